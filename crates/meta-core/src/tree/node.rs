@@ -110,8 +110,8 @@ impl<K: Ord + Clone, V: Weigh + Clone> Node<K, V> {
         }
         let at = if grown + 1 == self.len() { grown } else { self.len() / 2 };
         let right = match self {
-            Self::Leaf(entries) => Self::Leaf(entries.split_off(at)),
-            Self::Branch(children) => Self::Branch(children.split_off(at)),
+            Self::Leaf(entries) => Self::Leaf(split_off(entries, at)),
+            Self::Branch(children) => Self::Branch(split_off(children, at)),
         };
         let first = right.first()?.clone();
         Some(Child { first, weight: right.weight(), node: Arc::new(right) })
@@ -133,6 +133,13 @@ fn insert<T>(items: &mut Vec<T>, at: usize, item: T) {
         items.reserve_exact((items.len() / 2).max(4).min(most));
     }
     items.insert(at, item);
+}
+
+/// The items from `at` on. Those before give back the room: where keys come nearly in order, nothing will fill it.
+fn split_off<T>(items: &mut Vec<T>, at: usize) -> Vec<T> {
+    let right = items.split_off(at);
+    items.shrink_to_fit();
+    right
 }
 
 /// What `alter` did below a node.

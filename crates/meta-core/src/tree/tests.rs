@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
-use super::{Tree, Weigh};
+use super::{Node, Tree, Weigh};
 
 /// Weighs 0 or 1 like a deleted or a live key.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -88,4 +88,22 @@ proptest! {
         let built = Tree::from_sorted(naive.iter().map(|(k, v)| (*k, v.clone())));
         check(&built, &naive, 77);
     }
+}
+
+/// Entries that the leaves below a node have memory for.
+fn room(node: &Node<u16, Item>) -> usize {
+    match node {
+        Node::Leaf(entries) => entries.capacity(),
+        Node::Branch(children) => children.iter().map(|child| room(&child.node)).sum(),
+    }
+}
+
+/// As under any prefix but the last one.
+#[test]
+fn keys_that_come_in_order_before_another_leave_no_memory_idle() {
+    let mut tree = Tree::new();
+    for key in [u16::MAX].into_iter().chain(0..10_000) {
+        tree.alter(&key, |item| *item = Item(1));
+    }
+    assert!(room(&tree.root) < 11_000, "room for {}", room(&tree.root));
 }
