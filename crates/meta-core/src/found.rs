@@ -1,14 +1,16 @@
 //! What a range found, still as the state has it: a pointer a key, whatever is in them. Whoever answers with it decides when
 //! to make more of it.
 
+use std::collections::VecDeque;
+
 use bytes::Bytes;
 use meta_types::{KeyValue, RangeReply};
 
-use crate::version::Version;
+use crate::version::{Content, Version};
 
 /// See the module.
 pub struct Found {
-    pub(crate) versions: Vec<Version>,
+    pub(crate) versions: VecDeque<Version>,
     pub(crate) keys_only: bool,
     /// True if `limit` cut the answer.
     pub more: bool,
@@ -17,13 +19,15 @@ pub struct Found {
 }
 
 impl Found {
-    /// Bytes of the keys and values, and `fields` for each key.
-    pub fn bytes(&self, fields: usize) -> usize {
-        let content = |version: &Version| {
-            let content = version.content();
-            content.key.len() + if self.keys_only { 0 } else { content.value.len() }
-        };
-        self.versions.iter().map(content).sum::<usize>() + fields * self.versions.len()
+    /// The keys, where they lie.
+    pub fn contents(&self) -> impl ExactSizeIterator<Item = Content<'_>> {
+        let shown = |content| if self.keys_only { Content { value: &[], ..content } } else { content };
+        self.versions.iter().map(Version::content).map(shown)
+    }
+
+    /// Lets go of the first so many keys.
+    pub fn advance(&mut self, keys: usize) {
+        self.versions.drain(..keys.min(self.versions.len()));
     }
 
     /// The keys, one after the other.

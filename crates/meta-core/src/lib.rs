@@ -44,3 +44,4 @@ pub use self::found::Found;
 pub use self::history::Written;
 pub use self::lease::LeaseInfo;
 pub use self::snapshot::Snapshot;
+pub use self::version::Content;

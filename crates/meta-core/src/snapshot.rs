@@ -53,6 +53,17 @@ impl Snapshot {
         Ok(self.answer(request))
     }
 
+    /// About how many keys it takes to answer a range, in O(log n). A limit bounds that only at the head and without a
+    /// filter. Keys that were deleted since an older revision are not counted.
+    pub fn keys_to_visit(&self, request: &RangeRequest) -> usize {
+        if request.range.is_single() {
+            return 1;
+        }
+        let all = self.count(&request.range) as usize;
+        let is_older = request.revision > 0 && request.revision != self.revision;
+        if is_older || has_filters(request) { all } else { all.min(wanted(request, limit_of(request))) }
+    }
+
     /// A hash of every version up to `revision` that compactions left, tombstones included: equal on all replicas that
     /// are compacted to the same revision. Walks the whole keyspace.
     pub fn hash_at(&self, revision: Revision) -> Result<u64, Refusal> {
@@ -93,7 +104,7 @@ impl Snapshot {
 
     /// Answers a range that was checked.
     pub(crate) fn answer(&self, request: &RangeRequest) -> Found {
-        let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
+        let limit = limit_of(request);
         let wanted = wanted(request, limit);
         let (mut found, count) = if request.revision > 0 {
             self.collect_at(request, wanted)
@@ -103,7 +114,7 @@ impl Snapshot {
         sort(&mut found, request);
         let more = found.len() > limit;
         found.truncate(limit);
-        Found { versions: found, keys_only: request.keys_only, more, count }
+        Found { versions: found.into(), keys_only: request.keys_only, more, count }
     }
 
     /// Number of live keys in the range.
@@ -187,6 +198,11 @@ impl Snapshot {
         }
         keys.all(|version| holds_for(Some(version), compare))
     }
+}
+
+/// Most keys of the answer.
+fn limit_of(request: &RangeRequest) -> usize {
+    usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX)
 }
 
 /// How many keys to collect before sorting: one more than asked for tells whether the answer was cut.

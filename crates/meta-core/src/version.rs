@@ -14,16 +14,21 @@ use triomphe::ThinArc;
 /// Bytes of a version that is put together without memory of its own.
 const ON_STACK_BYTES: usize = 512;
 
-/// What a version says.
+/// What a version of a key says, borrowed from the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Content<'a> {
-    pub(crate) key: &'a [u8],
-    pub(crate) value: &'a [u8],
-    pub(crate) create_revision: Revision,
-    pub(crate) mod_revision: Revision,
+pub struct Content<'a> {
+    /// The key.
+    pub key: &'a [u8],
+    /// Its value.
+    pub value: &'a [u8],
+    /// The revision that created the key.
+    pub create_revision: Revision,
+    /// The revision that wrote this version.
+    pub mod_revision: Revision,
     /// 0 for a tombstone, which has only key and mod revision besides, as in a delete event.
-    pub(crate) version: i64,
-    pub(crate) lease: LeaseId,
+    pub version: i64,
+    /// The lease that the key ends with; 0 for none.
+    pub lease: LeaseId,
     /// Its place among the events of its revision.
     pub(crate) sub: u32,
 }

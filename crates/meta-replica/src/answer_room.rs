@@ -2,7 +2,8 @@
 //! answers under way share a bounded room, each until its last byte is taken, and who finds none in time is told that
 //! there are too many requests. Streams need none, they are made as they are read.
 //!
-//! Such an answer is also put into bytes elsewhere than on the threads that serve: tens of milliseconds for 50,000 keys.
+//! The first frame of such an answer is made elsewhere than on the threads that serve: unless it comes in pieces, as that of a
+//! range does, it is all of it, and takes tens of milliseconds for 50,000 keys.
 
 use std::sync::Arc;
 
@@ -24,7 +25,7 @@ const LONG_BYTES: usize = 1 << 20;
 /// What is counted in one.
 const UNIT_BYTES: usize = 1 << 10;
 /// Revisions, lease and lengths of a key in an answer.
-pub(crate) const FIELDS_BYTES: usize = 32;
+const FIELDS_BYTES: usize = 32;
 
 /// The room of a replica.
 pub(crate) struct AnswerRoom {

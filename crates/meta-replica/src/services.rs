@@ -9,6 +9,7 @@ mod lease;
 mod line;
 mod lock;
 mod maintenance;
+mod range_answer;
 mod snapshot;
 mod watch;
 
@@ -33,7 +34,7 @@ use tonic::{Request, Response, Status};
 use tower::Service as _;
 
 use crate::context::Context;
-use crate::unary::{self, Content};
+use crate::unary::{self, Content, Pieces};
 
 pub(crate) use kv::KvService;
 
@@ -52,7 +53,9 @@ pub(crate) fn answer_kv<B: Content>(
 ) -> BoxFuture<http::Response<Body>, Infallible> {
     match request.uri().path().strip_prefix(KV_PATH) {
         Some("Put") => answer_unary(service, request, |service, asked| service.put(asked)),
-        Some("Range") => answer_unary(service, request, |service, asked| service.range(asked)),
+        Some("Range") => {
+            answer_unary(service, request, |service, asked| Box::pin(service.answer_range(asked)))
+        }
         Some("Txn") => answer_unary(service, request, |service, asked| service.txn(asked)),
         Some("DeleteRange") => answer_unary(service, request, |service, asked| service.delete_range(asked)),
         _ => kv(service).call(request),
@@ -63,7 +66,7 @@ pub(crate) fn answer_kv<B: Content>(
 type Method<Q, A> = for<'s> fn(&'s KvService, Request<Q>) -> Answer<'s, A>;
 type Answer<'s, A> = Pin<Box<dyn Future<Output = Result<Response<A>, Status>> + Send + 's>>;
 
-fn answer_unary<B: Content, Q: Message + Default + 'static, A: Message + Unpin + 'static>(
+fn answer_unary<B: Content, Q: Message + Default + 'static, A: Pieces>(
     service: KvService,
     request: http::Request<B>,
     method: Method<Q, A>,

@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use axum::body::Bytes;
-use bytes::{Buf, BufMut, BytesMut};
+use bytes::{Buf, BufMut};
 use http::{HeaderMap, HeaderValue, Request, Response, header};
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as HttpBody, Frame};
@@ -31,8 +31,20 @@ pub(crate) trait Content:
 
 impl<B: HttpBody<Data = Bytes, Error: Into<BoxError> + Unpin + Send> + Unpin + Send + 'static> Content for B {}
 
+/// An answer that is put into bytes when somebody asks for them.
+pub(crate) trait Pieces: Sized + Unpin + Send + 'static {
+    /// The next bytes as they go over the wire, and what is left of it then.
+    fn next_piece(self) -> Result<(Bytes, Option<Self>), Status>;
+}
+
+impl<M: Message + Unpin + 'static> Pieces for M {
+    fn next_piece(self) -> Result<(Bytes, Option<Self>), Status> {
+        Ok((encode(&self)?, None))
+    }
+}
+
 /// Has `call` answer a request of one plain message of at most so many bytes. Any other request comes back.
-pub(crate) async fn answer<B: Content, Q: Message + Default, A: Message + Unpin + 'static, C>(
+pub(crate) async fn answer<B: Content, Q: Message + Default, A: Pieces, C>(
     request: Request<B>,
     most_bytes: usize,
     call: impl FnOnce(tonic::Request<Q>) -> C,
@@ -116,14 +128,14 @@ impl<B: HttpBody<Data = Bytes, Error: Unpin> + Unpin> HttpBody for Begun<B> {
     }
 }
 
-/// The content of an answer: the message, made into bytes when somebody asks for them, and then that all went well.
+/// The content of an answer: the message, and then that all went well.
 enum Answer<A> {
     Message(A),
     Status,
     End,
 }
 
-impl<A: Message + Unpin> HttpBody for Answer<A> {
+impl<A: Pieces> HttpBody for Answer<A> {
     type Data = Bytes;
     type Error = Status;
 
@@ -133,8 +145,9 @@ impl<A: Message + Unpin> HttpBody for Answer<A> {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let frame = match std::mem::replace(&mut *self, Self::End) {
             Self::Message(message) => {
-                *self = Self::Status;
-                Frame::data(encode(&message)?)
+                let (piece, rest) = message.next_piece()?;
+                *self = rest.map_or(Self::Status, Self::Message);
+                Frame::data(piece)
             }
             Self::Status => {
                 let ok = HeaderMap::from_iter([(GRPC_STATUS.clone(), HeaderValue::from_static("0"))]);
@@ -153,12 +166,18 @@ impl<A: Message + Unpin> HttpBody for Answer<A> {
 /// A message as it goes over the wire, not compressed.
 pub(crate) fn encode(message: &impl Message) -> Result<Bytes, Status> {
     let length = message.encoded_len();
-    let too_long = |_| Status::out_of_range("an answer of more than 4 GiB");
-    let mut bytes = BytesMut::with_capacity(HEAD_BYTES + length);
+    let mut bytes = begin_message(length, length)?;
+    message.encode_raw(&mut bytes);
+    Ok(bytes.into())
+}
+
+/// What stands before a message of `length` bytes, with room for so many of them.
+pub(crate) fn begin_message(length: usize, room: usize) -> Result<Vec<u8>, Status> {
+    let length = u32::try_from(length).map_err(|_| Status::out_of_range("an answer of more than 4 GiB"))?;
+    let mut bytes = Vec::with_capacity(HEAD_BYTES + room);
     bytes.put_u8(0);
-    bytes.put_u32(u32::try_from(length).map_err(too_long)?);
-    message.encode(&mut bytes).map_err(|error| Status::internal(error.to_string()))?;
-    Ok(bytes.freeze())
+    bytes.put_u32(length);
+    Ok(bytes)
 }
 
 #[cfg(test)]

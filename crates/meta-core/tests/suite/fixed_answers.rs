@@ -402,3 +402,26 @@ fn lease_answers_are_etcds() {
     assert_eq!(rig.ask(Command::LeaseKeepAlive { ids: vec![99, -3] }), Ok(Response::LeaseKeepAlive { ttls }));
     assert_eq!(rig.core.lease(99), None);
 }
+
+/// Kubernetes lists page by page at the revision of the first, and each page counts all that follows.
+#[test]
+fn a_limit_makes_a_read_short_only_where_it_ends_the_walk() {
+    let mut rig = Rig::new();
+    for key in ["a", "b", "c", "d", "e"] {
+        rig.ask(put(key, "")).unwrap();
+    }
+    let now = rig.core.snapshot();
+    let page = || RangeRequest { range: from_key("a"), limit: 1, ..RangeRequest::default() };
+    let visits = [
+        (page(), 2),
+        (RangeRequest { revision: now.revision(), ..page() }, 2),
+        (RangeRequest { count_only: true, ..page() }, 0),
+        (RangeRequest { limit: 0, ..page() }, 5),
+        (RangeRequest { revision: now.revision() - 1, ..page() }, 5),
+        (RangeRequest { min_mod_revision: 99, ..page() }, 5),
+        (RangeRequest { sort_target: SortTarget::Value, sort_order: SortOrder::Ascend, ..page() }, 5),
+    ];
+    for (request, keys) in visits {
+        assert_eq!(now.keys_to_visit(&request), keys, "{request:?}");
+    }
+}

@@ -11,7 +11,7 @@ use meta_api::convert::{
 use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::kv_server::Kv;
 use meta_api::status::refusal_to_status;
-use meta_core::{Core, Found, Snapshot};
+use meta_core::{Core, Found};
 use meta_raft::blocking;
 use meta_types::{
     Access, Command, Op, RangeRequest, Response as Answer, Revision, SortOrder, SortTarget, Txn, TxnReply,
@@ -19,14 +19,15 @@ use meta_types::{
 use prost::Message;
 use tonic::{Request, Response, Status};
 
-use crate::answer_room::{FIELDS_BYTES, txn_bytes, with_room};
+use super::range_answer::RangeAnswer;
+use crate::answer_room::{txn_bytes, with_room};
 use crate::call::{Deadline, unanswered};
 use crate::context::Context;
 use crate::credentials::{Credentials, refused};
 use crate::metrics::Rpc;
 
-/// A range of more keys than this is read on a thread that may block.
-const INLINE_KEYS: i64 = 2_000;
+/// A read that visits more keys than this is done on a thread that may block.
+const INLINE_KEYS: usize = 2_000;
 /// Bytes after which a streamed range starts the next chunk.
 const CHUNK_BYTES: usize = 512 * 1024;
 
@@ -50,12 +51,8 @@ impl Kv for KvService {
     type RangeStreamStream = Pin<Box<dyn Stream<Item = Result<pb::RangeStreamResponse, Status>> + Send>>;
 
     async fn range(&self, request: Request<pb::RangeRequest>) -> Answered<pb::RangeResponse> {
-        let call = self.0.begin(Rpc::Range);
-        let answer = match self.asked(request) {
-            Ok(asked) => self.read(asked).await,
-            Err(refused) => Err(refused),
-        };
-        call.ended(answer)
+        let answer = self.answer_range(request).await?;
+        self.visit(answer.get_ref().keys(), move || answer.map(RangeAnswer::into_message)).await
     }
 
     async fn range_stream(&self, request: Request<pb::RangeRequest>) -> Answered<Self::RangeStreamStream> {
@@ -108,7 +105,7 @@ impl Kv for KvService {
             let (caller, deadline, txn) = asked?;
             let only_reads = txn.is_read_only();
             let (revision, reply) = if only_reads {
-                self.read_txn(&caller, &txn, &deadline).await?
+                self.read_txn(&caller, txn, &deadline).await?
             } else {
                 let (revision, answer) = context.propose_for(&caller, Command::Txn(txn), deadline).await?;
                 let Answer::Txn(reply) = answer else { return Err(wrong_answer()) };
@@ -139,6 +136,28 @@ impl Kv for KvService {
 }
 
 impl KvService {
+    /// A range, before anything is made of what it found.
+    pub(super) async fn answer_range(&self, request: Request<pb::RangeRequest>) -> Answered<RangeAnswer> {
+        let call = self.0.begin(Rpc::Range);
+        let answer = match self.asked(request) {
+            Ok(asked) => self.read(asked).await,
+            Err(refused) => Err(refused),
+        };
+        call.ended(answer)
+    }
+
+    /// Does work that visits so many keys; off the threads that serve others, if it would hold them up.
+    async fn visit<T: Send + 'static>(
+        &self,
+        keys: usize,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        if keys <= INLINE_KEYS {
+            return Ok(work());
+        }
+        blocking(&*self.0.workers, work).await.map_err(|_| Status::internal("the read did not end"))
+    }
+
     /// Admits a write, and says who makes it.
     fn admit(&self, request: &Request<impl Message>) -> Result<(Credentials, Deadline), Status> {
         let deadline = self.0.admit(request)?;
@@ -154,26 +173,21 @@ impl KvService {
         Ok(Asked { range: range_request_from_wire(request.into_inner())?, caller, deadline, is_local })
     }
 
-    async fn read(&self, asked: Asked) -> Answered<pb::RangeResponse> {
+    async fn read(&self, asked: Asked) -> Answered<RangeAnswer> {
         self.confirm(&asked).await?;
         let Asked { range: request, caller, deadline, .. } = asked;
-        let (revision, bytes, found) = if request.range.is_single() {
-            let core = self.0.core.read();
-            may_read(&core, &caller, &request)?;
-            let found = core.find(&request).map_err(|refusal| refusal_to_status(&refusal))?;
-            (core.revision(), found.bytes(FIELDS_BYTES), found)
+        let answer = if request.range.is_single() {
+            let (revision, found) = {
+                let core = self.0.core.read();
+                may_read(&core, &caller, &request)?;
+                (core.revision(), core.find(&request).map_err(|refusal| refusal_to_status(&refusal))?)
+            };
+            RangeAnswer::new(self.0.header(revision), found)
         } else {
             Box::pin(self.read_many(&caller, request)).await?
         };
-        // Before anything is made of it: whoever waits for room holds only pointers into the state.
-        let room = self.0.answers.take(bytes, &deadline).await?;
-        let header = self.0.header(revision);
-        let answer = if room.is_some() {
-            let made = blocking(&*self.0.workers, move || to_wire(found, header));
-            made.await.map_err(|_| Status::internal("the answer was not made"))?
-        } else {
-            to_wire(found, header)
-        };
+        // Whoever waits for room holds only pointers into the state.
+        let room = self.0.answers.take(answer.bytes(), &deadline).await?;
         Ok(with_room(answer, room))
     }
 
@@ -187,29 +201,16 @@ impl KvService {
         self.0.alarmed().map(drop)
     }
 
-    /// Reads a range from a snapshot, which costs writers nothing; a long one off the threads that serve others. Says at
-    /// which revision, and how many bytes an answer with it has.
-    async fn read_many(
-        &self,
-        caller: &Credentials,
-        request: RangeRequest,
-    ) -> Result<(Revision, usize, Found), Status> {
+    /// Reads a range from a snapshot, which costs writers nothing.
+    async fn read_many(&self, caller: &Credentials, request: RangeRequest) -> Result<RangeAnswer, Status> {
         let snapshot = {
             let core = self.0.core.read();
             may_read(&core, caller, &request)?;
             core.snapshot()
         };
-        let revision = snapshot.revision();
-        let long = is_long(&snapshot, &request);
-        let read = move || snapshot.find(&request).map(|found| (found.bytes(FIELDS_BYTES), found));
-        let read = if long {
-            let done = blocking(&*self.0.workers, read).await;
-            done.map_err(|_| Status::internal("the read did not end"))?
-        } else {
-            read()
-        };
-        let (bytes, found) = read.map_err(|refusal| refusal_to_status(&refusal))?;
-        Ok((revision, bytes, found))
+        let (header, keys) = (self.0.header(snapshot.revision()), snapshot.keys_to_visit(&request));
+        let read = move || snapshot.find(&request).map(|found| RangeAnswer::new(header, found));
+        self.visit(keys, read).await?.map_err(|refusal| refusal_to_status(&refusal))
     }
 
     async fn read_stream(
@@ -234,23 +235,17 @@ impl KvService {
         }
         let asked = self.asked(request)?;
         self.confirm(&asked).await?;
-        let (revision, _, found) = self.read_many(&asked.caller, asked.range).await?;
-        let last = pb::RangeResponse {
-            header: self.0.header(revision),
-            kvs: Vec::new(),
-            more: found.more,
-            count: found.count,
-        };
+        let (last, found) = self.read_many(&asked.caller, asked.range).await?.into_parts();
         Ok(Response::new(chunks(found, last).boxed()))
     }
 
     async fn read_txn(
         &self,
         caller: &Credentials,
-        txn: &Txn,
+        txn: Txn,
         deadline: &Deadline,
     ) -> Result<(Revision, TxnReply), Status> {
-        if is_local(txn) {
+        if is_local(&txn) {
             self.0.serving(deadline).await?;
         } else {
             self.0.read_index(deadline).await?;
@@ -258,11 +253,13 @@ impl KvService {
         self.0.alarmed()?;
         let snapshot = {
             let core = self.0.core.read();
-            caller.rights(core.auth())?.txn(txn).map_err(refused)?;
+            caller.rights(core.auth())?.txn(&txn).map_err(refused)?;
             core.snapshot()
         };
-        let reply = snapshot.read_txn(txn, &self.0.limits).map_err(|refusal| refusal_to_status(&refusal))?;
-        Ok((snapshot.revision(), reply))
+        let keys = |op: &Op| if let Op::Range(range) = op { snapshot.keys_to_visit(range) } else { 0 };
+        let (revision, keys, limits) = (snapshot.revision(), txn.ops().map(keys).sum(), self.0.limits);
+        let reply = self.visit(keys, move || snapshot.read_txn(&txn, &limits)).await?;
+        Ok((revision, reply.map_err(|refusal| refusal_to_status(&refusal))?))
     }
 }
 
@@ -275,20 +272,6 @@ fn may_read(core: &Core, caller: &Credentials, request: &RangeRequest) -> Result
 fn is_local(txn: &Txn) -> bool {
     let mut ops = txn.ops().peekable();
     ops.peek().is_some() && ops.all(|op| matches!(op, Op::Range(range) if range.serializable))
-}
-
-/// True if reading the range would hold up the other calls of a thread.
-fn is_long(snapshot: &Snapshot, request: &RangeRequest) -> bool {
-    if (1..=INLINE_KEYS).contains(&request.limit) && request.sort_order == SortOrder::None {
-        return false;
-    }
-    let count = RangeRequest { range: request.range.clone(), count_only: true, ..RangeRequest::default() };
-    snapshot.range(&count).is_ok_and(|reply| reply.count > INLINE_KEYS)
-}
-
-fn to_wire(found: Found, header: Option<pb::ResponseHeader>) -> pb::RangeResponse {
-    let (more, count) = (found.more, found.count);
-    pb::RangeResponse { header, kvs: found.key_values().map(key_value_into_wire).collect(), more, count }
 }
 
 /// The keys in chunks, made as they are read; the last one carries what is said once.

@@ -1,0 +1,212 @@
+//! The answer to a range, put into bytes straight from the state, piece by piece as the client takes them.
+//!
+//! Made whole first, a long one costs a message for each key and megabytes of fresh memory. Protobuf allows the pieces: the
+//! fields of a message follow one another, and only the length of all has to be known before.
+
+use bytes::{BufMut as _, Bytes};
+use meta_api::convert::key_value_into_wire;
+use meta_api::pb::etcdserverpb::{RangeResponse, ResponseHeader};
+use meta_core::{Content, Found};
+use prost::encoding::{WireType, encode_key, encode_varint, int64, key_len, message};
+use prost::{Message as _, length_delimiter_len};
+use tonic::Status;
+
+use crate::unary::{Pieces, begin_message};
+
+/// Bytes of a piece, unless one key has more: made in some tens of microseconds.
+const PIECE_BYTES: usize = 32 * 1024;
+
+// Numbers of fields: of `RangeResponse` in `rpc.proto`, and of `KeyValue` in `kv.proto`.
+const HEADER: u32 = 1;
+const KVS: u32 = 2;
+const KEY: u32 = 1;
+const CREATE_REVISION: u32 = 2;
+const MOD_REVISION: u32 = 3;
+const VERSION: u32 = 4;
+const VALUE: u32 = 5;
+const LEASE: u32 = 6;
+
+/// See the module.
+pub(super) struct RangeAnswer {
+    header: Option<ResponseHeader>,
+    /// The keys that are not sent yet.
+    found: Found,
+    bytes: usize,
+    has_begun: bool,
+}
+
+impl RangeAnswer {
+    /// Looks at every key.
+    pub(super) fn new(header: Option<ResponseHeader>, found: Found) -> Self {
+        let keys: usize = found.contents().map(|content| field_len(KVS, key_value_len(&content))).sum();
+        let bytes = keys + RangeResponse { header, ..ending(&found) }.encoded_len();
+        Self { header, found, bytes, has_begun: false }
+    }
+
+    /// Bytes of the whole message.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Keys that are not sent yet.
+    pub(super) fn keys(&self) -> usize {
+        self.found.contents().len()
+    }
+
+    /// The message without its keys, and the keys.
+    pub(super) fn into_parts(self) -> (RangeResponse, Found) {
+        (RangeResponse { header: self.header, ..ending(&self.found) }, self.found)
+    }
+
+    /// All at once.
+    pub(super) fn into_message(self) -> RangeResponse {
+        let (rest, found) = self.into_parts();
+        RangeResponse { kvs: found.key_values().map(key_value_into_wire).collect(), ..rest }
+    }
+}
+
+impl Pieces for RangeAnswer {
+    fn next_piece(mut self) -> Result<(Bytes, Option<Self>), Status> {
+        let room = self.bytes.min(PIECE_BYTES);
+        let mut piece =
+            if self.has_begun { Vec::with_capacity(room) } else { begin_message(self.bytes, room)? };
+        self.has_begun = true;
+        if let Some(header) = self.header.take() {
+            message::encode(HEADER, &header, &mut piece);
+        }
+        let mut taken = 0;
+        for content in self.found.contents() {
+            let len = key_value_len(&content);
+            if taken > 0 && piece.len() + field_len(KVS, len) > PIECE_BYTES {
+                break;
+            }
+            piece.reserve(field_len(KVS, len));
+            begin_field(KVS, len, &mut piece);
+            put_key_value(&content, &mut piece);
+            taken += 1;
+        }
+        self.found.advance(taken);
+        if self.keys() > 0 {
+            return Ok((piece.into(), Some(self)));
+        }
+        ending(&self.found).encode_raw(&mut piece);
+        Ok((piece.into(), None))
+    }
+}
+
+/// What stands behind the keys.
+fn ending(found: &Found) -> RangeResponse {
+    RangeResponse { header: None, kvs: Vec::new(), more: found.more, count: found.count }
+}
+
+/// Of a field that holds so many bytes.
+fn field_len(field: u32, len: usize) -> usize {
+    key_len(field) + length_delimiter_len(len) + len
+}
+
+fn begin_field(field: u32, len: usize, to: &mut Vec<u8>) {
+    encode_key(field, WireType::LengthDelimited, to);
+    encode_varint(len as u64, to);
+}
+
+/// What [`put_key_value`] writes.
+fn key_value_len(content: &Content<'_>) -> usize {
+    let bytes = |field, bytes: &[u8]| if bytes.is_empty() { 0 } else { field_len(field, bytes.len()) };
+    let number = |field, number: i64| if number == 0 { 0 } else { int64::encoded_len(field, &number) };
+    bytes(KEY, content.key)
+        + number(CREATE_REVISION, content.create_revision)
+        + number(MOD_REVISION, content.mod_revision)
+        + number(VERSION, content.version)
+        + bytes(VALUE, content.value)
+        + number(LEASE, content.lease)
+}
+
+/// As proto3 has it: what is empty or zero is left out.
+fn put_key_value(content: &Content<'_>, to: &mut Vec<u8>) {
+    let bytes = |field, bytes: &[u8], to: &mut Vec<u8>| {
+        if !bytes.is_empty() {
+            begin_field(field, bytes.len(), to);
+            to.put_slice(bytes);
+        }
+    };
+    let number = |field, number: i64, to: &mut Vec<u8>| {
+        if number != 0 {
+            int64::encode(field, &number, to);
+        }
+    };
+    bytes(KEY, content.key, to);
+    number(CREATE_REVISION, content.create_revision, to);
+    number(MOD_REVISION, content.mod_revision, to);
+    number(VERSION, content.version, to);
+    bytes(VALUE, content.value, to);
+    number(LEASE, content.lease, to);
+}
+
+#[cfg(test)]
+mod tests {
+    use meta_core::{Core, EntryPosition};
+    use meta_types::{Batch, Command, Origin, PutRequest, RangeRequest, Sequenced};
+
+    use super::*;
+    use crate::unary::encode;
+
+    /// Keys `k0000` and so on with values of these lengths; some have a second version, with a lease.
+    fn store(lengths: impl Iterator<Item = usize>) -> Core {
+        let mut commands = vec![Command::RegisterOrigin, Command::LeaseGrant { id: -7, ttl: 60 }];
+        for (number, length) in lengths.enumerate() {
+            let (key, value) = (format!("k{number:04}").into(), vec![number as u8; length].into());
+            let put = PutRequest { key, value, ..PutRequest::default() };
+            commands.push(Command::Put(put.clone()));
+            commands.extend((number % 3 == 0).then_some(Command::Put(PutRequest { lease: -7, ..put })));
+        }
+        let mut core = Core::new();
+        for (seq, command) in (1..).zip(commands) {
+            let commands = vec![Sequenced { seq, command }];
+            let batch =
+                Batch { origin: Origin { member: 1, boot: 1 }, low_water: seq, stamp: None, commands };
+            assert!(core.apply(EntryPosition { index: seq, term: 1 }, batch).outcomes[0].1.result.is_ok());
+        }
+        core
+    }
+
+    fn answer(core: &Core, request: &RangeRequest) -> RangeAnswer {
+        let header = ResponseHeader { revision: core.revision(), ..ResponseHeader::default() };
+        RangeAnswer::new(Some(header), core.find(request).unwrap())
+    }
+
+    fn pieces(answer: RangeAnswer) -> Vec<Bytes> {
+        let (most, mut rest) = (answer.keys() + 1, Some(answer));
+        let next = || {
+            let (piece, left) = rest.take()?.next_piece().unwrap();
+            rest = left;
+            Some(piece)
+        };
+        std::iter::from_fn(next).take(most).collect()
+    }
+
+    #[test]
+    fn the_pieces_are_the_bytes_of_the_generated_message() {
+        let core = store((0..600).chain([16_383, 16_384, PIECE_BYTES, 3 * PIECE_BYTES, 0]));
+        let all = || RangeRequest::prefix("k");
+        let requests = [
+            all(),
+            RangeRequest { limit: 500, ..all() },
+            RangeRequest { keys_only: true, ..all() },
+            RangeRequest { count_only: true, ..all() },
+            RangeRequest::get("k0603"),
+            RangeRequest::get("none"),
+        ];
+        for request in requests {
+            let whole = encode(&answer(&core, &request).into_message()).unwrap();
+            assert!(pieces(answer(&core, &request)).concat() == whole, "{request:?}");
+        }
+    }
+
+    #[test]
+    fn a_long_answer_is_never_made_at_once() {
+        let pieces = pieces(answer(&store(0..1000), &RangeRequest::prefix("k")));
+        let (_, before_the_last) = pieces.split_last().unwrap();
+        assert!(before_the_last.len() > 10);
+        assert!(before_the_last.iter().all(|piece| (PIECE_BYTES / 2..=PIECE_BYTES).contains(&piece.len())));
+    }
+}
