@@ -75,6 +75,12 @@ impl Servers {
         self.processes.iter().map(|process| process.id().to_string()).collect()
     }
 
+    /// True while the first of them writes a checkpoint, if it is a store of ours.
+    pub fn writes_checkpoint(&self) -> bool {
+        let mut entries = fs::read_dir(self.dir.join("n1/checkpoints")).into_iter().flatten().flatten();
+        entries.any(|entry| entry.path().extension().is_some_and(|ending| ending == "building"))
+    }
+
     /// Ends them as an operator would, and waits for that.
     pub fn stop(mut self) -> anyhow::Result<()> {
         tools::run(tools::program("kill", &["-TERM"]).args(self.pids()))?;

@@ -6,7 +6,7 @@ use std::{fmt::Write as _, path::Path, thread::sleep, time::Duration};
 use anyhow::Context as _;
 use serde_json::{Value, json};
 
-use super::{load, peers::Peer};
+use super::{judge::median, load, peers::Peer};
 use crate::servers::Servers;
 
 /// A cost must not rise by more than this on the way from few to many.
@@ -36,7 +36,7 @@ const GROWTHS: [Growth; 4] = [
     Growth {
         over: "watchers",
         told: "an event of one of them",
-        steps: &[10, 100, 1_000, 10_000],
+        steps: &[1, 10, 100, 1_000, 10_000],
         cost: event_among_watchers,
     },
     Growth { over: "replicas", told: "a put, each replica", steps: &[1, 3, 5], cost: put_of_replica },
@@ -110,8 +110,7 @@ fn cpu_us(servers: &Servers, measure: &Measure<'_>, work: &str, flags: &[&str]) 
         let row = load(servers, work, &[&["--seconds", &seconds], flags].concat())?;
         costs.push(row["cpu_us"].as_f64().context("load tells no cost")?);
     }
-    costs.sort_by(f64::total_cmp);
-    Ok(costs[costs.len() / 2])
+    median(costs).context("nothing was measured")
 }
 
 fn put_among_keys(peer: &Peer, keys: u32, measure: &Measure<'_>) -> anyhow::Result<f64> {
@@ -129,11 +128,13 @@ fn lease_among_leases(peer: &Peer, leases: u32, measure: &Measure<'_>) -> anyhow
     cpu_us(&servers, measure, "lease", &[])
 }
 
-/// As many events a second with all of them, so that it is one machine's work.
+/// As many events a second with all of them, so that it is one machine's work; fewer where the puts alone would be.
 fn event_among_watchers(peer: &Peer, watchers: u32, measure: &Measure<'_>) -> anyhow::Result<f64> {
     const EVENTS_A_SECOND: u32 = 10_000;
+    const MOST_PUTS_A_SECOND: u32 = 1_000;
     let servers = peer.start(1, measure.dir)?;
-    let (rate, watchers) = ((EVENTS_A_SECOND / watchers).to_string(), watchers.to_string());
+    let (rate, watchers) =
+        ((EVENTS_A_SECOND / watchers).min(MOST_PUTS_A_SECOND).to_string(), watchers.to_string());
     cpu_us(&servers, measure, "watch", &["--rate", &rate, "--clients", &watchers, "--connections", "16"])
 }
 

@@ -87,7 +87,8 @@ fn ratio(ours: &BTreeMap<u64, f64>, theirs: &BTreeMap<u64, f64>) -> Option<f64> 
     median(ours.iter().filter_map(|(round, ours)| Some(ours / theirs.get(round)?)).collect())
 }
 
-fn median(mut values: Vec<f64>) -> Option<f64> {
+/// The upper one of two.
+pub fn median(mut values: Vec<f64>) -> Option<f64> {
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied()
 }

@@ -48,7 +48,7 @@ pub struct Bench {
     /// Also what is drawn as a graph over the number of clients, which takes three times as long.
     #[arg(long)]
     curves: bool,
-    /// Instead of works: a million keys, thousands of watchers, a start after a SIGKILL. Takes some minutes a server.
+    /// Instead of works: a million keys, thousands of watchers, a start after a SIGKILL. Some minutes a server and round.
     #[arg(long, conflicts_with = "growth")]
     scenes: bool,
     /// Instead of works: what one more costs with 10 thousand and with a million keys, with few and many leases, watchers
@@ -86,7 +86,7 @@ pub fn run(bench: &Bench) -> anyhow::Result<()> {
     let out = tools::root().join(&bench.out);
     fs::create_dir_all(&out)?;
     if bench.scenes {
-        let table = scenes::run(&peers, &out.join("data"))?;
+        let table = scenes::run(&peers, bench.rounds, &out.join("data"))?;
         fs::remove_dir_all(out.join("data"))?;
         fs::write(out.join("scenes.md"), &table)?;
         println!("{table}");

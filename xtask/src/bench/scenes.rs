@@ -3,10 +3,10 @@
 
 use std::{fmt::Write as _, path::Path, thread::sleep, time::Duration};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
-use super::{load, peers::Peer};
+use super::{judge::median, load, peers::Peer};
 use crate::servers::Servers;
 
 const KEYS: &str = "1000000";
@@ -32,12 +32,17 @@ use Wanted::{Below, Nothing, OfEtcd, Times};
 const PACED: [&str; 4] = ["--rate", "200", "--clients", "8"];
 /// A million puts.
 const FEW_KEYS: [&str; 4] = ["--keys", "10000", "--versions", "100"];
+/// Keys that are written again at a time until a checkpoint begins, and how often at most.
+const REWRITTEN: &str = "50000";
+const MOST_REWRITES: u32 = 60;
+/// Puts over which the bytes written are counted: enough for three checkpoints.
+const LONG_RUN: f64 = 1e6;
 
 const NO_WATCHERS: &str = "put p50 at 10 a second, ms";
 const IDLE_P99: &str = "put p99 with 1 M keys, ms";
 
 /// The figures, in the order in which they are measured.
-const FIGURES: [(&str, Wanted); 14] = [
+const FIGURES: [(&str, Wanted); 17] = [
     (NO_WATCHERS, Nothing),
     ("the same with 4,000 watchers, ms", Times(2.0, NO_WATCHERS)),
     ("20,000 leases due together: the last is gone so late, ms", Below(1000.0)),
@@ -50,24 +55,54 @@ const FIGURES: [(&str, Wanted); 14] = [
     ("the same while the member defragments, ms", Times(2.0, IDLE_P99)),
     ("the first of 1 M keys, ms", Below(1.0)),
     ("SIGKILL, start to the first linearizable read, ms", OfEtcd(0.5)),
+    ("the same with the log at its longest, ms", OfEtcd(0.5)),
+    ("put p99 right after, while a checkpoint is written, ms", Times(2.0, IDLE_P99)),
+    ("bytes written a put over 1 M, checkpoints included", OfEtcd(0.5)),
     ("memory of three with 1 M puts over 10,000 keys, MiB", Nothing),
     ("the same compacted, idle for 30 s, MiB", OfEtcd(1.0 / 3.0)),
 ];
 
-/// Goes through all scenes with every server that has keys; a Markdown table.
-pub fn run(peers: &[Peer], dir: &Path) -> anyhow::Result<String> {
-    let mut columns = Vec::new();
-    for peer in peers.iter().filter(|peer| peer.can_have(3)) {
-        eprintln!("scenes: {}", peer.name);
-        let mut figures = Vec::new();
-        for (members, scenes) in [(1, empty as fn(Servers) -> _), (1, large), (3, few_keys)] {
-            figures.extend(scenes(peer.start(members, dir)?).with_context(|| peer.name)?);
+/// Goes through all scenes with every server that has keys, so many times; a Markdown table of the medians.
+pub fn run(peers: &[Peer], rounds: usize, dir: &Path) -> anyhow::Result<String> {
+    let mut measured: Vec<_> =
+        peers.iter().filter(|peer| peer.can_have(3)).map(|peer| (peer, Vec::new())).collect();
+    for round in 1..=rounds {
+        let mut rewrites = 0;
+        for (peer, of_peer) in &mut measured {
+            eprintln!("round {round} of {rounds}: {}", peer.name);
+            let figures = all(peer, dir, &mut rewrites).context(peer.name)?;
+            // What follows may fail.
+            eprintln!("{figures:.1?}");
+            of_peer.push(figures);
         }
-        columns.push((peer.name, figures));
-        // What follows may fail.
-        eprintln!("{}", table(&columns));
     }
+    let columns: Vec<_> = measured.iter().map(|(peer, rounds)| (peer.name, medians(rounds))).collect();
     Ok(table(&columns))
+}
+
+fn medians(rounds: &[Vec<f64>]) -> Vec<f64> {
+    let of = |number| median(rounds.iter().map(|figures| figures[number]).collect()).unwrap_or(f64::NAN);
+    (0..FIGURES.len()).map(of).collect()
+}
+
+/// The figures of one server. `rewrites` is what took this store's log to its longest; those after it are written as much.
+fn all(peer: &Peer, dir: &Path, rewrites: &mut u32) -> anyhow::Result<Vec<f64>> {
+    let mut figures = empty(peer.start(1, dir)?)?;
+    let mut servers = peer.start(1, dir)?;
+    figures.extend(large(&mut servers)?);
+    if peer.name == "metastore" {
+        while !servers.writes_checkpoint() {
+            ensure!(*rewrites < MOST_REWRITES, "no checkpoint after {rewrites} times {REWRITTEN} puts");
+            load(&servers, "fill", &["--keys", REWRITTEN])?;
+            *rewrites += 1;
+        }
+    } else if *rewrites > 0 {
+        load(&servers, "fill", &["--keys", REWRITTEN, "--versions", &rewrites.to_string()])?;
+    }
+    figures.extend(longest_log(servers)?);
+    figures.push(bytes_written(peer.start(1, dir)?)?);
+    figures.extend(few_keys(peer.start(3, dir)?)?);
+    Ok(figures)
 }
 
 /// Watchers and leases.
@@ -81,20 +116,39 @@ fn empty(servers: Servers) -> anyhow::Result<Vec<f64>> {
 }
 
 /// A million keys.
-fn large(mut servers: Servers) -> anyhow::Result<Vec<f64>> {
-    load(&servers, "fill", &["--keys", KEYS])?;
+fn large(servers: &mut Servers) -> anyhow::Result<Vec<f64>> {
+    load(servers, "fill", &["--keys", KEYS])?;
     sleep(IDLE);
     let paced = [&PACED[..], &["--keys", KEYS, "--seconds"]].concat();
-    let idle = load(&servers, "put", &[&paced[..], &["10"]].concat())?;
+    let idle = load(servers, "put", &[&paced[..], &["10"]].concat())?;
     let mut figures = vec![memory(&idle)?, ms(&idle, "p99_us")?];
     for beside in ["snapshot", "read", "compact", "defragment"] {
-        let row = load(&servers, "put", &[&paced[..], &["120", "--beside", beside]].concat())?;
+        let row = load(servers, "put", &[&paced[..], &["120", "--beside", beside]].concat())?;
         figures.push(ms(&row, "p99_us")?);
     }
     let first = ["--filled", "--keys", KEYS, "--limit", "1", "--clients", "1"];
-    figures.push(ms(&load(&servers, "range", &first)?, "p50_us")?);
+    figures.push(ms(&load(servers, "range", &first)?, "p50_us")?);
     figures.push(servers.kill_and_start()?.as_secs_f64() * 1e3);
     Ok(figures)
+}
+
+/// A death before the checkpoint that was due is whole. The start begins it again.
+fn longest_log(mut servers: Servers) -> anyhow::Result<[f64; 2]> {
+    let start = servers.kill_and_start()?;
+    let beside = load(&servers, "put", &[&PACED[..], &["--keys", KEYS, "--seconds", "2"]].concat())?;
+    Ok([start.as_secs_f64() * 1e3, ms(&beside, "p99_us")?])
+}
+
+/// What the disk takes for a put of one of 64 clients in the long run.
+fn bytes_written(servers: Servers) -> anyhow::Result<f64> {
+    let (mut puts, mut bytes) = (0.0, 0.0);
+    while puts < LONG_RUN {
+        let row = load(&servers, "put", &["--seconds", "20"])?;
+        let more = row["operations"].as_f64().filter(|more| *more > 0.0).context("no put was answered")?;
+        puts += more;
+        bytes += more * row["written_bytes"].as_f64().context("load tells no bytes")?;
+    }
+    Ok(bytes / puts)
 }
 
 /// Much history, and what is left when it is forgotten.
@@ -157,8 +211,11 @@ mod tests {
 
     #[test]
     fn figures_are_judged_by_the_better_etcd_or_by_ones_own() {
-        let ours =
-            [1.0, 1.5, 900.0, 21.0, 300.0, 2.0, 3.9, 5.0, 3.9, 3.0, 0.5, 2000.0, 900.0, 100.0].to_vec();
+        let ours = [
+            1.0, 1.5, 900.0, 21.0, 300.0, 2.0, 3.9, 5.0, 3.9, 3.0, 0.5, 2000.0, 3000.0, 3.0, 700.0, 900.0,
+            100.0,
+        ]
+        .to_vec();
         let theirs = |factor: f64| ours.iter().map(|value| value * factor).collect::<Vec<_>>();
         let columns = [("metastore", ours.clone()), ("etcd-3.7.3", theirs(3.0)), ("etcd-3.5.1", theirs(1.5))];
         let verdicts: Vec<&str> = FIGURES
@@ -167,6 +224,6 @@ mod tests {
             .map(|(number, (_, wanted))| judged(wanted, &columns, number).1)
             .collect();
         let (yes, no) = ("met", "**not met**");
-        assert_eq!(verdicts, ["", yes, yes, no, no, "", yes, no, yes, yes, yes, no, "", no]);
+        assert_eq!(verdicts, ["", yes, yes, no, no, "", yes, no, yes, yes, yes, no, no, yes, no, "", no]);
     }
 }

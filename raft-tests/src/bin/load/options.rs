@@ -27,8 +27,8 @@ pub struct Options {
     /// Seconds that are measured.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=3600))]
     pub seconds: u32,
-    /// Operations a second in all, each measured from the moment it was due; without it, as many as go. Of a watch, the
-    /// puts, 100 without it.
+    /// Operations a second in all; without it, as many as go. One that waits for the answer before it is measured from
+    /// the moment it was due. Of a watch, the puts, 100 without it.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub rate: Option<u32>,
     /// Keys there are.

@@ -101,14 +101,17 @@ impl Worker {
         // Clients that are due at the same moment would be a burst.
         let mut due = Instant::now() + pause.unwrap_or_default().mul_f64(self.chance.random());
         while due < end && !span.is_over() {
-            if pause.is_some() {
+            // A timer that is late is none of the server's time; to wait for the answer before is.
+            let mut since = due;
+            if due > Instant::now() {
                 tokio::time::sleep_until(due.into()).await;
+                since = Instant::now();
             }
             let began_within = span.is_now();
             let ended = self.once().await;
             // What ends after the end is not measured: nor is its processor time.
             if due >= measured && Instant::now() < end && (began_within || span.is_now()) {
-                done.add(due, ended.map_err(|status| format!("{:?}: {}", status.code(), status.message())));
+                done.add(since, ended.map_err(|status| format!("{:?}: {}", status.code(), status.message())));
             }
             due = pause.map_or_else(Instant::now, |pause| due + pause);
         }
