@@ -44,7 +44,7 @@ pub fn build(binaries: &[&str]) -> anyhow::Result<PathBuf> {
     Ok(target().join(PROFILE))
 }
 
-/// Builds them as `cargo build --release` does, not trained, which takes a quarter of the time.
+/// Builds them as `cargo build --release` does, once and not trained.
 pub fn build_untrained(binaries: &[&str]) -> anyhow::Result<PathBuf> {
     run(&mut build_of("release", binaries))?;
     Ok(target().join("release"))

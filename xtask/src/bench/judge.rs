@@ -18,7 +18,7 @@ const FIGURES: [(&str, &str); 5] = [
 /// A Markdown table: a line for each bound that could be looked at.
 pub fn table(rows: &[Value]) -> String {
     let mut table = String::from(
-        "| work | replicas | figure | metastore | beside | ratio | wanted | |\n|---|---|---|---|---|---|---|---|\n",
+        "| work | replicas | figure | metastore | beside | ratio | rounds | wanted | |\n|---|---|---|---|---|---|---|---|---|\n",
     );
     for work in WORKS {
         for wanted in work.wanted {
@@ -43,10 +43,12 @@ fn line(rows: &Rows<'_>, wanted: &Wanted) -> Option<String> {
     let higher_is_better = wanted.figure == "a_second";
     let peers = names.iter().filter_map(|name| {
         let theirs = rows.of(name, members);
-        Some((*name, ratio(&ours, &theirs)?, median(theirs.into_values().collect())?))
+        let ratios = ratios(&ours, &theirs);
+        let rounds = ratios.len();
+        Some((*name, median(ratios)?, median(theirs.into_values().collect())?, rounds))
     });
     // Of the etcds the one that is harder to beat.
-    let (name, ratio, theirs) = if higher_is_better {
+    let (name, ratio, theirs, rounds) = if higher_is_better {
         peers.min_by(|a, b| a.1.total_cmp(&b.1))
     } else {
         peers.max_by(|a, b| a.1.total_cmp(&b.1))
@@ -61,7 +63,7 @@ fn line(rows: &Rows<'_>, wanted: &Wanted) -> Option<String> {
     let (ours, members, bound) = (median(ours.into_values().collect())?, wanted.members, wanted.ratio);
     let (work, verdict) = (&rows.work, if met { "met" } else { "**not met**" });
     Some(format!(
-        "| {work} | {members} | {figure} | {ours:.0} | {name} {theirs:.0} | {ratio:.2} | {word} {bound:.2} | {verdict} |"
+        "| {work} | {members} | {figure} | {ours:.0} | {name} {theirs:.0} | {ratio:.2} | {rounds} | {word} {bound:.2} | {verdict} |"
     ))
 }
 
@@ -82,9 +84,9 @@ impl Rows<'_> {
     }
 }
 
-/// The median of the rounds' ratios: what one round has of the machine, another may not have.
-fn ratio(ours: &BTreeMap<u64, f64>, theirs: &BTreeMap<u64, f64>) -> Option<f64> {
-    median(ours.iter().filter_map(|(round, ours)| Some(ours / theirs.get(round)?)).collect())
+/// Of each round that both have: what one round has of the machine, another may not have.
+fn ratios(ours: &BTreeMap<u64, f64>, theirs: &BTreeMap<u64, f64>) -> Vec<f64> {
+    ours.iter().filter_map(|(round, ours)| Some(ours / theirs.get(round)?)).collect()
 }
 
 /// The upper one of two.
@@ -111,7 +113,7 @@ mod tests {
             })
             .collect();
         let table = table(&rows[..8]);
-        let line = "| put-64 | 3 | server CPU, us | 45 | etcd-3.5.1 1000 | 0.30 | at most 0.33 | met |";
+        let line = "| put-64 | 3 | server CPU, us | 45 | etcd-3.5.1 1000 | 0.30 | 2 | at most 0.33 | met |";
         assert_eq!(table.lines().skip(2).collect::<Vec<_>>(), [line]);
     }
 }

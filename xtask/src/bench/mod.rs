@@ -4,6 +4,7 @@
 mod growth;
 mod judge;
 mod peers;
+mod rounds;
 mod scenes;
 mod works;
 
@@ -22,14 +23,15 @@ use serde_json::Value;
 
 use crate::{servers::Servers, shipped, tools};
 use peers::Peer;
+use rounds::Round;
 use works::Work;
 
 /// The folder of the binaries that are measured, and measure.
 static BUILT: OnceLock<PathBuf> = OnceLock::new();
 /// More than this part of the machine's processors taken by others, in percent, and a measurement does not count.
 const FOREIGN_PERCENT: f64 = 5.0;
-/// How often one is repeated for that.
-const TRIES: usize = 5;
+/// How often one is tried at once. Who disturbs longer mostly does so for minutes, and the round is made up for later.
+const TRIES: usize = 2;
 /// Pause before the next try.
 const PAUSE: Duration = Duration::from_secs(2);
 
@@ -61,8 +63,7 @@ pub struct Bench {
     /// Only these servers, with commas: metastore, etcd-3.7.3, etcd-3.5.1, bare, group-commit.
     #[arg(long, value_delimiter = ',')]
     server: Vec<String>,
-    /// The store as `cargo build --release` makes it: built in a quarter of the time, and some percent slower than what is
-    /// shipped.
+    /// The store as `cargo build --release` makes it: built once, where what is shipped is built twice.
     #[arg(long)]
     untrained: bool,
     /// Where the results go.
@@ -96,20 +97,22 @@ pub fn run(bench: &Bench) -> anyhow::Result<()> {
         return grow(bench, &peers, &out);
     }
     let mut results = Results { rows: Vec::new(), file: File::create(out.join("results.jsonl"))? };
-    for round in 1..=bench.rounds {
-        for members in &bench.members {
-            for work in &works {
-                eprintln!("round {round} of {}: {} with {members}", bench.rounds, work.name());
-                // One right after the other: a shared machine may be half as fast a minute later.
-                for peer in peers.iter().filter(|peer| peer.can_have(*members) && peer.does(work)) {
-                    let servers = peer.start(*members, &out.join("data"))?;
-                    if let Some(row) = measure(bench, &servers, work)? {
-                        results.add(round, peer, *members, work, row)?;
-                    }
-                }
-            }
+    let cases: Vec<_> =
+        bench.members.iter().flat_map(|members| works.iter().map(|work| (*members, work))).collect();
+    rounds::make(&cases, bench.rounds, |&(members, work), round| {
+        eprintln!("round {round} of {}: {} with {members}", bench.rounds, work.name());
+        let mut rows = Vec::new();
+        // One right after the other: a shared machine may be half as fast a minute later.
+        for peer in peers.iter().filter(|peer| peer.can_have(members) && peer.does(work)) {
+            let servers = peer.start(members, &out.join("data"))?;
+            let Some(row) = measure(bench, &servers, work)? else { return Ok(Round::Disturbed) };
+            rows.push((peer, row));
         }
-    }
+        for (peer, row) in rows {
+            results.add(round, peer, members, work, row)?;
+        }
+        Ok(Round::Quiet)
+    })?;
     fs::remove_dir_all(out.join("data"))?;
     let table = judge::table(&results.rows);
     fs::write(out.join("table.md"), &table)?;
@@ -188,9 +191,9 @@ fn measure(bench: &Bench, servers: &Servers, work: &Work) -> anyhow::Result<Opti
         if foreign < FOREIGN_PERCENT {
             return Ok(Some(row));
         }
-        eprintln!("{}: others had {foreign:.0} % of the machine; once more", work.name());
+        eprintln!("{}: others had {foreign:.0} % of the machine", work.name());
         std::thread::sleep(PAUSE);
     }
-    eprintln!("{}: left out, the machine is never quiet", work.name());
+    eprintln!("{}: this round does not count", work.name());
     Ok(None)
 }
