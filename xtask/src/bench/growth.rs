@@ -6,7 +6,13 @@ use std::{fmt::Write as _, path::Path, thread::sleep, time::Duration};
 use anyhow::Context as _;
 use serde_json::{Value, json};
 
-use super::{judge::median, load, peers::Peer};
+use super::{
+    judge::median,
+    load,
+    peers::Peer,
+    quiet_load,
+    rounds::{self, Round},
+};
 use crate::servers::Servers;
 
 /// A cost must not rise by more than this on the way from few to many.
@@ -106,11 +112,13 @@ fn rise(costs: &[f64]) -> f64 {
 fn cpu_us(servers: &Servers, measure: &Measure<'_>, work: &str, flags: &[&str]) -> anyhow::Result<f64> {
     let seconds = measure.seconds.to_string();
     let mut costs = Vec::new();
-    for _ in 0..measure.rounds.max(1) {
-        let row = load(servers, work, &[&["--seconds", &seconds], flags].concat())?;
+    rounds::make(&[work], measure.rounds.max(1), |work, _| {
+        let flags = [&["--seconds", &seconds], flags].concat();
+        let Some(row) = quiet_load(servers, work, &flags)? else { return Ok(Round::Disturbed) };
         costs.push(row["cpu_us"].as_f64().context("load tells no cost")?);
-    }
-    median(costs).context("nothing was measured")
+        Ok(Round::Quiet)
+    })?;
+    median(costs).context("the machine was never quiet")
 }
 
 fn put_among_keys(peer: &Peer, keys: u32, measure: &Measure<'_>) -> anyhow::Result<f64> {

@@ -3,6 +3,7 @@
 
 mod growth;
 mod judge;
+mod others;
 mod peers;
 mod rounds;
 mod scenes;
@@ -101,11 +102,13 @@ pub fn run(bench: &Bench) -> anyhow::Result<()> {
         bench.members.iter().flat_map(|members| works.iter().map(|work| (*members, work))).collect();
     rounds::make(&cases, bench.rounds, |&(members, work), round| {
         eprintln!("round {round} of {}: {} with {members}", bench.rounds, work.name());
+        let (clients, seconds) = (work.clients.to_string(), bench.seconds.to_string());
+        let flags = ["--clients", &clients, "--seconds", &seconds];
         let mut rows = Vec::new();
         // One right after the other: a shared machine may be half as fast a minute later.
         for peer in peers.iter().filter(|peer| peer.can_have(members) && peer.does(work)) {
             let servers = peer.start(members, &out.join("data"))?;
-            let Some(row) = measure(bench, &servers, work)? else { return Ok(Round::Disturbed) };
+            let Some(row) = quiet_load(&servers, work.kind, &flags)? else { return Ok(Round::Disturbed) };
             rows.push((peer, row));
         }
         for (peer, row) in rows {
@@ -183,17 +186,16 @@ fn load(servers: &Servers, work: &str, flags: &[&str]) -> anyhow::Result<Value> 
 }
 
 /// One measurement on a machine that was quiet meanwhile; none if it never is.
-fn measure(bench: &Bench, servers: &Servers, work: &Work) -> anyhow::Result<Option<Value>> {
+fn quiet_load(servers: &Servers, work: &str, flags: &[&str]) -> anyhow::Result<Option<Value>> {
     for _ in 0..TRIES {
-        let (clients, seconds) = (work.clients.to_string(), bench.seconds.to_string());
-        let row = load(servers, work.kind, &["--clients", &clients, "--seconds", &seconds])?;
+        let row = load(servers, work, flags)?;
         let foreign = row["foreign_percent"].as_f64().context("load does not say what others had")?;
         if foreign < FOREIGN_PERCENT {
             return Ok(Some(row));
         }
-        eprintln!("{}: others had {foreign:.0} % of the machine", work.name());
+        eprintln!("{work}: others had {foreign:.0} % of the machine");
         std::thread::sleep(PAUSE);
     }
-    eprintln!("{}: this round does not count", work.name());
+    eprintln!("{work}: this round does not count");
     Ok(None)
 }

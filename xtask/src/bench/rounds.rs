@@ -29,7 +29,7 @@ pub fn make<C>(
     let short = quiet.iter().filter(|quiet| **quiet < wanted).count();
     if short > 0 {
         eprintln!(
-            "{short} of the works had fewer than {wanted} quiet rounds: repeat it on a quieter machine"
+            "{short} of the measurements had fewer than {wanted} quiet rounds: repeat it on a quieter machine"
         );
     }
     Ok(())

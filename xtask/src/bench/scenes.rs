@@ -6,7 +6,13 @@ use std::{fmt::Write as _, path::Path, thread::sleep, time::Duration};
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
-use super::{judge::median, load, peers::Peer};
+use super::{
+    FOREIGN_PERCENT,
+    judge::median,
+    load, others,
+    peers::Peer,
+    rounds::{self, Round},
+};
 use crate::servers::Servers;
 
 const KEYS: &str = "1000000";
@@ -62,22 +68,26 @@ const FIGURES: [(&str, Wanted); 17] = [
     ("the same compacted, idle for 30 s, MiB", OfEtcd(1.0 / 3.0)),
 ];
 
-/// Goes through all scenes with every server that has keys, so many times; a Markdown table of the medians.
-pub fn run(peers: &[Peer], rounds: usize, dir: &Path) -> anyhow::Result<String> {
-    let mut measured: Vec<_> =
-        peers.iter().filter(|peer| peer.can_have(3)).map(|peer| (peer, Vec::new())).collect();
-    for round in 1..=rounds {
-        let mut rewrites = 0;
-        for (peer, of_peer) in &mut measured {
-            eprintln!("round {round} of {rounds}: {}", peer.name);
-            let figures = all(peer, dir, &mut rewrites).context(peer.name)?;
-            // What follows may fail.
-            eprintln!("{figures:.1?}");
-            of_peer.push(figures);
+/// Goes through all scenes with every server that has keys, for so many quiet rounds; a Markdown table of the medians.
+pub fn run(peers: &[Peer], wanted: usize, dir: &Path) -> anyhow::Result<String> {
+    let peers: Vec<_> = peers.iter().filter(|peer| peer.can_have(3)).enumerate().collect();
+    let mut measured = vec![Vec::new(); peers.len()];
+    let mut rewrites = 0;
+    rounds::make(&peers, wanted, |&(place, peer), round| {
+        eprintln!("round {round} of {wanted}: {}", peer.name);
+        let (figures, foreign) = others::during(|| all(peer, dir, &mut rewrites).context(peer.name))?;
+        // What follows may fail.
+        eprintln!("{figures:.1?}; others had {foreign:.1} % of the machine");
+        if foreign >= FOREIGN_PERCENT {
+            return Ok(Round::Disturbed);
         }
-    }
-    let columns: Vec<_> = measured.iter().map(|(peer, rounds)| (peer.name, medians(rounds))).collect();
-    Ok(table(&columns))
+        measured[place].push(figures);
+        Ok(Round::Quiet)
+    })?;
+    let quiet = peers.iter().zip(&measured).filter(|(_, rounds)| !rounds.is_empty());
+    let (columns, counts): (Vec<_>, Vec<_>) =
+        quiet.map(|((_, peer), rounds)| ((peer.name, medians(rounds)), rounds.len().to_string())).unzip();
+    Ok(format!("{}| quiet rounds | {} |  |  |\n", table(&columns), counts.join(" | ")))
 }
 
 fn medians(rounds: &[Vec<f64>]) -> Vec<f64> {
@@ -91,6 +101,7 @@ fn all(peer: &Peer, dir: &Path, rewrites: &mut u32) -> anyhow::Result<Vec<f64>> 
     let mut servers = peer.start(1, dir)?;
     figures.extend(large(&mut servers)?);
     if peer.name == "metastore" {
+        *rewrites = 0;
         while !servers.writes_checkpoint() {
             ensure!(*rewrites < MOST_REWRITES, "no checkpoint after {rewrites} times {REWRITTEN} puts");
             load(&servers, "fill", &["--keys", REWRITTEN])?;
