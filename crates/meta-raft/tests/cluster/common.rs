@@ -11,6 +11,7 @@ use meta_raft::{
 };
 use meta_raft::{CheckpointKind, Listener, Net};
 use meta_store::{MemDisk, RealDisk, WalOptions};
+use meta_types::limits::FEATURE_LEVEL;
 use meta_types::seams::{Clock, Rng};
 use meta_types::{Command, Outcome, PutRequest, RangeRequest};
 use tempfile::TempDir;
@@ -267,6 +268,17 @@ pub async fn wait_for(handle: &RaftHandle, wanted: impl Fn(&RaftStatus) -> bool)
         Ok(found) => found.expect("it runs").clone(),
         Err(_) => panic!("not in time: {:?}", handle.status().borrow()),
     }
+}
+
+/// Waits until a replica's state has the cluster's description, which a leader writes some time after it began to serve.
+pub async fn described(handle: &RaftHandle) {
+    let mut applied = handle.applied();
+    let described = async {
+        while handle.core().read().cluster().is_none_or(|cluster| cluster.feature_level < FEATURE_LEVEL) {
+            applied.changed().await.expect("the replica runs");
+        }
+    };
+    tokio::time::timeout(SOON, described).await.expect("the cluster is described in the state");
 }
 
 /// A put.

@@ -29,13 +29,7 @@ async fn three_form_one_cluster_and_each_takes_writes() {
             .all(|m| m.voter && m.member.client_addr == format!("client-of-{}", m.member.name))
     );
     same_state(&cluster).await;
-    let mut applied = cluster.at(2).applied();
-    let described = async {
-        while cluster.at(2).core().read().cluster().is_none() {
-            applied.changed().await.expect("the replica runs");
-        }
-    };
-    tokio::time::timeout(SOON, described).await.expect("the cluster is described in the state");
+    described(cluster.at(2)).await;
     let info = cluster.at(2).core().read().cluster().cloned().unwrap();
     assert_eq!(
         (info.cluster_id, &info.name[..], info.feature_level),

@@ -5,10 +5,23 @@ use meta_types::AlarmKind;
 
 use crate::common::*;
 
+/// Three replicas that have applied what they write by themselves at a start. One that lost the cluster's description
+/// would not compare itself, and one that lost a proposer's registration would refuse its alarm.
+async fn settled_cluster() -> Cluster {
+    let cluster = Cluster::start(3, |_| {}).await;
+    for i in 0..3 {
+        described(cluster.at(i)).await;
+        write(cluster.at(i), "k", "v").await;
+    }
+    same_state(&cluster).await;
+    cluster
+}
+
 /// Lets a replica take an entry for applied: what was in it is missing from its state, and nothing else shows it.
 async fn lose_an_entry(cluster: &Cluster, i: usize) {
-    let key = format!("lost by {i}");
-    for _ in 0..10 {
+    for attempt in 0..10 {
+        // The key of an attempt that missed is in the state.
+        let key = format!("lost by {i} in attempt {attempt}");
         {
             let core = cluster.at(i).core();
             let mut core = core.write();
@@ -16,7 +29,7 @@ async fn lose_an_entry(cluster: &Cluster, i: usize) {
             core.skip(EntryPosition { index: applied.index + 1, term: applied.term });
         }
         write(cluster.at(0), &key, "v").await;
-        // The next entry may have been a new leader's, which has nothing in it.
+        // The next entry may have been another: a new leader's, or one that this replica had yet to apply.
         if read(cluster.at(i), &key).await.is_none() {
             return;
         }
@@ -26,9 +39,7 @@ async fn lose_an_entry(cluster: &Cluster, i: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn one_that_differs_leaves_and_comes_back_healed() {
-    let mut cluster = Cluster::start(3, |_| {}).await;
-    write(cluster.at(0), "k", "v").await;
-    same_state(&cluster).await;
+    let mut cluster = settled_cluster().await;
     lose_an_entry(&cluster, 1).await;
     for i in 0..200 {
         write(cluster.at(0), &format!("k{i}"), "v").await;
@@ -46,9 +57,7 @@ async fn one_that_differs_leaves_and_comes_back_healed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn without_a_majority_everything_stops() {
-    let mut cluster = Cluster::start(3, |_| {}).await;
-    write(cluster.at(0), "k", "v").await;
-    same_state(&cluster).await;
+    let mut cluster = settled_cluster().await;
     // Each of the two misses another entry.
     lose_an_entry(&cluster, 1).await;
     lose_an_entry(&cluster, 2).await;
