@@ -2,8 +2,8 @@
 //
 //	outage --endpoints HOST:PORT,... --kill-cmd COMMAND [--rounds 10]
 //
-// A writer at each member, 200 ms a try as in etcd's robustness suite. COMMAND kills the member at $TARGET and starts it
-// again. One line a round: the longest pause of each survivor, and how long the killed member's clients waited.
+// A writer at each member and one that knows them all, 200 ms a try as in etcd's robustness suite. COMMAND kills the member
+// at $TARGET and starts it again. One line a round: the longest pause of each writer.
 package main
 
 import (
@@ -35,15 +35,10 @@ func main() {
 	members := strings.Split(*endpoints, ",")
 	clients := make([]*clientv3.Client, len(members))
 	for i, member := range members {
-		client, err := clientv3.New(clientv3.Config{
-			Endpoints: []string{member}, DialTimeout: 5 * time.Second, Logger: zap.NewNop(),
-		})
-		if err != nil {
-			log.Fatal(err)
-		}
-		clients[i] = client
+		clients[i] = connect(member)
 	}
-	var pauses []time.Duration
+	ofAll := connect(members...)
+	var pauses, pausesOfAll []time.Duration
 	for round := range *rounds {
 		leader := leader(members, clients)
 		ctx, cancel := context.WithCancel(context.Background())
@@ -52,6 +47,8 @@ func main() {
 			results[i] = make(chan time.Duration, 1)
 			go func() { results[i] <- longestPause(ctx, client, fmt.Sprintf("outage/%d", i)) }()
 		}
+		resultOfAll := make(chan time.Duration, 1)
+		go func() { resultOfAll <- longestPause(ctx, ofAll, "outage/all") }()
 		time.Sleep(time.Second)
 		command := exec.Command("sh", "-c", *kill)
 		command.Env = append(os.Environ(), "TARGET="+members[leader])
@@ -70,10 +67,25 @@ func main() {
 			fmt.Printf("  survivor %d ms", pause.Milliseconds())
 			pauses = append(pauses, pause)
 		}
-		fmt.Println()
+		pause := <-resultOfAll
+		fmt.Printf("  client of all %d ms\n", pause.Milliseconds())
+		pausesOfAll = append(pausesOfAll, pause)
 	}
+	summarize("client of all", pausesOfAll)
+	summarize("survivors", pauses)
+}
+
+func connect(members ...string) *clientv3.Client {
+	client, err := clientv3.New(clientv3.Config{Endpoints: members, DialTimeout: 5 * time.Second, Logger: zap.NewNop()})
+	if err != nil {
+		log.Fatal(err)
+	}
+	return client
+}
+
+func summarize(who string, pauses []time.Duration) {
 	slices.Sort(pauses)
-	fmt.Printf("survivors: median %d ms, longest %d ms\n", pauses[len(pauses)/2].Milliseconds(), pauses[len(pauses)-1].Milliseconds())
+	fmt.Printf("%s: median %d ms, longest %d ms\n", who, pauses[len(pauses)/2].Milliseconds(), pauses[len(pauses)-1].Milliseconds())
 }
 
 // leader waits until a member says that it leads.
