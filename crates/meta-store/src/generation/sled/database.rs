@@ -12,6 +12,9 @@ use crate::generation::stream::BlockSource;
 const LEAF_KEYS: u64 = 17;
 /// sled's own cache; nothing is read twice.
 const SLED_CACHE_BYTES: u64 = 16 << 20;
+/// How often a reader asks for each block. sled's cache has 256 parts, and each forgets only after 64 looks at its leaves,
+/// whatever its size: an iterator, which looks at a leaf once, keeps 1.8 GiB. So many looks make 64 a leaf.
+const LOOKS: u64 = 64 / (LEAF_KEYS - 1);
 /// The file that has everything, and that sled locks.
 pub(super) const DATA: &str = "db";
 
@@ -100,7 +103,9 @@ impl Drop for BlockWriter {
 
 /// The blocks of a database, in order.
 pub(super) struct SledBlocks {
-    open: Option<(sled::Iter, sled::Db)>,
+    db: Option<sled::Db>,
+    /// The number of the next block.
+    next: u64,
     path: PathBuf,
     /// The directory that goes away with this reader, if it has one of its own.
     _copy: Option<Scratch>,
@@ -110,24 +115,25 @@ impl SledBlocks {
     pub fn open(database: &Path, copy: Option<Scratch>) -> Result<Self, GenerationError> {
         guarded(database, || {
             let db = config(database).open()?;
-            Ok(Self { open: Some((db.iter(), db)), path: database.to_owned(), _copy: copy })
+            Ok(Self { db: Some(db), next: 0, path: database.to_owned(), _copy: copy })
         })
     }
 }
 
 impl BlockSource for SledBlocks {
     fn next_block(&mut self) -> Option<Result<Vec<u8>, GenerationError>> {
-        // Numbers need no check here: a block's checksum covers its number, and the decoder counts.
-        let (iter, _) = self.open.as_mut()?;
-        let next = guarded(&self.path, || iter.next().transpose());
-        next.map(|pair| pair.map(|(_, block)| block.to_vec())).transpose()
+        // A block that is missing ends them, which the decoder notices: it counts.
+        let (db, key) = (self.db.as_ref()?, self.next.to_be_bytes());
+        self.next += 1;
+        let found = guarded(&self.path, || (0..LOOKS).try_fold(None, |_, _| db.get(key)));
+        found.map(|block| block.map(|block| block.to_vec())).transpose()
     }
 }
 
 impl Drop for SledBlocks {
     fn drop(&mut self) {
-        let open = self.open.take();
+        let db = self.db.take();
         // A panic while closing it says nothing about the generation.
-        let _ = catch_unwind(AssertUnwindSafe(move || drop(open)));
+        let _ = catch_unwind(AssertUnwindSafe(move || drop(db)));
     }
 }
