@@ -88,10 +88,7 @@ pub fn run(bench: &Bench) -> anyhow::Result<()> {
     let out = tools::root().join(&bench.out);
     fs::create_dir_all(&out)?;
     if bench.scenes {
-        let table = scenes::run(&peers, bench.rounds, &out.join("data"))?;
-        fs::remove_dir_all(out.join("data"))?;
-        fs::write(out.join("scenes.md"), &table)?;
-        println!("{table}");
+        println!("{}", scenes::run(&peers, bench.rounds, &out)?);
         return Ok(());
     }
     if bench.growth {

@@ -1,10 +1,17 @@
 //! Moments in which stores are known to hurt: a million keys, a start with a long log, thousands of watchers, and what a
 //! member does for itself while clients write.
 
-use std::{fmt::Write as _, path::Path, thread::sleep, time::Duration};
+use std::{
+    fmt::Write as _,
+    fs::{self, File},
+    io::Write as _,
+    path::Path,
+    thread::sleep,
+    time::Duration,
+};
 
 use anyhow::{Context as _, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{
     FOREIGN_PERCENT,
@@ -69,25 +76,40 @@ const FIGURES: [(&str, Wanted); 17] = [
 ];
 
 /// Goes through all scenes with every server that has keys, for so many quiet rounds; a Markdown table of the medians.
-pub fn run(peers: &[Peer], wanted: usize, dir: &Path) -> anyhow::Result<String> {
+/// That takes more than an hour, so `scenes.jsonl` and `scenes.md` in `out` are written after each round.
+pub fn run(peers: &[Peer], wanted: usize, out: &Path) -> anyhow::Result<String> {
     let peers: Vec<_> = peers.iter().filter(|peer| peer.can_have(3)).enumerate().collect();
-    let mut measured = vec![Vec::new(); peers.len()];
+    let mut measured: Vec<_> = peers.iter().map(|(_, peer)| (peer.name, Vec::new())).collect();
+    let (dir, mut rows) = (out.join("data"), File::create(out.join("scenes.jsonl"))?);
     let mut rewrites = 0;
     rounds::make(&peers, wanted, |&(place, peer), round| {
         eprintln!("round {round} of {wanted}: {}", peer.name);
-        let (figures, foreign) = others::during(|| all(peer, dir, &mut rewrites).context(peer.name))?;
-        // What follows may fail.
-        eprintln!("{figures:.1?}; others had {foreign:.1} % of the machine");
+        let (figures, foreign) = others::during(|| all(peer, &dir, &mut rewrites).context(peer.name))?;
+        fs::remove_dir_all(&dir)?;
+        writeln!(rows, "{}", row(peer.name, round, &figures, foreign))?;
         if foreign >= FOREIGN_PERCENT {
+            eprintln!("others had {foreign:.0} % of the machine: this round does not count");
             return Ok(Round::Disturbed);
         }
-        measured[place].push(figures);
+        measured[place].1.push(figures);
+        fs::write(out.join("scenes.md"), summary(&measured))?;
         Ok(Round::Quiet)
     })?;
-    let quiet = peers.iter().zip(&measured).filter(|(_, rounds)| !rounds.is_empty());
+    Ok(summary(&measured))
+}
+
+/// One round of one server, quiet or not.
+fn row(server: &str, round: usize, figures: &[f64], foreign: f64) -> Value {
+    let named = FIGURES.iter().zip(figures).map(|((what, _), value)| json!({"what": what, "value": value}));
+    json!({"server": server, "round": round, "foreign_percent": foreign, "figures": named.collect::<Value>()})
+}
+
+/// The table of the servers that had a quiet round.
+fn summary(measured: &[(&str, Vec<Vec<f64>>)]) -> String {
+    let quiet = measured.iter().filter(|(_, rounds)| !rounds.is_empty());
     let (columns, counts): (Vec<_>, Vec<_>) =
-        quiet.map(|((_, peer), rounds)| ((peer.name, medians(rounds)), rounds.len().to_string())).unzip();
-    Ok(format!("{}| quiet rounds | {} |  |  |\n", table(&columns), counts.join(" | ")))
+        quiet.map(|(name, rounds)| ((*name, medians(rounds)), rounds.len().to_string())).unzip();
+    format!("{}| quiet rounds | {} |  |  |\n", table(&columns), counts.join(" | "))
 }
 
 fn medians(rounds: &[Vec<f64>]) -> Vec<f64> {
@@ -219,6 +241,14 @@ fn judged(wanted: &Wanted, columns: &[(&str, Vec<f64>)], number: usize) -> (Stri
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_table_has_medians_and_no_server_without_a_quiet_round() {
+        let rounds = [9.0, 1.0, 2.0].map(|value| vec![value; FIGURES.len()]).to_vec();
+        let table = summary(&[("metastore", rounds), ("etcd-3.7.3", Vec::new())]);
+        assert!(table.contains(&format!("| {NO_WATCHERS} | 2.0 |  |  |\n")), "{table}");
+        assert!(table.ends_with("| quiet rounds | 3 |  |  |\n"), "{table}");
+    }
 
     #[test]
     fn figures_are_judged_by_the_better_etcd_or_by_ones_own() {
