@@ -172,14 +172,22 @@ fn built(name: &str) -> anyhow::Result<Command> {
 
 /// Runs the load generator; what it measured. An error if anything failed.
 fn load(servers: &Servers, work: &str, flags: &[&str]) -> anyhow::Result<Value> {
-    let mut load = built("load")?;
-    load.args([work, "--endpoints", &servers.addresses.join(","), "--pids", &servers.pids().join(",")])
-        .args(flags);
-    let row: Value = serde_json::from_str(&tools::output(&mut load)?).context("what load printed")?;
-    if row["errors"].as_object().is_some_and(|errors| !errors.is_empty()) {
+    let row = load_that_may_fail(servers, work, flags)?;
+    if has_failures(&row) {
         bail!("{work}: {}", row["errors"]);
     }
     Ok(row)
+}
+
+fn load_that_may_fail(servers: &Servers, work: &str, flags: &[&str]) -> anyhow::Result<Value> {
+    let mut load = built("load")?;
+    load.args([work, "--endpoints", &servers.addresses.join(","), "--pids", &servers.pids().join(",")])
+        .args(flags);
+    serde_json::from_str(&tools::output(&mut load)?).context("what load printed")
+}
+
+fn has_failures(row: &Value) -> bool {
+    row["errors"].as_object().is_some_and(|errors| !errors.is_empty())
 }
 
 /// One measurement on a machine that was quiet meanwhile; none if it never is.

@@ -14,14 +14,15 @@ use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
 use super::{
-    FOREIGN_PERCENT,
+    FOREIGN_PERCENT, has_failures,
     judge::median,
-    load, others,
+    load, load_that_may_fail, others,
     peers::Peer,
     rounds::{self, Round},
 };
 use crate::servers::Servers;
 
+const OURS: &str = "metastore";
 const KEYS: &str = "1000000";
 const WATCHERS: &str = "4000";
 /// How long a server may put itself in order after a load.
@@ -41,6 +42,27 @@ enum Wanted {
 
 use Wanted::{Below, Nothing, OfEtcd, Times};
 
+/// How much a round measures. Most bounds do not depend on an etcd: to show what it does there, once is enough.
+#[derive(Clone, Copy)]
+enum Extent {
+    All,
+    /// What is compared with an etcd, and all that changes the state on the way there.
+    Compared,
+}
+
+impl Extent {
+    /// What is spared is NaN.
+    fn unless_spared<const N: usize>(
+        self,
+        measure: impl FnOnce() -> anyhow::Result<[f64; N]>,
+    ) -> anyhow::Result<[f64; N]> {
+        match self {
+            Self::All => measure(),
+            Self::Compared => Ok([f64::NAN; N]),
+        }
+    }
+}
+
 /// Puts that leave the server time for something else.
 const PACED: [&str; 4] = ["--rate", "200", "--clients", "8"];
 /// A million puts.
@@ -50,6 +72,8 @@ const REWRITTEN: &str = "50000";
 const MOST_REWRITES: u32 = 60;
 /// Puts over which the bytes written are counted: enough for three checkpoints.
 const LONG_RUN: f64 = 1e6;
+/// The same for an etcd, which writes its state ten times a second: a put takes as much in a short run as in a long one.
+const SHORT_RUN: f64 = 1e5;
 
 const NO_WATCHERS: &str = "put p50 at 10 a second, ms";
 const IDLE_P99: &str = "put p99 with 1 M keys, ms";
@@ -70,7 +94,7 @@ const FIGURES: [(&str, Wanted); 17] = [
     ("SIGKILL, start to the first linearizable read, ms", OfEtcd(0.5)),
     ("the same with the log at its longest, ms", OfEtcd(0.5)),
     ("put p99 right after, while a checkpoint is written, ms", Times(2.0, IDLE_P99)),
-    ("bytes written a put over 1 M, checkpoints included", OfEtcd(0.5)),
+    ("bytes written a put, checkpoints included", OfEtcd(0.5)),
     ("memory of three with 1 M puts over 10,000 keys, MiB", Nothing),
     ("the same compacted, idle for 30 s, MiB", OfEtcd(1.0 / 3.0)),
 ];
@@ -84,7 +108,14 @@ pub fn run(peers: &[Peer], wanted: usize, out: &Path) -> anyhow::Result<String> 
     let mut rewrites = 0;
     rounds::make(&peers, wanted, |&(place, peer), round| {
         eprintln!("round {round} of {wanted}: {}", peer.name);
-        let (figures, foreign) = others::during(|| all(peer, &dir, &mut rewrites).context(peer.name))?;
+        let (figures, foreign) = match others::during(|| all(peer, round, &dir, &mut rewrites)) {
+            Ok(found) => found,
+            Err(error) if peer.name == OURS => return Err(error.context(OURS)),
+            Err(error) => {
+                eprintln!("{error:#}: this round does not count");
+                return Ok(Round::Disturbed);
+            }
+        };
         fs::remove_dir_all(&dir)?;
         writeln!(rows, "{}", row(peer.name, round, &figures, foreign))?;
         if foreign >= FOREIGN_PERCENT {
@@ -113,16 +144,20 @@ fn summary(measured: &[(&str, Vec<Vec<f64>>)]) -> String {
 }
 
 fn medians(rounds: &[Vec<f64>]) -> Vec<f64> {
-    let of = |number| median(rounds.iter().map(|figures| figures[number]).collect()).unwrap_or(f64::NAN);
+    let of = |number: usize| {
+        let measured = rounds.iter().map(|figures| figures[number]).filter(|figure| !figure.is_nan());
+        median(measured.collect()).unwrap_or(f64::NAN)
+    };
     (0..FIGURES.len()).map(of).collect()
 }
 
 /// The figures of one server. `rewrites` is what took this store's log to its longest; those after it are written as much.
-fn all(peer: &Peer, dir: &Path, rewrites: &mut u32) -> anyhow::Result<Vec<f64>> {
-    let mut figures = empty(peer.start(1, dir)?)?;
+fn all(peer: &Peer, round: usize, dir: &Path, rewrites: &mut u32) -> anyhow::Result<Vec<f64>> {
+    let extent = if peer.name == OURS || round == 1 { Extent::All } else { Extent::Compared };
+    let mut figures = Vec::from(extent.unless_spared(|| empty(peer.start(1, dir)?))?);
     let mut servers = peer.start(1, dir)?;
-    figures.extend(large(&mut servers)?);
-    if peer.name == "metastore" {
+    figures.extend(large(&mut servers, extent)?);
+    if peer.name == OURS {
         *rewrites = 0;
         while !servers.writes_checkpoint() {
             ensure!(*rewrites < MOST_REWRITES, "no checkpoint after {rewrites} times {REWRITTEN} puts");
@@ -133,34 +168,32 @@ fn all(peer: &Peer, dir: &Path, rewrites: &mut u32) -> anyhow::Result<Vec<f64>> 
         load(&servers, "fill", &["--keys", REWRITTEN, "--versions", &rewrites.to_string()])?;
     }
     figures.extend(longest_log(servers)?);
-    figures.push(bytes_written(peer.start(1, dir)?)?);
+    figures.push(bytes_written(peer.start(1, dir)?, if peer.name == OURS { LONG_RUN } else { SHORT_RUN })?);
     figures.extend(few_keys(peer.start(3, dir)?)?);
     Ok(figures)
 }
 
 /// Watchers and leases.
-fn empty(servers: Servers) -> anyhow::Result<Vec<f64>> {
+fn empty(servers: Servers) -> anyhow::Result<[f64; 4]> {
     let few = load(&servers, "put", &["--rate", "10", "--clients", "4"])?;
     let watched = load(&servers, "watch", &["--rate", "10", "--clients", WATCHERS, "--connections", "16"])?;
-    let ending = [&PACED[..], &["--seconds", "120", "--beside", "expire"]].concat();
-    let ending = load(&servers, "put", &ending)?;
+    let ending = beside(&servers, "expire", &[])?;
     let late = ending["beside_ms"].as_f64().context("load tells no delay")?;
-    Ok(vec![ms(&few, "p50_us")?, ms(&watched, "put_p50_us")?, late, ms(&ending, "p99_us")?])
+    Ok([ms(&few, "p50_us")?, ms(&watched, "put_p50_us")?, late, p99(&ending)?])
 }
 
 /// A million keys.
-fn large(servers: &mut Servers) -> anyhow::Result<Vec<f64>> {
+fn large(servers: &mut Servers, extent: Extent) -> anyhow::Result<Vec<f64>> {
     load(servers, "fill", &["--keys", KEYS])?;
-    sleep(IDLE);
-    let paced = [&PACED[..], &["--keys", KEYS, "--seconds"]].concat();
-    let idle = load(servers, "put", &[&paced[..], &["10"]].concat())?;
-    let mut figures = vec![memory(&idle)?, ms(&idle, "p99_us")?];
-    for beside in ["snapshot", "read", "compact", "defragment"] {
-        let row = load(servers, "put", &[&paced[..], &["120", "--beside", beside]].concat())?;
-        figures.push(ms(&row, "p99_us")?);
-    }
+    let mut figures = vec![idle_memory(servers)?];
+    let during = |chore| p99(&beside(servers, chore, &["--keys", KEYS])?);
+    figures.extend(extent.unless_spared(|| {
+        let idle = load(servers, "put", &[&PACED[..], &["--keys", KEYS, "--seconds", "10"]].concat())?;
+        Ok([p99(&idle)?, during("snapshot")?, during("read")?])
+    })?);
+    figures.extend([during("compact")?, during("defragment")?]);
     let first = ["--filled", "--keys", KEYS, "--limit", "1", "--clients", "1"];
-    figures.push(ms(&load(servers, "range", &first)?, "p50_us")?);
+    figures.extend(extent.unless_spared(|| Ok([ms(&load(servers, "range", &first)?, "p50_us")?]))?);
     figures.push(servers.kill_and_start()?.as_secs_f64() * 1e3);
     Ok(figures)
 }
@@ -172,10 +205,10 @@ fn longest_log(mut servers: Servers) -> anyhow::Result<[f64; 2]> {
     Ok([start.as_secs_f64() * 1e3, ms(&beside, "p99_us")?])
 }
 
-/// What the disk takes for a put of one of 64 clients in the long run.
-fn bytes_written(servers: Servers) -> anyhow::Result<f64> {
+/// What the disk takes for a put of one of 64 clients.
+fn bytes_written(servers: Servers, least_puts: f64) -> anyhow::Result<f64> {
     let (mut puts, mut bytes) = (0.0, 0.0);
-    while puts < LONG_RUN {
+    while puts < least_puts {
         let row = load(&servers, "put", &["--seconds", "20"])?;
         let more = row["operations"].as_f64().filter(|more| *more > 0.0).context("no put was answered")?;
         puts += more;
@@ -187,10 +220,28 @@ fn bytes_written(servers: Servers) -> anyhow::Result<f64> {
 /// Much history, and what is left when it is forgotten.
 fn few_keys(servers: Servers) -> anyhow::Result<Vec<f64>> {
     load(&servers, "fill", &FEW_KEYS)?;
-    let before = load(&servers, "put", &[&PACED[..], &["--seconds", "120", "--beside", "compact"]].concat())?;
+    let before = beside(&servers, "compact", &[])?;
+    Ok(vec![memory(&before)?, idle_memory(&servers)?])
+}
+
+/// What servers with keys have after they were left alone.
+fn idle_memory(servers: &Servers) -> anyhow::Result<f64> {
     sleep(IDLE);
-    let after = load(&servers, "get", &["--filled", "--rate", "1", "--clients", "1", "--seconds", "1"])?;
-    Ok(vec![memory(&before)?, memory(&after)?])
+    memory(&load(servers, "get", &["--filled", "--rate", "1", "--clients", "1", "--seconds", "1"])?)
+}
+
+/// Paced puts while the server does a chore. They may fail: an etcd that defragments lets them time out.
+fn beside(servers: &Servers, chore: &str, flags: &[&str]) -> anyhow::Result<Value> {
+    load_that_may_fail(
+        servers,
+        "put",
+        &[&PACED[..], &["--seconds", "120", "--beside", chore], flags].concat(),
+    )
+}
+
+/// Endless if a put failed: the times are only of those that were answered.
+fn p99(row: &Value) -> anyhow::Result<f64> {
+    if has_failures(row) { Ok(f64::INFINITY) } else { ms(row, "p99_us") }
 }
 
 fn memory(row: &Value) -> anyhow::Result<f64> {
@@ -217,7 +268,7 @@ fn table(columns: &[(&str, Vec<f64>)]) -> String {
 
 /// What is wanted, and whether this store is there; nothing if there is nobody to compare with.
 fn judged(wanted: &Wanted, columns: &[(&str, Vec<f64>)], number: usize) -> (String, &'static str) {
-    let ours = columns.iter().find(|(name, _)| *name == "metastore").map(|(_, figures)| figures);
+    let ours = columns.iter().find(|(name, _)| *name == OURS).map(|(_, figures)| figures);
     let etcds =
         columns.iter().filter(|(name, _)| name.starts_with("etcd")).map(|(_, figures)| figures[number]);
     let best = etcds.min_by(f64::total_cmp);
@@ -243,11 +294,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_has_medians_and_no_server_without_a_quiet_round() {
-        let rounds = [9.0, 1.0, 2.0].map(|value| vec![value; FIGURES.len()]).to_vec();
+    fn the_table_has_medians_of_what_was_measured_and_no_server_without_a_quiet_round() {
+        let rounds = [9.0, f64::NAN, f64::NAN, 1.0, 2.0].map(|value| vec![value; FIGURES.len()]).to_vec();
         let table = summary(&[("metastore", rounds), ("etcd-3.7.3", Vec::new())]);
         assert!(table.contains(&format!("| {NO_WATCHERS} | 2.0 |  |  |\n")), "{table}");
-        assert!(table.ends_with("| quiet rounds | 3 |  |  |\n"), "{table}");
+        assert!(table.ends_with("| quiet rounds | 5 |  |  |\n"), "{table}");
+    }
+
+    #[test]
+    fn puts_that_failed_make_no_p99_better() {
+        assert_eq!(p99(&json!({"p99_us": 1500, "errors": {}})).unwrap(), 1.5);
+        assert_eq!(p99(&json!({"p99_us": 1500, "errors": {"timed out": 8}})).unwrap(), f64::INFINITY);
     }
 
     #[test]
