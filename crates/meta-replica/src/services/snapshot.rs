@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt, stream};
 use meta_api::pb::etcdserverpb as pb;
 use meta_api::snapshot::{CHECKSUM_BYTES, Checksum, Summary, head, push_record};
@@ -37,10 +38,10 @@ pub(crate) fn stream(context: &Context) -> impl Stream<Item = Result<pb::Snapsho
         let remaining = (first.len() + CHECKSUM_BYTES) as u64 + records?;
         Ok::<_, Status>(Sending { workers, frozen, checksum: Checksum::default(), remaining, next: first })
     };
-    let message = move |(blob, remaining_bytes): (Vec<u8>, u64)| pb::SnapshotResponse {
+    let message = move |(blob, remaining_bytes): (Bytes, u64)| pb::SnapshotResponse {
         header,
         remaining_bytes,
-        blob: blob.into(),
+        blob,
         version: ETCD_VERSION.to_owned(),
     };
     stream::once(begin).map_ok(Sending::chunks).try_flatten().map_ok(message)
@@ -94,24 +95,25 @@ struct Sending {
 
 impl Sending {
     /// Every chunk, with the number of bytes after it.
-    fn chunks(self) -> impl Stream<Item = Result<(Vec<u8>, u64), Status>> {
+    fn chunks(self) -> impl Stream<Item = Result<(Bytes, u64), Status>> {
         stream::try_unfold(Some(self), |sending| async {
             let Some(mut sending) = sending else { return Ok(None) };
-            let chunk = std::mem::take(&mut sending.next);
+            let chunk = Bytes::from(std::mem::take(&mut sending.next));
             let remaining = sending.remaining.saturating_sub(chunk.len() as u64);
             sending.remaining = remaining;
-            let rest = if remaining == 0 { None } else { Some(sending.after(&chunk).await?) };
+            let rest = if remaining == 0 { None } else { Some(sending.after(chunk.clone()).await?) };
             Ok(Some(((chunk, remaining), rest)))
         })
     }
 
     /// Prepares what follows a chunk.
-    async fn after(self, chunk: &[u8]) -> Result<Self, Status> {
+    async fn after(self, chunk: Bytes) -> Result<Self, Status> {
         let Self { workers, mut frozen, mut checksum, remaining, .. } = self;
-        checksum.add(chunk);
-        let (frozen, next) = blocking(&*workers, move || {
+        let (frozen, checksum, next) = blocking(&*workers, move || {
+            // Not where clients are served: a processor without instructions for SHA-256 takes longer than for all the rest.
+            checksum.add(&chunk);
             let next = records(&mut frozen);
-            (frozen, next)
+            (frozen, checksum, next)
         })
         .await
         .map_err(|_| Status::internal("the snapshot was not finished"))?;
