@@ -10,7 +10,7 @@ use crate::generation::stream::BlockSource;
 
 /// Keys that a leaf of sled's tree has before it is split.
 const LEAF_KEYS: u64 = 17;
-/// sled's own cache; nothing is read twice.
+/// sled's own cache; no block is wanted again once the next one was.
 const SLED_CACHE_BYTES: u64 = 16 << 20;
 /// How often a reader asks for each block. sled's cache has 256 parts, and each forgets only after 64 looks at its leaves,
 /// whatever its size: an iterator, which looks at a leaf once, keeps 1.8 GiB. So many looks make 64 a leaf.
