@@ -9,6 +9,15 @@ pub enum Round {
     Quiet,
     /// Others had too much of the machine.
     Disturbed,
+    /// A server that ours is compared with did not get through it.
+    Failed,
+}
+
+/// How the rounds of one case went so far.
+#[derive(Clone, Copy, Default)]
+struct Tally {
+    quiet: usize,
+    failed: usize,
 }
 
 /// Measures the cases in turns until each has had `wanted` quiet rounds, which are numbered from 1.
@@ -17,22 +26,31 @@ pub fn make<C>(
     wanted: usize,
     mut measure: impl FnMut(&C, usize) -> anyhow::Result<Round>,
 ) -> anyhow::Result<()> {
-    let mut quiet = vec![0; cases.len()];
+    let mut tallies = vec![Tally::default(); cases.len()];
     for _ in 0..wanted.saturating_mul(PATIENCE) {
-        for (case, quiet) in cases.iter().zip(&mut quiet).filter(|(_, quiet)| **quiet < wanted) {
-            match measure(case, *quiet + 1)? {
-                Round::Quiet => *quiet += 1,
+        for (case, tally) in cases.iter().zip(&mut tallies).filter(|(_, tally)| tally.quiet < wanted) {
+            match measure(case, tally.quiet + 1)? {
+                Round::Quiet => tally.quiet += 1,
                 Round::Disturbed => {}
+                Round::Failed => tally.failed += 1,
             }
         }
     }
-    let short = quiet.iter().filter(|quiet| **quiet < wanted).count();
-    if short > 0 {
-        eprintln!(
-            "{short} of the measurements had fewer than {wanted} quiet rounds: repeat it on a quieter machine"
-        );
+    if let Some(shortfall) = shortfall(&tallies, wanted) {
+        eprintln!("{shortfall}");
     }
     Ok(())
+}
+
+/// Why some cases have too few rounds, and what to do; nothing if none has.
+fn shortfall(tallies: &[Tally], wanted: usize) -> Option<String> {
+    let short: Vec<_> = tallies.iter().filter(|tally| tally.quiet < wanted).collect();
+    let advice = match short.iter().map(|tally| tally.failed).sum::<usize>() {
+        0 => "repeat it on a quieter machine".to_owned(),
+        failed => format!("a server failed in {failed} of their rounds, see above"),
+    };
+    let count = short.len();
+    (count > 0).then(|| format!("{count} of the measurements had fewer than {wanted} quiet rounds: {advice}"))
 }
 
 #[cfg(test)]
@@ -53,6 +71,14 @@ mod tests {
     #[test]
     fn a_disturbed_round_is_made_up_for() {
         assert_eq!(tried(|number| number == 2), ["a1", "b1", "a2", "b1", "b2"]);
+    }
+
+    #[test]
+    fn the_machine_is_not_blamed_for_a_server_that_failed() {
+        let told = |quiet, failed| shortfall(&[Tally { quiet, failed }, Tally { quiet: 5, failed: 1 }], 5);
+        assert_eq!(told(5, 2), None);
+        assert!(told(4, 0).unwrap().ends_with("repeat it on a quieter machine"));
+        assert!(told(4, 16).unwrap().ends_with("a server failed in 16 of their rounds, see above"));
     }
 
     #[test]

@@ -112,8 +112,8 @@ pub fn run(peers: &[Peer], wanted: usize, out: &Path) -> anyhow::Result<String> 
             Ok(found) => found,
             Err(error) if peer.name == OURS => return Err(error.context(OURS)),
             Err(error) => {
-                eprintln!("{error:#}: this round does not count");
-                return Ok(Round::Disturbed);
+                eprintln!("{} failed, this round does not count: {error:#}", peer.name);
+                return Ok(Round::Failed);
             }
         };
         fs::remove_dir_all(&dir)?;
@@ -129,9 +129,12 @@ pub fn run(peers: &[Peer], wanted: usize, out: &Path) -> anyhow::Result<String> 
     Ok(summary(&measured))
 }
 
-/// One round of one server, quiet or not.
+/// One round of one server, quiet or not. What was spared is left out.
 fn row(server: &str, round: usize, figures: &[f64], foreign: f64) -> Value {
-    let named = FIGURES.iter().zip(figures).map(|((what, _), value)| json!({"what": what, "value": value}));
+    let measured = FIGURES.iter().zip(figures).filter(|(_, value)| !value.is_nan());
+    // JSON has no number for an endless p99: it becomes null.
+    let named = measured
+        .map(|((what, _), value)| json!({"what": what, "value": value, "puts_failed": value.is_infinite()}));
     json!({"server": server, "round": round, "foreign_percent": foreign, "figures": named.collect::<Value>()})
 }
 
@@ -220,7 +223,8 @@ fn bytes_written(servers: Servers, least_puts: f64) -> anyhow::Result<f64> {
 /// Much history, and what is left when it is forgotten.
 fn few_keys(servers: Servers) -> anyhow::Result<Vec<f64>> {
     load(&servers, "fill", &FEW_KEYS)?;
-    let before = beside(&servers, "compact", &[])?;
+    // No p99 is taken here that would tell of a put that failed, so none may.
+    let before = load(&servers, "put", &paced_beside("compact"))?;
     Ok(vec![memory(&before)?, idle_memory(&servers)?])
 }
 
@@ -232,11 +236,11 @@ fn idle_memory(servers: &Servers) -> anyhow::Result<f64> {
 
 /// Paced puts while the server does a chore. They may fail: an etcd that defragments lets them time out.
 fn beside(servers: &Servers, chore: &str, flags: &[&str]) -> anyhow::Result<Value> {
-    load_that_may_fail(
-        servers,
-        "put",
-        &[&PACED[..], &["--seconds", "120", "--beside", chore], flags].concat(),
-    )
+    load_that_may_fail(servers, "put", &[&paced_beside(chore), flags].concat())
+}
+
+fn paced_beside(chore: &str) -> Vec<&str> {
+    [&PACED[..], &["--seconds", "120", "--beside", chore]].concat()
 }
 
 /// Endless if a put failed: the times are only of those that were answered.
@@ -305,6 +309,16 @@ mod tests {
     fn puts_that_failed_make_no_p99_better() {
         assert_eq!(p99(&json!({"p99_us": 1500, "errors": {}})).unwrap(), 1.5);
         assert_eq!(p99(&json!({"p99_us": 1500, "errors": {"timed out": 8}})).unwrap(), f64::INFINITY);
+    }
+
+    #[test]
+    fn the_json_tells_what_was_spared_from_a_put_that_failed() {
+        let row = row("etcd-3.5.1", 2, &[1.5, f64::NAN, f64::INFINITY], 0.0);
+        let figures = json!([
+            {"what": FIGURES[0].0, "value": 1.5, "puts_failed": false},
+            {"what": FIGURES[2].0, "value": null, "puts_failed": true},
+        ]);
+        assert_eq!(row["figures"], figures);
     }
 
     #[test]
