@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt::Write as _};
 
 use serde_json::Value;
 
-use super::works::{Beside, WORKS, Wanted};
+use super::works::{Beside, WORKS, Wanted, Work};
 
 /// What a figure is called, and what its unit is.
 const FIGURES: [(&str, &str); 5] = [
@@ -30,6 +30,13 @@ pub fn table(rows: &[Value]) -> String {
         }
     }
     table
+}
+
+/// The table's line for a work that was asked for and had no quiet round: its bounds must not go unnoticed.
+pub fn missing(rows: &[Value], work: &Work, members: usize) -> Option<String> {
+    let name = work.name();
+    let is_measured = rows.iter().any(|row| row["work"] == *name && row["members"] == members);
+    (!is_measured).then(|| format!("| {name} | {members} | | | | | 0 | | **no quiet round** |\n"))
 }
 
 fn line(rows: &Rows<'_>, wanted: &Wanted) -> Option<String> {
@@ -100,6 +107,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_work_without_a_quiet_round_has_a_line_that_says_so() {
+        let work = &WORKS[0];
+        let rows = [json!({"work": work.name(), "members": 1})];
+        assert_eq!(missing(&rows, work, 1), None);
+        assert!(missing(&rows, work, 3).unwrap().ends_with("| 0 | | **no quiet round** |\n"));
+    }
 
     /// The machine is ten times slower in the second round.
     #[test]

@@ -114,7 +114,8 @@ pub fn run(bench: &Bench) -> anyhow::Result<()> {
         Ok(Round::Quiet)
     })?;
     fs::remove_dir_all(out.join("data"))?;
-    let table = judge::table(&results.rows);
+    let missing = cases.iter().filter_map(|(members, work)| judge::missing(&results.rows, work, *members));
+    let table = judge::table(&results.rows) + &missing.collect::<String>();
     fs::write(out.join("table.md"), &table)?;
     println!("{table}");
     if bench.curves {
