@@ -103,7 +103,7 @@ pub async fn until<T>(
 }
 
 #[cfg(test)]
-#[path = "../tests/lone/mod.rs"]
+#[path = "../tests/cli/lone/mod.rs"]
 mod lone;
 
 #[cfg(test)]

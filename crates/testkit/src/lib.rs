@@ -6,11 +6,13 @@ pub mod cluster;
 pub mod ctl;
 pub mod fake_java;
 pub mod loopback;
+mod own_process;
 pub mod rest;
 pub mod wait;
 
 pub use cluster::{Cluster, ClusterOptions};
 pub use ctl::Ctl;
 pub use loopback::own_address;
+pub use own_process::in_own_process;
 pub use rest::Rest;
 pub use wait::{eventually, eventually_async};

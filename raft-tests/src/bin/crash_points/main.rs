@@ -3,27 +3,27 @@
 //!     crash_points             all points of the table; CRASH_POINT=TEXT: those that are printed with this text
 //!     crash_points node ...    one server node, told what to do on stdin; what the first form starts
 //!
-//! The table is that of the crashes in process (`crates/jobmaster/tests/crashes`), and so is the judgement. Here a
+//! The table is that of the crashes in process (`crates/jobmaster/tests/node/crashes`), and so is the judgement. Here a
 //! store of three replicas, a dispatcher and two server nodes are processes. A node that comes to the step stands still
 //! there; the coordinator, the target or the store's leader is killed; the node goes on if it was not that one. Then:
 //! READY everywhere or undone everywhere, no record, file or temporary directory left, `metactl doctor` clean.
 //! Run with `cargo run --bin crash_points`; exit code 1 if a point fails or is not run.
 
-#[path = "../../../../crates/jobmaster/tests/crashes/client.rs"]
+#[path = "../../../../crates/jobmaster/tests/node/crashes/client.rs"]
 mod client;
 mod crash;
-#[path = "../../../../crates/jobmaster/tests/crashes/judge.rs"]
+#[path = "../../../../crates/jobmaster/tests/node/crashes/judge.rs"]
 mod judge;
 mod node;
 mod party;
-#[path = "../../../../crates/jobmaster/tests/crashes/points.rs"]
+#[path = "../../../../crates/jobmaster/tests/node/crashes/points.rs"]
 mod points;
 mod summary;
 // Here nodes die by SIGKILL and nothing else.
 #[allow(dead_code)]
-#[path = "../../../../crates/jobmaster/tests/crashes/trap.rs"]
+#[path = "../../../../crates/jobmaster/tests/node/crashes/trap.rs"]
 mod trap;
-#[path = "../../../../crates/jobmaster/tests/common/wishes.rs"]
+#[path = "../../../../crates/jobmaster/tests/node/common/wishes.rs"]
 mod wishes;
 mod world;
 

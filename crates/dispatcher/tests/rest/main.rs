@@ -1,0 +1,19 @@
+//! Tests the dispatcher through its REST API, over an in-memory store.
+
+mod all_jobs;
+mod class_paths;
+mod faults;
+mod flink;
+mod flink_proxy;
+mod hostile;
+mod hosting;
+mod jars;
+mod maintenance;
+mod many_waiting;
+mod openapi;
+mod packages;
+mod restarts;
+mod run_async;
+mod runs;
+mod support;
+mod unfreeze;

@@ -1,0 +1,92 @@
+//! Many runs that wait for one slot: each time it becomes free the next is placed, and all come to their end.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use meta_client::record::to_bytes;
+use meta_client::{Kv, TypedKey};
+use meta_types::PutRequest;
+use records::View;
+use records::keys::{JobKey, NodeDrainKey};
+use records::record::NodeDrain;
+use serde_json::json;
+use tokio::time::sleep;
+
+use crate::support::Cluster;
+
+async fn post(cluster: &Cluster, jar: &str, trigger: &str, class: &str) {
+    let body = json!({ "triggerId": trigger, "jarId": jar, "entryClass": class }).to_string();
+    let answer = cluster.post(0, "/run-async", &body).await;
+    assert_eq!(answer.status, 200, "{}", answer.text);
+}
+
+/// Longer than any reconciler pauses before it writes.
+const QUIET: Duration = Duration::from_millis(1_500);
+
+/// Until no reconciler has anything left to write.
+async fn until_quiet(cluster: &Cluster) {
+    let mut before = cluster.kv.snapshot().revision();
+    for _ in 0..40 {
+        sleep(QUIET).await;
+        let now = cluster.kv.snapshot().revision();
+        if now == before {
+            return;
+        }
+        before = now;
+    }
+    panic!("the reconcilers still write after {:?}", 40 * QUIET);
+}
+
+/// The slot is often free and taken again between two looks of a dispatcher: it must not be taken for unchanged.
+#[tokio::test]
+async fn a_free_slot_takes_the_oldest_that_waits_and_then_all_come_to_their_end() {
+    let cluster = Cluster::start(2).await;
+    let _node = cluster.node("n", 1).await;
+    let jar = cluster.upload().await;
+    post(&cluster, &jar, "hold", "Forever").await;
+    let held = cluster.completed(0, "hold").await;
+    for number in 0..30 {
+        post(&cluster, &jar, &format!("w{number}"), "Hello").await;
+    }
+    until_quiet(&cluster).await;
+    let job = held.json["operation"]["jobid"].as_str().unwrap();
+    let cancelled = cluster.send(0, "PATCH", &format!("/jobs/{job}"), &[], Vec::new()).await;
+    assert_eq!(cancelled.status, 202, "{}", cancelled.text);
+    for number in 0..30 {
+        cluster.completed(1, &format!("w{number}")).await;
+    }
+    cluster.stop().await;
+}
+
+/// A drain is told to all that wait: in a few transactions, not in one each.
+#[tokio::test]
+async fn those_that_wait_are_told_why_together() {
+    let cluster = Cluster::start(2).await;
+    let _node = cluster.node("n", 1).await;
+    let jar = cluster.upload().await;
+    post(&cluster, &jar, "hold", "Forever").await;
+    cluster.completed(0, "hold").await;
+    for number in 0..60 {
+        post(&cluster, &jar, &format!("w{number}"), "Hello").await;
+    }
+    until_quiet(&cluster).await;
+    let drain = NodeDrain::default();
+    let request = PutRequest {
+        key: NodeDrainKey::new(&"n".to_owned()).encode().into(),
+        value: to_bytes(&drain),
+        ..PutRequest::default()
+    };
+    cluster.kv.put(request).await.unwrap();
+    let told = || async {
+        let view = View::from(cluster.kv.snapshot());
+        let jobs = view.all::<JobKey>().unwrap();
+        let told = jobs.iter().filter(|(_, job)| {
+            job.waiting.as_deref() == Some("every server node is being drained, is stopping or has no Java")
+        });
+        let revisions: Vec<i64> = told.map(|(_, job)| job.mod_revision).collect();
+        (revisions.len() == 60).then_some(revisions)
+    };
+    let revisions: BTreeSet<i64> = cluster.until(told).await.into_iter().collect();
+    assert!(revisions.len() <= 6, "60 jobs were told in {} transactions", revisions.len());
+    cluster.stop().await;
+}

@@ -1,0 +1,10 @@
+//! What `/run-async` promises over a run's whole life: retries, lists, long polls, limits, what is left when its details
+//! are gone, and a dispatcher that stops.
+
+mod limits;
+mod list;
+mod retention;
+mod retries;
+mod stopping;
+mod unreadable;
+mod waits;

@@ -1,0 +1,21 @@
+//! Tests server nodes with real job processes, over an in-memory store.
+
+mod adoption;
+mod cases;
+mod class_path;
+mod common;
+mod crashes;
+mod flink;
+mod full_disk;
+mod groups;
+mod guard;
+mod jobs;
+mod keep;
+mod leftovers;
+mod maintenance;
+mod outages;
+mod packages;
+mod register;
+mod stopping;
+mod uploads;
+mod without_guard;

@@ -1,0 +1,73 @@
+//! A backup from a replica that works to one that begins, by the commands an operator types.
+
+use std::process::Command;
+
+use meta_replica::{Replica, ReplicaOptions};
+use process_kit::Shutdown;
+
+use crate::lone;
+
+fn metactl(args: &[&str]) -> (i32, String, String) {
+    let output = Command::new(testkit::binaries::path("metactl")).args(args).output().unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_becomes_another_cluster() {
+    let (dir, replica) = lone::replica().await;
+    let endpoint = replica.client_addr().to_string();
+    let file = dir.path().join("backup.snap");
+    let file = file.to_str().unwrap().to_owned();
+    let restored = dir.path().join("restored");
+    let data_dir = format!("data-dir={}", restored.display());
+    let initial = "cluster.initial=r1=127.0.0.1:2380";
+
+    let session = tokio::task::spawn_blocking(move || {
+        assert_eq!(metactl(&["--endpoints", &endpoint, "put", "k", "v"]).0, 0);
+        assert_eq!(metactl(&["--endpoints", &endpoint, "put", "/run/t1", "{}"]).0, 0);
+        let (code, saved, stderr) = metactl(&["--endpoints", &endpoint, "snapshot", "save", &file]);
+        assert!(code == 0 && saved.starts_with("FILE") && saved.contains("metastore"), "{saved}{stderr}");
+        assert_eq!(metactl(&["snapshot", "status", &file]).1, saved);
+        let (code, status, _) = metactl(&["snapshot", "status", &file, "-o", "json"]);
+        assert!(code == 0 && status.contains("\"keys\":2") && status.contains("\"revision\":3"), "{status}");
+
+        let mut damaged = std::fs::read(&file).unwrap();
+        let middle = damaged.len() / 2;
+        damaged[middle] ^= 1;
+        let bad = format!("{file}.bad");
+        std::fs::write(&bad, damaged).unwrap();
+        for args in [vec!["snapshot", "status", &bad], vec!["snapshot", "restore", &bad, "--set", &data_dir]]
+        {
+            let (code, _, stderr) = metactl(&args);
+            assert!(code == 1 && stderr.contains("damaged") && stderr.lines().count() == 1, "{stderr}");
+        }
+        let restore = ["snapshot", "restore", &file, "--set", &data_dir, "--set", initial];
+        let (code, stdout, stderr) = metactl(&restore);
+        assert!(code == 0 && stdout.contains("begins at revision 1000000004"), "{stdout}{stderr}");
+        assert!(stderr.contains("metactl cluster unfreeze"), "it has a run: {stderr}");
+        let (code, _, stderr) = metactl(&restore);
+        assert!(code == 1 && stderr.contains("not empty"), "{stderr}");
+    });
+    session.await.unwrap();
+    replica.shutdown().await;
+
+    let any = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
+    let options = ReplicaOptions {
+        listen_client: any,
+        listen_peer: any,
+        data_dir: restored,
+        ..ReplicaOptions::default()
+    };
+    let replica = Replica::start(options, &Shutdown::new()).await.unwrap();
+    replica.ready().await;
+    let endpoint = replica.client_addr().to_string();
+    let read = tokio::task::spawn_blocking(move || {
+        assert_eq!(metactl(&["--endpoints", &endpoint, "get", "k", "--print-value-only"]).1, "v\n");
+        let frozen =
+            metactl(&["--endpoints", &endpoint, "get", "/cluster-frozen/", "--prefix", "--count-only"]);
+        assert_eq!(frozen.1, "1\n");
+    });
+    read.await.unwrap();
+    replica.shutdown().await;
+}

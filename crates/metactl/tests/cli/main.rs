@@ -1,0 +1,15 @@
+//! Tests `metactl` as a process: its output, its exit codes and its effects.
+
+mod backups;
+mod class_paths;
+mod exit_codes;
+mod lone;
+mod mirror;
+mod packages;
+mod reconcilers;
+mod register;
+mod runs;
+mod site;
+mod submit;
+mod terminal;
+mod transcript;

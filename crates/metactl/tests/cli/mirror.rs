@@ -1,0 +1,118 @@
+//! `metactl mirror`: a store that is written to is copied, followed, and equal in the end.
+
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use meta_client::{EtcdKv, Kv, WatchRequest};
+use meta_types::{DeleteRangeRequest, EventKind, KeyRange, PutRequest, RangeRequest};
+use testkit::eventually_async;
+
+use crate::lone;
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+struct Stores {
+    from: String,
+    to: String,
+}
+
+impl Stores {
+    fn mirror(&self, flags: &[&str]) -> Command {
+        let mut command = Command::new(testkit::binaries::path("metactl"));
+        command.args(["--endpoints", &self.to, "mirror", "--from", &self.from]).args(flags);
+        command
+    }
+
+    async fn run(&self, flags: &[&str]) -> (i32, String) {
+        let mut command = self.mirror(flags);
+        let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
+        let text = [output.stdout, output.stderr].concat();
+        (output.status.code().unwrap(), String::from_utf8(text).unwrap())
+    }
+}
+
+async fn put(kv: &EtcdKv, key: &str, value: &str, lease: i64) {
+    let key = key.to_owned().into();
+    kv.put(PutRequest { key, value: value.to_owned().into(), lease, ..PutRequest::default() }).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_store_in_use_moves_over() {
+    let ((_from_dir, old), (_to_dir, new)) = (lone::replica().await, lone::replica().await);
+    let stores = Stores { from: old.client_addr().to_string(), to: new.client_addr().to_string() };
+    let source = EtcdKv::connect([&stores.from], Default::default()).unwrap();
+    let target = EtcdKv::connect([&stores.to], Default::default()).unwrap();
+    // More than a page, and more than a transaction holds.
+    for i in 0..1_100 {
+        put(&source, &format!("app/{i:04}"), &format!("value {i}"), 0).await;
+    }
+    put(&source, "big", &"x".repeat(700_000), 0).await;
+    source.lease_grant(77, Duration::from_secs(3600)).await.unwrap();
+    put(&source, "leased", "", 77).await;
+    let (code, said) = stores.run(&["--once"]).await;
+    assert!(code == 0 && said.contains("equal as of revision") && said.contains("1102 keys"), "{said}");
+    assert!(target.lease_time_to_live(77).await.unwrap().unwrap() > Duration::from_secs(3000));
+
+    put(&target, "app/5000", "not from there", 0).await;
+    let (code, said) = stores.run(&["--once"]).await;
+    assert!(code == 4 && said.contains("1103 keys are there already"), "{said}");
+    let (code, said) = stores.run(&["--once", "--prefix", "app/", "--overwrite"]).await;
+    assert!(code == 0 && said.contains("1100 keys"), "{said}");
+
+    // Written to meanwhile, until it is told to stop.
+    let mirror =
+        stores.mirror(&["--overwrite"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    for i in 0..300 {
+        put(&source, &format!("app/{:04}", i % 50), &format!("newer {i}"), 0).await;
+    }
+    let range = KeyRange::between("app/0100", "app/0200");
+    source.delete_range(DeleteRangeRequest { range, prev_kv: false }).await.unwrap();
+    source.lease_revoke(77).await.unwrap();
+    put(&source, "last", "one", 0).await;
+    eventually_async(PATIENCE, "the last write arrives", || async {
+        let found = target.range(RangeRequest::get("last")).await.map_err(|error| error.to_string())?;
+        if found.value.count == 1 { Ok(()) } else { Err("not yet".to_owned()) }
+    })
+    .await;
+    let pid = rustix::process::Pid::from_raw(mirror.id() as i32).unwrap();
+    rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
+    let output = tokio::task::spawn_blocking(move || mirror.wait_with_output().unwrap()).await.unwrap();
+    let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(output.status.code() == Some(0) && said.contains("1002 keys"), "{said}");
+    assert_eq!(target.range(RangeRequest::get("leased")).await.unwrap().value.count, 0);
+    old.shutdown().await;
+    new.shutdown().await;
+}
+
+/// Changes come without a pause, for several times as long as the lease would live unless it is renewed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_short_lease_lives_on_under_steady_writes() {
+    let ((_from_dir, old), (_to_dir, new)) = (lone::replica().await, lone::replica().await);
+    let stores = Stores { from: old.client_addr().to_string(), to: new.client_addr().to_string() };
+    let source = EtcdKv::connect([&stores.from], Default::default()).unwrap();
+    let target = EtcdKv::connect([&stores.to], Default::default()).unwrap();
+    let ttl = source.lease_grant(78, Duration::from_secs(2)).await.unwrap().ttl;
+    put(&source, "leased", "", 78).await;
+    let request = WatchRequest { range: KeyRange::one("leased"), start_revision: 1, ..Default::default() };
+    let mut changes = target.watch(request).await.unwrap().batches;
+    let mut mirror = stores.mirror(&[]).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    let writes = tokio::spawn(async move {
+        for number in 0_u64.. {
+            put(&source, "busy", &number.to_string(), 0).await;
+            if number.is_multiple_of(16) {
+                assert!(source.lease_keep_alive(78).await.unwrap().is_some(), "it lives there");
+            }
+        }
+    });
+    let copied = tokio::time::timeout(PATIENCE, changes.next()).await.expect("the key arrives");
+    assert_eq!(copied.unwrap().unwrap().events[0].kind, EventKind::Put);
+    let later = tokio::time::timeout(ttl * 4, changes.next()).await;
+    assert!(later.is_err(), "the copied key does not stay: {later:?}");
+    assert!(!writes.is_finished() && target.lease_time_to_live(78).await.unwrap().is_some());
+    writes.abort();
+    mirror.kill().unwrap();
+    mirror.wait().unwrap();
+    old.shutdown().await;
+    new.shutdown().await;
+}

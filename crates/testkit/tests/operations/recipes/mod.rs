@@ -1,0 +1,230 @@
+//! Every page of `docs/recipes`, carried out as an operator would: each of its commands, in order, on real processes, and
+//! what the page says that they print. `docs/recipes/README.md` has the conventions; `page` reads them, `site` has the
+//! machines.
+
+mod fits;
+mod page;
+mod site;
+
+use site::Site;
+
+const THREE: [&str; 3] = ["r1", "r2", "r3"];
+
+#[test]
+fn replace_a_dead_member() {
+    let site = Site::start(&THREE);
+    site.ok("metactl put k v");
+    site.dies("r2");
+    site.follow("replace-a-dead-member.md");
+    assert_eq!(site.ok("metactl --endpoints 10.0.0.4:2379 get k --print-value-only"), "v");
+}
+
+#[test]
+fn wiped_disk() {
+    let site = Site::start(&THREE);
+    site.ok("metactl put k v");
+    site.dies("r2");
+    site.configure("r2");
+    site.ok_on("r2", "systemctl start metastore-replica");
+    site.follow("wiped-disk.md");
+    assert_eq!(site.ok("metactl --endpoints 10.0.0.2:2379 get k --print-value-only"), "v");
+}
+
+#[test]
+fn three_to_five() {
+    let site = Site::start(&THREE);
+    site.follow("three-to-five.md");
+    site.ok("metactl put k v");
+}
+
+#[test]
+fn lost_majority() {
+    let site = Site::start(&THREE);
+    site.ok("metactl put k v");
+    // What is acknowledged is on a majority, perhaps without r1.
+    site.ok("metactl --endpoints 10.0.0.1:2379 get k");
+    for gone in ["r2", "r3"] {
+        site.dies(gone);
+        site.configure(gone);
+    }
+    site.follow("lost-majority.md");
+    for endpoint in ["10.0.0.2:2379", "10.0.0.3:2379"] {
+        assert_eq!(site.ok(&format!("metactl --endpoints {endpoint} get k --print-value-only")), "v");
+    }
+}
+
+/// r2 has a small disk of its own, which somebody fills.
+#[test]
+fn full_disk() {
+    let site = Site::start(&THREE);
+    if !site.try_on("r2", "mount -t tmpfs tmpfs /var/backups") {
+        return eprintln!("skipped: needs the right to mount a tmpfs");
+    }
+    site.ok_on("r2", SMALL_DISK);
+    site.ok("for i in $(seq 10 19); do metactl put old/$i v; done; metactl put new v; metactl put gone v");
+    site.ok_on("r2", "systemctl stop metastore-replica; cat /dev/zero > /var/lib/metastore/copy.tar || true");
+    site.ok_on("r2", "systemctl start metastore-replica");
+    site.ok("metactl endpoint health --cluster --wait 1m");
+    site.soon("! metactl put new w");
+    // Without r1 nothing is written but with r2's disk.
+    site.ok_on("r1", "systemctl stop metastore-replica");
+    let through_r2 = "metactl --endpoints 10.0.0.2:2379";
+    assert_eq!(site.ok(&format!("{through_r2} get new --print-value-only")), "v");
+    assert_eq!(site.ok(&format!("{through_r2} del gone")), "1");
+    site.ok(&format!("{through_r2} compact"));
+    site.ok_on("r1", "systemctl start metastore-replica");
+    site.ok("metactl endpoint health --cluster --wait 1m");
+    site.follow("full-disk.md");
+}
+
+const SMALL_DISK: &str = "
+    systemctl stop metastore-replica
+    mv /var/lib/metastore/replica /var/backups
+    mount -t tmpfs -o size=256m tmpfs /var/lib/metastore
+    mv /var/backups/replica /var/lib/metastore
+    systemctl start metastore-replica";
+
+/// Somebody writes all the while, and no write fails.
+#[test]
+fn rolling_restart() {
+    let site = Site::start(&THREE);
+    let writes = site.written_meanwhile(|| site.follow("rolling-restart.md"));
+    assert!(writes > 10, "only {writes} writes");
+}
+
+/// The new version is the same program at another place: what a page can show of versions that differ, `cargo xtask
+/// conformance` proves.
+#[test]
+fn rolling_upgrade() {
+    let site = Site::start(&THREE);
+    let archive = "metastore-0.2.0-linux-x86_64";
+    for replica in THREE {
+        site.ok_on(replica, &format!("mkdir {archive}; ln -s $(realpath /opt/metastore/bin) {archive}/bin"));
+        site.ok_on(replica, &format!("tar -czf /var/backups/{archive}.tar.gz {archive}"));
+    }
+    let writes = site.written_meanwhile(|| site.follow("rolling-upgrade.md"));
+    assert!(writes > 10, "only {writes} writes");
+    for replica in THREE {
+        let runs = site.ok_on(replica, "readlink /opt/metastore");
+        assert_eq!(runs, format!("/opt/{archive}"));
+    }
+}
+
+/// A run that began before the store asked goes on, and a new one is taken.
+#[test]
+fn users_and_roles() {
+    let site = with_a_run();
+    site.follow("users-and-roles.md");
+    let root = "export METACTL_USER='root:correct horse';";
+    site.soon(&format!("{root} metactl job list | grep RUNNING"));
+    let jar = testkit::binaries::root().join("examples/hello.jar");
+    site.ok(&format!("{root} metactl run submit --trigger-id after {}", jar.display()));
+    site.soon(&format!("{root} metactl job list | grep -c RUNNING | grep 2"));
+}
+
+/// The old store stands in for an etcd: the same API, and no download. `cargo xtask conformance` compares the two.
+#[test]
+fn moving_from_etcd() {
+    let site = Site::start(&THREE);
+    site.write("r4", "/etc/metastore/replica.toml", OLD);
+    site.ok_on("r4", "systemctl start metastore-replica");
+    let old = "metactl --endpoints 10.0.0.4:2379";
+    site.soon(&format!("{old} endpoint health"));
+    site.ok(&format!("for i in $(seq 10 29); do {old} put app/$i v$i; done"));
+    site.follow("moving-from-etcd.md");
+    assert_eq!(site.ok("metactl get app/17 --print-value-only"), "v17");
+}
+
+const OLD: &str = r#"
+node.name = "old"
+data-dir = "/var/lib/metastore/replica"
+listen.client = "10.0.0.4:2379"
+listen.peer = "10.0.0.4:2380"
+security.insecure = true
+"#;
+
+/// `FLINK_REST` is where a Flink cluster serves, `FLINK_HOME` an installation of its version, `FLINK_JAR` a job without an end.
+#[test]
+fn flink() {
+    let [Ok(rest), Ok(home), Ok(jar)] = ["FLINK_REST", "FLINK_HOME", "FLINK_JAR"].map(std::env::var) else {
+        return eprintln!("skipped: needs a Flink cluster, as in cargo xtask conformance flink");
+    };
+    let mut site = Site::start(&THREE);
+    site.is_at("flink-1:8081", &rest);
+    with_a_dispatcher(&site);
+    let install = format!("ln -s {home} /opt/flink");
+    site.ok_on("r1", &install);
+    site.ok(&format!("{install}; cp {jar} prices.jar"));
+    site.follow("flink.md");
+    site.ok("metactl job cancel $(metactl run status prices-2 | sed -n 's/^job: //p')");
+    site.soon("metactl job list | grep CANCELED");
+}
+
+/// A site with a dispatcher on r1, and a run that has done its part: its job has been started.
+fn with_a_run() -> Site {
+    let site = Site::start(&THREE);
+    with_a_dispatcher(&site);
+    let jar = testkit::binaries::root().join("examples/hello.jar");
+    site.ok(&format!("metactl run submit --trigger-id nightly {}", jar.display()));
+    site.soon("metactl job list | grep RUNNING");
+    site.soon("metactl run list | grep COMPLETED");
+    site
+}
+
+fn with_a_dispatcher(site: &Site) {
+    site.write("r1", "/opt/java", JAVA);
+    site.write("r1", "/etc/metastore/dispatcher.toml", DISPATCHER);
+    site.ok_on("r1", "chmod +x /opt/java; systemctl start metastore-dispatcher");
+    site.soon("metactl node list | grep d1");
+}
+
+/// Whatever it is told to run runs for ever.
+const JAVA: &str = r#"#!/bin/sh
+[ "$1" = -version ] && { echo 'openjdk version "17.0.0"' >&2; exit 0; }
+exec sleep 86400
+"#;
+
+const DISPATCHER: &str = r#"
+node.name = "d1"
+store.endpoints = ["10.0.0.1:2379", "10.0.0.2:2379", "10.0.0.3:2379"]
+listen.rest = "10.0.0.1:8081"
+listen.node = "10.0.0.1:8092"
+work-dir = "/var/lib/metastore/dispatcher"
+engine.process.java = "/opt/java"
+security.insecure = true
+"#;
+
+#[test]
+fn backup_and_restore_and_resume() {
+    let site = with_a_run();
+    // As under systemd: the directory is the replica's user's. Only root can give it away.
+    let given = site.try_on("r1", "chown 12345 /var/lib/metastore");
+    site.follow("backup-and-restore.md");
+    site.soon("metactl job list | grep RUNNING");
+    let owner = "stat -c %u /var/lib/metastore/replica /var/lib/metastore/replica/*/";
+    assert!(
+        !given || site.ok_on("r1", owner).lines().all(|user| user == "12345"),
+        "root has restored for itself"
+    );
+}
+
+#[test]
+fn backup_and_restore_and_fail() {
+    let site = with_a_run();
+    site.follow_second_way("backup-and-restore.md");
+    site.soon("metactl job list | grep FAILED");
+}
+
+/// No page without a test, none that the index forgets.
+#[test]
+fn every_page_has_a_test_and_is_in_the_index() {
+    let index = page::text("README.md");
+    let tests = include_str!("mod.rs");
+    for entry in std::fs::read_dir(page::folder()).unwrap() {
+        let name = entry.unwrap().file_name().into_string().unwrap();
+        if name != "README.md" {
+            assert!(index.contains(&format!("({name})")), "README.md does not link {name}");
+            assert!(tests.contains(&format!("(\"{name}\")")), "no test follows {name}");
+        }
+    }
+}

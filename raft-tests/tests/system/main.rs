@@ -1,0 +1,15 @@
+//! Tests whole clusters under faults, and the simulator with its workload.
+
+mod checked_workload;
+mod frozen;
+mod kept;
+mod leader_deaths;
+mod package_faults;
+mod read_your_runs;
+mod rounds;
+mod run_cases;
+mod run_deletes;
+mod run_faults;
+mod simulation;
+mod store_faults;
+mod workload;

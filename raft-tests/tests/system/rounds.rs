@@ -1,0 +1,26 @@
+//! Runs while processes are killed and stopped at random: `ROUNDS=200 cargo test --test system rounds:: -- --nocapture`,
+//! one of them again with `ROUNDS_SEED`.
+
+use raft_tests::rounds::Rounds;
+use raft_tests::strike::Victim;
+
+/// Rounds of the normal suite.
+const ROUNDS: u32 = 20;
+
+fn number<T: std::str::FromStr>(name: &str) -> Option<T> {
+    let text = std::env::var(name).ok()?;
+    Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is no number")))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_run_has_one_job_that_ends_whatever_dies() {
+    let seed = number("ROUNDS_SEED").unwrap_or_else(rand::random);
+    println!("ROUNDS_SEED={seed}");
+    let counts = Rounds::start(seed).await.run(number("ROUNDS").unwrap_or(ROUNDS)).await;
+    println!("{counts:?}");
+    // With so many a blow has hit somebody who submitted.
+    assert!(counts.rounds < 100 || counts.unanswered > 0);
+    assert!(counts.runs >= counts.rounds as usize);
+    let never = counts.never_hit();
+    assert!(never.is_empty() || (counts.rounds as usize) < Victim::ALL.len(), "no blow hit any of {never:?}");
+}

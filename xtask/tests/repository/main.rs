@@ -1,0 +1,4 @@
+//! Tests what the repository ships: the example JAR, the systemd units and the binaries' features.
+
+mod hello;
+mod systemd;
