@@ -11,8 +11,14 @@ die_usage() { say "$(basename "$0"): $*"; exit 2; }
 
 in_checkout() { [ -f "$root_dir/Cargo.toml" ]; }
 
-# bin_dir debug|release: builds the binaries in a checkout and prints the directory they are in.
+# bin_dir debug|release: builds the binaries in a checkout and prints the directory they are in. METASTORE_BIN names
+# a directory of binaries to use instead.
 bin_dir() {
+  if [ -n "${METASTORE_BIN:-}" ]; then
+    [ -x "$METASTORE_BIN/metastored" ] || die "METASTORE_BIN is $METASTORE_BIN, but there is no metastored in it"
+    (cd "$METASTORE_BIN" && pwd)
+    return
+  fi
   if ! in_checkout; then
     [ -x "$deploy_dir/metastored" ] || die "no metastored beside this script and no checkout around it"
     printf '%s\n' "$deploy_dir"
@@ -23,7 +29,7 @@ bin_dir() {
   [[ $target = /* ]] || target=$PWD/$target
   [ "$1" = debug ] || release=(--release)
   cargo build --quiet --manifest-path "$root_dir/Cargo.toml" --target-dir "$target" "${release[@]}" \
-    --bin metastored --bin metactl >&2 || die "the build failed"
+    -p metastored -p metactl >&2 || die "the build failed"
   printf '%s\n' "$target/$1"
 }
 

@@ -15,7 +15,8 @@ while [ $# -gt 0 ]; do case $1 in
   --cycles) cycles=$2;; --rig) rig=$2;; *) echo "powercut.sh: unknown option $1" >&2; exit 2;; esac; shift 2; done
 flags=()
 [ "$profile" = debug ] || flags=(--release)
-cargo build --quiet "${flags[@]}" --bin metastored --bin powercut_load
+cargo build --quiet "${flags[@]}" -p metastored
+cargo build --quiet "${flags[@]}" -p raft-tests --features tools --bin powercut_load
 bin=$(realpath "${CARGO_TARGET_DIR:-target}")/$profile
 work=$(mktemp -d)
 others=()

@@ -9,8 +9,11 @@ pub mod graph;
 pub mod history;
 pub mod invariants;
 pub mod rounds;
+#[cfg(feature = "sim")]
 pub mod sim;
+pub mod soak;
 pub mod strike;
+#[cfg(feature = "sim")]
 pub mod workload;
 
 use std::time::Duration;

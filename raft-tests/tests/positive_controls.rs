@@ -1,6 +1,5 @@
 //! The known bugs of the domain are caught by the workload already on a store without Raft.
-//! `cargo test -p raft-tests --features positive-controls --test positive_controls`
-#![cfg(feature = "positive-controls")]
+//! `cargo xtask prove` runs these tests.
 
 use meta_types::controls::{Control, passed, set};
 use raft_tests::workload::testing::{check, run};

@@ -8,16 +8,16 @@ use std::{
 
 use anyhow::{Context as _, bail};
 
-use crate::{shipped, tidy, tools};
+use crate::shipped::{self, BINARIES};
+use crate::{tidy, tools};
 
-const BINARIES: [&str; 2] = ["metastored", "metactl"];
 /// What `meta_types::controls` leaves in a binary that has the known bugs in it.
 const MARK: &[u8] = concat!("known bugs are ", "built in").as_bytes();
 
 /// Builds and writes `metastore-VERSION-linux-ARCH.tar.gz` into `out`.
 pub fn run(out: &Path) -> anyhow::Result<()> {
     let root = tools::root();
-    let built = shipped::build(&BINARIES)?;
+    let built = shipped::build_release()?;
     for binary in BINARIES {
         refuse_controls(&built.join(binary))?;
     }
@@ -70,6 +70,7 @@ fn lay_out(root: &Path, built: &Path, tree: &Path) -> anyhow::Result<()> {
             copy(&file, &tree.join(to).join(file.file_name().context("a file has a name")?))?;
         }
     }
+    copy(&root.join("LICENSE"), &tree.join("LICENSE"))?;
     copy(&root.join("README.md"), &tree.join("README.md"))
 }
 
@@ -145,7 +146,9 @@ mod tests {
         for script in ["start-cluster.sh", "stop-cluster.sh", "jobmaster.sh", "process.sh", "metastored"] {
             assert!(is_executable(&format!("bin/{script}")), "{script}");
         }
-        for file in ["bin/lib.sh", "bin/lists.sh", "conf/REPLICAS", "conf/DISPATCHERS", "conf/JOB_MASTERS"] {
+        for file in
+            ["LICENSE", "bin/lib.sh", "bin/lists.sh", "conf/REPLICAS", "conf/DISPATCHERS", "conf/JOB_MASTERS"]
+        {
             assert!(!is_executable(file), "{file}");
         }
     }

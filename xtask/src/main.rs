@@ -1,10 +1,11 @@
-//! The project's own build commands: `cargo xtask check` is what CI runs and what a contributor runs.
+//! The project's own build commands: `cargo xtask check` is the contributor's full check.
 
 mod bench;
 mod check;
 mod conf;
 mod conformance;
 mod dist;
+mod lint;
 mod prove;
 mod servers;
 mod shipped;
@@ -19,8 +20,10 @@ use clap::Parser;
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask", disable_help_subcommand = true)]
 enum Xtask {
-    /// Everything a change must pass: format, tidy, lints, conf, docs, tests.
+    /// Everything a change must pass: lints, tests and the simulation.
     Check,
+    /// The static checks: format, tidy, scripts, clippy, rustdoc.
+    Lint,
     /// Taste that the compiler does not know: crate arrows, file heads and lengths.
     Tidy,
     /// Writes conf/*.toml from the config structs.
@@ -46,6 +49,7 @@ enum Xtask {
 fn main() -> ExitCode {
     let done = match Xtask::parse() {
         Xtask::Check => check::run(),
+        Xtask::Lint => lint::run(),
         Xtask::Tidy => tidy::run(),
         Xtask::Conf { check } => conf::run(check),
         Xtask::Dist { out } => dist::run(&out),

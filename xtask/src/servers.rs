@@ -81,18 +81,6 @@ impl Servers {
         entries.any(|entry| entry.path().extension().is_some_and(|ending| ending == "building"))
     }
 
-    /// Ends them as an operator would, and waits for that.
-    pub fn stop(mut self) -> anyhow::Result<()> {
-        tools::run(tools::program("kill", &["-TERM"]).args(self.pids()))?;
-        for process in &mut self.processes {
-            let status = process.wait()?;
-            if !status.success() {
-                bail!("a server ended with {status}: see {}", self.dir.join("log").display());
-            }
-        }
-        Ok(())
-    }
-
     /// Kills all of them, starts them again, and says how long it took until each served.
     pub fn kill_and_start(&mut self) -> anyhow::Result<Duration> {
         for process in &mut self.processes {

@@ -4,6 +4,7 @@ use std::{
     path::{Path, PathBuf},
     process::Command,
     sync::LazyLock,
+    time::Instant,
 };
 
 use anyhow::{Context as _, bail};
@@ -51,6 +52,21 @@ pub fn output(command: &mut Command) -> anyhow::Result<String> {
         bail!("{command:?} ended with {}: {}", output.status, String::from_utf8_lossy(&output.stderr).trim());
     }
     Ok(String::from_utf8(output.stdout)?)
+}
+
+/// True if a program of this name can be started.
+pub fn has(program: &str) -> bool {
+    std::env::var_os("PATH")
+        .is_some_and(|path| std::env::split_paths(&path).any(|dir| dir.join(program).is_file()))
+}
+
+/// Runs one named step of a longer command and reports how long it took.
+pub fn step(name: &str, run: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
+    eprintln!("== {name}");
+    let start = Instant::now();
+    run()?;
+    eprintln!("== {name} ok, {:.0} s", start.elapsed().as_secs_f64());
+    Ok(())
 }
 
 /// The etcd whose behaviour is the measure.

@@ -1,6 +1,5 @@
 //! That the known bug which sits in this crate breaks what it is said to break, and only while it is on.
-//! `cargo test -p meta-store --features positive-controls --test positive_controls`
-#![cfg(feature = "positive-controls")]
+//! `cargo xtask prove` runs these tests.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -182,15 +182,4 @@ mod tests {
     fn nothing_is_active_in_a_normal_build() {
         const { assert!(!BUILT_IN && !active(Control::SkippedFsync)) };
     }
-
-    #[cfg(feature = "positive-controls")]
-    #[test]
-    fn one_control_is_on_at_a_time_and_counted() {
-        assert!(Control::ALL.into_iter().all(|control| !active(control)));
-        set(Some(Control::SkippedFsync));
-        let on: Vec<_> = Control::ALL.into_iter().filter(|control| active(*control)).collect();
-        assert_eq!((on, passed()), (vec![Control::SkippedFsync], 1));
-        set(None);
-        assert!(Control::ALL.into_iter().all(|control| !active(control)) && passed() == 0);
-    }
 }

@@ -1,6 +1,5 @@
 //! That the known bugs which sit in this crate break what they are said to break, and only while they are on.
-//! `cargo test -p records --features positive-controls --test positive_controls`
-#![cfg(feature = "positive-controls")]
+//! `cargo xtask prove` runs these tests.
 
 #[path = "suite/world.rs"]
 #[expect(dead_code, reason = "the suite uses more of it")]

@@ -1,8 +1,14 @@
-//! Finds the project's binaries, built once a test process, and the repository's root.
+//! Finds the project's binaries and the repository's root.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
+
+/// Builds the integration tests of the two binaries, and with them the binaries. Features resolve as in plain
+/// `cargo test`, so there this compiles nothing; it keeps a run of selected tests from using stale binaries.
+const BUILD_FOR_TESTS: &[&str] = &["test", "--quiet", "--no-run", "--test", "process", "--test", "cli"];
+/// Benchmarks and campaigns run the binaries with the features that ship.
+const BUILD_SHIPPED: &[&str] = &["build", "--quiet", "--package", "metastored", "--package", "metactl"];
 
 /// The repository's root.
 pub fn root() -> PathBuf {
@@ -13,13 +19,15 @@ pub fn root() -> PathBuf {
         .into()
 }
 
-/// The folder that holds `metastored` and `metactl`, in the profile the tests run in; built if need be.
+/// The directory that holds up-to-date `metastored` and `metactl`, in the profile of the calling program.
 pub fn directory() -> &'static Path {
     static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
     DIRECTORY.get_or_init(|| {
-        let folder = profile_folder(&std::env::current_exe().expect("a test has an executable"));
+        let exe = std::env::current_exe().expect("a test has an executable");
+        let folder = profile_folder(&exe);
+        let is_test = exe.parent() != Some(&folder);
         let mut build = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-        build.current_dir(root()).args(["build", "--quiet", "--bin", "metastored", "--bin", "metactl"]);
+        build.current_dir(root()).args(if is_test { BUILD_FOR_TESTS } else { BUILD_SHIPPED });
         build.arg("--target-dir").arg(folder.parent().expect("a profile folder lies in the target folder"));
         if is_release(&folder) {
             build.arg("--release");
@@ -40,7 +48,7 @@ fn profile_folder(exe: &Path) -> PathBuf {
 }
 
 /// True if the tests run in the release profile.
-pub fn is_release(folder: &Path) -> bool {
+fn is_release(folder: &Path) -> bool {
     folder.file_name().is_some_and(|name| name == "release")
 }
 

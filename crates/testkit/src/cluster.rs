@@ -60,9 +60,6 @@ impl Cluster {
         ] {
             args.extend([flag.into(), count.to_string()]);
         }
-        if binaries::is_release(binaries::directory()) {
-            args.push("--release".into());
-        }
         for (key, value) in &options.set {
             args.extend(["--set".into(), format!("{key}={value}")]);
         }
@@ -153,13 +150,11 @@ impl Cluster {
     }
 
     fn script(&self, args: &[String]) -> Output {
-        let bin = binaries::directory();
         Command::new(binaries::root().join("deploy/local-cluster.sh"))
             .args(args)
             .arg("--dir")
             .arg(&self.path)
-            .env("METASTORE_BIN", bin)
-            .env("CARGO_TARGET_DIR", bin.parent().expect("a profile folder lies in the target folder"))
+            .env("METASTORE_BIN", binaries::directory())
             .output()
             .expect("local-cluster.sh can be started")
     }

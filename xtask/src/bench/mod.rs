@@ -1,4 +1,4 @@
-//! `cargo xtask bench`: one load (`raft-tests/src/bin/load`) on this store, on real etcds and on the floor, a server that
+//! `cargo xtask bench`: one load (`bench/src/bin/load`) on this store, on real etcds and on the floor, a server that
 //! does next to nothing, one after the other in each round. No part of `cargo xtask check`: it wants a quiet machine.
 
 mod growth;
@@ -64,8 +64,8 @@ pub struct Bench {
     /// Only these servers, with commas: metastore, etcd-3.7.3, etcd-3.5.1, bare, group-commit.
     #[arg(long, value_delimiter = ',')]
     server: Vec<String>,
-    /// The store as `cargo build --release` makes it: built once, where what is shipped is built twice.
-    #[arg(long)]
+    /// Accepted for compatibility; there is only one optimized build.
+    #[arg(long, hide = true)]
     untrained: bool,
     /// Where the results go.
     #[arg(long, default_value = "target/bench")]
@@ -82,8 +82,9 @@ pub fn run(bench: &Bench) -> anyhow::Result<()> {
     if works.is_empty() {
         bail!("no work begins with {}; there are {names}", bench.work.join(" or "));
     }
-    let build = if bench.untrained { shipped::build_untrained } else { shipped::build };
-    let built = build(&["metastored", "load", "floor", "graph"])?;
+    let built = shipped::build_release()?;
+    let mut programs = tools::cargo(&["build", "--quiet", "--release", "--package", "bench"]);
+    tools::run(programs.args(["--bin", "load", "--bin", "floor", "--bin", "graph"]))?;
     let peers = peers::all(&bench.server, BUILT.get_or_init(|| built))?;
     let out = tools::root().join(&bench.out);
     fs::create_dir_all(&out)?;

@@ -5,6 +5,7 @@ use std::time::UNIX_EPOCH;
 use super::{Conformance, Ended, PROGRESS, place};
 use crate::{
     servers::Servers,
+    shipped,
     tools::{self, etcd},
 };
 
@@ -14,7 +15,8 @@ pub fn run(args: &Conformance) -> anyhow::Result<Ended> {
         Ok(dir) => dir,
         Err(lacking) => return Ok(Ended::Lacks(lacking)),
     };
-    tools::run(&mut tools::cargo(&["build", "--quiet", "--bin", "metastored", "--bin", "differential"]))?;
+    shipped::build_debug()?;
+    super::build_tool("differential")?;
     let reference = || {
         let mut command = tools::program(&etcd.join("etcd").to_string_lossy(), &["--log-level", "warn"]);
         // Nothing here is pulled from the wall.

@@ -1,7 +1,7 @@
 //! Jobs of engine `flink` on real Flink clusters (`raft-tests/conformance/flink`).
 
 use super::{Ended, has, place, scripts};
-use crate::tools;
+use crate::{shipped, tools};
 
 /// The newest of each line that is still in use.
 const VERSIONS: [&str; 2] = ["1.20.5", "2.3.0"];
@@ -27,7 +27,7 @@ pub fn run(is_short: bool) -> anyhow::Result<Ended> {
     if let Some(lacking) = ["python3", "javac", "jar"].into_iter().find(|program| !has(program)) {
         return Ok(Ended::Lacks(format!("no {lacking}")));
     }
-    tools::run(&mut tools::cargo(&["build", "--quiet", "--bin", "metastored", "--bin", "metactl"]))?;
+    shipped::build_debug()?;
     for version in versions {
         let mut get = tools::program("bash", &[]);
         get.arg(scripts().join("flink/get-flink.sh")).arg(place()).arg(version);

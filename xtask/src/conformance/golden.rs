@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fs, path::Path};
 use anyhow::{Context as _, bail};
 
 use super::{Ended, has, place, scripts};
-use crate::{servers::Servers, tools};
+use crate::{servers::Servers, shipped, tools};
 
 /// Cases that are meant to differ: how their names begin, and why.
 const INTENDED: &[(&str, &str)] = &[
@@ -27,7 +27,7 @@ pub fn run() -> anyhow::Result<Ended> {
     {
         return Ok(Ended::Lacks(format!("no gRPC for Python: {error:#}")));
     }
-    tools::run(&mut tools::cargo(&["build", "--quiet", "--bin", "metastored"]))?;
+    shipped::build_debug()?;
     let ours = Servers::start(1, super::ours, &place.join("golden"))?;
     let script = scripts().join("golden/golden.sh");
     tools::run(tools::program("bash", &[]).arg(script).arg(&place).arg(&ours.addresses[0]))?;

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use super::{Ended, has, place};
-use crate::tools;
+use crate::{shipped, tools};
 
 /// The oldest commit whose replicas work together with those of today.
 ///
@@ -19,11 +19,11 @@ pub fn run() -> anyhow::Result<Ended> {
     if let Err(lacking) = check_out(&place.join("source")) {
         return Ok(Ended::Lacks(lacking));
     }
-    let binaries = ["build", "--quiet", "--bin", "metastored", "--bin", "metactl"];
-    let mut build = tools::cargo(&binaries);
+    let mut build = tools::cargo(&["build", "--quiet", "--package", "metastored", "--package", "metactl"]);
     build.args(["--locked", "--target-dir"]).arg(place.join("target")).current_dir(place.join("source"));
     tools::run(&mut build)?;
-    tools::run(tools::cargo(&binaries).args(["--bin", "mixed"]))?;
+    shipped::build_debug()?;
+    super::build_tool("mixed")?;
     let mut mixed = super::built("mixed", &[]);
     mixed.arg(place.join("target/debug")).arg(tools::target().join("debug")).arg(place.join("data"));
     tools::run(&mut mixed)?;

@@ -16,7 +16,7 @@ use std::{
 
 use clap::{Args, ValueEnum};
 
-use crate::tools;
+use crate::tools::{self, has};
 
 /// Nothing could run.
 const LACKING: u8 = 3;
@@ -113,14 +113,14 @@ fn place() -> PathBuf {
     tools::root().join("target/conformance")
 }
 
-/// True if a program of this name can be started.
-fn has(program: &str) -> bool {
-    std::env::var_os("PATH")
-        .is_some_and(|path| std::env::split_paths(&path).any(|dir| dir.join(program).is_file()))
-}
-
 /// So that a case which waits for a watch's progress need not wait long.
 const PROGRESS: [&str; 2] = ["--watch-progress-notify-interval", "100ms"];
+
+/// Builds one of the programs of `raft-tests` that `cargo test` leaves out.
+fn build_tool(name: &str) -> anyhow::Result<()> {
+    let args = ["build", "--quiet", "--package", "raft-tests", "--features", "tools", "--bin", name];
+    tools::run(&mut tools::cargo(&args))
+}
 
 /// A program of this workspace that was built for the tests.
 fn built(name: &str, args: &[&str]) -> Command {

@@ -7,7 +7,7 @@ use anyhow::bail;
 use clap::ValueEnum;
 
 use super::{Conformance, Ended, has, place, scripts};
-use crate::tools;
+use crate::{shipped, tools};
 
 /// What the suite answers when a round shows nothing: too few operations, or a check that ran out of time.
 const INCONCLUSIVE: i32 = 3;
@@ -38,7 +38,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<Ended> {
         let why = String::from_utf8_lossy(&build.stderr);
         return Ok(Ended::Lacks(format!("Go modules: {}", why.lines().last().unwrap_or_default())));
     }
-    tools::run(&mut tools::cargo(&["build", "--quiet", "--release", "--bin", "metastored"]))?;
+    shipped::build_release()?;
     let faults = args.fault.map_or_else(|| Fault::value_variants().to_vec(), |fault| vec![fault]);
     let (mut failed, mut unclear, mut ran) = (0, 0, 0);
     for fault in faults {

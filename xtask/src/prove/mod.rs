@@ -7,6 +7,7 @@ mod table;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -17,8 +18,8 @@ use serde_json::Value;
 use crate::tools;
 use table::Table;
 
-/// The profile of `Cargo.toml` that simulations are built with.
-const PROFILE: &str = "sim";
+/// The cargo configuration that simulations are built with.
+const CONFIG: &str = ".cargo/sim.toml";
 /// Violations of a seed that are shown; its event log has the rest.
 const SHOWN: usize = 5;
 /// Seeds of `cargo xtask check`.
@@ -78,6 +79,9 @@ pub fn run(prove: &Prove) -> anyhow::Result<()> {
     let started = Instant::now();
     let mut summary = Vec::new();
     if prove.controls || prove.seed.is_none() {
+        if prove.control.is_none() {
+            tools::run(&mut control_tests())?;
+        }
         let first = prove.seed.unwrap_or(1);
         let caught = controls::run(&binary, first, prove.control.as_deref(), prove.jobs())?;
         summary.push(format!("known bugs caught: {caught} of {caught}"));
@@ -141,9 +145,27 @@ impl Seeds {
 /// Builds the simulation and finds it. One build for everything: the known bugs are in it, and off unless a run turns
 /// one on.
 fn build() -> anyhow::Result<PathBuf> {
-    let args = ["build", "--quiet", "--package", "raft-tests", "--bin", "prove", "--profile", PROFILE];
-    tools::run(tools::cargo(&args).args(["--features", "raft-tests/positive-controls"]))?;
-    Ok(tools::target().join(PROFILE).join("prove"))
+    // Cargo builds a package's binaries with its integration tests, so this one build serves both.
+    tools::run(control_tests().args(["--no-run", "--quiet"]))?;
+    // A `cargo test` in the meantime would put its unoptimized build at the same path.
+    let binary = tools::target().join("debug/prove-optimized");
+    let copy = binary.with_extension(std::process::id().to_string());
+    std::fs::copy(tools::target().join("debug/prove"), &copy).context("copying the simulator")?;
+    std::fs::rename(&copy, &binary).context("renaming the simulator")?;
+    Ok(binary)
+}
+
+/// The `positive_controls` tests of all crates, which `cargo test` leaves out because they need the injected bugs.
+fn control_tests() -> Command {
+    tools::cargo(&[
+        "test",
+        "--config",
+        CONFIG,
+        "--test",
+        "positive_controls",
+        "--features",
+        "positive-controls",
+    ])
 }
 
 /// Runs a seed. One that failed runs again with its event log on.

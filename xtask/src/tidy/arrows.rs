@@ -71,6 +71,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "testkit",
         ],
     ),
+    ("bench", &["meta-types", "meta-store", "meta-api", "meta-client", "records", "testkit", "raft-tests"]),
     ("xtask", &[]),
 ];
 

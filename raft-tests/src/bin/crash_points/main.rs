@@ -7,7 +7,7 @@
 //! store of three replicas, a dispatcher and two server nodes are processes. A node that comes to the step stands still
 //! there; the coordinator, the target or the store's leader is killed; the node goes on if it was not that one. Then:
 //! READY everywhere or undone everywhere, no record, file or temporary directory left, `metactl doctor` clean.
-//! Run with `cargo run --bin crash_points`; exit code 1 if a point fails or is not run.
+//! Run with `cargo run -p raft-tests --features tools --bin crash_points`; exit code 1 if a point fails or is not run.
 
 #[path = "../../../../crates/jobmaster/tests/node/crashes/client.rs"]
 mod client;

@@ -7,8 +7,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use raft_tests::graph::Panel;
 use testkit::Cluster;
+
+use crate::graph::Panel;
 
 /// What is looked at, in the order of the columns.
 pub const FIGURES: [&str; 4] = ["resident KiB", "KiB on disk", "descriptors", "threads"];

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::samples::{FIGURES, Sample};
+use super::samples::{FIGURES, Sample};
 
 /// What a figure may rise by, in percent of its mean an hour.
 const ALLOWED: f64 = 2.0;

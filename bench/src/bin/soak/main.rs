@@ -4,20 +4,17 @@
 //!
 //! Writes `samples.csv` and `soak.svg` into the folder and prints the slope of the last three quarters of each figure, in
 //! percent of its mean an hour. From half an hour on, one that rises by more than 2 % fails.
-//! Run with `cargo run --release --bin soak`.
+//! Run with `cargo run --release -p bench --bin soak`.
 
 mod load;
-mod samples;
-mod slope;
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use raft_tests::graph;
+use raft_tests::soak::{self, Samples};
 use testkit::{Cluster, ClusterOptions};
-
-use samples::Samples;
 
 /// Between two looks at the processes.
 const LOOK: Duration = Duration::from_secs(10);
@@ -43,7 +40,7 @@ async fn main() -> Result<()> {
     }
     let done = load.end().await;
     std::fs::write(out.join("soak.svg"), graph::draw(&samples.panels(), 1))?;
-    let rising = slope::judge(&samples.of);
+    let rising = soak::judge(&samples.of);
     println!("samples and graph: {}", out.display());
     println!("{}", done?);
     if minutes < JUDGED_MINUTES {

@@ -1,15 +1,13 @@
-//! Draws what `cargo xtask bench` measured: each figure over the number of clients, or of what a row names as `over`, a line
-//! a server.
-//!
-//!     graph target/bench/results.jsonl target/bench/graph.svg
+//! Turns the rows of a benchmark's `results.jsonl` into panels: one for each measurement, with a line for each server.
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context as _, Result, bail};
-use raft_tests::graph::{Panel, draw};
 use serde_json::Value;
 
-const FIGURES: [(&str, &str); 3] =
+use super::Panel;
+
+/// The measurements that are drawn: the field of a row, and its title.
+pub const FIGURES: [(&str, &str); 3] =
     [("a_second", "operations a second"), ("cpu_us", "server CPU an operation, us"), ("p99_us", "p99, us")];
 
 /// Values of one server, by what the figure is drawn over.
@@ -18,19 +16,8 @@ type Line = BTreeMap<u64, Vec<f64>>;
 /// Replicas, work, what it is drawn over, and the figure's place.
 type Figure<'a> = (Option<u64>, &'a str, &'a str, usize);
 
-fn main() -> Result<()> {
-    let [from, to] =
-        std::env::args().skip(1).collect::<Vec<_>>().try_into().ok().context("usage: graph FROM TO")?;
-    let text = std::fs::read_to_string(&from).with_context(|| format!("reading {from}"))?;
-    let rows = text.lines().map(serde_json::from_str).collect::<Result<Vec<Value>, _>>()?;
-    let panels = panels(&rows);
-    if panels.is_empty() {
-        bail!("{from}: nothing was measured at two points");
-    }
-    std::fs::write(&to, draw(&panels, FIGURES.len())).with_context(|| format!("writing {to}"))
-}
-
-fn panels(rows: &[Value]) -> Vec<Panel> {
+/// The panels of all measurements that were taken at two points or more.
+pub fn panels(rows: &[Value]) -> Vec<Panel> {
     let mut lines: BTreeMap<Figure<'_>, BTreeMap<&str, Line>> = BTreeMap::new();
     for row in rows {
         let text = |field: &str| row[field].as_str().unwrap_or_default();

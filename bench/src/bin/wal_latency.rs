@@ -1,5 +1,5 @@
 //! What a durable append of 256 bytes costs on this disk, by how much is written ahead:
-//! `cargo run --example wal_latency -- DIRECTORY`.
+//! `cargo run --release -p bench --bin wal_latency -- DIRECTORY`.
 
 use std::path::PathBuf;
 use std::sync::Arc;

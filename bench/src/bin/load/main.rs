@@ -2,7 +2,7 @@
 //!
 //!     load put --endpoints 127.0.0.1:2379 --clients 64 --pids $(pidof metastored)
 //!
-//! `cargo xtask bench` runs it on this store and on its peers. Run with `cargo run --release --bin load -- --help`.
+//! `cargo xtask bench` runs it on this store and on its peers. Run with `cargo run --release -p bench --bin load -- --help`.
 
 mod beside;
 mod client;

@@ -7,7 +7,7 @@
 //! many: pages and states with 10,000 runs, 500 of them running, and what idle processes take. split: a dispatcher
 //! with its JobMasters in a process of their own beside one that hosts them.
 //! Needs a JDK of 14 or newer (javac, jar) for the first and the third, and a quiet machine for all.
-//! Run with `cargo run --release --bin run_costs`.
+//! Run with `cargo run --release -p bench --bin run_costs`.
 
 mod blocked;
 mod first_line;

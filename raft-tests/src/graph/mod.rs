@@ -1,6 +1,8 @@
 //! Lines over time or over size, as an SVG file: one panel a figure, one line a process or server, from zero to the
 //! largest value.
 
+pub mod results;
+
 use std::fmt::Write as _;
 
 /// Of all panels beside each other.

@@ -1,0 +1,7 @@
+//! Samples the resources of a cluster's processes and decides whether they grow. The `soak` benchmark uses it.
+
+mod samples;
+mod slope;
+
+pub use samples::{FIGURES, Sample, Samples};
+pub use slope::judge;

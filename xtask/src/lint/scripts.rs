@@ -1,0 +1,101 @@
+//! Lints shell scripts with shellcheck and Python with ruff, except for the files in `exempt.txt`.
+
+use anyhow::ensure;
+
+use crate::{tidy, tools};
+
+/// Scripts that are older than the linters, one path a line.
+const EXEMPT: &str = include_str!("exempt.txt");
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Language {
+    Shell,
+    Python,
+}
+
+impl Language {
+    /// By extension or, failing that, by the interpreter in the first line.
+    fn of(file: &str, text: &str) -> Option<Self> {
+        let shebang = text.lines().next().and_then(|line| line.strip_prefix("#!")).unwrap_or_default();
+        let runs = |names: &[&str]| shebang.split([' ', '/']).any(|word| names.contains(&word));
+        if file.ends_with(".sh") || runs(&["sh", "bash"]) {
+            Some(Self::Shell)
+        } else if file.ends_with(".py") || runs(&["python", "python3"]) {
+            Some(Self::Python)
+        } else {
+            None
+        }
+    }
+
+    /// The linter, its arguments, and how to install it.
+    fn linter(self) -> (&'static str, &'static [&'static str], &'static str) {
+        match self {
+            Self::Shell => ("shellcheck", &["--external-sources", "--"], "apt-get install shellcheck"),
+            Self::Python => ("ruff", &["check", "--quiet", "--no-cache", "--"], "pip install ruff"),
+        }
+    }
+}
+
+/// Parses every shell script, and lints the scripts that are not exempt.
+pub fn check() -> anyhow::Result<()> {
+    let scripts = scripts()?;
+    for (_, file) in scripts.iter().filter(|(language, _)| *language == Language::Shell) {
+        tools::run(&mut tools::program("bash", &["-n", file]))?;
+    }
+    for language in [Language::Shell, Language::Python] {
+        let files = to_lint(&scripts, language);
+        if !files.is_empty() {
+            let (linter, args, install) = language.linter();
+            ensure!(tools::has(linter), "{linter} is needed to lint {}: {install}", files.join(", "));
+            tools::run(tools::program(linter, args).args(files))?;
+        }
+    }
+    Ok(())
+}
+
+fn scripts() -> anyhow::Result<Vec<(Language, String)>> {
+    let classify = |file: String| {
+        let text = std::fs::read_to_string(tools::root().join(&file)).unwrap_or_default();
+        Some((Language::of(&file, &text)?, file))
+    };
+    Ok(tidy::files()?.into_iter().filter_map(classify).collect())
+}
+
+fn to_lint(scripts: &[(Language, String)], language: Language) -> Vec<&str> {
+    let files = scripts.iter().filter(|(of, _)| *of == language).map(|(_, file)| file.as_str());
+    files.filter(|file| !EXEMPT.lines().any(|exempt| exempt == *file)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_script_is_recognized_by_its_extension_or_its_interpreter() {
+        assert_eq!(Language::of("a/lib.sh", "# sourced"), Some(Language::Shell));
+        assert_eq!(Language::of("a/run", "#!/usr/bin/env bash\n"), Some(Language::Shell));
+        assert_eq!(Language::of("a/run", "#!/bin/sh -e\n"), Some(Language::Shell));
+        assert_eq!(Language::of("a/tour.py", ""), Some(Language::Python));
+        assert_eq!(Language::of("a/tour", "#!/usr/bin/env python3\n"), Some(Language::Python));
+        assert_eq!(Language::of("a/lib.rs", "#![allow(unused)]\n"), None);
+    }
+
+    #[test]
+    fn only_new_scripts_are_linted() {
+        let scripts = [
+            (Language::Shell, "deploy/demo.sh".to_owned()),
+            (Language::Shell, "deploy/new.sh".to_owned()),
+            (Language::Python, "new.py".to_owned()),
+        ];
+        assert_eq!(to_lint(&scripts, Language::Shell), ["deploy/new.sh"]);
+        assert_eq!(to_lint(&scripts, Language::Python), ["new.py"]);
+    }
+
+    /// A stale entry would exempt a new script that takes the same path.
+    #[test]
+    fn every_exempt_script_exists() {
+        for file in EXEMPT.lines() {
+            assert!(tools::root().join(file).is_file(), "{file} is gone: update exempt.txt");
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! Checks that no test-only feature reaches a shipped binary, and that `cargo test` covers every test.
+
+use std::path::Path;
+use std::process::Command;
+
+use cargo_metadata::MetadataCommand;
+
+/// A crate, and a feature of it that only tests may turn on.
+const TEST_ONLY: [(&str, &str); 3] =
+    [("tokio", "test-util"), ("meta-client", "testing"), ("meta-types", "positive-controls")];
+
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
+}
+
+/// The test-only features that cargo resolves for a selection of packages and kinds of dependencies.
+fn test_only_features(selection: &[&str], edges: &str) -> Vec<&'static str> {
+    let mut tree = Command::new(env!("CARGO"));
+    tree.current_dir(root()).args(["tree", "--locked", "--prefix", "none", "--format", "{p} ,{f},"]);
+    let output = tree.args(["--edges", edges]).args(selection).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let tree = String::from_utf8(output.stdout).unwrap();
+    let is_on = |(name, feature): &(&str, &str)| {
+        tree.lines()
+            .any(|line| line.starts_with(&format!("{name} ")) && line.contains(&format!(",{feature},")))
+    };
+    TEST_ONLY.into_iter().filter(is_on).map(|(_, feature)| feature).collect()
+}
+
+#[test]
+fn no_test_only_feature_reaches_a_shipped_binary() {
+    // The shipped selection, a plain `cargo build`, and `cargo build --workspace`.
+    for selection in [&["-p", "metastored", "-p", "metactl"][..], &[], &["--workspace"]] {
+        assert_eq!(test_only_features(selection, "normal"), [""; 0], "in cargo build {selection:?}");
+    }
+}
+
+#[test]
+fn test_only_features_are_detected_where_they_are_on() {
+    let found = test_only_features(&["--all-features"], "normal,dev");
+    assert_eq!(found, TEST_ONLY.map(|(_, feature)| feature));
+}
+
+#[test]
+fn packages_outside_the_default_members_have_no_tests() {
+    let metadata = MetadataCommand::new().manifest_path(root().join("Cargo.toml")).no_deps().exec().unwrap();
+    let outside: Vec<_> =
+        metadata.packages.iter().filter(|it| !metadata.workspace_default_members.contains(&it.id)).collect();
+    assert!(outside.iter().any(|package| package.name.as_str() == "bench"), "bench is built by default");
+    for package in outside {
+        let mut grep = Command::new("grep");
+        grep.args(["-rlE", r"#\[(tokio::)?test", "--include=*.rs"])
+            .arg(package.manifest_path.parent().unwrap());
+        let files = String::from_utf8(grep.output().unwrap().stdout).unwrap();
+        assert!(files.is_empty(), "cargo test does not run the tests in:\n{files}");
+    }
+}
