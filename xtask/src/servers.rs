@@ -11,8 +11,6 @@ use std::{
 
 use anyhow::{Context as _, bail};
 
-use crate::tools;
-
 /// How long a start may take.
 const PATIENCE: Duration = Duration::from_secs(30);
 
