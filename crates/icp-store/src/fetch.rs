@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use reqwest::Client;
+use retry_policy::Policy;
 use thiserror::Error;
 use tokio::fs::OpenOptions;
 use tokio::io::AsyncWriteExt;
@@ -22,8 +23,9 @@ use crate::store::PackageStore;
 
 /// How often all sources are tried for one file.
 const ROUNDS: usize = 2;
-/// Pause before the next source is asked when one is busy giving the file to others.
-const BUSY_PAUSE: Duration = Duration::from_millis(50);
+/// Delay before the next source is tried when one is busy. It does not grow, because a job may be waiting for the
+/// package.
+const BUSY_RETRY: Policy = Policy::new(Duration::from_millis(50), Duration::from_millis(50));
 /// How long those that were given the file before are waited for.
 const BUSY_PATIENCE: Duration = Duration::from_secs(10);
 
@@ -206,6 +208,7 @@ async fn fetch_file(
     sources: &mut Vec<Peer>,
 ) -> Result<Staging, FetchError> {
     let mut search = Search { sources, client, turn: 0, fruitless: 0, tried: Vec::new(), busy_since: None };
+    let mut backoff = BUSY_RETRY.start();
     while !search.is_over() {
         let (at, source) = search.next();
         let part = staging.part(file);
@@ -214,7 +217,7 @@ async fn fetch_file(
             Ok(()) => {}
             Err(PeerError::Busy { holders, .. }) => {
                 search.busy(holders);
-                sleep(BUSY_PAUSE).await;
+                sleep(backoff.next_delay()).await;
                 continue;
             }
             // One that is being given the file will have it.
@@ -222,7 +225,7 @@ async fn fetch_file(
                 if search.busy_since.is_some() && !search.insists() =>
             {
                 search.fruitless -= 1;
-                sleep(BUSY_PAUSE).await;
+                sleep(backoff.next_delay()).await;
                 continue;
             }
             Err(e) => {

@@ -15,19 +15,19 @@
 //!   a [`Commit::Conflict`]: the caller plans again on a fresh view. Planners recognise their own effect, so a plan
 //!   that did take place leads to the same answer.
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
 use bytes::Bytes;
 use meta_types::{Op, OpReply, RangeRequest, Revision, Txn};
+use retry_policy::Policy;
 
 use crate::kv::{Kv, KvError};
 
 /// How often one guarded transaction is sent before its outcome is given up as it is.
 pub const MAX_SENDS: u32 = 8;
-/// First pause between two sends; doubles each time up to [`MAX_PAUSE`].
-const FIRST_PAUSE: Duration = Duration::from_millis(20);
-/// Longest pause between two sends.
-const MAX_PAUSE: Duration = Duration::from_millis(640);
+/// Backoff between two sends. With [`MAX_SENDS`], the delays add up to between one and two seconds.
+const RESEND: Policy = Policy::new(Duration::from_millis(20), Duration::from_millis(640));
 
 /// What became of a guarded transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub async fn commit(kv: &dyn Kv, txn: &Txn, read_at: Revision) -> Result<Commit,
     let mut sent = txn.clone();
     sent.failure = keys.iter().map(|(key, _)| Op::Range(RangeRequest::get((*key).clone()))).collect();
     let mut unknown = None;
-    let mut pause = FIRST_PAUSE;
+    let mut backoff = RESEND.start_seeded(jitter_seed(&keys, read_at));
     for attempt in 1..=MAX_SENDS {
         match kv.txn(sent.clone()).await {
             Ok(reply) if reply.value.succeeded => return Ok(Commit::Done(reply.revision)),
@@ -56,10 +56,18 @@ pub async fn commit(kv: &dyn Kv, txn: &Txn, read_at: Revision) -> Result<Commit,
             Err(KvError::NotSent(_)) => {}
             Err(error) => return Err(error),
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(MAX_PAUSE);
+        tokio::time::sleep(backoff.next_delay()).await;
     }
     Err(unknown.unwrap_or_else(|| KvError::NotSent("every attempt was turned away".into())))
+}
+
+/// Derives the jitter from the transaction, because [`Kv`] has no source of randomness and simulations must stay
+/// deterministic.
+fn jitter_seed(keys: &[(&Bytes, &Bytes)], read_at: Revision) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    read_at.hash(&mut hasher);
+    keys.iter().for_each(|(key, _)| key.hash(&mut hasher));
+    hasher.finish()
 }
 
 /// Decides from what lies under the keys now whether an earlier copy took place.

@@ -10,6 +10,7 @@ use futures_util::{FutureExt as _, StreamExt as _, future::select_all};
 use meta_client::{EtcdKv, EtcdOptions, Kv as _, WatchRequest};
 use meta_types::{KeyRange, Revision};
 use records::{Scope, View};
+use retry_policy::Policy;
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -20,8 +21,6 @@ use crate::{
 
 /// A watch that was silent for so long is not trusted: the records are read again.
 const MAX_SILENCE: Duration = Duration::from_secs(30);
-/// Pause before a store that does not answer is asked again.
-const ASK_AGAIN: Duration = Duration::from_millis(250);
 /// How long a command that waits bears with a store that does not answer.
 const STORE_PATIENCE: Duration = Duration::from_secs(60);
 
@@ -53,7 +52,7 @@ impl Changes {
             }
         }
         // Compacted away, or refused: the caller reads what there is now.
-        sleep(ASK_AGAIN).await;
+        sleep(Policy::SESSION.start().next_delay()).await;
     }
 }
 
@@ -67,10 +66,11 @@ pub fn kv(globals: &Globals) -> Result<EtcdKv, Failure> {
 /// Reads a scope, and bears for a while with a store that does not answer.
 pub async fn load_patiently(globals: &Globals, scope: &Scope) -> Result<View, Failure> {
     let start = Instant::now();
+    let mut backoff = Policy::UNAVAILABLE.start();
     loop {
         match view::load(globals, scope.clone()).await {
             Err(failure) if failure.code == UNAVAILABLE && start.elapsed() < STORE_PATIENCE => {
-                sleep(ASK_AGAIN).await;
+                sleep(backoff.next_delay()).await;
             }
             other => return other,
         }

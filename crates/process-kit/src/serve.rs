@@ -14,6 +14,7 @@ use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
+use retry_policy::Policy;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::SetOnce;
@@ -26,8 +27,6 @@ use crate::outgoing::{Gathered, drive};
 
 /// How long a client may take to send its request line and headers, and may be silent between two requests.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Pause after the system refused a connection (out of file descriptors).
-const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
 /// How long a client that has just connected may take to ask for something, when the process ends meanwhile.
 const GREETING: Duration = Duration::from_secs(1);
 /// Connections that can wait to be accepted: what tokio asks the system for.
@@ -72,14 +71,19 @@ pub async fn accept<C, F>(next: impl Fn() -> F, mut begin: impl FnMut(C), end: &
 where
     F: Future<Output = io::Result<C>>,
 {
+    // The seed is fixed because simulated replicas run this loop, and no other process retries on this socket.
+    let mut backoff = Policy::CONNECTION.start_seeded(0);
     loop {
         let accepted = tokio::select! {
             () = end.cancelled() => break,
             accepted = next() => accepted,
         };
         match accepted {
-            Ok(connection) => begin(connection),
-            Err(error) => refused(&error).await,
+            Ok(connection) => {
+                backoff.reset();
+                begin(connection);
+            }
+            Err(error) => refused(&error, backoff.next_delay()).await,
         }
     }
     for _ in 0..BACKLOG {
@@ -90,9 +94,9 @@ where
     }
 }
 
-async fn refused(error: &io::Error) {
+async fn refused(error: &io::Error, delay: Duration) {
     tracing::warn!(%error, "a client's connection was not accepted");
-    tokio::time::sleep(ACCEPT_AGAIN).await;
+    tokio::time::sleep(delay).await;
 }
 
 /// Serves one connection until `end`, then answers what it was asked, for `drain` at most.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use meta_api::status::{ErrorClass, classify};
 use meta_types::seams::Rng;
+use retry_policy::{Backoff, Policy};
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
@@ -43,12 +44,8 @@ impl Default for EtcdOptions {
 
 /// gRPC's code for a store without room.
 const RESOURCE_EXHAUSTED: i32 = 8;
-/// First pause after a whole round of endpoints failed; doubles up to [`MAX_PAUSE`].
-const FIRST_PAUSE: Duration = Duration::from_millis(20);
 /// How often one call logs in: the password may change in between.
 const LOGINS: usize = 2;
-/// Longest pause.
-pub(super) const MAX_PAUSE: Duration = Duration::from_millis(500);
 
 /// Whether a call may be sent again when its outcome is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -131,10 +128,9 @@ impl Connections {
         &*self.rng
     }
 
-    /// Between half of it and all of it.
-    pub fn jitter(&self, pause: Duration) -> Duration {
-        let part = (self.rng.next_u64() >> 32) as f64 / f64::from(u32::MAX);
-        pause.mul_f64(0.5 + part / 2.0)
+    /// Starts a backoff seeded from the client's `Rng`, so that simulations stay deterministic.
+    pub fn backoff(&self) -> Backoff {
+        Policy::CLIENT.start_seeded(self.rng.next_u64())
     }
 
     pub fn current_name(&self) -> &str {
@@ -169,7 +165,7 @@ impl Connections {
         F: Future<Output = Result<T, Status>> + Send,
     {
         let deadline = Instant::now() + self.options.call_timeout;
-        let mut pause = FIRST_PAUSE;
+        let mut backoff = None;
         let mut tries = 0;
         let mut unknown = None;
         let mut logins = if self.options.login.is_some() { LOGINS } else { 0 };
@@ -204,7 +200,11 @@ impl Connections {
             }
             tries += 1;
             // A whole round failed: the cluster may be electing a leader.
-            let wait = if tries % self.channels.len() == 0 { self.jitter(pause) } else { Duration::ZERO };
+            let wait = if tries % self.channels.len() == 0 {
+                backoff.get_or_insert_with(|| self.backoff()).next_delay()
+            } else {
+                Duration::ZERO
+            };
             // A try cut short by the deadline would turn "not sent" into "unknown".
             let worth_it = Instant::now() + wait + self.options.call_timeout / 10 < deadline;
             if !again || !worth_it {
@@ -212,7 +212,6 @@ impl Connections {
             }
             if !wait.is_zero() {
                 tokio::time::sleep(wait).await;
-                pause = (pause * 2).min(MAX_PAUSE);
             }
         }
     }

@@ -3,7 +3,6 @@
 //! only when history it owes is compacted away, or when nobody listens.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::StreamExt;
 use meta_api::convert::event_from_wire;
@@ -16,14 +15,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Status, Streaming};
 
-use super::connection::{Connections, MAX_PAUSE, Repeat, error_of};
+use super::connection::{Connections, Repeat, error_of};
 use super::login::watch_refusal;
 use crate::kv::{KvError, Progress, WatchBatch, WatchRequest, Watcher};
 
 /// Batches that wait for a slow listener; beyond that the stream itself stands still.
 const BACKLOG: usize = 64;
-/// First pause before a broken watch is opened again.
-const FIRST_PAUSE: Duration = Duration::from_millis(20);
 
 /// One stream to one replica.
 struct Open {
@@ -116,7 +113,7 @@ enum Stopped {
 impl Follower {
     async fn run(mut self, first: Open) {
         let mut open = Some(first);
-        let mut pause = FIRST_PAUSE;
+        let mut backoff = self.connections.backoff();
         loop {
             if let Some(stream) = open.take() {
                 let (at, before) = (stream.at, self.next);
@@ -127,16 +124,15 @@ impl Follower {
                         tracing::debug!(next = self.next, why, "watch broke, going on elsewhere");
                         self.connections.leave(at);
                         if self.next > before {
-                            pause = FIRST_PAUSE;
+                            backoff.reset();
                         }
                     }
                 }
             }
             tokio::select! {
                 () = self.sender.closed() => return,
-                () = tokio::time::sleep(self.connections.jitter(pause)) => {}
+                () = tokio::time::sleep(backoff.next_delay()) => {}
             }
-            pause = (pause * 2).min(MAX_PAUSE);
             let request = WatchRequest { start_revision: self.next, ..self.request.clone() };
             match open_somewhere(&self.connections, &request).await {
                 Ok(stream) => open = Some(stream),

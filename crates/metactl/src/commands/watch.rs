@@ -1,7 +1,10 @@
 //! `metactl watch`.
 
+use std::time::Duration;
+
 use clap::Args;
 use meta_api::pb::{etcdserverpb as pb, mvccpb};
+use retry_policy::Policy;
 use serde_json::json;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -18,6 +21,9 @@ const EXAMPLES: &str = "Examples:
   metactl watch /app/color --rev 1 --prev-kv -o json
 
 Runs until it is stopped, and prints each change as it comes.";
+
+/// Delay before the watch reconnects. It does not grow, because each attempt can go to another replica.
+const RECONNECT: Policy = Policy::new(Duration::from_millis(200), Duration::from_millis(200));
 
 /// Watches a key or a range.
 #[derive(Debug, Args)]
@@ -37,6 +43,7 @@ impl Watch {
     /// Runs it: reconnects when a replica goes away and goes on behind the last change that was printed.
     pub async fn run(self, globals: &Globals) -> Done {
         let mut from = self.rev;
+        let mut backoff = RECONNECT.start();
         loop {
             let store = Store::connect(globals).await?;
             let Some(status) = self.follow(globals, &store, &mut from).await? else { return Ok(OK) };
@@ -45,7 +52,7 @@ impl Watch {
                 return Err(failure);
             }
             eprintln!("metactl: {failure}; going on with another replica");
-            tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use records::{UnitId, keys::encode_value};
 use reqwest::Method;
+use retry_policy::Policy;
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::io::AsyncSeekExt as _;
@@ -23,8 +24,6 @@ use crate::{
 const AT_A_TIME: usize = 4;
 /// Bytes read from a file at a time.
 const CHUNK_BYTES: usize = 64 * 1024;
-/// Pause before what is missing is asked for again.
-const ASK_AGAIN: Duration = Duration::from_millis(300);
 /// How long a small answer may take.
 const ANSWER: Duration = Duration::from_secs(30);
 
@@ -71,6 +70,7 @@ impl<'a> Upload<'a> {
     /// Sends until nothing is missing. What a broken connection left is sent again through whichever dispatcher.
     pub async fn run(mut self, progress: &mut Progress) -> Result<(), Failure> {
         let mut missing = std::mem::take(&mut self.first);
+        let mut backoff = Policy::UNAVAILABLE.start();
         loop {
             let sent = self.send_all(&missing, progress).await;
             match &sent {
@@ -80,9 +80,9 @@ impl<'a> Upload<'a> {
                 }
                 Err(failure) => {
                     progress.note(&failure.to_string());
-                    sleep(ASK_AGAIN).await;
+                    sleep(backoff.next_delay()).await;
                 }
-                Ok(()) => {}
+                Ok(()) => backoff.reset(),
             }
             missing = match self.missing().await {
                 // Files that other nodes were to give may have become ours to send.

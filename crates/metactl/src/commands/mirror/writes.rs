@@ -6,6 +6,7 @@ use std::{collections::BTreeSet, time::Duration};
 use bytes::Bytes;
 use meta_client::{EtcdKv, Kv as _, KvError};
 use meta_types::{LeaseId, Op, Txn, limits::MAX_TXN_OPS};
+use retry_policy::Policy;
 use tokio::time::{Instant, sleep};
 
 use super::Key;
@@ -14,8 +15,6 @@ use super::Key;
 const MAX_BYTES: usize = 256 << 10;
 /// How long a store that does not answer is asked again.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Pause before that.
-const ASK_AGAIN: Duration = Duration::from_millis(250);
 
 /// See the module.
 pub struct Writes {
@@ -65,11 +64,12 @@ impl Writes {
         self.keys.clear();
         self.bytes = 0;
         let end = Instant::now() + PATIENCE;
+        let mut backoff = Policy::UNAVAILABLE.start();
         while !txn.success.is_empty() {
             match self.target.txn(txn.clone()).await {
                 Ok(_) => break,
                 Err(KvError::NotSent(_) | KvError::Unknown(_)) if Instant::now() < end => {
-                    sleep(ASK_AGAIN).await;
+                    sleep(backoff.next_delay()).await;
                 }
                 Err(error) => return Err(error),
             }
