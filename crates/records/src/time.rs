@@ -1,78 +1,30 @@
-//! Moments as people read them. Records hold milliseconds since 1970; nothing here knows what time it is.
+//! Formats and parses RFC 3339 timestamps. Records hold Unix time in milliseconds; this module reads no clock.
 
-/// Milliseconds since 1970 as RFC 3339 in UTC, to the second.
+use chrono::{DateTime, Datelike as _};
+
+/// Seconds in 400 years, after which the Gregorian calendar repeats.
+const CALENDAR_CYCLE: u64 = 146_097 * 86_400;
+
+/// Formats Unix time in milliseconds as RFC 3339 in UTC, truncated to the second. Years after 9999 get more digits.
 pub fn rfc3339(ms: u64) -> String {
-    let s = ms / 1000;
-    let (days, second) = (s / 86_400, s % 86_400);
-    let (year, month, day) = civil(days);
-    format!("{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}Z", second / 3600, second / 60 % 60, second % 60)
+    // chrono's range ends before that of a `u64`, so whole cycles are added to the year separately.
+    let (cycles, seconds) = (ms / 1000 / CALENDAR_CYCLE, ms / 1000 % CALENDAR_CYCLE);
+    let time = DateTime::from_timestamp(seconds as i64, 0).expect("the years 1970 to 2369 are in range");
+    let year = time.year() as u64 + 400 * cycles;
+    format!("{year}-{}", time.format("%m-%dT%H:%M:%SZ"))
 }
 
-/// Milliseconds since 1970 of an RFC 3339 text; `None` if it is none, or of a time before 1970.
+/// Parses an RFC 3339 timestamp into Unix time in milliseconds. Returns `None` if the text is invalid, or if the
+/// time is before 1970 in UTC or in its own offset.
 pub fn parse_rfc3339(text: &str) -> Option<u64> {
-    let (date, rest) = text.split_once(['T', 't', ' '])?;
-    let zone_at = rest.find(['Z', 'z', '+', '-'])?;
-    let (clock, zone) = rest.split_at(zone_at);
-    let (clock, fraction) = clock.split_once('.').unwrap_or((clock, "0"));
-    let [year, month, day] = numbers(date, '-', [4, 2, 2])?;
-    let [hour, minute, second] = numbers(clock, ':', [2, 2, 2])?;
-    let is_date = (1..=12).contains(&month) && day >= 1 && year >= 1970;
-    if !is_date || hour > 23 || minute > 59 || second > 60 {
+    // Not RFC 3339, but accepted for compatibility: `Z01:00` means `+01:00`.
+    let text = if text.ends_with(['Z', 'z']) { text.to_owned() } else { text.replace(['Z', 'z'], "+") };
+    let time = DateTime::parse_from_rfc3339(&text).ok()?;
+    // chrono also takes U+2212 as a minus sign.
+    if !text.is_ascii() || time.year() < 1970 {
         return None;
     }
-    let days = days_of(year, month, day);
-    if civil(days) != (year, month, day) {
-        return None;
-    }
-    let seconds = (days * 86_400 + hour * 3600 + minute * 60 + second) as i64 - offset(zone)?;
-    Some(u64::try_from(seconds).ok()? * 1000 + milliseconds(fraction)?)
-}
-
-/// Seconds that a zone's clocks are ahead of UTC.
-fn offset(zone: &str) -> Option<i64> {
-    if zone.eq_ignore_ascii_case("z") {
-        return Some(0);
-    }
-    let sign = if zone.starts_with('-') { -1 } else { 1 };
-    let [hours, minutes] = numbers(zone.get(1..)?, ':', [2, 2])?;
-    (hours <= 23 && minutes <= 59).then_some(sign * (hours * 3600 + minutes * 60) as i64)
-}
-
-fn milliseconds(fraction: &str) -> Option<u64> {
-    let digits = fraction.bytes().all(|byte| byte.is_ascii_digit()) && !fraction.is_empty();
-    let padded = format!("{fraction}00");
-    digits.then(|| padded.get(..3)?.parse().ok()).flatten()
-}
-
-/// Exactly `N` numbers of these widths.
-fn numbers<const N: usize>(text: &str, separator: char, widths: [usize; N]) -> Option<[u64; N]> {
-    let mut found = [0; N];
-    let mut parts = text.split(separator);
-    for (number, width) in found.iter_mut().zip(widths) {
-        let part = parts.next().filter(|part| part.len() == width)?;
-        *number = part.bytes().all(|byte| byte.is_ascii_digit()).then(|| part.parse().ok())??;
-    }
-    parts.next().is_none().then_some(found)
-}
-
-/// Year, month and day of a day since 1970-01-01, in the Gregorian calendar counted from March.
-fn civil(days: u64) -> (u64, u64, u64) {
-    let z = days + 719_468;
-    let (era, day_of_era) = (z / 146_097, z % 146_097);
-    let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted = (5 * day_of_year + 2) / 153;
-    let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
-    (era * 400 + year_of_era + u64::from(month <= 2), month, day_of_year - (153 * shifted + 2) / 5 + 1)
-}
-
-/// The inverse of [`civil`], from 1970 on.
-fn days_of(year: u64, month: u64, day: u64) -> u64 {
-    let (shifted, year) = if month > 2 { (month - 3, year) } else { (month + 9, year - 1) };
-    let (era, year_of_era) = (year / 400, year % 400);
-    let day_of_era =
-        year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + (153 * shifted + 2) / 5 + day - 1;
-    era * 146_097 + day_of_era - 719_468
+    u64::try_from(time.timestamp_millis()).ok()
 }
 
 #[cfg(test)]
@@ -117,5 +69,28 @@ mod tests {
         ] {
             assert_eq!(parse_rfc3339(bad), None, "{bad}");
         }
+    }
+
+    #[test]
+    fn extreme_values_are_formatted() {
+        assert_eq!(rfc3339(CALENDAR_CYCLE * 1000 - 1), "2369-12-31T23:59:59Z");
+        assert_eq!(rfc3339(CALENDAR_CYCLE * 1000), "2370-01-01T00:00:00Z");
+        assert_eq!(rfc3339(253_402_300_800_000), "10000-01-01T00:00:00Z");
+        assert_eq!(rfc3339(u64::MAX), "584556019-04-03T14:25:51Z");
+    }
+
+    #[test]
+    fn unusual_forms_are_parsed() {
+        for (text, ms) in [
+            ("1970-01-01T00:00:60.25Z", 60_250),
+            ("1970-01-01T00:00:00.99999999999999999999Z", 999),
+            ("1970-01-01T00:00:00-23:59", 86_340_000),
+            ("1970-01-01T02:00:00Z01:00", 3_600_000),
+            ("9999-12-31T23:59:59Z", 253_402_300_799_000),
+        ] {
+            assert_eq!(parse_rfc3339(text), Some(ms), "{text}");
+        }
+        assert_eq!(parse_rfc3339("1970-01-01T00:00:00\u{2212}01:00"), None);
+        assert_eq!(parse_rfc3339("1970-01-01T00:00:00-24:00"), None);
     }
 }
