@@ -4,11 +4,11 @@
 pub mod commit;
 pub mod etcd;
 pub mod key;
+mod key_map;
 pub mod kv;
 pub mod lease;
 pub mod mem;
 pub mod mirror;
-mod pieces;
 pub mod record;
 pub mod snapshot;
 #[cfg(any(test, feature = "testing"))]

@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use meta_types::{Event, EventKind, KeyRange, KeyValue, Op, OpReply, RangeRequest, Revision, Txn};
 
+use crate::key_map::KeyMap;
 use crate::kv::{Kv, KvError};
-use crate::pieces::Pieces;
 
 /// The keys of some ranges, all as of one revision.
 #[derive(Debug, Clone, Default)]
 pub struct Snapshot {
     revision: Revision,
     covers: Arc<Vec<KeyRange>>,
-    keys: Pieces,
+    keys: KeyMap,
 }
 
 /// A key before and after: absent on one side if it came or went.

@@ -1,0 +1,178 @@
+//! Stores a snapshot's keys in a persistent ordered map.
+//!
+//! Clones share their nodes: cloning is O(1), a change copies one path of the tree, and a comparison of two clones
+//! skips the nodes they share. A watch cache can therefore publish a snapshot after every change.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
+use meta_types::KeyValue;
+
+use crate::snapshot::Change;
+
+/// Key-value pairs in ascending key order.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct KeyMap {
+    /// Keys are copied: inner nodes keep keys after their removal, and a `Bytes` would pin its whole response buffer.
+    entries: OrdMap<Arc<[u8]>, Arc<KeyValue>>,
+}
+
+impl FromIterator<Arc<KeyValue>> for KeyMap {
+    /// If a key occurs more than once, the last value wins.
+    fn from_iter<I: IntoIterator<Item = Arc<KeyValue>>>(kvs: I) -> Self {
+        let mut map = Self::default();
+        kvs.into_iter().for_each(|kv| map.insert(kv));
+        map
+    }
+}
+
+impl KeyMap {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&Arc<KeyValue>> {
+        self.entries.get(key)
+    }
+
+    pub(crate) fn insert(&mut self, kv: Arc<KeyValue>) {
+        self.entries.insert(Arc::from(kv.key.as_ref()), kv);
+    }
+
+    pub(crate) fn remove(&mut self, key: &[u8]) {
+        self.entries.remove(key);
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<KeyValue>> {
+        self.entries.values()
+    }
+
+    /// Iterates over the keys at or after `start`.
+    pub(crate) fn from(&self, start: &[u8]) -> impl Iterator<Item = &Arc<KeyValue>> {
+        self.entries.range::<_, [u8]>((Bound::Included(start), Bound::Unbounded)).map(|(_, kv)| kv)
+    }
+
+    /// Lists the keys with `prefix` that were added, removed or given another `mod_revision` since `before`, in
+    /// ascending order.
+    pub(crate) fn differences<'a>(&'a self, before: &'a Self, prefix: &[u8]) -> Vec<Change<'a>> {
+        let changes = before.entries.diff(&self.entries).map(|item| match item {
+            DiffItem::Add(key, new) => (key, None, Some(new)),
+            DiffItem::Update { old: (key, old), new: (_, new) } => (key, Some(old), Some(new)),
+            DiffItem::Remove(key, old) => (key, Some(old), None),
+        });
+        changes
+            .skip_while(|(key, ..)| key[..] < *prefix)
+            .take_while(|(key, ..)| key.starts_with(prefix))
+            .map(|(_, old, new)| (old, new))
+            .filter(|(old, new)| old.map(|kv| kv.mod_revision) != new.map(|kv| kv.mod_revision))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::panic::{RefUnwindSafe, UnwindSafe};
+
+    use bytes::Bytes;
+
+    use super::*;
+
+    fn kv(key: String, mod_revision: i64) -> Arc<KeyValue> {
+        Arc::new(KeyValue {
+            key: key.into(),
+            value: Bytes::new(),
+            create_revision: 1,
+            mod_revision,
+            version: 1,
+            lease: 0,
+        })
+    }
+
+    /// A small generator: the test needs variety, not quality.
+    fn next(seed: &mut u64) -> u64 {
+        *seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        *seed >> 33
+    }
+
+    fn shape(map: &BTreeMap<Bytes, i64>, prefix: &[u8]) -> Vec<(Bytes, i64)> {
+        map.iter().filter(|(key, _)| key.starts_with(prefix)).map(|(key, rev)| (key.clone(), *rev)).collect()
+    }
+
+    #[test]
+    fn it_is_a_sorted_map_and_knows_what_differs() {
+        let mut seed = 7;
+        let (mut map, mut model) = (KeyMap::default(), BTreeMap::new());
+        let (mut old, mut old_model) = (map.clone(), model.clone());
+        for revision in 1..6_000 {
+            let key =
+                format!("/{}/{:03}", ["a", "b", "c"][next(&mut seed) as usize % 3], next(&mut seed) % 300);
+            // Grows, then shrinks.
+            if next(&mut seed) % 10 < if revision < 3_000 { 7 } else { 2 } {
+                map.insert(kv(key.clone(), revision));
+                model.insert(Bytes::from(key), revision);
+            } else {
+                map.remove(&Bytes::from(key.clone()));
+                model.remove(key.as_bytes());
+            }
+            if !next(&mut seed).is_multiple_of(40) {
+                continue;
+            }
+            for prefix in ["", "/a/", "/b/", "/b/1", "/c/", "/d"] {
+                let prefix = prefix.as_bytes();
+                let scanned = map.from(prefix).take_while(|kv| kv.key.starts_with(prefix));
+                let scanned: Vec<_> = scanned.map(|kv| (kv.key.clone(), kv.mod_revision)).collect();
+                assert_eq!(scanned, shape(&model, prefix));
+                let mut rebuilt: BTreeMap<Bytes, i64> = shape(&old_model, prefix).into_iter().collect();
+                for (was, is) in map.differences(&old, prefix) {
+                    let key = was.or(is).unwrap().key.clone();
+                    assert_eq!(rebuilt.get(&key).copied(), was.map(|kv| kv.mod_revision));
+                    assert_ne!(was.map(|kv| kv.mod_revision), is.map(|kv| kv.mod_revision));
+                    match is {
+                        Some(is) => rebuilt.insert(key, is.mod_revision),
+                        None => rebuilt.remove(&key),
+                    };
+                }
+                assert_eq!(rebuilt, shape(&model, prefix).into_iter().collect());
+            }
+            (old, old_model) = (map.clone(), model.clone());
+        }
+        assert!(map.iter().map(|kv| &kv.key).eq(model.keys()));
+    }
+
+    #[test]
+    fn a_change_copies_one_leaf() {
+        let before: KeyMap = (0..5_000).map(|n| kv(format!("/job/{n:05}"), 1)).collect();
+        let mut after = before.clone();
+        after.insert(kv("/job/02500".into(), 2));
+        after.insert(kv("/job/99999".into(), 3));
+        // An entry has a second owner only if its leaf was copied.
+        let copied = before.iter().filter(|kv| Arc::strong_count(kv) > 1).count();
+        assert!(copied <= 64, "{copied} entries were copied");
+        assert_eq!(after.differences(&before, b"/job/").len(), 2);
+    }
+
+    #[test]
+    fn of_one_key_read_twice_the_last_counts() {
+        let map: KeyMap = [kv("/b".into(), 2), kv("/a".into(), 1), kv("/b".into(), 3)].into_iter().collect();
+        let read: Vec<_> = map.iter().map(|kv| (kv.key.clone(), kv.mod_revision)).collect();
+        assert_eq!(read, [(Bytes::from("/a"), 1), (Bytes::from("/b"), 3)]);
+    }
+
+    #[test]
+    fn separately_built_maps_are_compared_by_revision() {
+        let build = |last| -> KeyMap {
+            (0..100).map(|n| kv(format!("/{n:02}"), if n == 99 { last } else { 1 })).collect()
+        };
+        assert!(build(1).differences(&build(1), b"").is_empty());
+        assert_eq!(build(2).differences(&build(1), b"/9").len(), 1);
+        assert!(build(2).differences(&build(1), b"/8").is_empty());
+    }
+
+    #[test]
+    fn snapshots_and_their_iterators_keep_their_auto_traits() {
+        fn check<T: Send + Sync + Unpin + UnwindSafe + RefUnwindSafe>(_: T) {}
+        let snapshot = crate::snapshot::Snapshot::default();
+        check(snapshot.iter());
+        check(snapshot.scan(b"/"));
+        check(snapshot);
+    }
+}
