@@ -8,6 +8,7 @@ pub mod auth;
 pub mod codec;
 pub mod command;
 pub mod controls;
+pub mod duration;
 pub mod event;
 pub mod kv;
 pub mod limits;

@@ -116,18 +116,9 @@ pub fn login(text: &str) -> Result<Login, String> {
     Login::parse(text).ok_or_else(|| "wants NAME:PASSWORD".to_owned())
 }
 
-/// Reads `5s`, `500ms`, `2m`, `1h`.
+/// Parses a duration flag, such as `500ms`, `1h30m` or `7d`, with the same syntax as config values.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(split);
-    let number: u64 = number.parse().map_err(|_| format!("\"{text}\" is no duration; write 5s or 500ms"))?;
-    match unit {
-        "ms" => Ok(Duration::from_millis(number)),
-        "s" => Ok(Duration::from_secs(number)),
-        "m" => Ok(Duration::from_secs(number * 60)),
-        "h" => Ok(Duration::from_secs(number * 3600)),
-        _ => Err(format!("\"{text}\" is no duration; write 5s or 500ms")),
-    }
+    meta_types::duration::parse(text).map_err(|error| format!("\"{text}\" is no duration: {error}"))
 }
 
 #[cfg(test)]
@@ -156,5 +147,12 @@ mod tests {
     fn durations_need_a_unit() {
         assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
         assert!(duration("5").is_err() && duration("s").is_err() && duration("5 weeks").is_err());
+    }
+
+    #[test]
+    fn durations_have_the_syntax_of_config_values() {
+        assert_eq!(duration("7d"), Ok(Duration::from_secs(7 * 86_400)));
+        assert_eq!(duration("0"), Ok(Duration::ZERO));
+        assert!(duration("18446744073709551615h").unwrap_err().contains("too large"));
     }
 }

@@ -64,15 +64,18 @@ impl Values {
     /// The value of `key`, or `None` if no layer says one.
     pub fn get<T: ConfigValue>(&self, key: &str) -> Result<Option<T>, ConfigError> {
         let Some((raw, source)) = self.said.get(key) else { return Ok(None) };
-        let (parsed, shown) = match raw {
-            Raw::Toml(value) => (T::from_toml(value), value.to_string()),
-            Raw::Text(text) => (T::from_text(text), format!("{text:?}")),
+        let (parsed, shown, text) = match raw {
+            Raw::Toml(value) => (T::from_toml(value), value.to_string(), value.as_str()),
+            Raw::Text(text) => (T::from_text(text), format!("{text:?}"), Some(text.as_str())),
         };
         parsed.map(Some).ok_or_else(|| ConfigError::BadValue {
             place: source.to_string(),
             key: key.to_owned(),
             value: shown,
-            wants: T::WANTS.to_owned(),
+            wants: match text.and_then(T::why_invalid) {
+                Some(why) => format!("{}; {why}", T::WANTS),
+                None => T::WANTS.to_owned(),
+            },
         })
     }
 

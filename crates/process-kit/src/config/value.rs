@@ -8,12 +8,18 @@ use std::{
     time::Duration,
 };
 
+use meta_types::duration::{self, DurationError};
+
 /// A type of config value. `from_text` reads what an environment variable or `--set` gives, and TOML strings.
 pub trait ConfigValue: Sized {
     /// What fits, as a noun: "a duration such as 15s".
     const WANTS: &'static str;
     /// Reads it from text.
     fn from_text(text: &str) -> Option<Self>;
+    /// Explains why `from_text` rejects `text`, where [`Self::WANTS`] does not make it clear.
+    fn why_invalid(_text: &str) -> Option<String> {
+        None
+    }
     /// Shows it as TOML; empty if there is no value.
     fn show(&self) -> String;
     /// Shows it as plain text, without the quotes of TOML.
@@ -81,14 +87,24 @@ impl ConfigValue for ByteSize {
     }
 }
 
+/// Limits a duration to 64 bits of milliseconds, so that it can be shown and added to an `Instant`.
+fn config_duration(text: &str) -> Result<Duration, DurationError> {
+    let value = duration::parse(text)?;
+    u64::try_from(value.as_millis()).map(|_| value).map_err(|_| DurationError::Overflow)
+}
+
 impl ConfigValue for Duration {
     const WANTS: &'static str = "a duration such as 15s (ms, s, m, h, d)";
 
     fn from_text(text: &str) -> Option<Self> {
-        if text.trim() == "0" {
-            return Some(Self::ZERO);
-        }
-        read_with_unit(text, &TIME_UNITS).map(Self::from_millis)
+        config_duration(text).ok()
+    }
+
+    fn why_invalid(text: &str) -> Option<String> {
+        config_duration(text)
+            .err()
+            .filter(|error| *error != DurationError::Syntax)
+            .map(|error| error.to_string())
     }
 
     fn show(&self) -> String {
@@ -201,6 +217,10 @@ impl<T: ConfigValue> ConfigValue for Option<T> {
         T::from_text(text).map(Some)
     }
 
+    fn why_invalid(text: &str) -> Option<String> {
+        T::why_invalid(text)
+    }
+
     fn show(&self) -> String {
         self.as_ref().map_or_else(String::new, ConfigValue::show)
     }
@@ -226,6 +246,20 @@ mod tests {
         assert_eq!(ByteSize::from_text("256MiB"), Some(ByteSize(256 << 20)));
         assert_eq!(ByteSize(3 << 20).show(), "\"3MiB\"");
         assert_eq!(ByteSize::from_text("12"), Some(ByteSize(12)));
+    }
+
+    #[test]
+    fn durations_may_have_fractions_and_several_units() {
+        assert_eq!(Duration::from_text("1h30m").unwrap().plain(), "90m");
+        assert_eq!(Duration::from_text("1.5s").unwrap().plain(), "1500ms");
+    }
+
+    #[test]
+    fn a_duration_out_of_range_is_explained() {
+        assert_eq!(Duration::from_text("18446744073709551615s"), None);
+        assert!(Duration::why_invalid("18446744073709551615s").unwrap().contains("too large"));
+        assert!(Option::<Duration>::why_invalid("0.5ms").unwrap().contains("too precise"));
+        assert_eq!(Duration::why_invalid("soon"), None);
     }
 
     #[test]

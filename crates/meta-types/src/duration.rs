@@ -1,0 +1,127 @@
+//! Parses the durations that users write in config values, `metactl` flags and REST parameters.
+//!
+//! Two other syntaxes are fixed by compatibility and have their own parsers: Go's for etcd's flags, and Flink's for
+//! restart strategies.
+
+use std::time::Duration;
+
+use humantime::DurationError as Humantime;
+
+/// humantime knows more units. It reads `1M` as a month, which is too easily a typo for a minute.
+const UNITS: [&str; 5] = ["ms", "s", "m", "h", "d"];
+
+/// Why a text is not a duration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum DurationError {
+    /// A number or a unit is missing or malformed.
+    #[error("expected a number and a unit (ms, s, m, h, d), such as 500ms, 5s, 1h30m or 7d")]
+    Syntax,
+    /// The value does not fit in a [`Duration`].
+    #[error("the value is too large")]
+    Overflow,
+    /// The value has a fraction that cannot be represented exactly.
+    #[error("the fraction is too precise; use a whole number of a smaller unit, down to ms")]
+    Precision,
+}
+
+/// Parses `0`, or a sum of numbers with the units `ms`, `s`, `m`, `h` and `d`, such as `7d`, `1.5s` or `1h 30m`.
+///
+/// The result is always a whole number of milliseconds, which is how durations are printed and stored.
+pub fn parse(text: &str) -> Result<Duration, DurationError> {
+    let mut rest = text.trim();
+    if rest == "0" {
+        return Ok(Duration::ZERO);
+    }
+    // humantime can add the terms itself, but it panics if a carry overflows the seconds.
+    let mut total = Duration::ZERO;
+    loop {
+        let (number, tail) = rest.split_at(rest.find(char::is_alphabetic).ok_or(DurationError::Syntax)?);
+        let (unit, tail) = tail.split_at(tail.find(|c: char| !c.is_alphabetic()).unwrap_or(tail.len()));
+        total = total.checked_add(term(number.trim(), unit)?).ok_or(DurationError::Overflow)?;
+        if tail.is_empty() {
+            return Ok(total);
+        }
+        rest = tail;
+    }
+}
+
+fn term(number: &str, unit: &str) -> Result<Duration, DurationError> {
+    // humantime would read `1 5s` as 15 seconds.
+    if !UNITS.contains(&unit) || number.contains(char::is_whitespace) {
+        return Err(DurationError::Syntax);
+    }
+    match humantime::parse_duration(&format!("{number}{unit}")) {
+        Ok(value) if value.subsec_nanos().is_multiple_of(1_000_000) => Ok(value),
+        Ok(_) => Err(DurationError::Precision),
+        Err(Humantime::NumberOverflow) => match number.split_once('.') {
+            // humantime reports an inexact fraction as an overflow too.
+            Some((whole, _)) => term(whole, unit).and(Err(DurationError::Precision)),
+            // It counts milliseconds in 64-bit nanoseconds, which end after 584 years.
+            None if unit == "ms" => {
+                number.parse().map(Duration::from_millis).or(Err(DurationError::Overflow))
+            }
+            None => Err(DurationError::Overflow),
+        },
+        Err(_) => Err(DurationError::Syntax),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn accepted_forms_have_their_values() {
+        for (text, millis) in [
+            ("0", 0),
+            (" 0 ", 0),
+            ("0s", 0),
+            ("500ms", 500),
+            ("1000ms", 1_000),
+            ("007s", 7_000),
+            (" 15 s\n", 15_000),
+            ("5m", 300_000),
+            ("2h", 7_200_000),
+            ("7d", 604_800_000),
+            ("1.5s", 1_500),
+            ("0.5d", 43_200_000),
+            ("1h30m", 5_400_000),
+            ("1m 30s 5ms", 90_005),
+            ("18446744073709551615ms", u64::MAX),
+        ] {
+            assert_eq!(parse(text), Ok(Duration::from_millis(millis)), "{text:?}");
+        }
+        assert_eq!(parse("18446744073709551615s"), Ok(Duration::from_secs(u64::MAX)));
+    }
+
+    #[test]
+    fn malformed_text_is_a_syntax_error() {
+        for text in [
+            "", " ", "5", "s", "-1s", "+1s", "1h30", "1 5s", "1.s", ".5s", "1,5s", "1M", "1w", "5us", "5µs",
+            "1e3s", "5s!",
+        ] {
+            assert_eq!(parse(text), Err(DurationError::Syntax), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn overflow_is_reported() {
+        for text in [
+            "18446744073709551616ms",
+            "18446744073709551616s",
+            "18446744073709551615m",
+            "99999999999999999999.5d",
+            "18446744073709551615s 1000ms",
+        ] {
+            assert_eq!(parse(text), Err(DurationError::Overflow), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn fractions_are_never_rounded() {
+        for text in ["0.5ms", "1.0001s", "0.0000000001s", "0.0001h"] {
+            assert_eq!(parse(text), Err(DurationError::Precision), "{text:?}");
+        }
+    }
+}
