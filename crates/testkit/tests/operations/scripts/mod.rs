@@ -2,6 +2,7 @@
 //! address of the test's own, so that the usual ports are free there; `over_ssh` has those that are reached by ssh.
 
 mod closed_connection;
+mod find_java;
 mod home;
 mod over_ssh;
 mod pid_files;
