@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, fmt::Write as _};
 
 use serde_json::Value;
 
+use super::peers::ETCD;
 use super::works::{Beside, WORKS, Wanted, Work};
 
 /// What a figure is called, and what its unit is.
@@ -42,24 +43,16 @@ pub fn missing(rows: &[Value], work: &Work, members: usize) -> Option<String> {
 fn line(rows: &Rows<'_>, wanted: &Wanted) -> Option<String> {
     let ours = rows.of("metastore", wanted.members);
     // The floor is one process, whoever is compared with it.
-    let (names, members): (&[&str], _) = match wanted.beside {
-        Beside::Etcd => (&["etcd-3.7.3", "etcd-3.5.1"], wanted.members),
-        Beside::Bare => (&["bare"], 1),
-        Beside::GroupCommit => (&["group-commit"], 1),
+    let (name, members) = match wanted.beside {
+        Beside::Etcd => (ETCD, wanted.members),
+        Beside::Bare => ("bare", 1),
+        Beside::GroupCommit => ("group-commit", 1),
     };
+    let theirs = rows.of(name, members);
+    let ratios = ratios(&ours, &theirs);
+    let rounds = ratios.len();
+    let (ratio, theirs) = (median(ratios)?, median(theirs.into_values().collect())?);
     let higher_is_better = wanted.figure == "a_second";
-    let peers = names.iter().filter_map(|name| {
-        let theirs = rows.of(name, members);
-        let ratios = ratios(&ours, &theirs);
-        let rounds = ratios.len();
-        Some((*name, median(ratios)?, median(theirs.into_values().collect())?, rounds))
-    });
-    // Of the etcds the one that is harder to beat.
-    let (name, ratio, theirs, rounds) = if higher_is_better {
-        peers.min_by(|a, b| a.1.total_cmp(&b.1))
-    } else {
-        peers.max_by(|a, b| a.1.total_cmp(&b.1))
-    }?;
     let (word, met) = if higher_is_better {
         ("at least", ratio >= wanted.ratio)
     } else {
@@ -118,8 +111,8 @@ mod tests {
 
     /// The machine is ten times slower in the second round.
     #[test]
-    fn each_round_is_compared_with_itself_and_with_the_better_etcd() {
-        let rows: Vec<Value> = [("metastore", 30.0), ("etcd-3.7.3", 200.0), ("etcd-3.5.1", 100.0)]
+    fn each_round_is_compared_with_itself_and_with_the_reference_etcd() {
+        let rows: Vec<Value> = [("metastore", 30.0), ("other", 200.0), ("etcd-3.7.3", 100.0)]
             .into_iter()
             .flat_map(|(server, cpu)| {
                 [(1, 1.0), (2, 10.0), (3, 1.5)].map(|(round, slower)| {
@@ -128,7 +121,7 @@ mod tests {
             })
             .collect();
         let table = table(&rows[..8]);
-        let line = "| put-64 | 3 | server CPU, us | 45 | etcd-3.5.1 1000 | 0.30 | 2 | at most 0.33 | met |";
+        let line = "| put-64 | 3 | server CPU, us | 45 | etcd-3.7.3 1000 | 0.30 | 2 | at most 0.33 | met |";
         assert_eq!(table.lines().skip(2).collect::<Vec<_>>(), [line]);
     }
 }

@@ -1,4 +1,4 @@
-//! `cargo xtask bench`: one load (`bench/src/bin/load`) on this store, on real etcds and on the floor, a server that
+//! `cargo xtask bench`: one load (`bench/src/bin/load`) on this store, on a real etcd and on the floor, a server that
 //! does next to nothing, one after the other in each round. No part of `cargo xtask check`: it wants a quiet machine.
 
 mod growth;
@@ -61,7 +61,7 @@ pub struct Bench {
     /// Only these works, with commas: those that begin so.
     #[arg(long, value_delimiter = ',')]
     work: Vec<String>,
-    /// Only these servers, with commas: metastore, etcd-3.7.3, etcd-3.5.1, bare, group-commit.
+    /// Only these servers, with commas: metastore, etcd-3.7.3, bare, group-commit.
     #[arg(long, value_delimiter = ',')]
     server: Vec<String>,
     /// Accepted for compatibility; there is only one optimized build.

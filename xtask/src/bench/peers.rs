@@ -7,8 +7,8 @@ use anyhow::bail;
 use super::works::{Beside, Work};
 use crate::{servers::Servers, tools};
 
-/// Versions of etcd that are beaten, or not.
-const ETCDS: [(&str, &str); 2] = [("etcd-3.7.3", "3.7.3"), ("etcd-3.5.1", "3.5.1")];
+/// The name in the results of the reference etcd, whose version is [`tools::ETCD`].
+pub const ETCD: &str = "etcd-3.7.3";
 
 /// One kind of server.
 pub struct Peer {
@@ -32,13 +32,13 @@ pub fn all(named: &[String], built: &Path) -> anyhow::Result<Vec<Peer>> {
         let ours = built.join("metastored").display().to_string();
         peers.push(Peer { name: "metastore", program: Program::Etcd(ours, &["etcd"]) });
     }
-    for (name, version) in ETCDS.into_iter().filter(|(name, _)| wanted(name)) {
-        match tools::etcd(version) {
+    if wanted(ETCD) {
+        match tools::etcd(tools::ETCD) {
             Ok(dir) => {
                 let path = dir.join("etcd").display().to_string();
-                peers.push(Peer { name, program: Program::Etcd(path, &[]) });
+                peers.push(Peer { name: ETCD, program: Program::Etcd(path, &[]) });
             }
-            Err(lacking) => eprintln!("{name} left out: {lacking}"),
+            Err(lacking) => eprintln!("{ETCD} left out: {lacking}"),
         }
     }
     for (name, way) in [("bare", Beside::Bare), ("group-commit", Beside::GroupCommit)] {

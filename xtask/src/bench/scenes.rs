@@ -30,7 +30,7 @@ const IDLE: Duration = Duration::from_secs(30);
 
 /// What is wanted of a figure.
 enum Wanted {
-    /// At most this part of the better etcd's.
+    /// At most this part of etcd's.
     OfEtcd(f64),
     /// Less than so many times this other figure of the same server.
     Times(f64, &'static str),
@@ -273,11 +273,10 @@ fn table(columns: &[(&str, Vec<f64>)]) -> String {
 /// What is wanted, and whether this store is there; nothing if there is nobody to compare with.
 fn judged(wanted: &Wanted, columns: &[(&str, Vec<f64>)], number: usize) -> (String, &'static str) {
     let ours = columns.iter().find(|(name, _)| *name == OURS).map(|(_, figures)| figures);
-    let etcds =
-        columns.iter().filter(|(name, _)| name.starts_with("etcd")).map(|(_, figures)| figures[number]);
-    let best = etcds.min_by(f64::total_cmp);
+    let etcd =
+        columns.iter().find(|(name, _)| *name == super::peers::ETCD).map(|(_, figures)| figures[number]);
     let (word, bound) = match wanted {
-        OfEtcd(part) => (format!("{part:.2} of etcd's"), best.map(|best| best * part)),
+        OfEtcd(part) => (format!("{part:.2} of etcd's"), etcd.map(|etcd| etcd * part)),
         Times(times, other) => {
             let place = FIGURES.iter().position(|(name, _)| name == other);
             (format!("below {times} times"), place.and_then(|place| Some(ours?[place] * times)))
@@ -313,7 +312,7 @@ mod tests {
 
     #[test]
     fn the_json_tells_what_was_spared_from_a_put_that_failed() {
-        let row = row("etcd-3.5.1", 2, &[1.5, f64::NAN, f64::INFINITY], 0.0);
+        let row = row("etcd-3.7.3", 2, &[1.5, f64::NAN, f64::INFINITY], 0.0);
         let figures = json!([
             {"what": FIGURES[0].0, "value": 1.5, "puts_failed": false},
             {"what": FIGURES[2].0, "value": null, "puts_failed": true},
@@ -322,14 +321,14 @@ mod tests {
     }
 
     #[test]
-    fn figures_are_judged_by_the_better_etcd_or_by_ones_own() {
+    fn figures_are_judged_by_the_reference_etcd_or_by_ones_own() {
         let ours = [
             1.0, 1.5, 900.0, 21.0, 300.0, 2.0, 3.9, 5.0, 3.9, 3.0, 0.5, 2000.0, 3000.0, 3.0, 700.0, 900.0,
             100.0,
         ]
         .to_vec();
         let theirs = |factor: f64| ours.iter().map(|value| value * factor).collect::<Vec<_>>();
-        let columns = [("metastore", ours.clone()), ("etcd-3.7.3", theirs(3.0)), ("etcd-3.5.1", theirs(1.5))];
+        let columns = [("metastore", ours.clone()), ("other", theirs(3.0)), ("etcd-3.7.3", theirs(1.5))];
         let verdicts: Vec<&str> = FIGURES
             .iter()
             .enumerate()

@@ -26,7 +26,7 @@ pub struct Wanted {
 /// With whom.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Beside {
-    /// The better of the etcds, figure by figure.
+    /// The reference etcd.
     Etcd,
     /// The bare handler.
     Bare,
