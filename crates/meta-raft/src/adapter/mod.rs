@@ -1,0 +1,7 @@
+//! Implements openraft's traits: log storage, state machine and network.
+
+pub(crate) mod log_store;
+pub(crate) mod network;
+#[cfg(test)]
+mod openraft_suite;
+pub(crate) mod state_machine;

@@ -1,0 +1,131 @@
+//! The way out when the majority is lost for good: one member goes on alone, as a new cluster, with what it has.
+//!
+//! Every entry of its log is applied, those that were never known to be committed too: some of them had been
+//! acknowledged. What was acknowledged by the others and had not reached this log is lost, and nobody can tell what it
+//! was. The new cluster has an id of its own, so that members of the old one that come back are refused.
+//!
+//! It happens once, however often the replica starts while the option is still set: by then the new cluster may have other
+//! members, who would be left behind. A start without the option makes it possible again.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use meta_core::{Core, EntryPosition};
+use meta_store::disk::OpenMode;
+use meta_store::{Disk, Generations, Identity, Position, Wal};
+
+use super::recover::{OnDisk, from_disk};
+use super::restore::{alone, described, write_state};
+use crate::error::StartError;
+use crate::types::EntryPayload;
+use crate::types::member::Member;
+use crate::types::payload::{decode_batch, decode_entry};
+
+/// Entries read from the log at a time.
+const STEP_ENTRIES: u64 = 1024;
+
+/// Is in the data directory from when it went on alone until a start without the option.
+const DONE_FILE: &str = "forced";
+
+/// True if it went on alone since the option was set.
+pub(crate) fn is_done(disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
+    Ok(disk.list(dir)?.iter().any(|name| name == DONE_FILE))
+}
+
+/// Notes, durably, whether it did.
+pub(crate) fn set_done(disk: &dyn Disk, dir: &Path, done: bool) -> io::Result<()> {
+    if is_done(disk, dir)? == done {
+        return Ok(());
+    }
+    let file = dir.join(DONE_FILE);
+    if done {
+        disk.open(&file, OpenMode::CreateNew).map(drop)?
+    } else {
+        disk.remove_file(&file)?
+    }
+    disk.sync_dir(dir)
+}
+
+/// What one member has, about to go on alone.
+pub(crate) struct Leftover {
+    core: Core,
+    at: Position,
+}
+
+impl Leftover {
+    /// Reads everything the directory of a member has. None if it is the only member already. Blocks.
+    pub(crate) fn read(wal: &Wal, generations: &Arc<dyn Generations>) -> Result<Option<Self>, StartError> {
+        let start = match from_disk(wal, generations).map_err(|e| failed(&e))? {
+            OnDisk::Start(start) => start,
+            OnDisk::NeedsCheckpoint(_) => {
+                return Err(failed(
+                    &"no checkpoint of this replica can be used: take another member, or a backup",
+                ));
+            }
+        };
+        let (mut core, mut members) = (start.core, start.membership.membership().nodes().count());
+        members = apply_log(&mut core, wal).map_err(|why| failed(&why))?.unwrap_or(members);
+        let Some(at) = core.applied() else {
+            return Err(failed(&"there is nothing in this data directory: take another member, or a backup"));
+        };
+        let at = Position { term: at.term, index: at.index };
+        Ok((members > 1).then_some(Self { core, at }))
+    }
+
+    /// Makes it the state of a cluster of one, whose identity is durable already. Blocks.
+    pub(crate) fn go_on_alone(
+        self,
+        identity: &Identity,
+        me: Member,
+        wal: &Wal,
+        generations: &dyn Generations,
+    ) -> Result<(), StartError> {
+        let Self { mut core, at } = self;
+        let committed = wal.committed().map_or(0, |committed| committed.index);
+        tracing::warn!(
+            last_entry = at.index,
+            known_to_be_committed = committed,
+            revision = core.revision(),
+            "goes on alone as a new cluster: whatever other members acknowledged after the last entry here is lost; take \
+             force-new-cluster out of the configuration now"
+        );
+        core.separate(described(identity));
+        let membership = alone(identity.member_id, BTreeMap::from([(identity.member_id, me)]), at);
+        write_state(generations, &core, at, &membership).map_err(|e| failed(&e))?;
+        // The log up to here speaks of the old members and the old cluster: nobody may ever replay it.
+        wal.purge(at).and_then(|()| wal.sync()).map_err(|e| failed(&e))?;
+        Ok(())
+    }
+}
+
+fn failed(why: &dyn Display) -> StartError {
+    StartError::Recovery(format!("force-new-cluster: {why}"))
+}
+
+/// Applies the whole log; the number of members that it speaks of last, if it does.
+fn apply_log(core: &mut Core, wal: &Wal) -> Result<Option<usize>, String> {
+    let mut members = None;
+    let Some(last) = wal.last() else { return Ok(members) };
+    let first = core.applied().map_or(wal.first_index().unwrap_or(0), |at| at.index + 1);
+    for from in (first..=last.index).step_by(STEP_ENTRIES as usize) {
+        let until = (from + STEP_ENTRIES).min(last.index + 1);
+        for entry in wal.read(from..until).map_err(|e| e.to_string())? {
+            let Position { term, index } = entry.position;
+            let at = EntryPosition { index, term };
+            match decode_entry(term, index, entry.payload).map_err(|e| e.to_string())?.payload {
+                EntryPayload::Normal(proposal) => {
+                    core.apply(at, decode_batch(&proposal.0).map_err(|e| e.to_string())?);
+                }
+                EntryPayload::Blank => core.skip(at),
+                EntryPayload::Membership(membership) => {
+                    core.skip(at);
+                    members = Some(membership.nodes().count());
+                }
+            }
+        }
+    }
+    Ok(members)
+}

@@ -1,0 +1,203 @@
+//! Data directories made from something else than a running cluster: from a snapshot, and from what one member has left.
+//!
+//! Both end as a checkpoint whose only voter is this replica, under a new cluster id: replicas of the old cluster that
+//! are still somewhere, or come back, are refused. Other replicas join as new members, see [`crate::membership`]; a restore
+//! makes their places at once, so that they only have to be started with empty directories.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, chown};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use meta_core::{ClusterInfo, Core, EntryPosition};
+use meta_store::{Disk, Generations, Identity, Position, RealDisk, SledGenerations, Vote, Wal, WalOptions};
+use meta_types::limits::FEATURE_LEVEL;
+use meta_types::seams::Rng;
+use meta_types::{Batch, Command, Origin, Revision, Sequenced};
+
+use super::data_dir::{CHECKPOINT_DIR, LOG_DIR};
+use crate::checkpoint::store::encode_extra;
+use crate::config::InitialMember;
+use crate::error::StartError;
+use crate::types::member::Member;
+use crate::types::{Membership, StoredMembership, log_id};
+
+/// Between the last revision of a snapshot and the first of the cluster it is restored to: more than any client can
+/// have seen since.
+pub const REVISION_BUMP: Revision = 1_000_000_000;
+/// Bytes of records taken out of the state at a time.
+const STEP_BYTES: usize = 256 * 1024;
+/// The user who may give files away.
+const ROOT: u32 = 0;
+/// The restored state stands here in the log.
+const START: Position = Position { term: 1, index: 1 };
+
+/// What a snapshot is restored to.
+#[derive(Debug, Clone)]
+pub struct Restore {
+    /// The directory to make; it must not be there, or be empty.
+    pub data_dir: PathBuf,
+    /// The name of the new cluster.
+    pub cluster_name: String,
+    /// The replica that gets the directory.
+    pub me: InitialMember,
+    /// Where clients will reach it.
+    pub client_addr: String,
+    /// Replicas that will be started with empty directories.
+    pub others: Vec<InitialMember>,
+    /// See [`REVISION_BUMP`].
+    pub revision_bump: Revision,
+}
+
+/// What was restored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Restored {
+    /// The id of the new cluster.
+    pub cluster_id: u64,
+    /// The id of the replica.
+    pub member_id: u64,
+    /// The revision it begins at.
+    pub revision: Revision,
+}
+
+impl Restore {
+    /// Makes the directory from the records of a checkpoint. `first` gives the commands that the new cluster begins with,
+    /// from its state and its id. Blocks. The directory is there whole or not at all.
+    pub fn run(
+        &self,
+        rng: &dyn Rng,
+        records: impl Iterator<Item = (Vec<u8>, Vec<u8>)>,
+        first: impl FnOnce(&Core, u64) -> Vec<Command>,
+    ) -> Result<Restored, StartError> {
+        if std::fs::read_dir(&self.data_dir).is_ok_and(|mut entries| entries.next().is_some()) {
+            return Err(self.failed(&"it is not empty: restore to another directory, or delete this one"));
+        }
+        let core = Core::import(records).map_err(|e| self.failed(&e))?;
+        let identity = Identity {
+            cluster_id: random_id(rng),
+            member_id: random_id(rng),
+            cluster_name: self.cluster_name.clone(),
+            node_name: self.me.name.clone(),
+        };
+        let start = EntryPosition { index: START.index, term: START.term };
+        let mut core = core.restored(described(&identity), start, self.revision_bump);
+        let origin = Origin { member: identity.member_id, boot: random_id(rng) };
+        let first = first(&core, identity.cluster_id);
+        let at = apply_first(&mut core, origin, first).map_err(|why| self.failed(&why))?;
+        let membership = self.membership(identity.member_id, rng, at);
+        self.write(&core, at, &membership, &identity).map_err(|why| self.failed(&why))?;
+        let Identity { cluster_id, member_id, .. } = identity;
+        Ok(Restored { cluster_id, member_id, revision: core.revision() })
+    }
+
+    fn failed(&self, why: &dyn Display) -> StartError {
+        StartError::Disk { dir: self.data_dir.display().to_string(), why: why.to_string() }
+    }
+
+    /// This replica votes; the others have places that are free.
+    fn membership(&self, member_id: u64, rng: &dyn Rng, at: Position) -> StoredMembership {
+        let me = Member {
+            name: self.me.name.clone(),
+            peer_addr: self.me.peer_addr.clone(),
+            client_addr: self.client_addr.clone(),
+            ..Member::default()
+        };
+        let place =
+            |other: &InitialMember| Member { peer_addr: other.peer_addr.clone(), ..Member::default() };
+        let places = self.others.iter().map(|other| (random_id(rng), place(other)));
+        alone(member_id, places.chain([(member_id, me)]).collect(), at)
+    }
+
+    fn write(
+        &self,
+        core: &Core,
+        at: Position,
+        membership: &StoredMembership,
+        identity: &Identity,
+    ) -> Result<(), Box<dyn std::error::Error>> {
+        let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+        let mut building = self.data_dir.clone().into_os_string();
+        building.push(".restoring");
+        let building = Path::new(&building);
+        match std::fs::remove_dir_all(building) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
+            _ => {}
+        }
+        disk.create_dir_all(building)?;
+        // A log that has a vote is not taken for that of a founder who may start over.
+        let (wal, _) = Wal::open(disk.clone(), &building.join(LOG_DIR), WalOptions::default())?;
+        wal.save_vote(Vote { term: at.term, node_id: identity.member_id, committed: false })?;
+        wal.sync()?;
+        drop(wal);
+        let generations = SledGenerations::open_dir(&building.join(CHECKPOINT_DIR))?;
+        write_state(&generations, core, at, membership)?;
+        identity.mark_level(&*disk, building, FEATURE_LEVEL)?;
+        let parent = self.data_dir.parent().filter(|parent| !parent.as_os_str().is_empty());
+        let parent = parent.unwrap_or(Path::new("."));
+        let (own, wanted) = (building.metadata()?, parent.metadata()?);
+        if own.uid() == ROOT && wanted.uid() != ROOT {
+            give(building, wanted.uid(), wanted.gid())?;
+        }
+        disk.rename(building, &self.data_dir)?;
+        disk.sync_dir(parent)?;
+        Ok(())
+    }
+}
+
+/// Whoever restores is often root. The replica runs as a user of its own, to whom the directory around its own belongs:
+/// it could not open what is root's.
+fn give(path: &Path, user: u32, group: u32) -> io::Result<()> {
+    if path.is_dir() {
+        for entry in path.read_dir()? {
+            give(&entry?.path(), user, group)?;
+        }
+    }
+    chown(path, Some(user), Some(group))
+}
+
+/// The cluster of an identity, as the state describes it.
+pub(crate) fn described(identity: &Identity) -> ClusterInfo {
+    ClusterInfo {
+        cluster_id: identity.cluster_id,
+        name: identity.cluster_name.clone().into(),
+        feature_level: FEATURE_LEVEL,
+    }
+}
+
+/// 63 random bits that are not 0: other systems' ids are signed, and 0 is nobody.
+pub(crate) fn random_id(rng: &dyn Rng) -> u64 {
+    (rng.next_u64() >> 1).max(1)
+}
+
+/// A membership with one voter.
+pub(crate) fn alone(voter: u64, nodes: BTreeMap<u64, Member>, at: Position) -> StoredMembership {
+    let voters = vec![BTreeSet::from([voter])];
+    let membership = Membership::new(voters, nodes).expect("the voter is one of the members");
+    StoredMembership::new(Some(log_id(at.term, at.index)), membership)
+}
+
+/// Writes a state as a checkpoint.
+pub(crate) fn write_state(
+    generations: &dyn Generations,
+    core: &Core,
+    at: Position,
+    membership: &StoredMembership,
+) -> Result<(), meta_store::GenerationError> {
+    let mut frozen = core.freeze();
+    let steps = std::iter::from_fn(|| Some(frozen.step(STEP_BYTES)).filter(|step| !step.is_empty()));
+    generations.build(at, &encode_extra(membership), &mut steps.flatten().map(Ok)).map(drop)
+}
+
+/// Applies what the cluster begins with, an entry behind the restored state; where it stands then.
+fn apply_first(core: &mut Core, origin: Origin, first: Vec<Command>) -> Result<Position, String> {
+    let commands = [Command::RegisterOrigin].into_iter().chain(first);
+    let commands = (1..).zip(commands).map(|(seq, command)| Sequenced { seq, command }).collect();
+    let at = EntryPosition { index: START.index + 1, term: START.term };
+    let applied = core.apply(at, Batch { origin, low_water: 1, stamp: None, commands });
+    match applied.outcomes.into_iter().find_map(|(_, outcome)| outcome.result.err()) {
+        Some(refusal) => Err(refusal.to_string()),
+        None => Ok(Position { term: at.term, index: at.index }),
+    }
+}

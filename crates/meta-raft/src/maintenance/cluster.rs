@@ -1,0 +1,146 @@
+//! What a member sees to while it serves: its own addresses are in the membership; and if it leads, the cluster's
+//! description is in the state, its feature level is the newest that all members know, and members that were added
+//! vote as soon as they keep up.
+//!
+//! Each is looked at again whenever the status changes and something is left to do; then, now and then, until it is
+//! done. A healthy cluster leaves nothing to do.
+
+use std::time::Duration;
+
+use meta_types::Command;
+use meta_types::limits::FEATURE_LEVEL;
+use openraft::async_runtime::WatchReceiver;
+
+use std::sync::Arc;
+
+use crate::membership::admission;
+use crate::membership::forwarder::ChangeCourier;
+use crate::membership::handler::Changed;
+use crate::propose::proposer::Proposer;
+use crate::transport::message::{Purpose, Reply, Request};
+use crate::types::member::MemberChange;
+use crate::types::member_record::MemberV1;
+use crate::types::status::{MemberStatus, RaftStatus};
+
+/// How long one attempt may take.
+const ATTEMPT: Duration = Duration::from_secs(5);
+/// Between two looks while something is left to do.
+const RETRY_AFTER: Duration = Duration::from_millis(200);
+/// Looks between two questions whether all members know a newer feature level: an upgrade takes its time.
+const ASK_EVERY: u32 = 25;
+
+/// See the module.
+pub(crate) struct Upkeep {
+    pub(crate) cluster_name: String,
+    pub(crate) mine: MemberV1,
+    pub(crate) members: ChangeCourier,
+    pub(crate) proposer: Arc<Proposer>,
+}
+
+impl Upkeep {
+    /// Runs until the replica stops.
+    pub(crate) async fn run(self) {
+        let mut status = self.members.status.clone();
+        let mut level = 0;
+        for look in 0u32.. {
+            let Ok(now) = status.wait_for(|status| self.is_due(status, level)).await.map(|now| now.clone())
+            else {
+                return;
+            };
+            level = self.members.desk.state.feature_level();
+            if self.has_moved(&now) {
+                self.announce(&now).await;
+            }
+            if now.is_leader() {
+                if level == 0 || (level < FEATURE_LEVEL && look.is_multiple_of(ASK_EVERY)) {
+                    self.describe(&now, level, look < ASK_EVERY).await;
+                }
+                for member in now.members.iter().filter(|member| joins(member)) {
+                    self.promote(member).await;
+                }
+            }
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
+    }
+
+    fn is_due(&self, status: &RaftStatus, level: u32) -> bool {
+        let leads = status.serving && status.is_leader();
+        let leaders = leads && (level < FEATURE_LEVEL || status.members.iter().any(joins));
+        leaders || (status.serving && status.leader.is_some() && self.has_moved(status))
+    }
+
+    fn has_moved(&self, status: &RaftStatus) -> bool {
+        status.member(status.member_id).is_some_and(|listed| MemberV1::from(&listed.member) != self.mine)
+    }
+
+    /// Puts the cluster's description into the state, or a newer feature level than `known`. `early`: members that do
+    /// not answer are waited for.
+    async fn describe(&self, status: &RaftStatus, known: u32, early: bool) {
+        let feature_level = match self.common_level(status).await {
+            Some(level) => level,
+            None if early => return,
+            // A new cluster need not wait for ever: its level rises later.
+            None => known.max(1),
+        };
+        if feature_level <= known {
+            return;
+        }
+        let name = self.cluster_name.clone().into();
+        let command = Command::SetCluster { cluster_id: status.cluster_id, name, feature_level };
+        match self.proposer.propose(&command, ATTEMPT).await {
+            Ok(_) if known > 0 => tracing::info!(from = known, to = feature_level, "the feature level rises"),
+            Ok(_) => {}
+            Err(error) => tracing::debug!(%error, "the cluster's description is not in the state yet"),
+        }
+    }
+
+    /// The newest feature level that every member knows; none if one does not answer.
+    async fn common_level(&self, status: &RaftStatus) -> Option<u32> {
+        let others =
+            status.members.iter().filter(|other| other.id != status.member_id && !other.member.is_vacant());
+        let peers = &self.members.peers;
+        let questions = others.map(|other| {
+            let hello = peers.me.hello(Purpose::Forming, other.id);
+            admission::level_of(peers.net.as_ref(), hello, &other.member.peer_addr, peers.connect_timeout)
+        });
+        let levels = futures_util::future::try_join_all(questions).await.ok()?;
+        Some(levels.into_iter().fold(FEATURE_LEVEL, u32::min))
+    }
+
+    /// Makes a member that joined a voter, if it keeps up.
+    async fn promote(&self, member: &MemberStatus) {
+        let desk = &self.members.desk;
+        let standing = desk.standing(&desk.raft.metrics().borrow_watched());
+        if !standing.keeps_up(member.id) {
+            return;
+        }
+        match desk.change(&MemberChange::Promote { id: member.id }).await {
+            Changed::Done => tracing::info!(name = member.member.name, "the new member votes"),
+            other => tracing::debug!(?other, name = member.member.name, "the new member does not vote yet"),
+        }
+    }
+
+    async fn announce(&self, status: &RaftStatus) {
+        let Some(leader) = status.leader.and_then(|leader| status.member(leader)) else { return };
+        let why = if status.is_leader() {
+            let announced = self.members.desk.announce(status.member_id, &self.mine).await;
+            (announced != Changed::Done).then(|| format!("{announced:?}"))
+        } else {
+            let links = self.members.peers.links(leader.id, &leader.member.peer_addr);
+            let request = Request::Announce { id: status.member_id, member: self.mine.clone() };
+            match links.control.call(request, vec![], ATTEMPT).await {
+                Ok(Reply::Announce(why)) => why,
+                Ok(other) => Some(format!("{other:?}")),
+                Err(error) => Some(error.to_string()),
+            }
+        };
+        if let Some(why) = why {
+            tracing::warn!(why, "this replica's new addresses are not in the membership yet");
+        }
+    }
+}
+
+/// True for a member that was added to vote and does not yet.
+fn joins(member: &MemberStatus) -> bool {
+    !member.voter && !member.member.is_vacant() && !member.member.stays_learner
+}

@@ -1,0 +1,71 @@
+//! Once the cluster's feature level has risen, the data directory says so in the version of its identity, which is read
+//! before anything else: an older binary refuses to start and names both numbers. Those of feature level 1 look at
+//! nothing else that could tell them.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use meta_store::{Disk, Identity, Wal};
+use meta_types::limits::FEATURE_LEVEL;
+use tokio::sync::Mutex;
+
+use crate::seams::workers::{Workers, blocking};
+use crate::state::State;
+
+/// Older binaries do not know files of the log that are used again.
+const REUSES_SEGMENTS: u32 = 4;
+/// Before a disk that refused is tried again.
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+
+/// See the module.
+pub(crate) struct LevelMark {
+    pub(crate) identity: Identity,
+    pub(crate) dir: PathBuf,
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) workers: Arc<dyn Workers>,
+    pub(crate) state: Arc<State>,
+    pub(crate) wal: Arc<Wal>,
+    /// Held while the identity is written: whoever stops the replica waits for that.
+    pub(crate) writing: Arc<Mutex<()>>,
+}
+
+impl LevelMark {
+    /// Runs until the highest level that there can be is noted, or the replica stops.
+    pub(crate) async fn run(self) {
+        let mut applied = self.state.applied();
+        let mut marked = 1;
+        while marked < FEATURE_LEVEL {
+            let level = self.state.feature_level();
+            if level <= marked {
+                if applied.changed().await.is_err() {
+                    return;
+                }
+                continue;
+            }
+            let (identity, disk, dir) = (self.identity.clone(), self.disk.clone(), self.dir.clone());
+            let one = self.writing.clone().lock_owned().await;
+            let mark = move || {
+                let marked = identity.mark_level(&*disk, &dir, level);
+                drop(one);
+                marked
+            };
+            let mark = blocking(&*self.workers, mark).await;
+            match mark
+                .map_err(|error| error.to_string())
+                .and_then(|done| done.map_err(|error| error.to_string()))
+            {
+                Ok(()) => {
+                    marked = level;
+                    if level >= REUSES_SEGMENTS {
+                        self.wal.reuse_segments();
+                    }
+                }
+                Err(error) => {
+                    tracing::warn!(error, level, "the data directory does not tell its feature level yet");
+                    tokio::time::sleep(RETRY_AFTER).await;
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,6 @@
+//! Runs the background tasks that keep the log, the data directory and the cluster's metadata up to date.
+
+pub(crate) mod checkpoints;
+pub(crate) mod cluster;
+pub(crate) mod feature_level;
+pub(crate) mod zero_fill;

@@ -1,0 +1,118 @@
+//! What an empty directory that was promised a place says to a running member, and what members ask each other about
+//! the feature level they know. One question and one answer on a connection.
+//!
+//! A peer of feature level 1 refuses the connection's protocol and says so: that is an answer too.
+
+use std::io;
+use std::time::Duration;
+
+use meta_types::limits::FEATURE_LEVEL;
+use serde::{Deserialize, Serialize};
+use tokio::io::AsyncWriteExt;
+
+use super::forwarder::ChangeCourier;
+use super::handler::Admission;
+use crate::node::peer_server::ask;
+use crate::seams::net::Net;
+use crate::transport::frame::{self, Outgoing};
+use crate::transport::link::{self, Stream};
+use crate::transport::message::{Hello, PROTOCOL_OF_QUESTIONS, Purpose};
+use crate::types::member_record::MemberV1;
+
+/// How long the cluster may take to note who takes a place.
+const ADMIT: Duration = Duration::from_secs(5);
+/// How long an answer may take: that and the way.
+const ANSWER: Duration = Duration::from_secs(6);
+
+/// The question.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Question {
+    /// An empty directory asks for its place.
+    Admit {
+        /// The id it has minted.
+        nonce: u64,
+        /// Its name and addresses.
+        says: MemberV1,
+        /// The feature level it knows.
+        level: u32,
+    },
+    /// Which feature level do you know?
+    Level,
+}
+
+/// The answer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Answer {
+    /// To an empty directory: its id, and the cluster's.
+    Member {
+        /// Its id from now on.
+        id: u64,
+        /// The cluster's.
+        cluster_id: u64,
+    },
+    /// There is no place for it yet, or nobody who could say.
+    Wait(String),
+    /// It will not be admitted; why.
+    Refused(String),
+    /// The feature level this member knows.
+    Level(u32),
+}
+
+/// Asks a peer. `hello` says who asks; its protocol and purpose are set here.
+pub(crate) async fn question(
+    net: &dyn Net,
+    hello: Hello,
+    addr: &str,
+    connect: Duration,
+    question: &Question,
+) -> io::Result<Answer> {
+    let hello = Hello { protocol: PROTOCOL_OF_QUESTIONS, purpose: Purpose::Forming, ..hello };
+    let mut stream = link::open(net, &hello, addr, connect).await?;
+    let answered = tokio::time::timeout(ANSWER, ask(&mut stream, question)).await;
+    answered.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??.head()
+}
+
+/// The feature level a member knows; 1 if it does not understand the question.
+pub(crate) async fn level_of(net: &dyn Net, hello: Hello, addr: &str, connect: Duration) -> io::Result<u32> {
+    match question(net, hello, addr, connect, &Question::Level).await {
+        Ok(Answer::Level(level)) => Ok(level),
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(1),
+        Err(error) => Err(error),
+        Ok(other) => Err(io::Error::new(io::ErrorKind::InvalidData, format!("{other:?}"))),
+    }
+}
+
+/// Answers a peer. `courier` is there once this replica is a member and runs.
+pub(crate) async fn answer(
+    stream: &mut Stream,
+    cluster_id: u64,
+    courier: Option<&ChangeCourier>,
+) -> io::Result<()> {
+    let Some(frame) = frame::read(stream).await? else { return Ok(()) };
+    let answer = match frame.head::<Question>()? {
+        Question::Level => Answer::Level(FEATURE_LEVEL),
+        Question::Admit { nonce, says, level } => match courier {
+            None => Answer::Wait("it is starting".into()),
+            Some(courier) => admit(courier, cluster_id, nonce, &says, level).await,
+        },
+    };
+    frame::write(stream, &Outgoing::new(&answer, vec![])?).await?;
+    stream.flush().await
+}
+
+async fn admit(courier: &ChangeCourier, cluster_id: u64, nonce: u64, says: &MemberV1, level: u32) -> Answer {
+    let needed = courier.desk.state.feature_level();
+    if level < needed {
+        return Answer::Refused(format!(
+            "the cluster has feature level {needed} and this version of metastored knows {level}: use a newer one"
+        ));
+    }
+    match courier.admit(nonce, says, ADMIT).await {
+        Admission::Member(id) => Answer::Member { id, cluster_id },
+        Admission::NoPlace => Answer::Wait(format!(
+            "it has a cluster; waiting to be added to it: metactl member add {} --peer {}",
+            says.name, says.peer_addr
+        )),
+        Admission::Refused(why) => Answer::Refused(why),
+    }
+}

@@ -1,0 +1,219 @@
+//! Changes of the membership at the leader: planned on the membership of the moment, written only if that still is the
+//! one, planned again if it is not.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use meta_types::limits::FEATURE_LEVEL;
+use openraft::async_runtime::{Instant, WatchReceiver};
+use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
+use openraft::raft::Precondition;
+use openraft::type_config::TypeConfigExt;
+use openraft::{ChangeMembers, RaftMetrics};
+use serde::{Deserialize, Serialize};
+
+use super::plan::{self, Claim, Standing, Step};
+use crate::leader::handler::successor;
+use crate::state::State;
+use crate::transport::message::NotLeader;
+use crate::types::member::{ChangeRefusal, MemberChange};
+use crate::types::member_record::MemberV1;
+use crate::types::{EntryPayload, LogId, Membership, Raft, TypeConfig};
+
+/// Pause before a change is planned again, because another one was on its way.
+const RETRY_AFTER: Duration = Duration::from_millis(20);
+/// How long a change is planned again before whoever asked is told to come back.
+const ATTEMPTS: Duration = Duration::from_secs(5);
+
+/// What a leader is asked.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Asked {
+    /// To make a change.
+    Change(MemberChange),
+    /// An empty directory wants its place.
+    Place {
+        /// The id it has minted.
+        nonce: u64,
+        /// Its name and addresses.
+        says: MemberV1,
+    },
+}
+
+/// What became of it at a replica that may lead.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Changed {
+    /// It is made, or had been before.
+    Done,
+    /// The answer to an empty directory.
+    Place(Admission),
+    /// Nothing was changed; why.
+    Refused(ChangeRefusal),
+    /// Nothing was changed: somebody else leads.
+    NotLeader(NotLeader),
+    /// It is in a log that may or may not be the one that stays.
+    Doubtful,
+}
+
+/// An answer to an empty directory.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Admission {
+    /// It is the member of this id.
+    Member(u64),
+    /// Nobody made a place for it yet.
+    NoPlace,
+    /// It will not be admitted; why.
+    Refused(String),
+}
+
+/// The leader's desk for changes of the membership.
+#[derive(Clone)]
+pub(crate) struct MemberDesk {
+    pub(crate) raft: Raft,
+    pub(crate) state: Arc<State>,
+    /// A member that did not answer for so long counts as away.
+    pub(crate) patience: Duration,
+    /// See [`Standing::max_learners`].
+    pub(crate) max_learners: usize,
+}
+
+impl MemberDesk {
+    /// Does what is asked.
+    pub(crate) async fn answer(&self, asked: &Asked) -> Changed {
+        match asked {
+            Asked::Change(change) => self.change(change).await,
+            Asked::Place { nonce, says } => self.admit(*nonce, says).await,
+        }
+    }
+
+    /// Makes a change.
+    pub(crate) async fn change(&self, change: &MemberChange) -> Changed {
+        match self.state.feature_level() {
+            // The cluster is being formed.
+            0 => return self.later().await,
+            level if level < FEATURE_LEVEL => return Changed::Refused(ChangeRefusal::OldMember),
+            _ => {}
+        }
+        self.until_done(|now, standing| plan::step(now, change, standing)).await
+    }
+
+    /// Notes a member's name and addresses.
+    pub(crate) async fn announce(&self, id: u64, says: &MemberV1) -> Changed {
+        self.until_done(|now, _| plan::announce(now, id, says)).await
+    }
+
+    /// Gives an empty directory its place, if there is one.
+    async fn admit(&self, nonce: u64, says: &MemberV1) -> Changed {
+        let mut admission = Admission::NoPlace;
+        let changed = self
+            .until_done(|now, _| {
+                let (answer, step) = match plan::claim(now, nonce, says) {
+                    Claim::Taken(id) => (Admission::Member(id), Step::Nothing),
+                    Claim::Free(id, member) => (Admission::Member(id), Step::Details(id, member)),
+                    Claim::NoPlace => (Admission::NoPlace, Step::Nothing),
+                    Claim::Refused(why) => (Admission::Refused(why), Step::Nothing),
+                };
+                admission = answer;
+                Ok(step)
+            })
+            .await;
+        if changed == Changed::Done { Changed::Place(admission) } else { changed }
+    }
+
+    async fn until_done(
+        &self,
+        mut plan: impl FnMut(&Membership, &Standing) -> Result<Step, ChangeRefusal>,
+    ) -> Changed {
+        let started = tokio::time::Instant::now();
+        while started.elapsed() < ATTEMPTS {
+            let metrics = self.raft.metrics().borrow_watched().clone();
+            if !metrics.state.is_leader() {
+                return Changed::NotLeader(NotLeader { leader: metrics.current_leader });
+            }
+            let now = metrics.membership_config.membership();
+            let planned_on = Precondition::LastMembershipLogId {
+                last_membership_log_id: *metrics.membership_config.log_id(),
+            };
+            let written = match plan(now, &self.standing(&metrics)) {
+                // A new leader has yet to hear from the others.
+                Err(ChangeRefusal::LosesMajority) if started.elapsed() < self.patience => {
+                    tokio::time::sleep(RETRY_AFTER).await;
+                    continue;
+                }
+                Err(refusal) => return Changed::Refused(refusal),
+                Ok(Step::Nothing) => return Changed::Done,
+                Ok(Step::HandOver) => return self.hand_over().await,
+                Ok(Step::Members(next)) => {
+                    self.raft.append_membership(next, EntryPayload::Blank, [planned_on]).await
+                }
+                Ok(Step::Details(id, member)) => {
+                    let nodes = ChangeMembers::SetNodes([(id, member)].into());
+                    self.raft.change_membership_if(nodes, true, [planned_on]).await
+                }
+            };
+            match written {
+                Ok(_) => return Changed::Done,
+                Err(RaftError::Fatal(_)) => return Changed::Doubtful,
+                Err(RaftError::APIError(error)) => match outcome(error) {
+                    Some(changed) => return changed,
+                    None => tokio::time::sleep(RETRY_AFTER).await,
+                },
+            }
+        }
+        Changed::NotLeader(NotLeader { leader: None })
+    }
+
+    /// The leader is to go: another one has to take over and be asked.
+    async fn hand_over(&self) -> Changed {
+        if let Some(to) = successor(&self.raft) {
+            // Refused only by a replica that has stopped.
+            let _ = self.raft.trigger().transfer_leader(to).await;
+        }
+        self.later().await
+    }
+
+    /// Nothing was changed, and in a moment somebody may be able to.
+    async fn later(&self) -> Changed {
+        tokio::time::sleep(RETRY_AFTER).await;
+        Changed::NotLeader(NotLeader { leader: None })
+    }
+
+    pub(crate) fn standing(&self, metrics: &RaftMetrics<TypeConfig>) -> Standing {
+        let now = TypeConfig::now();
+        let index = |matched: &Option<LogId>| matched.as_ref().map_or(0, |id| id.index);
+        let matched = metrics.replication.iter().flatten().map(|(id, matched)| (*id, index(matched)));
+        let heard = metrics.heartbeat.iter().flatten();
+        let lately =
+            heard.filter(|(_, at)| at.is_some_and(|at| now.saturating_duration_since(*at) < self.patience));
+        Standing {
+            me: metrics.id,
+            last_log: metrics.last_log_index.unwrap_or(0),
+            matched: matched.collect(),
+            reachable: lately.map(|(id, _)| *id).chain([metrics.id]).collect(),
+            max_learners: self.max_learners,
+        }
+    }
+}
+
+/// What a refusal of openraft means for a change. None: it is to be planned again.
+fn outcome(error: ClientWriteError<TypeConfig>) -> Option<Changed> {
+    match error {
+        ClientWriteError::ForwardToLeader(forward) => {
+            Some(Changed::NotLeader(NotLeader { leader: forward.leader_id }))
+        }
+        ClientWriteError::LogEntryDiscarded(_) => Some(Changed::Doubtful),
+        // Another change is on its way, or came in between.
+        ClientWriteError::PreconditionFailed(_) => None,
+        ClientWriteError::ChangeMembershipError(error) => {
+            match error {
+                ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_) => {}
+                ChangeMembershipError::EmptyMembership(_)
+                | ChangeMembershipError::LearnerNotFound(_)
+                | ChangeMembershipError::UnsupportedMembershipTransition(_)
+                | ChangeMembershipError::NodeMetadataChanged(_) => {
+                    tracing::error!(%error, "a change of the membership that was planned wrongly");
+                }
+            }
+            None
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! What a change makes of the membership, or why it is refused. Pure: what is known of the members beside their list
+//! comes in.
+//!
+//! A change that was made already asks for nothing: whoever missed the answer may ask again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::types::Membership;
+use crate::types::member::{ChangeRefusal, MAX_MEMBERS, Member, MemberChange};
+use crate::types::member_record::MemberV1;
+
+/// Entries a learner may lag behind and still be taken for in sync: a moment of work.
+const IN_SYNC_ENTRIES: u64 = 1024;
+
+/// What the leader knows of the members now.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Standing {
+    /// The leader.
+    pub(crate) me: u64,
+    /// The last entry of its log.
+    pub(crate) last_log: u64,
+    /// How far the log of each other one agrees.
+    pub(crate) matched: BTreeMap<u64, u64>,
+    /// Who answered lately; the leader is among them.
+    pub(crate) reachable: BTreeSet<u64>,
+    /// Learners that may wait for an operator at a time.
+    pub(crate) max_learners: usize,
+}
+
+impl Standing {
+    /// True if the member would not hold up the others as a voter.
+    pub(crate) fn keeps_up(&self, id: u64) -> bool {
+        let behind = |matched: &u64| self.last_log.saturating_sub(*matched) <= IN_SYNC_ENTRIES;
+        self.reachable.contains(&id) && self.matched.get(&id).is_some_and(behind)
+    }
+
+    fn is_majority(&self, voters: &BTreeSet<u64>) -> bool {
+        voters.intersection(&self.reachable).count() > voters.len() / 2
+    }
+}
+
+/// The next step of a change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Everything is as it was asked for.
+    Nothing,
+    /// These are the members.
+    Members(Membership),
+    /// This is what is known of one of them.
+    Details(u64, Member),
+    /// Another one has to lead first.
+    HandOver,
+}
+
+/// The next step of a change, see the module.
+pub(crate) fn step(
+    now: &Membership,
+    change: &MemberChange,
+    standing: &Standing,
+) -> Result<Step, ChangeRefusal> {
+    match change {
+        MemberChange::Add { id, peer_addr, learner } => add(now, *id, peer_addr, *learner, standing),
+        MemberChange::Remove { id } => remove(now, *id, standing),
+        MemberChange::Update { id, peer_addr } => {
+            let member = now.get_node(id).ok_or(ChangeRefusal::NotFound)?;
+            if at(now, peer_addr).is_some_and(|(other, _)| other != *id) {
+                return Err(ChangeRefusal::AddressTaken);
+            }
+            Ok(details(*id, member, Member { peer_addr: peer_addr.clone(), ..member.clone() }))
+        }
+        MemberChange::Promote { id } => promote(now, *id, standing),
+    }
+}
+
+/// Notes what a member says of itself.
+pub(crate) fn announce(now: &Membership, id: u64, says: &MemberV1) -> Result<Step, ChangeRefusal> {
+    let member = now.get_node(&id).ok_or(ChangeRefusal::NotFound)?;
+    let (claim, stays_learner) = (member.claim, member.stays_learner);
+    Ok(details(id, member, Member { claim, stays_learner, ..Member::from(says.clone()) }))
+}
+
+fn details(id: u64, known: &Member, wanted: Member) -> Step {
+    if *known == wanted { Step::Nothing } else { Step::Details(id, wanted) }
+}
+
+fn add(
+    now: &Membership,
+    id: u64,
+    peer_addr: &str,
+    stays_learner: bool,
+    standing: &Standing,
+) -> Result<Step, ChangeRefusal> {
+    if now.get_node(&id).is_some() {
+        return Ok(Step::Nothing);
+    }
+    if at(now, peer_addr).is_some() {
+        return Err(ChangeRefusal::AddressTaken);
+    }
+    let voters = voters(now);
+    let waiting = now.nodes().filter(|(id, member)| member.stays_learner && !voters.contains(id));
+    if stays_learner && waiting.count() >= standing.max_learners {
+        return Err(ChangeRefusal::TooManyLearners);
+    }
+    let mut nodes = nodes(now);
+    if nodes.len() >= MAX_MEMBERS {
+        return Err(ChangeRefusal::TooManyMembers);
+    }
+    nodes.insert(id, Member { peer_addr: peer_addr.to_owned(), stays_learner, ..Member::default() });
+    members(voters, nodes)
+}
+
+fn remove(now: &Membership, id: u64, standing: &Standing) -> Result<Step, ChangeRefusal> {
+    if now.get_node(&id).is_none() {
+        return Err(ChangeRefusal::NotFound);
+    }
+    let mut voters = voters(now);
+    if voters.remove(&id) && !standing.is_majority(&voters) {
+        return Err(ChangeRefusal::LosesMajority);
+    }
+    if id == standing.me {
+        return Ok(Step::HandOver);
+    }
+    let mut nodes = nodes(now);
+    nodes.remove(&id);
+    members(voters, nodes)
+}
+
+fn promote(now: &Membership, id: u64, standing: &Standing) -> Result<Step, ChangeRefusal> {
+    if now.get_node(&id).is_none() {
+        return Err(ChangeRefusal::NotFound);
+    }
+    let mut voters = voters(now);
+    if !voters.insert(id) {
+        return Err(ChangeRefusal::NotLearner);
+    }
+    if !standing.keeps_up(id) {
+        return Err(ChangeRefusal::NotInSync);
+    }
+    if !standing.is_majority(&voters) {
+        return Err(ChangeRefusal::LosesMajority);
+    }
+    members(voters, nodes(now))
+}
+
+/// What becomes of an empty directory that asks for its place.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Claim {
+    /// It has this id.
+    Taken(u64),
+    /// It will have this id, once this is noted.
+    Free(u64, Member),
+    /// There is no place for it yet.
+    NoPlace,
+    /// It will never have one; why.
+    Refused(String),
+}
+
+/// Decides about an empty directory that minted `nonce` and says this of itself.
+pub(crate) fn claim(now: &Membership, nonce: u64, says: &MemberV1) -> Claim {
+    let MemberV1 { name, peer_addr, .. } = says;
+    let Some((id, member)) = at(now, peer_addr) else { return Claim::NoPlace };
+    if !member.is_vacant() {
+        return match member.claim == nonce {
+            true => Claim::Taken(id),
+            false => Claim::Refused(format!(
+                "another data directory took the place at {peer_addr} as member {id:x} before: use that directory, or \
+                 remove the member and add it again"
+            )),
+        };
+    }
+    if now.nodes().any(|(_, other)| other.name == *name) {
+        return Claim::Refused(format!("a member is called {name} already: set another node.name"));
+    }
+    Claim::Free(id, Member { claim: nonce, stays_learner: member.stays_learner, ..says.clone().into() })
+}
+
+fn at<'a>(now: &'a Membership, peer_addr: &str) -> Option<(u64, &'a Member)> {
+    now.nodes().find(|(_, member)| member.peer_addr == peer_addr).map(|(id, member)| (*id, member))
+}
+
+fn voters(now: &Membership) -> BTreeSet<u64> {
+    now.voter_ids().collect()
+}
+
+fn nodes(now: &Membership) -> BTreeMap<u64, Member> {
+    now.nodes().map(|(id, member)| (*id, member.clone())).collect()
+}
+
+fn members(voters: BTreeSet<u64>, nodes: BTreeMap<u64, Member>) -> Result<Step, ChangeRefusal> {
+    // Refused only if a voter had no details or nobody was left to vote, which the callers have ruled out.
+    Membership::new(vec![voters], nodes).map(Step::Members).map_err(|_| ChangeRefusal::LosesMajority)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,41 @@
+//! Whether the disk has room for what comes next: a checkpoint, without which the log is never purged, and the log that
+//! grows meanwhile.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use meta_store::Disk;
+
+use crate::seams::workers::{Workers, blocking};
+use crate::state::State;
+
+/// Bytes on the disk of a replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DiskRoom {
+    /// That can be written.
+    pub free: u64,
+    /// That the next checkpoint and the log meanwhile may take.
+    pub needed: u64,
+}
+
+/// Looks at the disk.
+pub(crate) struct DiskWatch {
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) dir: PathBuf,
+    pub(crate) workers: Arc<dyn Workers>,
+    pub(crate) state: Arc<State>,
+    pub(crate) segment_bytes: u64,
+}
+
+impl DiskWatch {
+    /// The room there is. None if the system does not tell.
+    pub(crate) async fn look(&self) -> Option<DiskRoom> {
+        let (disk, dir) = (self.disk.clone(), self.dir.clone());
+        let free = blocking(&*self.workers, move || disk.free_bytes(&dir)).await.ok()?.ok()?;
+        let state = {
+            let core = self.state.core.read();
+            core.live_bytes() + core.history_bytes()
+        };
+        Some(DiskRoom { free, needed: self.segment_bytes + state })
+    }
+}

@@ -1,0 +1,101 @@
+//! A leader whose process died is replaced at once, not after its heartbeats were missed for an election timeout.
+//!
+//! ```text
+//!  a connection from the leader ends  -> connect to its port
+//!      it answers, or nothing does    -> nothing: the election timeout decides, as ever
+//!      it refuses                     -> no process is there: the leader's lease ends here, then a pre-vote
+//! ```
+//!
+//! The pre-vote is granted only by those whose lease of the leader ended too. So a majority must have seen the death by
+//! itself; one replica that a firewall keeps from a healthy leader deposes nobody. The voters try one after the other,
+//! in the order of their ids: two at once would each have one vote. If the whole machine is gone nobody refuses, and the
+//! heartbeats are missed.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::TransferLeaderRequest;
+use tokio::sync::{Notify, watch};
+
+use crate::transport::peers::Peers;
+use crate::types::Raft;
+use crate::types::status::RaftStatus;
+
+/// A port may outlive the connections of its process for a moment.
+const LOOKS: usize = 3;
+/// Between two looks.
+const LOOK_AGAIN: Duration = Duration::from_millis(5);
+/// Between the tries of two voters: enough for a vote and its sync on a common disk.
+const TURN: Duration = Duration::from_millis(40);
+/// How often each voter tries before it leaves the matter to the election timeout.
+const ROUNDS: usize = 3;
+
+/// See the module.
+pub(crate) struct DeathWatch {
+    pub(crate) raft: Raft,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) status: watch::Receiver<RaftStatus>,
+    /// Told whenever a connection from the leader ended.
+    pub(crate) left: Arc<Notify>,
+}
+
+impl DeathWatch {
+    /// Runs until the replica stops.
+    pub(crate) async fn run(self) {
+        loop {
+            self.left.notified().await;
+            let status = self.status.borrow().clone();
+            let Some(leader) = status.leader.filter(|_| !status.is_leader()) else { continue };
+            let Some(address) = status.member(leader).map(|it| it.member.peer_addr.clone()) else { continue };
+            if self.is_gone(&address).await && self.replace(leader, &status).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// True if the port refuses.
+    async fn is_gone(&self, address: &str) -> bool {
+        for _ in 0..LOOKS {
+            let connected = tokio::time::timeout(self.peers.connect_timeout, self.peers.net.connect(address));
+            match connected.await {
+                Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => return true,
+                Ok(_) => tokio::time::sleep(LOOK_AGAIN).await,
+                Err(_) => return false,
+            }
+        }
+        false
+    }
+
+    /// Campaigns until another leads or the tries are used up. An error if this replica has stopped.
+    async fn replace(&self, dead: u64, seen: &RaftStatus) -> Result<(), Stopped> {
+        tracing::info!(leader = dead, term = seen.term, "the leader's process is gone");
+        let vote = self.raft.metrics().borrow_watched().vote;
+        // Named as the one to take over it ends the lease and no more; nothing happens if the vote is another's by now.
+        let ended = self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, dead, None));
+        if ended.await.map_err(|_| Stopped)?.is_err() {
+            return Ok(());
+        }
+        let others = seen.members.iter().filter(|member| member.voter && member.id != dead);
+        let mut ids: Vec<u64> = others.map(|member| member.id).collect();
+        ids.sort_unstable();
+        let Some(turn) = ids.iter().position(|id| *id == seen.member_id) else { return Ok(()) };
+        let mut pause = TURN * turn as u32;
+        let mut status = self.status.clone();
+        for _ in 0..ROUNDS {
+            let replaced = status.wait_for(|now| now.leader.is_some_and(|leader| leader != dead));
+            // Without the look at the status that comes with it.
+            let replaced = tokio::time::timeout(pause, replaced).await.map(|seen| seen.map(drop));
+            match replaced {
+                Ok(seen) => return seen.map_err(|_| Stopped),
+                Err(_) => self.raft.trigger().elect(true).await.map_err(|_| Stopped)?,
+            }
+            pause = TURN * ids.len() as u32;
+        }
+        Ok(())
+    }
+}
+
+/// This replica has stopped.
+struct Stopped;

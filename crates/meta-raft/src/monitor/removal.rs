@@ -1,0 +1,120 @@
+//! How a member that was removed learns of it. Nobody replicates to it any more, so the entry that removed it may never
+//! reach it: it would wait for a leader for ever. When no read of it is confirmed for a while, and when it starts, it asks
+//! the others who it is; if most of them know no such member, it has ended.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::bootstrap::discovery::{Answer, Candidate, Forming, question};
+use crate::config::{InitialMember, RaftOptions, Seams};
+use crate::error::StartError;
+use crate::leader::read_index::ReadQueue;
+use crate::state::State;
+use crate::types::status::RaftStatus;
+
+/// How long an answer is waited for.
+const SOON: Duration = Duration::from_millis(500);
+/// Between two looks whether reads are still confirmed.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// A read that takes longer is a reason to ask.
+const CONFIRM: Duration = Duration::from_secs(2);
+
+/// See the module.
+pub(crate) struct RemovalWatch {
+    pub(crate) me: Candidate,
+    pub(crate) options: RaftOptions,
+    pub(crate) seams: Seams,
+    pub(crate) reads: Arc<ReadQueue>,
+    pub(crate) state: Arc<State>,
+    pub(crate) status: watch::Receiver<RaftStatus>,
+}
+
+impl RemovalWatch {
+    /// Runs until the replica stops, or was removed.
+    pub(crate) async fn run(self) {
+        loop {
+            tokio::time::sleep(LOOK_EVERY).await;
+            if self.reads.read(self.state.applied(), CONFIRM).await.is_ok() {
+                continue;
+            }
+            let members = self.status.borrow().members.clone();
+            let others =
+                members.into_iter().filter(|other| other.id != self.me.id && !other.member.is_vacant());
+            let others: Vec<InitialMember> = others
+                .map(|other| InitialMember { name: other.member.name, peer_addr: other.member.peer_addr })
+                .collect();
+            if let Standing::Removed = ask_who_i_am(&self.options, &self.seams, &self.me, &others).await {
+                return self.state.condemn(removed(&self.options));
+            }
+        }
+    }
+}
+
+/// What most peers know of a replica that belongs to a cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Standing {
+    /// It may well be a member: who cannot be asked soon is not waited for.
+    Member,
+    /// This peer knows its name under another id.
+    OtherId(String),
+    /// Most of them know no such member.
+    Removed,
+}
+
+/// Asks peers who this replica is. Replicas of another cluster refuse each other's connections anyway.
+async fn ask_who_i_am(
+    options: &RaftOptions,
+    seams: &Seams,
+    me: &Candidate,
+    peers: &[InitialMember],
+) -> Standing {
+    let questions = peers.iter().map(|peer| async move {
+        (peer, tokio::time::timeout(SOON, question(options, seams, me, peer)).await)
+    });
+    let mut unknown = 0;
+    for (peer, answer) in futures_util::future::join_all(questions).await {
+        match answer {
+            Ok(Ok(Answer::OtherId)) => return Standing::OtherId(peer.name.clone()),
+            Ok(Ok(Answer::Unknown)) => unknown += 1,
+            Ok(Ok(Answer::Member { .. } | Answer::Empty(_) | Answer::Starting) | Err(_)) | Err(_) => {}
+        }
+    }
+    // One that lags may not know a new member yet; most of them do.
+    if unknown * 2 > peers.len() { Standing::Removed } else { Standing::Member }
+}
+
+/// Asks the peers of `cluster.initial` once whether they know this replica, which belongs to a cluster. If not, its
+/// directory is another cluster's, or a removed member's.
+pub(crate) async fn check_directory(
+    options: &RaftOptions,
+    seams: &Seams,
+    forming: &Forming,
+    cluster_id: u64,
+) -> Result<(), StartError> {
+    let me = &forming.me;
+    let peers: Vec<_> = options.initial.iter().filter(|peer| peer.name != me.member.name).cloned().collect();
+    match ask_who_i_am(options, seams, me, &peers).await {
+        Standing::Member => Ok(()),
+        Standing::Removed => Err(StartError::Refused(removed(options))),
+        Standing::OtherId(peer) => Err(StartError::Refused(format!(
+            "{} is the data directory of member {:x} of the cluster {cluster_id:x}, but {peer} knows {} under another \
+             id: the directory belongs to another cluster, or to a member that was removed. Set data-dir to the one \
+             of this replica, or cluster.initial to the replicas of its cluster",
+            options.data_dir.display(),
+            me.id,
+            me.member.name
+        ))),
+    }
+}
+
+/// What the operator of a removed member should know.
+fn removed(options: &RaftOptions) -> String {
+    format!(
+        "{} was removed from the cluster: its data directory {} is of no use any more. To bring the replica back, delete \
+         the directory, add the member again and start it",
+        options.node_name,
+        options.data_dir.display()
+    )
+}

@@ -1,0 +1,140 @@
+//! Turns openraft's metrics into the status others watch, and opens the door once a leader confirmed this replica.
+//!
+//! After a restart the state may be behind what this replica showed before it died. Nothing is served until one
+//! read index was confirmed by a leader and reached here.
+//!
+//! Leaders and members are told at once. Positions in the log move with every write, and those who look at them do so
+//! now and then: they are told every [`POSITIONS`].
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver;
+use openraft::metrics::{RaftMetrics, RaftServerMetrics};
+use openraft::type_config::alias::WatchReceiverOf;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::bootstrap::discovery::Forming;
+use crate::leader::read_index::ReadQueue;
+use crate::propose::proposer::Proposer;
+use crate::state::State;
+use crate::types::status::{MemberStatus, RaftStatus};
+use crate::types::{Raft, TypeConfig};
+
+/// A confirmation is asked for again after this long.
+const CONFIRM: Duration = Duration::from_secs(5);
+
+/// How old the positions of a status may be. Less than openraft's tick, with which a leader's metrics change anyway: an idle
+/// replica has no timer for this.
+const POSITIONS: Duration = Duration::from_millis(15);
+
+/// However the task ends: this replica serves no more.
+struct Closing(watch::Sender<RaftStatus>);
+
+impl Drop for Closing {
+    fn drop(&mut self) {
+        self.0.send_modify(|status| status.serving = false);
+    }
+}
+
+/// Returns once there is something to tell that was not told at `told`; false if openraft has ended.
+async fn changed(
+    metrics: &mut WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
+    leadership: &mut WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
+    told: Instant,
+) -> bool {
+    // These hold all of the others and are sent after them.
+    if metrics.changed().await.is_err() {
+        return false;
+    }
+    tokio::select! {
+        // An error is the end of openraft too: why it ended stands in the last of the metrics.
+        _ = leadership.changed() => {}
+        () = tokio::time::sleep_until(told + POSITIONS) => {}
+    }
+    true
+}
+
+/// See the module.
+pub(crate) struct StatusTask {
+    pub(crate) cluster_id: u64,
+    pub(crate) raft: Raft,
+    pub(crate) forming: Arc<Forming>,
+    pub(crate) state: Arc<State>,
+    pub(crate) reads: Arc<ReadQueue>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) to: watch::Sender<RaftStatus>,
+}
+
+impl StatusTask {
+    /// Runs until the replica stops.
+    pub(crate) async fn run(self) {
+        let _closing = Closing(self.to.clone());
+        let (mut metrics, mut leadership) = (self.raft.metrics(), self.raft.server_metrics());
+        let mut serving = false;
+        let mut confirmed = std::pin::pin!(self.confirm());
+        let mut condemned = std::pin::pin!(self.state.condemned());
+        let mut verdict = None;
+        loop {
+            let mut status = self.status(&metrics.borrow_and_update(), serving);
+            status.failed = status.failed.or(verdict.take());
+            let failed = status.failed.is_some();
+            self.publish(status);
+            let told = Instant::now();
+            if failed {
+                break;
+            }
+            tokio::select! {
+                running = changed(&mut metrics, &mut leadership, told) => if !running { break },
+                () = &mut confirmed, if !serving => serving = true,
+                why = &mut condemned => verdict = Some(why),
+            }
+        }
+        self.proposer.close();
+        self.reads.close();
+    }
+
+    /// Returns once a leader confirmed this replica's log end, or never.
+    async fn confirm(&self) {
+        while self.reads.read(self.state.applied(), CONFIRM).await.is_err() {
+            // A queue that is closed answers at once.
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    fn status(&self, metrics: &RaftMetrics<TypeConfig>, serving: bool) -> RaftStatus {
+        let index = |id: &Option<crate::types::LogId>| id.as_ref().map_or(0, |id| id.index);
+        let failed = metrics.running_state.as_ref().err().map(ToString::to_string);
+        RaftStatus {
+            member_id: metrics.id,
+            cluster_id: self.cluster_id,
+            leader: metrics.current_leader,
+            term: metrics.current_term,
+            committed: index(&metrics.local_committed),
+            applied: index(&metrics.last_applied),
+            last_log: metrics.last_log_index.unwrap_or(0),
+            purged: metrics.purged.as_ref().map(|id| id.index),
+            checkpoint: metrics.snapshot.as_ref().map(|id| id.index),
+            members: MemberStatus::all(metrics.membership_config.membership()),
+            serving: serving && failed.is_none(),
+            failed,
+        }
+    }
+
+    fn publish(&self, status: RaftStatus) {
+        let changed_members = self.to.borrow().members != status.members;
+        if changed_members {
+            let members = status.members.iter().map(|m| (m.id, m.member.clone())).collect();
+            self.forming.set_cluster(self.cluster_id, members);
+        }
+        if let Some(why) = &status.failed {
+            tracing::error!(why, "consensus has stopped; this replica serves nothing any more");
+        }
+        self.to.send_if_modified(|known| {
+            let changed = *known != status;
+            *known = status;
+            changed
+        });
+    }
+}

@@ -1,0 +1,127 @@
+//! Gets commands into the log, once each, from whichever replica they came to.
+//!
+//! ```text
+//!  propose -> number, book -> batch of whatever is queued -> leader here: stamp, append
+//!                                                        \-> leader elsewhere: forward over the peer connection
+//!  apply (here!) -> book -> answer
+//! ```
+//!
+//! The proposer is an *origin*: this boot of this member. Its first command registers it and retires the boot
+//! before; nothing else goes before that is applied. Commands keep their numbers for life:
+//!
+//! * the leader did not append the batch: it goes again, without doubt;
+//! * it was discarded, the connection broke, or the leader changed: it goes again, and if the first copy survives
+//!   after all, the state drops the second by its number;
+//! * the caller's deadline passes: "unknown" if any log may hold it, else "not carried out"; the low-water mark
+//!   moves on, and a copy that surfaces later is refused by the state;
+//! * a checkpoint replaced the state: what was under way is "unknown", for its entry will never be seen here;
+//! * this replica dies: the next boot registers and what was not in the log by then is refused.
+
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use meta_types::codec::encode_body;
+use meta_types::{Command, Origin, Outcome};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
+
+use super::in_flight::{Answer, InFlight, Taken};
+use crate::config::ProposerOptions;
+use crate::error::{NotSent, ProposeError};
+use crate::types::payload;
+
+/// Room for what a batch adds to a single command.
+const COMMAND_OVERHEAD: usize = 1024;
+
+/// See the module.
+pub(crate) struct Proposer {
+    origin: Origin,
+    pub(crate) book: Mutex<InFlight>,
+    pub(crate) wake: Notify,
+}
+
+impl Proposer {
+    pub(crate) fn new(origin: Origin, limits: ProposerOptions) -> Self {
+        let registration = encode_body(&Command::RegisterOrigin).expect("a unit variant encodes");
+        Self { origin, book: Mutex::new(InFlight::new(limits, registration.into())), wake: Notify::new() }
+    }
+
+    /// Proposes a command and waits until it is applied here. Begins when it is first polled.
+    pub(crate) fn propose<'a>(
+        &'a self,
+        command: &Command,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<Outcome, ProposeError>> + Send + use<'a> {
+        // Many wait at the same time: each carries the bytes, not the command too.
+        let command = encode_body(command).ok();
+        async move {
+            let fits = |command: &Vec<u8>| command.len() + COMMAND_OVERHEAD <= payload::MAX_BATCH_ENTRY_BYTES;
+            let command = command.filter(fits).ok_or(ProposeError::NotSent(NotSent::TooLarge))?;
+            let (waiting, answer) = self.enter(command.into())?;
+            match tokio::time::timeout(timeout, answer).await {
+                Ok(Ok(Some(outcome))) => Ok(outcome),
+                Ok(Ok(None)) => Err(ProposeError::Unknown),
+                Ok(Err(_)) => Err(ProposeError::Stopped),
+                Err(_) if waiting.give_up() => Err(ProposeError::Unknown),
+                Err(_) => Err(ProposeError::NotSent(NotSent::NoLeader)),
+            }
+        }
+    }
+
+    fn enter(&self, command: Bytes) -> Result<(Waiting<'_>, oneshot::Receiver<Answer>), ProposeError> {
+        let mut book = self.book.lock();
+        if book.is_closed() {
+            return Err(ProposeError::Stopped);
+        }
+        let (seq, answer) = book.add(command).map_err(ProposeError::NotSent)?;
+        drop(book);
+        self.wake.notify_one();
+        Ok((Waiting { proposer: self, seq }, answer))
+    }
+
+    /// A batch was applied here.
+    pub(crate) fn settle(&self, origin: Origin, outcomes: impl Iterator<Item = (u64, Outcome)>) {
+        if origin != self.origin {
+            return;
+        }
+        let mut book = self.book.lock();
+        outcomes.for_each(|(seq, outcome)| book.settle(seq, outcome));
+        drop(book);
+        self.wake.notify_one();
+    }
+
+    /// A checkpoint replaced the state.
+    pub(crate) fn skipped(&self) {
+        self.book.lock().skipped();
+        self.wake.notify_one();
+    }
+
+    /// Nothing will be applied here any more.
+    pub(crate) fn close(&self) {
+        self.book.lock().close();
+    }
+
+    pub(crate) fn take(&self) -> Option<(u64, BytesMut)> {
+        let Taken { number, low_water, commands } = self.book.lock().take()?;
+        let commands = commands.iter().map(|(seq, command)| (*seq, command.as_ref()));
+        Some((number, payload::batch(self.origin, low_water, commands)))
+    }
+}
+
+/// A caller that waits. Leaving early, for whatever reason, strikes its command from the book.
+struct Waiting<'a> {
+    proposer: &'a Proposer,
+    seq: u64,
+}
+
+impl Waiting<'_> {
+    fn give_up(&self) -> bool {
+        self.proposer.book.lock().give_up(self.seq)
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.give_up();
+    }
+}

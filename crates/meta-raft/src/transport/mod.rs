@@ -1,0 +1,10 @@
+//! Implements the peer protocol's framing, messages and client connections.
+//!
+//! Each connection has one purpose, so that a checkpoint never delays an append and an append never delays a
+//! heartbeat. It opens with a hello that names the cluster, the sender and the intended member. The receiver
+//! rejects a mismatch with a readable reason and closes the connection.
+
+pub(crate) mod frame;
+pub(crate) mod link;
+pub(crate) mod message;
+pub(crate) mod peers;

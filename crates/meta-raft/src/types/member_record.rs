@@ -1,0 +1,109 @@
+//! Members as bytes: in log entries, in checkpoints, between peers. Frozen: a change is a new struct.
+//!
+//! Version 1 has no word for claims and learners that stay. It is written as long as there is nothing of that kind to
+//! say, so that members of feature level 1 read everything; a place can be made from level 2 on only.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use meta_types::codec::CodecError;
+use serde::{Deserialize, Serialize};
+
+use super::Membership;
+use super::member::Member;
+
+/// A member as replicas of feature level 1 know it; also what replicas tell of themselves.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(crate) struct MemberV1 {
+    pub(crate) name: String,
+    pub(crate) peer_addr: String,
+    pub(crate) client_addr: String,
+}
+
+/// With the story of how it joined.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MemberV2 {
+    at: MemberV1,
+    claim: u64,
+    stays_learner: bool,
+}
+
+/// A membership whose members are told as `M`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MembershipOf<M> {
+    /// Voters; two sets while a change is under way.
+    configs: Vec<BTreeSet<u64>>,
+    /// Every member, learners included.
+    nodes: BTreeMap<u64, M>,
+}
+
+/// A membership in the oldest form that says everything.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Record {
+    V1(MembershipOf<MemberV1>),
+    V2(MembershipOf<MemberV2>),
+}
+
+impl From<&Member> for MemberV1 {
+    fn from(member: &Member) -> Self {
+        let Member { name, peer_addr, client_addr, .. } = member.clone();
+        Self { name, peer_addr, client_addr }
+    }
+}
+
+impl From<MemberV1> for Member {
+    fn from(MemberV1 { name, peer_addr, client_addr }: MemberV1) -> Self {
+        Self { name, peer_addr, client_addr, ..Self::default() }
+    }
+}
+
+impl From<&Member> for MemberV2 {
+    fn from(member: &Member) -> Self {
+        Self { at: member.into(), claim: member.claim, stays_learner: member.stays_learner }
+    }
+}
+
+impl From<MemberV2> for Member {
+    fn from(MemberV2 { at, claim, stays_learner }: MemberV2) -> Self {
+        Self { claim, stays_learner, ..at.into() }
+    }
+}
+
+impl From<&Membership> for Record {
+    fn from(membership: &Membership) -> Self {
+        let plain = |member: &Member| Member::from(MemberV1::from(member)) == *member && !member.is_vacant();
+        if membership.nodes().all(|(_, member)| plain(member)) {
+            Self::V1(told(membership))
+        } else {
+            Self::V2(told(membership))
+        }
+    }
+}
+
+fn told<M: for<'a> From<&'a Member>>(membership: &Membership) -> MembershipOf<M> {
+    let nodes = membership.nodes().map(|(id, member)| (*id, M::from(member))).collect();
+    MembershipOf { configs: membership.get_joint_config().clone(), nodes }
+}
+
+impl TryFrom<Record> for Membership {
+    type Error = CodecError;
+
+    fn try_from(record: Record) -> Result<Self, CodecError> {
+        match record {
+            Record::V1(record) => record.try_into(),
+            Record::V2(record) => record.try_into(),
+        }
+    }
+}
+
+impl<M: Into<Member>> TryFrom<MembershipOf<M>> for Membership {
+    type Error = CodecError;
+
+    fn try_from(record: MembershipOf<M>) -> Result<Self, CodecError> {
+        if record.configs.is_empty() && record.nodes.is_empty() {
+            return Ok(Self::default());
+        }
+        let nodes: BTreeMap<u64, Member> =
+            record.nodes.into_iter().map(|(id, member)| (id, member.into())).collect();
+        Self::new(record.configs, nodes).map_err(|e| CodecError::Body(e.to_string()))
+    }
+}
