@@ -10,8 +10,8 @@ use process_kit::telemetry::LogConfig;
 use std::net::SocketAddr;
 
 use crate::StartError;
-use crate::passwords::COSTS;
-use crate::ports::Ports;
+use crate::auth::passwords::COSTS;
+use crate::server::ports::Ports;
 
 process_kit::config! {
     /// Keys of a replica.

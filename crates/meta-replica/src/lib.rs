@@ -1,47 +1,43 @@
-//! One replica: the client protocol over consensus and the state.
+//! Runs one replica: serves etcd's client API on top of consensus and the replicated state.
 //!
 //! ```text
-//!            one port: gRPC and HTTP/1                    peer port
-//!  client ──> server ──> services, http ──> consensus ──> meta-raft ──> meta-core
-//!                          │      │                          │ hook
-//!                          │      └─ reads the state         v
-//!                          └──────── watch hub <───────── feed
+//!            one port: gRPC and HTTP/1                        peer port
+//!  client ──> server ──> grpc, http ──> context ──> meta-raft ──> meta-core
+//!                          │      │                      │ apply hook
+//!                          │      └─ reads the state     v
+//!                          └──────── watch hub <─────── feed
 //! ```
 //!
-//! * [`Replica`] is the whole life: ports first, then the cluster, then serving.
-//! * `services`: a file for each gRPC service; `http`: probes and `GET /kv`.
-//! * [`mod@watch`]: how every change reaches every watch.
-//! * `leader`, `lease_expiry`, `upkeep`: what a replica does without being asked.
-//! * [`consensus::Consensus`]: the seam to Raft.
+//! [`Replica`] binds the ports, joins the cluster and serves. Each row imports only from the rows below it:
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `node`, [`restore`] | startup and shutdown; restoring a data directory from a snapshot |
+//! | `server` | ports and connections |
+//! | `grpc`, `http`, `tasks` | request handlers and background tasks |
+//! | `context`, `config` | the state and admission checks that handlers share; config keys |
+//! | [`mod@watch`], `auth`, `metrics` | event delivery; tokens and passwords; counters and histograms |
+//! | `rpc`, `error` | deadlines, message framing, the response memory budget; startup errors |
 
-pub mod answer_room;
-mod call;
-pub mod consensus;
+mod auth;
+mod compat;
+mod config;
 mod context;
-mod credentials;
-mod disk_alarm;
+mod grpc;
 mod http;
-mod leader;
-mod lease_expiry;
 mod metrics;
-pub mod options;
-mod passwords;
-mod ports;
-mod quota;
-pub mod replica;
+mod node;
 pub mod restore;
+mod rpc;
 mod server;
-mod services;
-mod slow_calls;
-mod tally;
-mod traffic;
-mod unary;
-mod upkeep;
+mod tasks;
 pub mod watch;
 
-pub use options::ReplicaOptions;
-pub use ports::Ports;
-pub use replica::{Replica, StartError};
+#[allow(deprecated)]
+pub use compat::{answer_room, consensus, options, replica};
+pub use config::ReplicaOptions;
+pub use node::{Replica, StartError};
+pub use server::ports::Ports;
 
 /// The version of etcd's API that is spoken here; clients parse it.
 pub const ETCD_VERSION: &str = "3.7.0";

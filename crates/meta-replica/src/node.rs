@@ -18,21 +18,23 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use crate::answer_room::AnswerRoom;
-use crate::consensus::Consensus;
+use crate::auth::passwords::Passwords;
+use crate::config::ReplicaOptions;
+use crate::context::consensus::Consensus;
+use crate::context::quota::Quota;
 use crate::context::{Context, CoreHistory};
+use crate::grpc::KvService;
 use crate::metrics::ReplicaMetrics;
-use crate::options::ReplicaOptions;
-use crate::passwords::Passwords;
-use crate::ports::Ports;
-use crate::quota::Quota;
+use crate::metrics::counters::Tally;
+use crate::metrics::slow_calls;
+use crate::metrics::traffic::Traffic;
+use crate::rpc::response_budget::AnswerRoom;
 use crate::server::Routes;
-use crate::services::KvService;
-use crate::tally::Tally;
-use crate::traffic::Traffic;
-use crate::upkeep::CompactionRules;
+use crate::server::ports::Ports;
+use crate::tasks::compaction::CompactionRules;
+use crate::tasks::{compaction, disk_alarm, leader_probe, lease_expiry};
 use crate::watch::{Dispatcher, Feed, FeedItem, Headers, Hub};
-use crate::{disk_alarm, http, leader, lease_expiry, server, services, slow_calls, upkeep};
+use crate::{grpc, http, server};
 
 /// How long a leader that stops waits for each possible successor.
 const HAND_OVER: Duration = Duration::from_millis(750);
@@ -149,9 +151,8 @@ impl Replica {
         let dispatcher = Dispatcher::new(context.hub.clone(), history, feed.clone(), items);
         tasks.push(tokio::spawn(dispatcher.run(context.shutdown.clone())));
         context.metrics.attach(&context, &feed);
-        let router = services::routes(&context)
-            .into_axum_router()
-            .merge(http::routes(context.clone(), metrics.clone()));
+        let router =
+            grpc::routes(&context).into_axum_router().merge(http::routes(context.clone(), metrics.clone()));
         client.change(router.fallback(server::not_found), Some(KvService(context.clone())));
         if let Some(port) = metrics_port {
             let router = http::ops_routes(context.clone(), metrics.clone());
@@ -273,9 +274,11 @@ fn build(
         member_id: now.member_id,
         term: Arc::new(AtomicU64::new(now.term)),
     };
-    let following = leader::follow(status.clone(), headers.term.clone(), tally.clone(), shutdown.clone());
+    let following =
+        leader_probe::follow(status.clone(), headers.term.clone(), tally.clone(), shutdown.clone());
     let consensus: Arc<dyn Consensus> = Arc::new(raft.clone());
-    let probing = leader::probe(consensus.clone(), has_leader_sender, options.election_max, shutdown.clone());
+    let probing =
+        leader_probe::probe(consensus.clone(), has_leader_sender, options.election_max, shutdown.clone());
     let context = Arc::new(Context {
         consensus,
         core,
@@ -306,7 +309,7 @@ fn build(
         tokio::spawn(following),
         tokio::spawn(probing),
         duty(&context, lease_expiry::run(context.clone())),
-        duty(&context, upkeep::run(context.clone(), rules)),
+        duty(&context, compaction::run(context.clone(), rules)),
         duty(&context, disk_alarm::run(context.clone())),
         duty(&context, slow_calls::run(context.clone())),
     ];

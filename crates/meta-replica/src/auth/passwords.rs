@@ -8,9 +8,9 @@ use meta_types::{AuthRefusal, Identity};
 use tokio::sync::Semaphore;
 use tonic::Status;
 
-use crate::call::Deadline;
+use super::credentials::{refused, sign};
 use crate::context::Context;
-use crate::credentials::{refused, sign};
+use crate::rpc::deadline::Deadline;
 
 /// What bcrypt takes: the cost as a power of two.
 pub(crate) const COSTS: std::ops::RangeInclusive<u32> = 4..=31;

@@ -1,5 +1,8 @@
 //! What every service shares: consensus, the state, the headers of answers, the hub, quota and figures.
 
+pub(crate) mod consensus;
+pub(crate) mod quota;
+
 use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,15 +24,15 @@ use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Status};
 
-use crate::answer_room::AnswerRoom;
-use crate::call::{Deadline, requires_leader, unanswered};
-use crate::consensus::Consensus;
-use crate::credentials::{Credentials, refused};
+use self::consensus::Consensus;
+use self::quota::Quota;
+use crate::auth::credentials::{Credentials, refused};
+use crate::auth::passwords::Passwords;
+use crate::metrics::counters::{Tally, count};
+use crate::metrics::traffic::Traffic;
 use crate::metrics::{Measured, ReplicaMetrics, Rpc};
-use crate::passwords::Passwords;
-use crate::quota::Quota;
-use crate::tally::{Tally, count};
-use crate::traffic::Traffic;
+use crate::rpc::deadline::{Deadline, requires_leader, unanswered};
+use crate::rpc::response_budget::AnswerRoom;
 use crate::watch::{Headers, History, Hub, StreamEnv};
 
 /// Between two looks whether a cluster that is being formed has its description.

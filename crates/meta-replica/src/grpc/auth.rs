@@ -11,8 +11,8 @@ use meta_types::auth::ROOT;
 use meta_types::{Access, AuthChange, AuthRefusal, Command, KeyRange, Permission};
 use tonic::{Request, Response, Status};
 
+use crate::auth::credentials::{Credentials, refused};
 use crate::context::Context;
-use crate::credentials::{Credentials, refused};
 
 /// The Auth service.
 #[derive(Clone)]

@@ -10,10 +10,10 @@ use meta_raft::{ChangeError, ChangeRefusal, MemberChange, MemberStatus};
 use meta_types::controls::{Control, active};
 use tonic::{Request, Response, Status};
 
-use crate::call::{Deadline, unanswered};
+use crate::auth::credentials::Credentials;
 use crate::context::Context;
-use crate::credentials::Credentials;
 use crate::metrics::Rpc;
+use crate::rpc::deadline::{Deadline, unanswered};
 
 const BAD_URLS: &str = "etcdserver: given member URLs are invalid";
 

@@ -19,12 +19,12 @@ use meta_types::{
 use prost::Message;
 use tonic::{Request, Response, Status};
 
-use super::range_answer::RangeAnswer;
-use crate::answer_room::{txn_bytes, with_room};
-use crate::call::{Deadline, unanswered};
+use super::fast_path::range::RangeAnswer;
+use crate::auth::credentials::{Credentials, refused};
 use crate::context::Context;
-use crate::credentials::{Credentials, refused};
 use crate::metrics::Rpc;
+use crate::rpc::deadline::{Deadline, unanswered};
+use crate::rpc::response_budget::{txn_bytes, with_room};
 
 /// A read that visits more keys than this is done on a thread that may block.
 const INLINE_KEYS: usize = 2_000;

@@ -14,10 +14,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::call::Deadline;
+use crate::auth::credentials::{Credentials, refused};
 use crate::context::Context;
-use crate::credentials::{Credentials, refused};
 use crate::metrics::Rpc;
+use crate::rpc::deadline::Deadline;
 
 /// Renewals that may wait for the next entry.
 const RENEWALS_WAITING: usize = 16_384;

@@ -16,9 +16,9 @@ use meta_types::{Alarm, AlarmKind, Command};
 use tonic::{Request, Response, Status};
 
 use crate::ETCD_VERSION;
-use crate::call::Deadline;
 use crate::context::Context;
 use crate::metrics::Rpc;
+use crate::rpc::deadline::Deadline;
 
 /// How long another replica may take to lead.
 const MOVE_LEADER: Duration = Duration::from_secs(5);

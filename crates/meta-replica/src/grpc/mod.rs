@@ -2,14 +2,12 @@
 
 mod auth;
 mod cluster;
-mod election;
+mod concurrency;
+pub(crate) mod fast_path;
 mod health;
 mod kv;
 mod lease;
-mod line;
-mod lock;
 mod maintenance;
-mod range_answer;
 mod snapshot;
 mod watch;
 
@@ -33,8 +31,9 @@ use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 use tower::Service as _;
 
+use self::concurrency::{election, lock, wait_queue};
+use self::fast_path::unary::{self, Content, Pieces};
 use crate::context::Context;
-use crate::unary::{self, Content, Pieces};
 
 pub(crate) use kv::KvService;
 
@@ -83,7 +82,7 @@ fn answer_unary<B: Content, Q: Message + Default + 'static, A: Pieces>(
 
 /// All services as routes.
 pub(crate) fn routes(context: &Arc<Context>) -> Routes {
-    let lines = line::Lines {
+    let lines = wait_queue::Lines {
         context: context.clone(),
         kv: KvService(context.clone()),
         lease: lease::LeaseService::new(context.clone()),

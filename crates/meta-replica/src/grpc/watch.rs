@@ -6,9 +6,9 @@ use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::watch_server::Watch;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::call::requires_leader;
+use crate::auth::credentials::Credentials;
 use crate::context::Context;
-use crate::credentials::Credentials;
+use crate::rpc::deadline::requires_leader;
 use crate::watch::{Nothing, answer, serve};
 
 /// The Watch service.

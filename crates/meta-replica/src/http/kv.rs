@@ -13,9 +13,9 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tonic::{Code, Status};
 
-use crate::call::Deadline;
+use crate::auth::credentials::{Credentials, refused};
 use crate::context::Context;
-use crate::credentials::{Credentials, refused};
+use crate::rpc::deadline::Deadline;
 
 /// Keys of one page, unless asked for fewer.
 const PAGE_KEYS: i64 = 1_000;

@@ -15,8 +15,8 @@ use axum::routing::any;
 use meta_api::status::REQUEST_TIMED_OUT;
 
 use super::{TEXT, only_get};
-use crate::call::Deadline;
 use crate::context::Context;
+use crate::rpc::deadline::Deadline;
 
 /// How long a probe waits for the cluster.
 const PROBE: Deadline = Deadline { timeout: Duration::from_secs(3), clients: false };

@@ -1,7 +1,10 @@
 //! The replica's figures. Names, meanings and units are listed in `docs/metrics.md`; gauges are read when
 //! scraped.
 
+pub(crate) mod counters;
 mod etcd;
+pub(crate) mod slow_calls;
+pub(crate) mod traffic;
 
 use std::fmt;
 use std::sync::{Arc, OnceLock, Weak};
@@ -19,8 +22,8 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use tonic::Status;
 
+use self::slow_calls::SlowCalls;
 use crate::context::Context;
-use crate::slow_calls::SlowCalls;
 use crate::watch::Feed;
 
 /// A method of the client protocol.

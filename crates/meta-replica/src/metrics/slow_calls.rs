@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use super::Rpc;
 use crate::context::Context;
-use crate::metrics::Rpc;
 
 /// How often there is a line.
 const EVERY: Duration = Duration::from_secs(10);

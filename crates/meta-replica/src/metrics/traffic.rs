@@ -12,7 +12,7 @@ use hyper::body::{Frame, SizeHint};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use crate::answer_room::Taken;
+use crate::rpc::response_budget::Taken;
 
 /// Where an answer says how the call ended.
 pub(crate) static GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
@@ -332,10 +332,10 @@ mod tests {
     #[test]
     fn every_method_is_counted() {
         let text = [
-            ("etcdserverpb", include_str!("../../meta-api/proto/rpc.proto")),
-            ("v3lockpb", include_str!("../../meta-api/proto/v3lock.proto")),
-            ("v3electionpb", include_str!("../../meta-api/proto/v3election.proto")),
-            ("grpc.health.v1", include_str!("../../meta-api/proto/health.proto")),
+            ("etcdserverpb", include_str!("../../../meta-api/proto/rpc.proto")),
+            ("v3lockpb", include_str!("../../../meta-api/proto/v3lock.proto")),
+            ("v3electionpb", include_str!("../../../meta-api/proto/v3election.proto")),
+            ("grpc.health.v1", include_str!("../../../meta-api/proto/health.proto")),
         ];
         let mut known = Vec::new();
         for (package, text) in text {

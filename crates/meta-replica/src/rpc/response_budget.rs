@@ -18,7 +18,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::body::Body;
 use tonic::{Response, Status};
 
-use crate::call::Deadline;
+use super::deadline::Deadline;
 
 /// Answers below this are not counted: there are at most as many as requests.
 const LONG_BYTES: usize = 1 << 20;

@@ -1,5 +1,7 @@
 //! One port for gRPC and HTTP/1: connections, their end, and the two answers that no service gives.
 
+pub(crate) mod ports;
+
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,9 +22,9 @@ use tonic::body::Body;
 use tonic::codegen::BoxFuture;
 use tower::{Service, ServiceExt as _};
 
-use crate::answer_room::{first_frame, room_of};
-use crate::services::{KV_PATH, KvService, answer_kv};
-use crate::traffic::{self, Answered, Asked, GRPC_STATUS, Traffic};
+use crate::grpc::{KV_PATH, KvService, answer_kv};
+use crate::metrics::traffic::{self, Answered, Asked, GRPC_STATUS, Traffic};
+use crate::rpc::response_budget::{first_frame, room_of};
 use crate::watch::with_frames;
 
 /// How long a replica that cannot serve yet keeps a client from asking again; others are tried meanwhile.

@@ -12,8 +12,8 @@ use meta_raft::RaftStatus;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::consensus::Consensus;
-use crate::tally::{Tally, count};
+use crate::context::consensus::Consensus;
+use crate::metrics::counters::{Tally, count};
 
 /// Election timeouts after which a leader that does not answer counts as lost, as etcd.
 const PATIENCE: u32 = 3;

@@ -7,7 +7,7 @@ use meta_api::pb::v3lockpb::lock_server::Lock;
 use meta_api::pb::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use tonic::{Request, Response, Status};
 
-use super::line::{Lines, as_etcd};
+use super::wait_queue::{Lines, as_etcd};
 
 /// The Lock service.
 #[derive(Clone)]

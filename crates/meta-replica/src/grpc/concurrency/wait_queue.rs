@@ -23,11 +23,11 @@ use meta_types::{Compare, LeaseId, Op, Revision, Txn};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Status};
 
-use super::kv::KvService;
-use super::lease::LeaseService;
-use crate::call::clients_timeout;
+use crate::auth::credentials::Credentials;
 use crate::context::Context;
-use crate::credentials::Credentials;
+use crate::grpc::kv::KvService;
+use crate::grpc::lease::LeaseService;
+use crate::rpc::deadline::clients_timeout;
 use crate::watch::{Responses, serve};
 
 /// Seconds of the lease that a caller without one gets.

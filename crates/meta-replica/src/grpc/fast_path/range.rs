@@ -11,7 +11,7 @@ use prost::encoding::{WireType, encode_key, encode_varint, int64, key_len, messa
 use prost::{Message as _, length_delimiter_len};
 use tonic::Status;
 
-use crate::unary::{Pieces, begin_message};
+use super::unary::{Pieces, begin_message};
 
 /// Bytes of a piece, unless one key has more: made in some tens of microseconds.
 const PIECE_BYTES: usize = 32 * 1024;
@@ -27,7 +27,7 @@ const VALUE: u32 = 5;
 const LEASE: u32 = 6;
 
 /// See the module.
-pub(super) struct RangeAnswer {
+pub(in crate::grpc) struct RangeAnswer {
     header: Option<ResponseHeader>,
     /// The keys that are not sent yet.
     found: Found,
@@ -37,29 +37,29 @@ pub(super) struct RangeAnswer {
 
 impl RangeAnswer {
     /// Looks at every key.
-    pub(super) fn new(header: Option<ResponseHeader>, found: Found) -> Self {
+    pub(in crate::grpc) fn new(header: Option<ResponseHeader>, found: Found) -> Self {
         let keys: usize = found.contents().map(|content| field_len(KVS, key_value_len(&content))).sum();
         let bytes = keys + RangeResponse { header, ..ending(&found) }.encoded_len();
         Self { header, found, bytes, has_begun: false }
     }
 
     /// Bytes of the whole message.
-    pub(super) fn bytes(&self) -> usize {
+    pub(in crate::grpc) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Keys that are not sent yet.
-    pub(super) fn keys(&self) -> usize {
+    pub(in crate::grpc) fn keys(&self) -> usize {
         self.found.contents().len()
     }
 
     /// The message without its keys, and the keys.
-    pub(super) fn into_parts(self) -> (RangeResponse, Found) {
+    pub(in crate::grpc) fn into_parts(self) -> (RangeResponse, Found) {
         (RangeResponse { header: self.header, ..ending(&self.found) }, self.found)
     }
 
     /// All at once.
-    pub(super) fn into_message(self) -> RangeResponse {
+    pub(in crate::grpc) fn into_message(self) -> RangeResponse {
         let (rest, found) = self.into_parts();
         RangeResponse { kvs: found.key_values().map(key_value_into_wire).collect(), ..rest }
     }
@@ -148,7 +148,7 @@ mod tests {
     use meta_types::{Batch, Command, Origin, PutRequest, RangeRequest, Sequenced};
 
     use super::*;
-    use crate::unary::encode;
+    use crate::grpc::fast_path::unary::encode;
 
     /// Keys `k0000` and so on with values of these lengths; some have a second version, with a lease.
     fn store(lengths: impl Iterator<Item = usize>) -> Core {

@@ -18,7 +18,7 @@ use tonic::body::Body;
 use tonic::codegen::StdError as BoxError;
 use tonic::metadata::MetadataMap;
 
-use crate::traffic::GRPC_STATUS;
+use crate::metrics::traffic::GRPC_STATUS;
 
 /// What stands before each message: whether it is compressed, and its length.
 const HEAD_BYTES: usize = 5;

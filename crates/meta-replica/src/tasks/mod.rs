@@ -1,0 +1,6 @@
+//! Runs a replica's background tasks, one in each file.
+
+pub(crate) mod compaction;
+pub(crate) mod disk_alarm;
+pub(crate) mod leader_probe;
+pub(crate) mod lease_expiry;
