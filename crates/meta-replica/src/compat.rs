@@ -23,5 +23,6 @@ pub mod options {
 #[doc(hidden)]
 #[deprecated(note = "use `meta_replica::Replica` and `meta_replica::StartError`")]
 pub mod replica {
-    pub use crate::node::{Replica, StartError};
+    pub use crate::error::StartError;
+    pub use crate::node::Replica;
 }

@@ -6,12 +6,12 @@ use std::time::Duration;
 use meta_raft::{CheckpointKind, CheckpointOptions, InitialMember, RaftOptions, Timing};
 use meta_types::limits::{MAX_REQUEST_BYTES, MAX_TXN_OPS, MOST_REQUEST_BYTES, RequestLimits};
 use process_kit::config::ByteSize;
+use process_kit::net::Listen;
 use process_kit::telemetry::LogConfig;
 use std::net::SocketAddr;
 
-use crate::StartError;
 use crate::auth::passwords::COSTS;
-use crate::server::ports::Ports;
+use crate::error::StartError;
 
 process_kit::config! {
     /// Keys of a replica.
@@ -89,7 +89,7 @@ impl ReplicaOptions {
             let why = format!("wants {} to {}, not {}", COSTS.start(), COSTS.end(), self.bcrypt_cost);
             return Err(StartError::Config { key: "auth.bcrypt-cost", why });
         }
-        Ports::check(self)?;
+        listen_addresses(self).iter().flatten().try_for_each(Listen::check)?;
         Ok(self.raft(self.listen_client, self.listen_peer)?.check()?)
     }
 
@@ -166,6 +166,24 @@ fn initial_member(text: &str) -> Result<InitialMember, StartError> {
         return Err(wrong());
     }
     Ok(InitialMember { name: name.trim().to_owned(), peer_addr: addr.trim().to_owned() })
+}
+
+/// The addresses to bind, in order: client, peer, additional client, additional peer, metrics.
+pub(crate) fn listen_addresses(options: &ReplicaOptions) -> [Vec<Listen>; 5] {
+    let listen = |addresses: &[SocketAddr], key, exposes| {
+        let each = addresses.iter().map(|&addr| Listen { addr, key, exposes, insecure: options.insecure });
+        each.collect::<Vec<_>>()
+    };
+    let keys = "whoever reaches it reads and writes every key";
+    let log = "whoever reaches it can put anything into the log";
+    let figures = "whoever reaches it sees how the store is used";
+    [
+        listen(&[options.listen_client], "listen.client", keys),
+        listen(&[options.listen_peer], "listen.peer", log),
+        listen(&options.listen_client_also, "listen.client-also", keys),
+        listen(&options.listen_peer_also, "listen.peer-also", log),
+        listen(&options.listen_metrics, "listen.metrics", figures),
+    ]
 }
 
 #[cfg(test)]

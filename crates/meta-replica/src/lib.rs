@@ -23,6 +23,7 @@ mod auth;
 mod compat;
 mod config;
 mod context;
+mod error;
 mod grpc;
 mod http;
 mod metrics;
@@ -36,7 +37,8 @@ pub mod watch;
 #[allow(deprecated)]
 pub use compat::{answer_room, consensus, options, replica};
 pub use config::ReplicaOptions;
-pub use node::{Replica, StartError};
+pub use error::StartError;
+pub use node::Replica;
 pub use server::ports::Ports;
 
 /// The version of etcd's API that is spoken here; clients parse it.

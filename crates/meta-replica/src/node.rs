@@ -11,9 +11,7 @@ use meta_raft::{
 use meta_store::RealDisk;
 use meta_types::Revision;
 use meta_types::limits::RequestLimits;
-use process_kit::net::BindError;
 use process_kit::{Metrics, Shutdown, SystemClock, SystemRng};
-use thiserror::Error;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
@@ -23,46 +21,21 @@ use crate::config::ReplicaOptions;
 use crate::context::consensus::Consensus;
 use crate::context::quota::Quota;
 use crate::context::{Context, CoreHistory};
+use crate::error::StartError;
 use crate::grpc::KvService;
 use crate::metrics::ReplicaMetrics;
 use crate::metrics::counters::Tally;
-use crate::metrics::slow_calls;
 use crate::metrics::traffic::Traffic;
 use crate::rpc::response_budget::AnswerRoom;
 use crate::server::Routes;
 use crate::server::ports::Ports;
 use crate::tasks::compaction::CompactionRules;
-use crate::tasks::{compaction, disk_alarm, leader_probe, lease_expiry};
+use crate::tasks::{compaction, disk_alarm, leader_probe, lease_expiry, slow_calls};
 use crate::watch::{Dispatcher, Feed, FeedItem, Headers, Hub};
 use crate::{grpc, http, server};
 
 /// How long a leader that stops waits for each possible successor.
 const HAND_OVER: Duration = Duration::from_millis(750);
-
-/// Why a replica does not start.
-#[derive(Debug, Error)]
-pub enum StartError {
-    /// A port.
-    #[error(transparent)]
-    Bind(#[from] BindError),
-    /// A port that was bound has no address.
-    #[error("the port's address cannot be read: {0}")]
-    Address(#[source] std::io::Error),
-    /// A key that cannot work.
-    #[error("{key}: {why}")]
-    Config {
-        /// The key.
-        key: &'static str,
-        /// What is wrong.
-        why: String,
-    },
-    /// Consensus or its disk.
-    #[error(transparent)]
-    Raft(#[from] meta_raft::StartError),
-    /// The shutdown came first.
-    #[error("stopped before the cluster was formed")]
-    Stopped,
-}
 
 /// A running replica.
 pub struct Replica {
@@ -116,7 +89,7 @@ impl Replica {
         let over = end.clone().drop_guard();
         let mut doors = JoinSet::new();
         let mut open = |port| {
-            let routes = Routes::new(http::waiting_routes(&formed));
+            let routes = Routes::new(server::waiting_routes(&formed));
             doors.spawn(server::serve(port, routes.clone(), traffic.clone(), end.clone()));
             routes
         };
@@ -150,7 +123,7 @@ impl Replica {
         let history = Arc::new(CoreHistory(context.core.clone()));
         let dispatcher = Dispatcher::new(context.hub.clone(), history, feed.clone(), items);
         tasks.push(tokio::spawn(dispatcher.run(context.shutdown.clone())));
-        context.metrics.attach(&context, &feed);
+        http::scrape::register(&metrics, &context, &feed);
         let router =
             grpc::routes(&context).into_axum_router().merge(http::routes(context.clone(), metrics.clone()));
         client.change(router.fallback(server::not_found), Some(KvService(context.clone())));

@@ -11,7 +11,8 @@ use meta_types::{Command, LeaseId, RangeRequest, Revision};
 use process_kit::SystemRng;
 use thiserror::Error;
 
-use crate::{ReplicaOptions, StartError};
+use crate::config::ReplicaOptions;
+use crate::error::StartError;
 
 /// How far the new cluster's revisions lie above those of the snapshot, unless said otherwise.
 pub const DEFAULT_BUMP: Revision = REVISION_BUMP;

@@ -5,3 +5,8 @@ pub(crate) mod network;
 #[cfg(test)]
 mod openraft_suite;
 pub(crate) mod state_machine;
+
+use crate::types::TypeConfig;
+
+/// A handle to the running openraft instance.
+pub(crate) type Raft = openraft::Raft<TypeConfig, state_machine::StateMachine>;

@@ -28,12 +28,11 @@ use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
 
-use crate::config::{InitialMember, RaftOptions, Seams};
+use crate::config::{InitialMember, RaftOptions, Seams, check_initial_members};
 use crate::error::StartError;
 use crate::membership::admission::{self, Question};
-use crate::node::peer_server::ask;
 use crate::transport::frame::{self, Outgoing};
-use crate::transport::link::{self, Stream};
+use crate::transport::link::{self, Stream, ask};
 use crate::transport::message::{Hello, MAGIC, PROTOCOL, Purpose};
 use crate::types::member::Member;
 use crate::types::member_record::MemberV1;
@@ -175,7 +174,7 @@ pub(crate) async fn decide(
     seams: &Seams,
     forming: &Forming,
 ) -> Result<Decision, StartError> {
-    check(options)?;
+    check_initial_members(options)?;
     let me = &forming.me;
     for round in 0u32.. {
         let peers = options.initial.iter().filter(|peer| peer.name != me.member.name);
@@ -218,23 +217,6 @@ async fn ask_for_a_place(
             Round::Wait(format!("{} has a cluster and cannot be asked for a place: {error}", peer.name))
         }
     }
-}
-
-/// Refuses a list of founders that a first start could not work with.
-pub(crate) fn check(options: &RaftOptions) -> Result<(), StartError> {
-    let mut names: Vec<_> = options.initial.iter().map(|m| m.name.as_str()).collect();
-    names.sort_unstable();
-    if names.windows(2).any(|pair| pair[0] == pair[1]) {
-        return Err(StartError::Config("cluster.initial names a replica twice".into()));
-    }
-    if !names.contains(&options.node_name.as_str()) {
-        let name = &options.node_name;
-        return Err(StartError::Config(format!(
-            "cluster.initial does not name this replica, {name:?}; it has {}",
-            names.join(", ")
-        )));
-    }
-    Ok(())
 }
 
 /// Asks one peer who this replica is to it.

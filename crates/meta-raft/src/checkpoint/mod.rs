@@ -1,6 +1,6 @@
 //! Stores checkpoints of the replicated state and transfers them between replicas.
 //!
-//! [`crate::maintenance::checkpoints`] decides when one is built.
+//! `maintenance::checkpoints` decides when one is built.
 
 pub(crate) mod store;
 pub(crate) mod transfer;

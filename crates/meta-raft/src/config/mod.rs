@@ -9,7 +9,6 @@ use std::time::Duration;
 use meta_types::seams::{Clock, Rng};
 
 use self::raft::openraft_config;
-use crate::bootstrap::discovery;
 use crate::error::StartError;
 use crate::seams::net::Net;
 use crate::seams::workers::Workers;
@@ -60,8 +59,25 @@ impl RaftOptions {
         if std::fs::read_dir(&self.data_dir).is_ok_and(|mut entries| entries.next().is_some()) {
             return Ok(());
         }
-        discovery::check(self)
+        check_initial_members(self)
     }
+}
+
+/// Validates `cluster.initial`: names are unique and include this replica.
+pub(crate) fn check_initial_members(options: &RaftOptions) -> Result<(), StartError> {
+    let mut names: Vec<_> = options.initial.iter().map(|m| m.name.as_str()).collect();
+    names.sort_unstable();
+    if names.windows(2).any(|pair| pair[0] == pair[1]) {
+        return Err(StartError::Config("cluster.initial names a replica twice".into()));
+    }
+    if !names.contains(&options.node_name.as_str()) {
+        let name = &options.node_name;
+        return Err(StartError::Config(format!(
+            "cluster.initial does not name this replica, {name:?}; it has {}",
+            names.join(", ")
+        )));
+    }
+    Ok(())
 }
 
 /// Times of the consensus protocol.

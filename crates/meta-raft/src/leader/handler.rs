@@ -10,10 +10,11 @@ use openraft::impls::ProgressResponder;
 use openraft::vote::RaftLeaderId;
 use openraft::{LinearizerOption, TryAsRef};
 
+use crate::adapter::Raft;
 use crate::state::lease_clock::LeaseClock;
 use crate::transport::message::{Forwarded, NotLeader};
+use crate::types::Proposal;
 use crate::types::payload;
-use crate::types::{Proposal, Raft};
 
 /// The leader's desk; on a replica that does not lead it says who does.
 #[derive(Clone)]

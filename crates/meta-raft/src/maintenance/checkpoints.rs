@@ -16,11 +16,11 @@ use meta_types::controls::{Control, active};
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::{Notify, watch};
 
+use crate::adapter::Raft;
 use crate::checkpoint::store::{CheckpointError, Checkpoints};
 use crate::config::CheckpointOptions;
 use crate::monitor::disk_space::DiskWatch;
 use crate::state::State;
-use crate::types::Raft;
 
 /// Between two looks whether one is due.
 const LOOK: Duration = Duration::from_millis(250);

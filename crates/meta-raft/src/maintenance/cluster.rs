@@ -15,9 +15,8 @@ use std::sync::Arc;
 
 use crate::membership::admission;
 use crate::membership::forwarder::ChangeCourier;
-use crate::membership::handler::Changed;
 use crate::propose::proposer::Proposer;
-use crate::transport::message::{Purpose, Reply, Request};
+use crate::transport::message::{Changed, Purpose, Reply, Request};
 use crate::types::member::MemberChange;
 use crate::types::member_record::MemberV1;
 use crate::types::status::{MemberStatus, RaftStatus};

@@ -11,12 +11,10 @@ use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
 
 use super::forwarder::ChangeCourier;
-use super::handler::Admission;
-use crate::node::peer_server::ask;
 use crate::seams::net::Net;
 use crate::transport::frame::{self, Outgoing};
-use crate::transport::link::{self, Stream};
-use crate::transport::message::{Hello, PROTOCOL_OF_QUESTIONS, Purpose};
+use crate::transport::link::{self, Stream, ask};
+use crate::transport::message::{Admission, Hello, PROTOCOL_OF_QUESTIONS, Purpose};
 use crate::types::member_record::MemberV1;
 
 /// How long the cluster may take to note who takes a place.

@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use super::handler::{Admission, Asked, Changed, MemberDesk};
+use super::handler::MemberDesk;
 use crate::transport::link::LinkError;
-use crate::transport::message::{NotLeader, Reply, Request};
+use crate::transport::message::{Admission, Asked, Changed, NotLeader, Reply, Request};
 use crate::transport::peers::{Peers, Place};
 use crate::types::member::{ChangeError, ChangeRefusal, MemberChange};
 use crate::types::member_record::MemberV1;

@@ -10,60 +10,20 @@ use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::Precondition;
 use openraft::type_config::TypeConfigExt;
 use openraft::{ChangeMembers, RaftMetrics};
-use serde::{Deserialize, Serialize};
 
 use super::plan::{self, Claim, Standing, Step};
+use crate::adapter::Raft;
 use crate::leader::handler::successor;
 use crate::state::State;
-use crate::transport::message::NotLeader;
+use crate::transport::message::{Admission, Asked, Changed, NotLeader};
 use crate::types::member::{ChangeRefusal, MemberChange};
 use crate::types::member_record::MemberV1;
-use crate::types::{EntryPayload, LogId, Membership, Raft, TypeConfig};
+use crate::types::{EntryPayload, LogId, Membership, TypeConfig};
 
 /// Pause before a change is planned again, because another one was on its way.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// How long a change is planned again before whoever asked is told to come back.
 const ATTEMPTS: Duration = Duration::from_secs(5);
-
-/// What a leader is asked.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Asked {
-    /// To make a change.
-    Change(MemberChange),
-    /// An empty directory wants its place.
-    Place {
-        /// The id it has minted.
-        nonce: u64,
-        /// Its name and addresses.
-        says: MemberV1,
-    },
-}
-
-/// What became of it at a replica that may lead.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Changed {
-    /// It is made, or had been before.
-    Done,
-    /// The answer to an empty directory.
-    Place(Admission),
-    /// Nothing was changed; why.
-    Refused(ChangeRefusal),
-    /// Nothing was changed: somebody else leads.
-    NotLeader(NotLeader),
-    /// It is in a log that may or may not be the one that stays.
-    Doubtful,
-}
-
-/// An answer to an empty directory.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Admission {
-    /// It is the member of this id.
-    Member(u64),
-    /// Nobody made a place for it yet.
-    NoPlace,
-    /// It will not be admitted; why.
-    Refused(String),
-}
 
 /// The leader's desk for changes of the membership.
 #[derive(Clone)]

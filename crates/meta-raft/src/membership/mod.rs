@@ -15,4 +15,4 @@
 pub(crate) mod admission;
 pub(crate) mod forwarder;
 pub(crate) mod handler;
-mod plan;
+pub(crate) mod plan;

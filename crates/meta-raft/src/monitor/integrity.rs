@@ -11,66 +11,28 @@
 //!
 //! What a hash cannot see, a value that changed in memory behind its back, is found by the walk of the next checkpoint.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use meta_types::limits::FEATURE_LEVEL;
 use meta_types::{Alarm, AlarmKind, Command};
-use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::checkpoint::store::Checkpoints;
 use crate::propose::proposer::Proposer;
 use crate::state::State;
+use crate::state::hashes::Noted;
 use crate::transport::message::{Reply, Request};
 use crate::transport::peers::Peers;
 use crate::types::status::RaftStatus;
 
-/// Entries between two notes.
-const STRIDE: u64 = 64;
-/// Notes kept: replicas that are further apart than that are compared later.
-const KEPT: usize = 1024;
-/// Notes sent to whoever asks.
-const TOLD: usize = 256;
 /// Between two comparisons.
 const COMPARE_EVERY: Duration = Duration::from_secs(5);
 /// How long an answer may take.
 const ANSWER: Duration = Duration::from_secs(1);
 /// How long the alarm may take.
 const ALARM: Duration = Duration::from_secs(10);
-
-/// The hash of the state after an entry.
-pub(crate) type Noted = (u64, u64);
-
-/// The hashes of this replica's own state.
-#[derive(Debug, Default)]
-pub(crate) struct HashNotes(Mutex<VecDeque<Noted>>);
-
-impl HashNotes {
-    /// An entry was applied.
-    pub(crate) fn applied(&self, index: u64, hash: impl FnOnce() -> u64) {
-        if !index.is_multiple_of(STRIDE) {
-            return;
-        }
-        let mut notes = self.0.lock();
-        if notes.len() == KEPT {
-            notes.pop_front();
-        }
-        notes.push_back((index, hash()));
-    }
-
-    /// The state was replaced by another one.
-    pub(crate) fn clear(&self) {
-        self.0.lock().clear();
-    }
-
-    /// The newest notes, oldest first.
-    pub(crate) fn newest(&self) -> Vec<Noted> {
-        let notes = self.0.lock();
-        notes.iter().skip(notes.len().saturating_sub(TOLD)).copied().collect()
-    }
-}
 
 /// What a comparison shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -193,13 +155,5 @@ mod tests {
         assert_eq!(verdict(&b, &[&vec![(64, 1)], &vec![(64, 1)]], 3), Verdict::Sound);
         // A learner has no say, but learns the verdict.
         assert_eq!(compare(&b, &[a.clone(), a.clone(), a], 3, false), Verdict::Outvoted(128));
-    }
-
-    #[test]
-    fn notes_are_bounded() {
-        let notes = HashNotes::default();
-        (0..=STRIDE * 2 * KEPT as u64).for_each(|index| notes.applied(index, || index));
-        assert_eq!(notes.0.lock().len(), KEPT);
-        assert_eq!(notes.newest().last(), Some(&(STRIDE * 2 * KEPT as u64, STRIDE * 2 * KEPT as u64)));
     }
 }

@@ -19,8 +19,8 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
 use tokio::sync::{Notify, watch};
 
+use crate::adapter::Raft;
 use crate::transport::peers::Peers;
-use crate::types::Raft;
 use crate::types::status::RaftStatus;
 
 /// A port may outlive the connections of its process for a moment.

@@ -8,9 +8,9 @@ use std::time::Duration;
 use meta_types::seams::Clock;
 use tokio::sync::watch;
 
+use crate::adapter::Raft;
 use crate::adapter::log_store::FlushTimes;
 use crate::leader::handler::successor;
-use crate::types::Raft;
 use crate::types::status::RaftStatus;
 
 /// See the module.

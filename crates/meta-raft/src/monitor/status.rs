@@ -15,12 +15,13 @@ use openraft::type_config::alias::WatchReceiverOf;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::adapter::Raft;
 use crate::bootstrap::discovery::Forming;
 use crate::leader::read_index::ReadQueue;
 use crate::propose::proposer::Proposer;
 use crate::state::State;
+use crate::types::TypeConfig;
 use crate::types::status::{MemberStatus, RaftStatus};
-use crate::types::{Raft, TypeConfig};
 
 /// A confirmation is asked for again after this long.
 const CONFIRM: Duration = Duration::from_secs(5);

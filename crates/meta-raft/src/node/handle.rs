@@ -11,6 +11,7 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use super::Tasks;
+use crate::adapter::Raft;
 use crate::adapter::log_store::{FlushTimes, SHORTEST_SYNC, SYNC_TIMES};
 use crate::checkpoint::store::Checkpoints;
 use crate::error::{ProposeError, ReadError};
@@ -21,7 +22,6 @@ use crate::monitor::disk_space::{DiskRoom, DiskWatch};
 use crate::propose::proposer::Proposer;
 use crate::state::State;
 use crate::state::lease_clock::LeaseClock;
-use crate::types::Raft;
 use crate::types::member::{ChangeError, MemberChange};
 use crate::types::status::{MemberStatus, RaftStatus};
 

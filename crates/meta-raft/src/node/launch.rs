@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 use super::Tasks;
 use super::handle::{Inner, RaftHandle};
 use super::peer_server::{PeerServer, Running};
+use crate::adapter::Raft;
 use crate::adapter::log_store::{FlushTimes, Flusher};
 use crate::adapter::state_machine::StateMachine;
 use crate::bootstrap::data_dir::DataDir;
@@ -36,7 +37,6 @@ use crate::state::State;
 use crate::state::hook::ApplyHook;
 use crate::state::lease_clock::LeaseClock;
 use crate::transport::peers::Peers;
-use crate::types::Raft;
 use crate::types::member_record::MemberV1;
 use crate::types::status::RaftStatus;
 

@@ -28,6 +28,7 @@ use tokio::task::JoinSet;
 use self::handle::RaftHandle;
 use self::launch::{Launch, Parts};
 use self::peer_server::PeerServer;
+use crate::adapter::Raft;
 use crate::adapter::log_store::{Flusher, LogParts, LogStore};
 use crate::adapter::network::Transport;
 use crate::bootstrap::data_dir::DataDir;
@@ -42,7 +43,6 @@ use crate::monitor::removal::check_directory;
 use crate::seams::net::Listener;
 use crate::state::hook::ApplyHook;
 use crate::transport::peers::{Me, Peers};
-use crate::types::Raft;
 use crate::types::member::Member;
 
 /// Everything that runs.

@@ -15,21 +15,22 @@ use tokio::io::{AsyncRead, AsyncWriteExt, BufReader};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 
+use crate::adapter::Raft;
 use crate::bootstrap::discovery::{self, Forming};
 use crate::checkpoint::store::{CheckpointData, Checkpoints};
 use crate::checkpoint::transfer::{self, Done, Part};
 use crate::leader::handler::LeaderDesk;
 use crate::membership::admission;
 use crate::membership::forwarder::ChangeCourier;
-use crate::membership::handler::Changed;
 use crate::seams::net::{BoxFuture, Connection, Listener};
 use crate::seams::workers::blocking;
 use crate::transport::frame::{self, Frame, Outgoing};
 use crate::transport::link::{BUFFER_BYTES, Call, Stream, write_frames};
 use crate::transport::message::{
-    Forwarded, Hello, HelloReply, MAGIC, NotLeader, PROTOCOL, PROTOCOL_OF_QUESTIONS, Purpose, Reply, Request,
+    Changed, Forwarded, Hello, HelloReply, MAGIC, NotLeader, PROTOCOL, PROTOCOL_OF_QUESTIONS, Purpose, Reply,
+    Request,
 };
-use crate::types::{LogId, Raft, TypeConfig};
+use crate::types::{LogId, TypeConfig};
 
 /// Connections served at a time: three a peer and some to spare; more are closed at once.
 const MAX_CONNECTIONS: usize = 256;
@@ -313,11 +314,4 @@ async fn newest_at_least(running: &Running, at_least: u64) -> Option<CheckpointD
         checkpoints.build().await.ok()?;
     }
     if enough(&checkpoints) { checkpoints.current().map(|snapshot| snapshot.snapshot) } else { None }
-}
-
-/// Reads frames until `done`; for one-shot questions.
-pub(crate) async fn ask<T: serde::Serialize>(stream: &mut Stream, question: &T) -> io::Result<Frame> {
-    frame::write(stream, &Outgoing::new(question, vec![])?).await?;
-    stream.flush().await?;
-    frame::read(stream).await?.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
 }

@@ -1,5 +1,6 @@
 //! The replica's state and where it comes from: shared by apply, checkpoints and readers.
 
+pub(crate) mod hashes;
 pub(crate) mod hook;
 pub(crate) mod lease_clock;
 
@@ -9,7 +10,7 @@ use meta_core::Core;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
-use crate::monitor::integrity::HashNotes;
+use self::hashes::HashNotes;
 use crate::types::StoredMembership;
 
 /// The state. `membership` and `installs` change only while `core` is write-locked, so whoever holds that lock

@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::frame::{self, Outgoing};
+use super::frame::{self, Frame, Outgoing};
 use super::message::{Hello, HelloReply, Reply, Request};
 use crate::seams::net::{Connection, Net};
 
@@ -268,4 +268,11 @@ fn log_end(result: io::Result<()>) {
     if let Err(error) = result {
         tracing::debug!(%error, "a peer connection broke");
     }
+}
+
+/// Sends one request and reads its response, on a connection that carries a single exchange.
+pub(crate) async fn ask<T: serde::Serialize>(stream: &mut Stream, question: &T) -> io::Result<Frame> {
+    frame::write(stream, &Outgoing::new(question, vec![])?).await?;
+    stream.flush().await?;
+    frame::read(stream).await?.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
 }

@@ -2,14 +2,14 @@
 //!
 //! Every connection starts with [`Hello`] and its [`HelloReply`]. On a `Calls` connection follow [`Request`]s with
 //! an id and, in any order, their [`Reply`]s; the receiver handles appends in the order they came. On a
-//! `Checkpoint` connection follows the one transfer (see [`crate::checkpoint::transfer`]).
+//! `Checkpoint` connection follows the one transfer (see `checkpoint::transfer`).
 
 use openraft::raft::StreamAppendError;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
 use serde::{Deserialize, Serialize};
 
-use crate::membership::handler::{Asked, Changed};
-use crate::monitor::integrity::Noted;
+use crate::state::hashes::Noted;
+use crate::types::member::{ChangeRefusal, MemberChange};
 use crate::types::member_record::MemberV1;
 use crate::types::{LogId, TypeConfig, Vote};
 
@@ -18,7 +18,7 @@ pub(crate) const MAGIC: u32 = 0x4d53_5052;
 /// Version of everything below. What was appended to requests and replies since is for clusters of feature level 2.
 pub(crate) const PROTOCOL: u32 = 1;
 /// Version of the questions on a `Forming` connection that replicas of feature level 1 do not know: see
-/// [`crate::membership::admission`].
+/// `membership::admission`.
 pub(crate) const PROTOCOL_OF_QUESTIONS: u32 = 2;
 
 /// What a connection is for.
@@ -129,6 +129,46 @@ pub(crate) enum Forwarded {
 pub(crate) struct NotLeader {
     /// Who does, as far as it knows.
     pub(crate) leader: Option<u64>,
+}
+
+/// A membership request to the leader.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Asked {
+    /// Apply a change.
+    Change(MemberChange),
+    /// A replica with an empty data directory claims its member slot.
+    Place {
+        /// The temporary id that the replica generated.
+        nonce: u64,
+        /// Its name and addresses.
+        says: MemberV1,
+    },
+}
+
+/// The response to a membership request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Changed {
+    /// The change is applied, by this request or an earlier one.
+    Done,
+    /// The result of a claim.
+    Place(Admission),
+    /// The change was rejected.
+    Refused(ChangeRefusal),
+    /// Nothing was changed: the receiver is not the leader.
+    NotLeader(NotLeader),
+    /// The entry was appended; whether it commits is unknown.
+    Doubtful,
+}
+
+/// The result of claiming a member slot.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Admission {
+    /// The replica is now the member with this id.
+    Member(u64),
+    /// No slot has been added for it yet.
+    NoPlace,
+    /// It is rejected, for this reason.
+    Refused(String),
 }
 
 /// An append without its payloads.

@@ -46,7 +46,6 @@ pub(crate) type EntryPayload = openraft::EntryPayload<Proposal, u64, Member>;
 pub(crate) type Membership = openraft::Membership<u64, Member>;
 pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
-pub(crate) type Raft = openraft::Raft<TypeConfig, crate::adapter::state_machine::StateMachine>;
 
 /// The log id of `index` in `term`. In standard Raft a term has one leader, so the term says it all.
 pub(crate) fn log_id(term: u64, index: u64) -> LogId {

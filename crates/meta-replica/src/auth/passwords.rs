@@ -4,13 +4,8 @@ use std::sync::Arc;
 
 use meta_raft::{Workers, blocking};
 use meta_types::seams::Rng;
-use meta_types::{AuthRefusal, Identity};
 use tokio::sync::Semaphore;
 use tonic::Status;
-
-use super::credentials::{refused, sign};
-use crate::context::Context;
-use crate::rpc::deadline::Deadline;
 
 /// What bcrypt takes: the cost as a power of two.
 pub(crate) const COSTS: std::ops::RangeInclusive<u32> = 4..=31;
@@ -51,7 +46,7 @@ impl Passwords {
     }
 
     /// True if it is the password that was hashed.
-    async fn is(&self, password: String, hash: String) -> Result<bool, Status> {
+    pub(crate) async fn verify(&self, password: String, hash: String) -> Result<bool, Status> {
         self.run(move || bcrypt::verify(password, &hash)).await?.map_err(unhashed)
     }
 
@@ -68,34 +63,4 @@ impl Passwords {
 
 fn unhashed(error: bcrypt::BcryptError) -> Status {
     Status::internal(format!("metastore: the password cannot be hashed: {error}"))
-}
-
-impl Context {
-    /// A token for who knows the password of a user.
-    pub(crate) async fn log_in(
-        &self,
-        name: &str,
-        password: String,
-        deadline: &Deadline,
-    ) -> Result<String, Status> {
-        self.read_index(deadline).await?;
-        let (who, hash, key) = {
-            let core = self.core.read();
-            let auth = core.auth();
-            if !auth.is_enabled() {
-                return Err(refused(AuthRefusal::NotEnabled));
-            }
-            let user = auth.users().get(name).ok_or_else(|| refused(AuthRefusal::Failed))?;
-            let hash = user.password.clone().ok_or_else(|| refused(AuthRefusal::NoPassword))?;
-            (Identity { user: name.to_owned(), since: user.since }, hash, *auth.token_key())
-        };
-        let is_known = tokio::time::timeout(deadline.timeout, self.passwords.is(password, hash)).await;
-        if is_known.map_err(|_| deadline.expired())?? {
-            // If the password was changed meanwhile, the token is of the old one and worth nothing.
-            Ok(sign(&key, &who))
-        } else {
-            tracing::warn!(user = name, "a wrong password");
-            Err(refused(AuthRefusal::Failed))
-        }
-    }
 }

@@ -1,6 +1,7 @@
 //! What every service shares: consensus, the state, the headers of answers, the hub, quota and figures.
 
 pub(crate) mod consensus;
+mod login;
 pub(crate) mod quota;
 
 use std::future::ready;

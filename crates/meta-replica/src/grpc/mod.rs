@@ -3,7 +3,7 @@
 mod auth;
 mod cluster;
 mod concurrency;
-pub(crate) mod fast_path;
+mod fast_path;
 mod health;
 mod kv;
 mod lease;

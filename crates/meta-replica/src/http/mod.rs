@@ -2,17 +2,16 @@
 
 mod kv;
 mod probes;
+pub(crate) mod scrape;
 
 use std::sync::Arc;
 
 use axum::Router;
-use axum::body::Body;
-use axum::http::{Method, Request, StatusCode, header};
+use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get};
 use process_kit::Metrics;
 use serde::Serialize;
-use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
 use crate::{CLUSTER_VERSION, ETCD_VERSION};
@@ -31,13 +30,6 @@ pub(crate) fn routes(context: Arc<Context>, metrics: Metrics) -> Router {
 /// Figures and probes, which say nothing of keys.
 pub(crate) fn ops_routes(context: Arc<Context>, metrics: Metrics) -> Router {
     Router::new().merge(metrics.route()).merge(probes::routes(context))
-}
-
-/// The routes of a replica that waits for its cluster: alive, not ready.
-pub(crate) fn waiting_routes(formed: &CancellationToken) -> Router {
-    let formed = formed.clone();
-    let not_yet = move |request: Request<Body>| crate::server::not_yet(formed.clone(), request);
-    Router::new().route("/livez", get(|| async { "ok\n" })).fallback(not_yet)
 }
 
 /// In the order of etcd's answer: scripts cut it with sed.

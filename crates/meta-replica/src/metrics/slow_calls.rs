@@ -1,15 +1,10 @@
 //! Says in the log that calls took long, and whether the disk may be why: one line for many, for when one is slow all are.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use super::Rpc;
-use crate::context::Context;
-
-/// How often there is a line.
-const EVERY: Duration = Duration::from_secs(10);
 
 /// Calls that took long since the last line.
 #[derive(Debug)]
@@ -22,14 +17,24 @@ pub(crate) struct SlowCalls {
 /// What is said of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Slow {
-    calls: u64,
-    longest: Duration,
-    method: Rpc,
+    pub(crate) calls: u64,
+    pub(crate) longest: Duration,
+    pub(crate) method: Rpc,
 }
 
 impl SlowCalls {
     pub(crate) fn new(limit: Duration) -> Self {
         Self { limit, since: Mutex::new(None) }
+    }
+
+    /// The latency above which a request is slow.
+    pub(crate) fn limit(&self) -> Duration {
+        self.limit
+    }
+
+    /// Returns the summary of the current interval and starts the next one.
+    pub(crate) fn take(&self) -> Option<Slow> {
+        self.since.lock().take()
     }
 
     /// A call ended, well or not.
@@ -45,28 +50,9 @@ impl SlowCalls {
     }
 }
 
-/// Runs until the shutdown.
-pub(crate) async fn run(context: Arc<Context>) {
-    let mut syncs = context.consensus.flush_report();
-    loop {
-        tokio::time::sleep(EVERY).await;
-        let before = std::mem::replace(&mut syncs, context.consensus.flush_report());
-        let calls = &context.metrics.slow;
-        let Some(Slow { calls: count, longest, method }) = calls.since.lock().take() else { continue };
-        let sync = syncs.longest_since(&before);
-        tracing::warn!(
-            calls = count,
-            longest = ?longest,
-            method = ?method,
-            log_sync = %sync.map_or_else(|| "none ended".into(), |most| format!("up to {most:?}")),
-            "calls took longer than {:?}; log_sync is the slowest sync of this replica's log that ended meanwhile",
-            calls.limit,
-        );
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};
 
     use meta_types::seams::Clock;

@@ -7,15 +7,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 
 use axum::body::Bytes;
-use http::{HeaderMap, HeaderName, Request, Response};
+use http::{HeaderMap, Request, Response};
 use hyper::body::{Frame, SizeHint};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use crate::rpc::framing::GRPC_STATUS;
 use crate::rpc::response_budget::Taken;
 
-/// Where an answer says how the call ended.
-pub(crate) static GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 /// gRPC's codes.
 const CODES: usize = 17;
 /// How many methods there are.

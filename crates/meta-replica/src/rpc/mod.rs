@@ -1,4 +1,5 @@
 //! Provides the per-request building blocks that the gRPC services, the HTTP handlers and watches share.
 
 pub(crate) mod deadline;
+pub(crate) mod framing;
 pub(crate) mod response_budget;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::response::IntoResponse;
+use axum::routing::get;
 use http::{HeaderMap, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
@@ -23,7 +24,8 @@ use tonic::codegen::BoxFuture;
 use tower::{Service, ServiceExt as _};
 
 use crate::grpc::{KV_PATH, KvService, answer_kv};
-use crate::metrics::traffic::{self, Answered, Asked, GRPC_STATUS, Traffic};
+use crate::metrics::traffic::{self, Answered, Asked, Traffic};
+use crate::rpc::framing::GRPC_STATUS;
 use crate::rpc::response_budget::{first_frame, room_of};
 use crate::watch::with_frames;
 
@@ -168,8 +170,15 @@ pub(crate) async fn not_found(request: Request<axum::body::Body>) -> Response<ax
     (StatusCode::NOT_FOUND, "404 page not found\n").into_response()
 }
 
+/// The routes of a replica that has not joined its cluster yet: live, but not ready.
+pub(crate) fn waiting_routes(formed: &CancellationToken) -> Router {
+    let formed = formed.clone();
+    let not_yet = move |request: Request<axum::body::Body>| not_yet(formed.clone(), request);
+    Router::new().route("/livez", get(|| async { "ok\n" })).fallback(not_yet)
+}
+
 /// What every call gets while the replica starts or waits for its cluster.
-pub(crate) async fn not_yet(
+async fn not_yet(
     formed: CancellationToken,
     request: Request<axum::body::Body>,
 ) -> Response<axum::body::Body> {

@@ -7,7 +7,7 @@ use futures_util::future::select_all;
 use meta_raft::{Connection, Listener};
 use process_kit::net::{BindError, Listen, bind};
 
-use crate::ReplicaOptions;
+use crate::config::{ReplicaOptions, listen_addresses};
 
 /// The ports, open.
 pub struct Ports {
@@ -20,14 +20,9 @@ pub struct Ports {
 }
 
 impl Ports {
-    /// Refuses what [`Ports::bind`] would refuse whoever has the ports.
-    pub(crate) fn check(options: &ReplicaOptions) -> Result<(), BindError> {
-        wanted(options).iter().flatten().try_for_each(Listen::check)
-    }
-
     /// Binds everything that the options name.
     pub(crate) async fn bind(options: &ReplicaOptions) -> Result<Self, BindError> {
-        let [client, peer, client_also, peer_also, metrics] = wanted(options);
+        let [client, peer, client_also, peer_also, metrics] = listen_addresses(options);
         let (mut client, mut peer) = (all(client).await?, all(peer).await?);
         client.extend(all(client_also).await?);
         peer.extend(all(peer_also).await?);
@@ -38,24 +33,6 @@ impl Ports {
             metrics: (!metrics.is_empty()).then(|| joined(metrics.remove(0), metrics)),
         })
     }
-}
-
-/// What is bound, in this order, by key: one address for clients, one for peers, then any number of each.
-fn wanted(options: &ReplicaOptions) -> [Vec<Listen>; 5] {
-    let listen = |addresses: &[SocketAddr], key, exposes| {
-        let each = addresses.iter().map(|&addr| Listen { addr, key, exposes, insecure: options.insecure });
-        each.collect::<Vec<_>>()
-    };
-    let keys = "whoever reaches it reads and writes every key";
-    let log = "whoever reaches it can put anything into the log";
-    let figures = "whoever reaches it sees how the store is used";
-    [
-        listen(&[options.listen_client], "listen.client", keys),
-        listen(&[options.listen_peer], "listen.peer", log),
-        listen(&options.listen_client_also, "listen.client-also", keys),
-        listen(&options.listen_peer_also, "listen.peer-also", log),
-        listen(&options.listen_metrics, "listen.metrics", figures),
-    ]
 }
 
 async fn all(wanted: Vec<Listen>) -> Result<Vec<Box<dyn Listener>>, BindError> {

@@ -4,3 +4,4 @@ pub(crate) mod compaction;
 pub(crate) mod disk_alarm;
 pub(crate) mod leader_probe;
 pub(crate) mod lease_expiry;
+pub(crate) mod slow_calls;

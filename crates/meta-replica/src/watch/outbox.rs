@@ -20,7 +20,7 @@ use tokio::sync::{Notify, mpsc};
 use tonic::Status;
 
 use super::stream::Headers;
-use crate::grpc::fast_path::unary::encode;
+use crate::rpc::framing::encode;
 
 /// Entries of a stream's queue. A client that lets more gather is served from history.
 pub(crate) const QUEUE_ENTRIES: usize = 1024;

@@ -1,4 +1,4 @@
 //! Serves the most frequent KV requests without tonic's codec.
 
 pub(super) mod range;
-pub(crate) mod unary;
+pub(super) mod unary;

@@ -11,7 +11,8 @@ use prost::encoding::{WireType, encode_key, encode_varint, int64, key_len, messa
 use prost::{Message as _, length_delimiter_len};
 use tonic::Status;
 
-use super::unary::{Pieces, begin_message};
+use super::unary::Pieces;
+use crate::rpc::framing::begin_message;
 
 /// Bytes of a piece, unless one key has more: made in some tens of microseconds.
 const PIECE_BYTES: usize = 32 * 1024;
@@ -148,7 +149,7 @@ mod tests {
     use meta_types::{Batch, Command, Origin, PutRequest, RangeRequest, Sequenced};
 
     use super::*;
-    use crate::grpc::fast_path::unary::encode;
+    use crate::rpc::framing::encode;
 
     /// Keys `k0000` and so on with values of these lengths; some have a second version, with a lease.
     fn store(lengths: impl Iterator<Item = usize>) -> Core {

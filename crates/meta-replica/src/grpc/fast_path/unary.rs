@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use axum::body::Bytes;
-use bytes::{Buf, BufMut};
+use bytes::Buf;
 use http::{HeaderMap, HeaderValue, Request, Response, header};
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as HttpBody, Frame};
@@ -18,10 +18,7 @@ use tonic::body::Body;
 use tonic::codegen::StdError as BoxError;
 use tonic::metadata::MetadataMap;
 
-use crate::metrics::traffic::GRPC_STATUS;
-
-/// What stands before each message: whether it is compressed, and its length.
-const HEAD_BYTES: usize = 5;
+use crate::rpc::framing::{GRPC_STATUS, HEAD_BYTES, encode};
 
 /// The content of a request.
 pub(crate) trait Content:
@@ -161,23 +158,6 @@ impl<A: Pieces> HttpBody for Answer<A> {
     fn is_end_stream(&self) -> bool {
         matches!(self, Self::End)
     }
-}
-
-/// A message as it goes over the wire, not compressed.
-pub(crate) fn encode(message: &impl Message) -> Result<Bytes, Status> {
-    let length = message.encoded_len();
-    let mut bytes = begin_message(length, length)?;
-    message.encode_raw(&mut bytes);
-    Ok(bytes.into())
-}
-
-/// What stands before a message of `length` bytes, with room for so many of them.
-pub(crate) fn begin_message(length: usize, room: usize) -> Result<Vec<u8>, Status> {
-    let length = u32::try_from(length).map_err(|_| Status::out_of_range("an answer of more than 4 GiB"))?;
-    let mut bytes = Vec::with_capacity(HEAD_BYTES + room);
-    bytes.put_u8(0);
-    bytes.put_u32(length);
-    Ok(bytes)
 }
 
 #[cfg(test)]

@@ -1,0 +1,57 @@
+//! Records recent hashes of the state, which the integrity monitor compares between replicas.
+
+use std::collections::VecDeque;
+
+use parking_lot::Mutex;
+
+/// The state is hashed at every log index that is a multiple of this.
+const STRIDE: u64 = 64;
+/// Hashes retained. Replicas that are further apart are compared once they have caught up.
+const KEPT: usize = 1024;
+/// Hashes sent in one response to a peer.
+const TOLD: usize = 256;
+
+/// A log index and the hash of the state after that entry.
+pub(crate) type Noted = (u64, u64);
+
+/// A bounded history of this replica's state hashes.
+#[derive(Debug, Default)]
+pub(crate) struct HashNotes(Mutex<VecDeque<Noted>>);
+
+impl HashNotes {
+    /// Records the hash after entry `index`, if that index is sampled.
+    pub(crate) fn applied(&self, index: u64, hash: impl FnOnce() -> u64) {
+        if !index.is_multiple_of(STRIDE) {
+            return;
+        }
+        let mut notes = self.0.lock();
+        if notes.len() == KEPT {
+            notes.pop_front();
+        }
+        notes.push_back((index, hash()));
+    }
+
+    /// Forgets all hashes, after a checkpoint replaced the state.
+    pub(crate) fn clear(&self) {
+        self.0.lock().clear();
+    }
+
+    /// The newest hashes, oldest first.
+    pub(crate) fn newest(&self) -> Vec<Noted> {
+        let notes = self.0.lock();
+        notes.iter().skip(notes.len().saturating_sub(TOLD)).copied().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn notes_are_bounded() {
+        let notes = HashNotes::default();
+        (0..=STRIDE * 2 * KEPT as u64).for_each(|index| notes.applied(index, || index));
+        assert_eq!(notes.0.lock().len(), KEPT);
+        assert_eq!(notes.newest().last(), Some(&(STRIDE * 2 * KEPT as u64, STRIDE * 2 * KEPT as u64)));
+    }
+}
