@@ -15,6 +15,7 @@
 mod adapter;
 mod bootstrap;
 mod checkpoint;
+mod compat;
 mod config;
 mod error;
 mod leader;
@@ -29,11 +30,13 @@ mod transport;
 mod types;
 
 pub use bootstrap::restore::{REVISION_BUMP, Restore, Restored};
+#[allow(deprecated)]
+pub use compat::DiskRoom;
 pub use config::{
     CheckpointKind, CheckpointOptions, InitialMember, ProposerOptions, RaftOptions, Seams, Timing,
 };
 pub use error::{NotSent, ProposeError, ReadError, StartError};
-pub use monitor::disk_space::DiskRoom;
+pub use monitor::disk_space::DiskSpace;
 pub use node::handle::{FlushReport, RaftHandle};
 pub use node::inspect::{Inspection, LoggedEntry};
 pub use node::start;

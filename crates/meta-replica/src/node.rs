@@ -24,9 +24,9 @@ use crate::context::{Context, CoreHistory};
 use crate::error::StartError;
 use crate::grpc::KvService;
 use crate::metrics::ReplicaMetrics;
-use crate::metrics::counters::Tally;
+use crate::metrics::counters::Counters;
 use crate::metrics::traffic::Traffic;
-use crate::rpc::response_budget::AnswerRoom;
+use crate::rpc::response_budget::ResponseBudget;
 use crate::server::Routes;
 use crate::server::ports::Ports;
 use crate::tasks::compaction::CompactionRules;
@@ -45,7 +45,7 @@ pub struct Replica {
     context: Arc<Context>,
     metrics: Metrics,
     /// The ports.
-    doors: JoinSet<()>,
+    servers: JoinSet<()>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -82,15 +82,15 @@ impl Replica {
         let client_addr = client.local_addr().map_err(StartError::Address)?;
         let peer_addr = peer.local_addr().map_err(StartError::Address)?;
         let (feed, items) = Feed::new();
-        let (tally, traffic) = (Arc::new(Tally::default()), Arc::new(Traffic::default()));
-        let hook = Arc::new(FeedHook { feed: feed.clone(), tally: tally.clone() });
+        let (counters, traffic) = (Arc::new(Counters::default()), Arc::new(Traffic::default()));
+        let hook = Arc::new(FeedHook { feed: feed.clone(), counters: counters.clone() });
         let (formed, end) = (CancellationToken::new(), CancellationToken::new());
         // Ends what is served on every way out of here that is an error.
         let over = end.clone().drop_guard();
-        let mut doors = JoinSet::new();
+        let mut servers = JoinSet::new();
         let mut open = |port| {
             let routes = Routes::new(server::waiting_routes(&formed));
-            doors.spawn(server::serve(port, routes.clone(), traffic.clone(), end.clone()));
+            servers.spawn(server::serve(port, routes.clone(), traffic.clone(), end.clone()));
             routes
         };
         let (client, metrics_port) = (open(client), metrics_port.map(open));
@@ -107,7 +107,7 @@ impl Replica {
             Err(error) => {
                 // Before the error is told: whoever starts again finds the port free.
                 drop(over);
-                doors.join_all().await;
+                servers.join_all().await;
                 return Err(error);
             }
         };
@@ -117,7 +117,7 @@ impl Replica {
             &raft,
             &seams,
             limits,
-            Counted { metrics: &metrics, tally, traffic },
+            Counted { metrics: &metrics, counters, traffic },
             over.disarm(),
         );
         let history = Arc::new(CoreHistory(context.core.clone()));
@@ -133,7 +133,7 @@ impl Replica {
         }
         let member = context.headers.member_id;
         tracing::info!(client = %client_addr, peer = %peer_addr, member, "replica started");
-        Ok(Self { client_addr, peer_addr, raft, context, metrics, doors, tasks })
+        Ok(Self { client_addr, peer_addr, raft, context, metrics, servers, tasks })
     }
 
     /// Where clients reach it: the port that was bound.
@@ -186,7 +186,7 @@ impl Replica {
             // A task that panicked has been reported by the panic.
             let _ = task.await;
         }
-        while self.doors.join_next().await.is_some() {}
+        while self.servers.join_next().await.is_some() {}
         self.raft.shutdown().await;
         tracing::info!("replica stopped");
     }
@@ -196,7 +196,7 @@ impl Replica {
         for task in &self.tasks {
             task.abort();
         }
-        self.doors.shutdown().await;
+        self.servers.shutdown().await;
         self.context.shutdown.cancel();
         self.raft.shutdown().await;
     }
@@ -224,7 +224,7 @@ impl Replica {
 /// Where a replica counts.
 struct Counted<'a> {
     metrics: &'a Metrics,
-    tally: Arc<Tally>,
+    counters: Arc<Counters>,
     traffic: Arc<Traffic>,
 }
 
@@ -234,7 +234,7 @@ fn build(
     raft: &RaftHandle,
     seams: &Seams,
     limits: RequestLimits,
-    Counted { metrics, tally, traffic }: Counted<'_>,
+    Counted { metrics, counters, traffic }: Counted<'_>,
     shutdown: CancellationToken,
 ) -> (Arc<Context>, Vec<JoinHandle<()>>) {
     let mut status = raft.status();
@@ -248,7 +248,7 @@ fn build(
         term: Arc::new(AtomicU64::new(now.term)),
     };
     let following =
-        leader_probe::follow(status.clone(), headers.term.clone(), tally.clone(), shutdown.clone());
+        leader_probe::follow(status.clone(), headers.term.clone(), counters.clone(), shutdown.clone());
     let consensus: Arc<dyn Consensus> = Arc::new(raft.clone());
     let probing =
         leader_probe::probe(consensus.clone(), has_leader_sender, options.election_max, shutdown.clone());
@@ -265,9 +265,9 @@ fn build(
         rng: seams.rng.clone(),
         workers: seams.workers.clone(),
         metrics: ReplicaMetrics::new(metrics, options.slow_calls),
-        tally,
+        counters,
         traffic,
-        answers: AnswerRoom::new(options.answer_bytes.0, seams.workers.clone()),
+        response_budget: ResponseBudget::new(options.answer_bytes.0, seams.workers.clone()),
         passwords: Passwords::new(options.bcrypt_cost, seams.rng.clone(), seams.workers.clone()),
         leader_patience: options.election_max,
         progress_interval: options.progress_interval,
@@ -281,17 +281,16 @@ fn build(
     let tasks = vec![
         tokio::spawn(following),
         tokio::spawn(probing),
-        duty(&context, lease_expiry::run(context.clone())),
-        duty(&context, compaction::run(context.clone(), rules)),
-        duty(&context, disk_alarm::run(context.clone())),
-        duty(&context, slow_calls::run(context.clone())),
+        spawn_task(&context, lease_expiry::run(context.clone())),
+        spawn_task(&context, compaction::run(context.clone(), rules)),
+        spawn_task(&context, disk_alarm::run(context.clone())),
+        spawn_task(&context, slow_calls::run(context.clone())),
     ];
     (context, tasks)
 }
 
-/// Runs what a replica does on the side, and drops it at the end, wherever it waits: when all replicas stop together, no
-/// majority is left that could answer what it proposed.
-fn duty(context: &Context, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+/// Spawns a task that is cancelled at shutdown, even mid-proposal: the quorum may be stopping too.
+fn spawn_task(context: &Context, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     let shutdown = context.shutdown.clone();
     tokio::spawn(async move {
         shutdown.run_until_cancelled(work).await;
@@ -301,14 +300,14 @@ fn duty(context: &Context, work: impl Future<Output = ()> + Send + 'static) -> J
 /// Puts what is applied into the watch feed.
 struct FeedHook {
     feed: Arc<Feed>,
-    tally: Arc<Tally>,
+    counters: Arc<Counters>,
 }
 
 impl ApplyHook for FeedHook {
     fn applied(&self, batches: Vec<AppliedBatch>) {
         let Some(revision) = batches.last().map(|batch| batch.revision) else { return };
         let written: Vec<_> = batches.into_iter().flat_map(|batch| batch.written).collect();
-        self.tally.applied(&written);
+        self.counters.applied(&written);
         if !written.is_empty() {
             self.feed.report(revision, FeedItem::Applied(written));
         }

@@ -369,7 +369,7 @@ impl FlushLoop {
     }
 
     /// Does something to the log's file, and says how many microseconds it took. A disk that hangs meanwhile is noticed
-    /// (`flush_watch`).
+    /// (`slow_disk_monitor`).
     async fn on_disk<T>(&self, work: fn(&Wal) -> Result<T, WalError>) -> (u64, Result<T, WalError>) {
         let LogParts { wal, clock, workers, times, .. } = &self.parts;
         let start = clock.now();

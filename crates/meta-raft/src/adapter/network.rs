@@ -33,7 +33,7 @@ type AppendStream<'s> =
     std::pin::Pin<Box<dyn Stream<Item = RpcResult<StreamAppendResult<TypeConfig>>> + Send + 's>>;
 
 /// Makes openraft's clients.
-pub(crate) struct Transport {
+pub(crate) struct NetworkFactory {
     pub(crate) peers: Arc<Peers>,
     pub(crate) timing: Timing,
     pub(crate) workers: Arc<dyn Workers>,
@@ -52,7 +52,7 @@ pub(crate) struct PeerClient {
     workers: Arc<dyn Workers>,
 }
 
-impl Transport {
+impl NetworkFactory {
     fn client(&self, target: u64, node: &Member, heartbeats: bool) -> PeerClient {
         let links = self.peers.links(target, &node.peer_addr);
         let appends = if heartbeats { links.heartbeats.clone() } else { links.appends.clone() };
@@ -69,7 +69,7 @@ impl Transport {
     }
 }
 
-impl RaftNetworkFactory<TypeConfig> for Transport {
+impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     type Network = PeerClient;
 
     async fn new_client(&mut self, target: u64, node: &Member) -> PeerClient {

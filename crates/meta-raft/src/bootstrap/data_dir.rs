@@ -17,7 +17,7 @@ use meta_store::{
 
 use super::discovery::Candidate;
 use super::fetch;
-use super::force_new_cluster::{self, Leftover};
+use super::force_new_cluster::{self, SurvivingState};
 use super::recover::{self, OnDisk, Start};
 use super::restore::random_id;
 use crate::config::{CheckpointKind, RaftOptions, Seams};
@@ -58,7 +58,7 @@ impl DataDir {
     }
 
     /// Goes on as a cluster of its own, see [`crate::bootstrap::force_new_cluster`].
-    pub(crate) async fn go_on_alone(
+    pub(crate) async fn force_new_cluster(
         &mut self,
         options: &RaftOptions,
         seams: &Seams,
@@ -75,13 +75,14 @@ impl DataDir {
             return Ok(());
         }
         let (wal, generations) = (self.wal.clone(), self.generations.clone());
-        let left = blocking(&*seams.workers, move || Leftover::read(&wal, &generations)).await?;
+        let left = blocking(&*seams.workers, move || SurvivingState::read(&wal, &generations)).await?;
         if let Some(left) = left {
             self.set_cluster(seams, random_id(&*seams.rng)).await?;
             let (wal, generations, identity) =
                 (self.wal.clone(), self.generations.clone(), self.identity.clone());
             let me = Candidate::new(identity.member_id, options).member.into();
-            blocking(&*seams.workers, move || left.go_on_alone(&identity, me, &wal, &*generations)).await?;
+            blocking(&*seams.workers, move || left.force_new_cluster(&identity, me, &wal, &*generations))
+                .await?;
         }
         let (disk, dir) = (seams.disk.clone(), self.dir.clone());
         let done =
@@ -91,7 +92,7 @@ impl DataDir {
 
     /// Becomes the member `id` of a running cluster, durably. The vote comes first: a log without one that knows its
     /// cluster is a founder's, which may found it again.
-    pub(crate) async fn take_place(
+    pub(crate) async fn assume_slot(
         &mut self,
         seams: &Seams,
         id: u64,

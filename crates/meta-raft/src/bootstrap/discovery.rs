@@ -30,7 +30,7 @@ use tokio::io::AsyncWriteExt;
 
 use crate::config::{InitialMember, RaftOptions, Seams, check_initial_members};
 use crate::error::StartError;
-use crate::membership::admission::{self, Question};
+use crate::membership::admission::{self, AdmissionRequest, AdmissionResponse};
 use crate::transport::frame::{self, Outgoing};
 use crate::transport::link::{self, Stream, ask};
 use crate::transport::message::{Hello, MAGIC, PROTOCOL, Purpose};
@@ -66,9 +66,9 @@ impl Candidate {
     }
 }
 
-/// The answer of a peer.
+/// What a peer knows about the cluster and about the replica that asks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Answer {
+pub(crate) enum DiscoveryResponse {
     /// It has nothing either.
     Empty(Candidate),
     /// It is a member, and the asker is too, under this id.
@@ -84,8 +84,8 @@ pub(crate) enum Answer {
     Starting,
 }
 
-/// This replica's own answer to others.
-pub(crate) struct Forming {
+/// The state from which this replica responds to discovery requests.
+pub(crate) struct Discovery {
     pub(crate) me: Candidate,
     cluster: RwLock<Known>,
 }
@@ -100,7 +100,7 @@ enum Known {
     Cluster(u64, BTreeMap<u64, Member>),
 }
 
-impl Forming {
+impl Discovery {
     pub(crate) fn new(id: u64, options: &RaftOptions) -> Self {
         Self { me: Candidate::new(id, options), cluster: RwLock::new(Known::Nothing) }
     }
@@ -115,31 +115,31 @@ impl Forming {
         *self.cluster.write() = Known::Cluster(cluster_id, members);
     }
 
-    fn answer(&self, asker: &Candidate) -> Answer {
+    fn answer(&self, asker: &Candidate) -> DiscoveryResponse {
         let cluster = self.cluster.read();
         let (cluster_id, members) = match &*cluster {
-            Known::Nothing => return Answer::Empty(self.me.clone()),
-            Known::Starting => return Answer::Starting,
+            Known::Nothing => return DiscoveryResponse::Empty(self.me.clone()),
+            Known::Starting => return DiscoveryResponse::Starting,
             Known::Cluster(cluster_id, members) => (cluster_id, members),
         };
         let name = &asker.member.name;
         if members.get(&asker.id).is_some_and(|member| member.name == *name) {
-            return Answer::Member { cluster_id: *cluster_id };
+            return DiscoveryResponse::Member { cluster_id: *cluster_id };
         }
         match members.values().find(|member| member.name == *name) {
             // It died before it had noted its place: it asks for it again, and gets the same.
-            Some(member) if member.claim == asker.id => Answer::Unknown,
-            Some(_) => Answer::OtherId,
-            None => Answer::Unknown,
+            Some(member) if member.claim == asker.id => DiscoveryResponse::Unknown,
+            Some(_) => DiscoveryResponse::OtherId,
+            None => DiscoveryResponse::Unknown,
         }
     }
 }
 
 /// Answers a peer that asks.
-pub(crate) async fn answer(stream: &mut Stream, forming: &Forming) -> io::Result<()> {
+pub(crate) async fn answer(stream: &mut Stream, discovery: &Discovery) -> io::Result<()> {
     let Some(frame) = frame::read(stream).await? else { return Ok(()) };
     let asker = frame.head::<Candidate>()?;
-    frame::write(stream, &Outgoing::new(&forming.answer(&asker), vec![])?).await?;
+    frame::write(stream, &Outgoing::new(&discovery.answer(&asker), vec![])?).await?;
     stream.flush().await
 }
 
@@ -172,18 +172,19 @@ enum Round {
 pub(crate) async fn decide(
     options: &RaftOptions,
     seams: &Seams,
-    forming: &Forming,
+    discovery: &Discovery,
 ) -> Result<Decision, StartError> {
     check_initial_members(options)?;
-    let me = &forming.me;
+    let me = &discovery.me;
     for round in 0u32.. {
         let peers = options.initial.iter().filter(|peer| peer.name != me.member.name);
         let questions = peers.map(|peer| async move { (peer, question(options, seams, me, peer).await) });
         let answers = futures_util::future::join_all(questions).await;
-        let round_says = match answers.iter().find(|(_, answer)| matches!(answer, Ok(Answer::Unknown))) {
-            Some((peer, _)) => ask_for_a_place(options, seams, me, peer).await,
-            None => conclude(me, &answers),
-        };
+        let round_says =
+            match answers.iter().find(|(_, answer)| matches!(answer, Ok(DiscoveryResponse::Unknown))) {
+                Some((peer, _)) => claim_slot(options, seams, me, peer).await,
+                None => conclude(me, &answers),
+            };
         match round_says {
             Round::Decided(decision) => return Ok(decision),
             Round::Refused(why) => return Err(StartError::Refused(why)),
@@ -198,20 +199,15 @@ pub(crate) async fn decide(
 }
 
 /// Asks a member of a running cluster for the place that an operator made for this replica.
-async fn ask_for_a_place(
-    options: &RaftOptions,
-    seams: &Seams,
-    me: &Candidate,
-    peer: &InitialMember,
-) -> Round {
-    let question = Question::Admit { nonce: me.id, says: me.member.clone(), level: FEATURE_LEVEL };
+async fn claim_slot(options: &RaftOptions, seams: &Seams, me: &Candidate, peer: &InitialMember) -> Round {
+    let question = AdmissionRequest::Admit { nonce: me.id, says: me.member.clone(), level: FEATURE_LEVEL };
     let (net, connect) = (seams.net.as_ref(), options.timing.connect);
     match admission::question(net, hello(options, me), &peer.peer_addr, connect, &question).await {
-        Ok(admission::Answer::Member { id, cluster_id }) => {
+        Ok(AdmissionResponse::Member { id, cluster_id }) => {
             Round::Decided(Decision::Admitted { id, cluster_id })
         }
-        Ok(admission::Answer::Refused(why)) => Round::Refused(why),
-        Ok(admission::Answer::Wait(why)) => Round::Wait(format!("{}: {why}", peer.name)),
+        Ok(AdmissionResponse::Refused(why)) => Round::Refused(why),
+        Ok(AdmissionResponse::Wait(why)) => Round::Wait(format!("{}: {why}", peer.name)),
         Ok(other) => Round::Wait(format!("{} answers {other:?}", peer.name)),
         Err(error) => {
             Round::Wait(format!("{} has a cluster and cannot be asked for a place: {error}", peer.name))
@@ -225,12 +221,12 @@ pub(crate) async fn question(
     seams: &Seams,
     me: &Candidate,
     peer: &InitialMember,
-) -> io::Result<Answer> {
+) -> io::Result<DiscoveryResponse> {
     let asked = async {
         let timeout = options.timing.connect;
         let mut stream =
             link::open(seams.net.as_ref(), &hello(options, me), &peer.peer_addr, timeout).await?;
-        ask(&mut stream, me).await?.head::<Answer>()
+        ask(&mut stream, me).await?.head::<DiscoveryResponse>()
     };
     tokio::time::timeout(2 * options.timing.connect, asked)
         .await
@@ -242,7 +238,7 @@ fn hello(options: &RaftOptions, me: &Candidate) -> Hello {
     Hello {
         magic: MAGIC,
         protocol: PROTOCOL,
-        purpose: Purpose::Forming,
+        purpose: Purpose::Discovery,
         cluster_id: 0,
         cluster_name: options.cluster_name.clone(),
         from: me.id,
@@ -250,26 +246,28 @@ fn hello(options: &RaftOptions, me: &Candidate) -> Hello {
     }
 }
 
-fn conclude(me: &Candidate, answers: &[(&InitialMember, io::Result<Answer>)]) -> Round {
+fn conclude(me: &Candidate, answers: &[(&InitialMember, io::Result<DiscoveryResponse>)]) -> Round {
     let mut members = BTreeMap::from([(me.id, Member::from(me.member.clone()))]);
     let mut missing = Vec::new();
     for (peer, answer) in answers {
         let name = &peer.name;
         match answer {
-            Ok(Answer::Member { cluster_id }) => return Round::Decided(Decision::Join(*cluster_id)),
-            Ok(Answer::OtherId) => {
+            Ok(DiscoveryResponse::Member { cluster_id }) => {
+                return Round::Decided(Decision::Join(*cluster_id));
+            }
+            Ok(DiscoveryResponse::OtherId) => {
                 return Round::Refused(format!(
                     "{} is a member of the cluster with another id, and this data directory is empty: what it \
                      promised is lost. Remove it from the cluster and re-add it (asked {name})",
                     me.member.name
                 ));
             }
-            Ok(Answer::Unknown) => missing.push(format!("{name} has a cluster")),
-            Ok(Answer::Starting) => missing.push(format!("{name} is starting")),
-            Ok(Answer::Empty(peer)) if peer.initial != me.initial => {
+            Ok(DiscoveryResponse::Unknown) => missing.push(format!("{name} has a cluster")),
+            Ok(DiscoveryResponse::Starting) => missing.push(format!("{name} is starting")),
+            Ok(DiscoveryResponse::Empty(peer)) if peer.initial != me.initial => {
                 missing.push(format!("{name} has another cluster.initial"));
             }
-            Ok(Answer::Empty(peer)) => {
+            Ok(DiscoveryResponse::Empty(peer)) => {
                 members.insert(peer.id, peer.member.clone().into());
             }
             Err(error) => missing.push(format!("{name} at {}: {error}", peer.peer_addr)),
@@ -304,49 +302,56 @@ mod tests {
         InitialMember { name: name.into(), peer_addr: format!("{name}:1") }
     }
 
-    fn round(me: &Candidate, from: &str, answer: Answer) -> Round {
+    fn round(me: &Candidate, from: &str, answer: DiscoveryResponse) -> Round {
         conclude(me, &[(&peer(from), Ok(answer))])
     }
 
     #[test]
     fn only_the_first_by_name_founds_and_only_when_all_are_empty() {
         let (a, b) = (candidate(1, "a"), candidate(2, "b"));
-        let Round::Decided(Decision::Found(members)) = round(&a, "b", Answer::Empty(b.clone())) else {
+        let Round::Decided(Decision::Found(members)) = round(&a, "b", DiscoveryResponse::Empty(b.clone()))
+        else {
             panic!()
         };
         assert_eq!(members.keys().copied().collect::<Vec<_>>(), [1, 2]);
-        assert!(matches!(round(&b, "a", Answer::Empty(a.clone())), Round::Wait(_)));
+        assert!(matches!(round(&b, "a", DiscoveryResponse::Empty(a.clone())), Round::Wait(_)));
         let silent = [(&peer("b"), Err(io::ErrorKind::TimedOut.into()))];
         assert!(matches!(conclude(&a, &silent), Round::Wait(_)));
         let other_list = Candidate { initial: vec![], ..b };
-        assert!(matches!(round(&a, "b", Answer::Empty(other_list)), Round::Wait(_)));
-        assert!(matches!(round(&a, "b", Answer::Empty(candidate(1, "b"))), Round::Refused(_)));
+        assert!(matches!(round(&a, "b", DiscoveryResponse::Empty(other_list)), Round::Wait(_)));
+        assert!(matches!(round(&a, "b", DiscoveryResponse::Empty(candidate(1, "b"))), Round::Refused(_)));
     }
 
     #[test]
     fn a_running_cluster_decides_what_an_empty_directory_is() {
         let a = candidate(1, "a");
-        assert_eq!(round(&a, "b", Answer::Member { cluster_id: 9 }), Round::Decided(Decision::Join(9)));
-        assert!(matches!(round(&a, "b", Answer::Unknown), Round::Wait(_)));
-        let Round::Refused(why) = round(&a, "b", Answer::OtherId) else { panic!() };
+        assert_eq!(
+            round(&a, "b", DiscoveryResponse::Member { cluster_id: 9 }),
+            Round::Decided(Decision::Join(9))
+        );
+        assert!(matches!(round(&a, "b", DiscoveryResponse::Unknown), Round::Wait(_)));
+        let Round::Refused(why) = round(&a, "b", DiscoveryResponse::OtherId) else { panic!() };
         assert!(why.contains("re-add"), "{why}");
 
-        let forming = Forming { me: candidate(2, "b"), cluster: RwLock::new(Known::Nothing) };
-        assert!(matches!(forming.answer(&a), Answer::Empty(_)));
-        forming.set_starting();
-        assert_eq!(forming.answer(&a), Answer::Starting);
-        assert!(matches!(round(&a, "b", Answer::Starting), Round::Wait(_)), "never taken for empty");
+        let discovery = Discovery { me: candidate(2, "b"), cluster: RwLock::new(Known::Nothing) };
+        assert!(matches!(discovery.answer(&a), DiscoveryResponse::Empty(_)));
+        discovery.set_starting();
+        assert_eq!(discovery.answer(&a), DiscoveryResponse::Starting);
+        assert!(
+            matches!(round(&a, "b", DiscoveryResponse::Starting), Round::Wait(_)),
+            "never taken for empty"
+        );
         let member = |name: &str, claim| Member { claim, ..candidate(0, name).member.into() };
-        forming
+        discovery
             .set_cluster(9, BTreeMap::from([(1, member("a", 0)), (2, member("b", 0)), (3, member("d", 8))]));
-        assert_eq!(forming.answer(&a), Answer::Member { cluster_id: 9 });
-        assert_eq!(forming.answer(&candidate(7, "a")), Answer::OtherId);
-        assert_eq!(forming.answer(&candidate(7, "c")), Answer::Unknown);
+        assert_eq!(discovery.answer(&a), DiscoveryResponse::Member { cluster_id: 9 });
+        assert_eq!(discovery.answer(&candidate(7, "a")), DiscoveryResponse::OtherId);
+        assert_eq!(discovery.answer(&candidate(7, "c")), DiscoveryResponse::Unknown);
         assert_eq!(
-            forming.answer(&candidate(8, "d")),
-            Answer::Unknown,
+            discovery.answer(&candidate(8, "d")),
+            DiscoveryResponse::Unknown,
             "it has a place and does not know yet"
         );
-        assert_eq!(forming.answer(&candidate(9, "d")), Answer::OtherId);
+        assert_eq!(discovery.answer(&candidate(9, "d")), DiscoveryResponse::OtherId);
     }
 }

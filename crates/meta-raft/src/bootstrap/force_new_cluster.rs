@@ -49,13 +49,13 @@ pub(crate) fn set_done(disk: &dyn Disk, dir: &Path, done: bool) -> io::Result<()
     disk.sync_dir(dir)
 }
 
-/// What one member has, about to go on alone.
-pub(crate) struct Leftover {
+/// The state of the surviving member, with its whole log applied.
+pub(crate) struct SurvivingState {
     core: Core,
     at: Position,
 }
 
-impl Leftover {
+impl SurvivingState {
     /// Reads everything the directory of a member has. None if it is the only member already. Blocks.
     pub(crate) fn read(wal: &Wal, generations: &Arc<dyn Generations>) -> Result<Option<Self>, StartError> {
         let start = match from_disk(wal, generations).map_err(|e| failed(&e))? {
@@ -76,7 +76,7 @@ impl Leftover {
     }
 
     /// Makes it the state of a cluster of one, whose identity is durable already. Blocks.
-    pub(crate) fn go_on_alone(
+    pub(crate) fn force_new_cluster(
         self,
         identity: &Identity,
         me: Member,

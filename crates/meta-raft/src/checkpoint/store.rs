@@ -105,14 +105,14 @@ impl CheckpointData {
 }
 
 /// A peer's checkpoint on its way to the disk. Dropped before its end, it leaves nothing behind.
-pub(crate) struct Receipt {
+pub(crate) struct IncomingCheckpoint {
     checkpoints: Arc<Checkpoints>,
     writer: Box<dyn GenerationWriter>,
     /// Nobody else writes.
     one: tokio::sync::OwnedMutexGuard<()>,
 }
 
-impl Receipt {
+impl IncomingCheckpoint {
     /// Writes the next records.
     pub(crate) async fn push(self, records: Vec<Record>) -> Result<Self, CheckpointError> {
         let Self { checkpoints, mut writer, one } = self;
@@ -249,12 +249,12 @@ impl Checkpoints {
         self: &Arc<Self>,
         position: Position,
         extra: Vec<u8>,
-    ) -> Result<Receipt, CheckpointError> {
+    ) -> Result<IncomingCheckpoint, CheckpointError> {
         let one = self.writing.clone().lock_owned().await;
         let generations = self.generations.clone();
         let begin = move || generations.begin(position, &extra);
         let writer = blocking(&*self.workers, begin).await.map_err(CheckpointError::Thread)??;
-        Ok(Receipt { checkpoints: self.clone(), writer, one })
+        Ok(IncomingCheckpoint { checkpoints: self.clone(), writer, one })
     }
 
     /// Decodes what was received.

@@ -229,8 +229,8 @@ pub(crate) async fn receive<R: AsyncRead + Unpin>(
     start: Start,
     checkpoints: Arc<Checkpoints>,
 ) -> io::Result<(CheckpointData, SnapshotMeta)> {
-    let receipt = checkpoints.receive(start.position(), start.extra).await;
-    let mut receipt = receipt.map_err(io::Error::other)?;
+    let incoming = checkpoints.receive(start.position(), start.extra).await;
+    let mut incoming = incoming.map_err(io::Error::other)?;
     let (mut count, mut sum) = (0, 0);
     loop {
         let frame = tokio::time::timeout(IDLE, frame::read(from)).await;
@@ -240,10 +240,10 @@ pub(crate) async fn receive<R: AsyncRead + Unpin>(
                 sum = crc32c::crc32c_append(sum, &frame.tail);
                 let records = records(frame.tail)?;
                 count += records.len() as u64;
-                receipt = receipt.push(records).await.map_err(io::Error::other)?;
+                incoming = incoming.push(records).await.map_err(io::Error::other)?;
             }
             Part::End { records, checksum } if records == count && checksum == sum => {
-                return receipt.finish().await.map_err(io::Error::other);
+                return incoming.finish().await.map_err(io::Error::other);
             }
             Part::End { .. } => return Err(invalid("a transfer whose count or checksum is wrong".into())),
             other => return Err(invalid(format!("a transfer with {other:?} in it"))),

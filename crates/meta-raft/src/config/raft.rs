@@ -20,7 +20,7 @@ pub(crate) fn openraft_config(options: &RaftOptions) -> Result<Arc<Config>, Star
         install_snapshot_timeout: ms(install),
         // Bytes bound an append (see the log store), not the count.
         max_payload_entries: 4096,
-        // Checkpoints and purging are ours: see the checkpoint driver. Only `trigger().purge_log` purges, and a
+        // Checkpoints and purging are ours: see the checkpoint scheduler. Only `trigger().purge_log` purges, and a
         // follower is sent a checkpoint only if the entry it needs is gone.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,

@@ -11,12 +11,12 @@ use futures_util::{FutureExt, StreamExt};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::handler::LeaderDesk;
+use super::handler::LeaderHandler;
 use crate::propose::in_flight::Due;
 use crate::propose::proposer::Proposer;
 use crate::transport::link::LinkError;
 use crate::transport::message::{Forwarded, Reply, Request};
-use crate::transport::peers::{Peers, Place};
+use crate::transport::peers::{Peers, Route};
 use crate::types::status::RaftStatus;
 
 /// Pause before a batch goes again to a leader that just refused it.
@@ -27,52 +27,52 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often all that is ready to run goes before a batch is taken.
 const GATHERING: usize = 4;
 /// The longest that a small batch waits for those who were just answered, and the shortest that a timer can tell.
-const PATIENCE: Duration = Duration::from_millis(3);
+const MAX_LINGER: Duration = Duration::from_millis(3);
 const TICK: Duration = Duration::from_millis(1);
 /// The longest that it waits for another to come back. On a slow disk that would double what every write takes.
 const BEHIND: Duration = Duration::from_millis(10);
 /// Who was answered longer ago is not waited for.
 const FORGOTTEN: Duration = Duration::from_millis(10);
 
-/// See the module.
-pub(crate) struct Courier {
+/// The task that sends the proposer's batches to the current leader.
+pub(crate) struct BatchForwarder {
     pub(crate) proposer: Arc<Proposer>,
-    pub(crate) desk: LeaderDesk,
+    pub(crate) handler: LeaderHandler,
     pub(crate) peers: Arc<Peers>,
     pub(crate) status: watch::Receiver<RaftStatus>,
 }
 
-impl Courier {
+impl BatchForwarder {
     /// Runs until the replica stops.
     pub(crate) async fn run(self) {
-        let Self { proposer, desk, peers, status } = self;
+        let Self { proposer, handler, peers, status } = self;
         let seen = status.clone();
-        let carry = |leader, batch| {
-            let place = peers.place(leader, &seen.borrow());
-            carry(desk.clone(), place, batch)
+        let forward = |leader, batch| {
+            let route = peers.route(leader, &seen.borrow());
+            forward(handler.clone(), route, batch)
         };
-        deliver(&proposer, status, carry).await;
+        deliver(&proposer, status, forward).await;
     }
 }
 
-/// How long commits take here, and when the last one was.
-struct Pace {
+/// A moving average of the commit latency, and the time of the last commit.
+struct CommitLatency {
     commit: Duration,
     last: Instant,
 }
 
-impl Pace {
+impl CommitLatency {
     fn committed(&mut self, began: Instant) {
         self.last = Instant::now();
         self.commit = (self.commit * 3 + (self.last - began)) / 4;
     }
 
     /// How long a batch may wait for more. Where a commit takes no longer than a timer, nobody gains by it.
-    fn patience(&self, due: Due) -> Option<Duration> {
+    fn linger(&self, due: Due) -> Option<Duration> {
         match due {
             Due::Behind => Some(BEHIND),
             Due::Soon if self.commit >= TICK && self.last.elapsed() < FORGOTTEN => {
-                Some(self.commit.min(PATIENCE))
+                Some(self.commit.min(MAX_LINGER))
             }
             Due::Soon | Due::Now | Due::Nothing => None,
         }
@@ -80,22 +80,22 @@ impl Pace {
 }
 
 /// Has batches carried to the leader until the status ends.
-async fn deliver<F: Future<Output = Fate>>(
+async fn deliver<F: Future<Output = BatchOutcome>>(
     proposer: &Proposer,
     mut status: watch::Receiver<RaftStatus>,
-    carry: impl Fn(Option<u64>, BytesMut) -> F,
+    forward: impl Fn(Option<u64>, BytesMut) -> F,
 ) {
     // They run in this task: another one for each batch would cost a thread that is woken.
-    let mut under_way = FuturesUnordered::new();
+    let mut outstanding = FuturesUnordered::new();
     let mut leadership = status.borrow_and_update().leadership();
-    let mut pace = Pace { commit: Duration::ZERO, last: Instant::now() };
+    let mut latency = CommitLatency { commit: Duration::ZERO, last: Instant::now() };
     // What a batch waits for, and until when.
-    let (mut waits, mut patience) = (None, pin!(tokio::time::sleep(Duration::ZERO)));
+    let (mut waits, mut linger) = (None, pin!(tokio::time::sleep(Duration::ZERO)));
     loop {
-        let due = proposer.book.lock().due();
-        if let Some(longest) = pace.patience(due) {
+        let due = proposer.in_flight.lock().due();
+        if let Some(longest) = latency.linger(due) {
             if waits.replace(due) != Some(due) {
-                patience.as_mut().reset(Instant::now() + longest);
+                linger.as_mut().reset(Instant::now() + longest);
             }
         } else {
             waits = None;
@@ -106,20 +106,22 @@ async fn deliver<F: Future<Output = Fate>>(
                 && let Some((number, batch)) = proposer.take()
             {
                 let began = Instant::now();
-                let carried = AssertUnwindSafe(carry(leadership.0, batch)).catch_unwind();
-                under_way.push(carried.map(move |fate| (number, began, fate.unwrap_or(Fate::Doubtful))));
+                let forwarded = AssertUnwindSafe(forward(leadership.0, batch)).catch_unwind();
+                outstanding.push(
+                    forwarded.map(move |outcome| (number, began, outcome.unwrap_or(BatchOutcome::Unknown))),
+                );
             }
         }
         // Before any wait: what was just taken is to go now. What came back meanwhile may have to go again, and nobody would
         // wake this task for it.
-        if let Some(Some(back)) = under_way.next().now_or_never() {
-            came_back(proposer, &mut pace, back);
+        if let Some(Some(back)) = outstanding.next().now_or_never() {
+            record_outcome(proposer, &mut latency, back);
             continue;
         }
         tokio::select! {
             () = proposer.wake.notified() => {}
-            () = &mut patience, if waits.is_some() => proposer.book.lock().hurry(),
-            Some(back) = under_way.next() => came_back(proposer, &mut pace, back),
+            () = &mut linger, if waits.is_some() => proposer.in_flight.lock().hurry(),
+            Some(back) = outstanding.next() => record_outcome(proposer, &mut latency, back),
             changed = status.changed() => {
                 if changed.is_err() {
                     return;
@@ -128,7 +130,7 @@ async fn deliver<F: Future<Output = Fate>>(
                 if now != leadership {
                     leadership = now;
                     // What is on its way to the old leader goes on; those batches are not theirs any more.
-                    proposer.book.lock().all_returned();
+                    proposer.in_flight.lock().all_returned();
                 }
             }
         }
@@ -137,48 +139,52 @@ async fn deliver<F: Future<Output = Fate>>(
 
 /// Whoever is about to propose comes first, and goes with the same entry.
 async fn gather(proposer: &Proposer) {
-    if proposer.book.lock().is_shared() {
+    if proposer.in_flight.lock().is_shared() {
         for _ in 0..GATHERING {
             tokio::task::yield_now().await;
         }
     }
 }
 
-fn came_back(proposer: &Proposer, pace: &mut Pace, (number, began, fate): (u64, Instant, Fate)) {
-    match fate {
+fn record_outcome(
+    proposer: &Proposer,
+    latency: &mut CommitLatency,
+    (number, began, outcome): (u64, Instant, BatchOutcome),
+) {
+    match outcome {
         // Answered by our own apply, which may still be on its way.
-        Fate::Applied => pace.committed(began),
-        Fate::NotAppended => proposer.book.lock().returned(number, false),
-        Fate::Doubtful => proposer.book.lock().returned(number, true),
+        BatchOutcome::Applied => latency.committed(began),
+        BatchOutcome::NotAppended => proposer.in_flight.lock().returned(number, false),
+        BatchOutcome::Unknown => proposer.in_flight.lock().returned(number, true),
     }
 }
 
-/// Takes a batch to the leader's place, and waits for what became of it.
-async fn carry(desk: LeaderDesk, place: Option<Place>, batch: BytesMut) -> Fate {
-    match place {
-        None => Fate::refused().await,
-        Some(Place::Here) => Fate::of(desk.propose(batch).await).await,
-        Some(Place::There(links)) => {
+/// Sends a batch to the leader and waits for its outcome.
+async fn forward(handler: LeaderHandler, route: Option<Route>, batch: BytesMut) -> BatchOutcome {
+    match route {
+        None => BatchOutcome::refused().await,
+        Some(Route::Local) => BatchOutcome::of(handler.propose(batch).await).await,
+        Some(Route::Remote(links)) => {
             let reply = links.control.call(Request::Forward, vec![batch.freeze()], FORWARD_TIMEOUT).await;
-            Fate::of_reply(reply).await
+            BatchOutcome::of_reply(reply).await
         }
     }
 }
 
-/// What became of a batch at a leader.
+/// The outcome of sending a batch to a leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum BatchOutcome {
     Applied,
     NotAppended,
-    Doubtful,
+    Unknown,
 }
 
-impl Fate {
+impl BatchOutcome {
     async fn of(forwarded: Option<Forwarded>) -> Self {
         match forwarded {
             Some(Forwarded::Applied) => Self::Applied,
             Some(Forwarded::NotAppended(_)) => Self::refused().await,
-            Some(Forwarded::Discarded) | None => Self::doubtful().await,
+            Some(Forwarded::Discarded) | None => Self::unknown().await,
         }
     }
 
@@ -186,7 +192,7 @@ impl Fate {
         match reply {
             Ok(Reply::Forward(forwarded)) => Self::of(Some(forwarded)).await,
             Err(LinkError::Unreachable { .. }) => Self::refused().await,
-            Ok(_) | Err(LinkError::NoAnswer(_)) => Self::doubtful().await,
+            Ok(_) | Err(LinkError::NoAnswer(_)) => Self::unknown().await,
         }
     }
 
@@ -195,9 +201,9 @@ impl Fate {
         Self::NotAppended
     }
 
-    async fn doubtful() -> Self {
+    async fn unknown() -> Self {
         tokio::time::sleep(RETRY_AFTER).await;
-        Self::Doubtful
+        Self::Unknown
     }
 }
 
@@ -236,20 +242,20 @@ mod tests {
     async fn what_comes_back_at_once_goes_again_at_once() {
         let (proposer, status) = replica();
         let refused = Cell::new(false);
-        let carry = |_, batch: BytesMut| {
+        let forward = |_, batch: BytesMut| {
             let again = refused.replace(!refused.get());
             if again {
                 apply(&proposer, &batch);
             }
-            std::future::ready(if again { Fate::Applied } else { Fate::NotAppended })
+            std::future::ready(if again { BatchOutcome::Applied } else { BatchOutcome::NotAppended })
         };
         let writes = async {
             for _ in 0..3 {
-                proposer.propose(&put(), SOON).await.expect("nobody wakes the courier but the batch itself");
+                proposer.propose(&put(), SOON).await.expect("only the returned batch wakes the forwarder");
             }
         };
         tokio::select! {
-            () = deliver(&proposer, status.subscribe(), carry) => panic!("it ended"),
+            () = deliver(&proposer, status.subscribe(), forward) => panic!("it ended"),
             () = writes => {}
         }
     }
@@ -261,11 +267,11 @@ mod tests {
         const ROUNDS: usize = 10;
         let (proposer, status) = replica();
         let sizes = std::cell::RefCell::new(Vec::new());
-        let carry = |_, batch: BytesMut| async {
+        let forward = |_, batch: BytesMut| async {
             let batch = batch;
             tokio::time::sleep(Duration::from_millis(5)).await;
             sizes.borrow_mut().push(apply(&proposer, &batch));
-            Fate::Applied
+            BatchOutcome::Applied
         };
         let caller = async |number: u64| {
             for _ in 0..ROUNDS {
@@ -275,7 +281,7 @@ mod tests {
         };
         let callers = futures_util::future::join_all((0..CALLERS).map(caller));
         tokio::select! {
-            () = deliver(&proposer, status.subscribe(), carry) => panic!("it ended"),
+            () = deliver(&proposer, status.subscribe(), forward) => panic!("it ended"),
             _ = callers => {}
         }
         // The registration, and the first before anybody was answered.
@@ -287,11 +293,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn on_a_slow_disk_a_write_waits_for_its_own_commit_only() {
         let (proposer, status) = replica();
-        let carry = |_, batch: BytesMut| async {
+        let forward = |_, batch: BytesMut| async {
             let batch = batch;
             tokio::time::sleep(Duration::from_millis(400)).await;
             apply(&proposer, &batch);
-            Fate::Applied
+            BatchOutcome::Applied
         };
         let writes = async {
             proposer.propose(&put(), SOON).await.unwrap();
@@ -304,7 +310,7 @@ mod tests {
             began.elapsed()
         };
         tokio::select! {
-            () = deliver(&proposer, status.subscribe(), carry) => panic!("it ended"),
+            () = deliver(&proposer, status.subscribe(), forward) => panic!("it ended"),
             took = writes => assert!(took < Duration::from_millis(450), "{took:?}"),
         }
     }

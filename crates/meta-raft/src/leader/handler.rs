@@ -16,15 +16,15 @@ use crate::transport::message::{Forwarded, NotLeader};
 use crate::types::Proposal;
 use crate::types::payload;
 
-/// The leader's desk; on a replica that does not lead it says who does.
+/// Handles proposals and read index requests. On a follower it responds with the leader's id.
 #[derive(Clone)]
-pub(crate) struct LeaderDesk {
+pub(crate) struct LeaderHandler {
     pub(crate) raft: Raft,
     pub(crate) lease_clock: Arc<LeaseClock>,
     pub(crate) read_timeout: Duration,
 }
 
-impl LeaderDesk {
+impl LeaderHandler {
     /// Stamps a batch, proposes it in the term of the stamp, and waits until it is applied here.
     /// `None` if this replica has stopped.
     pub(crate) async fn propose(&self, mut batch: BytesMut) -> Option<Forwarded> {

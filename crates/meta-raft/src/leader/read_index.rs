@@ -12,10 +12,10 @@ use meta_types::controls::{Control, active};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 
-use super::handler::LeaderDesk;
+use super::handler::LeaderHandler;
 use crate::error::ReadError;
 use crate::transport::message::{Reply, Request};
-use crate::transport::peers::{Peers, Place};
+use crate::transport::peers::{Peers, Route};
 use crate::types::status::RaftStatus;
 
 /// Pause after a failed round.
@@ -78,7 +78,7 @@ impl ReadQueue {
 /// Holds the rounds.
 pub(crate) struct ReadRounds {
     pub(crate) queue: Arc<ReadQueue>,
-    pub(crate) desk: LeaderDesk,
+    pub(crate) handler: LeaderHandler,
     pub(crate) peers: Arc<Peers>,
     pub(crate) status: watch::Receiver<RaftStatus>,
     pub(crate) round_timeout: Duration,
@@ -124,10 +124,10 @@ impl ReadRounds {
     /// One confirmation; `None` if it failed.
     async fn round(&self) -> Option<u64> {
         let (leader, _) = self.status.borrow().leadership();
-        let place = self.peers.place(leader, &self.status.borrow());
-        let links = match place? {
-            Place::Here => return self.desk.read_index().await.ok()?.ok(),
-            Place::There(links) => links,
+        let route = self.peers.route(leader, &self.status.borrow());
+        let links = match route? {
+            Route::Local => return self.handler.read_index().await.ok()?.ok(),
+            Route::Remote(links) => links,
         };
         match links.control.call(Request::ReadIndex, vec![], self.round_timeout).await {
             Ok(Reply::ReadIndex(Ok(index))) => Some(index),

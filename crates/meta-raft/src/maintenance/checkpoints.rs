@@ -19,7 +19,7 @@ use tokio::sync::{Notify, watch};
 use crate::adapter::Raft;
 use crate::checkpoint::store::{CheckpointError, Checkpoints};
 use crate::config::CheckpointOptions;
-use crate::monitor::disk_space::DiskWatch;
+use crate::monitor::disk_space::DiskSpaceMonitor;
 use crate::state::State;
 
 /// Between two looks whether one is due.
@@ -29,19 +29,19 @@ const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// How long openraft may take to notice a checkpoint.
 const NOTICE: Duration = Duration::from_secs(5);
 
-/// See the module.
-pub(crate) struct CheckpointDriver {
+/// The task that builds checkpoints and purges the log.
+pub(crate) struct CheckpointScheduler {
     pub(crate) checkpoints: Arc<Checkpoints>,
     pub(crate) wal: Arc<Wal>,
     pub(crate) grown: Arc<Notify>,
     pub(crate) applied: watch::Receiver<Option<u64>>,
     pub(crate) state: Arc<State>,
     pub(crate) raft: Raft,
-    pub(crate) room: Arc<DiskWatch>,
+    pub(crate) disk_space: Arc<DiskSpaceMonitor>,
     pub(crate) options: CheckpointOptions,
 }
 
-impl CheckpointDriver {
+impl CheckpointScheduler {
     /// Runs until the replica stops.
     pub(crate) async fn run(mut self) {
         loop {
@@ -52,14 +52,14 @@ impl CheckpointDriver {
                         if let Err(error) = self.checkpoints.distrust().await {
                             tracing::error!(%error, "older checkpoints stay on disk");
                         }
-                        self.state.condemn(format!(
+                        self.state.mark_failed(format!(
                             "{error}: this replica has left service, and takes the state from the others when it is \
                              started again"
                         ));
                         return;
                     }
                     // Room is made once; then the disk is full of something else.
-                    Err(_) if self.make_room().await => continue,
+                    Err(_) if self.free_disk_space().await => continue,
                     Err(error) => {
                         tracing::error!(%error, "no checkpoint could be made; the log grows until one can");
                         tokio::time::sleep(RETRY_AFTER).await;
@@ -77,8 +77,9 @@ impl CheckpointDriver {
 
     /// On a disk that is full, the older checkpoint gives way: the newest and the log after it are enough. True if that
     /// made room.
-    async fn make_room(&self) -> bool {
-        let short = self.room.look().await.is_some_and(|room| room.free < room.needed);
+    async fn free_disk_space(&self) -> bool {
+        let short =
+            self.disk_space.measure().await.is_some_and(|disk_space| disk_space.free < disk_space.needed);
         if !short || !matches!(self.checkpoints.prune_to(1).await, Ok(removed) if removed > 0) {
             return false;
         }

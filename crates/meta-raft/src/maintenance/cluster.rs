@@ -14,9 +14,9 @@ use openraft::async_runtime::WatchReceiver;
 use std::sync::Arc;
 
 use crate::membership::admission;
-use crate::membership::forwarder::ChangeCourier;
+use crate::membership::forwarder::ChangeForwarder;
 use crate::propose::proposer::Proposer;
-use crate::transport::message::{Changed, Purpose, Reply, Request};
+use crate::transport::message::{MembershipResponse, Purpose, Reply, Request};
 use crate::types::member::MemberChange;
 use crate::types::member_record::MemberV1;
 use crate::types::status::{MemberStatus, RaftStatus};
@@ -28,15 +28,15 @@ const RETRY_AFTER: Duration = Duration::from_millis(200);
 /// Looks between two questions whether all members know a newer feature level: an upgrade takes its time.
 const ASK_EVERY: u32 = 25;
 
-/// See the module.
-pub(crate) struct Upkeep {
+/// The task that announces addresses, raises the feature level and promotes learners.
+pub(crate) struct ClusterMaintenance {
     pub(crate) cluster_name: String,
     pub(crate) mine: MemberV1,
-    pub(crate) members: ChangeCourier,
+    pub(crate) members: ChangeForwarder,
     pub(crate) proposer: Arc<Proposer>,
 }
 
-impl Upkeep {
+impl ClusterMaintenance {
     /// Runs until the replica stops.
     pub(crate) async fn run(self) {
         let mut status = self.members.status.clone();
@@ -46,7 +46,7 @@ impl Upkeep {
             else {
                 return;
             };
-            level = self.members.desk.state.feature_level();
+            level = self.members.handler.state.feature_level();
             if self.has_moved(&now) {
                 self.announce(&now).await;
             }
@@ -99,7 +99,7 @@ impl Upkeep {
             status.members.iter().filter(|other| other.id != status.member_id && !other.member.is_vacant());
         let peers = &self.members.peers;
         let questions = others.map(|other| {
-            let hello = peers.me.hello(Purpose::Forming, other.id);
+            let hello = peers.me.hello(Purpose::Discovery, other.id);
             admission::level_of(peers.net.as_ref(), hello, &other.member.peer_addr, peers.connect_timeout)
         });
         let levels = futures_util::future::try_join_all(questions).await.ok()?;
@@ -108,13 +108,13 @@ impl Upkeep {
 
     /// Makes a member that joined a voter, if it keeps up.
     async fn promote(&self, member: &MemberStatus) {
-        let desk = &self.members.desk;
-        let standing = desk.standing(&desk.raft.metrics().borrow_watched());
-        if !standing.keeps_up(member.id) {
+        let handler = &self.members.handler;
+        let replication = handler.replication(&handler.raft.metrics().borrow_watched());
+        if !replication.keeps_up(member.id) {
             return;
         }
-        match desk.change(&MemberChange::Promote { id: member.id }).await {
-            Changed::Done => tracing::info!(name = member.member.name, "the new member votes"),
+        match handler.change(&MemberChange::Promote { id: member.id }).await {
+            MembershipResponse::Done => tracing::info!(name = member.member.name, "the new member votes"),
             other => tracing::debug!(?other, name = member.member.name, "the new member does not vote yet"),
         }
     }
@@ -122,8 +122,8 @@ impl Upkeep {
     async fn announce(&self, status: &RaftStatus) {
         let Some(leader) = status.leader.and_then(|leader| status.member(leader)) else { return };
         let why = if status.is_leader() {
-            let announced = self.members.desk.announce(status.member_id, &self.mine).await;
-            (announced != Changed::Done).then(|| format!("{announced:?}"))
+            let announced = self.members.handler.announce(status.member_id, &self.mine).await;
+            (announced != MembershipResponse::Done).then(|| format!("{announced:?}"))
         } else {
             let links = self.members.peers.links(leader.id, &leader.member.peer_addr);
             let request = Request::Announce { id: status.member_id, member: self.mine.clone() };

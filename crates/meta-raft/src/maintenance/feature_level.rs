@@ -18,8 +18,8 @@ const REUSES_SEGMENTS: u32 = 4;
 /// Before a disk that refused is tried again.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// See the module.
-pub(crate) struct LevelMark {
+/// The task that writes the cluster's feature level to the identity file.
+pub(crate) struct FeatureLevelMarker {
     pub(crate) identity: Identity,
     pub(crate) dir: PathBuf,
     pub(crate) disk: Arc<dyn Disk>,
@@ -30,7 +30,7 @@ pub(crate) struct LevelMark {
     pub(crate) writing: Arc<Mutex<()>>,
 }
 
-impl LevelMark {
+impl FeatureLevelMarker {
     /// Runs until the highest level that there can be is noted, or the replica stops.
     pub(crate) async fn run(self) {
         let mut applied = self.state.applied();

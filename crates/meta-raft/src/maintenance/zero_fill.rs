@@ -24,13 +24,13 @@ const STEP: Duration = Duration::from_millis(1);
 /// Between two looks whether there is a new file.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// See the module.
-pub(crate) struct Prewriter {
+/// The task that zero-fills the current log segment ahead of the writer.
+pub(crate) struct ZeroFiller {
     pub(crate) log: LogStore,
     pub(crate) times: Arc<FlushTimes>,
 }
 
-impl Prewriter {
+impl ZeroFiller {
     /// Runs until the replica stops.
     pub(crate) async fn run(self) {
         let (mut syncs, mut busy) = (0, BUSY);

@@ -10,7 +10,7 @@ use meta_types::limits::FEATURE_LEVEL;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
 
-use super::forwarder::ChangeCourier;
+use super::forwarder::ChangeForwarder;
 use crate::seams::net::Net;
 use crate::transport::frame::{self, Outgoing};
 use crate::transport::link::{self, Stream, ask};
@@ -22,9 +22,9 @@ const ADMIT: Duration = Duration::from_secs(5);
 /// How long an answer may take: that and the way.
 const ANSWER: Duration = Duration::from_secs(6);
 
-/// The question.
+/// A request from a joining replica, or a feature level query.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Question {
+pub(crate) enum AdmissionRequest {
     /// An empty directory asks for its place.
     Admit {
         /// The id it has minted.
@@ -38,9 +38,9 @@ pub(crate) enum Question {
     Level,
 }
 
-/// The answer.
+/// The response to an [`AdmissionRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Answer {
+pub(crate) enum AdmissionResponse {
     /// To an empty directory: its id, and the cluster's.
     Member {
         /// Its id from now on.
@@ -62,9 +62,9 @@ pub(crate) async fn question(
     hello: Hello,
     addr: &str,
     connect: Duration,
-    question: &Question,
-) -> io::Result<Answer> {
-    let hello = Hello { protocol: PROTOCOL_OF_QUESTIONS, purpose: Purpose::Forming, ..hello };
+    question: &AdmissionRequest,
+) -> io::Result<AdmissionResponse> {
+    let hello = Hello { protocol: PROTOCOL_OF_QUESTIONS, purpose: Purpose::Discovery, ..hello };
     let mut stream = link::open(net, &hello, addr, connect).await?;
     let answered = tokio::time::timeout(ANSWER, ask(&mut stream, question)).await;
     answered.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??.head()
@@ -72,45 +72,51 @@ pub(crate) async fn question(
 
 /// The feature level a member knows; 1 if it does not understand the question.
 pub(crate) async fn level_of(net: &dyn Net, hello: Hello, addr: &str, connect: Duration) -> io::Result<u32> {
-    match question(net, hello, addr, connect, &Question::Level).await {
-        Ok(Answer::Level(level)) => Ok(level),
+    match question(net, hello, addr, connect, &AdmissionRequest::Level).await {
+        Ok(AdmissionResponse::Level(level)) => Ok(level),
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(1),
         Err(error) => Err(error),
         Ok(other) => Err(io::Error::new(io::ErrorKind::InvalidData, format!("{other:?}"))),
     }
 }
 
-/// Answers a peer. `courier` is there once this replica is a member and runs.
+/// Answers a peer. `forwarder` is there once this replica is a member and runs.
 pub(crate) async fn answer(
     stream: &mut Stream,
     cluster_id: u64,
-    courier: Option<&ChangeCourier>,
+    forwarder: Option<&ChangeForwarder>,
 ) -> io::Result<()> {
     let Some(frame) = frame::read(stream).await? else { return Ok(()) };
-    let answer = match frame.head::<Question>()? {
-        Question::Level => Answer::Level(FEATURE_LEVEL),
-        Question::Admit { nonce, says, level } => match courier {
-            None => Answer::Wait("it is starting".into()),
-            Some(courier) => admit(courier, cluster_id, nonce, &says, level).await,
+    let answer = match frame.head::<AdmissionRequest>()? {
+        AdmissionRequest::Level => AdmissionResponse::Level(FEATURE_LEVEL),
+        AdmissionRequest::Admit { nonce, says, level } => match forwarder {
+            None => AdmissionResponse::Wait("it is starting".into()),
+            Some(forwarder) => admit(forwarder, cluster_id, nonce, &says, level).await,
         },
     };
     frame::write(stream, &Outgoing::new(&answer, vec![])?).await?;
     stream.flush().await
 }
 
-async fn admit(courier: &ChangeCourier, cluster_id: u64, nonce: u64, says: &MemberV1, level: u32) -> Answer {
-    let needed = courier.desk.state.feature_level();
+async fn admit(
+    forwarder: &ChangeForwarder,
+    cluster_id: u64,
+    nonce: u64,
+    says: &MemberV1,
+    level: u32,
+) -> AdmissionResponse {
+    let needed = forwarder.handler.state.feature_level();
     if level < needed {
-        return Answer::Refused(format!(
+        return AdmissionResponse::Refused(format!(
             "the cluster has feature level {needed} and this version of metastored knows {level}: use a newer one"
         ));
     }
-    match courier.admit(nonce, says, ADMIT).await {
-        Admission::Member(id) => Answer::Member { id, cluster_id },
-        Admission::NoPlace => Answer::Wait(format!(
+    match forwarder.admit(nonce, says, ADMIT).await {
+        Admission::Member(id) => AdmissionResponse::Member { id, cluster_id },
+        Admission::NoPlace => AdmissionResponse::Wait(format!(
             "it has a cluster; waiting to be added to it: metactl member add {} --peer {}",
             says.name, says.peer_addr
         )),
-        Admission::Refused(why) => Answer::Refused(why),
+        Admission::Refused(why) => AdmissionResponse::Refused(why),
     }
 }

@@ -7,10 +7,12 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use super::handler::MemberDesk;
+use super::handler::MembershipHandler;
 use crate::transport::link::LinkError;
-use crate::transport::message::{Admission, Asked, Changed, NotLeader, Reply, Request};
-use crate::transport::peers::{Peers, Place};
+use crate::transport::message::{
+    Admission, MembershipRequest, MembershipResponse, NotLeader, Reply, Request,
+};
+use crate::transport::peers::{Peers, Route};
 use crate::types::member::{ChangeError, ChangeRefusal, MemberChange};
 use crate::types::member_record::MemberV1;
 use crate::types::status::RaftStatus;
@@ -18,75 +20,81 @@ use crate::types::status::RaftStatus;
 /// Pause before the next leader is asked.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 
-/// See the module.
+/// Sends membership requests to the current leader.
 #[derive(Clone)]
-pub(crate) struct ChangeCourier {
-    pub(crate) desk: MemberDesk,
+pub(crate) struct ChangeForwarder {
+    pub(crate) handler: MembershipHandler,
     pub(crate) peers: Arc<Peers>,
     pub(crate) status: watch::Receiver<RaftStatus>,
 }
 
-/// What a leader answered in time.
-enum Carried {
+/// The outcome of a request, after all retries.
+enum ChangeOutcome {
     /// It is done; for an empty directory, with its answer.
     Done(Option<Admission>),
     /// It was refused. Perhaps only because an attempt before had been made.
-    Refused(ChangeRefusal, Doubt),
+    Refused(ChangeRefusal, MaybeApplied),
     /// Nobody took it, as far as is known.
-    Nobody(Doubt),
+    NoResponse(MaybeApplied),
 }
 
 /// Whether an attempt before may have been carried out.
-type Doubt = bool;
+type MaybeApplied = bool;
 
-impl ChangeCourier {
+impl ChangeForwarder {
     /// Makes a change.
     pub(crate) async fn change(&self, change: &MemberChange, timeout: Duration) -> Result<(), ChangeError> {
-        match self.carry(&Asked::Change(change.clone()), timeout).await {
-            Carried::Done(_) => Ok(()),
-            Carried::Refused(refusal, true) if was_made(change, &refusal) => Ok(()),
-            Carried::Refused(refusal, _) => Err(refusal.into()),
-            Carried::Nobody(true) => Err(ChangeError::Unknown),
-            Carried::Nobody(false) => Err(ChangeError::NoLeader),
+        match self.forward(&MembershipRequest::Change(change.clone()), timeout).await {
+            ChangeOutcome::Done(_) => Ok(()),
+            ChangeOutcome::Refused(refusal, true) if was_made(change, &refusal) => Ok(()),
+            ChangeOutcome::Refused(refusal, _) => Err(refusal.into()),
+            ChangeOutcome::NoResponse(true) => Err(ChangeError::Unknown),
+            ChangeOutcome::NoResponse(false) => Err(ChangeError::NoLeader),
         }
     }
 
     /// Asks the leader for an empty directory's place.
     pub(crate) async fn admit(&self, nonce: u64, says: &MemberV1, timeout: Duration) -> Admission {
-        match self.carry(&Asked::Place { nonce, says: says.clone() }, timeout).await {
-            Carried::Done(Some(admission)) => admission,
-            Carried::Done(None) | Carried::Refused(..) | Carried::Nobody(_) => Admission::NoPlace,
+        match self.forward(&MembershipRequest::Place { nonce, says: says.clone() }, timeout).await {
+            ChangeOutcome::Done(Some(admission)) => admission,
+            ChangeOutcome::Done(None) | ChangeOutcome::Refused(..) | ChangeOutcome::NoResponse(_) => {
+                Admission::NoPlace
+            }
         }
     }
 
-    async fn carry(&self, asked: &Asked, timeout: Duration) -> Carried {
+    async fn forward(&self, asked: &MembershipRequest, timeout: Duration) -> ChangeOutcome {
         let deadline = Instant::now() + timeout;
-        let mut doubt = false;
+        let mut maybe_applied = false;
         loop {
             match timeout_at(deadline, self.ask_leader(asked, timeout)).await {
-                Ok(Changed::Done) => return Carried::Done(None),
-                Ok(Changed::Place(admission)) => return Carried::Done(Some(admission)),
-                Ok(Changed::Refused(refusal)) => return Carried::Refused(refusal, doubt),
-                Ok(Changed::NotLeader(_)) => {}
-                Ok(Changed::Doubtful) => doubt = true,
-                Err(_) => return Carried::Nobody(true),
+                Ok(MembershipResponse::Done) => return ChangeOutcome::Done(None),
+                Ok(MembershipResponse::Place(admission)) => return ChangeOutcome::Done(Some(admission)),
+                Ok(MembershipResponse::Refused(refusal)) => {
+                    return ChangeOutcome::Refused(refusal, maybe_applied);
+                }
+                Ok(MembershipResponse::NotLeader(_)) => {}
+                Ok(MembershipResponse::Doubtful) => maybe_applied = true,
+                Err(_) => return ChangeOutcome::NoResponse(true),
             }
             if timeout_at(deadline, tokio::time::sleep(RETRY_AFTER)).await.is_err() {
-                return Carried::Nobody(doubt);
+                return ChangeOutcome::NoResponse(maybe_applied);
             }
         }
     }
 
-    async fn ask_leader(&self, asked: &Asked, timeout: Duration) -> Changed {
+    async fn ask_leader(&self, asked: &MembershipRequest, timeout: Duration) -> MembershipResponse {
         let status = self.status.borrow().clone();
-        match self.peers.place(status.leader, &status) {
-            None => Changed::NotLeader(NotLeader { leader: None }),
-            Some(Place::Here) => self.desk.answer(asked).await,
-            Some(Place::There(links)) => {
+        match self.peers.route(status.leader, &status) {
+            None => MembershipResponse::NotLeader(NotLeader { leader: None }),
+            Some(Route::Local) => self.handler.answer(asked).await,
+            Some(Route::Remote(links)) => {
                 match links.control.call(Request::Members(asked.clone()), vec![], timeout).await {
                     Ok(Reply::Members(changed)) => changed,
-                    Err(LinkError::Unreachable { .. }) => Changed::NotLeader(NotLeader { leader: None }),
-                    Ok(_) | Err(LinkError::NoAnswer(_)) => Changed::Doubtful,
+                    Err(LinkError::Unreachable { .. }) => {
+                        MembershipResponse::NotLeader(NotLeader { leader: None })
+                    }
+                    Ok(_) | Err(LinkError::NoAnswer(_)) => MembershipResponse::Doubtful,
                 }
             }
         }

@@ -11,11 +11,11 @@ use openraft::raft::Precondition;
 use openraft::type_config::TypeConfigExt;
 use openraft::{ChangeMembers, RaftMetrics};
 
-use super::plan::{self, Claim, Standing, Step};
+use super::plan::{self, Claim, ReplicationStatus, Step};
 use crate::adapter::Raft;
 use crate::leader::handler::successor;
 use crate::state::State;
-use crate::transport::message::{Admission, Asked, Changed, NotLeader};
+use crate::transport::message::{Admission, MembershipRequest, MembershipResponse, NotLeader};
 use crate::types::member::{ChangeRefusal, MemberChange};
 use crate::types::member_record::MemberV1;
 use crate::types::{EntryPayload, LogId, Membership, TypeConfig};
@@ -25,44 +25,44 @@ const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// How long a change is planned again before whoever asked is told to come back.
 const ATTEMPTS: Duration = Duration::from_secs(5);
 
-/// The leader's desk for changes of the membership.
+/// Plans and appends membership changes on the leader.
 #[derive(Clone)]
-pub(crate) struct MemberDesk {
+pub(crate) struct MembershipHandler {
     pub(crate) raft: Raft,
     pub(crate) state: Arc<State>,
     /// A member that did not answer for so long counts as away.
-    pub(crate) patience: Duration,
-    /// See [`Standing::max_learners`].
+    pub(crate) unreachable_after: Duration,
+    /// See [`ReplicationStatus::max_learners`].
     pub(crate) max_learners: usize,
 }
 
-impl MemberDesk {
+impl MembershipHandler {
     /// Does what is asked.
-    pub(crate) async fn answer(&self, asked: &Asked) -> Changed {
+    pub(crate) async fn answer(&self, asked: &MembershipRequest) -> MembershipResponse {
         match asked {
-            Asked::Change(change) => self.change(change).await,
-            Asked::Place { nonce, says } => self.admit(*nonce, says).await,
+            MembershipRequest::Change(change) => self.change(change).await,
+            MembershipRequest::Place { nonce, says } => self.admit(*nonce, says).await,
         }
     }
 
     /// Makes a change.
-    pub(crate) async fn change(&self, change: &MemberChange) -> Changed {
+    pub(crate) async fn change(&self, change: &MemberChange) -> MembershipResponse {
         match self.state.feature_level() {
             // The cluster is being formed.
             0 => return self.later().await,
-            level if level < FEATURE_LEVEL => return Changed::Refused(ChangeRefusal::OldMember),
+            level if level < FEATURE_LEVEL => return MembershipResponse::Refused(ChangeRefusal::OldMember),
             _ => {}
         }
-        self.until_done(|now, standing| plan::step(now, change, standing)).await
+        self.until_done(|now, replication| plan::step(now, change, replication)).await
     }
 
     /// Notes a member's name and addresses.
-    pub(crate) async fn announce(&self, id: u64, says: &MemberV1) -> Changed {
+    pub(crate) async fn announce(&self, id: u64, says: &MemberV1) -> MembershipResponse {
         self.until_done(|now, _| plan::announce(now, id, says)).await
     }
 
     /// Gives an empty directory its place, if there is one.
-    async fn admit(&self, nonce: u64, says: &MemberV1) -> Changed {
+    async fn admit(&self, nonce: u64, says: &MemberV1) -> MembershipResponse {
         let mut admission = Admission::NoPlace;
         let changed = self
             .until_done(|now, _| {
@@ -76,31 +76,31 @@ impl MemberDesk {
                 Ok(step)
             })
             .await;
-        if changed == Changed::Done { Changed::Place(admission) } else { changed }
+        if changed == MembershipResponse::Done { MembershipResponse::Place(admission) } else { changed }
     }
 
     async fn until_done(
         &self,
-        mut plan: impl FnMut(&Membership, &Standing) -> Result<Step, ChangeRefusal>,
-    ) -> Changed {
+        mut plan: impl FnMut(&Membership, &ReplicationStatus) -> Result<Step, ChangeRefusal>,
+    ) -> MembershipResponse {
         let started = tokio::time::Instant::now();
         while started.elapsed() < ATTEMPTS {
             let metrics = self.raft.metrics().borrow_watched().clone();
             if !metrics.state.is_leader() {
-                return Changed::NotLeader(NotLeader { leader: metrics.current_leader });
+                return MembershipResponse::NotLeader(NotLeader { leader: metrics.current_leader });
             }
             let now = metrics.membership_config.membership();
             let planned_on = Precondition::LastMembershipLogId {
                 last_membership_log_id: *metrics.membership_config.log_id(),
             };
-            let written = match plan(now, &self.standing(&metrics)) {
+            let written = match plan(now, &self.replication(&metrics)) {
                 // A new leader has yet to hear from the others.
-                Err(ChangeRefusal::LosesMajority) if started.elapsed() < self.patience => {
+                Err(ChangeRefusal::LosesMajority) if started.elapsed() < self.unreachable_after => {
                     tokio::time::sleep(RETRY_AFTER).await;
                     continue;
                 }
-                Err(refusal) => return Changed::Refused(refusal),
-                Ok(Step::Nothing) => return Changed::Done,
+                Err(refusal) => return MembershipResponse::Refused(refusal),
+                Ok(Step::Nothing) => return MembershipResponse::Done,
                 Ok(Step::HandOver) => return self.hand_over().await,
                 Ok(Step::Members(next)) => {
                     self.raft.append_membership(next, EntryPayload::Blank, [planned_on]).await
@@ -111,19 +111,19 @@ impl MemberDesk {
                 }
             };
             match written {
-                Ok(_) => return Changed::Done,
-                Err(RaftError::Fatal(_)) => return Changed::Doubtful,
+                Ok(_) => return MembershipResponse::Done,
+                Err(RaftError::Fatal(_)) => return MembershipResponse::Doubtful,
                 Err(RaftError::APIError(error)) => match outcome(error) {
                     Some(changed) => return changed,
                     None => tokio::time::sleep(RETRY_AFTER).await,
                 },
             }
         }
-        Changed::NotLeader(NotLeader { leader: None })
+        MembershipResponse::NotLeader(NotLeader { leader: None })
     }
 
     /// The leader is to go: another one has to take over and be asked.
-    async fn hand_over(&self) -> Changed {
+    async fn hand_over(&self) -> MembershipResponse {
         if let Some(to) = successor(&self.raft) {
             // Refused only by a replica that has stopped.
             let _ = self.raft.trigger().transfer_leader(to).await;
@@ -132,19 +132,20 @@ impl MemberDesk {
     }
 
     /// Nothing was changed, and in a moment somebody may be able to.
-    async fn later(&self) -> Changed {
+    async fn later(&self) -> MembershipResponse {
         tokio::time::sleep(RETRY_AFTER).await;
-        Changed::NotLeader(NotLeader { leader: None })
+        MembershipResponse::NotLeader(NotLeader { leader: None })
     }
 
-    pub(crate) fn standing(&self, metrics: &RaftMetrics<TypeConfig>) -> Standing {
+    pub(crate) fn replication(&self, metrics: &RaftMetrics<TypeConfig>) -> ReplicationStatus {
         let now = TypeConfig::now();
         let index = |matched: &Option<LogId>| matched.as_ref().map_or(0, |id| id.index);
         let matched = metrics.replication.iter().flatten().map(|(id, matched)| (*id, index(matched)));
         let heard = metrics.heartbeat.iter().flatten();
-        let lately =
-            heard.filter(|(_, at)| at.is_some_and(|at| now.saturating_duration_since(*at) < self.patience));
-        Standing {
+        let lately = heard.filter(|(_, at)| {
+            at.is_some_and(|at| now.saturating_duration_since(*at) < self.unreachable_after)
+        });
+        ReplicationStatus {
             me: metrics.id,
             last_log: metrics.last_log_index.unwrap_or(0),
             matched: matched.collect(),
@@ -155,12 +156,12 @@ impl MemberDesk {
 }
 
 /// What a refusal of openraft means for a change. None: it is to be planned again.
-fn outcome(error: ClientWriteError<TypeConfig>) -> Option<Changed> {
+fn outcome(error: ClientWriteError<TypeConfig>) -> Option<MembershipResponse> {
     match error {
         ClientWriteError::ForwardToLeader(forward) => {
-            Some(Changed::NotLeader(NotLeader { leader: forward.leader_id }))
+            Some(MembershipResponse::NotLeader(NotLeader { leader: forward.leader_id }))
         }
-        ClientWriteError::LogEntryDiscarded(_) => Some(Changed::Doubtful),
+        ClientWriteError::LogEntryDiscarded(_) => Some(MembershipResponse::Doubtful),
         // Another change is on its way, or came in between.
         ClientWriteError::PreconditionFailed(_) => None,
         ClientWriteError::ChangeMembershipError(error) => {

@@ -14,7 +14,7 @@ const IN_SYNC_ENTRIES: u64 = 1024;
 
 /// What the leader knows of the members now.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Standing {
+pub(crate) struct ReplicationStatus {
     /// The leader.
     pub(crate) me: u64,
     /// The last entry of its log.
@@ -27,7 +27,7 @@ pub(crate) struct Standing {
     pub(crate) max_learners: usize,
 }
 
-impl Standing {
+impl ReplicationStatus {
     /// True if the member would not hold up the others as a voter.
     pub(crate) fn keeps_up(&self, id: u64) -> bool {
         let behind = |matched: &u64| self.last_log.saturating_sub(*matched) <= IN_SYNC_ENTRIES;
@@ -56,11 +56,11 @@ pub(crate) enum Step {
 pub(crate) fn step(
     now: &Membership,
     change: &MemberChange,
-    standing: &Standing,
+    replication: &ReplicationStatus,
 ) -> Result<Step, ChangeRefusal> {
     match change {
-        MemberChange::Add { id, peer_addr, learner } => add(now, *id, peer_addr, *learner, standing),
-        MemberChange::Remove { id } => remove(now, *id, standing),
+        MemberChange::Add { id, peer_addr, learner } => add(now, *id, peer_addr, *learner, replication),
+        MemberChange::Remove { id } => remove(now, *id, replication),
         MemberChange::Update { id, peer_addr } => {
             let member = now.get_node(id).ok_or(ChangeRefusal::NotFound)?;
             if at(now, peer_addr).is_some_and(|(other, _)| other != *id) {
@@ -68,7 +68,7 @@ pub(crate) fn step(
             }
             Ok(details(*id, member, Member { peer_addr: peer_addr.clone(), ..member.clone() }))
         }
-        MemberChange::Promote { id } => promote(now, *id, standing),
+        MemberChange::Promote { id } => promote(now, *id, replication),
     }
 }
 
@@ -88,7 +88,7 @@ fn add(
     id: u64,
     peer_addr: &str,
     stays_learner: bool,
-    standing: &Standing,
+    replication: &ReplicationStatus,
 ) -> Result<Step, ChangeRefusal> {
     if now.get_node(&id).is_some() {
         return Ok(Step::Nothing);
@@ -98,7 +98,7 @@ fn add(
     }
     let voters = voters(now);
     let waiting = now.nodes().filter(|(id, member)| member.stays_learner && !voters.contains(id));
-    if stays_learner && waiting.count() >= standing.max_learners {
+    if stays_learner && waiting.count() >= replication.max_learners {
         return Err(ChangeRefusal::TooManyLearners);
     }
     let mut nodes = nodes(now);
@@ -109,15 +109,15 @@ fn add(
     members(voters, nodes)
 }
 
-fn remove(now: &Membership, id: u64, standing: &Standing) -> Result<Step, ChangeRefusal> {
+fn remove(now: &Membership, id: u64, replication: &ReplicationStatus) -> Result<Step, ChangeRefusal> {
     if now.get_node(&id).is_none() {
         return Err(ChangeRefusal::NotFound);
     }
     let mut voters = voters(now);
-    if voters.remove(&id) && !standing.is_majority(&voters) {
+    if voters.remove(&id) && !replication.is_majority(&voters) {
         return Err(ChangeRefusal::LosesMajority);
     }
-    if id == standing.me {
+    if id == replication.me {
         return Ok(Step::HandOver);
     }
     let mut nodes = nodes(now);
@@ -125,7 +125,7 @@ fn remove(now: &Membership, id: u64, standing: &Standing) -> Result<Step, Change
     members(voters, nodes)
 }
 
-fn promote(now: &Membership, id: u64, standing: &Standing) -> Result<Step, ChangeRefusal> {
+fn promote(now: &Membership, id: u64, replication: &ReplicationStatus) -> Result<Step, ChangeRefusal> {
     if now.get_node(&id).is_none() {
         return Err(ChangeRefusal::NotFound);
     }
@@ -133,10 +133,10 @@ fn promote(now: &Membership, id: u64, standing: &Standing) -> Result<Step, Chang
     if !voters.insert(id) {
         return Err(ChangeRefusal::NotLearner);
     }
-    if !standing.keeps_up(id) {
+    if !replication.keeps_up(id) {
         return Err(ChangeRefusal::NotInSync);
     }
-    if !standing.is_majority(&voters) {
+    if !replication.is_majority(&voters) {
         return Err(ChangeRefusal::LosesMajority);
     }
     members(voters, nodes(now))

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use crate::checkpoint::store::Checkpoints;
 use crate::propose::proposer::Proposer;
 use crate::state::State;
-use crate::state::hashes::Noted;
+use crate::state::hashes::StateHash;
 use crate::transport::message::{Reply, Request};
 use crate::transport::peers::Peers;
 use crate::types::status::RaftStatus;
@@ -47,10 +47,11 @@ enum Verdict {
 
 /// Compares at the newest entry that most of the `voters` have noted. `mine` and `others` are notes; a replica that does
 /// not vote compares itself, too, but has no say.
-fn compare(mine: &[Noted], others: &[Vec<Noted>], voters: usize, i_vote: bool) -> Verdict {
+fn compare(mine: &[StateHash], others: &[Vec<StateHash>], voters: usize, i_vote: bool) -> Verdict {
     let majority = voters / 2 + 1;
     for (index, hash) in mine.iter().rev() {
-        let at = |notes: &Vec<Noted>| notes.iter().find(|(other, _)| other == index).map(|(_, hash)| *hash);
+        let at =
+            |notes: &Vec<StateHash>| notes.iter().find(|(other, _)| other == index).map(|(_, hash)| *hash);
         let mut votes: BTreeMap<u64, usize> = BTreeMap::new();
         others.iter().filter_map(at).chain(i_vote.then_some(*hash)).for_each(|hash| {
             *votes.entry(hash).or_default() += 1;
@@ -68,7 +69,7 @@ fn compare(mine: &[Noted], others: &[Vec<Noted>], voters: usize, i_vote: bool) -
 }
 
 /// Compares this replica with the others, see the module.
-pub(crate) struct IntegrityWatch {
+pub(crate) struct IntegrityMonitor {
     pub(crate) state: Arc<State>,
     pub(crate) checkpoints: Arc<Checkpoints>,
     pub(crate) proposer: Arc<Proposer>,
@@ -76,7 +77,7 @@ pub(crate) struct IntegrityWatch {
     pub(crate) status: watch::Receiver<RaftStatus>,
 }
 
-impl IntegrityWatch {
+impl IntegrityMonitor {
     /// Runs until the replica stops, or has to.
     pub(crate) async fn run(self) {
         loop {
@@ -95,7 +96,7 @@ impl IntegrityWatch {
                     if let Err(error) = self.checkpoints.distrust().await {
                         tracing::error!(%error, "checkpoints of a state that is wrong stay on disk");
                     }
-                    self.state.condemn(why);
+                    self.state.mark_failed(why);
                     return;
                 }
             }
@@ -142,7 +143,7 @@ mod tests {
     #[test]
     fn most_voters_decide_and_a_tie_is_nobodys() {
         let (a, b, c) = (vec![(64, 1), (128, 2)], vec![(64, 1), (128, 9)], vec![(64, 1), (128, 7)]);
-        let verdict = |mine: &Vec<Noted>, others: &[&Vec<Noted>], voters| {
+        let verdict = |mine: &Vec<StateHash>, others: &[&Vec<StateHash>], voters| {
             compare(mine, &others.iter().map(|notes| (*notes).clone()).collect::<Vec<_>>(), voters, true)
         };
         assert_eq!(verdict(&a, &[&a, &b], 3), Verdict::Sound);

@@ -32,8 +32,8 @@ const TURN: Duration = Duration::from_millis(40);
 /// How often each voter tries before it leaves the matter to the election timeout.
 const ROUNDS: usize = 3;
 
-/// See the module.
-pub(crate) struct DeathWatch {
+/// The task that starts an election when the leader's process has exited.
+pub(crate) struct LeaderFailureMonitor {
     pub(crate) raft: Raft,
     pub(crate) peers: Arc<Peers>,
     pub(crate) status: watch::Receiver<RaftStatus>,
@@ -41,7 +41,7 @@ pub(crate) struct DeathWatch {
     pub(crate) left: Arc<Notify>,
 }
 
-impl DeathWatch {
+impl LeaderFailureMonitor {
     /// Runs until the replica stops.
     pub(crate) async fn run(self) {
         loop {

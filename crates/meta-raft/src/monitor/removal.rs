@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::bootstrap::discovery::{Answer, Candidate, Forming, question};
+use crate::bootstrap::discovery::{Candidate, Discovery, DiscoveryResponse, question};
 use crate::config::{InitialMember, RaftOptions, Seams};
 use crate::error::StartError;
 use crate::leader::read_index::ReadQueue;
@@ -21,8 +21,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// A read that takes longer is a reason to ask.
 const CONFIRM: Duration = Duration::from_secs(2);
 
-/// See the module.
-pub(crate) struct RemovalWatch {
+/// The task that stops this replica once it has been removed from the cluster.
+pub(crate) struct RemovalMonitor {
     pub(crate) me: Candidate,
     pub(crate) options: RaftOptions,
     pub(crate) seams: Seams,
@@ -31,7 +31,7 @@ pub(crate) struct RemovalWatch {
     pub(crate) status: watch::Receiver<RaftStatus>,
 }
 
-impl RemovalWatch {
+impl RemovalMonitor {
     /// Runs until the replica stops, or was removed.
     pub(crate) async fn run(self) {
         loop {
@@ -45,8 +45,10 @@ impl RemovalWatch {
             let others: Vec<InitialMember> = others
                 .map(|other| InitialMember { name: other.member.name, peer_addr: other.member.peer_addr })
                 .collect();
-            if let Standing::Removed = ask_who_i_am(&self.options, &self.seams, &self.me, &others).await {
-                return self.state.condemn(removed(&self.options));
+            if let MembershipStatus::Removed =
+                query_membership(&self.options, &self.seams, &self.me, &others).await
+            {
+                return self.state.mark_failed(removed(&self.options));
             }
         }
     }
@@ -54,7 +56,7 @@ impl RemovalWatch {
 
 /// What most peers know of a replica that belongs to a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Standing {
+enum MembershipStatus {
     /// It may well be a member: who cannot be asked soon is not waited for.
     Member,
     /// This peer knows its name under another id.
@@ -64,25 +66,33 @@ enum Standing {
 }
 
 /// Asks peers who this replica is. Replicas of another cluster refuse each other's connections anyway.
-async fn ask_who_i_am(
+async fn query_membership(
     options: &RaftOptions,
     seams: &Seams,
     me: &Candidate,
     peers: &[InitialMember],
-) -> Standing {
+) -> MembershipStatus {
     let questions = peers.iter().map(|peer| async move {
         (peer, tokio::time::timeout(SOON, question(options, seams, me, peer)).await)
     });
     let mut unknown = 0;
     for (peer, answer) in futures_util::future::join_all(questions).await {
         match answer {
-            Ok(Ok(Answer::OtherId)) => return Standing::OtherId(peer.name.clone()),
-            Ok(Ok(Answer::Unknown)) => unknown += 1,
-            Ok(Ok(Answer::Member { .. } | Answer::Empty(_) | Answer::Starting) | Err(_)) | Err(_) => {}
+            Ok(Ok(DiscoveryResponse::OtherId)) => return MembershipStatus::OtherId(peer.name.clone()),
+            Ok(Ok(DiscoveryResponse::Unknown)) => unknown += 1,
+            Ok(
+                Ok(
+                    DiscoveryResponse::Member { .. }
+                    | DiscoveryResponse::Empty(_)
+                    | DiscoveryResponse::Starting,
+                )
+                | Err(_),
+            )
+            | Err(_) => {}
         }
     }
     // One that lags may not know a new member yet; most of them do.
-    if unknown * 2 > peers.len() { Standing::Removed } else { Standing::Member }
+    if unknown * 2 > peers.len() { MembershipStatus::Removed } else { MembershipStatus::Member }
 }
 
 /// Asks the peers of `cluster.initial` once whether they know this replica, which belongs to a cluster. If not, its
@@ -90,15 +100,15 @@ async fn ask_who_i_am(
 pub(crate) async fn check_directory(
     options: &RaftOptions,
     seams: &Seams,
-    forming: &Forming,
+    discovery: &Discovery,
     cluster_id: u64,
 ) -> Result<(), StartError> {
-    let me = &forming.me;
+    let me = &discovery.me;
     let peers: Vec<_> = options.initial.iter().filter(|peer| peer.name != me.member.name).cloned().collect();
-    match ask_who_i_am(options, seams, me, &peers).await {
-        Standing::Member => Ok(()),
-        Standing::Removed => Err(StartError::Refused(removed(options))),
-        Standing::OtherId(peer) => Err(StartError::Refused(format!(
+    match query_membership(options, seams, me, &peers).await {
+        MembershipStatus::Member => Ok(()),
+        MembershipStatus::Removed => Err(StartError::Refused(removed(options))),
+        MembershipStatus::OtherId(peer) => Err(StartError::Refused(format!(
             "{} is the data directory of member {:x} of the cluster {cluster_id:x}, but {peer} knows {} under another \
              id: the directory belongs to another cluster, or to a member that was removed. Set data-dir to the one \
              of this replica, or cluster.initial to the replicas of its cluster",

@@ -13,8 +13,8 @@ use crate::adapter::log_store::FlushTimes;
 use crate::leader::handler::successor;
 use crate::types::status::RaftStatus;
 
-/// See the module.
-pub(crate) struct FlushWatch {
+/// The task that transfers leadership when a log sync stalls.
+pub(crate) struct SlowDiskMonitor {
     pub(crate) times: Arc<FlushTimes>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) raft: Raft,
@@ -23,7 +23,7 @@ pub(crate) struct FlushWatch {
     pub(crate) limit: Duration,
 }
 
-impl FlushWatch {
+impl SlowDiskMonitor {
     /// Runs until the replica stops.
     pub(crate) async fn run(mut self) {
         while self.status.wait_for(RaftStatus::is_leader).await.is_ok() {

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::adapter::Raft;
-use crate::bootstrap::discovery::Forming;
+use crate::bootstrap::discovery::Discovery;
 use crate::leader::read_index::ReadQueue;
 use crate::propose::proposer::Proposer;
 use crate::state::State;
@@ -57,25 +57,25 @@ async fn changed(
     true
 }
 
-/// See the module.
-pub(crate) struct StatusTask {
+/// The task that turns openraft's metrics into a [`RaftStatus`].
+pub(crate) struct StatusPublisher {
     pub(crate) cluster_id: u64,
     pub(crate) raft: Raft,
-    pub(crate) forming: Arc<Forming>,
+    pub(crate) discovery: Arc<Discovery>,
     pub(crate) state: Arc<State>,
     pub(crate) reads: Arc<ReadQueue>,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) to: watch::Sender<RaftStatus>,
 }
 
-impl StatusTask {
+impl StatusPublisher {
     /// Runs until the replica stops.
     pub(crate) async fn run(self) {
         let _closing = Closing(self.to.clone());
         let (mut metrics, mut leadership) = (self.raft.metrics(), self.raft.server_metrics());
         let mut serving = false;
         let mut confirmed = std::pin::pin!(self.confirm());
-        let mut condemned = std::pin::pin!(self.state.condemned());
+        let mut failure = std::pin::pin!(self.state.failure());
         let mut verdict = None;
         loop {
             let mut status = self.status(&metrics.borrow_and_update(), serving);
@@ -89,7 +89,7 @@ impl StatusTask {
             tokio::select! {
                 running = changed(&mut metrics, &mut leadership, told) => if !running { break },
                 () = &mut confirmed, if !serving => serving = true,
-                why = &mut condemned => verdict = Some(why),
+                why = &mut failure => verdict = Some(why),
             }
         }
         self.proposer.close();
@@ -127,7 +127,7 @@ impl StatusTask {
         let changed_members = self.to.borrow().members != status.members;
         if changed_members {
             let members = status.members.iter().map(|m| (m.id, m.member.clone())).collect();
-            self.forming.set_cluster(self.cluster_id, members);
+            self.discovery.set_cluster(self.cluster_id, members);
         }
         if let Some(why) = &status.failed {
             tracing::error!(why, "consensus has stopped; this replica serves nothing any more");

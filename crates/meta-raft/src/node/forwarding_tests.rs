@@ -12,7 +12,7 @@ use meta_types::{Command, Origin, PutRequest};
 
 use crate::seams::workers::Threads;
 use crate::transport::message::{Forwarded, Reply, Request};
-use crate::transport::peers::{Me, Peers};
+use crate::transport::peers::{LocalIdentity, Peers};
 use crate::types::payload;
 use crate::{
     CheckpointKind, CheckpointOptions, InitialMember, Net, NoHook, RaftHandle, RaftOptions, Seams, TcpNet,
@@ -79,7 +79,7 @@ async fn what_no_replica_could_apply_is_not_appended() {
     let (handle, addr) = alone().await;
     let status = handle.status().borrow().clone();
     let as_member = |member_id| {
-        let me = Me { cluster_id: status.cluster_id, cluster_name: "test".into(), member_id };
+        let me = LocalIdentity { cluster_id: status.cluster_id, cluster_name: "test".into(), member_id };
         Peers::new(Arc::new(TcpNet), me, SOON).links(status.member_id, &addr).control.clone()
     };
     let control = as_member(status.member_id);

@@ -17,8 +17,8 @@ use crate::checkpoint::store::Checkpoints;
 use crate::error::{ProposeError, ReadError};
 use crate::leader::handler::successor;
 use crate::leader::read_index::ReadQueue;
-use crate::membership::forwarder::ChangeCourier;
-use crate::monitor::disk_space::{DiskRoom, DiskWatch};
+use crate::membership::forwarder::ChangeForwarder;
+use crate::monitor::disk_space::{DiskSpace, DiskSpaceMonitor};
 use crate::propose::proposer::Proposer;
 use crate::state::State;
 use crate::state::lease_clock::LeaseClock;
@@ -41,8 +41,8 @@ pub(crate) struct Inner {
     pub(crate) flush_times: Arc<FlushTimes>,
     pub(crate) wal: Arc<Wal>,
     pub(crate) checkpoints: Arc<Checkpoints>,
-    pub(crate) members: ChangeCourier,
-    pub(crate) disk: Arc<DiskWatch>,
+    pub(crate) members: ChangeForwarder,
+    pub(crate) disk: Arc<DiskSpaceMonitor>,
     pub(crate) raft: Raft,
     pub(crate) tasks: parking_lot::Mutex<Option<Tasks>>,
 }
@@ -148,9 +148,9 @@ impl RaftHandle {
         self.inner.flush_times.bytes.load(Ordering::Relaxed)
     }
 
-    /// The room on this replica's disk; none if the system does not tell.
-    pub async fn disk_room(&self) -> Option<DiskRoom> {
-        self.inner.disk.look().await
+    /// Free and required space on this replica's disk, or `None` if the system does not report it.
+    pub async fn disk_space(&self) -> Option<DiskSpace> {
+        self.inner.disk.measure().await
     }
 
     /// Asks the leader, if this replica is it, to hand over to a member. Watch the status for the outcome.

@@ -14,24 +14,24 @@ use crate::adapter::Raft;
 use crate::adapter::log_store::{FlushTimes, Flusher};
 use crate::adapter::state_machine::StateMachine;
 use crate::bootstrap::data_dir::DataDir;
-use crate::bootstrap::discovery::{Candidate, Forming};
+use crate::bootstrap::discovery::{Candidate, Discovery};
 use crate::bootstrap::recover::Start;
 use crate::checkpoint::store::Checkpoints;
 use crate::config::{RaftOptions, Seams};
-use crate::leader::forwarder::Courier;
-use crate::leader::handler::LeaderDesk;
+use crate::leader::forwarder::BatchForwarder;
+use crate::leader::handler::LeaderHandler;
 use crate::leader::read_index::{ReadQueue, ReadRounds};
-use crate::maintenance::checkpoints::CheckpointDriver;
-use crate::maintenance::cluster::Upkeep;
-use crate::maintenance::feature_level::LevelMark;
-use crate::membership::forwarder::ChangeCourier;
-use crate::membership::handler::MemberDesk;
-use crate::monitor::disk_space::DiskWatch;
-use crate::monitor::integrity::IntegrityWatch;
-use crate::monitor::leader_failure::DeathWatch;
-use crate::monitor::removal::RemovalWatch;
-use crate::monitor::slow_disk::FlushWatch;
-use crate::monitor::status::StatusTask;
+use crate::maintenance::checkpoints::CheckpointScheduler;
+use crate::maintenance::cluster::ClusterMaintenance;
+use crate::maintenance::feature_level::FeatureLevelMarker;
+use crate::membership::forwarder::ChangeForwarder;
+use crate::membership::handler::MembershipHandler;
+use crate::monitor::disk_space::DiskSpaceMonitor;
+use crate::monitor::integrity::IntegrityMonitor;
+use crate::monitor::leader_failure::LeaderFailureMonitor;
+use crate::monitor::removal::RemovalMonitor;
+use crate::monitor::slow_disk::SlowDiskMonitor;
+use crate::monitor::status::StatusPublisher;
 use crate::propose::proposer::Proposer;
 use crate::state::State;
 use crate::state::hook::ApplyHook;
@@ -85,7 +85,7 @@ pub(crate) struct Launch {
     pub(crate) options: RaftOptions,
     pub(crate) seams: Seams,
     pub(crate) disk: DataDir,
-    pub(crate) forming: Arc<Forming>,
+    pub(crate) discovery: Arc<Discovery>,
     pub(crate) server: Arc<PeerServer>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) parts: Parts,
@@ -100,7 +100,7 @@ impl Launch {
         flusher: Flusher,
         grown: Arc<Notify>,
     ) -> RaftHandle {
-        let desk = LeaderDesk {
+        let handler = LeaderHandler {
             raft: raft.clone(),
             lease_clock: self.parts.lease_clock.clone(),
             read_timeout: self.options.timing.append_floor,
@@ -109,29 +109,29 @@ impl Launch {
         let member_id = self.disk.identity.member_id;
         let (to, status) = watch::channel(RaftStatus { member_id, cluster_id, ..RaftStatus::default() });
         let members = self.members(&raft, &status);
-        let room = Arc::new(self.disk_watch());
+        let disk_space = Arc::new(self.disk_space_monitor());
         let leader_left = Arc::new(Notify::new());
         *self.server.running.write() = Some(Arc::new(Running {
             cluster_id,
             member_id,
             raft: raft.clone(),
-            desk: desk.clone(),
+            handler: handler.clone(),
             members: members.clone(),
             checkpoints: self.parts.checkpoints.clone(),
             leader_left: leader_left.clone(),
         }));
-        tasks.spawn(self.status_task(&raft, to).run());
-        tasks.spawn(self.courier(&desk, &status).run());
-        tasks.spawn(self.read_rounds(&desk, &status).run());
-        tasks.spawn(self.checkpoint_driver(&raft, grown, room.clone()).run());
-        tasks.spawn(self.flush_watch(&raft, &status).run());
-        tasks.spawn(self.upkeep(&members).run());
-        tasks.spawn(self.removal_watch(&status).run());
-        tasks.spawn(self.death_watch(&raft, &status, leader_left).run());
-        let level_mark = self.level_mark();
-        let identity = level_mark.writing.clone();
-        tasks.spawn(level_mark.run());
-        tasks.spawn(self.integrity_watch(&status).run());
+        tasks.spawn(self.status_publisher(&raft, to).run());
+        tasks.spawn(self.forwarder(&handler, &status).run());
+        tasks.spawn(self.read_rounds(&handler, &status).run());
+        tasks.spawn(self.checkpoint_scheduler(&raft, grown, disk_space.clone()).run());
+        tasks.spawn(self.slow_disk_monitor(&raft, &status).run());
+        tasks.spawn(self.cluster_maintenance(&members).run());
+        tasks.spawn(self.removal_monitor(&status).run());
+        tasks.spawn(self.leader_failure_monitor(&raft, &status, leader_left).run());
+        let feature_level_marker = self.feature_level_marker();
+        let identity = feature_level_marker.writing.clone();
+        tasks.spawn(feature_level_marker.run());
+        tasks.spawn(self.integrity_monitor(&status).run());
         let Self { disk, peers, parts, .. } = self;
         let Parts { state, checkpoints, proposer, reads, lease_clock, flush_times } = parts;
         let lock = disk.lock;
@@ -147,28 +147,28 @@ impl Launch {
             wal,
             checkpoints,
             members,
-            disk: room,
+            disk: disk_space,
             raft,
             tasks,
         };
         RaftHandle { inner: Arc::new(inner) }
     }
 
-    fn members(&self, raft: &Raft, status: &watch::Receiver<RaftStatus>) -> ChangeCourier {
-        let desk = MemberDesk {
+    fn members(&self, raft: &Raft, status: &watch::Receiver<RaftStatus>) -> ChangeForwarder {
+        let handler = MembershipHandler {
             raft: raft.clone(),
             state: self.parts.state.clone(),
-            patience: 3 * self.options.timing.election_max,
+            unreachable_after: 3 * self.options.timing.election_max,
             max_learners: self.options.max_learners,
         };
-        ChangeCourier { desk, peers: self.peers.clone(), status: status.clone() }
+        ChangeForwarder { handler, peers: self.peers.clone(), status: status.clone() }
     }
 
-    fn status_task(&self, raft: &Raft, to: watch::Sender<RaftStatus>) -> StatusTask {
-        StatusTask {
+    fn status_publisher(&self, raft: &Raft, to: watch::Sender<RaftStatus>) -> StatusPublisher {
+        StatusPublisher {
             cluster_id: self.disk.identity.cluster_id,
             raft: raft.clone(),
-            forming: self.forming.clone(),
+            discovery: self.discovery.clone(),
             state: self.parts.state.clone(),
             reads: self.parts.reads.clone(),
             proposer: self.parts.proposer.clone(),
@@ -176,36 +176,36 @@ impl Launch {
         }
     }
 
-    fn courier(&self, desk: &LeaderDesk, status: &watch::Receiver<RaftStatus>) -> Courier {
-        Courier {
+    fn forwarder(&self, handler: &LeaderHandler, status: &watch::Receiver<RaftStatus>) -> BatchForwarder {
+        BatchForwarder {
             proposer: self.parts.proposer.clone(),
-            desk: desk.clone(),
+            handler: handler.clone(),
             peers: self.peers.clone(),
             status: status.clone(),
         }
     }
 
-    fn read_rounds(&self, desk: &LeaderDesk, status: &watch::Receiver<RaftStatus>) -> ReadRounds {
+    fn read_rounds(&self, handler: &LeaderHandler, status: &watch::Receiver<RaftStatus>) -> ReadRounds {
         ReadRounds {
             queue: self.parts.reads.clone(),
-            desk: desk.clone(),
+            handler: handler.clone(),
             peers: self.peers.clone(),
             status: status.clone(),
             round_timeout: self.options.timing.append_floor,
         }
     }
 
-    fn death_watch(
+    fn leader_failure_monitor(
         &self,
         raft: &Raft,
         status: &watch::Receiver<RaftStatus>,
         left: Arc<Notify>,
-    ) -> DeathWatch {
-        DeathWatch { raft: raft.clone(), peers: self.peers.clone(), status: status.clone(), left }
+    ) -> LeaderFailureMonitor {
+        LeaderFailureMonitor { raft: raft.clone(), peers: self.peers.clone(), status: status.clone(), left }
     }
 
-    fn disk_watch(&self) -> DiskWatch {
-        DiskWatch {
+    fn disk_space_monitor(&self) -> DiskSpaceMonitor {
+        DiskSpaceMonitor {
             disk: self.seams.disk.clone(),
             dir: self.options.data_dir.clone(),
             workers: self.seams.workers.clone(),
@@ -214,8 +214,8 @@ impl Launch {
         }
     }
 
-    fn level_mark(&self) -> LevelMark {
-        LevelMark {
+    fn feature_level_marker(&self) -> FeatureLevelMarker {
+        FeatureLevelMarker {
             identity: self.disk.identity.clone(),
             dir: self.options.data_dir.clone(),
             disk: self.seams.disk.clone(),
@@ -226,8 +226,8 @@ impl Launch {
         }
     }
 
-    fn removal_watch(&self, status: &watch::Receiver<RaftStatus>) -> RemovalWatch {
-        RemovalWatch {
+    fn removal_monitor(&self, status: &watch::Receiver<RaftStatus>) -> RemovalMonitor {
+        RemovalMonitor {
             me: Candidate::new(self.disk.identity.member_id, &self.options),
             options: self.options.clone(),
             seams: self.seams.clone(),
@@ -237,8 +237,8 @@ impl Launch {
         }
     }
 
-    fn integrity_watch(&self, status: &watch::Receiver<RaftStatus>) -> IntegrityWatch {
-        IntegrityWatch {
+    fn integrity_monitor(&self, status: &watch::Receiver<RaftStatus>) -> IntegrityMonitor {
+        IntegrityMonitor {
             state: self.parts.state.clone(),
             checkpoints: self.parts.checkpoints.clone(),
             proposer: self.parts.proposer.clone(),
@@ -247,21 +247,26 @@ impl Launch {
         }
     }
 
-    fn checkpoint_driver(&self, raft: &Raft, grown: Arc<Notify>, room: Arc<DiskWatch>) -> CheckpointDriver {
-        CheckpointDriver {
+    fn checkpoint_scheduler(
+        &self,
+        raft: &Raft,
+        grown: Arc<Notify>,
+        disk_space: Arc<DiskSpaceMonitor>,
+    ) -> CheckpointScheduler {
+        CheckpointScheduler {
             checkpoints: self.parts.checkpoints.clone(),
             wal: self.disk.wal.clone(),
             grown,
             applied: self.parts.state.applied(),
             state: self.parts.state.clone(),
             raft: raft.clone(),
-            room,
+            disk_space,
             options: self.options.checkpoints,
         }
     }
 
-    fn flush_watch(&self, raft: &Raft, status: &watch::Receiver<RaftStatus>) -> FlushWatch {
-        FlushWatch {
+    fn slow_disk_monitor(&self, raft: &Raft, status: &watch::Receiver<RaftStatus>) -> SlowDiskMonitor {
+        SlowDiskMonitor {
             times: self.parts.flush_times.clone(),
             clock: self.seams.clock.clone(),
             raft: raft.clone(),
@@ -270,8 +275,8 @@ impl Launch {
         }
     }
 
-    fn upkeep(&self, members: &ChangeCourier) -> Upkeep {
-        Upkeep {
+    fn cluster_maintenance(&self, members: &ChangeForwarder) -> ClusterMaintenance {
+        ClusterMaintenance {
             cluster_name: self.options.cluster_name.clone(),
             mine: MemberV1 {
                 name: self.options.node_name.clone(),

@@ -30,19 +30,19 @@ use self::launch::{Launch, Parts};
 use self::peer_server::PeerServer;
 use crate::adapter::Raft;
 use crate::adapter::log_store::{Flusher, LogParts, LogStore};
-use crate::adapter::network::Transport;
+use crate::adapter::network::NetworkFactory;
 use crate::bootstrap::data_dir::DataDir;
-use crate::bootstrap::discovery::{self, Decision, Forming};
+use crate::bootstrap::discovery::{self, Decision, Discovery};
 use crate::bootstrap::restore::random_id;
 use crate::checkpoint::store::Checkpoints;
 use crate::config::raft::openraft_config;
 use crate::config::{RaftOptions, Seams};
 use crate::error::StartError;
-use crate::maintenance::zero_fill::Prewriter;
+use crate::maintenance::zero_fill::ZeroFiller;
 use crate::monitor::removal::check_directory;
 use crate::seams::net::Listener;
 use crate::state::hook::ApplyHook;
-use crate::transport::peers::{Me, Peers};
+use crate::transport::peers::{LocalIdentity, Peers};
 use crate::types::member::Member;
 
 /// Everything that runs.
@@ -50,7 +50,7 @@ pub(crate) struct Tasks {
     pub(crate) tasks: JoinSet<()>,
     pub(crate) flusher: Flusher,
     pub(crate) checkpoints: Arc<Checkpoints>,
-    /// See [`crate::maintenance::feature_level::LevelMark`].
+    /// See [`crate::maintenance::feature_level::FeatureLevelMarker`].
     pub(crate) identity: Arc<Mutex<()>>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) _lock: Arc<DirectoryLock>,
@@ -101,20 +101,20 @@ async fn launch(
     let config = openraft_config(&options)?;
     let mut disk = DataDir::open(&options, &seams).await?;
     if options.force_new_cluster {
-        disk.go_on_alone(&options, &seams).await?;
+        disk.force_new_cluster(&options, &seams).await?;
     }
-    let forming = Arc::new(Forming::new(disk.identity.member_id, &options));
+    let discovery = Arc::new(Discovery::new(disk.identity.member_id, &options));
     if disk.identity.cluster_id != 0 {
-        forming.set_starting();
+        discovery.set_starting();
     }
     let server = Arc::new(PeerServer {
         cluster_name: options.cluster_name.clone(),
-        forming: forming.clone(),
+        discovery: discovery.clone(),
         running: RwLock::new(None),
     });
     tasks.spawn(server.clone().run(listener));
-    let founders = join(&options, &seams, &forming, &mut disk).await?;
-    let me = Me {
+    let founders = join(&options, &seams, &discovery, &mut disk).await?;
+    let me = LocalIdentity {
         cluster_id: disk.identity.cluster_id,
         cluster_name: options.cluster_name.clone(),
         member_id: disk.identity.member_id,
@@ -140,10 +140,10 @@ async fn launch(
     });
     let (log, flusher) = log.map_err(|e| StartError::Raft(e.to_string()))?;
     if options.wal.prewrite_bytes > 0 {
-        tasks.spawn(Prewriter { log: log.clone(), times: parts.flush_times.clone() }.run());
+        tasks.spawn(ZeroFiller { log: log.clone(), times: parts.flush_times.clone() }.run());
     }
-    let launch = Launch { options, seams, disk, forming, server, peers, parts };
-    let transport = Transport {
+    let launch = Launch { options, seams, disk, discovery, server, peers, parts };
+    let transport = NetworkFactory {
         peers: launch.peers.clone(),
         timing: launch.options.timing,
         workers: launch.seams.workers.clone(),
@@ -162,21 +162,21 @@ async fn launch(
 async fn join(
     options: &RaftOptions,
     seams: &Seams,
-    forming: &Forming,
+    discovery: &Discovery,
     disk: &mut DataDir,
 ) -> Result<Option<BTreeMap<u64, Member>>, StartError> {
     let known = disk.identity.cluster_id;
     let first = options.initial.iter().map(|m| &m.name).min() == Some(&options.node_name);
     if known != 0 && !(first && disk.log_is_empty()) {
-        check_directory(options, seams, forming, known).await?;
+        check_directory(options, seams, discovery, known).await?;
         return Ok(None);
     }
-    match discovery::decide(options, seams, forming).await? {
+    match discovery::decide(options, seams, discovery).await? {
         Decision::Found(founders) => {
             if known == 0 {
                 disk.set_cluster(seams, random_id(&*seams.rng)).await?;
             }
-            forming.set_starting();
+            discovery.set_starting();
             Ok(Some(founders))
         }
         Decision::Join(_) if known != 0 => Err(StartError::Refused(format!(
@@ -186,12 +186,12 @@ async fn join(
         ))),
         Decision::Join(cluster_id) => {
             disk.set_cluster(seams, cluster_id).await?;
-            forming.set_starting();
+            discovery.set_starting();
             Ok(None)
         }
         Decision::Admitted { id, cluster_id } => {
-            disk.take_place(seams, id, cluster_id).await?;
-            forming.set_starting();
+            disk.assume_slot(seams, id, cluster_id).await?;
+            discovery.set_starting();
             Ok(None)
         }
     }

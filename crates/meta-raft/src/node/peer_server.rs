@@ -16,19 +16,19 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 
 use crate::adapter::Raft;
-use crate::bootstrap::discovery::{self, Forming};
+use crate::bootstrap::discovery::{self, Discovery};
 use crate::checkpoint::store::{CheckpointData, Checkpoints};
 use crate::checkpoint::transfer::{self, Done, Part};
-use crate::leader::handler::LeaderDesk;
+use crate::leader::handler::LeaderHandler;
 use crate::membership::admission;
-use crate::membership::forwarder::ChangeCourier;
+use crate::membership::forwarder::ChangeForwarder;
 use crate::seams::net::{BoxFuture, Connection, Listener};
 use crate::seams::workers::blocking;
 use crate::transport::frame::{self, Frame, Outgoing};
 use crate::transport::link::{BUFFER_BYTES, Call, Stream, write_frames};
 use crate::transport::message::{
-    Changed, Forwarded, Hello, HelloReply, MAGIC, NotLeader, PROTOCOL, PROTOCOL_OF_QUESTIONS, Purpose, Reply,
-    Request,
+    Forwarded, Hello, HelloReply, MAGIC, MembershipResponse, NotLeader, PROTOCOL, PROTOCOL_OF_QUESTIONS,
+    Purpose, Reply, Request,
 };
 use crate::types::{LogId, TypeConfig};
 
@@ -44,8 +44,8 @@ pub(crate) struct Running {
     pub(crate) cluster_id: u64,
     pub(crate) member_id: u64,
     pub(crate) raft: Raft,
-    pub(crate) desk: LeaderDesk,
-    pub(crate) members: ChangeCourier,
+    pub(crate) handler: LeaderHandler,
+    pub(crate) members: ChangeForwarder,
     pub(crate) checkpoints: Arc<Checkpoints>,
     /// Told whenever a connection from the leader ended.
     pub(crate) leader_left: Arc<Notify>,
@@ -54,7 +54,7 @@ pub(crate) struct Running {
 /// The server.
 pub(crate) struct PeerServer {
     pub(crate) cluster_name: String,
-    pub(crate) forming: Arc<Forming>,
+    pub(crate) discovery: Arc<Discovery>,
     pub(crate) running: RwLock<Option<Arc<Running>>>,
 }
 
@@ -99,12 +99,12 @@ impl PeerServer {
             return Ok(());
         }
         match (hello.purpose, running) {
-            (Purpose::Forming, running) if hello.protocol == PROTOCOL_OF_QUESTIONS => {
+            (Purpose::Discovery, running) if hello.protocol == PROTOCOL_OF_QUESTIONS => {
                 let cluster_id = running.as_ref().map_or(0, |running| running.cluster_id);
                 admission::answer(&mut stream, cluster_id, running.as_ref().map(|running| &running.members))
                     .await
             }
-            (Purpose::Forming, _) => discovery::answer(&mut stream, &self.forming).await,
+            (Purpose::Discovery, _) => discovery::answer(&mut stream, &self.discovery).await,
             (Purpose::Calls, Some(running)) => {
                 let served = serve_calls(stream, running.clone(), hello.from).await;
                 if running.members.status.borrow().leader == Some(hello.from) {
@@ -122,7 +122,7 @@ impl PeerServer {
         if hello.magic != MAGIC {
             return Some("this port is for metastore replicas".into());
         }
-        let is_question = hello.protocol == PROTOCOL_OF_QUESTIONS && hello.purpose == Purpose::Forming;
+        let is_question = hello.protocol == PROTOCOL_OF_QUESTIONS && hello.purpose == Purpose::Discovery;
         if hello.protocol != PROTOCOL && !is_question {
             return Some(format!("peer protocol {} where this replica speaks {PROTOCOL}", hello.protocol));
         }
@@ -130,7 +130,7 @@ impl PeerServer {
             let (ours, theirs) = (&self.cluster_name, &hello.cluster_name);
             return Some(format!("this replica belongs to cluster {ours:?}, not {theirs:?}"));
         }
-        if hello.purpose == Purpose::Forming {
+        if hello.purpose == Purpose::Discovery {
             return None;
         }
         let Some(running) = running else { return Some("this replica has not joined a cluster yet".into()) };
@@ -222,7 +222,7 @@ async fn send(replies: &mpsc::Sender<Outgoing>, id: u64, body: Reply) {
 }
 
 async fn handle(running: &Running, from: u64, request: Request, frame: Frame) -> Reply {
-    let Running { raft, desk, members, .. } = running;
+    let Running { raft, handler, members, .. } = running;
     // A removed member is served no more, so that it finds out.
     let not_for_it = || NotLeader { leader: None };
     let is_member = || members.status.borrow().member(from).is_some();
@@ -236,21 +236,23 @@ async fn handle(running: &Running, from: u64, request: Request, frame: Frame) ->
         },
         Request::Forward if !is_member() => Reply::Forward(Forwarded::NotAppended(not_for_it())),
         Request::ReadIndex if !is_member() => Reply::ReadIndex(Err(not_for_it())),
-        Request::Forward => match desk.propose_forwarded(BytesMut::from(frame.tail)).await {
+        Request::Forward => match handler.propose_forwarded(BytesMut::from(frame.tail)).await {
             Some(forwarded) => Reply::Forward(forwarded),
             // Whatever happens to a replica that stops: somebody else may commit it.
             None => Reply::Forward(Forwarded::Discarded),
         },
-        Request::ReadIndex => match desk.read_index().await {
+        Request::ReadIndex => match handler.read_index().await {
             Ok(answer) => Reply::ReadIndex(answer),
             Err(_) => Reply::ReadIndex(Err(NotLeader { leader: None })),
         },
-        Request::Announce { id, member } => Reply::Announce(match members.desk.announce(id, &member).await {
-            Changed::Done => None,
-            other => Some(format!("{other:?}")),
-        }),
-        Request::StateHashes => Reply::StateHashes(members.desk.state.hashes.newest()),
-        Request::Members(asked) => Reply::Members(members.desk.answer(&asked).await),
+        Request::Announce { id, member } => {
+            Reply::Announce(match members.handler.announce(id, &member).await {
+                MembershipResponse::Done => None,
+                other => Some(format!("{other:?}")),
+            })
+        }
+        Request::StateHashes => Reply::StateHashes(members.handler.state.hashes.newest()),
+        Request::Members(asked) => Reply::Members(members.handler.answer(&asked).await),
     }
 }
 

@@ -32,7 +32,7 @@ struct Pending {
     command: Bytes,
     answer: Option<oneshot::Sender<Answer>>,
     batch: Option<u64>,
-    doubtful: bool,
+    maybe_appended: bool,
 }
 
 /// A batch to propose.
@@ -56,7 +56,7 @@ pub(crate) enum Due {
     Now,
 }
 
-/// The book.
+/// The commands of one origin that have no outcome yet.
 pub(crate) struct InFlight {
     limits: ProposerOptions,
     next_seq: u64,
@@ -77,9 +77,9 @@ pub(crate) struct InFlight {
 }
 
 impl InFlight {
-    /// A new origin's book; `registration` is its first command, and goes alone.
+    /// Starts tracking a new origin. `registration` is its first command and is sent in a batch of its own.
     pub(crate) fn new(limits: ProposerOptions, registration: Bytes) -> Self {
-        let first = Pending { command: registration, answer: None, batch: None, doubtful: false };
+        let first = Pending { command: registration, answer: None, batch: None, maybe_appended: false };
         Self {
             limits,
             next_seq: REGISTRATION + 1,
@@ -107,7 +107,8 @@ impl InFlight {
         self.answered = self.answered.saturating_sub(1);
         self.bytes += command.len();
         let (answer, receiver) = oneshot::channel();
-        self.pending.insert(seq, Pending { command, answer: Some(answer), batch: None, doubtful: false });
+        self.pending
+            .insert(seq, Pending { command, answer: Some(answer), batch: None, maybe_appended: false });
         self.queued.insert(seq);
         Ok((seq, receiver))
     }
@@ -188,18 +189,18 @@ impl InFlight {
 
     /// The caller stops waiting. True if the command may have been or may yet be carried out.
     pub(crate) fn give_up(&mut self, seq: u64) -> bool {
-        self.remove(seq).is_some_and(|pending| pending.doubtful || pending.batch.is_some())
+        self.remove(seq).is_some_and(|pending| pending.maybe_appended || pending.batch.is_some())
     }
 
-    /// A batch came back unapplied; `doubtful` unless it certainly entered no log.
-    pub(crate) fn returned(&mut self, number: u64, doubtful: bool) {
+    /// A batch came back unapplied; `maybe_appended` unless it certainly entered no log.
+    pub(crate) fn returned(&mut self, number: u64, maybe_appended: bool) {
         if self.batches.remove(&number).is_none() {
             return;
         }
         for (seq, pending) in &mut self.pending {
             if pending.batch == Some(number) {
                 pending.batch = None;
-                pending.doubtful |= doubtful;
+                pending.maybe_appended |= maybe_appended;
                 self.queued.insert(*seq);
             }
         }
@@ -215,7 +216,7 @@ impl InFlight {
 
     /// A checkpoint replaced the state: an entry that was skipped will never be seen here.
     pub(crate) fn skipped(&mut self) {
-        let unsure = |p: &Pending| p.doubtful || p.batch.is_some();
+        let unsure = |p: &Pending| p.maybe_appended || p.batch.is_some();
         let lost: Vec<u64> = self.pending.iter().filter(|(_, p)| unsure(p)).map(|(seq, _)| *seq).collect();
         for seq in lost {
             let Some(pending) = self.remove(seq) else { continue };
@@ -223,7 +224,7 @@ impl InFlight {
                 let _ = answer.send(None);
             } else {
                 // The registration: doing it twice changes nothing, but a duplicate number would never be answered.
-                let again = Pending { batch: None, doubtful: false, ..pending };
+                let again = Pending { batch: None, maybe_appended: false, ..pending };
                 self.pending.insert(self.next_seq, again);
                 self.queued.insert(self.next_seq);
                 self.registration = Some(self.next_seq);
@@ -278,7 +279,7 @@ mod tests {
 
     use super::*;
 
-    fn book(max_batches: usize) -> InFlight {
+    fn in_flight(max_batches: usize) -> InFlight {
         let limits = ProposerOptions { max_commands: 10, max_bytes: 1000, max_batches };
         InFlight::new(limits, Bytes::from_static(b"register"))
     }
@@ -293,141 +294,141 @@ mod tests {
 
     #[test]
     fn the_registration_goes_first_and_alone() {
-        let mut book = book(2);
-        let (seq, _rx) = book.add(Bytes::from_static(b"a")).unwrap();
-        let first = book.take().unwrap();
+        let mut in_flight = in_flight(2);
+        let (seq, _rx) = in_flight.add(Bytes::from_static(b"a")).unwrap();
+        let first = in_flight.take().unwrap();
         assert_eq!((seqs(&first), first.low_water), (vec![REGISTRATION], REGISTRATION));
-        assert!(book.take().is_none(), "nothing goes before the registration is applied");
-        book.settle(REGISTRATION, done());
-        let second = book.take().unwrap();
+        assert!(in_flight.take().is_none(), "nothing goes before the registration is applied");
+        in_flight.settle(REGISTRATION, done());
+        let second = in_flight.take().unwrap();
         assert_eq!((seqs(&second), second.low_water), (vec![seq], seq));
     }
 
     #[test]
     fn one_caller_alone_has_nobody_to_wait_for() {
-        let mut book = book(1);
-        book.take();
-        book.settle(REGISTRATION, done());
-        let (a, _a) = book.add(Bytes::from_static(b"a")).unwrap();
-        assert!(!book.is_shared());
-        let (b, _b) = book.add(Bytes::from_static(b"b")).unwrap();
-        assert!(book.is_shared());
-        book.take();
-        [a, b].into_iter().for_each(|seq| book.settle(seq, done()));
-        book.add(Bytes::from_static(b"c")).unwrap();
-        assert!(book.is_shared(), "they were two a moment ago");
-        book.take();
-        assert!(!book.is_shared());
+        let mut in_flight = in_flight(1);
+        in_flight.take();
+        in_flight.settle(REGISTRATION, done());
+        let (a, _a) = in_flight.add(Bytes::from_static(b"a")).unwrap();
+        assert!(!in_flight.is_shared());
+        let (b, _b) = in_flight.add(Bytes::from_static(b"b")).unwrap();
+        assert!(in_flight.is_shared());
+        in_flight.take();
+        [a, b].into_iter().for_each(|seq| in_flight.settle(seq, done()));
+        in_flight.add(Bytes::from_static(b"c")).unwrap();
+        assert!(in_flight.is_shared(), "they were two a moment ago");
+        in_flight.take();
+        assert!(!in_flight.is_shared());
     }
 
     #[test]
     fn commands_gather_while_enough_batches_are_under_way() {
-        let mut book = book(1);
-        book.take();
-        book.settle(REGISTRATION, done());
-        let (a, mut a_rx) = book.add(Bytes::from_static(b"a")).unwrap();
-        assert_eq!(seqs(&book.take().unwrap()), [a]);
-        let (b, _b) = book.add(Bytes::from_static(b"b")).unwrap();
-        let (c, _c) = book.add(Bytes::from_static(b"c")).unwrap();
-        assert!(book.take().is_none());
-        book.settle(a, done());
+        let mut in_flight = in_flight(1);
+        in_flight.take();
+        in_flight.settle(REGISTRATION, done());
+        let (a, mut a_rx) = in_flight.add(Bytes::from_static(b"a")).unwrap();
+        assert_eq!(seqs(&in_flight.take().unwrap()), [a]);
+        let (b, _b) = in_flight.add(Bytes::from_static(b"b")).unwrap();
+        let (c, _c) = in_flight.add(Bytes::from_static(b"c")).unwrap();
+        assert!(in_flight.take().is_none());
+        in_flight.settle(a, done());
         assert_eq!(a_rx.try_recv().unwrap(), Some(done()));
-        assert_eq!(seqs(&book.take().unwrap()), [b, c]);
+        assert_eq!(seqs(&in_flight.take().unwrap()), [b, c]);
     }
 
     #[test]
     fn those_who_were_answered_together_ask_again_together() {
-        let mut book = book(2);
-        book.take();
-        book.settle(REGISTRATION, done());
-        let ask = |book: &mut InFlight| book.add(Bytes::from_static(b"a")).unwrap().0;
-        let both = [ask(&mut book), ask(&mut book)];
-        assert_eq!(book.due(), Due::Now, "nobody was answered yet");
-        book.take().unwrap();
-        both.into_iter().for_each(|seq| book.settle(seq, done()));
-        assert_eq!(book.due(), Due::Nothing);
-        ask(&mut book);
-        assert_eq!(book.due(), Due::Soon);
-        let mut other = ask(&mut book);
-        assert_eq!(book.due(), Due::Now);
-        book.take().unwrap();
-        book.settle(other, done());
-        other = ask(&mut book);
-        assert_eq!(book.due(), Due::Behind, "a small one does not go beside another");
-        book.settle(other - 2, done());
-        assert_eq!(book.due(), Due::Soon);
-        book.hurry();
-        assert_eq!(book.due(), Due::Now);
+        let mut in_flight = in_flight(2);
+        in_flight.take();
+        in_flight.settle(REGISTRATION, done());
+        let ask = |in_flight: &mut InFlight| in_flight.add(Bytes::from_static(b"a")).unwrap().0;
+        let both = [ask(&mut in_flight), ask(&mut in_flight)];
+        assert_eq!(in_flight.due(), Due::Now, "nobody was answered yet");
+        in_flight.take().unwrap();
+        both.into_iter().for_each(|seq| in_flight.settle(seq, done()));
+        assert_eq!(in_flight.due(), Due::Nothing);
+        ask(&mut in_flight);
+        assert_eq!(in_flight.due(), Due::Soon);
+        let mut other = ask(&mut in_flight);
+        assert_eq!(in_flight.due(), Due::Now);
+        in_flight.take().unwrap();
+        in_flight.settle(other, done());
+        other = ask(&mut in_flight);
+        assert_eq!(in_flight.due(), Due::Behind, "a small one does not go beside another");
+        in_flight.settle(other - 2, done());
+        assert_eq!(in_flight.due(), Due::Soon);
+        in_flight.hurry();
+        assert_eq!(in_flight.due(), Due::Now);
     }
 
     #[test]
     fn a_large_batch_waits_for_nobody() {
         let limits = ProposerOptions { max_commands: 200, max_bytes: 1 << 20, max_batches: 2 };
-        let mut book = InFlight::new(limits, Bytes::from_static(b"register"));
-        book.take();
-        book.settle(REGISTRATION, done());
-        let many = |book: &mut InFlight| {
+        let mut in_flight = InFlight::new(limits, Bytes::from_static(b"register"));
+        in_flight.take();
+        in_flight.settle(REGISTRATION, done());
+        let many = |in_flight: &mut InFlight| {
             for _ in 0..WORTH_COMMANDS {
-                book.add(Bytes::from_static(b"a")).unwrap();
+                in_flight.add(Bytes::from_static(b"a")).unwrap();
             }
         };
-        many(&mut book);
-        assert_eq!(book.take().unwrap().commands.len(), WORTH_COMMANDS);
-        many(&mut book);
-        assert_eq!(book.take().unwrap().commands.len(), WORTH_COMMANDS, "it goes beside the first");
-        many(&mut book);
-        assert_eq!(book.due(), Due::Nothing, "two are enough");
+        many(&mut in_flight);
+        assert_eq!(in_flight.take().unwrap().commands.len(), WORTH_COMMANDS);
+        many(&mut in_flight);
+        assert_eq!(in_flight.take().unwrap().commands.len(), WORTH_COMMANDS, "it goes beside the first");
+        many(&mut in_flight);
+        assert_eq!(in_flight.due(), Due::Nothing, "two are enough");
     }
 
     #[test]
     fn a_returned_batch_keeps_its_numbers_and_only_doubt_makes_it_unknown() {
-        let mut book = book(1);
-        book.take();
-        book.settle(REGISTRATION, done());
-        let (a, _a) = book.add(Bytes::from_static(b"a")).unwrap();
-        let (b, _b) = book.add(Bytes::from_static(b"b")).unwrap();
-        let number = book.take().unwrap().number;
-        book.returned(number, false);
-        assert!(!book.give_up(a), "certainly not appended");
-        let again = book.take().unwrap();
+        let mut in_flight = in_flight(1);
+        in_flight.take();
+        in_flight.settle(REGISTRATION, done());
+        let (a, _a) = in_flight.add(Bytes::from_static(b"a")).unwrap();
+        let (b, _b) = in_flight.add(Bytes::from_static(b"b")).unwrap();
+        let number = in_flight.take().unwrap().number;
+        in_flight.returned(number, false);
+        assert!(!in_flight.give_up(a), "certainly not appended");
+        let again = in_flight.take().unwrap();
         assert_eq!((seqs(&again), again.low_water), (vec![b], b));
-        book.returned(again.number, true);
-        assert!(book.give_up(b), "some log may hold it");
-        assert_eq!(book.low_water(), b + 1);
+        in_flight.returned(again.number, true);
+        assert!(in_flight.give_up(b), "some log may hold it");
+        assert_eq!(in_flight.low_water(), b + 1);
     }
 
     #[test]
     fn a_checkpoint_makes_what_was_under_way_unknown_and_nothing_else() {
-        let mut book = book(1);
-        book.take();
-        book.settle(REGISTRATION, done());
-        let (_, mut sent) = book.add(Bytes::from_static(b"a")).unwrap();
-        book.take();
-        let (b, mut waiting) = book.add(Bytes::from_static(b"b")).unwrap();
-        book.skipped();
+        let mut in_flight = in_flight(1);
+        in_flight.take();
+        in_flight.settle(REGISTRATION, done());
+        let (_, mut sent) = in_flight.add(Bytes::from_static(b"a")).unwrap();
+        in_flight.take();
+        let (b, mut waiting) = in_flight.add(Bytes::from_static(b"b")).unwrap();
+        in_flight.skipped();
         assert_eq!(sent.try_recv().unwrap(), None);
         assert!(waiting.try_recv().is_err());
-        assert_eq!(seqs(&book.take().unwrap()), [b]);
+        assert_eq!(seqs(&in_flight.take().unwrap()), [b]);
     }
 
     #[test]
     fn a_registration_that_a_checkpoint_skipped_is_made_again_under_a_new_number() {
-        let mut book = book(1);
-        book.take();
-        let (a, _a) = book.add(Bytes::from_static(b"a")).unwrap();
-        book.skipped();
-        let again = book.take().unwrap();
+        let mut in_flight = in_flight(1);
+        in_flight.take();
+        let (a, _a) = in_flight.add(Bytes::from_static(b"a")).unwrap();
+        in_flight.skipped();
+        let again = in_flight.take().unwrap();
         assert_eq!((seqs(&again), again.low_water), (vec![a + 1], a));
-        book.settle(a + 1, done());
-        assert_eq!(seqs(&book.take().unwrap()), [a]);
+        in_flight.settle(a + 1, done());
+        assert_eq!(seqs(&in_flight.take().unwrap()), [a]);
     }
 
     #[test]
     fn the_book_is_bounded_and_frees_what_leaves() {
-        let mut book = book(1);
-        let (big, _rx) = book.add(vec![0; 990].into()).unwrap();
-        assert_eq!(book.add(vec![0; 20].into()).unwrap_err(), NotSent::Overloaded);
-        assert!(!book.give_up(big));
-        assert!(book.add(vec![0; 20].into()).is_ok());
+        let mut in_flight = in_flight(1);
+        let (big, _rx) = in_flight.add(vec![0; 990].into()).unwrap();
+        assert_eq!(in_flight.add(vec![0; 20].into()).unwrap_err(), NotSent::Overloaded);
+        assert!(!in_flight.give_up(big));
+        assert!(in_flight.add(vec![0; 20].into()).is_ok());
     }
 }

@@ -36,14 +36,18 @@ const COMMAND_OVERHEAD: usize = 1024;
 /// See the module.
 pub(crate) struct Proposer {
     origin: Origin,
-    pub(crate) book: Mutex<InFlight>,
+    pub(crate) in_flight: Mutex<InFlight>,
     pub(crate) wake: Notify,
 }
 
 impl Proposer {
     pub(crate) fn new(origin: Origin, limits: ProposerOptions) -> Self {
         let registration = encode_body(&Command::RegisterOrigin).expect("a unit variant encodes");
-        Self { origin, book: Mutex::new(InFlight::new(limits, registration.into())), wake: Notify::new() }
+        Self {
+            origin,
+            in_flight: Mutex::new(InFlight::new(limits, registration.into())),
+            wake: Notify::new(),
+        }
     }
 
     /// Proposes a command and waits until it is applied here. Begins when it is first polled.
@@ -69,12 +73,12 @@ impl Proposer {
     }
 
     fn enter(&self, command: Bytes) -> Result<(Waiting<'_>, oneshot::Receiver<Answer>), ProposeError> {
-        let mut book = self.book.lock();
-        if book.is_closed() {
+        let mut in_flight = self.in_flight.lock();
+        if in_flight.is_closed() {
             return Err(ProposeError::Stopped);
         }
-        let (seq, answer) = book.add(command).map_err(ProposeError::NotSent)?;
-        drop(book);
+        let (seq, answer) = in_flight.add(command).map_err(ProposeError::NotSent)?;
+        drop(in_flight);
         self.wake.notify_one();
         Ok((Waiting { proposer: self, seq }, answer))
     }
@@ -84,31 +88,31 @@ impl Proposer {
         if origin != self.origin {
             return;
         }
-        let mut book = self.book.lock();
-        outcomes.for_each(|(seq, outcome)| book.settle(seq, outcome));
-        drop(book);
+        let mut in_flight = self.in_flight.lock();
+        outcomes.for_each(|(seq, outcome)| in_flight.settle(seq, outcome));
+        drop(in_flight);
         self.wake.notify_one();
     }
 
     /// A checkpoint replaced the state.
     pub(crate) fn skipped(&self) {
-        self.book.lock().skipped();
+        self.in_flight.lock().skipped();
         self.wake.notify_one();
     }
 
     /// Nothing will be applied here any more.
     pub(crate) fn close(&self) {
-        self.book.lock().close();
+        self.in_flight.lock().close();
     }
 
     pub(crate) fn take(&self) -> Option<(u64, BytesMut)> {
-        let Taken { number, low_water, commands } = self.book.lock().take()?;
+        let Taken { number, low_water, commands } = self.in_flight.lock().take()?;
         let commands = commands.iter().map(|(seq, command)| (*seq, command.as_ref()));
         Some((number, payload::batch(self.origin, low_water, commands)))
     }
 }
 
-/// A caller that waits. Leaving early, for whatever reason, strikes its command from the book.
+/// A waiting caller. Dropping it removes its command from the in-flight table.
 struct Waiting<'a> {
     proposer: &'a Proposer,
     seq: u64,
@@ -116,7 +120,7 @@ struct Waiting<'a> {
 
 impl Waiting<'_> {
     fn give_up(&self) -> bool {
-        self.proposer.book.lock().give_up(self.seq)
+        self.proposer.in_flight.lock().give_up(self.seq)
     }
 }
 

@@ -12,13 +12,13 @@ const KEPT: usize = 1024;
 const TOLD: usize = 256;
 
 /// A log index and the hash of the state after that entry.
-pub(crate) type Noted = (u64, u64);
+pub(crate) type StateHash = (u64, u64);
 
 /// A bounded history of this replica's state hashes.
 #[derive(Debug, Default)]
-pub(crate) struct HashNotes(Mutex<VecDeque<Noted>>);
+pub(crate) struct HashHistory(Mutex<VecDeque<StateHash>>);
 
-impl HashNotes {
+impl HashHistory {
     /// Records the hash after entry `index`, if that index is sampled.
     pub(crate) fn applied(&self, index: u64, hash: impl FnOnce() -> u64) {
         if !index.is_multiple_of(STRIDE) {
@@ -37,7 +37,7 @@ impl HashNotes {
     }
 
     /// The newest hashes, oldest first.
-    pub(crate) fn newest(&self) -> Vec<Noted> {
+    pub(crate) fn newest(&self) -> Vec<StateHash> {
         let notes = self.0.lock();
         notes.iter().skip(notes.len().saturating_sub(TOLD)).copied().collect()
     }
@@ -49,7 +49,7 @@ mod tests {
 
     #[test]
     fn notes_are_bounded() {
-        let notes = HashNotes::default();
+        let notes = HashHistory::default();
         (0..=STRIDE * 2 * KEPT as u64).for_each(|index| notes.applied(index, || index));
         assert_eq!(notes.0.lock().len(), KEPT);
         assert_eq!(notes.newest().last(), Some(&(STRIDE * 2 * KEPT as u64, STRIDE * 2 * KEPT as u64)));

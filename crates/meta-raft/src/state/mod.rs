@@ -10,7 +10,7 @@ use meta_core::Core;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
-use self::hashes::HashNotes;
+use self::hashes::HashHistory;
 use crate::types::StoredMembership;
 
 /// The state. `membership` and `installs` change only while `core` is write-locked, so whoever holds that lock
@@ -21,9 +21,9 @@ pub(crate) struct State {
     /// How often a checkpoint replaced the state. A long walk over it checks that it is still the same one.
     installs: Mutex<u64>,
     /// Hashes of the state, to compare with other replicas.
-    pub(crate) hashes: HashNotes,
+    pub(crate) hashes: HashHistory,
     /// Why this replica may serve no more, once that is known.
-    condemned: watch::Sender<Option<String>>,
+    failure: watch::Sender<Option<String>>,
     applied: watch::Sender<Option<u64>>,
     /// Positive control: the index that is on record apart from the data.
     #[cfg(feature = "positive-controls")]
@@ -37,8 +37,8 @@ impl State {
             core: Arc::new(RwLock::new(core)),
             membership: Mutex::new(membership),
             installs: Mutex::new(0),
-            hashes: HashNotes::default(),
-            condemned: watch::Sender::new(None),
+            hashes: HashHistory::default(),
+            failure: watch::Sender::new(None),
             applied,
             #[cfg(feature = "positive-controls")]
             recorded: Mutex::new(None),
@@ -59,8 +59,8 @@ impl State {
     }
 
     /// This replica serves no more. The first reason is the one that is told.
-    pub(crate) fn condemn(&self, why: String) {
-        self.condemned.send_if_modified(|known| {
+    pub(crate) fn mark_failed(&self, why: String) {
+        self.failure.send_if_modified(|known| {
             let first = known.is_none();
             known.get_or_insert(why);
             first
@@ -68,10 +68,10 @@ impl State {
     }
 
     /// Returns once this replica may serve no more, with the reason.
-    pub(crate) async fn condemned(&self) -> String {
-        let mut condemned = self.condemned.subscribe();
+    pub(crate) async fn failure(&self) -> String {
+        let mut failure = self.failure.subscribe();
         // The sender lives as long as `self`.
-        let why = condemned.wait_for(Option::is_some).await.map(|why| why.clone());
+        let why = failure.wait_for(Option::is_some).await.map(|why| why.clone());
         why.ok().flatten().unwrap_or_default()
     }
 

@@ -8,7 +8,7 @@ use openraft::raft::StreamAppendError;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
 use serde::{Deserialize, Serialize};
 
-use crate::state::hashes::Noted;
+use crate::state::hashes::StateHash;
 use crate::types::member::{ChangeRefusal, MemberChange};
 use crate::types::member_record::MemberV1;
 use crate::types::{LogId, TypeConfig, Vote};
@@ -17,7 +17,7 @@ use crate::types::{LogId, TypeConfig, Vote};
 pub(crate) const MAGIC: u32 = 0x4d53_5052;
 /// Version of everything below. What was appended to requests and replies since is for clusters of feature level 2.
 pub(crate) const PROTOCOL: u32 = 1;
-/// Version of the questions on a `Forming` connection that replicas of feature level 1 do not know: see
+/// Version of the questions on a `Discovery` connection that replicas of feature level 1 do not know: see
 /// `membership::admission`.
 pub(crate) const PROTOCOL_OF_QUESTIONS: u32 = 2;
 
@@ -31,7 +31,7 @@ pub(crate) enum Purpose {
     /// A checkpoint asked for by a replica that has no state to start from.
     FetchCheckpoint,
     /// A replica that has no cluster yet asks what there is.
-    Forming,
+    Discovery,
 }
 
 /// Opens a connection.
@@ -85,7 +85,7 @@ pub(crate) enum Request {
         member: MemberV1,
     },
     /// Members join, leave or change: for the leader.
-    Members(Asked),
+    Members(MembershipRequest),
     /// The hashes of the receiver's state.
     StateHashes,
 }
@@ -108,9 +108,9 @@ pub(crate) enum Reply {
     /// The receiver has stopped.
     Stopped,
     /// Of what is asked about members.
-    Members(Changed),
+    Members(MembershipResponse),
     /// Hashes of the state, each with the entry after which it had it.
-    StateHashes(Vec<Noted>),
+    StateHashes(Vec<StateHash>),
 }
 
 /// What became of a batch at the leader.
@@ -133,7 +133,7 @@ pub(crate) struct NotLeader {
 
 /// A membership request to the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Asked {
+pub(crate) enum MembershipRequest {
     /// Apply a change.
     Change(MemberChange),
     /// A replica with an empty data directory claims its member slot.
@@ -147,7 +147,7 @@ pub(crate) enum Asked {
 
 /// The response to a membership request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Changed {
+pub(crate) enum MembershipResponse {
     /// The change is applied, by this request or an earlier one.
     Done,
     /// The result of a claim.

@@ -13,13 +13,13 @@ use crate::types::status::RaftStatus;
 
 /// Who this replica is to its peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Me {
+pub(crate) struct LocalIdentity {
     pub(crate) cluster_id: u64,
     pub(crate) cluster_name: String,
     pub(crate) member_id: u64,
 }
 
-impl Me {
+impl LocalIdentity {
     /// The hello for a connection to member `to`.
     pub(crate) fn hello(&self, purpose: Purpose, to: u64) -> Hello {
         Hello {
@@ -45,24 +45,24 @@ pub(crate) struct PeerLinks {
     pub(crate) control: Arc<Link>,
 }
 
-/// Where a member is.
-pub(crate) enum Place {
+/// How to reach a member.
+pub(crate) enum Route {
     /// It is this replica.
-    Here,
+    Local,
     /// Behind these connections.
-    There(Arc<PeerLinks>),
+    Remote(Arc<PeerLinks>),
 }
 
 /// All peers.
 pub(crate) struct Peers {
     pub(crate) net: Arc<dyn Net>,
-    pub(crate) me: Me,
+    pub(crate) me: LocalIdentity,
     pub(crate) connect_timeout: Duration,
     links: Mutex<HashMap<u64, Arc<PeerLinks>>>,
 }
 
 impl Peers {
-    pub(crate) fn new(net: Arc<dyn Net>, me: Me, connect_timeout: Duration) -> Self {
+    pub(crate) fn new(net: Arc<dyn Net>, me: LocalIdentity, connect_timeout: Duration) -> Self {
         Self { net, me, connect_timeout, links: Mutex::default() }
     }
 
@@ -82,11 +82,11 @@ impl Peers {
         made
     }
 
-    /// Where member `id` is; `None` if there is no such member.
-    pub(crate) fn place(&self, id: Option<u64>, status: &RaftStatus) -> Option<Place> {
+    /// Returns how to reach member `id`, or `None` if there is no such member.
+    pub(crate) fn route(&self, id: Option<u64>, status: &RaftStatus) -> Option<Route> {
         let found = status.member(id?)?;
-        let there = || Place::There(self.links(found.id, &found.member.peer_addr));
-        Some(if found.id == status.member_id { Place::Here } else { there() })
+        let there = || Route::Remote(self.links(found.id, &found.member.peer_addr));
+        Some(if found.id == status.member_id { Route::Local } else { there() })
     }
 
     /// Closes every connection.

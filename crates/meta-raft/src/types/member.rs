@@ -13,7 +13,7 @@
 //! and promoted once.
 //!
 //! * `plan`: what a change makes of the membership, or why not. Pure.
-//! * `desk`: the leader's side. `courier`: from whichever replica was asked to the leader.
+//! * `handler`: the leader's side. `forwarder`: from whichever replica was asked to the leader.
 //! * `admission`: what an empty directory and a running member say to each other, and what a member knows.
 //! * `removal`: how a member learns that it is none any more.
 //! * `record`: the bytes, for ever.

@@ -17,14 +17,14 @@ const AT_ONCE: usize = 2;
 /// Makes and checks hashes.
 pub(crate) struct Passwords {
     cost: u32,
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     rng: Arc<dyn Rng>,
     workers: Arc<dyn Workers>,
 }
 
 impl Passwords {
     pub(crate) fn new(cost: u32, rng: Arc<dyn Rng>, workers: Arc<dyn Workers>) -> Self {
-        Self { cost, room: Arc::new(Semaphore::new(AT_ONCE)), rng, workers }
+        Self { cost, permits: Arc::new(Semaphore::new(AT_ONCE)), rng, workers }
     }
 
     /// Random bytes, for salts and keys.
@@ -52,9 +52,9 @@ impl Passwords {
 
     async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
         // The semaphore lives as long as `self`. Work goes on when its caller has left, and keeps its place.
-        let place = self.room.clone().acquire_owned().await;
+        let permit = self.permits.clone().acquire_owned().await;
         let work = move || {
-            let _place = place;
+            let _permit = permit;
             work()
         };
         blocking(&*self.workers, work).await.map_err(|_| Status::internal("the password was not looked at"))

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use meta_core::Core;
 use meta_raft::{
-    ChangeError, DiskRoom, FlushReport, MemberChange, MemberStatus, ProposeError, RaftHandle, RaftStatus,
+    ChangeError, DiskSpace, FlushReport, MemberChange, MemberStatus, ProposeError, RaftHandle, RaftStatus,
     ReadError,
 };
 use meta_types::{Command, Outcome};
@@ -36,7 +36,7 @@ pub trait Consensus: Send + Sync + 'static {
     /// Bytes written to the log since the start.
     fn log_bytes(&self) -> u64;
     /// The room on this replica's disk.
-    fn disk_room(&self) -> BoxFuture<'_, Option<DiskRoom>>;
+    fn disk_room(&self) -> BoxFuture<'_, Option<DiskSpace>>;
     /// The state.
     fn core(&self) -> Arc<RwLock<Core>>;
     /// What is known of the cluster.
@@ -78,8 +78,8 @@ impl Consensus for RaftHandle {
         Self::log_bytes(self)
     }
 
-    fn disk_room(&self) -> BoxFuture<'_, Option<DiskRoom>> {
-        Box::pin(Self::disk_room(self))
+    fn disk_room(&self) -> BoxFuture<'_, Option<DiskSpace>> {
+        Box::pin(Self::disk_space(self))
     }
 
     fn core(&self) -> Arc<RwLock<Core>> {

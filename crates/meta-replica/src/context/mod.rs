@@ -29,11 +29,11 @@ use self::consensus::Consensus;
 use self::quota::Quota;
 use crate::auth::credentials::{Credentials, refused};
 use crate::auth::passwords::Passwords;
-use crate::metrics::counters::{Tally, count};
+use crate::metrics::counters::{Counters, count};
 use crate::metrics::traffic::Traffic;
 use crate::metrics::{Measured, ReplicaMetrics, Rpc};
 use crate::rpc::deadline::{Deadline, requires_leader, unanswered};
-use crate::rpc::response_budget::AnswerRoom;
+use crate::rpc::response_budget::ResponseBudget;
 use crate::watch::{Headers, History, Hub, StreamEnv};
 
 /// Between two looks whether a cluster that is being formed has its description.
@@ -53,9 +53,9 @@ pub(crate) struct Context {
     pub(crate) rng: Arc<dyn Rng>,
     pub(crate) workers: Arc<dyn Workers>,
     pub(crate) metrics: ReplicaMetrics,
-    pub(crate) tally: Arc<Tally>,
+    pub(crate) counters: Arc<Counters>,
     pub(crate) traffic: Arc<Traffic>,
-    pub(crate) answers: AnswerRoom,
+    pub(crate) response_budget: ResponseBudget,
     pub(crate) passwords: Passwords,
     pub(crate) leader_patience: Duration,
     pub(crate) progress_interval: Duration,
@@ -102,7 +102,7 @@ impl Context {
     /// Waits until the state here shows everything committed before this call.
     pub(crate) async fn read_index(&self, deadline: &Deadline) -> Result<(), Status> {
         self.consensus.read_index(deadline.timeout).await.map_err(|error| {
-            count(&self.tally.reads_failed);
+            count(&self.counters.reads_failed);
             deadline.read_error(error)
         })
     }
@@ -185,11 +185,11 @@ impl Context {
             if level > 1 {
                 Box::pin(self.all_know(level, &deadline)).await?;
             }
-            let pending = self.tally.pending();
+            let pending = self.counters.pending();
             let outcome = proposed.await;
             drop(pending);
             let outcome = outcome.map_err(|error| {
-                count(&self.tally.failed);
+                count(&self.counters.failed);
                 deadline.propose_error(&error)
             })?;
             match outcome.result {

@@ -18,7 +18,7 @@ use crate::context::Context;
 #[derive(Clone)]
 pub(crate) struct AuthService(pub(crate) Arc<Context>);
 
-type Answered<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 type Header = Option<pb::ResponseHeader>;
 
 impl AuthService {
@@ -88,7 +88,10 @@ fn permissions(users: &Users, role: &str) -> Result<Vec<authpb::Permission>, Aut
 
 #[tonic::async_trait]
 impl Auth for AuthService {
-    async fn auth_enable(&self, request: Request<pb::AuthEnableRequest>) -> Answered<pb::AuthEnableResponse> {
+    async fn auth_enable(
+        &self,
+        request: Request<pb::AuthEnableRequest>,
+    ) -> RpcResult<pb::AuthEnableResponse> {
         let change = AuthChange::Enable { token_key: self.0.passwords.random() };
         let header = self.change(&request, change).await?;
         Ok(Response::new(pb::AuthEnableResponse { header }))
@@ -97,13 +100,16 @@ impl Auth for AuthService {
     async fn auth_disable(
         &self,
         request: Request<pb::AuthDisableRequest>,
-    ) -> Answered<pb::AuthDisableResponse> {
+    ) -> RpcResult<pb::AuthDisableResponse> {
         let header = self.change(&request, AuthChange::Disable).await?;
         Ok(Response::new(pb::AuthDisableResponse { header }))
     }
 
     /// Answered to everybody: a client must be able to find out whether it needs a user.
-    async fn auth_status(&self, request: Request<pb::AuthStatusRequest>) -> Answered<pb::AuthStatusResponse> {
+    async fn auth_status(
+        &self,
+        request: Request<pb::AuthStatusRequest>,
+    ) -> RpcResult<pb::AuthStatusResponse> {
         let context = &self.0;
         let deadline = context.admit(&request)?;
         context.read_index(&deadline).await?;
@@ -116,7 +122,7 @@ impl Auth for AuthService {
     async fn authenticate(
         &self,
         request: Request<pb::AuthenticateRequest>,
-    ) -> Answered<pb::AuthenticateResponse> {
+    ) -> RpcResult<pb::AuthenticateResponse> {
         let context = &self.0;
         let deadline = context.admit(&request)?;
         let pb::AuthenticateRequest { name, password } = request.into_inner();
@@ -124,7 +130,7 @@ impl Auth for AuthService {
         Ok(Response::new(pb::AuthenticateResponse { header: context.header(context.revision()), token }))
     }
 
-    async fn user_add(&self, request: Request<pb::AuthUserAddRequest>) -> Answered<pb::AuthUserAddResponse> {
+    async fn user_add(&self, request: Request<pb::AuthUserAddRequest>) -> RpcResult<pb::AuthUserAddResponse> {
         let pb::AuthUserAddRequest { name, password, options, .. } = request.get_ref().clone();
         let password = match options {
             Some(options) if options.no_password => None,
@@ -134,7 +140,7 @@ impl Auth for AuthService {
         Ok(Response::new(pb::AuthUserAddResponse { header }))
     }
 
-    async fn user_get(&self, request: Request<pb::AuthUserGetRequest>) -> Answered<pb::AuthUserGetResponse> {
+    async fn user_get(&self, request: Request<pb::AuthUserGetRequest>) -> RpcResult<pb::AuthUserGetResponse> {
         let name = &request.get_ref().name;
         let roles = |users: &Users, who: Option<&str>| {
             if who != Some(name) {
@@ -150,7 +156,7 @@ impl Auth for AuthService {
     async fn user_list(
         &self,
         request: Request<pb::AuthUserListRequest>,
-    ) -> Answered<pb::AuthUserListResponse> {
+    ) -> RpcResult<pb::AuthUserListResponse> {
         let names = |users: &Users, who: Option<&str>| {
             only_root(who).map(|()| users.users().keys().cloned().collect())
         };
@@ -161,7 +167,7 @@ impl Auth for AuthService {
     async fn user_delete(
         &self,
         request: Request<pb::AuthUserDeleteRequest>,
-    ) -> Answered<pb::AuthUserDeleteResponse> {
+    ) -> RpcResult<pb::AuthUserDeleteResponse> {
         let name = request.get_ref().name.clone();
         let header = self.change(&request, AuthChange::DeleteUser { name }).await?;
         Ok(Response::new(pb::AuthUserDeleteResponse { header }))
@@ -170,7 +176,7 @@ impl Auth for AuthService {
     async fn user_change_password(
         &self,
         request: Request<pb::AuthUserChangePasswordRequest>,
-    ) -> Answered<pb::AuthUserChangePasswordResponse> {
+    ) -> RpcResult<pb::AuthUserChangePasswordResponse> {
         let pb::AuthUserChangePasswordRequest { name, password, .. } = request.get_ref().clone();
         let password = self.0.passwords.hash(password).await?;
         let header = self.change(&request, AuthChange::ChangePassword { name, password }).await?;
@@ -180,7 +186,7 @@ impl Auth for AuthService {
     async fn user_grant_role(
         &self,
         request: Request<pb::AuthUserGrantRoleRequest>,
-    ) -> Answered<pb::AuthUserGrantRoleResponse> {
+    ) -> RpcResult<pb::AuthUserGrantRoleResponse> {
         let pb::AuthUserGrantRoleRequest { user, role } = request.get_ref().clone();
         let header = self.change(&request, AuthChange::GrantRole { user, role }).await?;
         Ok(Response::new(pb::AuthUserGrantRoleResponse { header }))
@@ -189,19 +195,19 @@ impl Auth for AuthService {
     async fn user_revoke_role(
         &self,
         request: Request<pb::AuthUserRevokeRoleRequest>,
-    ) -> Answered<pb::AuthUserRevokeRoleResponse> {
+    ) -> RpcResult<pb::AuthUserRevokeRoleResponse> {
         let pb::AuthUserRevokeRoleRequest { name: user, role } = request.get_ref().clone();
         let header = self.change(&request, AuthChange::RevokeRole { user, role }).await?;
         Ok(Response::new(pb::AuthUserRevokeRoleResponse { header }))
     }
 
-    async fn role_add(&self, request: Request<pb::AuthRoleAddRequest>) -> Answered<pb::AuthRoleAddResponse> {
+    async fn role_add(&self, request: Request<pb::AuthRoleAddRequest>) -> RpcResult<pb::AuthRoleAddResponse> {
         let name = request.get_ref().name.clone();
         let header = self.change(&request, AuthChange::AddRole { name }).await?;
         Ok(Response::new(pb::AuthRoleAddResponse { header }))
     }
 
-    async fn role_get(&self, request: Request<pb::AuthRoleGetRequest>) -> Answered<pb::AuthRoleGetResponse> {
+    async fn role_get(&self, request: Request<pb::AuthRoleGetRequest>) -> RpcResult<pb::AuthRoleGetResponse> {
         let role = &request.get_ref().role;
         let shows = |users: &Users, who: Option<&str>| {
             let has_it = |who: &str| users.users().get(who).is_some_and(|user| user.roles.contains(role));
@@ -217,7 +223,7 @@ impl Auth for AuthService {
     async fn role_list(
         &self,
         request: Request<pb::AuthRoleListRequest>,
-    ) -> Answered<pb::AuthRoleListResponse> {
+    ) -> RpcResult<pb::AuthRoleListResponse> {
         let names = |users: &Users, who: Option<&str>| {
             only_root(who).map(|()| users.roles().keys().cloned().collect())
         };
@@ -228,7 +234,7 @@ impl Auth for AuthService {
     async fn role_delete(
         &self,
         request: Request<pb::AuthRoleDeleteRequest>,
-    ) -> Answered<pb::AuthRoleDeleteResponse> {
+    ) -> RpcResult<pb::AuthRoleDeleteResponse> {
         let name = request.get_ref().role.clone();
         let header = self.change(&request, AuthChange::DeleteRole { name }).await?;
         Ok(Response::new(pb::AuthRoleDeleteResponse { header }))
@@ -237,7 +243,7 @@ impl Auth for AuthService {
     async fn role_grant_permission(
         &self,
         request: Request<pb::AuthRoleGrantPermissionRequest>,
-    ) -> Answered<pb::AuthRoleGrantPermissionResponse> {
+    ) -> RpcResult<pb::AuthRoleGrantPermissionResponse> {
         let pb::AuthRoleGrantPermissionRequest { name: role, perm } = request.get_ref().clone();
         let permission = permission(perm.ok_or_else(|| refused(AuthRefusal::PermissionNotGiven))?)?;
         let header = self.change(&request, AuthChange::GrantPermission { role, permission }).await?;
@@ -247,7 +253,7 @@ impl Auth for AuthService {
     async fn role_revoke_permission(
         &self,
         request: Request<pb::AuthRoleRevokePermissionRequest>,
-    ) -> Answered<pb::AuthRoleRevokePermissionResponse> {
+    ) -> RpcResult<pb::AuthRoleRevokePermissionResponse> {
         let pb::AuthRoleRevokePermissionRequest { role, key, range_end: end } = request.get_ref().clone();
         let change = AuthChange::RevokePermission { role, range: KeyRange { key, end } };
         let header = self.change(&request, change).await?;

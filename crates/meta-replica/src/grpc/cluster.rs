@@ -21,7 +21,7 @@ const BAD_URLS: &str = "etcdserver: given member URLs are invalid";
 #[derive(Clone)]
 pub(crate) struct ClusterService(pub(crate) Arc<Context>);
 
-type Answered<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 impl ClusterService {
     /// Makes a change; the members after it.
@@ -106,7 +106,10 @@ fn change_error(error: &ChangeError) -> Status {
 
 #[tonic::async_trait]
 impl Cluster for ClusterService {
-    async fn member_list(&self, request: Request<pb::MemberListRequest>) -> Answered<pb::MemberListResponse> {
+    async fn member_list(
+        &self,
+        request: Request<pb::MemberListRequest>,
+    ) -> RpcResult<pb::MemberListResponse> {
         let context = &self.0;
         let call = context.begin(Rpc::MemberList);
         let answer = async {
@@ -123,7 +126,7 @@ impl Cluster for ClusterService {
         call.ended(answer)
     }
 
-    async fn member_add(&self, request: Request<pb::MemberAddRequest>) -> Answered<pb::MemberAddResponse> {
+    async fn member_add(&self, request: Request<pb::MemberAddRequest>) -> RpcResult<pb::MemberAddResponse> {
         let context = &self.0;
         let call = context.begin(Rpc::MemberAdd);
         let answer = async {
@@ -144,7 +147,7 @@ impl Cluster for ClusterService {
     async fn member_remove(
         &self,
         request: Request<pb::MemberRemoveRequest>,
-    ) -> Answered<pb::MemberRemoveResponse> {
+    ) -> RpcResult<pb::MemberRemoveResponse> {
         let context = &self.0;
         let call = context.begin(Rpc::MemberRemove);
         let answer = async {
@@ -162,7 +165,7 @@ impl Cluster for ClusterService {
     async fn member_update(
         &self,
         request: Request<pb::MemberUpdateRequest>,
-    ) -> Answered<pb::MemberUpdateResponse> {
+    ) -> RpcResult<pb::MemberUpdateResponse> {
         let context = &self.0;
         let call = context.begin(Rpc::MemberUpdate);
         let answer = async {
@@ -185,7 +188,7 @@ impl Cluster for ClusterService {
     async fn member_promote(
         &self,
         request: Request<pb::MemberPromoteRequest>,
-    ) -> Answered<pb::MemberPromoteResponse> {
+    ) -> RpcResult<pb::MemberPromoteResponse> {
         let context = &self.0;
         let call = context.begin(Rpc::MemberPromote);
         let answer = async {

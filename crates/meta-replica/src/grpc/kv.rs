@@ -19,12 +19,12 @@ use meta_types::{
 use prost::Message;
 use tonic::{Request, Response, Status};
 
-use super::fast_path::range::RangeAnswer;
+use super::fast_path::range::LazyRangeResponse;
 use crate::auth::credentials::{Credentials, refused};
 use crate::context::Context;
 use crate::metrics::Rpc;
 use crate::rpc::deadline::{Deadline, unanswered};
-use crate::rpc::response_budget::{txn_bytes, with_room};
+use crate::rpc::response_budget::{txn_bytes, with_permit};
 
 /// A read that visits more keys than this is done on a thread that may block.
 const INLINE_KEYS: usize = 2_000;
@@ -35,10 +35,10 @@ const CHUNK_BYTES: usize = 512 * 1024;
 #[derive(Clone)]
 pub(crate) struct KvService(pub(crate) Arc<Context>);
 
-type Answered<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 /// A read that was admitted.
-struct Asked {
+struct AdmittedRead {
     range: RangeRequest,
     caller: Credentials,
     deadline: Deadline,
@@ -50,17 +50,17 @@ struct Asked {
 impl Kv for KvService {
     type RangeStreamStream = Pin<Box<dyn Stream<Item = Result<pb::RangeStreamResponse, Status>> + Send>>;
 
-    async fn range(&self, request: Request<pb::RangeRequest>) -> Answered<pb::RangeResponse> {
+    async fn range(&self, request: Request<pb::RangeRequest>) -> RpcResult<pb::RangeResponse> {
         let answer = self.answer_range(request).await?;
-        self.visit(answer.get_ref().keys(), move || answer.map(RangeAnswer::into_message)).await
+        self.visit(answer.get_ref().keys(), move || answer.map(LazyRangeResponse::into_message)).await
     }
 
-    async fn range_stream(&self, request: Request<pb::RangeRequest>) -> Answered<Self::RangeStreamStream> {
+    async fn range_stream(&self, request: Request<pb::RangeRequest>) -> RpcResult<Self::RangeStreamStream> {
         let call = self.0.begin(Rpc::RangeStream);
         call.ended(self.read_stream(request).await)
     }
 
-    async fn put(&self, request: Request<pb::PutRequest>) -> Answered<pb::PutResponse> {
+    async fn put(&self, request: Request<pb::PutRequest>) -> RpcResult<pb::PutResponse> {
         let context = &self.0;
         let proposed = self.admit(&request).map(|(caller, deadline)| {
             let command = Command::Put(put_request_from_wire(request.into_inner()));
@@ -79,7 +79,7 @@ impl Kv for KvService {
     async fn delete_range(
         &self,
         request: Request<pb::DeleteRangeRequest>,
-    ) -> Answered<pb::DeleteRangeResponse> {
+    ) -> RpcResult<pb::DeleteRangeResponse> {
         let context = &self.0;
         let proposed = self.admit(&request).map(|(caller, deadline)| {
             let command = Command::DeleteRange(delete_request_from_wire(request.into_inner()));
@@ -95,7 +95,7 @@ impl Kv for KvService {
         call.ended(answer)
     }
 
-    async fn txn(&self, request: Request<pb::TxnRequest>) -> Answered<pb::TxnResponse> {
+    async fn txn(&self, request: Request<pb::TxnRequest>) -> RpcResult<pb::TxnResponse> {
         let context = &self.0;
         let asked = self.admit(&request).and_then(|(caller, deadline)| {
             Ok((caller, deadline, txn_from_wire(request.into_inner(), context.limits.txn_ops)?))
@@ -111,16 +111,16 @@ impl Kv for KvService {
                 let Answer::Txn(reply) = answer else { return Err(wrong_answer()) };
                 (revision, reply)
             };
-            let room = context.answers.take(txn_bytes(&reply), &deadline).await;
+            let permit = context.response_budget.take(txn_bytes(&reply), &deadline).await;
             // "Too many requests" says that nothing was done; what was written has an answer that did not come.
-            let room = room.map_err(|refused| if only_reads { refused } else { unanswered() })?;
-            Ok(with_room(txn_reply_to_wire(&reply, revision, context.header(revision)), room))
+            let permit = permit.map_err(|refused| if only_reads { refused } else { unanswered() })?;
+            Ok(with_permit(txn_reply_to_wire(&reply, revision, context.header(revision)), permit))
         }
         .await;
         call.ended(answer)
     }
 
-    async fn compact(&self, request: Request<pb::CompactionRequest>) -> Answered<pb::CompactionResponse> {
+    async fn compact(&self, request: Request<pb::CompactionRequest>) -> RpcResult<pb::CompactionResponse> {
         let context = &self.0;
         let proposed = self.admit(&request).map(|(caller, deadline)| {
             context.propose_for(&caller, Command::Compact(request.into_inner().revision), deadline)
@@ -137,7 +137,10 @@ impl Kv for KvService {
 
 impl KvService {
     /// A range, before anything is made of what it found.
-    pub(super) async fn answer_range(&self, request: Request<pb::RangeRequest>) -> Answered<RangeAnswer> {
+    pub(super) async fn answer_range(
+        &self,
+        request: Request<pb::RangeRequest>,
+    ) -> RpcResult<LazyRangeResponse> {
         let call = self.0.begin(Rpc::Range);
         let answer = match self.asked(request) {
             Ok(asked) => self.read(asked).await,
@@ -166,33 +169,33 @@ impl KvService {
     }
 
     /// Admits a read.
-    fn asked(&self, request: Request<pb::RangeRequest>) -> Result<Asked, Status> {
+    fn asked(&self, request: Request<pb::RangeRequest>) -> Result<AdmittedRead, Status> {
         let is_local = request.get_ref().serializable;
         let deadline = if is_local { self.0.admit_local(&request)? } else { self.0.admit(&request)? };
         let caller = Credentials::of(request.metadata());
-        Ok(Asked { range: range_request_from_wire(request.into_inner())?, caller, deadline, is_local })
+        Ok(AdmittedRead { range: range_request_from_wire(request.into_inner())?, caller, deadline, is_local })
     }
 
-    async fn read(&self, asked: Asked) -> Answered<RangeAnswer> {
+    async fn read(&self, asked: AdmittedRead) -> RpcResult<LazyRangeResponse> {
         self.confirm(&asked).await?;
-        let Asked { range: request, caller, deadline, .. } = asked;
+        let AdmittedRead { range: request, caller, deadline, .. } = asked;
         let answer = if request.range.is_single() {
             let (revision, found) = {
                 let core = self.0.core.read();
                 may_read(&core, &caller, &request)?;
                 (core.revision(), core.find(&request).map_err(|refusal| refusal_to_status(&refusal))?)
             };
-            RangeAnswer::new(self.0.header(revision), found)
+            LazyRangeResponse::new(self.0.header(revision), found)
         } else {
             Box::pin(self.read_many(&caller, request)).await?
         };
         // Whoever waits for room holds only pointers into the state.
-        let room = self.0.answers.take(answer.bytes(), &deadline).await?;
-        Ok(with_room(answer, room))
+        let permit = self.0.response_budget.take(answer.bytes(), &deadline).await?;
+        Ok(with_permit(answer, permit))
     }
 
     /// Waits until the read may be answered from the state here.
-    async fn confirm(&self, asked: &Asked) -> Result<(), Status> {
+    async fn confirm(&self, asked: &AdmittedRead) -> Result<(), Status> {
         if asked.is_local {
             self.0.serving(&asked.deadline).await?;
         } else {
@@ -202,21 +205,25 @@ impl KvService {
     }
 
     /// Reads a range from a snapshot, which costs writers nothing.
-    async fn read_many(&self, caller: &Credentials, request: RangeRequest) -> Result<RangeAnswer, Status> {
+    async fn read_many(
+        &self,
+        caller: &Credentials,
+        request: RangeRequest,
+    ) -> Result<LazyRangeResponse, Status> {
         let snapshot = {
             let core = self.0.core.read();
             may_read(&core, caller, &request)?;
             core.snapshot()
         };
         let (header, keys) = (self.0.header(snapshot.revision()), snapshot.keys_to_visit(&request));
-        let read = move || snapshot.find(&request).map(|found| RangeAnswer::new(header, found));
+        let read = move || snapshot.find(&request).map(|found| LazyRangeResponse::new(header, found));
         self.visit(keys, read).await?.map_err(|refusal| refusal_to_status(&refusal))
     }
 
     async fn read_stream(
         &self,
         request: Request<pb::RangeRequest>,
-    ) -> Answered<<Self as Kv>::RangeStreamStream> {
+    ) -> RpcResult<<Self as Kv>::RangeStreamStream> {
         let range = request.get_ref();
         range_request_from_wire(range.clone())?;
         let by_key =

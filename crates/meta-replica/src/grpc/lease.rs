@@ -39,7 +39,7 @@ struct Renewal {
     answer: oneshot::Sender<Result<(Revision, i64), Status>>,
 }
 
-type Answered<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 impl LeaseService {
     /// The service; its renewals run until the context's shutdown.
@@ -67,7 +67,10 @@ impl Lease for LeaseService {
     type LeaseKeepAliveStream =
         Pin<Box<dyn Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send>>;
 
-    async fn lease_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Answered<pb::LeaseGrantResponse> {
+    async fn lease_grant(
+        &self,
+        request: Request<pb::LeaseGrantRequest>,
+    ) -> RpcResult<pb::LeaseGrantResponse> {
         let context = &self.context;
         let call = context.begin(Rpc::LeaseGrant);
         let answer = async {
@@ -92,7 +95,7 @@ impl Lease for LeaseService {
     async fn lease_revoke(
         &self,
         request: Request<pb::LeaseRevokeRequest>,
-    ) -> Answered<pb::LeaseRevokeResponse> {
+    ) -> RpcResult<pb::LeaseRevokeResponse> {
         let context = &self.context;
         let call = context.begin(Rpc::LeaseRevoke);
         let answer = async {
@@ -109,7 +112,7 @@ impl Lease for LeaseService {
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
-    ) -> Answered<Self::LeaseKeepAliveStream> {
+    ) -> RpcResult<Self::LeaseKeepAliveStream> {
         self.context.admit(&request)?;
         let caller = Credentials::of(request.metadata());
         let (answers, out) = mpsc::channel(ANSWERS_AHEAD);
@@ -120,7 +123,7 @@ impl Lease for LeaseService {
     async fn lease_time_to_live(
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
-    ) -> Answered<pb::LeaseTimeToLiveResponse> {
+    ) -> RpcResult<pb::LeaseTimeToLiveResponse> {
         let context = &self.context;
         let call = context.begin(Rpc::LeaseTimeToLive);
         let answer = async {
@@ -153,7 +156,7 @@ impl Lease for LeaseService {
     async fn lease_leases(
         &self,
         request: Request<pb::LeaseLeasesRequest>,
-    ) -> Answered<pb::LeaseLeasesResponse> {
+    ) -> RpcResult<pb::LeaseLeasesResponse> {
         let context = &self.context;
         let call = context.begin(Rpc::LeaseLeases);
         let answer = async {

@@ -27,7 +27,7 @@ const MOVE_LEADER: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub(crate) struct MaintenanceService(pub(crate) Arc<Context>);
 
-type Answered<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 impl MaintenanceService {
     /// Every alarm there is: those of the state, and this replica's own of its quota, which lifts itself.
@@ -42,7 +42,7 @@ impl MaintenanceService {
         &self,
         request: pb::AlarmRequest,
         deadline: &Deadline,
-    ) -> Answered<pb::AlarmResponse> {
+    ) -> RpcResult<pb::AlarmResponse> {
         let context = &self.0;
         let raised = request.action == i32::from(AlarmAction::Activate);
         let kind = match pb::AlarmType::try_from(request.alarm) {
@@ -109,7 +109,7 @@ fn named(alarm: &pb::AlarmMember) -> String {
 impl Maintenance for MaintenanceService {
     type SnapshotStream = Pin<Box<dyn Stream<Item = Result<pb::SnapshotResponse, Status>> + Send>>;
 
-    async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Answered<pb::AlarmResponse> {
+    async fn alarm(&self, request: Request<pb::AlarmRequest>) -> RpcResult<pb::AlarmResponse> {
         let context = &self.0;
         let call = context.begin(Rpc::Alarm);
         let answer = async {
@@ -136,7 +136,7 @@ impl Maintenance for MaintenanceService {
         call.ended(answer)
     }
 
-    async fn status(&self, request: Request<pb::StatusRequest>) -> Answered<pb::StatusResponse> {
+    async fn status(&self, request: Request<pb::StatusRequest>) -> RpcResult<pb::StatusResponse> {
         let context = &self.0;
         let call = context.begin(Rpc::Status);
         let answer = async {
@@ -174,18 +174,18 @@ impl Maintenance for MaintenanceService {
     }
 
     /// Space comes back by itself, so this has nothing to do.
-    async fn defragment(&self, request: Request<pb::DefragmentRequest>) -> Answered<pb::DefragmentResponse> {
+    async fn defragment(&self, request: Request<pb::DefragmentRequest>) -> RpcResult<pb::DefragmentResponse> {
         self.0.admit_admin(request.metadata())?;
         Ok(Response::new(pb::DefragmentResponse { header: self.0.header(self.0.revision()) }))
     }
 
-    async fn hash(&self, request: Request<pb::HashRequest>) -> Answered<pb::HashResponse> {
+    async fn hash(&self, request: Request<pb::HashRequest>) -> RpcResult<pb::HashResponse> {
         self.0.admit_admin(request.metadata())?;
         let header = self.0.header(self.0.revision());
         Ok(Response::new(pb::HashResponse { header, hash: self.state_hash() }))
     }
 
-    async fn hash_kv(&self, request: Request<pb::HashKvRequest>) -> Answered<pb::HashKvResponse> {
+    async fn hash_kv(&self, request: Request<pb::HashKvRequest>) -> RpcResult<pb::HashKvResponse> {
         let context = &self.0;
         let call = context.begin(Rpc::HashKv);
         let answer = async {
@@ -207,7 +207,7 @@ impl Maintenance for MaintenanceService {
         call.ended(answer)
     }
 
-    async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Answered<Self::SnapshotStream> {
+    async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> RpcResult<Self::SnapshotStream> {
         let context = &self.0;
         let call = context.begin(Rpc::Snapshot);
         let answer = async {
@@ -220,7 +220,10 @@ impl Maintenance for MaintenanceService {
         call.ended(answer)
     }
 
-    async fn move_leader(&self, request: Request<pb::MoveLeaderRequest>) -> Answered<pb::MoveLeaderResponse> {
+    async fn move_leader(
+        &self,
+        request: Request<pb::MoveLeaderRequest>,
+    ) -> RpcResult<pb::MoveLeaderResponse> {
         let context = &self.0;
         let call = context.begin(Rpc::MoveLeader);
         let answer = async {
@@ -261,7 +264,7 @@ impl Maintenance for MaintenanceService {
         call.ended(answer)
     }
 
-    async fn downgrade(&self, request: Request<pb::DowngradeRequest>) -> Answered<pb::DowngradeResponse> {
+    async fn downgrade(&self, request: Request<pb::DowngradeRequest>) -> RpcResult<pb::DowngradeResponse> {
         self.0.admit_admin(request.metadata())?;
         let pb::DowngradeRequest { action, version } = request.into_inner();
         match DowngradeAction::try_from(action) {

@@ -32,7 +32,7 @@ use tonic::{Request, Response, Status};
 use tower::Service as _;
 
 use self::concurrency::{election, lock, wait_queue};
-use self::fast_path::unary::{self, Content, Pieces};
+use self::fast_path::unary::{self, Chunks, RequestBody};
 use crate::context::Context;
 
 pub(crate) use kv::KvService;
@@ -46,7 +46,7 @@ fn kv(service: KvService) -> KvServer<KvService> {
 }
 
 /// Answers a call of that service.
-pub(crate) fn answer_kv<B: Content>(
+pub(crate) fn answer_kv<B: RequestBody>(
     service: KvService,
     request: http::Request<B>,
 ) -> BoxFuture<http::Response<Body>, Infallible> {
@@ -65,7 +65,7 @@ pub(crate) fn answer_kv<B: Content>(
 type Method<Q, A> = for<'s> fn(&'s KvService, Request<Q>) -> Answer<'s, A>;
 type Answer<'s, A> = Pin<Box<dyn Future<Output = Result<Response<A>, Status>> + Send + 's>>;
 
-fn answer_unary<B: Content, Q: Message + Default + 'static, A: Pieces>(
+fn answer_unary<B: RequestBody, Q: Message + Default + 'static, A: Chunks>(
     service: KvService,
     request: http::Request<B>,
     method: Method<Q, A>,
@@ -82,18 +82,18 @@ fn answer_unary<B: Content, Q: Message + Default + 'static, A: Pieces>(
 
 /// All services as routes.
 pub(crate) fn routes(context: &Arc<Context>) -> Routes {
-    let lines = wait_queue::Lines {
+    let queues = wait_queue::WaitQueues {
         context: context.clone(),
         kv: KvService(context.clone()),
         lease: lease::LeaseService::new(context.clone()),
     };
     let watch = WatchServer::new(watch::WatchService(context.clone()));
-    let lease = LeaseServer::new(lines.lease.clone());
+    let lease = LeaseServer::new(queues.lease.clone());
     let cluster = ClusterServer::new(cluster::ClusterService(context.clone()));
     let maintenance = MaintenanceServer::new(maintenance::MaintenanceService(context.clone()));
     let auth = AuthServer::new(auth::AuthService(context.clone()));
-    let lock = LockServer::new(lock::LockService(lines.clone()));
-    let election = ElectionServer::new(election::ElectionService(lines));
+    let lock = LockServer::new(lock::LockService(queues.clone()));
+    let election = ElectionServer::new(election::ElectionService(queues));
     let largest = context.limits.message_bytes();
     let mut routes = Routes::builder();
     routes

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use meta_core::Written;
 use meta_types::EventKind;
 
-/// The counts since the start. Each is read by itself.
+/// Counters since startup. They are read independently of each other.
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct Counters {
     /// Versions that were put, here or through other replicas.
     pub(crate) puts: AtomicU64,
     /// Their keys and values.
@@ -29,7 +29,7 @@ pub(crate) fn count(of: &AtomicU64) {
     of.fetch_add(1, Ordering::Relaxed);
 }
 
-impl Tally {
+impl Counters {
     /// Counts what was applied.
     pub(crate) fn applied(&self, written: &[Written]) {
         let (mut puts, mut bytes, mut deletes) = (0, 0, 0);
@@ -54,8 +54,8 @@ impl Tally {
     }
 }
 
-/// See [`Tally::pending`].
-pub(crate) struct Pending<'a>(&'a Tally);
+/// See [`Counters::pending`].
+pub(crate) struct Pending<'a>(&'a Counters);
 
 impl Drop for Pending<'_> {
     fn drop(&mut self) {

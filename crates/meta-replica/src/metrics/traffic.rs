@@ -13,7 +13,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use crate::rpc::framing::GRPC_STATUS;
-use crate::rpc::response_budget::Taken;
+use crate::rpc::response_budget::BudgetPermit;
 
 /// gRPC's codes.
 const CODES: usize = 17;
@@ -201,45 +201,45 @@ impl Drop for Call {
     }
 }
 
-/// The content of a request, counted.
-pub(crate) struct Asked<B> {
+/// A request body that counts the bytes received.
+pub(crate) struct CountedRequest<B> {
     body: B,
     traffic: Option<Arc<Traffic>>,
 }
 
 /// Counts what comes with a call.
-pub(crate) fn asked<B>(request: Request<B>, call: Option<&Call>) -> Request<Asked<B>> {
+pub(crate) fn count_request<B>(request: Request<B>, call: Option<&Call>) -> Request<CountedRequest<B>> {
     let traffic = call.map(|call| call.traffic.clone());
-    request.map(|body| Asked { body, traffic })
+    request.map(|body| CountedRequest { body, traffic })
 }
 
 /// Of a long message so much is handed on at a time: the rest waits here until the client has taken that.
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
-/// The content of an answer, counted, with the room it takes.
-pub(crate) struct Answered {
+/// A response body that counts the bytes sent and holds the response's budget permit.
+pub(crate) struct CountedResponse {
     /// What was made of it before anybody asked.
     begun: Option<Frame<Bytes>>,
     body: Body,
     rest: Bytes,
     call: Option<Call>,
-    _room: Option<Taken>,
+    _permit: Option<BudgetPermit>,
 }
 
 /// Counts what goes out for a call, and how it ends. `begun` is the first frame, if it was taken from the body already.
-pub(crate) fn answered(
+pub(crate) fn count_response(
     mut response: Response<Body>,
     begun: Option<Frame<Bytes>>,
     mut call: Option<Call>,
-) -> Response<Answered> {
+) -> Response<CountedResponse> {
     if let Some(call) = &mut call {
         call.end_by(response.headers());
     }
-    let room = response.extensions_mut().remove();
-    response.map(|body| Answered { begun, body, rest: Bytes::new(), call, _room: room })
+    let permit = response.extensions_mut().remove();
+    response.map(|body| CountedResponse { begun, body, rest: Bytes::new(), call, _permit: permit })
 }
 
-impl<B: hyper::body::Body<Data = Bytes> + Unpin> hyper::body::Body for Asked<B> {
+impl<B: hyper::body::Body<Data = Bytes> + Unpin> hyper::body::Body for CountedRequest<B> {
     type Data = Bytes;
     type Error = B::Error;
 
@@ -264,10 +264,10 @@ impl<B: hyper::body::Body<Data = Bytes> + Unpin> hyper::body::Body for Asked<B> 
     }
 }
 
-impl Answered {
+impl CountedResponse {
     /// The next piece of the message under way.
     fn piece(&mut self) -> Frame<Bytes> {
-        let piece = self.rest.split_to(self.rest.len().min(PIECE_BYTES));
+        let piece = self.rest.split_to(self.rest.len().min(CHUNK_BYTES));
         if let Some(call) = &self.call {
             call.traffic.sent.fetch_add(piece.len() as u64, Ordering::Relaxed);
         }
@@ -275,7 +275,7 @@ impl Answered {
     }
 }
 
-impl hyper::body::Body for Answered {
+impl hyper::body::Body for CountedResponse {
     type Data = Bytes;
     type Error = Status;
 
@@ -377,17 +377,17 @@ mod tests {
             Ok(Frame::trailers(trailers)),
         ];
         let body = Body::new(http_body_util::StreamBody::new(futures_util::stream::iter(frames)));
-        let answer = answered(Response::new(body), None, begin("/etcdserverpb.KV/Put"));
+        let answer = count_response(Response::new(body), None, begin("/etcdserverpb.KV/Put"));
         answer.into_body().collect().await.unwrap();
         let refused = tonic::Status::not_found("x").into_http();
-        drop(answered(refused, None, begin("/etcdserverpb.KV/Put")));
+        drop(count_response(refused, None, begin("/etcdserverpb.KV/Put")));
         drop(begin("/etcdserverpb.KV/Put"));
         assert_eq!(ends(&traffic, "Put"), (3, vec![("OK", 1), ("Canceled", 1), ("NotFound", 1)]));
         assert_eq!(ends(&traffic, "Range"), (0, vec![("OK", 0)]));
 
         let call = begin("/etcdserverpb.KV/Range");
         let request =
-            asked(Request::new(http_body_util::Full::new(Bytes::from_static(b"123"))), call.as_ref());
+            count_request(Request::new(http_body_util::Full::new(Bytes::from_static(b"123"))), call.as_ref());
         request.into_body().collect().await.unwrap();
         assert_eq!(traffic.bytes(), (3, 8));
     }

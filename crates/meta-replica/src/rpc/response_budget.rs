@@ -27,22 +27,22 @@ const UNIT_BYTES: usize = 1 << 10;
 /// Revisions, lease and lengths of a key in an answer.
 const FIELDS_BYTES: usize = 32;
 
-/// The room of a replica.
-pub(crate) struct AnswerRoom {
+/// The memory budget that all large responses of a replica share.
+pub(crate) struct ResponseBudget {
     units: u32,
     free: Arc<Semaphore>,
     workers: Arc<dyn Workers>,
 }
 
-/// What an answer takes of it. It travels with the answer.
+/// A response's share of the budget. It is released when the response is dropped.
 #[derive(Clone)]
-pub(crate) struct Taken {
+pub(crate) struct BudgetPermit {
     /// Held, not read.
     _units: Arc<OwnedSemaphorePermit>,
     workers: Arc<dyn Workers>,
 }
 
-impl AnswerRoom {
+impl ResponseBudget {
     pub(crate) fn new(bytes: u64, workers: Arc<dyn Workers>) -> Self {
         let units = u32::try_from(bytes / UNIT_BYTES as u64).unwrap_or(u32::MAX).max(1);
         let most = units.min(u32::try_from(Semaphore::MAX_PERMITS).unwrap_or(u32::MAX));
@@ -50,42 +50,48 @@ impl AnswerRoom {
     }
 
     /// Waits until an answer of so many bytes has room. One that is larger than all of it goes alone.
-    pub(crate) async fn take(&self, bytes: usize, deadline: &Deadline) -> Result<Option<Taken>, Status> {
+    pub(crate) async fn take(
+        &self,
+        bytes: usize,
+        deadline: &Deadline,
+    ) -> Result<Option<BudgetPermit>, Status> {
         if bytes < LONG_BYTES {
             return Ok(None);
         }
         let units = u32::try_from(bytes / UNIT_BYTES).unwrap_or(u32::MAX).min(self.units);
         // Who asked is still there to be told.
-        let patience = deadline.timeout.mul_f32(0.9);
-        let taken = tokio::time::timeout(patience, self.free.clone().acquire_many_owned(units));
-        match Box::pin(taken).await {
-            Ok(Ok(units)) => Ok(Some(Taken { _units: Arc::new(units), workers: self.workers.clone() })),
+        let timeout = deadline.timeout.mul_f32(0.9);
+        let permit = tokio::time::timeout(timeout, self.free.clone().acquire_many_owned(units));
+        match Box::pin(permit).await {
+            Ok(Ok(units)) => {
+                Ok(Some(BudgetPermit { _units: Arc::new(units), workers: self.workers.clone() }))
+            }
             _ => Err(Status::resource_exhausted(TOO_MANY_REQUESTS)),
         }
     }
 }
 
-/// The answer, with the room it takes.
-pub(crate) fn with_room<T>(answer: T, taken: Option<Taken>) -> Response<T> {
+/// Wraps a message in a response that holds its permit.
+pub(crate) fn with_permit<T>(answer: T, permit: Option<BudgetPermit>) -> Response<T> {
     let mut response = Response::new(answer);
-    if let Some(taken) = taken {
-        response.extensions_mut().insert(taken);
+    if let Some(permit) = permit {
+        response.extensions_mut().insert(permit);
     }
     response
 }
 
-/// What an answer takes, if it is a long one.
-pub(crate) fn room_of(response: &http::Response<Body>) -> Option<Taken> {
+/// Returns the permit of a large response.
+pub(crate) fn permit_of(response: &http::Response<Body>) -> Option<BudgetPermit> {
     response.extensions().get().cloned()
 }
 
 /// The first frame of a long answer, made off the threads that serve others.
 pub(crate) async fn first_frame(
     mut response: http::Response<Body>,
-    taken: Taken,
+    permit: BudgetPermit,
 ) -> (http::Response<Body>, Option<Frame<Bytes>>) {
     let mut body = std::mem::take(response.body_mut());
-    let made = blocking(&*taken.workers, move || (body.frame().now_or_never(), body)).await;
+    let made = blocking(&*permit.workers, move || (body.frame().now_or_never(), body)).await;
     let Ok((frame, rest)) = made else {
         return (Status::internal("the answer was not made").into_http(), None);
     };
@@ -128,18 +134,18 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn who_finds_no_room_in_time_is_told_so() {
-        let room = AnswerRoom::new(4 << 20, Arc::new(Threads));
+        let budget = ResponseBudget::new(4 << 20, Arc::new(Threads));
         let deadline = Deadline { timeout: Duration::from_secs(1), clients: true };
-        let first = room.take(3 << 20, &deadline).await.unwrap();
-        assert!(room.take(1000, &deadline).await.unwrap().is_none(), "a short one needs none");
-        let refused = room.take(2 << 20, &deadline).await.err().unwrap();
+        let first = budget.take(3 << 20, &deadline).await.unwrap();
+        assert!(budget.take(1000, &deadline).await.unwrap().is_none(), "a short one needs none");
+        let refused = budget.take(2 << 20, &deadline).await.err().unwrap();
         assert_eq!((refused.code(), refused.message()), (Code::ResourceExhausted, TOO_MANY_REQUESTS));
         let copy = first.clone();
         drop(first);
-        assert!(room.take(2 << 20, &deadline).await.is_err(), "the answer is still under way");
+        assert!(budget.take(2 << 20, &deadline).await.is_err(), "the answer is still under way");
         drop(copy);
-        let all = room.take(1 << 30, &deadline).await.unwrap();
-        assert!(all.is_some() && room.take(1 << 20, &deadline).await.is_err());
+        let all = budget.take(1 << 30, &deadline).await.unwrap();
+        assert!(all.is_some() && budget.take(1 << 20, &deadline).await.is_err());
     }
 
     /// A body that notes which thread asked it for its content.
@@ -162,17 +168,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_long_answer_is_made_off_the_thread_that_serves() {
-        let room = AnswerRoom::new(4 << 20, Arc::new(Threads));
+        let budget = ResponseBudget::new(4 << 20, Arc::new(Threads));
         let deadline = Deadline { timeout: Duration::from_secs(1), clients: true };
         for bytes in [1000, 1 << 20] {
             let (asked, by) = tokio::sync::oneshot::channel();
             let mut response = http::Response::new(Body::new(Asked(Some(asked))));
-            if let Some(taken) = room.take(bytes, &deadline).await.unwrap() {
-                response.extensions_mut().insert(taken);
+            if let Some(permit) = budget.take(bytes, &deadline).await.unwrap() {
+                response.extensions_mut().insert(permit);
             }
             let is_long = bytes >= LONG_BYTES;
-            let (rest, first) = match room_of(&response) {
-                Some(taken) => first_frame(response, taken).await,
+            let (rest, first) = match permit_of(&response) {
+                Some(permit) => first_frame(response, permit).await,
                 None => (response, None),
             };
             assert_eq!(first.is_some(), is_long);

@@ -24,9 +24,9 @@ use tonic::codegen::BoxFuture;
 use tower::{Service, ServiceExt as _};
 
 use crate::grpc::{KV_PATH, KvService, answer_kv};
-use crate::metrics::traffic::{self, Answered, Asked, Traffic};
+use crate::metrics::traffic::{self, CountedRequest, CountedResponse, Traffic};
 use crate::rpc::framing::GRPC_STATUS;
-use crate::rpc::response_budget::{first_frame, room_of};
+use crate::rpc::response_budget::{first_frame, permit_of};
 use crate::watch::with_frames;
 
 /// How long a replica that cannot serve yet keeps a client from asking again; others are tried meanwhile.
@@ -68,7 +68,7 @@ impl Routes {
         *self.0.write() = Served { router, kv };
     }
 
-    fn answer(&self, request: Request<Asked<Incoming>>) -> BoxFuture<Response<Body>, Infallible> {
+    fn answer(&self, request: Request<CountedRequest<Incoming>>) -> BoxFuture<Response<Body>, Infallible> {
         let served = self.0.read();
         if let Some(kv) = &served.kv
             && request.uri().path().starts_with(KV_PATH)
@@ -122,18 +122,18 @@ fn builder() -> auto::Builder<TokioExecutor> {
 fn counted(
     routes: Routes,
     traffic: Arc<Traffic>,
-) -> impl Service<Request<Incoming>, Response = Response<Answered>, Error = Infallible, Future: Send> + Clone
+) -> impl Service<Request<Incoming>, Response = Response<CountedResponse>, Error = Infallible, Future: Send> + Clone
 {
     tower::service_fn(move |request: Request<Incoming>| {
         let call = traffic.begin(&request);
-        let answer = routes.answer(traffic::asked(request, call.as_ref()));
+        let answer = routes.answer(traffic::count_request(request, call.as_ref()));
         async move {
             let response = with_frames(too_large_as_etcd(answer.await?));
-            let (response, begun) = match room_of(&response) {
+            let (response, begun) = match permit_of(&response) {
                 Some(taken) => Box::pin(first_frame(response, taken)).await,
                 None => (response, None),
             };
-            Ok::<_, Infallible>(traffic::answered(response, begun, call))
+            Ok::<_, Infallible>(traffic::count_response(response, begun, call))
         }
     })
 }

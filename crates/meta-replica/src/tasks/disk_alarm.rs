@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use meta_raft::{DiskRoom, RaftStatus};
+use meta_raft::{DiskSpace, RaftStatus};
 use meta_types::{Alarm, AlarmKind, Command};
 
 use crate::context::Context;
@@ -25,22 +25,22 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// Runs until the shutdown.
 pub(crate) async fn run(context: Arc<Context>) {
     loop {
-        let Some(room) = context.consensus.disk_room().await else { return };
+        let Some(space) = context.consensus.disk_room().await else { return };
         let alarm = Alarm { member: context.headers.member_id, kind: AlarmKind::DiskFull };
         let raised = context.core.read().alarms().contains(&alarm);
-        if let Some(raised) = change(room, raised) {
-            set(&context, alarm, raised, room).await;
+        if let Some(raised) = change(space, raised) {
+            set(&context, alarm, raised, space).await;
         }
         lift_orphans(&context).await;
         tokio::select! {
             () = context.shutdown.cancelled() => return,
-            () = until_next_look(&context, room) => {}
+            () = until_next_look(&context, space) => {}
         }
     }
 }
 
 /// Returns in a while, and earlier if the log takes what is to spare.
-async fn until_next_look(context: &Context, DiskRoom { free, needed }: DiskRoom) {
+async fn until_next_look(context: &Context, DiskSpace { free, needed }: DiskSpace) {
     let before = context.consensus.log_bytes();
     let spare = free.saturating_sub(needed) / SPARE_PART;
     if spare > MOST_BYTES {
@@ -55,7 +55,7 @@ async fn until_next_look(context: &Context, DiskRoom { free, needed }: DiskRoom)
 }
 
 /// What the alarm should be, if it should change. It is lifted only when there is clearly room again.
-fn change(DiskRoom { free, needed }: DiskRoom, raised: bool) -> Option<bool> {
+fn change(DiskSpace { free, needed }: DiskSpace, raised: bool) -> Option<bool> {
     match raised {
         false if free < needed => Some(true),
         true if free > needed + needed / 4 => Some(false),
@@ -63,13 +63,13 @@ fn change(DiskRoom { free, needed }: DiskRoom, raised: bool) -> Option<bool> {
     }
 }
 
-async fn set(context: &Context, alarm: Alarm, raised: bool, room: DiskRoom) {
+async fn set(context: &Context, alarm: Alarm, raised: bool, space: DiskSpace) {
     let command = Command::SetAlarm { alarm, raised };
     let level = context.core.read().cluster().map_or(0, |cluster| cluster.feature_level);
     if level < command.feature_level() {
         return;
     }
-    let DiskRoom { free, needed } = room;
+    let DiskSpace { free, needed } = space;
     match context.consensus.propose(&command, PATIENCE).await {
         Ok(_) if raised => {
             tracing::warn!(free, needed, "the disk is short of space: puts are refused until there is more");
@@ -105,9 +105,9 @@ mod tests {
 
     #[test]
     fn it_is_lifted_when_there_is_clearly_room_again() {
-        let room = |free| DiskRoom { free, needed: 100 };
-        assert_eq!([99, 100, 125].map(|free| change(room(free), false)), [Some(true), None, None]);
-        assert_eq!([99, 125, 126].map(|free| change(room(free), true)), [None, None, Some(false)]);
+        let space = |free| DiskSpace { free, needed: 100 };
+        assert_eq!([99, 100, 125].map(|free| change(space(free), false)), [Some(true), None, None]);
+        assert_eq!([99, 125, 126].map(|free| change(space(free), true)), [None, None, Some(false)]);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::consensus::Consensus;
-use crate::metrics::counters::{Tally, count};
+use crate::metrics::counters::{Counters, count};
 
 /// Election timeouts after which a leader that does not answer counts as lost, as etcd.
 const PATIENCE: u32 = 3;
@@ -22,7 +22,7 @@ const PATIENCE: u32 = 3;
 pub(crate) async fn follow(
     mut status: watch::Receiver<RaftStatus>,
     term: Arc<AtomicU64>,
-    tally: Arc<Tally>,
+    counters: Arc<Counters>,
     shutdown: CancellationToken,
 ) {
     let mut leader = None;
@@ -33,7 +33,7 @@ pub(crate) async fn follow(
             leader = now.leader;
             match now.leader {
                 Some(leader) => {
-                    count(&tally.leader_changes);
+                    count(&counters.leader_changes);
                     tracing::info!(term = now.term, leader, me = now.is_leader(), "leader known");
                 }
                 None => tracing::warn!(term = now.term, "no leader known"),

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::index::{GroupId, Index};
-use super::outbox::{Delivery, Matched, Out, Outbox, Place, WatchSpec};
+use super::outbox::{Delivery, Matched, Out, Outbox, Slot, WatchSpec};
 
 /// Names a watch across all streams.
 pub(crate) type WatchKey = u64;
@@ -132,10 +132,10 @@ impl Hub {
         stream: StreamKey,
         spec: WatchSpec,
         start: Revision,
-        place: Place<'_>,
+        slot: Slot<'_>,
     ) -> WatchKey {
         let mut state = self.state.lock();
-        place.put(Out::Created { id: spec.id, revision: state.head });
+        slot.put(Out::Created { id: spec.id, revision: state.head });
         let key = state.new_key();
         let next = if start == 0 { state.head + 1 } else { start };
         let synced = next > state.head;
@@ -155,13 +155,13 @@ impl Hub {
     }
 
     /// Ends a watch; nothing of it follows what is put in the place.
-    pub(crate) fn cancel(&self, key: WatchKey, compact_revision: Option<Revision>, place: Place<'_>) {
+    pub(crate) fn cancel(&self, key: WatchKey, compact_revision: Option<Revision>, slot: Slot<'_>) {
         let mut state = self.state.lock();
         let head = state.head;
         let Some(watch) = state.remove(key) else { return };
         // As etcd does: the answer to a compacted watch carries no revision.
         let revision = if compact_revision.is_some() { 0 } else { head };
-        place.put(Out::Canceled {
+        slot.put(Out::Canceled {
             id: watch.spec.id,
             revision,
             compact_revision: compact_revision.unwrap_or_default(),
@@ -171,13 +171,13 @@ impl Hub {
 
     /// Says how far all watches of the stream are. Not answered if one lags or is to begin later, or there is none, as
     /// etcd 3.7.
-    pub(crate) fn progress(&self, stream: StreamKey, place: Place<'_>) {
+    pub(crate) fn progress(&self, stream: StreamKey, slot: Slot<'_>) {
         let state = self.state.lock();
         let Some(entry) = state.streams.get(&stream) else { return };
         let is_there =
             |key| state.watches.get(key).is_some_and(|watch: &Watch| watch.has_come_to(state.head));
         if !entry.watches.is_empty() && entry.watches.iter().all(is_there) {
-            place.put(Out::Progress { id: -1, revision: state.head });
+            slot.put(Out::Progress { id: -1, revision: state.head });
         }
     }
 
@@ -363,11 +363,11 @@ mod tests {
         let hub = Hub::new(5);
         let stream = hub.open(outbox.clone(), Arc::default());
         let spec = WatchSpec { range: KeyRange::one("a"), progress_notify: true, ..WatchSpec::default() };
-        hub.create(stream, spec, 9, outbox.place().await.unwrap());
+        hub.create(stream, spec, 9, outbox.reserve().await.unwrap());
         assert!(responses.next().await.unwrap().unwrap().created);
 
         hub.notify_progress(stream);
-        hub.progress(stream, outbox.place().await.unwrap());
+        hub.progress(stream, outbox.reserve().await.unwrap());
         assert!(responses.next().now_or_never().is_none(), "progress at 5 to a watch from 9 on");
 
         hub.offer(

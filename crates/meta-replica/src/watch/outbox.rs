@@ -143,13 +143,13 @@ struct Shared {
     ending: Mutex<Option<Status>>,
 }
 
-/// A place in the queue.
-pub(crate) struct Place<'a> {
+/// A reserved entry in a stream's queue.
+pub(crate) struct Slot<'a> {
     permit: mpsc::Permit<'a, Out>,
     shared: &'a Shared,
 }
 
-impl Place<'_> {
+impl Slot<'_> {
     pub(crate) fn put(self, out: Out) {
         self.shared.bytes.fetch_add(weight(&out), Ordering::Relaxed);
         self.permit.send(out);
@@ -189,7 +189,7 @@ impl Outbox {
     }
 
     /// Waits for a place and for fewer bytes than the bound; `None` when the client is gone.
-    pub(crate) async fn place(&self) -> Option<Place<'_>> {
+    pub(crate) async fn reserve(&self) -> Option<Slot<'_>> {
         while self.shared.bytes.load(Ordering::Relaxed) >= QUEUE_BYTES {
             tokio::select! {
                 () = self.shared.drained.notified() => {}
@@ -197,7 +197,7 @@ impl Outbox {
             }
         }
         let permit = self.entries.reserve().await.ok()?;
-        Some(Place { permit, shared: &self.shared })
+        Some(Slot { permit, shared: &self.shared })
     }
 
     /// Returns when the client is gone.

@@ -18,7 +18,7 @@ use tonic::Status;
 
 use super::dispatch::HISTORY_STEP;
 use super::hub::{History, Hub, StreamKey, WatchKey};
-use super::outbox::{Delivery, Matched, Out, Outbox, Place, Responses, WatchSpec};
+use super::outbox::{Delivery, Matched, Out, Outbox, Responses, Slot, WatchSpec};
 
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
@@ -153,7 +153,7 @@ impl Control {
                     self.behind.extend(fallen);
                 }
                 _ = progress.tick() => self.env.hub.notify_progress(self.stream),
-                place = outbox.place(), if !self.behind.is_empty() => self.catch_up(place.ok_or(Gone)?),
+                slot = outbox.reserve(), if !self.behind.is_empty() => self.catch_up(slot.ok_or(Gone)?),
             }
         }
     }
@@ -165,7 +165,7 @@ impl Control {
                 if let Some(key) = self.ids.remove(&cancel.watch_id) {
                     self.behind.retain(|(other, ..)| *other != key);
                     let outbox = self.outbox.clone();
-                    self.env.hub.cancel(key, None, outbox.place().await.ok_or(Gone)?);
+                    self.env.hub.cancel(key, None, outbox.reserve().await.ok_or(Gone)?);
                 }
                 Ok(())
             }
@@ -175,7 +175,7 @@ impl Control {
                 let fallen = self.env.hub.take_fallen(self.stream);
                 self.behind.extend(fallen);
                 let outbox = self.outbox.clone();
-                self.env.hub.progress(self.stream, outbox.place().await.ok_or(Gone)?);
+                self.env.hub.progress(self.stream, outbox.reserve().await.ok_or(Gone)?);
                 Ok(())
             }
             None => Ok(()),
@@ -186,32 +186,32 @@ impl Control {
         // A watch "from now on" must not deliver what was acknowledged before it was asked for.
         self.env.hub.reached(self.env.history.revision()).await;
         let outbox = self.outbox.clone();
-        let place = outbox.place().await.ok_or(Gone)?;
+        let slot = outbox.reserve().await.ok_or(Gone)?;
         let start = request.start_revision;
         let chosen = request.watch_id;
         let spec = spec(request);
         let reversed =
             !spec.range.is_single() && !spec.range.is_from_key() && spec.range.key >= spec.range.end;
         if start < 0 {
-            self.refuse(place, NEGATIVE_START.into());
+            self.refuse(slot, NEGATIVE_START.into());
         } else if let Err(status) = (self.env.may_watch)(&spec.range) {
             // As Go prints it: there is no other place for the code.
             let reason = format!("rpc error: code = {:?} desc = {}", status.code(), status.message());
-            self.refuse(place, reason.into());
+            self.refuse(slot, reason.into());
         } else if reversed {
-            self.refuse(place, EMPTY_RANGE.into());
+            self.refuse(slot, EMPTY_RANGE.into());
         } else if chosen != 0 && self.ids.contains_key(&chosen) {
-            self.refuse(place, DUPLICATE_ID.into());
+            self.refuse(slot, DUPLICATE_ID.into());
         } else {
             let id = if chosen == 0 { self.free_id() } else { chosen };
-            let key = self.env.hub.create(self.stream, WatchSpec { id, ..spec }, start, place);
+            let key = self.env.hub.create(self.stream, WatchSpec { id, ..spec }, start, slot);
             self.ids.insert(id, key);
         }
         Ok(())
     }
 
-    fn refuse(&self, place: Place<'_>, reason: Cow<'static, str>) {
-        place.put(Out::Refused { revision: self.env.hub.head(), reason });
+    fn refuse(&self, slot: Slot<'_>, reason: Cow<'static, str>) {
+        slot.put(Out::Refused { revision: self.env.hub.head(), reason });
     }
 
     fn free_id(&mut self) -> i64 {
@@ -224,7 +224,7 @@ impl Control {
     }
 
     /// Delivers one step of history to the watch that waits longest.
-    fn catch_up(&mut self, place: Place<'_>) {
+    fn catch_up(&mut self, slot: Slot<'_>) {
         let Some((key, next, spec)) = self.behind.pop_front() else { return };
         // Read before the history, which is then complete up to it: revision 1 of an empty store has no events.
         let reached = self.env.history.revision();
@@ -237,7 +237,7 @@ impl Control {
                     _ => 0,
                 };
                 self.ids.remove(&spec.id);
-                self.env.hub.cancel(key, Some(compact_revision), place);
+                self.env.hub.cancel(key, Some(compact_revision), slot);
                 return;
             }
         };
@@ -251,7 +251,7 @@ impl Control {
         if !events.events.is_empty() {
             self.env.hub.count_delivered(events.events.len());
             let events = Arc::new(events);
-            place.put(Out::Events(Delivery { spec: spec.clone(), from: next, revision: end - 1, events }));
+            slot.put(Out::Events(Delivery { spec: spec.clone(), from: next, revision: end - 1, events }));
         }
         if !self.env.hub.rejoin(key, end) {
             self.behind.push_back((key, end, spec));

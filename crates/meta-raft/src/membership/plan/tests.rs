@@ -16,9 +16,9 @@ fn three() -> Membership {
     Membership::new(vec![[1, 2, 3].into()], nodes).unwrap()
 }
 
-fn all_reachable() -> Standing {
+fn all_reachable() -> ReplicationStatus {
     let matched = (1..=9).map(|id| (id, 100)).collect();
-    Standing { me: 1, last_log: 100, matched, reachable: (1..=9).collect(), max_learners: 1 }
+    ReplicationStatus { me: 1, last_log: 100, matched, reachable: (1..=9).collect(), max_learners: 1 }
 }
 
 fn after(now: &Membership, change: &MemberChange) -> Membership {
@@ -83,8 +83,11 @@ fn a_name_is_held_by_one_member() {
 fn learners_wait_for_an_operator_one_at_a_time() {
     let one = after(&three(), &add(4, true));
     assert_eq!(step(&one, &add(5, true), &all_reachable()), Err(ChangeRefusal::TooManyLearners));
-    let behind =
-        Standing { matched: [(4, 100)].into(), last_log: 100 + IN_SYNC_ENTRIES + 1, ..all_reachable() };
+    let behind = ReplicationStatus {
+        matched: [(4, 100)].into(),
+        last_log: 100 + IN_SYNC_ENTRIES + 1,
+        ..all_reachable()
+    };
     assert_eq!(step(&one, &MemberChange::Promote { id: 4 }, &behind), Err(ChangeRefusal::NotInSync));
     // Another address does not make it a voter.
     let moved = after(&one, &MemberChange::Update { id: 4, peer_addr: "moved:1".into() });
@@ -98,7 +101,7 @@ fn nobody_is_removed_on_whom_the_majority_depends() {
     let remove = |id| MemberChange::Remove { id };
     assert_eq!(voters(&after(&three(), &remove(3))), [1, 2].into());
     assert_eq!(step(&three(), &remove(9), &all_reachable()), Err(ChangeRefusal::NotFound));
-    let without_two = Standing { reachable: [1, 3].into(), ..all_reachable() };
+    let without_two = ReplicationStatus { reachable: [1, 3].into(), ..all_reachable() };
     assert_eq!(step(&three(), &remove(3), &without_two), Err(ChangeRefusal::LosesMajority));
     assert!(matches!(step(&three(), &remove(2), &without_two), Ok(Step::Members(_))), "the dead one may go");
     assert_eq!(step(&three(), &remove(1), &all_reachable()), Ok(Step::HandOver), "the leader goes last");

@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
-use super::wait_queue::{Lines, as_etcd, changes, prefix};
+use super::wait_queue::{WaitQueues, as_etcd, changes, prefix};
 
 const NOT_LEADER: &str = "election: not leader";
 const NO_LEADER: &str = "election: no leader";
@@ -29,40 +29,40 @@ const AHEAD: usize = 16;
 
 /// The Election service.
 #[derive(Clone)]
-pub(crate) struct ElectionService(pub(crate) Lines);
+pub(crate) struct ElectionService(pub(crate) WaitQueues);
 
-type Answered<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 impl ElectionService {
     async fn stand(&self, request: Request<CampaignRequest>) -> Result<CampaignResponse, Status> {
         let (metadata, _, CampaignRequest { name, lease, value }) = request.into_parts();
-        let place = self.0.join(&metadata, &name, lease, value.clone()).await?;
-        if place.value != value {
-            self.say(&metadata, (place.key.clone(), place.revision), value).await?;
+        let waiter = self.0.join(&metadata, &name, lease, value.clone()).await?;
+        if waiter.value != value {
+            self.say(&metadata, (waiter.key.clone(), waiter.revision), value).await?;
         }
-        if !self.0.wait(&metadata, &place).await? {
+        if !self.0.wait(&metadata, &waiter).await? {
             return Err(Status::unknown(NOT_LEADER));
         }
-        let leader = LeaderKey { name, key: place.key, rev: place.revision, lease: place.lease };
-        Ok(CampaignResponse { header: place.header, leader: Some(leader) })
+        let leader = LeaderKey { name, key: waiter.key, rev: waiter.revision, lease: waiter.lease };
+        Ok(CampaignResponse { header: waiter.header, leader: Some(leader) })
     }
 
     /// Lets who has a place say something else.
     async fn say(
         &self,
         metadata: &MetadataMap,
-        place: (Bytes, i64),
+        waiter: (Bytes, i64),
         value: Bytes,
     ) -> Result<Option<pb::ResponseHeader>, Status> {
-        let put = PutRequest { key: place.0.clone(), value, ignore_lease: true, ..PutRequest::default() };
-        let answer = self.0.change(metadata, place, Op::Put(put)).await?;
+        let put = PutRequest { key: waiter.0.clone(), value, ignore_lease: true, ..PutRequest::default() };
+        let answer = self.0.change(metadata, waiter, Op::Put(put)).await?;
         if answer.succeeded { Ok(answer.header) } else { Err(Status::unknown(NOT_LEADER)) }
     }
 }
 
 /// Tells what leaders say, until nobody listens.
 async fn observe(
-    lines: &Lines,
+    queues: &WaitQueues,
     metadata: &MetadataMap,
     name: &Bytes,
     out: &mpsc::Sender<Result<LeaderResponse, Status>>,
@@ -72,7 +72,7 @@ async fn observe(
         told.map_err(|_| Status::cancelled("nobody listens"))
     };
     loop {
-        let (header, leader) = lines.first(metadata, name).await?;
+        let (header, leader) = queues.first(metadata, name).await?;
         let start_revision = header.map_or(0, |header| header.revision) + 1;
         let (key, range_end) = match &leader {
             Some(leader) => (leader.key.clone(), Bytes::new()),
@@ -87,7 +87,7 @@ async fn observe(
             tell(header, leader).await?;
         }
         let create = pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
-        let mut answers = lines.watch(metadata, create);
+        let mut answers = queues.watch(metadata, create);
         'led: while let Some(answer) = answers.next().await {
             let answer = answer?;
             let header = answer.header;
@@ -104,31 +104,31 @@ async fn observe(
 impl Election for ElectionService {
     type ObserveStream = Pin<Box<dyn Stream<Item = Result<LeaderResponse, Status>> + Send>>;
 
-    async fn campaign(&self, request: Request<CampaignRequest>) -> Answered<CampaignResponse> {
+    async fn campaign(&self, request: Request<CampaignRequest>) -> RpcResult<CampaignResponse> {
         self.stand(request).await.map(Response::new).map_err(as_etcd)
     }
 
-    async fn proclaim(&self, request: Request<ProclaimRequest>) -> Answered<ProclaimResponse> {
+    async fn proclaim(&self, request: Request<ProclaimRequest>) -> RpcResult<ProclaimResponse> {
         let (metadata, _, ProclaimRequest { leader, value }) = request.into_parts();
         let leader = leader.ok_or_else(|| Status::unknown(NO_KEY))?;
         let header = self.say(&metadata, (leader.key, leader.rev), value).await.map_err(as_etcd)?;
         Ok(Response::new(ProclaimResponse { header }))
     }
 
-    async fn leader(&self, request: Request<LeaderRequest>) -> Answered<LeaderResponse> {
+    async fn leader(&self, request: Request<LeaderRequest>) -> RpcResult<LeaderResponse> {
         let (metadata, _, LeaderRequest { name }) = request.into_parts();
         let (header, kv) = self.0.first(&metadata, &name).await.map_err(as_etcd)?;
         let kv = Some(kv.ok_or_else(|| Status::unknown(NO_LEADER))?);
         Ok(Response::new(LeaderResponse { header, kv }))
     }
 
-    async fn observe(&self, request: Request<LeaderRequest>) -> Answered<Self::ObserveStream> {
+    async fn observe(&self, request: Request<LeaderRequest>) -> RpcResult<Self::ObserveStream> {
         let (metadata, _, LeaderRequest { name }) = request.into_parts();
         let (out, answers) = mpsc::channel(AHEAD);
-        let lines = self.0.clone();
+        let queues = self.0.clone();
         tokio::spawn(async move {
             let Err(status) = tokio::select! {
-                ended = observe(&lines, &metadata, &name, &out) => ended,
+                ended = observe(&queues, &metadata, &name, &out) => ended,
                 () = out.closed() => return,
             };
             // Who has left needs no reason.
@@ -137,7 +137,7 @@ impl Election for ElectionService {
         Ok(Response::new(ReceiverStream::new(answers).boxed()))
     }
 
-    async fn resign(&self, request: Request<ResignRequest>) -> Answered<ResignResponse> {
+    async fn resign(&self, request: Request<ResignRequest>) -> RpcResult<ResignResponse> {
         let (metadata, _, ResignRequest { leader }) = request.into_parts();
         let LeaderKey { key, rev, .. } = leader.ok_or_else(|| Status::unknown(NO_KEY))?;
         let delete = Op::delete(key.clone());

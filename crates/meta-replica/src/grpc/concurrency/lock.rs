@@ -7,20 +7,20 @@ use meta_api::pb::v3lockpb::lock_server::Lock;
 use meta_api::pb::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use tonic::{Request, Response, Status};
 
-use super::wait_queue::{Lines, as_etcd};
+use super::wait_queue::{WaitQueues, as_etcd};
 
 /// The Lock service.
 #[derive(Clone)]
-pub(crate) struct LockService(pub(crate) Lines);
+pub(crate) struct LockService(pub(crate) WaitQueues);
 
 impl LockService {
     async fn take(&self, request: Request<LockRequest>) -> Result<LockResponse, Status> {
         let (metadata, _, LockRequest { name, lease }) = request.into_parts();
-        let place = self.0.join(&metadata, &name, lease, Bytes::new()).await?;
-        if !self.0.wait(&metadata, &place).await? {
+        let waiter = self.0.join(&metadata, &name, lease, Bytes::new()).await?;
+        if !self.0.wait(&metadata, &waiter).await? {
             return Err(Status::unknown("mutex: session is expired"));
         }
-        Ok(LockResponse { header: place.header, key: place.key })
+        Ok(LockResponse { header: waiter.header, key: waiter.key })
     }
 }
 

@@ -33,17 +33,17 @@ use crate::watch::{Responses, serve};
 /// Seconds of the lease that a caller without one gets.
 const LEASE_S: i64 = 60;
 
-/// The lines of a replica.
+/// Operations on the wait queues of locks and elections.
 #[derive(Clone)]
-pub(crate) struct Lines {
+pub(crate) struct WaitQueues {
     pub(crate) context: Arc<Context>,
     pub(crate) kv: KvService,
     pub(crate) lease: LeaseService,
 }
 
-/// A caller's place in a line.
+/// A caller's entry in a wait queue.
 #[derive(Debug, Clone)]
-pub(crate) struct Place {
+pub(crate) struct Waiter {
     /// Exists for as long as the place is kept.
     pub(crate) key: Bytes,
     pub(crate) lease: LeaseId,
@@ -59,7 +59,7 @@ pub(crate) struct Place {
     is_first: bool,
 }
 
-impl Lines {
+impl WaitQueues {
     /// Takes a place in the line of that name, or finds the one that the lease has in it.
     pub(crate) async fn join(
         &self,
@@ -67,7 +67,7 @@ impl Lines {
         name: &Bytes,
         lease: LeaseId,
         value: Bytes,
-    ) -> Result<Place, Status> {
+    ) -> Result<Waiter, Status> {
         let lease = if lease == 0 { self.grant(metadata).await? } else { lease };
         let prefix = prefix(name);
         let sign = if lease < 0 { "-" } else { "" };
@@ -93,7 +93,7 @@ impl Lines {
             None => (answer.header.map_or(0, |header| header.revision), value),
         };
         let is_first = ranges.next().flatten().is_none_or(|oldest| oldest.create_revision >= revision);
-        Ok(Place { key, lease, revision, value, header: answer.header, prefix, is_new, is_first })
+        Ok(Waiter { key, lease, revision, value, header: answer.header, prefix, is_new, is_first })
     }
 
     async fn grant(&self, metadata: &MetadataMap) -> Result<LeaseId, Status> {
@@ -103,37 +103,37 @@ impl Lines {
 
     /// Waits until everybody before the place has left; false if the place was lost meanwhile. Who stops waiting loses
     /// its place at once.
-    pub(crate) async fn wait(&self, metadata: &MetadataMap, place: &Place) -> Result<bool, Status> {
+    pub(crate) async fn wait(&self, metadata: &MetadataMap, waiter: &Waiter) -> Result<bool, Status> {
         // Positive control: whoever asks has it.
-        if place.is_first || active(Control::LockOutOfTurn) {
+        if waiter.is_first || active(Control::LockOutOfTurn) {
             return Ok(true);
         }
         let mut waiting = Waiting {
-            lines: self,
+            queues: self,
             metadata,
-            place: place.is_new.then(|| (place.key.clone(), place.revision)),
+            waiter: waiter.is_new.then(|| (waiter.key.clone(), waiter.revision)),
         };
         let limit = clients_timeout(metadata).unwrap_or(Duration::MAX);
-        let turn = tokio::time::timeout(limit, self.turn(metadata, place)).await;
+        let turn = tokio::time::timeout(limit, self.turn(metadata, waiter)).await;
         let kept = turn.map_err(|_| Status::deadline_exceeded(DEADLINE_EXCEEDED))??;
-        waiting.place = None;
+        waiting.waiter = None;
         Ok(kept)
     }
 
-    async fn turn(&self, metadata: &MetadataMap, place: &Place) -> Result<bool, Status> {
+    async fn turn(&self, metadata: &MetadataMap, waiter: &Waiter) -> Result<bool, Status> {
         loop {
             let request = pb::RangeRequest {
-                max_create_revision: place.revision - 1,
+                max_create_revision: waiter.revision - 1,
                 sort_order: SortOrder::Descend.into(),
-                ..oldest(&place.prefix)
+                ..oldest(&waiter.prefix)
             };
             let (header, before) = self.one(metadata, request).await?;
             let Some(before) = before else { break };
             self.gone(metadata, before.key, header.map_or(0, |header| header.revision)).await?;
         }
-        let request = pb::RangeRequest { key: place.key.clone(), ..pb::RangeRequest::default() };
+        let request = pb::RangeRequest { key: waiter.key.clone(), ..pb::RangeRequest::default() };
         let (_, own) = self.one(metadata, request).await?;
-        Ok(own.is_some_and(|own| own.create_revision == place.revision))
+        Ok(own.is_some_and(|own| own.create_revision == waiter.revision))
     }
 
     /// The oldest key of a line.
@@ -198,20 +198,20 @@ impl Lines {
 
 /// Gives a place up unless its turn came: whoever took it has left, or had no more time.
 struct Waiting<'a> {
-    lines: &'a Lines,
+    queues: &'a WaitQueues,
     metadata: &'a MetadataMap,
-    place: Option<(Bytes, Revision)>,
+    waiter: Option<(Bytes, Revision)>,
 }
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        let Some(place) = self.place.take() else { return };
-        let (lines, mut metadata) = (self.lines.clone(), self.metadata.clone());
+        let Some(waiter) = self.waiter.take() else { return };
+        let (queues, mut metadata) = (self.queues.clone(), self.metadata.clone());
         // The caller's time is over, and this needs some.
         metadata.remove("grpc-timeout");
         tokio::spawn(async move {
-            let delete = Op::delete(place.0.clone());
-            if let Err(status) = lines.change(&metadata, place, delete).await {
+            let delete = Op::delete(waiter.0.clone());
+            if let Err(status) = queues.change(&metadata, waiter, delete).await {
                 tracing::debug!(%status, "a place in a line was not given up; it goes with its lease");
             }
         });

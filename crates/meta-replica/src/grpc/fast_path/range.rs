@@ -11,11 +11,11 @@ use prost::encoding::{WireType, encode_key, encode_varint, int64, key_len, messa
 use prost::{Message as _, length_delimiter_len};
 use tonic::Status;
 
-use super::unary::Pieces;
+use super::unary::Chunks;
 use crate::rpc::framing::begin_message;
 
 /// Bytes of a piece, unless one key has more: made in some tens of microseconds.
-const PIECE_BYTES: usize = 32 * 1024;
+const CHUNK_BYTES: usize = 32 * 1024;
 
 // Numbers of fields: of `RangeResponse` in `rpc.proto`, and of `KeyValue` in `kv.proto`.
 const HEADER: u32 = 1;
@@ -28,7 +28,7 @@ const VALUE: u32 = 5;
 const LEASE: u32 = 6;
 
 /// See the module.
-pub(in crate::grpc) struct RangeAnswer {
+pub(in crate::grpc) struct LazyRangeResponse {
     header: Option<ResponseHeader>,
     /// The keys that are not sent yet.
     found: Found,
@@ -36,7 +36,7 @@ pub(in crate::grpc) struct RangeAnswer {
     has_begun: bool,
 }
 
-impl RangeAnswer {
+impl LazyRangeResponse {
     /// Looks at every key.
     pub(in crate::grpc) fn new(header: Option<ResponseHeader>, found: Found) -> Self {
         let keys: usize = found.contents().map(|content| field_len(KVS, key_value_len(&content))).sum();
@@ -66,11 +66,11 @@ impl RangeAnswer {
     }
 }
 
-impl Pieces for RangeAnswer {
-    fn next_piece(mut self) -> Result<(Bytes, Option<Self>), Status> {
-        let room = self.bytes.min(PIECE_BYTES);
+impl Chunks for LazyRangeResponse {
+    fn next_chunk(mut self) -> Result<(Bytes, Option<Self>), Status> {
+        let capacity = self.bytes.min(CHUNK_BYTES);
         let mut piece =
-            if self.has_begun { Vec::with_capacity(room) } else { begin_message(self.bytes, room)? };
+            if self.has_begun { Vec::with_capacity(capacity) } else { begin_message(self.bytes, capacity)? };
         self.has_begun = true;
         if let Some(header) = self.header.take() {
             message::encode(HEADER, &header, &mut piece);
@@ -78,7 +78,7 @@ impl Pieces for RangeAnswer {
         let mut taken = 0;
         for content in self.found.contents() {
             let len = key_value_len(&content);
-            if taken > 0 && piece.len() + field_len(KVS, len) > PIECE_BYTES {
+            if taken > 0 && piece.len() + field_len(KVS, len) > CHUNK_BYTES {
                 break;
             }
             piece.reserve(field_len(KVS, len));
@@ -170,15 +170,15 @@ mod tests {
         core
     }
 
-    fn answer(core: &Core, request: &RangeRequest) -> RangeAnswer {
+    fn answer(core: &Core, request: &RangeRequest) -> LazyRangeResponse {
         let header = ResponseHeader { revision: core.revision(), ..ResponseHeader::default() };
-        RangeAnswer::new(Some(header), core.find(request).unwrap())
+        LazyRangeResponse::new(Some(header), core.find(request).unwrap())
     }
 
-    fn pieces(answer: RangeAnswer) -> Vec<Bytes> {
+    fn pieces(answer: LazyRangeResponse) -> Vec<Bytes> {
         let (most, mut rest) = (answer.keys() + 1, Some(answer));
         let next = || {
-            let (piece, left) = rest.take()?.next_piece().unwrap();
+            let (piece, left) = rest.take()?.next_chunk().unwrap();
             rest = left;
             Some(piece)
         };
@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn the_pieces_are_the_bytes_of_the_generated_message() {
-        let core = store((0..600).chain([16_383, 16_384, PIECE_BYTES, 3 * PIECE_BYTES, 0]));
+        let core = store((0..600).chain([16_383, 16_384, CHUNK_BYTES, 3 * CHUNK_BYTES, 0]));
         let all = || RangeRequest::prefix("k");
         let requests = [
             all(),
@@ -208,6 +208,6 @@ mod tests {
         let pieces = pieces(answer(&store(0..1000), &RangeRequest::prefix("k")));
         let (_, before_the_last) = pieces.split_last().unwrap();
         assert!(before_the_last.len() > 10);
-        assert!(before_the_last.iter().all(|piece| (PIECE_BYTES / 2..=PIECE_BYTES).contains(&piece.len())));
+        assert!(before_the_last.iter().all(|piece| (CHUNK_BYTES / 2..=CHUNK_BYTES).contains(&piece.len())));
     }
 }

@@ -20,37 +20,40 @@ use tonic::metadata::MetadataMap;
 
 use crate::rpc::framing::{GRPC_STATUS, HEAD_BYTES, encode};
 
-/// The content of a request.
-pub(crate) trait Content:
+/// An HTTP body that the fast path can read.
+pub(crate) trait RequestBody:
     HttpBody<Data = Bytes, Error: Into<BoxError> + Unpin + Send> + Unpin + Send + 'static
 {
 }
 
-impl<B: HttpBody<Data = Bytes, Error: Into<BoxError> + Unpin + Send> + Unpin + Send + 'static> Content for B {}
-
-/// An answer that is put into bytes when somebody asks for them.
-pub(crate) trait Pieces: Sized + Unpin + Send + 'static {
-    /// The next bytes as they go over the wire, and what is left of it then.
-    fn next_piece(self) -> Result<(Bytes, Option<Self>), Status>;
+impl<B: HttpBody<Data = Bytes, Error: Into<BoxError> + Unpin + Send> + Unpin + Send + 'static> RequestBody
+    for B
+{
 }
 
-impl<M: Message + Unpin + 'static> Pieces for M {
-    fn next_piece(self) -> Result<(Bytes, Option<Self>), Status> {
+/// A response that is encoded on demand, one chunk at a time.
+pub(crate) trait Chunks: Sized + Unpin + Send + 'static {
+    /// The next bytes as they go over the wire, and what is left of it then.
+    fn next_chunk(self) -> Result<(Bytes, Option<Self>), Status>;
+}
+
+impl<M: Message + Unpin + 'static> Chunks for M {
+    fn next_chunk(self) -> Result<(Bytes, Option<Self>), Status> {
         Ok((encode(&self)?, None))
     }
 }
 
 /// Has `call` answer a request of one plain message of at most so many bytes. Any other request comes back.
-pub(crate) async fn answer<B: Content, Q: Message + Default, A: Pieces, C>(
+pub(crate) async fn answer<B: RequestBody, Q: Message + Default, A: Chunks, C>(
     request: Request<B>,
     most_bytes: usize,
     call: impl FnOnce(tonic::Request<Q>) -> C,
-) -> Result<Response<Body>, Request<Begun<B>>>
+) -> Result<Response<Body>, Request<PeekedBody<B>>>
 where
     C: Future<Output = Result<tonic::Response<A>, Status>>,
 {
     let (parts, body) = request.into_parts();
-    let mut body = Begun { frames: VecDeque::new(), rest: body };
+    let mut body = PeekedBody { frames: VecDeque::new(), rest: body };
     let Some(message) = body.only_message(most_bytes).await else {
         return Err(Request::from_parts(parts, body));
     };
@@ -69,13 +72,13 @@ where
     })
 }
 
-/// A request's content of which the first frames were read.
-pub(crate) struct Begun<B: HttpBody> {
+/// A request body whose first frames have already been read.
+pub(crate) struct PeekedBody<B: HttpBody> {
     frames: VecDeque<Result<Frame<Bytes>, B::Error>>,
     rest: B,
 }
 
-impl<B: HttpBody<Data = Bytes> + Unpin> Begun<B> {
+impl<B: HttpBody<Data = Bytes> + Unpin> PeekedBody<B> {
     /// The message, if it is all there is. Otherwise every frame that was read is kept.
     async fn only_message<Q: Message + Default>(&mut self, most_bytes: usize) -> Option<Q> {
         let first = self.rest.frame().await?;
@@ -106,7 +109,7 @@ fn whole(data: &Bytes) -> Option<Bytes> {
     (is_compressed == 0 && message.len() == length as usize).then_some(message)
 }
 
-impl<B: HttpBody<Data = Bytes, Error: Unpin> + Unpin> HttpBody for Begun<B> {
+impl<B: HttpBody<Data = Bytes, Error: Unpin> + Unpin> HttpBody for PeekedBody<B> {
     type Data = Bytes;
     type Error = B::Error;
 
@@ -132,7 +135,7 @@ enum Answer<A> {
     End,
 }
 
-impl<A: Pieces> HttpBody for Answer<A> {
+impl<A: Chunks> HttpBody for Answer<A> {
     type Data = Bytes;
     type Error = Status;
 
@@ -142,7 +145,7 @@ impl<A: Pieces> HttpBody for Answer<A> {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let frame = match std::mem::replace(&mut *self, Self::End) {
             Self::Message(message) => {
-                let (piece, rest) = message.next_piece()?;
+                let (piece, rest) = message.next_chunk()?;
                 *self = rest.map_or(Self::Status, Self::Message);
                 Frame::data(piece)
             }

@@ -14,7 +14,7 @@ use crate::context::Context;
 use crate::{CLUSTER_VERSION, ETCD_VERSION};
 
 /// A name without the `_total` that counters get, what it says, and its value.
-type Figure = (&'static str, &'static str, u64);
+type Metric = (&'static str, &'static str, u64);
 
 /// Writes all of them.
 pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, context: &Context) -> fmt::Result {
@@ -31,7 +31,7 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, context: &Context) -> 
     calls(encoder, context)
 }
 
-fn gauges(context: &Context) -> Vec<Figure> {
+fn gauges(context: &Context) -> Vec<Metric> {
     let status = context.status.borrow().clone();
     let watches = context.hub.counts();
     let all = RangeRequest { range: KeyRange::prefix(""), count_only: true, ..RangeRequest::default() };
@@ -40,7 +40,7 @@ fn gauges(context: &Context) -> Vec<Figure> {
         let keys = core.range(&all).map_or(0, |reply| reply.count);
         (core.revision(), core.compact_revision(), core.live_bytes(), core.history_bytes(), keys)
     };
-    let pending = context.tally.pending.load(Ordering::Relaxed);
+    let pending = context.counters.pending.load(Ordering::Relaxed);
     vec![
         ("etcd_server_has_leader", "1 while a leader with a majority answers", has_leader(context)),
         ("etcd_server_is_leader", "1 on the leader", status.is_leader().into()),
@@ -57,7 +57,7 @@ fn gauges(context: &Context) -> Vec<Figure> {
         (
             "etcd_debugging_mvcc_total_put_size_in_bytes",
             "Keys and values put",
-            read(&context.tally.put_bytes),
+            read(&context.counters.put_bytes),
         ),
         ("etcd_debugging_mvcc_watch_stream_total", "Open watch streams", watches.streams as u64),
         ("etcd_debugging_mvcc_watcher_total", "Watches on them", watches.watches as u64),
@@ -73,16 +73,20 @@ fn read(count: &AtomicU64) -> u64 {
     count.load(Ordering::Relaxed)
 }
 
-fn counters(context: &Context) -> Vec<Figure> {
-    let tally = &context.tally;
+fn counters(context: &Context) -> Vec<Metric> {
+    let counters = &context.counters;
     let (received, sent) = context.traffic.bytes();
     let ranges = context.traffic.answered("Range") + context.traffic.answered("RangeStream");
     vec![
-        ("etcd_server_leader_changes_seen", "Times another leader became known", read(&tally.leader_changes)),
-        ("etcd_server_proposals_failed", "Commands without an outcome", read(&tally.failed)),
-        ("etcd_server_read_indexes_failed", "Reads that were not confirmed", read(&tally.reads_failed)),
-        ("etcd_mvcc_put", "Versions put", read(&tally.puts)),
-        ("etcd_mvcc_delete", "Keys deleted", read(&tally.deletes)),
+        (
+            "etcd_server_leader_changes_seen",
+            "Times another leader became known",
+            read(&counters.leader_changes),
+        ),
+        ("etcd_server_proposals_failed", "Commands without an outcome", read(&counters.failed)),
+        ("etcd_server_read_indexes_failed", "Reads that were not confirmed", read(&counters.reads_failed)),
+        ("etcd_mvcc_put", "Versions put", read(&counters.puts)),
+        ("etcd_mvcc_delete", "Keys deleted", read(&counters.deletes)),
         ("etcd_mvcc_range", "Ranges answered here", ranges),
         ("etcd_debugging_mvcc_events", "Events sent to watches", context.hub.totals().0),
         ("etcd_debugging_server_lease_expired", "Leases expired", context.metrics.leases_expired.get()),

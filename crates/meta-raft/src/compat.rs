@@ -1,0 +1,18 @@
+//! Keeps the public paths of earlier releases resolving. New code must not use them.
+
+use crate::monitor::disk_space::DiskSpace;
+use crate::node::handle::RaftHandle;
+
+/// Former name of [`DiskSpace`].
+#[doc(hidden)]
+#[deprecated(note = "renamed to `DiskSpace`")]
+pub type DiskRoom = DiskSpace;
+
+impl RaftHandle {
+    /// Former name of [`RaftHandle::disk_space`].
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `disk_space`")]
+    pub async fn disk_room(&self) -> Option<DiskSpace> {
+        self.disk_space().await
+    }
+}
