@@ -24,6 +24,7 @@ mod membership;
 mod monitor;
 mod node;
 mod propose;
+mod retry;
 mod seams;
 mod state;
 mod transport;

@@ -17,6 +17,7 @@ use openraft::type_config::alias::SnapshotOf;
 use crate::checkpoint::store::CheckpointData;
 use crate::checkpoint::transfer;
 use crate::config::Timing;
+use crate::retry;
 use crate::seams::net::BoxFuture;
 use crate::seams::workers::Workers;
 use crate::transport::link::{Link, LinkError, Pending};
@@ -200,8 +201,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        // A peer that comes back is found within this time; the link itself limits the attempts.
-        Some(Backoff::new(std::iter::repeat(Duration::from_millis(100))))
+        Some(Backoff::new(retry::REPLICATION.start_seeded(self.peers.me.member_id ^ self.target)))
     }
 }
 

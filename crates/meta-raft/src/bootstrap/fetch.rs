@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meta_store::{Generations, Position, Wal};
+use retry_policy::Policy;
+use tokio::io::AsyncWriteExt;
 
 use super::recover::Start;
 use crate::checkpoint::store::Checkpoints;
@@ -20,10 +22,7 @@ use crate::transport::message::Purpose;
 use crate::transport::peers::Peers;
 use crate::types::payload::decode_entry;
 use crate::types::{EntryPayload, StoredMembership};
-use tokio::io::AsyncWriteExt;
 
-/// Between two rounds over all peers.
-const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// Rounds between two log lines.
 const SAY_EVERY: u32 = 20;
 /// One transfer.
@@ -62,6 +61,7 @@ pub(crate) async fn checkpoint(
         )));
     }
     tracing::warn!(?purged, "{why}; fetching one from a peer");
+    let mut backoff = Policy::SESSION.start_seeded(peers.me.member_id);
     for round in 0u32.. {
         for addr in addrs {
             let fetched = fetch_from(peers, workers, addr, purged, generations);
@@ -74,7 +74,7 @@ pub(crate) async fn checkpoint(
                 Err(_) => {}
             }
         }
-        tokio::time::sleep(RETRY_AFTER).await;
+        tokio::time::sleep(backoff.next_delay()).await;
     }
     unreachable!("the rounds do not end")
 }

@@ -8,6 +8,8 @@ use std::time::Duration;
 use bytes::BytesMut;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use parking_lot::Mutex;
+use retry_policy::{Backoff, Policy};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -19,8 +21,6 @@ use crate::transport::message::{Forwarded, Reply, Request};
 use crate::transport::peers::{Peers, Route};
 use crate::types::status::RaftStatus;
 
-/// Pause before a batch goes again to a leader that just refused it.
-const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// How long a forwarded batch may stay unanswered before it is sent again. Longer than any healthy commit: the
 /// usual ways out are the answer, a broken connection and a new leader.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,9 +47,11 @@ impl BatchForwarder {
     pub(crate) async fn run(self) {
         let Self { proposer, handler, peers, status } = self;
         let seen = status.clone();
+        // Never reset, which keeps it off the path of successful batches: the cap is short enough for any retry.
+        let backoff = &Mutex::new(Policy::LEADER_CHANGE.start_seeded(peers.me.member_id));
         let forward = |leader, batch| {
             let route = peers.route(leader, &seen.borrow());
-            forward(handler.clone(), route, batch)
+            forward(handler.clone(), route, batch, backoff)
         };
         deliver(&proposer, status, forward).await;
     }
@@ -159,16 +161,26 @@ fn record_outcome(
     }
 }
 
-/// Sends a batch to the leader and waits for its outcome.
-async fn forward(handler: LeaderHandler, route: Option<Route>, batch: BytesMut) -> BatchOutcome {
-    match route {
-        None => BatchOutcome::refused().await,
-        Some(Route::Local) => BatchOutcome::of(handler.propose(batch).await).await,
+/// Sends a batch to the leader and waits for its outcome. After a failure, also waits until the retry is due.
+async fn forward(
+    handler: LeaderHandler,
+    route: Option<Route>,
+    batch: BytesMut,
+    backoff: &Mutex<Backoff>,
+) -> BatchOutcome {
+    let outcome = match route {
+        None => BatchOutcome::NotAppended,
+        Some(Route::Local) => BatchOutcome::of(handler.propose(batch).await),
         Some(Route::Remote(links)) => {
             let reply = links.control.call(Request::Forward, vec![batch.freeze()], FORWARD_TIMEOUT).await;
-            BatchOutcome::of_reply(reply).await
+            BatchOutcome::of_reply(reply)
         }
+    };
+    if outcome != BatchOutcome::Applied {
+        let delay = backoff.lock().next_delay();
+        tokio::time::sleep(delay).await;
     }
+    outcome
 }
 
 /// The outcome of sending a batch to a leader.
@@ -180,30 +192,20 @@ enum BatchOutcome {
 }
 
 impl BatchOutcome {
-    async fn of(forwarded: Option<Forwarded>) -> Self {
+    fn of(forwarded: Option<Forwarded>) -> Self {
         match forwarded {
             Some(Forwarded::Applied) => Self::Applied,
-            Some(Forwarded::NotAppended(_)) => Self::refused().await,
-            Some(Forwarded::Discarded) | None => Self::unknown().await,
+            Some(Forwarded::NotAppended(_)) => Self::NotAppended,
+            Some(Forwarded::Discarded) | None => Self::Unknown,
         }
     }
 
-    async fn of_reply(reply: Result<Reply, LinkError>) -> Self {
+    fn of_reply(reply: Result<Reply, LinkError>) -> Self {
         match reply {
-            Ok(Reply::Forward(forwarded)) => Self::of(Some(forwarded)).await,
-            Err(LinkError::Unreachable { .. }) => Self::refused().await,
-            Ok(_) | Err(LinkError::NoAnswer(_)) => Self::unknown().await,
+            Ok(Reply::Forward(forwarded)) => Self::of(Some(forwarded)),
+            Err(LinkError::Unreachable { .. }) => Self::NotAppended,
+            Ok(_) | Err(LinkError::NoAnswer(_)) => Self::Unknown,
         }
-    }
-
-    async fn refused() -> Self {
-        tokio::time::sleep(RETRY_AFTER).await;
-        Self::NotAppended
-    }
-
-    async fn unknown() -> Self {
-        tokio::time::sleep(RETRY_AFTER).await;
-        Self::Unknown
     }
 }
 

@@ -14,12 +14,10 @@ use tokio::sync::{Notify, oneshot, watch};
 
 use super::handler::LeaderHandler;
 use crate::error::ReadError;
+use crate::retry;
 use crate::transport::message::{Reply, Request};
 use crate::transport::peers::{Peers, Route};
 use crate::types::status::RaftStatus;
-
-/// Pause after a failed round.
-const RETRY_AFTER: Duration = Duration::from_millis(10);
 
 /// The reads that wait for the next round.
 #[derive(Default)]
@@ -87,6 +85,7 @@ pub(crate) struct ReadRounds {
 impl ReadRounds {
     /// Runs until the replica stops.
     pub(crate) async fn run(mut self) {
+        let mut backoff = retry::READ_INDEX.start_seeded(self.peers.me.member_id);
         loop {
             self.queue.wake.notified().await;
             let readers = self.queue.take();
@@ -103,7 +102,9 @@ impl ReadRounds {
                 None => {
                     self.queue.put_back(readers);
                     // A new leader is worth trying at once.
-                    if let Ok(Err(_)) = tokio::time::timeout(RETRY_AFTER, self.status.changed()).await {
+                    if let Ok(Err(_)) =
+                        tokio::time::timeout(backoff.next_delay(), self.status.changed()).await
+                    {
                         return;
                     }
                 }

@@ -14,6 +14,7 @@ use std::time::Duration;
 use meta_store::{Generation, Wal};
 use meta_types::controls::{Control, active};
 use openraft::async_runtime::WatchReceiver;
+use retry_policy::Policy;
 use tokio::sync::{Notify, watch};
 
 use crate::adapter::Raft;
@@ -24,13 +25,12 @@ use crate::state::State;
 
 /// Between two looks whether one is due.
 const LOOK: Duration = Duration::from_millis(250);
-/// Pause after a checkpoint that failed, say for a full disk.
-const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// How long openraft may take to notice a checkpoint.
 const NOTICE: Duration = Duration::from_secs(5);
 
 /// The task that builds checkpoints and purges the log.
 pub(crate) struct CheckpointScheduler {
+    pub(crate) member_id: u64,
     pub(crate) checkpoints: Arc<Checkpoints>,
     pub(crate) wal: Arc<Wal>,
     pub(crate) grown: Arc<Notify>,
@@ -44,10 +44,14 @@ pub(crate) struct CheckpointScheduler {
 impl CheckpointScheduler {
     /// Runs until the replica stops.
     pub(crate) async fn run(mut self) {
+        let mut backoff = Policy::MAINTENANCE.start_seeded(self.member_id);
         loop {
             if self.is_due() {
                 match self.checkpoint().await {
-                    Ok(()) => continue,
+                    Ok(()) => {
+                        backoff.reset();
+                        continue;
+                    }
                     Err(error @ CheckpointError::Unsound) => {
                         if let Err(error) = self.checkpoints.distrust().await {
                             tracing::error!(%error, "older checkpoints stay on disk");
@@ -62,7 +66,7 @@ impl CheckpointScheduler {
                     Err(_) if self.free_disk_space().await => continue,
                     Err(error) => {
                         tracing::error!(%error, "no checkpoint could be made; the log grows until one can");
-                        tokio::time::sleep(RETRY_AFTER).await;
+                        tokio::time::sleep(backoff.next_delay()).await;
                     }
                 }
             }

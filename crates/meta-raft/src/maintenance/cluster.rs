@@ -23,8 +23,8 @@ use crate::types::status::{MemberStatus, RaftStatus};
 
 /// How long one attempt may take.
 const ATTEMPT: Duration = Duration::from_secs(5);
-/// Between two looks while something is left to do.
-const RETRY_AFTER: Duration = Duration::from_millis(200);
+/// Interval between checks while work remains.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Looks between two questions whether all members know a newer feature level: an upgrade takes its time.
 const ASK_EVERY: u32 = 25;
 
@@ -58,7 +58,7 @@ impl ClusterMaintenance {
                     self.promote(member).await;
                 }
             }
-            tokio::time::sleep(RETRY_AFTER).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

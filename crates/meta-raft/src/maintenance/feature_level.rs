@@ -4,10 +4,10 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use meta_store::{Disk, Identity, Wal};
 use meta_types::limits::FEATURE_LEVEL;
+use retry_policy::Policy;
 use tokio::sync::Mutex;
 
 use crate::seams::workers::{Workers, blocking};
@@ -15,8 +15,6 @@ use crate::state::State;
 
 /// Older binaries do not know files of the log that are used again.
 const REUSES_SEGMENTS: u32 = 4;
-/// Before a disk that refused is tried again.
-const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 /// The task that writes the cluster's feature level to the identity file.
 pub(crate) struct FeatureLevelMarker {
@@ -35,6 +33,7 @@ impl FeatureLevelMarker {
     pub(crate) async fn run(self) {
         let mut applied = self.state.applied();
         let mut marked = 1;
+        let mut backoff = Policy::MAINTENANCE.start_seeded(self.identity.member_id);
         while marked < FEATURE_LEVEL {
             let level = self.state.feature_level();
             if level <= marked {
@@ -57,13 +56,14 @@ impl FeatureLevelMarker {
             {
                 Ok(()) => {
                     marked = level;
+                    backoff.reset();
                     if level >= REUSES_SEGMENTS {
                         self.wal.reuse_segments();
                     }
                 }
                 Err(error) => {
                     tracing::warn!(error, level, "the data directory does not tell its feature level yet");
-                    tokio::time::sleep(RETRY_AFTER).await;
+                    tokio::time::sleep(backoff.next_delay()).await;
                 }
             }
         }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use retry_policy::Policy;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -16,9 +17,6 @@ use crate::transport::peers::{Peers, Route};
 use crate::types::member::{ChangeError, ChangeRefusal, MemberChange};
 use crate::types::member_record::MemberV1;
 use crate::types::status::RaftStatus;
-
-/// Pause before the next leader is asked.
-const RETRY_AFTER: Duration = Duration::from_millis(20);
 
 /// Sends membership requests to the current leader.
 #[derive(Clone)]
@@ -66,6 +64,7 @@ impl ChangeForwarder {
     async fn forward(&self, asked: &MembershipRequest, timeout: Duration) -> ChangeOutcome {
         let deadline = Instant::now() + timeout;
         let mut maybe_applied = false;
+        let mut backoff = Policy::LEADER_CHANGE.start_seeded(self.peers.me.member_id);
         loop {
             match timeout_at(deadline, self.ask_leader(asked, timeout)).await {
                 Ok(MembershipResponse::Done) => return ChangeOutcome::Done(None),
@@ -77,7 +76,7 @@ impl ChangeForwarder {
                 Ok(MembershipResponse::Doubtful) => maybe_applied = true,
                 Err(_) => return ChangeOutcome::NoResponse(true),
             }
-            if timeout_at(deadline, tokio::time::sleep(RETRY_AFTER)).await.is_err() {
+            if timeout_at(deadline, tokio::time::sleep(backoff.next_delay())).await.is_err() {
                 return ChangeOutcome::NoResponse(maybe_applied);
             }
         }

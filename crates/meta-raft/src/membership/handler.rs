@@ -10,6 +10,7 @@ use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::Precondition;
 use openraft::type_config::TypeConfigExt;
 use openraft::{ChangeMembers, RaftMetrics};
+use retry_policy::Policy;
 
 use super::plan::{self, Claim, ReplicationStatus, Step};
 use crate::adapter::Raft;
@@ -20,14 +21,13 @@ use crate::types::member::{ChangeRefusal, MemberChange};
 use crate::types::member_record::MemberV1;
 use crate::types::{EntryPayload, LogId, Membership, TypeConfig};
 
-/// Pause before a change is planned again, because another one was on its way.
-const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// How long a change is planned again before whoever asked is told to come back.
 const ATTEMPTS: Duration = Duration::from_secs(5);
 
 /// Plans and appends membership changes on the leader.
 #[derive(Clone)]
 pub(crate) struct MembershipHandler {
+    pub(crate) member_id: u64,
     pub(crate) raft: Raft,
     pub(crate) state: Arc<State>,
     /// A member that did not answer for so long counts as away.
@@ -84,6 +84,7 @@ impl MembershipHandler {
         mut plan: impl FnMut(&Membership, &ReplicationStatus) -> Result<Step, ChangeRefusal>,
     ) -> MembershipResponse {
         let started = tokio::time::Instant::now();
+        let mut backoff = Policy::LEADER_CHANGE.start_seeded(self.member_id);
         while started.elapsed() < ATTEMPTS {
             let metrics = self.raft.metrics().borrow_watched().clone();
             if !metrics.state.is_leader() {
@@ -96,7 +97,7 @@ impl MembershipHandler {
             let written = match plan(now, &self.replication(&metrics)) {
                 // A new leader has yet to hear from the others.
                 Err(ChangeRefusal::LosesMajority) if started.elapsed() < self.unreachable_after => {
-                    tokio::time::sleep(RETRY_AFTER).await;
+                    tokio::time::sleep(backoff.next_delay()).await;
                     continue;
                 }
                 Err(refusal) => return MembershipResponse::Refused(refusal),
@@ -115,7 +116,7 @@ impl MembershipHandler {
                 Err(RaftError::Fatal(_)) => return MembershipResponse::Doubtful,
                 Err(RaftError::APIError(error)) => match outcome(error) {
                     Some(changed) => return changed,
-                    None => tokio::time::sleep(RETRY_AFTER).await,
+                    None => tokio::time::sleep(backoff.next_delay()).await,
                 },
             }
         }
@@ -133,7 +134,7 @@ impl MembershipHandler {
 
     /// Nothing was changed, and in a moment somebody may be able to.
     async fn later(&self) -> MembershipResponse {
-        tokio::time::sleep(RETRY_AFTER).await;
+        tokio::time::sleep(Policy::LEADER_CHANGE.cap()).await;
         MembershipResponse::NotLeader(NotLeader { leader: None })
     }
 

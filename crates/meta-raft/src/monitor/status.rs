@@ -19,6 +19,7 @@ use crate::adapter::Raft;
 use crate::bootstrap::discovery::Discovery;
 use crate::leader::read_index::ReadQueue;
 use crate::propose::proposer::Proposer;
+use crate::retry;
 use crate::state::State;
 use crate::types::TypeConfig;
 use crate::types::status::{MemberStatus, RaftStatus};
@@ -98,9 +99,10 @@ impl StatusPublisher {
 
     /// Returns once a leader confirmed this replica's log end, or never.
     async fn confirm(&self) {
+        let mut backoff = retry::READ_INDEX.start_seeded(self.to.borrow().member_id);
         while self.reads.read(self.state.applied(), CONFIRM).await.is_err() {
             // A queue that is closed answers at once.
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 

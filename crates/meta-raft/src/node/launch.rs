@@ -156,6 +156,7 @@ impl Launch {
 
     fn members(&self, raft: &Raft, status: &watch::Receiver<RaftStatus>) -> ChangeForwarder {
         let handler = MembershipHandler {
+            member_id: self.disk.identity.member_id,
             raft: raft.clone(),
             state: self.parts.state.clone(),
             unreachable_after: 3 * self.options.timing.election_max,
@@ -254,6 +255,7 @@ impl Launch {
         disk_space: Arc<DiskSpaceMonitor>,
     ) -> CheckpointScheduler {
         CheckpointScheduler {
+            member_id: self.disk.identity.member_id,
             checkpoints: self.parts.checkpoints.clone(),
             wal: self.disk.wal.clone(),
             grown,

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::RwLock;
+use retry_policy::Policy;
 use tokio::io::{AsyncRead, AsyncWriteExt, BufReader};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
@@ -62,26 +63,28 @@ impl PeerServer {
     /// Runs until it is dropped.
     pub(crate) async fn run(self: Arc<Self>, listener: Box<dyn Listener>) {
         let mut connections = JoinSet::new();
+        let mut backoff = Policy::CONNECTION.start_seeded(self.discovery.me.id);
         loop {
             tokio::select! {
-                accepted = listener.accept() => match accepted {
-                    Ok(connection) if connections.len() < MAX_CONNECTIONS => {
-                        let server = self.clone();
-                        connections.spawn(async move {
-                            if let Err(error) = server.serve(connection).await {
-                                tracing::debug!(%error, "a peer's connection ended");
-                            }
-                        });
-                    }
-                    Ok(_) => tracing::warn!("too many peer connections; one was closed"),
-                    Err(error) => {
-                        // Out of file descriptors, say: closing connections is what helps.
-                        tracing::warn!(%error, "a peer could not be accepted");
-                        tokio::time::sleep(Duration::from_millis(50)).await;
-                    }
-                },
-                Some(_) = connections.join_next() => {}
-            }
+                            accepted = listener.accept() => match accepted {
+                                Ok(connection) if connections.len() < MAX_CONNECTIONS => {
+                                    backoff.reset();
+            let server = self.clone();
+                                    connections.spawn(async move {
+                                        if let Err(error) = server.serve(connection).await {
+                                            tracing::debug!(%error, "a peer's connection ended");
+                                        }
+                                    });
+                                }
+                                Ok(_) => tracing::warn!("too many peer connections; one was closed"),
+                                Err(error) => {
+                                    // Out of file descriptors, say: closing connections is what helps.
+                                    tracing::warn!(%error, "a peer could not be accepted");
+                                    tokio::time::sleep(backoff.next_delay()).await;
+                                }
+                            },
+                            Some(_) = connections.join_next() => {}
+                        }
         }
     }
 

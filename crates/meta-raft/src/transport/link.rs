@@ -2,7 +2,7 @@
 //!
 //! Calls are written in the order they are started, whoever waits for the answers. A broken connection is not
 //! repaired behind a call: every call in flight fails (its fate at the peer is unknown) and the next call connects
-//! anew. While a peer is down, at most one attempt per [`RETRY_AFTER`] is made; calls in between fail at once. A peer
+//! anew. While a peer is down, at most one attempt per [`retry::RECONNECT`] is made; calls in between fail at once. A peer
 //! whose machine is gone breaks nothing: a connection on which calls wait and nothing came for [`SILENT`] is given up.
 
 use std::collections::HashMap;
@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use retry_policy::Backoff;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncWriteExt, BufReader, BufWriter, ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, oneshot};
@@ -20,14 +21,13 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::frame::{self, Frame, Outgoing};
 use super::message::{Hello, HelloReply, Reply, Request};
+use crate::retry;
 use crate::seams::net::{Connection, Net};
 
 /// Frames waiting for the writer; a full queue makes callers wait, in order.
 const WRITE_QUEUE: usize = 64;
 /// Read and write buffers.
 pub(crate) const BUFFER_BYTES: usize = 64 * 1024;
-/// Pause between two attempts to reach a peer that cannot be reached.
-const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// Longer than any answer takes that is worth waiting for.
 const SILENT: Duration = Duration::from_secs(6);
@@ -92,10 +92,11 @@ pub(crate) struct Link {
     state: tokio::sync::Mutex<LinkState>,
 }
 
-#[derive(Default)]
 struct LinkState {
     open: Option<(Arc<Conn>, AbortOnDropHandle<()>)>,
-    failed_at: Option<(Instant, String)>,
+    /// After a failed attempt: when the next one is allowed, and the error that calls get until then.
+    retry_at: Option<(Instant, String)>,
+    backoff: Backoff,
 }
 
 /// An answer on its way.
@@ -116,7 +117,9 @@ impl Pending {
 
 impl Link {
     pub(crate) fn new(net: Arc<dyn Net>, hello: Hello, addr: String, connect_timeout: Duration) -> Self {
-        Self { net, hello, addr, connect_timeout, state: tokio::sync::Mutex::default() }
+        let backoff = retry::RECONNECT.start_seeded(hello.from ^ hello.to);
+        let state = tokio::sync::Mutex::new(LinkState { open: None, retry_at: None, backoff });
+        Self { net, hello, addr, connect_timeout, state }
     }
 
     /// Sends a request; the answer is waited for apart, so that calls can be pipelined.
@@ -161,8 +164,8 @@ impl Link {
             }
             state.open = None;
         }
-        if let Some((at, why)) = &state.failed_at
-            && at.elapsed() < RETRY_AFTER
+        if let Some((at, why)) = &state.retry_at
+            && Instant::now() < *at
         {
             return Err(self.unreachable(why));
         }
@@ -170,11 +173,12 @@ impl Link {
             Ok(stream) => {
                 let (conn, task) = Conn::spawn(stream);
                 state.open = Some((conn.clone(), task));
-                state.failed_at = None;
+                state.retry_at = None;
                 Ok(conn)
             }
             Err(e) => {
-                state.failed_at = Some((Instant::now(), e.to_string()));
+                let delay = state.backoff.next_delay();
+                state.retry_at = Some((Instant::now() + delay, e.to_string()));
                 Err(self.unreachable(e))
             }
         }

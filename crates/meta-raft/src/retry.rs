@@ -1,0 +1,22 @@
+//! Defines the retry policies that no preset of `retry_policy` fits.
+//!
+//! These retries are on the failover path, so their delays have jitter but do not grow.
+//!
+//! Every backoff in this crate is seeded with member ids. Those come from the `Rng` seam, so the jitter differs
+//! between replicas and a simulation still depends only on its seed.
+
+use std::time::Duration;
+
+use retry_policy::Policy;
+
+/// After a failed read index round.
+pub(crate) const READ_INDEX: Policy = constant(10);
+/// Between attempts to connect to an unreachable peer.
+pub(crate) const RECONNECT: Policy = constant(50);
+/// Between attempts to replicate to an unreachable peer. At least twice [`RECONNECT`], so that the link never
+/// rejects an attempt as too early.
+pub(crate) const REPLICATION: Policy = constant(100);
+
+const fn constant(millis: u64) -> Policy {
+    Policy::new(Duration::from_millis(millis), Duration::from_millis(millis))
+}
