@@ -1,4 +1,4 @@
-//! Errors of the public surface. Each knows its outcome: not sent, or unknown.
+//! Defines the public errors. A proposal's error says whether the command was not sent or its outcome is unknown.
 
 use thiserror::Error;
 

@@ -1,16 +1,29 @@
-//! openraft wired to the core and the store: log, state machine, peers, proposing, reading, forming.
+//! Connects openraft to the state machine and the store, and implements the peer protocol around it.
 //!
 //! ```text
-//!  RaftHandle::propose ──> proposer ──> leader here, or over the peer connection
+//!  RaftHandle::propose ──> proposer ──> local leader, or over a peer connection
 //!                             ^                   │ stamp, append
-//!                answers      │                   v
+//!                outcomes     │                   v
 //!  hook (watch hub) <── state machine <── openraft ──> log store ──> write-ahead log
 //!                             ^               │
 //!  RaftHandle::read_index ────┘ applied       └──> transport ──> peers
 //! ```
 //!
-//! openraft lives in this crate only. What it is told and why: the module `config`; the traps of its traits are answered
-//! in the modules that implement them.
+//! No other crate names openraft. Each row imports only from the rows below it:
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `node` | startup, shutdown, [`RaftHandle`], the peer server |
+//! | `maintenance` | checkpoint scheduling, zero-filling, feature level, learner promotion |
+//! | `monitor` | status, leader failure, integrity, disk health, removal |
+//! | `bootstrap` | data directory, discovery, recovery, restore |
+//! | `membership` | adding, promoting and removing members |
+//! | `leader` | routing writes and reads to the leader, and handling them there |
+//! | `adapter` | openraft's log storage, state machine and network traits |
+//! | `propose`, `checkpoint` | commands in flight; checkpoint storage and transfer |
+//! | `transport` | frames, messages and connections |
+//! | `state`, `config` | the shared state; options and openraft's configuration |
+//! | `types`, `seams`, `retry`, `error` | data types and encodings; network and threads; retry policies; errors |
 
 mod adapter;
 mod bootstrap;

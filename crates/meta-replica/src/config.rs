@@ -1,4 +1,4 @@
-//! What a replica is told by its configuration, key by key.
+//! Defines and validates a replica's config keys.
 
 use std::path::PathBuf;
 use std::time::Duration;

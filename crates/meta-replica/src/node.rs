@@ -1,4 +1,4 @@
-//! The life of a replica: bind every port, form or join the cluster, serve, hand over, stop.
+//! Manages a replica's life cycle: binds the ports, joins the cluster, serves, transfers leadership and stops.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,16 +1,16 @@
-//! openraft's log storage over the write-ahead log.
+//! Implements openraft's log storage on the write-ahead log.
 //!
 //! ```text
-//!  RaftCore: append, vote, truncate, purge     flusher, a thread of its own
-//!  into the log's memory, in order   ------>   sync (one fdatasync for all that is queued), then the callbacks
-//!            |                                 of what it covered, in order
+//!  RaftCore: append, vote, truncate, purge     flusher, a dedicated thread
+//!  into the log's memory, in order   ------>   sync (one fdatasync for everything queued), then the
+//!            |                                 callbacks that it covered, in order
 //!            `--> readable at once: replication and apply never wait for the disk
 //! ```
 //!
-//! The order of calls is the order on disk, votes and entries alike; openraft's safety rests on it. A vote returns
-//! when it is durable. The committed position is queued without a sync of its own: it becomes durable with the next
-//! one, and an older one only means that the tail is applied again once a leader confirms it. The queue is bounded:
-//! beyond [`QUEUE_BYTES`] the caller waits for the disk. A failed sync is final: openraft is told and stops.
+//! Votes and entries reach the disk in call order; openraft's safety depends on that. Saving a vote returns once
+//! the vote is durable. The committed position has no sync of its own and becomes durable with the next one. A
+//! stale position only means that the tail is applied again once a leader confirms it. The queue is bounded:
+//! above [`QUEUE_BYTES`] the caller waits for the disk. A failed sync is fatal: openraft gets the error and stops.
 
 use std::fmt::Debug;
 use std::io;

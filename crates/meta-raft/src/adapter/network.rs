@@ -1,4 +1,4 @@
-//! openraft's view of the network: appends pipelined over a standing connection, votes, checkpoints.
+//! Implements openraft's network traits: pipelined appends on a persistent connection, votes and checkpoints.
 
 use std::future::Future;
 use std::sync::Arc;

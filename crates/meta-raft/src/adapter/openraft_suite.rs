@@ -1,4 +1,4 @@
-//! openraft's own storage suite over our log and state machine, on a disk in memory.
+//! Runs openraft's storage test suite against the log store and the state machine, on an in-memory disk.
 
 use std::io;
 use std::path::Path;

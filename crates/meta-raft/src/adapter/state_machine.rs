@@ -1,8 +1,8 @@
-//! openraft's state machine over the core: applies entries in steps, swaps the state for a received checkpoint.
+//! Implements openraft's state machine: applies entries in steps, and installs received checkpoints.
 //!
-//! The state is in memory and checkpoints are on disk: after a restart openraft applies the log again from the
-//! checkpoint on. Answers do not go through openraft: after each step the batches' outcomes go to this replica's
-//! proposer and their events to the hook, in log order, once the state shows them.
+//! The state is in memory and checkpoints are on disk, so after a restart openraft replays the log from the last
+//! checkpoint. Outcomes bypass openraft. Once a step is visible in the state, its outcomes go to this replica's
+//! proposer and its events go to the apply hook, in log order.
 
 use std::io;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::types::{Entry, EntryPayload, LogId, SnapshotMeta, StoredMembership, T
 /// Entries applied under one write lock.
 const STEP_ENTRIES: usize = 64;
 
-/// See the module.
+/// Applies committed entries to the shared state and reports their outcomes.
 pub(crate) struct StateMachine {
     pub(crate) state: Arc<State>,
     pub(crate) checkpoints: Arc<Checkpoints>,

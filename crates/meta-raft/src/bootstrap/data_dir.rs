@@ -1,11 +1,11 @@
-//! The data directory of a replica: lock, identity, log, checkpoints; and the state to start from.
+//! Opens a replica's data directory and loads the initial state from it.
 //!
 //! ```text
-//!  lock  identity  log/  checkpoints/  forced (see `force`)
+//!  lock  identity  log/  checkpoints/  forced (see `force_new_cluster`)
 //! ```
 //!
-//! The log directory is made before the identity names a cluster. So an identity with a cluster and no log means
-//! that a log was lost, and with it what this replica promised: it must not vote again.
+//! The log directory is created before the identity names a cluster. An identity with a cluster id but no log
+//! therefore means that votes and acknowledged entries were lost, and the replica must not vote again.
 
 use std::fmt::Display;
 use std::path::Path;

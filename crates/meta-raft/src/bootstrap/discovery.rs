@@ -1,23 +1,21 @@
-//! How replicas that have nothing become a cluster, exactly once, and what an empty directory means later.
+//! Decides whether a replica with an empty data directory creates a cluster, joins one, or is rejected.
 //!
-//! ```text
-//!  first start: mint a random member id, make it durable; open the log; ask every peer of cluster.initial: who are you?
+//! On its first start a replica persists a random member id, opens the log, and queries every peer in
+//! `cluster.initial`.
 //!
-//!  the first by name    all peers answer "empty, same list"  -> mint the cluster's id, make it durable,
-//!                                                               start openraft, initialise it with all ids
-//!  the others           a peer answers "member, and so are you" -> make its cluster id durable, start openraft
-//!  anybody              a peer answers "a member has your name, with another id" -> refused: remove and re-add
-//!                       a peer answers "member, and you are unknown"             -> ask it for a place, see
-//!                                                               `members::admission`; wait until there is one
+//! | replica | response | action |
+//! |---|---|---|
+//! | first by name | all peers are empty and have the same list | persist a new cluster id, initialize openraft |
+//! | any other | the peer is a member, and so is this replica | persist the cluster id, start openraft |
+//! | any | a member has this name under another id | fail: remove the member and add it again |
+//! | any | the peer is a member, this replica is unknown | claim a slot (`membership::admission`), or wait for one |
+//! | on a later start | a member has this name under another id | fail: the directory belongs elsewhere |
 //!
-//!  a later start        a peer answers "a member has your name, with another id" -> refused: a foreign directory
-//! ```
-//!
-//! Exactly once, whatever crashes: only the first by name initialises. It answers "member" only after openraft has
-//! the membership in its log. If it dies between its cluster id and that, its log is still empty and it starts over
-//! with the same id; nobody has heard of it. If it dies later, openraft refuses a second initialisation. A replica
-//! whose directory is wiped mints another id and is refused by name. A log directory that is gone while the identity
-//! is there means that promises were lost: such a replica does not start (see `recover`).
+//! The cluster is initialized exactly once, across any crash. Only the first replica by name initializes it, and
+//! it reports itself as a member only after the membership is in its log. If it crashes after persisting the
+//! cluster id but before that, its log is still empty and it retries with the same id, which no peer has seen. If
+//! it crashes later, openraft rejects a second initialization. A replica whose directory was wiped generates a
+//! new id and is rejected by name. A replica that has an identity but no log does not start (see `recover`).
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,5 +1,6 @@
-//! A replica whose checkpoints are all damaged and whose log is purged asks its peers for a state to start from,
-//! before openraft runs. It keeps its vote and its log: it is no empty voter.
+//! Fetches a checkpoint from a peer when all local ones are damaged and the log has been purged.
+//!
+//! This runs before openraft starts. The replica keeps its vote and its log, so it never returns as an empty voter.
 
 use std::io;
 use std::sync::Arc;

@@ -1,11 +1,11 @@
-//! The way out when the majority is lost for good: one member goes on alone, as a new cluster, with what it has.
+//! Turns one surviving member into a new cluster after a permanent loss of quorum.
 //!
-//! Every entry of its log is applied, those that were never known to be committed too: some of them had been
-//! acknowledged. What was acknowledged by the others and had not reached this log is lost, and nobody can tell what it
-//! was. The new cluster has an id of its own, so that members of the old one that come back are refused.
+//! Every entry in its log is applied, including those not known to be committed, because some of them may have
+//! been acknowledged. Writes that were acknowledged but never reached this log are lost and cannot be identified.
+//! The new cluster gets a new id, so it rejects old members that return.
 //!
-//! It happens once, however often the replica starts while the option is still set: by then the new cluster may have other
-//! members, who would be left behind. A start without the option makes it possible again.
+//! The option takes effect once, however often the replica restarts with it: the new cluster may have gained
+//! members by then. A start without the option re-arms it.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

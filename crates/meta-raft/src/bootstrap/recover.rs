@@ -1,16 +1,16 @@
-//! What a replica starts from: the newest checkpoint that is whole and whose next entry is still in the log.
+//! Selects the initial state: the newest intact checkpoint whose next entry is still in the log.
 //!
-//! | found | then |
+//! | on disk | initial state |
 //! |---|---|
-//! | the newest generation is good | it, and the log after it |
-//! | it is damaged, the one before is good | that one: the log is purged only up to the older of the two |
-//! | none usable, nothing ever purged | an empty state, and the whole log |
-//! | none usable, log purged | vote and log are kept; a peer's checkpoint at or above the purge point, before openraft runs |
-//! | an identity with a cluster, but no log directory | refused: whoever promised something here is gone |
+//! | the newest generation is intact | that generation and the log after it |
+//! | only the previous one is intact | that one: the log is purged only up to the older of the two |
+//! | none usable, log never purged | an empty state and the whole log |
+//! | none usable, log purged | a peer's checkpoint at or above the purge point; vote and log are kept |
+//! | an identity with a cluster, but no log directory | none: the start fails, because votes were lost |
 //!
-//! A received checkpoint that was on disk but not yet taken over by openraft when the power went is a valid start
-//! too: it is committed state. A log that ends before it, or contradicts it at its position, goes on after it: what
-//! that log had is in the checkpoint or was never committed.
+//! A checkpoint that was received but not yet installed at a power loss is valid too, because it holds committed
+//! state. If the log ends before it or conflicts with it, the log restarts after it: the dropped entries are either
+//! in the checkpoint or were never committed.
 
 use std::sync::Arc;
 

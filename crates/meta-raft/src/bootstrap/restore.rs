@@ -1,8 +1,8 @@
-//! Data directories made from something else than a running cluster: from a snapshot, and from what one member has left.
+//! Builds a data directory from a snapshot, and provides the steps that `force_new_cluster` shares.
 //!
-//! Both end as a checkpoint whose only voter is this replica, under a new cluster id: replicas of the old cluster that
-//! are still somewhere, or come back, are refused. Other replicas join as new members, see [`crate::membership`]; a restore
-//! makes their places at once, so that they only have to be started with empty directories.
+//! Both produce a checkpoint with a new cluster id in which this replica is the only voter, so replicas of the old
+//! cluster are rejected. Other replicas join as new members (see [`crate::membership`]). A restore creates their
+//! slots up front, so they only need to be started with empty data directories.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;

@@ -1,12 +1,12 @@
-//! Checkpoints: the state at one log position as a write-once generation on disk.
+//! Builds, receives and prunes checkpoints. A checkpoint is the state at one log position, stored as a write-once
+//! generation.
 //!
-//! A generation is built from a frozen state, outside every lock, verified by the store, and only then shown to
-//! openraft. One received from a peer is on disk, verified and decoded before openraft hears of it, so that
-//! installing it is a swap. What goes wrong on the way leaves everything as it was: a full disk may stop
-//! checkpoints, never the replica.
+//! A generation is built from a frozen state without holding a lock, and is verified before openraft sees it. One
+//! from a peer is stored, verified and decoded first, so installing it is only a swap. A failure changes nothing:
+//! a full disk can stop checkpoints, but not the replica.
 //!
-//! The newest generation is the one at the highest position, not the one written last: a peer's checkpoint that
-//! turned out not to be needed is removed.
+//! The newest generation is the one with the highest position, not the one written last. A peer's checkpoint that
+//! openraft did not need is removed.
 
 use std::io;
 use std::sync::Arc;

@@ -1,19 +1,19 @@
-//! A checkpoint on a connection of its own: start, blocks of records, end with count and checksum, then the answer.
+//! Streams a checkpoint over a dedicated connection.
 //!
 //! ```text
 //!  sender                                       receiver
-//!  Start{vote?, position, extra}         -->    generation under a temporary name
-//!  Records (tail: records)  ...          -->    written as they come
-//!  End{records, checksum}                -->    checked, before the generation counts; reopened, decoded
-//!                                        <--    Working, once a second all the while
+//!  Start{vote?, position, extra}         -->    creates a generation under a temporary name
+//!  Records (tail: records)  ...          -->    writes them as they arrive
+//!  End{records, checksum}                -->    verifies, reopens and decodes the generation
+//!                                        <--    Working, once a second throughout
 //!                                        <--    Installed{vote} or Failed
 //! ```
 //!
-//! A receiver that lost its power says nothing, and nothing says so: a sender that hears nothing for a while gives up
-//! and begins again, or the receiver would stay behind for as long as a transfer may take.
+//! A receiver that loses power does not close the connection. The sender therefore aborts and retries when the
+//! keep-alives stop, instead of waiting for the transfer's full timeout.
 //!
-//! A broken or wrong stream leaves nothing behind. A leader sends with its vote and openraft decides about the
-//! installation; a replica that has no state to start from asks for a checkpoint and takes it before openraft runs.
+//! An interrupted or invalid stream leaves no files. A leader sends its vote with the checkpoint, and openraft
+//! decides whether to install it. A replica without a usable state requests one before openraft starts.
 
 use std::io;
 use std::sync::Arc;

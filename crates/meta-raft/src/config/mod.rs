@@ -1,4 +1,4 @@
-//! What a replica's Raft part is told at start, with the defaults and why.
+//! Defines the options of a replica's consensus layer, with their defaults and validation.
 
 pub(crate) mod raft;
 

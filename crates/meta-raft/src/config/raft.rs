@@ -1,4 +1,4 @@
-//! What openraft is told, and why.
+//! Derives openraft's configuration from the options, and documents the reason for each setting.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Takes the proposer's batches to the leader, wherever that is, and again if they come back.
+//! Sends the proposer's batches to the leader, local or remote, and retries those that fail.
 
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;

@@ -1,4 +1,4 @@
-//! What a leader does for everybody: stamps and proposes batches, confirms how far a read must see.
+//! Handles requests on the leader: stamps and appends batches, and confirms read indexes.
 
 use std::sync::Arc;
 use std::time::Duration;

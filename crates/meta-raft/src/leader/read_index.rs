@@ -1,9 +1,9 @@
-//! Linearizable reads from any replica.
+//! Serves linearizable reads on any replica with Raft's ReadIndex protocol.
 //!
-//! A read needs the index that was committed when it arrived, from a leader that confirmed with a quorum, *after*
-//! the arrival, that it still leads; the state must have applied that index. One round serves every read that was
-//! waiting when it started; a read that arrives during a round waits for the next one. A follower asks the leader
-//! over its peer connection. A round that fails is tried again until its readers give up.
+//! A read needs the commit index from a leader that confirmed its leadership with a quorum *after* the read
+//! arrived, and then waits until the local state has applied that index. One round serves every read that was
+//! waiting when it started; later reads wait for the next round. A follower asks the leader over its peer
+//! connection. A failed round is retried until its readers time out.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,12 +1,11 @@
-//! When checkpoints are built and the log is purged.
+//! Schedules checkpoints and purges the log.
 //!
-//! A checkpoint is due when the log since the last one reaches `max(min_log_bytes, size of the last)`, so that
-//! writing them costs at most as much as writing the log. It is built on a thread of the lowest priority. Once it
-//! is verified, openraft is shown it, older generations than two are removed, and the log is purged up to the
-//! *older* of the two: if the newest turns out damaged, the one before still has every entry it needs.
+//! A checkpoint is due when the log since the last one reaches `max(min_log_bytes, size of the last)`, so
+//! checkpoints cost at most as much I/O as the log. It is built on a lowest-priority thread. Once it is verified,
+//! openraft is notified, all but two generations are removed, and the log is purged up to the *older* of the two.
+//! If the newest is later found damaged, the previous one still has every entry it needs.
 //!
-//! After a checkpoint came from a peer there is one usable generation and no log before it: a second is built at
-//! once.
+//! Installing a peer's checkpoint leaves one usable generation and no log before it, so a second is built at once.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,9 +1,10 @@
-//! What a member sees to while it serves: its own addresses are in the membership; and if it leads, the cluster's
-//! description is in the state, its feature level is the newest that all members know, and members that were added
-//! vote as soon as they keep up.
+//! Keeps the cluster's metadata up to date.
 //!
-//! Each is looked at again whenever the status changes and something is left to do; then, now and then, until it is
-//! done. A healthy cluster leaves nothing to do.
+//! Every member announces its own addresses when they differ from the membership. The leader also records the
+//! cluster's id and name in the state, raises the feature level to the highest that all members support, and
+//! promotes new members once they have caught up.
+//!
+//! The task wakes when the status shows pending work, and polls until that is done. In a healthy cluster it is idle.
 
 use std::time::Duration;
 

@@ -1,6 +1,7 @@
-//! Once the cluster's feature level has risen, the data directory says so in the version of its identity, which is read
-//! before anything else: an older binary refuses to start and names both numbers. Those of feature level 1 look at
-//! nothing else that could tell them.
+//! Records the cluster's feature level as the version of the data directory's identity file.
+//!
+//! That file is read first, so an older binary refuses to start and reports both levels. Binaries of feature
+//! level 1 check nothing else.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
-//! Writes zeros into the log's file while nobody else wants the disk.
+//! Zero-fills the log's current segment while the disk is idle.
 //!
-//! The blocks of a new file have to be written once before a sync of records into them is cheap. Without this the batch that
-//! comes to the end of those that are does it: every 256 KiB of records one write takes some times as long, and on a disk
-//! that replicas share it holds up the others too.
+//! A sync is cheap only for blocks that have been written before. Without this task, the batch that reaches the
+//! first unwritten block does the filling: one write in every 256 KiB of records takes several times as long, and
+//! delays other replicas on the same disk.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

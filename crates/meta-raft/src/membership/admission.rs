@@ -1,7 +1,7 @@
-//! What an empty directory that was promised a place says to a running member, and what members ask each other about
-//! the feature level they know. One question and one answer on a connection.
+//! Admits a replica with an empty data directory to its member slot, and queries a peer's feature level.
 //!
-//! A peer of feature level 1 refuses the connection's protocol and says so: that is an answer too.
+//! A connection carries one request and one response. A peer of feature level 1 rejects this protocol version,
+//! which identifies its level.
 
 use std::io;
 use std::time::Duration;

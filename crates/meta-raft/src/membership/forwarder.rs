@@ -1,5 +1,6 @@
-//! Takes a change of the membership from whichever replica was asked to the leader, and again to the next one, until
-//! there is an answer or the time is up. Harmless to repeat, see the parent module.
+//! Forwards a membership change to the leader, and retries until it gets a response or times out.
+//!
+//! Retrying is safe because changes are idempotent.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,7 @@
-//! Changes of the membership at the leader: planned on the membership of the moment, written only if that still is the
-//! one, planned again if it is not.
+//! Applies membership changes on the leader.
+//!
+//! A change is planned on the current membership and appended only if that is still current. Otherwise it is
+//! planned again.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! What a change makes of the membership, or why it is refused. Pure: what is known of the members beside their list
-//! comes in.
+//! Computes the membership that results from a change, or the reason to reject it.
 //!
-//! A change that was made already asks for nothing: whoever missed the answer may ask again.
+//! These functions are pure; replication progress is an argument. A change that is already applied yields no step,
+//! so a caller that missed the response can retry.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,6 @@
-//! Whether the disk has room for what comes next: a checkpoint, without which the log is never purged, and the log that
-//! grows meanwhile.
+//! Measures whether the disk has space for the next checkpoint and for the log's growth until then.
+//!
+//! The log cannot be purged without a checkpoint.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,15 +1,13 @@
-//! Replicas compare their states all the time.
+//! Detects diverged replicas by comparing state hashes.
 //!
-//! A state is a function of the log, so two replicas that differ at the same entry have met broken memory, a broken disk
-//! or broken code. Every 64th entry each notes the hash of its state, which costs nothing to speak of, and now and then
-//! it asks the others for theirs.
+//! The state is a function of the log, so a difference at the same entry means faulty memory, disk or code. Each
+//! replica records its state hash every 64 entries, at negligible cost, and periodically fetches its peers' hashes.
 //!
-//! * Most voters agree on another hash: this replica leaves service and drops its checkpoints. On its next start it takes
-//!   the state from the others, or makes it anew from the log.
-//! * No majority agrees on anything: nobody can tell who is right. The alarm CORRUPT stops all of them until an operator
-//!   has decided.
+//! * If a majority of voters agrees on a different hash, this replica stops serving and deletes its checkpoints.
+//!   At its next start it fetches the state from a peer or rebuilds it from the log.
+//! * If no majority agrees, the CORRUPT alarm stops all replicas until an operator intervenes.
 //!
-//! What a hash cannot see, a value that changed in memory behind its back, is found by the walk of the next checkpoint.
+//! The hash is incremental and misses a value that changes in memory later. The next checkpoint detects that.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -68,7 +66,7 @@ fn compare(mine: &[StateHash], others: &[Vec<StateHash>], voters: usize, i_vote:
     Verdict::Sound
 }
 
-/// Compares this replica with the others, see the module.
+/// The task that compares state hashes with the voters.
 pub(crate) struct IntegrityMonitor {
     pub(crate) state: Arc<State>,
     pub(crate) checkpoints: Arc<Checkpoints>,

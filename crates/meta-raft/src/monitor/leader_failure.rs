@@ -1,15 +1,15 @@
-//! A leader whose process died is replaced at once, not after its heartbeats were missed for an election timeout.
+//! Starts an election as soon as the leader's process exits, without waiting for the election timeout.
 //!
 //! ```text
-//!  a connection from the leader ends  -> connect to its port
-//!      it answers, or nothing does    -> nothing: the election timeout decides, as ever
-//!      it refuses                     -> no process is there: the leader's lease ends here, then a pre-vote
+//!  a connection from the leader closes  -> connect to its peer port
+//!      accepted, or timed out           -> do nothing: the election timeout applies
+//!      refused                          -> the process is gone: end the leader's lease here, start a pre-vote
 //! ```
 //!
-//! The pre-vote is granted only by those whose lease of the leader ended too. So a majority must have seen the death by
-//! itself; one replica that a firewall keeps from a healthy leader deposes nobody. The voters try one after the other,
-//! in the order of their ids: two at once would each have one vote. If the whole machine is gone nobody refuses, and the
-//! heartbeats are missed.
+//! A voter grants the pre-vote only if it has ended the lease too, so a quorum must observe the failure
+//! independently. One replica that a firewall cuts off cannot depose a healthy leader. Voters campaign in turn,
+//! ordered by id, to avoid a split vote. If the whole machine fails, no connection is refused and the election
+//! timeout applies.
 
 use std::io;
 use std::sync::Arc;

@@ -1,6 +1,8 @@
-//! How a member that was removed learns of it. Nobody replicates to it any more, so the entry that removed it may never
-//! reach it: it would wait for a leader for ever. When no read of it is confirmed for a while, and when it starts, it asks
-//! the others who it is; if most of them know no such member, it has ended.
+//! Detects that this replica has been removed from the cluster.
+//!
+//! The leader stops replicating to a removed member, which may therefore never receive the entry that removed it.
+//! At startup, and whenever reads go unconfirmed, the replica queries its peers. It stops if most of them do not
+//! know it.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,6 @@
-//! A leader whose disk hangs hands over: it keeps its lease by heartbeats, which wait for no disk, and would hold up
-//! every write that others could commit.
+//! Transfers leadership when the leader's disk stalls.
+//!
+//! Heartbeats need no disk, so such a leader would keep its lease and delay writes that the others could commit.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,10 +1,10 @@
-//! Turns openraft's metrics into the status others watch, and opens the door once a leader confirmed this replica.
+//! Publishes openraft's metrics as the replica's status, and marks the replica as serving.
 //!
-//! After a restart the state may be behind what this replica showed before it died. Nothing is served until one
-//! read index was confirmed by a leader and reached here.
+//! After a restart the state may be older than what this replica served before. It serves nothing until a leader
+//! has confirmed one read index and the local state has reached it.
 //!
-//! Leaders and members are told at once. Positions in the log move with every write, and those who look at them do so
-//! now and then: they are told every [`POSITIONS`].
+//! Leader and membership changes are published at once. Log positions change with every write, so they are
+//! published at most every [`POSITIONS`].
 
 use std::sync::Arc;
 use std::time::Duration;

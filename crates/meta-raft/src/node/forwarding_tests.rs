@@ -1,4 +1,4 @@
-//! What a peer forwards never enters the log unless every replica can apply it.
+//! Tests that a forwarded batch enters the log only if every replica can apply it.
 
 use std::path::PathBuf;
 use std::sync::Arc;

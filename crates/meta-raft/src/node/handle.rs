@@ -1,4 +1,4 @@
-//! What the rest of the replica holds: a cheap clone that proposes, reads, and tells how things stand.
+//! Provides the cheaply cloned handle through which the replica proposes, reads and observes consensus.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

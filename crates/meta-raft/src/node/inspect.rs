@@ -1,4 +1,4 @@
-//! A look inside, for whoever checks that what must hold does: everything a replica is at one moment. Reads only.
+//! Exposes a read-only view of a replica's consensus state and log, for invariant checkers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

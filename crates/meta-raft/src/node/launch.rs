@@ -1,4 +1,4 @@
-//! The tasks of a replica's Raft part, and what they share.
+//! Builds the state that the background tasks share, and spawns them.
 
 use std::sync::Arc;
 

@@ -1,11 +1,11 @@
-//! How a replica's Raft part comes up and goes down.
+//! Starts and stops a replica's consensus layer.
 //!
 //! ```text
-//!  lock, identity, log, checkpoints      (disk)
-//!  answer peers about forming            (port)
-//!  form or join, unless it is a member   -> forming
-//!  a state to start from                 -> recover; from a peer if the disk has none
-//!  openraft, courier, read rounds, checkpoint driver, status
+//!  open lock, identity, log, checkpoints      bootstrap::data_dir
+//!  respond to discovery requests              peer_server
+//!  create or join a cluster, if not a member  bootstrap::discovery
+//!  load the initial state                     bootstrap::recover, or bootstrap::fetch
+//!  start openraft and the background tasks    launch
 //! ```
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
-//! The receiving side: accepts peers, checks their hello, serves their requests.
+//! Accepts peer connections, validates their hello and serves their requests.
 //!
-//! The port is open before this replica has a cluster, so that replicas can find each other; until it runs, only
-//! questions about forming are answered. Appends of one connection are handed to openraft in the order they came
-//! and answered in that order; everything else runs side by side.
+//! The port opens before this replica has a cluster, so that replicas can discover each other. Until openraft runs,
+//! only discovery requests are served. Appends on one connection are passed to openraft and answered in arrival
+//! order; all other requests run concurrently.
 
 use std::io;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
-//! The proposer's book: which commands are in flight, in which batch, and what is known of their fate. Pure.
+//! Tracks the commands in flight, their batches, and whether any log may hold them. Performs no I/O.
 //!
-//! A command is *queued* or *in a batch*. It leaves the book when this replica applies it, when its caller stops
-//! waiting, or when a checkpoint replaced the state it was on its way to. A batch that comes back puts what is left
-//! of it into the queue again, under the same numbers; *doubtful* marks commands that some log may hold, so that
-//! giving up on them is "unknown" and not "not carried out".
+//! A command is *queued* or *in a batch*. It is removed when this replica applies it, when its caller stops waiting,
+//! or when a checkpoint replaces the state. A failed batch returns its remaining commands to the queue under the
+//! same sequence numbers. If a command may have been appended, a timeout reports its outcome as unknown instead of
+//! not sent.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

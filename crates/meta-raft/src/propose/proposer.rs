@@ -1,21 +1,21 @@
-//! Gets commands into the log, once each, from whichever replica they came to.
+//! Proposes commands from any replica so that each is applied at most once.
 //!
 //! ```text
-//!  propose -> number, book -> batch of whatever is queued -> leader here: stamp, append
-//!                                                        \-> leader elsewhere: forward over the peer connection
-//!  apply (here!) -> book -> answer
+//!  propose -> sequence number -> batch of queued commands -> local leader: stamp, append
+//!                                                        \-> remote leader: forward over the peer connection
+//!  local apply -> in-flight table -> outcome
 //! ```
 //!
-//! The proposer is an *origin*: this boot of this member. Its first command registers it and retires the boot
-//! before; nothing else goes before that is applied. Commands keep their numbers for life:
+//! The proposer is an *origin*: one boot of one member. Its first command registers it and retires the previous
+//! boot; nothing else is sent until that is applied. A command keeps its sequence number across retries:
 //!
-//! * the leader did not append the batch: it goes again, without doubt;
-//! * it was discarded, the connection broke, or the leader changed: it goes again, and if the first copy survives
-//!   after all, the state drops the second by its number;
-//! * the caller's deadline passes: "unknown" if any log may hold it, else "not carried out"; the low-water mark
-//!   moves on, and a copy that surfaces later is refused by the state;
-//! * a checkpoint replaced the state: what was under way is "unknown", for its entry will never be seen here;
-//! * this replica dies: the next boot registers and what was not in the log by then is refused.
+//! * If the leader did not append the batch, it is sent again.
+//! * If the batch was discarded, the connection broke or the leader changed, it is sent again. Should both copies
+//!   commit, the state drops the second by its sequence number.
+//! * If the caller's deadline passes, the result is "unknown" when a log may hold the command, else "not sent". The
+//!   low-water mark advances, and the state rejects a copy that arrives later.
+//! * If a checkpoint replaces the state, commands already sent are "unknown": their entries are never applied here.
+//! * If this replica crashes, its next boot registers, and the state rejects commands not in the log by then.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ use crate::types::payload;
 /// Room for what a batch adds to a single command.
 const COMMAND_OVERHEAD: usize = 1024;
 
-/// See the module.
+/// The origin of all commands that this boot of the replica proposes.
 pub(crate) struct Proposer {
     origin: Origin,
     pub(crate) in_flight: Mutex<InFlight>,

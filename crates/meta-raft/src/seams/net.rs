@@ -1,17 +1,4 @@
-//! The network between replicas: the `Net` seam, its TCP implementation, and the peer protocol above it.
-//!
-//! ```text
-//!  frame      length, checksum, message head, raw tail
-//!  message    what the heads say
-//!  link       one standing connection to one peer for one purpose; calls answered by id
-//!  peers      the links to every peer
-//!  transport  openraft's view: appends pipelined, votes, checkpoints
-//!  server     the receiving side: hello, then requests
-//! ```
-//!
-//! A connection serves one purpose, so that a checkpoint never delays an append and an append never delays a
-//! heartbeat. It opens with a hello that names cluster, sender and the member it is meant for; a wrong one is
-//! refused with the reason in words, and the connection is closed.
+//! Defines the [`Net`] seam for connections between replicas, and its TCP implementation.
 
 use std::future::Future;
 use std::io;

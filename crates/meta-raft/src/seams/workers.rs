@@ -1,5 +1,5 @@
-//! The seam to threads: work that blocks for the disk, or takes long, goes through [`Workers`], so that in a
-//! simulator it becomes tasks that take simulated time.
+//! Defines the [`Workers`] seam for blocking or long-running work. A simulator runs such work as tasks that take
+//! simulated time.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};

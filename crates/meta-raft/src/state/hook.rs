@@ -1,4 +1,4 @@
-//! What the replica is told of every applied entry: the feed of its watch hub.
+//! Defines the hook that reports applied entries to the replica's watch feed.
 
 use meta_core::{EntryPosition, Written};
 use meta_types::Revision;

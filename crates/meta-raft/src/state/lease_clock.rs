@@ -1,9 +1,9 @@
-//! The leader's reading of lease time.
+//! Computes the lease time that a leader stamps on batches.
 //!
-//! Lease time is part of the state: it moves only by the stamps of batches. A leader starts counting once it has
-//! applied the first entry of its own term (by then the state holds every stamp of earlier terms), from the state's
-//! lease time, by its own monotonic clock. So it advances by at most the time the leader led, and stands still
-//! while nobody leads. A stamp of another term than its entry's is ignored by the state.
+//! Lease time is part of the state and advances only through these stamps. A leader starts counting once it has
+//! applied the first entry of its term, when the state holds all stamps of earlier terms. It counts from the state's
+//! lease time with its own monotonic clock. Lease time therefore advances by at most the duration of the leadership,
+//! and pauses while there is no leader. The state ignores a stamp whose term differs from its entry's.
 
 use std::sync::Arc;
 use std::time::Duration;

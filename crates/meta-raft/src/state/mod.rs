@@ -1,4 +1,4 @@
-//! The replica's state and where it comes from: shared by apply, checkpoints and readers.
+//! Holds the replicated state, which the state machine, checkpoints and readers share.
 
 pub(crate) mod hashes;
 pub(crate) mod hook;

@@ -1,7 +1,7 @@
-//! Frames on a peer connection: `length u32 | crc32c u32 | head length u32 | head | tail`, little endian.
+//! Reads and writes frames: `length u32 | crc32c u32 | head length u32 | head | tail`, little endian.
 //!
-//! The head is a small codec-encoded message, the tail raw bytes that belong to it (entries, a batch, records of a
-//! checkpoint), which are neither re-encoded nor copied on receipt. Length and checksum cover what follows them.
+//! The head is a small encoded message. The tail is its raw payload (entries, a batch or checkpoint records), which
+//! is neither re-encoded nor copied on receipt. The length and the checksum cover the bytes that follow them.
 
 use std::io;
 

@@ -1,9 +1,9 @@
-//! One standing connection to one peer: connects when needed, answers calls by id, fails all of them when it breaks.
+//! Maintains one connection to one peer: connects on demand and matches responses to calls by id.
 //!
-//! Calls are written in the order they are started, whoever waits for the answers. A broken connection is not
-//! repaired behind a call: every call in flight fails (its fate at the peer is unknown) and the next call connects
-//! anew. While a peer is down, at most one attempt per [`retry::RECONNECT`] is made; calls in between fail at once. A peer
-//! whose machine is gone breaks nothing: a connection on which calls wait and nothing came for [`SILENT`] is given up.
+//! Calls are written in the order in which they start. When the connection breaks, every call in flight fails with
+//! an unknown outcome, and the next call reconnects. While a peer is down, [`retry::RECONNECT`] spaces the connection
+//! attempts, and calls in between fail immediately. A failed machine does not close its connections, so a connection
+//! with pending calls is dropped after [`SILENT`] without a response.
 
 use std::collections::HashMap;
 use std::io;

@@ -1,8 +1,8 @@
-//! The messages between replicas. Version 1; positional, so a change is a new version in [`PROTOCOL`].
+//! Defines the messages between replicas. The encoding is positional, so a change needs a new [`PROTOCOL`] version.
 //!
-//! Every connection starts with [`Hello`] and its [`HelloReply`]. On a `Calls` connection follow [`Request`]s with
-//! an id and, in any order, their [`Reply`]s; the receiver handles appends in the order they came. On a
-//! `Checkpoint` connection follows the one transfer (see `checkpoint::transfer`).
+//! Every connection starts with [`Hello`] and [`HelloReply`]. A `Calls` connection then carries [`Request`]s with ids
+//! and, in any order, their [`Reply`]s; the receiver handles appends in arrival order. A `Checkpoint` connection
+//! carries one transfer (see `checkpoint::transfer`).
 
 use openraft::raft::StreamAppendError;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};

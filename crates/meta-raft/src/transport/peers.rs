@@ -1,4 +1,4 @@
-//! The standing connections to every peer, made as members become known and remade when an address changes.
+//! Keeps the connections to all peers. They are created on first use and replaced when an address changes.
 
 use std::collections::HashMap;
 use std::sync::Arc;

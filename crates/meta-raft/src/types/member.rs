@@ -1,22 +1,4 @@
-//! Who belongs to the cluster, and how that changes.
-//!
-//! ```text
-//!  add     -> a place: an id and a peer address, no name yet; it replicates to nobody
-//!  claim   -> an empty directory at that address takes the place, once: the id, a name, a client address
-//!  (sync)  -> the leader sends it the state and the log
-//!  promote -> it votes; the leader does that by itself as soon as it keeps up, unless it was added as a learner
-//!  remove  -> it is no member any more, and its id never comes back
-//! ```
-//!
-//! Each change is one log entry, guarded by the membership that it was planned on: two changes at once never mix, and
-//! a voter more or less needs no joint membership. Whoever asks may ask again without harm: an id is added, removed
-//! and promoted once.
-//!
-//! * `plan`: what a change makes of the membership, or why not. Pure.
-//! * `handler`: the leader's side. `forwarder`: from whichever replica was asked to the leader.
-//! * `admission`: what an empty directory and a running member say to each other, and what a member knows.
-//! * `removal`: how a member learns that it is none any more.
-//! * `record`: the bytes, for ever.
+//! Defines members, membership changes and the errors of those changes.
 
 use std::fmt;
 

@@ -1,7 +1,7 @@
-//! Members as bytes: in log entries, in checkpoints, between peers. Frozen: a change is a new struct.
+//! Defines how members are encoded in log entries, checkpoints and peer messages. A format change needs a new struct.
 //!
-//! Version 1 has no word for claims and learners that stay. It is written as long as there is nothing of that kind to
-//! say, so that members of feature level 1 read everything; a place can be made from level 2 on only.
+//! Version 1 cannot express slot claims or permanent learners. It is written whenever neither is present, so that
+//! members of feature level 1 can read everything. Slots can be created only from level 2 on.
 
 use std::collections::{BTreeMap, BTreeSet};
 

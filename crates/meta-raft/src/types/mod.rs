@@ -1,4 +1,4 @@
-//! openraft's type configuration, and the few types of ours it is built from.
+//! Defines openraft's type configuration and the data types that the whole crate shares.
 
 pub(crate) mod member;
 pub(crate) mod member_record;

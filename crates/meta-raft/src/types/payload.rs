@@ -1,4 +1,4 @@
-//! Bytes of a log entry's payload: what the log stores, what peers send each other, and what a forwarded batch is.
+//! Encodes a log entry's payload. The log, replication and forwarded batches all use this format.
 //!
 //! ```text
 //! version u8 = 1 | kind u8 | kind 0 blank      : nothing
@@ -6,9 +6,9 @@
 //!                          | kind 2 membership : its record, version 1
 //!                          | kind 3 membership : its record, version 2
 //! ```
-//! Little endian. The stamp has a fixed place so that a leader stamps a forwarded batch without decoding it.
-//! A command is encoded once, by the task that proposes it; a batch is its commands' bytes put together, in
-//! exactly the layout the codec gives a [`Batch`]. The log and the wire carry checksums, so there is none here.
+//! Integers are little endian. The stamp has a fixed offset, so a leader can stamp a forwarded batch without decoding
+//! it. A command is encoded once, by the task that proposes it. A batch concatenates those bytes in exactly the
+//! codec's layout of a [`Batch`]. The log and the transport add checksums, so the payload has none.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use meta_types::codec::{CodecError, decode_body, encode_body};

@@ -1,4 +1,4 @@
-//! What a replica knows of itself and its cluster, as a value to watch.
+//! Defines the status that a replica publishes about itself and its cluster.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
-//! Who makes a call: a user, named by a token that this cluster signed.
+//! Identifies the caller of a request by a token that this cluster signed.
 //!
-//! A token says who its bearer is and which password it has shown: `HEX(user).since.signature`. Nothing has to be kept
-//! for it, so every replica knows it, before and after a start, until the user's password changes.
+//! A token names a user and the version of the password that was presented: `HEX(user).since.signature`. Tokens are
+//! stateless, so every replica accepts them, across restarts, until the user's password changes.
 
 use http::{HeaderMap, HeaderName, header};
 use meta_api::status::{TOKEN, refusal_to_status};

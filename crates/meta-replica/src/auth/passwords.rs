@@ -1,4 +1,4 @@
-//! Passwords. Their hashes are slow on purpose, so they are made off the threads that serve, and few at a time.
+//! Hashes and verifies passwords. bcrypt is slow by design, so it runs on blocking threads with limited concurrency.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What the services need of consensus, and no more: they know neither openraft nor the log.
+//! Defines the operations that handlers need from consensus, without exposing openraft or the log.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What every service shares: consensus, the state, the headers of answers, the hub, quota and figures.
+//! Holds what all handlers share, and implements the admission checks and the proposal path that they use.
 
 pub(crate) mod consensus;
 mod login;
@@ -39,7 +39,7 @@ use crate::watch::{Headers, History, Hub, StreamEnv};
 /// Between two looks whether a cluster that is being formed has its description.
 const FORMING: Duration = Duration::from_millis(10);
 
-/// See the module.
+/// The state and limits that all handlers and tasks of a replica share.
 pub(crate) struct Context {
     pub(crate) consensus: Arc<dyn Consensus>,
     pub(crate) core: Arc<RwLock<Core>>,

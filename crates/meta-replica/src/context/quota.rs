@@ -1,4 +1,4 @@
-//! The quota: a local decision before a proposal, never part of applying one.
+//! Tracks the storage quota. It is checked locally before a proposal, never while applying one.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

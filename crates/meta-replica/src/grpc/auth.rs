@@ -1,4 +1,4 @@
-//! Users and roles. Whether a change is allowed is decided where it takes effect, in the replicated state.
+//! Implements the Auth service: users and roles. The replicated state authorizes each change as it applies it.
 
 use std::sync::Arc;
 

@@ -1,5 +1,7 @@
-//! Who the replicas are, and how that changes. A new member is a learner first and votes by itself as soon as it keeps
-//! up; one that is added as a learner waits for `MemberPromote`.
+//! Implements the Cluster service: lists and changes members.
+//!
+//! A new member starts as a learner and is promoted automatically once it has caught up. One that was added as a
+//! learner waits for `MemberPromote`.
 
 use std::sync::Arc;
 

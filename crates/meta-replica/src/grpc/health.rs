@@ -1,4 +1,4 @@
-//! `grpc.health.v1`: serving once the replica may show its state.
+//! Implements `grpc.health.v1`. The status is SERVING once the replica may serve its state.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Keys and transactions.
+//! Implements the KV service: reads, writes, transactions and compaction.
 
 use std::pin::Pin;
 use std::sync::Arc;

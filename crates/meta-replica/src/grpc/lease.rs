@@ -1,4 +1,4 @@
-//! Leases. A renewal is answered after its entry is applied; the renewals of all streams share entries.
+//! Implements the Lease service. Keep-alives from all streams are batched, and acknowledged once their entry is applied.
 
 use std::pin::Pin;
 use std::sync::Arc;

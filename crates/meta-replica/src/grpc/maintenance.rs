@@ -1,4 +1,4 @@
-//! The operator's calls, each answered by the replica it is sent to.
+//! Implements the Maintenance service. Each request is handled by the replica that receives it.
 
 use std::pin::Pin;
 use std::sync::Arc;

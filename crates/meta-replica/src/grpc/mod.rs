@@ -1,4 +1,4 @@
-//! The gRPC services, one file each. They turn messages into commands and reads, and answers into messages.
+//! Implements etcd's gRPC services, which translate requests into commands and reads.
 
 mod auth;
 mod cluster;

@@ -1,7 +1,7 @@
-//! Streams the whole state of one moment, while writes go on.
+//! Streams a point-in-time snapshot of the state while writes continue.
 //!
-//! The state is pinned twice: once to learn how long the file will be, which each message says, once to send it. What is
-//! encoded waits for the client: a slow one costs a pin and one chunk.
+//! The state is pinned twice: once to compute the size, which every message reports, and once to send it. Encoding
+//! follows the client's pace, so a slow client costs one pin and one chunk.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The Watch service: opens a stream at the hub.
+//! Implements the Watch service: admits the request and opens a stream on the watch hub.
 
 use std::sync::Arc;
 

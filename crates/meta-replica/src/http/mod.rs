@@ -1,4 +1,4 @@
-//! Plain HTTP on the client port, beside gRPC: what etcd answers there, and `GET /kv/KEY` for curl.
+//! Serves plain HTTP on the client port: etcd's HTTP endpoints, and `GET /kv/KEY` for curl.
 
 mod kv;
 mod probes;

@@ -1,4 +1,4 @@
-//! What a replica counts as it happens, beside its calls.
+//! Counts writes, proposals, failed reads and leader changes.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

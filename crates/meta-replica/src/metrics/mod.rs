@@ -1,5 +1,6 @@
-//! The replica's figures. Names, meanings and units are listed in `docs/metrics.md`; gauges are read when
-//! scraped.
+//! Records a replica's metrics as events happen. `http::scrape` reads the gauges at scrape time.
+//!
+//! `docs/metrics.md` lists names, meanings and units.
 
 pub(crate) mod counters;
 pub(crate) mod slow_calls;

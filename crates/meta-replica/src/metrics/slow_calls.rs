@@ -1,4 +1,4 @@
-//! Says in the log that calls took long, and whether the disk may be why: one line for many, for when one is slow all are.
+//! Aggregates slow requests, which tend to come in bursts, for the summary that `tasks::slow_calls` logs.
 
 use std::time::Duration;
 

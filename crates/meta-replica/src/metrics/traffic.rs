@@ -1,5 +1,4 @@
-//! What goes through the client port by gRPC: bytes, and how each call ended. Counted around all services, so that none
-//! can forget it.
+//! Counts gRPC bytes and status codes on the client port. It wraps all services, so none needs its own accounting.
 
 use std::pin::Pin;
 use std::sync::Arc;

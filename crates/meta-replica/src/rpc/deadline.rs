@@ -1,5 +1,4 @@
-//! One call of a client: how long it may take, whether it insists on a leader, and what its failure is
-//! called.
+//! Reads a request's deadline and its require-leader flag, and maps consensus errors to gRPC statuses.
 
 use std::time::Duration;
 

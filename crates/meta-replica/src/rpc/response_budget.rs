@@ -1,9 +1,11 @@
-//! Room for long answers. One answer may hold many megabytes, and clients that read slowly leave it in memory: all long
-//! answers under way share a bounded room, each until its last byte is taken, and who finds none in time is told that
-//! there are too many requests. Streams need none, they are made as they are read.
+//! Limits the memory that large responses hold.
 //!
-//! The first frame of such an answer is made elsewhere than on the threads that serve: unless it comes in pieces, as that of a
-//! range does, it is all of it, and takes tens of milliseconds for 50,000 keys.
+//! A response can be many megabytes and stays in memory while a slow client reads it. Each large response holds a
+//! share of one budget until its last byte is sent. A request that gets no share before its deadline fails with "too
+//! many requests". Streams are encoded on demand and need no share.
+//!
+//! The first frame of a large response is encoded on a blocking thread. Unless the response is chunked, as a range
+//! is, that frame is the whole message and takes tens of milliseconds for 50,000 keys.
 
 use std::sync::Arc;
 

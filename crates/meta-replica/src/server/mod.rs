@@ -1,4 +1,5 @@
-//! One port for gRPC and HTTP/1: connections, their end, and the two answers that no service gives.
+//! Serves gRPC and HTTP/1 on one port: accepts and drains connections, and responds to unknown paths and to requests
+//! that arrive before the replica has joined its cluster.
 
 pub(crate) mod ports;
 

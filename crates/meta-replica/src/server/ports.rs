@@ -1,4 +1,4 @@
-//! The open ports of a replica. One port may have several addresses: a connection to any of them is the same.
+//! Binds a replica's ports. One port may listen on several addresses, which are all equivalent.
 
 use std::io;
 use std::net::SocketAddr;

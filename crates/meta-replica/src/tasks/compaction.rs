@@ -1,4 +1,4 @@
-//! What a replica does on the side: look at the quota, sweep what compactions left, and, leading, compact.
+//! Checks the quota, frees compacted versions in small steps and, on the leader, proposes automatic compactions.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,6 +1,7 @@
-//! Stops the store from growing before a disk is full: the log, without which nothing can be deleted either, needs its
-//! last bytes. The alarm is part of the state, so that every replica heeds it; the one whose disk is short raises it and
-//! lifts it. If that one is gone, removed from the cluster or from before a restore, the leader lifts it.
+//! Raises an alarm that rejects puts before a disk fills up, because deletes also need space in the log.
+//!
+//! The alarm is part of the replicated state, so all replicas enforce it. The replica that is short of space raises
+//! and clears it. If that member was removed, or predates a restore, the leader clears it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

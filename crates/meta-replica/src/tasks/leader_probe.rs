@@ -1,8 +1,7 @@
-//! What a replica knows of its leader: who it is said to be, and whether a majority still answers.
+//! Tracks the current leader, and whether it still has a quorum.
 //!
-//! A replica that is cut off from the majority goes on naming its last leader, so the name alone proves
-//! nothing. The probe asks for a read position now and then: only a leader with a majority behind it can give
-//! one.
+//! A partitioned replica keeps reporting its last known leader, so the leader's id proves nothing. The probe
+//! periodically requests a read index, which only a leader with a quorum can provide.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

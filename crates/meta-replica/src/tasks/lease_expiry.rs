@@ -1,8 +1,7 @@
-//! The leader's lease duty: let lease time pass, and revoke what is due.
+//! Advances lease time and revokes expired leases, on the leader.
 //!
-//! Lease time is part of the state and moves with the stamp of each batch. While leases exist and nobody
-//! writes, an empty batch is proposed so that it moves. What is due is asked of the state each time anew: a
-//! revoke that fails is simply found again.
+//! Lease time is part of the state and advances with each batch's stamp. While leases exist and there are no writes,
+//! the task proposes a tick. It reads the expired leases from the state on every pass, so a failed revoke is retried.
 
 use std::sync::Arc;
 use std::time::Duration;

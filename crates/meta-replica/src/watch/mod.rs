@@ -1,4 +1,4 @@
-//! Watches: every change, in order, exactly once, or a clear end.
+//! Delivers every change to its watches in order and exactly once, or cancels the watch explicitly.
 //!
 //! ```text
 //!  apply --hook--> feed --> dispatcher --(hub lock)--> queue of each stream --> client
@@ -7,16 +7,16 @@
 //!                                       stream's control task reads history +
 //! ```
 //!
-//! * The apply path only puts a batch into the feed, a bounded channel. If it is full the batch is dropped:
-//!   the dispatcher sees the gap by the revision numbers and reads it from the store's history.
-//! * The dispatcher matches each event once per distinct key range, whatever the number of watches on it, and
-//!   puts the shared result into the bounded queue of each stream. It never waits for a stream.
-//! * A watch whose event does not fit its stream's queue *lags*: it leaves the index, and the stream's own
-//!   control task brings it back from history, at the client's pace, then rejoins it under the hub's lock.
-//!   History that is compacted away ends the watch with `compact_revision`. Never is a revision skipped.
-//! * Everything a stream sends goes through its one queue, so `created` precedes events, a progress notice
-//!   comes after every event it speaks of, and `canceled` is the last word.
-//! * The state replaced by a peer's checkpoint is one more gap.
+//! * The apply path only puts a batch into the feed, a bounded channel. If the feed is full, the batch is dropped;
+//!   the dispatcher detects the gap in the revisions and reads it from the store's history.
+//! * The dispatcher matches each event once per distinct key range, however many watches share it, and puts the
+//!   shared result into each stream's bounded queue. It never waits for a stream.
+//! * A watch whose event does not fit into its stream's queue *lags* and leaves the index. The stream's control task
+//!   replays history at the client's pace, then rejoins the watch under the hub's lock. If that history has been
+//!   compacted, the watch is canceled with `compact_revision`. No revision is ever skipped.
+//! * All of a stream's responses pass through its one queue. So `created` precedes events, a progress notification
+//!   follows every event that it covers, and `canceled` comes last.
+//! * Installing a peer's checkpoint is handled as one more gap.
 
 mod dispatch;
 mod frames;

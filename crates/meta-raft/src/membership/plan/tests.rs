@@ -1,4 +1,4 @@
-//! Each change on a cluster of three, and asked for twice.
+//! Tests each change on a three-member cluster, including a repeated request.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! The Election service: who leads has the turn in a line, and says something in its key.
+//! Implements the Election service. The first waiter in a queue is the leader, and its key holds the proclaimed value.
 
 use std::convert::Infallible;
 use std::pin::Pin;

@@ -1,4 +1,4 @@
-//! The Lock service: a lock is the turn in a line.
+//! Implements the Lock service. The first waiter in a queue holds the lock.
 
 use bytes::Bytes;
 use meta_api::pb::etcdserverpb as pb;

@@ -1,7 +1,9 @@
-//! Lines of callers that wait for one thing, as etcd's clients keep them too, so that both can wait in one line: a key
-//! for each caller under a common prefix, on the caller's lease. The oldest key has its turn.
+//! Implements the wait queue behind locks and elections.
 //!
-//! Everything is done through the services that clients use, with the caller's own credentials.
+//! Each waiter has a key under a common prefix, attached to its lease, and the oldest key is first. etcd's client
+//! libraries use the same layout, so both kinds of waiter can share a queue.
+//!
+//! The queue is an in-process client of the KV and Lease services, and uses the caller's credentials.
 
 use std::sync::Arc;
 use std::time::Duration;

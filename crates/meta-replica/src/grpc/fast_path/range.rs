@@ -1,7 +1,7 @@
-//! The answer to a range, put into bytes straight from the state, piece by piece as the client takes them.
+//! Encodes a range response directly from the state, in chunks, as the client reads it.
 //!
-//! Made whole first, a long one costs a message for each key and megabytes of fresh memory. Protobuf allows the pieces: the
-//! fields of a message follow one another, and only the length of all has to be known before.
+//! Building a large response first would allocate a message for each key, megabytes in total. Protobuf allows
+//! chunks because fields are concatenated; only the total length must be known in advance.
 
 use bytes::{BufMut as _, Bytes};
 use meta_api::convert::key_value_into_wire;
@@ -27,7 +27,7 @@ const VERSION: u32 = 4;
 const VALUE: u32 = 5;
 const LEASE: u32 = 6;
 
-/// See the module.
+/// A range response that is encoded as it is sent.
 pub(in crate::grpc) struct LazyRangeResponse {
     header: Option<ResponseHeader>,
     /// The keys that are not sent yet.

@@ -1,7 +1,8 @@
-//! Calls with one small message each way, which nearly all are. One that came whole is decoded where it lies; tonic would
-//! copy it into a buffer, look for a second one, and make a stream of the answer, which takes longer than the put itself.
+//! Serves unary calls whose request arrives as one complete message, which is nearly all of them.
 //!
-//! Whatever is not so plain (compressed, in pieces, too long, cut off, with trailers) goes to tonic with all that was read.
+//! The message is decoded in place. tonic would copy it, check for a second message and wrap the response in a
+//! stream, which takes longer than a put itself. Any other request (compressed, fragmented, too large, truncated or
+//! with trailers) is passed to tonic together with the frames already read.
 
 use std::collections::VecDeque;
 use std::pin::Pin;

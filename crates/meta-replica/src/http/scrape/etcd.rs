@@ -1,5 +1,5 @@
-//! The figures that mean the same in etcd, under etcd's names: dashboards and alerts find them. Which ones there are,
-//! and which are not, is listed in `docs/etcd-compat.md`.
+//! Exports the metrics that have an etcd equivalent under etcd's names, so that existing dashboards and alerts work.
+//! `docs/etcd-compat.md` lists which are supported.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
