@@ -3,6 +3,8 @@
 mod arrows;
 mod cases;
 pub mod controls;
+mod cycles;
+mod imports;
 mod reasons;
 mod text;
 
@@ -18,6 +20,7 @@ pub fn run() -> anyhow::Result<()> {
     broken.extend(cases::check()?);
     let files = files()?;
     broken.extend(text::check(&files)?);
+    broken.extend(cycles::check(&files)?);
     for line in &broken {
         eprintln!("tidy: {line}");
     }
