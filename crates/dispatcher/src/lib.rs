@@ -1,61 +1,41 @@
-//! The REST front: Flink's routes, `/run-async`, `/icp`; reconcilers for runs, placement and packages.
+//! Serves the REST API (Flink's routes, `/run-async`, `/icp`) and reconciles runs, job placement and packages.
 //!
-//! A dispatcher is stateless: every answer comes from the store, every write is a guarded transaction, and what it
-//! drives hangs on its lease, so that another one goes on when it dies. Only with `single.enable = false` does it
-//! also host JobMasters, and then it is a server node like any other.
+//! A dispatcher is stateless. It reads every response from the store and writes through guarded transactions. The runs
+//! that it drives are attached to its lease, so another dispatcher adopts them when it fails. With
+//! `single.enable = false` it also hosts JobMasters and is a server node like any other.
+//!
+//! Start one with [`Dispatcher::start`]. Each module imports only from the rows below its own:
+//!
+//! | modules | role |
+//! |---|---|
+//! | `server` | startup and shutdown |
+//! | `api` | routers and handlers |
+//! | `admission`, `flink_proxy`, `reconcilers` | subsystems |
+//! | `services`, `params` | shared operations; request parameters |
+//! | `state` | application state |
+//! | `member` | session, watch cache, node API client |
+//! | `config`, `error`, `limits` | configuration, error responses, limits |
 
+// Public only because earlier releases exported this path.
+#[doc(hidden)]
 pub mod admission;
-pub mod api_error;
-pub mod checkpoint_handlers;
-pub mod cluster_handlers;
-pub mod delete_jar_run_async_handler;
-pub mod deploy;
-pub mod dispatcher;
-pub mod flink_disposal;
-pub mod flink_front;
-pub mod flink_notes;
-pub mod flink_operations;
-pub mod flink_routes;
-pub mod front;
-pub mod icp_check_handler;
-pub mod icp_download;
-pub mod icp_handlers;
-pub mod icp_node_handlers;
-pub mod icp_register_handler;
-pub mod icp_upload;
-pub mod jar_handlers;
-pub mod jar_run_handler;
-pub mod job_detail_handlers;
-pub mod job_handlers;
-pub mod job_manager_handlers;
-pub mod job_master_dispatcher;
-pub mod job_master_primary_dispatcher;
-pub mod known_jobs;
+mod api;
+mod compat;
+mod config;
+mod error;
+mod flink_proxy;
 pub mod limits;
-pub mod list_jar_run_async_handler;
-pub mod log_handlers;
-pub mod log_stream;
-pub mod metrics;
-pub mod mirror;
-pub mod node_client;
-pub mod openapi;
-pub mod options;
-pub mod package_reconciler;
-pub mod queue;
-pub mod receive;
-pub mod reconcile;
-pub mod reconciler_handlers;
-pub mod request;
-pub mod retention;
-pub mod run_reconciler;
-pub mod run_submission;
-pub mod session;
-pub mod status_jar_run_async_handler;
-pub mod submit_jar_run_async_handler;
-pub mod task_manager_handlers;
-pub mod wait;
-pub mod warning;
-pub mod web_submission_extension;
+mod member;
+mod params;
+mod reconcilers;
+mod server;
+mod services;
+mod state;
 
-pub use dispatcher::{Dispatcher, StartError};
-pub use options::{DispatcherOptions, JobDefaults};
+pub use api::openapi::text as openapi_json;
+pub use api::openapi::{FileList, ListedFile};
+pub use api::router::FrontService;
+#[doc(hidden)]
+pub use compat::*;
+pub use config::{DispatcherOptions, JobDefaults};
+pub use server::{Dispatcher, StartError};

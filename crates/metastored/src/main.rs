@@ -40,7 +40,7 @@ fn main() -> ExitCode {
 fn run(role: Role) -> anyhow::Result<()> {
     match role {
         Role::Conf { role } => print!("{}", conf::text(role)),
-        Role::Openapi => print!("{}", dispatcher::openapi::text()),
+        Role::Openapi => print!("{}", dispatcher::openapi_json()),
         Role::Restore(args) => restore::run(&args)?,
         role => return serve(role),
     }

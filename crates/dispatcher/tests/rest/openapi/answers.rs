@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dispatcher::openapi::{FileList, ListedFile};
+use dispatcher::{FileList, ListedFile};
 use flink_rest::Route;
 use flink_rest::run_request::{BODY_FIELDS, RunRequest};
 use http::HeaderValue;

@@ -14,7 +14,7 @@ use crate::support::Cluster;
 const METHODS: [&str; 5] = ["get", "put", "post", "delete", "patch"];
 
 fn document() -> Value {
-    serde_json::from_str(&dispatcher::openapi::text()).unwrap()
+    serde_json::from_str(&dispatcher::openapi_json()).unwrap()
 }
 
 /// Path, method and description of every operation.
@@ -31,7 +31,7 @@ fn operations(document: &Value) -> Vec<(&str, &str, &Value)> {
 fn the_file_is_what_the_code_says() {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/openapi.json");
     let kept = std::fs::read_to_string(file).unwrap_or_default();
-    assert!(kept == dispatcher::openapi::text(), "docs/openapi.json is stale: run cargo xtask conf");
+    assert!(kept == dispatcher::openapi_json(), "docs/openapi.json is stale: run cargo xtask conf");
 }
 
 /// What OpenAPI 3.1 demands of a document, as far as this one goes.
@@ -105,10 +105,8 @@ fn content(document: &Value, at: &str, of: &Value) {
 /// The text of the routers: a route of ours that is made without its description stands there as a literal.
 #[test]
 fn no_route_of_ours_is_without_a_description() {
-    let sources = [
-        include_str!("../../../src/web_submission_extension.rs"),
-        include_str!("../../../src/flink_routes.rs"),
-    ];
+    let sources =
+        [include_str!("../../../src/api/router.rs"), include_str!("../../../src/api/flink_routes.rs")];
     let quoted = sources.iter().flat_map(|source| source.split('"').skip(1).step_by(2));
     let literal: Vec<&str> = quoted.filter(|text| text.starts_with('/')).collect();
     for path in ["/jars/upload", "/savepoint-disposal"] {

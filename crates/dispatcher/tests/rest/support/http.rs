@@ -1,7 +1,7 @@
 //! Requests to a front without a port, bodies included.
 
 use axum::body::Body;
-use dispatcher::web_submission_extension::FrontService;
+use dispatcher::FrontService;
 use http::Request;
 use http_body_util::BodyExt;
 use serde_json::Value;

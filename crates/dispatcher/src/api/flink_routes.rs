@@ -1,0 +1,153 @@
+//! Flink's routes: those that are answered here, and those that only a Flink cluster can answer (501). docs/flink-compat.md
+//! lists every one of them; a path that is in neither list is Flink's own 404.
+
+use axum::Router;
+use axum::extract::{RawPathParams, Request};
+use axum::routing::{MethodFilter, delete, get, on, post};
+use flink_rest::RestError;
+use flink_rest::path::RawPath;
+use http::{Method, StatusCode};
+
+use crate::api::{cluster, jars, jobs};
+use crate::params::{check_ids, raw_path};
+use crate::state::Front;
+
+/// What only a Flink cluster can do.
+const NEEDS_FLINK: &[(MethodFilter, &str)] = &[
+    (MethodFilter::GET, "/applications/overview"),
+    (MethodFilter::GET, "/applications/{applicationid}"),
+    (MethodFilter::POST, "/applications/{applicationid}/cancel"),
+    (MethodFilter::GET, "/applications/{applicationid}/exceptions"),
+    (MethodFilter::GET, "/applications/{applicationid}/jobmanager/config"),
+    (MethodFilter::DELETE, "/datasets/{datasetid}"),
+    (MethodFilter::GET, "/datasets/delete/{triggerid}"),
+    (MethodFilter::POST, "/jars/{jarid}/run-application"),
+    (MethodFilter::GET, "/jobmanager/metrics"),
+    (MethodFilter::GET, "/jobmanager/profiler"),
+    (MethodFilter::POST, "/jobmanager/profiler"),
+    (MethodFilter::GET, "/jobmanager/profiler/{filename}"),
+    (MethodFilter::GET, "/jobmanager/thread-dump"),
+    (MethodFilter::POST, "/jobs"),
+    (MethodFilter::GET, "/jobs/metrics"),
+    (MethodFilter::POST, "/jobs/{jobid}/checkpoints"),
+    (MethodFilter::GET, "/jobs/{jobid}/checkpoints/{triggerid}"),
+    (MethodFilter::PATCH, "/jobs/{jobid}/clientHeartbeat"),
+    (MethodFilter::POST, "/jobs/{jobid}/coordinators/{operatorid}"),
+    (MethodFilter::GET, "/jobs/{jobid}/jobmanager/environment"),
+    (MethodFilter::GET, "/jobs/{jobid}/jobmanager/log-url"),
+    (MethodFilter::GET, "/jobs/{jobid}/rescales/config"),
+    (MethodFilter::GET, "/jobs/{jobid}/rescales/details/{rescaleuuid}"),
+    (MethodFilter::GET, "/jobs/{jobid}/rescales/history"),
+    (MethodFilter::GET, "/jobs/{jobid}/rescales/overview"),
+    (MethodFilter::GET, "/jobs/{jobid}/rescales/summary"),
+    (MethodFilter::PATCH, "/jobs/{jobid}/rescaling"),
+    (MethodFilter::GET, "/jobs/{jobid}/rescaling/{triggerid}"),
+    (MethodFilter::GET, "/jobs/{jobid}/resource-requirements"),
+    (MethodFilter::PUT, "/jobs/{jobid}/resource-requirements"),
+    (MethodFilter::POST, "/jobs/{jobid}/savepoints"),
+    (MethodFilter::GET, "/jobs/{jobid}/savepoints/{triggerid}"),
+    (MethodFilter::POST, "/jobs/{jobid}/stop"),
+    (MethodFilter::GET, "/jobs/{jobid}/taskmanagers/{taskmanagerid}/log-url"),
+    (MethodFilter::POST, "/savepoint-disposal"),
+    (MethodFilter::GET, "/savepoint-disposal/{triggerid}"),
+    (MethodFilter::GET, "/taskmanagers/metrics"),
+    (MethodFilter::GET, "/taskmanagers/{taskmanagerid}/log"),
+    (MethodFilter::GET, "/taskmanagers/{taskmanagerid}/logs"),
+    (MethodFilter::GET, "/taskmanagers/{taskmanagerid}/logs/{filename}"),
+    (MethodFilter::GET, "/taskmanagers/{taskmanagerid}/metrics"),
+    (MethodFilter::GET, "/taskmanagers/{taskmanagerid}/profiler"),
+    (MethodFilter::POST, "/taskmanagers/{taskmanagerid}/profiler"),
+    (MethodFilter::GET, "/taskmanagers/{taskmanagerid}/profiler/{filename}"),
+    (MethodFilter::GET, "/taskmanagers/{taskmanagerid}/stdout"),
+    (MethodFilter::GET, "/taskmanagers/{taskmanagerid}/thread-dump"),
+];
+
+/// Paths below a vertex, of which our jobs have none.
+const OF_A_VERTEX: [&str; 14] = [
+    "accumulators",
+    "backpressure",
+    "flamegraph",
+    "jm-operator-metrics",
+    "metrics",
+    "subtasks/accumulators",
+    "subtasks/metrics",
+    "subtasks/{subtaskindex}",
+    "subtasks/{subtaskindex}/metrics",
+    "subtasks/{subtaskindex}/attempts/{attempt}",
+    "subtasks/{subtaskindex}/attempts/{attempt}/accumulators",
+    "subtasktimes",
+    "taskmanagers",
+    "watermarks",
+];
+
+/// All of them.
+pub fn routes() -> Router<Front> {
+    let answered = cluster_routes().merge(job_routes());
+    NEEDS_FLINK.iter().fold(answered, |router, (method, path)| router.route(path, on(*method, refuse)))
+}
+
+fn cluster_routes() -> Router<Front> {
+    Router::new()
+        .route("/jars", get(jars::lifecycle::list))
+        .route("/jars/upload", post(jars::lifecycle::upload))
+        .route("/jars/{jarid}", delete(jars::lifecycle::delete))
+        .route("/jars/{jarid}/run", post(jars::run::run))
+        .route("/jars/{jarid}/plan", get(jars::lifecycle::plan).post(jars::lifecycle::plan))
+        .route("/overview", get(cluster::overview::overview))
+        .route("/config", get(cluster::overview::config))
+        .route("/datasets", get(cluster::job_manager::datasets))
+        .route("/jobmanager/config", get(cluster::job_manager::config))
+        .route("/jobmanager/environment", get(cluster::job_manager::environment))
+        .route("/jobmanager/logs", get(cluster::job_manager::logs))
+        .route("/jobmanager/logs/{filename}", get(cluster::job_manager::no_log))
+        .route("/jobmanager/log", get(cluster::job_manager::no_log))
+        .route("/jobmanager/stdout", get(cluster::job_manager::no_log))
+        .route("/taskmanagers", get(cluster::overview::task_managers))
+        .route("/taskmanagers/{taskmanagerid}", get(cluster::task_manager::details))
+}
+
+fn job_routes() -> Router<Front> {
+    let vertex = "/jobs/{jobid}/vertices/{vertexid}";
+    let router = OF_A_VERTEX.iter().fold(Router::new(), |router, below| {
+        router.route(&format!("{vertex}/{below}"), get(jobs::details::no_vertex))
+    });
+    router
+        .route(vertex, get(jobs::details::no_vertex))
+        .route("/jobs", get(jobs::lifecycle::list))
+        .route("/jobs/overview", get(jobs::lifecycle::overview))
+        .route("/jobs/{jobid}", get(jobs::lifecycle::details).patch(jobs::lifecycle::cancel))
+        .route("/jobs/{jobid}/status", get(jobs::lifecycle::status))
+        .route("/jobs/{jobid}/execution-result", get(jobs::lifecycle::execution_result))
+        .route("/jobs/{jobid}/yarn-cancel", get(jobs::lifecycle::cancel))
+        .route("/jobs/{jobid}/yarn-stop", get(jobs::lifecycle::stop))
+        .route("/jobs/{jobid}/accumulators", get(jobs::details::accumulators))
+        .route("/jobs/{jobid}/config", get(jobs::details::config))
+        .route("/jobs/{jobid}/exceptions", get(jobs::details::exceptions))
+        .route("/jobs/{jobid}/jobmanager/config", get(jobs::details::job_manager_config))
+        .route("/jobs/{jobid}/metrics", get(jobs::details::metrics))
+        .route("/jobs/{jobid}/plan", get(jobs::details::plan))
+        .route("/jobs/{jobid}/checkpoints", get(jobs::checkpoints::checkpoints))
+        .route("/jobs/{jobid}/checkpoints/config", get(jobs::checkpoints::config))
+        .route("/jobs/{jobid}/checkpoints/details/{checkpointid}", get(jobs::checkpoints::details))
+        .route(
+            "/jobs/{jobid}/checkpoints/details/{checkpointid}/subtasks/{vertexid}",
+            get(jobs::checkpoints::details),
+        )
+}
+
+async fn refuse(parameters: RawPathParams, request: Request) -> RestError {
+    match check_ids(&parameters) {
+        Ok(()) => needs_flink(request.method(), &raw_path(&request)),
+        Err(error) => error,
+    }
+}
+
+/// 501 of what only a Flink cluster can do.
+pub fn needs_flink(method: &Method, raw: &RawPath) -> RestError {
+    let text = format!(
+        "{method} {} needs a Flink cluster: a job is a process here; engine.flink.rest names a cluster to this \
+         dispatcher, which then passes it on",
+        raw.0
+    );
+    RestError::new(StatusCode::NOT_IMPLEMENTED, text)
+}

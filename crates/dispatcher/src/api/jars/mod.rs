@@ -1,0 +1,4 @@
+//! Handles Flink's `/jars` routes.
+
+pub(crate) mod lifecycle;
+pub(crate) mod run;

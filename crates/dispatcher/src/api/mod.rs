@@ -1,0 +1,12 @@
+//! Serves the REST API: one folder of handlers for each resource, and the routers that combine them.
+//!
+//! A handler never calls another handler. Code that several of them need is in a module without routes.
+
+pub(crate) mod cluster;
+pub(crate) mod flink_routes;
+pub(crate) mod jars;
+pub(crate) mod jobs;
+pub(crate) mod openapi;
+pub(crate) mod packages;
+pub(crate) mod router;
+pub(crate) mod run_async;

@@ -1,0 +1,78 @@
+//! The routes of the REST front: Flink's, `/run-async`, `/icp`, `/nodes`; every one also below `/v1`.
+
+use axum::extract::{DefaultBodyLimit, Request};
+use axum::middleware;
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use flink_rest::RestError;
+use flink_rest::path::canonicalize;
+use http::{Method, StatusCode};
+use process_kit::{Metrics, Readiness, ops_routes};
+use tower::ServiceExt;
+use tower::util::BoxCloneSyncService;
+use utoipa::openapi::OpenApi;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use crate::api::{cluster, flink_routes, jobs, openapi, packages, run_async};
+use crate::state::Front;
+use crate::{flink_proxy, params};
+
+/// The whole front as a service: paths are made canonical before they are routed.
+pub type FrontService = BoxCloneSyncService<Request, Response, std::convert::Infallible>;
+
+/// Builds the front.
+pub fn service(front: Front, metrics: Metrics, readiness: Readiness) -> FrontService {
+    let to_flink = middleware::from_fn_with_state(front.clone(), flink_proxy::route);
+    let router = flink_routes::routes()
+        .route_layer(to_flink)
+        .merge(own_routes())
+        .fallback(flink_proxy::fallback)
+        .method_not_allowed_fallback(params::fallback)
+        .layer(DefaultBodyLimit::disable())
+        .layer(middleware::from_fn(refuse_paths))
+        .layer(middleware::from_fn(process_kit::refused::read_rest))
+        .with_state(front)
+        .merge(ops_routes(metrics, readiness));
+    BoxCloneSyncService::new(router.map_request(|request: Request| canonicalize(request)))
+}
+
+/// Our own routes, each from the annotation of its handler: so none is without its description (`openapi`).
+fn own_routes() -> OpenApiRouter<Front> {
+    openapi::route()
+        .routes(routes!(run_async::submit::submit, run_async::list::list))
+        .routes(routes!(run_async::status::status, run_async::delete::delete))
+        .routes(routes!(packages::lifecycle::list))
+        .routes(routes!(packages::lifecycle::versions))
+        .routes(routes!(
+            packages::lifecycle::create,
+            packages::lifecycle::status,
+            packages::lifecycle::remove
+        ))
+        .routes(routes!(packages::upload::missing))
+        .routes(routes!(packages::upload::put_file, packages::download::file))
+        .routes(routes!(packages::register::register))
+        .routes(routes!(packages::check::check))
+        .routes(routes!(packages::copies::pull))
+        .routes(routes!(packages::copies::refs))
+        .routes(routes!(cluster::overview::nodes))
+        .routes(routes!(cluster::reconcilers::reconcilers))
+        .routes(routes!(packages::copies::on_node))
+        .routes(routes!(jobs::output::output))
+}
+
+/// The description of our own routes.
+pub fn openapi() -> OpenApi {
+    openapi::finish(own_routes().into_openapi())
+}
+
+/// HEAD is no route in Flink, whatever has a GET. A path that is no text is none at all.
+async fn refuse_paths(request: Request, next: Next) -> Response {
+    if request.method() == Method::HEAD {
+        return RestError::no_route(&params::raw_path(&request).0).into_response();
+    }
+    if percent_encoding::percent_decode_str(request.uri().path()).decode_utf8().is_err() {
+        return RestError::new(StatusCode::BAD_REQUEST, "the path is not UTF-8").into_response();
+    }
+    next.run(request).await
+}

@@ -1,0 +1,335 @@
+//! Keeps the module paths of earlier releases resolvable. Nothing in the workspace may use them.
+//!
+//! `admission` and `limits` are not listed because they did not move.
+
+#![allow(deprecated)]
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod api_error {
+    pub use crate::error::{ApiError, no_server_node, of_refusal, of_store, outcome_unknown, retry_later};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod checkpoint_handlers {
+    pub use crate::api::jobs::checkpoints::{checkpoints, config, details};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod cluster_handlers {
+    pub use crate::api::cluster::overview::{COMMIT, VERSION, config, nodes, overview, task_managers};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod delete_jar_run_async_handler {
+    pub use crate::api::run_async::delete::delete;
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod deploy {
+    pub use crate::services::jar_deploy::{
+        JAR_PATH, JAR_VERSION, JarPackage, deploy_jar, jar_unit, random_uuid, text_of,
+    };
+}
+
+#[doc(hidden)]
+#[deprecated(note = "import it from the crate root")]
+pub mod dispatcher {
+    pub use crate::server::{Dispatcher, StartError};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod flink_disposal {
+    pub use crate::flink_proxy::disposal::{begin, read};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod flink_front {
+    pub use crate::flink_proxy::{fallback, refused, route, with_flinks, with_flinks_overview};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod flink_notes {
+    pub use crate::flink_proxy::journal::{
+        in_progress, kept, note, noted, put, repeat, whole_answer, whole_request,
+    };
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod flink_operations {
+    pub use crate::flink_proxy::operations::Operation;
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod flink_routes {
+    pub use crate::api::flink_routes::{needs_flink, routes};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod front {
+    pub use crate::state::{Freshness, Front, now_ms};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod icp_check_handler {
+    pub use crate::api::packages::check::check;
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod icp_download {
+    pub use crate::api::packages::download::{file, file_of};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod icp_handlers {
+    pub use crate::api::packages::lifecycle::{
+        create, created, list, reachable_server, remove, status, versions,
+    };
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod icp_node_handlers {
+    pub use crate::api::packages::copies::{on_node, pull, refs};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod icp_register_handler {
+    pub use crate::api::packages::register::register;
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod icp_upload {
+    pub use crate::api::packages::upload::{begin, missing, path_of, put_file, unknown};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod jar_handlers {
+    pub use crate::api::jars::lifecycle::{delete, inspect, list, of_failure, plan, upload};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod jar_run_handler {
+    pub use crate::api::jars::run::{missing_jar, run};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod job_detail_handlers {
+    pub use crate::api::jobs::details::{
+        accumulators, config, exceptions, job_manager_config, metrics, no_vertex, pairs, plan,
+    };
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod job_handlers {
+    pub use crate::api::jobs::lifecycle::{
+        cancel, details, execution_result, facts, list, overview, status, stop,
+    };
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod job_manager_handlers {
+    pub use crate::api::cluster::job_manager::{config, datasets, environment, logs, no_log};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod job_master_dispatcher {
+    pub use crate::server::hosting::{Hosting, node_options, start};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod job_master_primary_dispatcher {
+    pub use crate::reconcilers::placement::JobMasterPrimaryDispatcher;
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod known_jobs {
+    pub use crate::state::job_cache::{KnownJobs, LastJobs};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod list_jar_run_async_handler {
+    pub use crate::api::run_async::list::list;
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod log_handlers {
+    pub use crate::api::jobs::output::output;
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod log_stream {
+    pub use crate::api::jobs::output_stream::whole;
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod metrics {
+    pub use crate::state::metrics::{FrontMetrics, Outcome, Reconciler};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod mirror {
+    pub use crate::member::watch_cache::Mirror;
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod node_client {
+    pub use crate::member::node_client::{Deploy, NodeAnswer, NodeClient, NodeError, PassError};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "use `dispatcher::openapi_json`")]
+pub mod openapi {
+    pub use crate::api::openapi::{finish, openapi, route, text};
+
+    pub use self::bodies::*;
+    pub use self::run_bodies::*;
+
+    pub mod bodies {
+        pub use crate::api::openapi::schemas::{
+            Begun, Checked, FileList, FileRow, FilesForm, ListedFile, Missing, MissingFile, NodePackages,
+            NodeRow, Nodes, Packages, Pulled, Received, ReconcilerRow, Reconcilers, Refused, Registered,
+            Removal, Removed, RepairRow, RoundDone, RoundError, UnitPath, Unreachable,
+        };
+    }
+
+    pub mod run_bodies {
+        pub use crate::api::openapi::run_schemas::{
+            Cancelling, QueueStatus, RunFacts, RunForm, RunGone, RunRequest, RunRow, RunStatus, Triggered,
+        };
+    }
+}
+
+#[doc(hidden)]
+#[deprecated(note = "import the options from the crate root")]
+pub mod options {
+    pub use crate::config::{DispatcherOptions, JobDefaults, engine};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod package_reconciler {
+    pub use crate::reconcilers::packages::PackageReconciler;
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod queue {
+    pub use crate::state::run_queue::{Counted, Place, Queue};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod receive {
+    pub use crate::member::receive::{Spool, SpooledFile, broken, is_multipart, json_body, text_part};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod reconcile {
+    pub use crate::reconcilers::runner::{Reconciler, leave_aside, name_unreadable, run};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod reconciler_handlers {
+    pub use crate::api::cluster::reconcilers::reconcilers;
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod request {
+    pub use crate::params::{
+        above_zero, check_ids, fallback, flag_of, freshness_of, header_of, jar_id_in_path, job_id_in_path,
+        no_route, number_of, parameters_of, query_of, raw_path, revision_of, stale_of, timeout_of, wait_of,
+    };
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod retention {
+    pub use crate::state::retention::{Retention, Retentions};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod run_reconciler {
+    pub use crate::reconcilers::runs::RunReconciler;
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod run_submission {
+    pub use crate::admission::submission::{IDEMPOTENCY_KEY, Submission, parse_trigger, stated_of};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod session {
+    pub use crate::member::session::{NOT_FOUND, Registrar, Session};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod status_jar_run_async_handler {
+    pub use crate::api::run_async::status::{not_found, queue_status, status};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod submit_jar_run_async_handler {
+    pub use crate::api::run_async::submit::{IDEMPOTENCY_REPLAYED, submit};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod task_manager_handlers {
+    pub use crate::api::cluster::task_manager::details;
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod wait {
+    pub use crate::services::wait::wait_until;
+}
+
+#[doc(hidden)]
+#[deprecated(note = "internal to the dispatcher")]
+pub mod warning {
+    pub use crate::services::holders::{holders_in, holders_of, if_few_hold};
+}
+
+#[doc(hidden)]
+#[deprecated(note = "use `dispatcher::RestService` and `dispatcher::openapi_json`")]
+pub mod web_submission_extension {
+    pub use crate::api::router::{FrontService, openapi, service};
+}

@@ -1,0 +1,258 @@
+//! A dispatcher that stands before a Flink cluster: what only that can answer goes there, and comes back as it is.
+//!
+//! Jobs that a run made are in our records: who wants one gone says so there. All else about a job that runs on the
+//! cluster is asked of it, and of our record once it has forgotten the job. Lists have both, each job once.
+
+pub(crate) mod disposal;
+pub(crate) mod journal;
+pub(crate) mod operations;
+
+use std::collections::HashMap;
+use std::future::ready;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Request, State};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use flink_rest::answers::Overview;
+use flink_rest::cluster::{Cluster, ClusterError};
+use flink_rest::{RestError, respond};
+use futures_util::TryStreamExt as _;
+use http::header::CONTENT_LENGTH;
+use http::{Method, StatusCode};
+use parking_lot::Mutex;
+use records::JobId;
+use records::keys::JobKey;
+use records::record::Engine;
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use crate::error::retry_later;
+use crate::flink_proxy::operations::Operation;
+use crate::params::{fallback as no_route, raw_path};
+use crate::state::Front;
+
+/// How long a list waits for what the cluster adds to it.
+const LIST_WAIT: Duration = Duration::from_secs(1);
+/// How long our own record waits for what the cluster says of a job.
+const JOB_WAIT: Duration = Duration::from_secs(5);
+/// What is looked at of a submission, for the id of its job.
+const SUBMISSION_HEAD_BYTES: usize = 4096;
+/// What is read of a refusal.
+const REFUSAL_BYTES: usize = 1 << 20;
+/// Files of these names hold the job of a submission; its id follows.
+const JOB_FILES: [&str; 2] = ["flink-jobgraph-", "flink-executionPlan-"];
+
+/// Who answers a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Whose {
+    Ours,
+    Flinks,
+    /// Ours, if only we have something good to say.
+    FlinksFirst,
+    /// It gets a job.
+    Submission,
+}
+
+/// Sends what is the cluster's to the cluster. Around the routes that Flink has.
+pub async fn route(State(front): State<Front>, request: Request, next: Next) -> Response {
+    let Some(flink) = &front.flink else { return next.run(request).await };
+    let whose = whose(&front, request.method(), request.uri().path());
+    if matches!(whose, Whose::Flinks | Whose::FlinksFirst)
+        && let Some(operation) = Operation::of(request.method(), request.uri().path())
+    {
+        let raw = raw_path(&request).0;
+        return operation
+            .carry_out(&front, flink, request)
+            .await
+            .unwrap_or_else(|error| silent(&raw, &error));
+    }
+    match whose {
+        Whose::Ours => next.run(request).await,
+        Whose::Flinks => pass_on(flink, request).await,
+        Whose::Submission => match front.check_submit_enabled() {
+            Ok(()) => submit(flink, request, front.options.upload_max_bytes.0).await,
+            Err(error) => error.into_response(),
+        },
+        Whose::FlinksFirst => {
+            let mut same = Request::new(axum::body::Body::empty());
+            *same.uri_mut() = request.uri().clone();
+            let late = |_| Err(ClusterError::Silent(format!("nothing within {JOB_WAIT:?}")));
+            let theirs = timeout(JOB_WAIT, flink.pass_on(same)).await.unwrap_or_else(late);
+            let theirs = theirs.unwrap_or_else(|error| silent(&raw_path(&request).0, &error));
+            if theirs.status().is_success() {
+                return theirs;
+            }
+            let ours = next.run(request).await;
+            if ours.status().is_success() { ours } else { theirs }
+        }
+    }
+}
+
+/// What is no route: a file of Flink's web page, if Flink is what jobs run on here.
+pub async fn fallback(State(front): State<Front>, request: Request) -> Response {
+    match &front.flink {
+        Some(flink) if is_default(&front) && request.method() == Method::GET => pass_on(flink, request).await,
+        _ => no_route(request).await,
+    }
+}
+
+fn is_default(front: &Front) -> bool {
+    front.options.restart.engine == Engine::Flink.as_str()
+}
+
+fn whose(front: &Front, method: &Method, path: &str) -> Whose {
+    let mut steps = path.trim_start_matches('/').splitn(4, '/');
+    let steps = (steps.next().unwrap_or_default(), steps.next(), steps.next());
+    let is_get = method == Method::GET;
+    match steps {
+        ("jobs", None, None) if method == Method::POST => Whose::Submission,
+        ("jobs", None | Some("overview"), None) | ("jobs", Some(_), Some("attempts")) => Whose::Ours,
+        ("jobs", Some("metrics"), None) | ("savepoint-disposal" | "datasets" | "applications", ..) => {
+            Whose::Flinks
+        }
+        ("jobs", Some(job), below) => {
+            let Ok(job) = job.to_ascii_lowercase().parse::<JobId>() else { return Whose::Ours };
+            // Which engine a job has never changes, so that a moment's delay of this view does no harm.
+            let found = front.mirror.views().borrow().get(&JobKey::new(&job)).ok().flatten();
+            let is_wish = matches!(below, None | Some("yarn-cancel" | "yarn-stop"))
+                && (method == Method::PATCH || below.is_some());
+            match found.map(|found| found.spec.engine) {
+                Some(Engine::Process) => Whose::Ours,
+                Some(Engine::Flink) if is_wish => Whose::Ours,
+                // It may be one that the view does not have yet.
+                None | Some(Engine::Flink) if is_get => Whose::FlinksFirst,
+                None | Some(Engine::Flink) => Whose::Flinks,
+            }
+        }
+        ("config" | "taskmanagers" | "jobmanager", ..) if is_default(front) => Whose::Flinks,
+        _ => Whose::Ours,
+    }
+}
+
+async fn pass_on(flink: &Cluster, request: Request) -> Response {
+    let raw = raw_path(&request).0;
+    flink.pass_on(request).await.unwrap_or_else(|error| silent(&raw, &error))
+}
+
+fn silent(path: &str, error: &ClusterError) -> Response {
+    let text = format!("{path} is for the Flink cluster: {error}");
+    retry_later(RestError::new(StatusCode::SERVICE_UNAVAILABLE, text)).into_response()
+}
+
+/// The answer to what was asked of the cluster for somebody.
+pub fn refused(path: &str, error: &ClusterError) -> Response {
+    match error {
+        ClusterError::Refused { status, text } => RestError::new(*status, text).into_response(),
+        ClusterError::Silent(_) | ClusterError::Unreadable(..) => silent(path, error),
+    }
+}
+
+/// `POST /jobs`: a client has run main() itself, and brings the job. The name of its file has the job's id, so that one
+/// that comes again, because the answer was lost, is answered as before; Flink itself refuses it.
+async fn submit(flink: &Cluster, request: Request, max_bytes: u64) -> Response {
+    let raw = raw_path(&request).0;
+    let stated = request.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
+    if stated.is_some_and(|bytes: u64| bytes > max_bytes) {
+        let text = format!("more than {max_bytes} bytes, which web.upload.max-bytes allows");
+        return RestError::new(StatusCode::PAYLOAD_TOO_LARGE, text).into_response();
+    }
+    let head = Arc::new(Mutex::new(Vec::new()));
+    let seen = head.clone();
+    let request = request.map(|body| {
+        let mut left = max_bytes;
+        let noted = body.into_data_stream().map_err(io::Error::other).and_then(move |bytes: Bytes| {
+            let mut seen = seen.lock();
+            let room = SUBMISSION_HEAD_BYTES.saturating_sub(seen.len());
+            seen.extend_from_slice(&bytes[..bytes.len().min(room)]);
+            let rest = left.checked_sub(bytes.len() as u64);
+            left = rest.unwrap_or(0);
+            // The cluster gets no end of it, and so no job.
+            ready(rest.map(|_| bytes).ok_or_else(|| io::Error::other("larger than web.upload.max-bytes")))
+        });
+        axum::body::Body::from_stream(noted)
+    });
+    let answer = match flink.pass_on(request).await {
+        Ok(answer) => answer,
+        Err(error) => return silent(&raw, &error),
+    };
+    if answer.status() != StatusCode::INTERNAL_SERVER_ERROR {
+        return answer;
+    }
+    let (parts, body) = answer.into_parts();
+    let body = axum::body::to_bytes(body, REFUSAL_BYTES).await.unwrap_or_default();
+    let is_repeated = ["DuplicateJobSubmission", "DuplicateApplicationSubmission"]
+        .iter()
+        .any(|sign| body.windows(sign.len()).any(|text| text == sign.as_bytes()));
+    match job_of(&head.lock()).filter(|_| is_repeated) {
+        Some(job) => respond::json(StatusCode::ACCEPTED, &json!({ "jobUrl": format!("/jobs/{job}") })),
+        None => Response::from_parts(parts, body.into()),
+    }
+}
+
+/// The id of the job that a submission begins with.
+fn job_of(head: &[u8]) -> Option<String> {
+    let text = String::from_utf8_lossy(head);
+    let (_, rest) = JOB_FILES.iter().find_map(|name| text.split_once(name))?;
+    flink_rest::job_id::parse(rest.get(..32)?)
+}
+
+/// Rows of a list of jobs, with those that only the cluster knows behind them. Of a job that runs there its word counts.
+pub async fn with_flinks(front: &Front, path: &str, id: &str, ours: Vec<Value>) -> Vec<Value> {
+    let Some(theirs) = ask(front, path).await else { return ours };
+    let rows = theirs["jobs"].as_array().cloned().unwrap_or_default();
+    let id_of = |row: &Value| row[id].as_str().unwrap_or_default().to_owned();
+    let order: Vec<String> = rows.iter().map(id_of).collect();
+    let mut rows: HashMap<String, Value> = rows.into_iter().map(|row| (id_of(&row), row)).collect();
+    let mut all: Vec<Value> = ours.into_iter().map(|row| rows.remove(&id_of(&row)).unwrap_or(row)).collect();
+    all.extend(order.iter().filter_map(|id| rows.remove(id)));
+    all
+}
+
+/// The figures of both. Where jobs run on Flink by default, its version is told, and its slots.
+pub async fn with_flinks_overview(front: &Front, mut ours: Overview) -> Overview {
+    let Some(theirs) = ask(front, "/overview").await else { return ours };
+    let number = |name: &str| theirs[name].as_u64().unwrap_or(0);
+    let count = |name: &str| usize::try_from(number(name)).unwrap_or(usize::MAX);
+    ours.jobs_running += count("jobs-running");
+    ours.jobs_finished += count("jobs-finished");
+    ours.jobs_cancelled += count("jobs-cancelled");
+    ours.jobs_failed += count("jobs-failed");
+    if is_default(front) {
+        let text = |name: &str| theirs[name].as_str().unwrap_or_default().to_owned();
+        ours.taskmanagers = count("taskmanagers");
+        (ours.slots_total, ours.slots_available) = (number("slots-total"), number("slots-available"));
+        (ours.flink_version, ours.flink_commit) = (text("flink-version"), text("flink-commit"));
+    }
+    ours
+}
+
+/// What the cluster answers, if there is one and it does so soon.
+async fn ask(front: &Front, path: &str) -> Option<Value> {
+    match timeout(LIST_WAIT, front.flink.as_ref()?.get(path)).await {
+        Ok(Ok(answer)) => Some(answer),
+        Ok(Err(error)) => {
+            tracing::debug!(path, %error, "answered without the Flink cluster");
+            None
+        }
+        Err(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_submission_names_its_job() {
+        let id = "0123456789abcdef0123456789ABCDEF";
+        for file in ["flink-jobgraph-", "flink-executionPlan-"] {
+            let head = format!("--x\r\n\r\n{{\"jobGraphFileName\":\"{file}{id}4711.bin\"}}");
+            assert_eq!(job_of(head.as_bytes()), Some(id.to_lowercase()));
+        }
+        assert_eq!(job_of(b"flink-jobgraph-short.bin"), None);
+    }
+}

@@ -1,0 +1,90 @@
+//! The frame of every reconciler: woken by a change of the mirror and by a timer, each round starts from a view of
+//! the records alone. What the last rounds did is told by `GET /reconcilers`.
+
+use std::time::Duration;
+
+use meta_client::TypedKey;
+use process_kit::{Did, Shutdown};
+use records::{Parsed, View};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::error::ApiError;
+use crate::limits::RECONCILE_EVERY;
+use crate::state::Front;
+use crate::state::metrics::Reconciler as Label;
+
+/// A reconciler: idempotent, without input but the records, never hanging.
+pub trait Reconciler: Send + 'static {
+    /// Its name in logs and metrics.
+    const NAME: &'static str;
+
+    /// Does what is due and notes each transaction that took place, by kind. The view may be old: writes are guarded.
+    /// An error ends the round for all records: see [`leave_aside`].
+    fn round(&mut self, view: &View, did: &mut Did) -> impl Future<Output = Result<(), ApiError>> + Send;
+
+    /// When something is due though no record changes, counted from the end of a round.
+    fn next_due(&self) -> Duration {
+        RECONCILE_EVERY
+    }
+}
+
+/// What goes wrong with one record must not stop the others: it is named, and the round goes on. Any other error is
+/// answered, for the next record would meet it too.
+pub fn leave_aside(did: &mut Did, key: &impl TypedKey, error: ApiError) -> Result<(), ApiError> {
+    if !error.is_of_its_records() {
+        return Err(error);
+    }
+    did.leave_aside(key.encode(), error);
+    Ok(())
+}
+
+/// Names those that cannot be read.
+pub fn name_unreadable<K: TypedKey + Clone>(did: &mut Did, records: &Parsed<K>) {
+    for (key, error) in records.unreadable() {
+        did.leave_aside(key, error);
+    }
+}
+
+/// Pause after a failed round.
+const PAUSE: Duration = Duration::from_millis(300);
+
+/// Runs a reconciler until the end.
+pub async fn run<R: Reconciler>(
+    front: Front,
+    mut reconciler: R,
+    mut views: watch::Receiver<View>,
+    shutdown: Shutdown,
+) {
+    let token = shutdown.token();
+    let label = Label { name: R::NAME };
+    let rounds = front.rounds.of(R::NAME);
+    loop {
+        tokio::select! {
+            () = token.cancelled() => return,
+            changed = tokio::time::timeout(reconciler.next_due().min(RECONCILE_EVERY), views.changed()) => {
+                if matches!(changed, Ok(Err(_))) {
+                    return;
+                }
+            }
+        }
+        let view = views.borrow_and_update().clone();
+        // Who is not registered is cut off, or the cluster is frozen: others, or nobody, may change records now.
+        if view.revision() == 0 || front.session.borrow().is_none() {
+            continue;
+        }
+        let started = Instant::now();
+        let mut did = Did::default();
+        let outcome = reconciler.round(&view, &mut did).await;
+        front.metrics.reconciled.get_or_create(&label).inc_by(did.total());
+        let error = outcome.err().map(|error| error.to_string());
+        rounds.ended(started.elapsed(), &did, error.as_deref());
+        if let Some(error) = error {
+            front.metrics.reconcile_failures.get_or_create(&label).inc();
+            tracing::warn!(reconciler = R::NAME, error, "round failed; it is repeated");
+            tokio::time::sleep(PAUSE).await;
+        }
+        // Rounds over many records take long; they leave most of the time to requests.
+        tokio::time::sleep((started.elapsed() * 3).min(RECONCILE_EVERY)).await;
+    }
+}
