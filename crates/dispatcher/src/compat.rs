@@ -19,7 +19,8 @@ pub mod checkpoint_handlers {
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod cluster_handlers {
-    pub use crate::api::cluster::overview::{COMMIT, VERSION, config, nodes, overview, task_managers};
+    pub use crate::api::cluster::overview::{config, nodes, overview, task_managers};
+    pub use crate::api::cluster::version::{COMMIT, VERSION};
 }
 
 #[doc(hidden)]
@@ -71,13 +72,15 @@ pub mod flink_operations {
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod flink_routes {
-    pub use crate::api::flink_routes::{needs_flink, routes};
+    pub use crate::api::flink_routes::routes;
+    pub use crate::error::needs_flink;
 }
 
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod front {
-    pub use crate::state::{Freshness, Front, now_ms};
+    pub use crate::member::clock::now_ms;
+    pub use crate::state::{Freshness, Front};
 }
 
 #[doc(hidden)]
@@ -89,15 +92,15 @@ pub mod icp_check_handler {
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod icp_download {
-    pub use crate::api::packages::download::{file, file_of};
+    pub use crate::api::packages::download::file;
+    pub use crate::services::download::file_of;
 }
 
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod icp_handlers {
-    pub use crate::api::packages::lifecycle::{
-        create, created, list, reachable_server, remove, status, versions,
-    };
+    pub use crate::api::packages::coordinator::{created, reachable_server};
+    pub use crate::api::packages::lifecycle::{create, list, remove, status, versions};
 }
 
 #[doc(hidden)]
@@ -115,35 +118,39 @@ pub mod icp_register_handler {
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod icp_upload {
-    pub use crate::api::packages::upload::{begin, missing, path_of, put_file, unknown};
+    pub use crate::api::packages::coordinator::{begin, path_of, unknown};
+    pub use crate::api::packages::upload::{missing, put_file};
 }
 
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod jar_handlers {
-    pub use crate::api::jars::lifecycle::{delete, inspect, list, of_failure, plan, upload};
+    pub use crate::api::jars::lifecycle::{delete, list, plan, upload};
+    pub use crate::error::of_failure;
+    pub use crate::services::jar_deploy::inspect;
 }
 
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod jar_run_handler {
-    pub use crate::api::jars::run::{missing_jar, run};
+    pub use crate::api::jars::errors::missing_jar;
+    pub use crate::api::jars::run::run;
 }
 
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod job_detail_handlers {
     pub use crate::api::jobs::details::{
-        accumulators, config, exceptions, job_manager_config, metrics, no_vertex, pairs, plan,
+        accumulators, config, exceptions, job_manager_config, metrics, no_vertex, plan,
     };
+    pub use crate::api::settings::pairs;
 }
 
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod job_handlers {
-    pub use crate::api::jobs::lifecycle::{
-        cancel, details, execution_result, facts, list, overview, status, stop,
-    };
+    pub use crate::api::jobs::lifecycle::{cancel, details, execution_result, list, overview, status, stop};
+    pub use crate::api::jobs::lookup::facts;
 }
 
 #[doc(hidden)]
@@ -209,7 +216,8 @@ pub mod node_client {
 #[doc(hidden)]
 #[deprecated(note = "use `dispatcher::openapi_json`")]
 pub mod openapi {
-    pub use crate::api::openapi::{finish, openapi, route, text};
+    pub use crate::api::openapi::finish;
+    pub use crate::api::router::{get_openapi as openapi, openapi_json as text, openapi_route as route};
 
     pub use self::bodies::*;
     pub use self::run_bodies::*;
@@ -301,7 +309,8 @@ pub mod session {
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod status_jar_run_async_handler {
-    pub use crate::api::run_async::status::{not_found, queue_status, status};
+    pub use crate::api::run_async::response::{not_found, queue_status};
+    pub use crate::api::run_async::status::status;
 }
 
 #[doc(hidden)]

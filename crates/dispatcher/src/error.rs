@@ -1,9 +1,10 @@
 //! What went wrong, as an answer: the class decides the status, the text says what to do.
 
 use flink_rest::RestError;
-use http::{HeaderValue, StatusCode, header};
+use flink_rest::path::RawPath;
+use http::{HeaderValue, Method, StatusCode, header};
 use meta_client::{KvError, RecordError};
-use records::{Class, Refusal};
+use records::{Class, Failure, Refusal};
 use thiserror::Error;
 
 /// Why a handler has no good answer.
@@ -104,4 +105,25 @@ pub fn no_server_node() -> RestError {
         StatusCode::SERVICE_UNAVAILABLE,
         "no server node is alive; start a jobmaster or set single.enable=false",
     ))
+}
+
+/// A failed planner as an answer; `ask` tells how to find out about an unknown outcome.
+pub fn of_failure(failure: Failure, ask: &str) -> ApiError {
+    match failure {
+        Failure::Refused(refusal) => refusal.into(),
+        Failure::Store(error) => outcome_unknown(&error, ask).into(),
+        error @ Failure::Contended => {
+            RestError::new(StatusCode::SERVICE_UNAVAILABLE, format!("{error}; try again")).into()
+        }
+    }
+}
+
+/// 501 of what only a Flink cluster can do.
+pub fn needs_flink(method: &Method, raw: &RawPath) -> RestError {
+    let text = format!(
+        "{method} {} needs a Flink cluster: a job is a process here; engine.flink.rest names a cluster to this \
+         dispatcher, which then passes it on",
+        raw.0
+    );
+    RestError::new(StatusCode::NOT_IMPLEMENTED, text)
 }

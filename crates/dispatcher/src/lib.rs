@@ -32,9 +32,8 @@ mod server;
 mod services;
 mod state;
 
-pub use api::openapi::text as openapi_json;
 pub use api::openapi::{FileList, ListedFile};
-pub use api::router::FrontService;
+pub use api::router::{FrontService, openapi_json};
 #[doc(hidden)]
 pub use compat::*;
 pub use config::{DispatcherOptions, JobDefaults};

@@ -18,14 +18,14 @@ use records::runs::{Admit, Admitted, admit, lookup};
 use records::{Class, Failure, JobId, Scope, TriggerId, View};
 
 use crate::admission::submission::Submission;
-use crate::api::jars::lifecycle::{inspect, of_failure};
 use crate::config::engine;
-use crate::error::{ApiError, retry_later};
+use crate::error::{ApiError, of_failure, retry_later};
 use crate::limits::{MAX_STATED_BYTES, WRITE_DEADLINE};
+use crate::member::clock::now_ms;
 use crate::member::receive::SpooledFile;
-use crate::services::jar_deploy::{self, JAR_PATH};
+use crate::services::jar_deploy::{self, JAR_PATH, inspect};
+use crate::state::Front;
 use crate::state::run_queue::{Counted, Place};
-use crate::state::{Front, now_ms};
 
 /// A run as it was admitted, now or before.
 #[derive(Debug, Clone)]

@@ -5,10 +5,9 @@ use axum::Router;
 use axum::extract::{RawPathParams, Request};
 use axum::routing::{MethodFilter, delete, get, on, post};
 use flink_rest::RestError;
-use flink_rest::path::RawPath;
-use http::{Method, StatusCode};
 
 use crate::api::{cluster, jars, jobs};
+use crate::error::needs_flink;
 use crate::params::{check_ids, raw_path};
 use crate::state::Front;
 
@@ -140,14 +139,4 @@ async fn refuse(parameters: RawPathParams, request: Request) -> RestError {
         Ok(()) => needs_flink(request.method(), &raw_path(&request)),
         Err(error) => error,
     }
-}
-
-/// 501 of what only a Flink cluster can do.
-pub fn needs_flink(method: &Method, raw: &RawPath) -> RestError {
-    let text = format!(
-        "{method} {} needs a Flink cluster: a job is a process here; engine.flink.rest names a cluster to this \
-         dispatcher, which then passes it on",
-        raw.0
-    );
-    RestError::new(StatusCode::NOT_IMPLEMENTED, text)
 }

@@ -10,3 +10,4 @@ pub(crate) mod openapi;
 pub(crate) mod packages;
 pub(crate) mod router;
 pub(crate) mod run_async;
+pub(crate) mod settings;

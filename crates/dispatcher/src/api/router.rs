@@ -1,9 +1,9 @@
 //! The routes of the REST front: Flink's, `/run-async`, `/icp`, `/nodes`; every one also below `/v1`.
 
 use axum::extract::{DefaultBodyLimit, Request};
-use axum::middleware;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use axum::{Json, middleware};
 use flink_rest::RestError;
 use flink_rest::path::canonicalize;
 use http::{Method, StatusCode};
@@ -15,8 +15,9 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use crate::api::{cluster, flink_routes, jobs, openapi, packages, run_async};
+use crate::flink_proxy;
+use crate::params::{self, parameters_of};
 use crate::state::Front;
-use crate::{flink_proxy, params};
 
 /// The whole front as a service: paths are made canonical before they are routed.
 pub type FrontService = BoxCloneSyncService<Request, Response, std::convert::Infallible>;
@@ -39,7 +40,7 @@ pub fn service(front: Front, metrics: Metrics, readiness: Readiness) -> FrontSer
 
 /// Our own routes, each from the annotation of its handler: so none is without its description (`openapi`).
 fn own_routes() -> OpenApiRouter<Front> {
-    openapi::route()
+    openapi_route()
         .routes(routes!(run_async::submit::submit, run_async::list::list))
         .routes(routes!(run_async::status::status, run_async::delete::delete))
         .routes(routes!(packages::lifecycle::list))
@@ -64,6 +65,26 @@ fn own_routes() -> OpenApiRouter<Front> {
 /// The description of our own routes.
 pub fn openapi() -> OpenApi {
     openapi::finish(own_routes().into_openapi())
+}
+
+/// The route of the description itself.
+pub fn openapi_route() -> OpenApiRouter<Front> {
+    OpenApiRouter::new().routes(routes!(get_openapi))
+}
+
+/// The description of these routes.
+#[utoipa::path(get, path = "/openapi.json", tag = "about", operation_id = "openapi",
+    responses((status = 200, description = "An OpenAPI 3.1 document", body = Object)))]
+pub async fn get_openapi(request: Request) -> Result<Json<OpenApi>, RestError> {
+    parameters_of(&request, &[])?;
+    Ok(Json(openapi()))
+}
+
+/// Returns the OpenAPI document as it is stored in `docs/openapi.json`.
+pub fn openapi_json() -> String {
+    let api = openapi();
+    // A tree of strings always serializes.
+    api.to_pretty_json().unwrap_or_default() + "\n"
 }
 
 /// HEAD is no route in Flink, whatever has a GET. A path that is no text is none at all.

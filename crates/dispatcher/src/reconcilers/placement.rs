@@ -19,11 +19,12 @@ use records::record::{Job, NodeRef};
 use records::{Changes, Class, JobId, Parsed, Steps, TriggerId, View, mod_revision};
 use tokio::time::Instant;
 
-use crate::api::jobs::lifecycle::cancel_job;
 use crate::error::ApiError;
 use crate::limits::{CLAIM_WITHIN, RECONCILE_EVERY, STEP_IN_AFTER};
+use crate::member::clock::now_ms;
 use crate::reconcilers::runner::{Reconciler, leave_aside, name_unreadable};
-use crate::state::{Front, now_ms};
+use crate::services::cancel::cancel_job;
+use crate::state::Front;
 
 type Slots = BTreeMap<NodeRef, NodeSlots>;
 

@@ -14,9 +14,10 @@ use records::runs::{Advance, adopt, advance, would_complete};
 use records::{Changes, Class, JobId, Parsed, Plan, Refusal, TriggerId, View};
 
 use crate::error::ApiError;
+use crate::member::clock::now_ms;
 use crate::member::session::Session;
 use crate::reconcilers::runner::{Reconciler, leave_aside, name_unreadable};
-use crate::state::{Front, now_ms};
+use crate::state::Front;
 
 /// Transactions under way at once.
 const IN_FLIGHT: usize = 16;

@@ -16,8 +16,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::DispatcherOptions;
+use crate::member::clock::now_ms;
 use crate::member::session::{Registrar, Session};
-use crate::state::now_ms;
 
 /// What a dispatcher is besides its front: a server node, or only registered.
 pub struct Hosting {

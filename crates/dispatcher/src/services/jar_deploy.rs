@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flink_rest::RestError;
+use flink_rest::{RestError, jar};
 use http::StatusCode;
 use records::packages::{JAR_UNIT_PREFIX, package_status, ready_package};
 use records::record::PackageRef;
@@ -122,6 +122,12 @@ pub fn text_of(body: &Value) -> String {
         Value::String(text) => text.clone(),
         other => other.to_string(),
     }
+}
+
+/// What the JAR says about itself; what cannot be read says nothing.
+pub async fn inspect(file: &SpooledFile) -> jar::JarInfo {
+    let Ok(opened) = file.open() else { return jar::JarInfo::default() };
+    tokio::task::spawn_blocking(move || jar::inspect(opened)).await.unwrap_or_default()
 }
 
 #[cfg(test)]

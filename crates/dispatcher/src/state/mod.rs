@@ -6,7 +6,6 @@ pub(crate) mod retention;
 pub(crate) mod run_queue;
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use flink_rest::RestError;
 use flink_rest::cluster::Cluster;
@@ -243,9 +242,4 @@ async fn in_time<T>(read: impl Future<Output = Result<T, KvError>>) -> Result<T,
         Ok(reply) => reply,
         Err(_) => Err(KvError::NotSent(format!("no answer within {STORE_DEADLINE:?}"))),
     }
-}
-
-/// The wall clock, for records and answers only.
-pub fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }

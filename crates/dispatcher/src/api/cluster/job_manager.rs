@@ -7,8 +7,8 @@ use http::StatusCode;
 use process_kit::config::Config;
 use serde_json::json;
 
-use crate::api::cluster::overview::VERSION;
-use crate::api::jobs::details::pairs;
+use crate::api::cluster::version::VERSION;
+use crate::api::settings::pairs;
 use crate::state::Front;
 
 /// `GET /jobmanager/config`: every key of this dispatcher with its value. None of them is a secret.

@@ -1,6 +1,8 @@
 //! Handles the routes that describe the cluster: its nodes, their configuration and their reconcilers.
 
 pub(crate) mod job_manager;
+pub(crate) mod node_facts;
 pub(crate) mod overview;
 pub(crate) mod reconcilers;
 pub(crate) mod task_manager;
+pub(crate) mod version;

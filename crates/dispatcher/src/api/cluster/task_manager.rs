@@ -8,7 +8,7 @@ use records::keys::{JobKey, JobOwnerKey};
 use records::{Refusal, View};
 use serde_json::{Map, Value, json};
 
-use crate::api::cluster::overview::task_manager_of;
+use crate::api::cluster::node_facts::task_manager_of;
 use crate::error::ApiError;
 use crate::params::freshness_of;
 use crate::state::Front;

@@ -3,7 +3,7 @@
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use flink_rest::answers::{JarEntry, JarFile, JarList, JarUploaded};
-use flink_rest::{RestError, jar, respond, upload};
+use flink_rest::{RestError, respond, upload};
 use http::{HeaderMap, StatusCode};
 use process_kit::{Form, FormError};
 use records::keys::JarKey;
@@ -11,16 +11,16 @@ use records::packages::{AddJar, add_jar, delete_jar, jars};
 use records::record::Jar;
 use records::{Failure, Scope};
 
-use crate::api::flink_routes::needs_flink;
-use crate::api::jars::run::missing_jar;
-use crate::api::packages::download;
-use crate::error::{self, ApiError};
+use crate::api::jars::errors::missing_jar;
+use crate::error::{ApiError, needs_flink, of_failure};
 use crate::flink_proxy;
+use crate::member::clock::now_ms;
 use crate::member::receive::{self, SpooledFile};
 use crate::params::{freshness_of, jar_id_in_path, raw_path};
+use crate::services::download::file_of;
 use crate::services::holders::if_few_hold;
-use crate::services::jar_deploy::{self, JarPackage};
-use crate::state::{Front, now_ms};
+use crate::services::jar_deploy::{self, JarPackage, inspect};
+use crate::state::Front;
 
 /// `POST /jars/upload`. 200 when two live nodes hold it, synced; if there is only one, a `Warning` says so.
 pub async fn upload(State(front): State<Front>, request: Request) -> Result<Response, ApiError> {
@@ -84,12 +84,6 @@ fn broken(error: FormError) -> RestError {
     }
 }
 
-/// What the JAR says about itself; what cannot be read says nothing.
-pub async fn inspect(file: &SpooledFile) -> jar::JarInfo {
-    let Ok(opened) = file.open() else { return jar::JarInfo::default() };
-    tokio::task::spawn_blocking(move || jar::inspect(opened)).await.unwrap_or_default()
-}
-
 /// `GET /jars`.
 pub async fn list(State(front): State<Front>, request: Request) -> Result<Response, ApiError> {
     let view = front.view(Scope::default().and_all::<JarKey>(), freshness_of(&request)?).await?;
@@ -144,21 +138,10 @@ pub async fn plan(
     let flink = front.flink.clone().ok_or_else(|| needs_flink(request.method(), &raw))?;
     let query = request.uri().query().unwrap_or_default().to_owned();
     let request = receive::json_body(request).await?;
-    let file = download::file_of(&front, &jar.unit, &jar.digest, HeaderMap::new()).await?;
+    let file = file_of(&front, &jar.unit, &jar.digest, HeaderMap::new()).await?;
     if !file.status().is_success() {
         return Ok(file);
     }
     let planned = flink.plan(file.into_body(), &query, request).await;
     Ok(planned.map_or_else(|error| flink_proxy::refused(&raw.0, &error), |plan| respond::ok(&plan)))
-}
-
-/// A failed planner as an answer; `ask` tells how to find out about an unknown outcome.
-pub fn of_failure(failure: Failure, ask: &str) -> ApiError {
-    match failure {
-        Failure::Refused(refusal) => refusal.into(),
-        Failure::Store(error) => error::outcome_unknown(&error, ask).into(),
-        error @ Failure::Contended => {
-            RestError::new(StatusCode::SERVICE_UNAVAILABLE, format!("{error}; try again")).into()
-        }
-    }
 }

@@ -1,4 +1,5 @@
 //! Handles Flink's `/jars` routes.
 
+pub(crate) mod errors;
 pub(crate) mod lifecycle;
 pub(crate) mod run;

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use crate::admission::submission::{Submission, stated_of};
 use crate::admission::{Accepted, admit_run, detached};
+use crate::api::jars::errors::{COMPLETION, missing_jar};
 use crate::error::ApiError;
 use crate::limits::SYNC_RUN_WAIT;
 use crate::member::receive;
@@ -20,7 +21,6 @@ use crate::params::{jar_id_in_path, query_of, raw_path};
 use crate::services::wait::wait_until;
 use crate::state::Front;
 
-const COMPLETION: &str = "java.util.concurrent.CompletionException: ";
 const NOT_EXECUTED: &str = "Could not execute application.";
 
 /// The handler. A client that hangs up changes nothing.
@@ -73,14 +73,6 @@ async fn await_result(front: &Front, accepted: &Accepted) -> Result<Option<RunRe
         Ok(run.and_then(|run| run.value.result))
     })
     .await
-}
-
-/// Flink's 500 of a JAR that is not there.
-pub fn missing_jar(jar_id: &str) -> RestError {
-    RestError::internal(format!(
-        "{COMPLETION}{}: Jar file /flink-web-upload/{jar_id} does not exist",
-        flink_rest::error::REST_HANDLER_EXCEPTION
-    ))
 }
 
 /// Flink's codes and texts where its clients know them.

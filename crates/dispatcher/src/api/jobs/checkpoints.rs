@@ -5,7 +5,7 @@ use axum::response::Response;
 use flink_rest::{RestError, checkpoints as answers, respond};
 use http::StatusCode;
 
-use crate::api::jobs::lifecycle::job_in_path;
+use crate::api::jobs::lookup::job_in_path;
 use crate::error::ApiError;
 use crate::params::{check_ids, freshness_of};
 use crate::state::Front;

@@ -9,10 +9,12 @@ use records::jobs::{JobView, ON_LOST_STORE};
 use records::record::{Exit, Job, JobState, RestartStrategy};
 use serde_json::{Map, Value, json};
 
-use crate::api::jobs::lifecycle::{cause_of, facts, job_in_path};
+use crate::api::jobs::lookup::{cause_of, facts, job_in_path};
+use crate::api::settings::pairs;
 use crate::error::ApiError;
+use crate::member::clock::now_ms;
 use crate::params::{check_ids, freshness_of, query_of};
-use crate::state::{Front, now_ms};
+use crate::state::Front;
 
 /// `GET /jobs/:jobid/exceptions`.
 pub async fn exceptions(
@@ -110,11 +112,6 @@ pub async fn job_manager_config(
     settings.insert(ON_LOST_STORE.to_owned(), spec.on_lost_store.as_str().to_owned());
     let settings = settings.iter().map(|(key, value)| (key.as_str(), sensitive::shown(key, value)));
     Ok(respond::ok(&pairs(settings)))
-}
-
-/// Settings as Flink lists them.
-pub fn pairs<'a>(settings: impl Iterator<Item = (&'a str, &'a str)>) -> Value {
-    settings.map(|(key, value)| json!({ "key": key, "value": value })).collect()
 }
 
 /// `GET /jobs/:jobid/plan`.

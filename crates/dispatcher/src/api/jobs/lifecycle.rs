@@ -2,44 +2,19 @@
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
-use flink_rest::answers::JobFacts;
 use flink_rest::{RestError, respond};
 use http::StatusCode;
-use records::jobs::{Cancel, JobView, cancel_by_force, job as job_view, request_cancel};
-use records::record::{Exit, Job, JobState};
-use records::{Class, Failure, JobId, Scope};
+use records::jobs::JobView;
+use records::record::JobState;
 use serde_json::{Value, json};
 
-use crate::api::jars::lifecycle::of_failure;
+use crate::api::jobs::lookup::{cause_of, facts, job_in_path, one_job};
 use crate::error::ApiError;
 use crate::flink_proxy::with_flinks;
+use crate::member::clock::now_ms;
 use crate::params::{flag_of, freshness_of, job_id_in_path, query_of};
-use crate::state::{Freshness, Front, now_ms};
-
-/// What Flink's answers are made of.
-pub fn facts(view: &JobView) -> JobFacts {
-    let job: &Job = &view.job;
-    let state = view.state();
-    let mut timestamps = vec![("INITIALIZING".to_owned(), job.admitted_at_ms)];
-    if let Some(created) = job.created_at_ms {
-        timestamps.push(("CREATED".to_owned(), created));
-        timestamps.push(("RUNNING".to_owned(), created));
-    }
-    if let (true, Some(ended)) = (state.is_terminal(), job.ended_at_ms) {
-        timestamps.push((state.as_str().to_owned(), ended));
-    }
-    let started = job.attempts.last().map(|attempt| attempt.started_at_ms);
-    JobFacts {
-        id: view.id.as_str().to_owned(),
-        name: job.spec.name.clone(),
-        state: state.as_str().to_owned(),
-        start_ms: job.admitted_at_ms,
-        end_ms: job.ended_at_ms,
-        modified_ms: job.ended_at_ms.or(job.created_at_ms).or(started).unwrap_or(job.admitted_at_ms),
-        timestamps,
-        parallelism: job.spec.parallelism,
-    }
-}
+use crate::services::cancel::cancel_job;
+use crate::state::{Freshness, Front};
 
 /// Jobs newest first, as Flink lists them.
 async fn all_jobs(front: &Front, freshness: Freshness) -> Result<Vec<JobView>, ApiError> {
@@ -63,20 +38,6 @@ pub async fn overview(State(front): State<Front>, request: Request) -> Result<Re
     let jobs: Vec<Value> = jobs.iter().map(|job| facts(job).overview(now)).collect();
     let jobs = with_flinks(&front, "/jobs/overview", "jid", jobs).await;
     Ok(respond::ok(&json!({ "jobs": jobs })))
-}
-
-/// The job that a path names, or Flink's refusal.
-pub(crate) async fn job_in_path(front: &Front, id: &str, freshness: Freshness) -> Result<JobView, ApiError> {
-    one_job(front, &job_id_in_path(id)?, freshness).await
-}
-
-async fn one_job(front: &Front, id: &JobId, freshness: Freshness) -> Result<JobView, ApiError> {
-    let view = front.view(Scope::default().and_job(id), freshness).await?;
-    Ok(job_view(&view, id)?.ok_or_else(|| job_not_found(id))?)
-}
-
-fn job_not_found(id: &JobId) -> RestError {
-    RestError::not_found(format!("Job {id} not found"))
 }
 
 /// `GET /jobs/:jobid`.
@@ -131,16 +92,6 @@ pub async fn execution_result(
     Ok(respond::ok(&json!({ "status": { "id": "COMPLETED" }, "job-execution-result": result })))
 }
 
-/// What a job failed of, as a class and a text: the exit code or the signal, as far as there is one, then the last lines
-/// of its errors. The result of a run says it in the same words.
-pub(crate) fn cause_of(exit: &Exit) -> (String, String) {
-    let code = exit.code.map(|code| format!("exit code {code}"));
-    let signal = exit.signal.map(|signal| format!("killed by signal {signal}"));
-    let said = Some(exit.text.clone()).filter(|text| !text.is_empty());
-    let lines: Vec<String> = [code, signal, said].into_iter().flatten().collect();
-    (exit.class.clone().unwrap_or_else(|| "MAIN_FAILED".to_owned()), lines.join("\n"))
-}
-
 /// `PATCH /jobs/:jobid?mode=cancel` and `GET /jobs/:jobid/yarn-cancel`, for clients that can only GET: 202 once the
 /// wish is stored; the owner kills the job. With `force=true` a job that waits for a host that is away is over at once.
 pub async fn cancel(
@@ -175,28 +126,5 @@ fn check_mode(mode: &str) -> Result<(), RestError> {
             Err(RestError::handler(StatusCode::PERMANENT_REDIRECT, text))
         }
         other => Err(RestError::bad_query_parameter("mode", other)),
-    }
-}
-
-/// `force`: without waiting for a host that is away ([`cancel_by_force`]).
-pub(crate) async fn cancel_job(front: &Front, id: &JobId, force: bool) -> Result<(), ApiError> {
-    let wish = Cancel {
-        job: id.clone(),
-        reason: "cancelled by a user".to_owned(),
-        retention: front.retentions.job.lease(&*front.kv).await?,
-        now_ms: now_ms(),
-    };
-    let scope = Scope::default().and_job(id).and_nodes();
-    let planner = if force { cancel_by_force } else { request_cancel };
-    match front.carry(&scope, |view| planner(view, &wish)).await {
-        Ok(_) => Ok(()),
-        Err(Failure::Refused(refusal)) if refusal.class == Class::NotFound => {
-            Err(RestError::handler(StatusCode::NOT_FOUND, "Job could not be found.").into())
-        }
-        Err(Failure::Refused(refusal)) if refusal.class == Class::WrongState => {
-            let text = "Job cancellation failed because the job has already reached another terminal state";
-            Err(RestError::handler(StatusCode::CONFLICT, format!("{text}: {refusal}.")).into())
-        }
-        Err(failure) => Err(of_failure(failure, &format!("GET /jobs/{id}/status"))),
     }
 }

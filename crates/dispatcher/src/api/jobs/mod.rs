@@ -3,5 +3,6 @@
 pub(crate) mod checkpoints;
 pub(crate) mod details;
 pub(crate) mod lifecycle;
+pub(crate) mod lookup;
 pub(crate) mod output;
 pub(crate) mod output_stream;

@@ -4,17 +4,9 @@
 pub(crate) mod run_schemas;
 pub(crate) mod schemas;
 
-use axum::Json;
-use axum::extract::Request;
-use flink_rest::RestError;
 use utoipa::openapi::path::{Operation, PathItem};
 use utoipa::openapi::{ContentBuilder, InfoBuilder, OpenApi, RefOr, Response};
 use utoipa::{PartialSchema, ToSchema};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
-
-use crate::params::parameters_of;
-use crate::state::Front;
 
 pub use self::run_schemas::*;
 pub use self::schemas::*;
@@ -50,24 +42,4 @@ fn refused() -> Response {
 fn operations(item: &mut PathItem) -> impl Iterator<Item = &mut Operation> {
     let PathItem { get, put, post, delete, patch, .. } = item;
     [get, put, post, delete, patch].into_iter().flatten()
-}
-
-/// The route of the description itself.
-pub fn route() -> OpenApiRouter<Front> {
-    OpenApiRouter::new().routes(routes!(openapi))
-}
-
-/// The description of these routes.
-#[utoipa::path(get, path = "/openapi.json", tag = "about", operation_id = "openapi",
-    responses((status = 200, description = "An OpenAPI 3.1 document", body = Object)))]
-pub async fn openapi(request: Request) -> Result<Json<OpenApi>, RestError> {
-    parameters_of(&request, &[])?;
-    Ok(Json(crate::api::router::openapi()))
-}
-
-/// The text of docs/openapi.json.
-pub fn text() -> String {
-    let api = crate::api::router::openapi();
-    // A tree of strings always serializes.
-    api.to_pretty_json().unwrap_or_default() + "\n"
 }

@@ -13,14 +13,12 @@ use records::packages::{
 use records::{Scope, UnitId};
 use serde_json::json;
 
-use crate::api::jars::lifecycle::of_failure;
 use crate::api::openapi::{Begun, FileList, FilesForm, Packages, Refused, Removed, UnitPath};
-use crate::api::packages::upload;
-use crate::error::{self, ApiError};
-use crate::member::node_client::{NodeAnswer, PassError};
+use crate::api::packages::coordinator::{self, created, reachable_server};
+use crate::error::{ApiError, of_failure};
+use crate::member::node_client::PassError;
 use crate::member::receive::is_multipart;
 use crate::params::{flag_of, parameters_of, stale_of};
-use crate::services::holders::{holders_in, if_few_hold};
 use crate::state::Front;
 
 /// Parameters that are passed on to the coordinator.
@@ -58,7 +56,7 @@ pub async fn create(
     let content_type = request.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
     if content_type.is_some_and(|text| text.trim_start().to_ascii_lowercase().starts_with("application/json"))
     {
-        return upload::begin(&front, &unit, &passed, request).await;
+        return coordinator::begin(&front, &unit, &passed, request).await;
     }
     if !is_multipart(&request) {
         let text = "send the files as multipart/form-data, a part's file name being its path in the package, or \
@@ -66,40 +64,12 @@ pub async fn create(
         return Err(RestError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, text).into());
     }
     let address = reachable_server(&front).await?;
-    let path = format!("{}?{passed}", upload::path_of(&unit));
+    let path = format!("{}?{passed}", coordinator::path_of(&unit));
     let answer = front.nodes.put_body(&address, &path, request).await.map_err(|error| match error {
-        PassError::Node(error) => upload::unknown(&error, &unit),
+        PassError::Node(error) => coordinator::unknown(&error, &unit),
         PassError::Body(_) => error.into(),
     })?;
     Ok(created(&unit, &answer))
-}
-
-/// A coordinator's answer to a create. Of a package that is READY on fewer than two live nodes a `Warning` says so.
-pub fn created(unit: &UnitId, answer: &NodeAnswer) -> Response {
-    let response = respond::json(answer.status, &answer.body);
-    match answer.status {
-        StatusCode::OK => if_few_hold(response, &unit.to_string(), &holders_in(&answer.body)),
-        _ => response,
-    }
-}
-
-/// A live server node that answers: a body can be sent only once.
-pub async fn reachable_server(front: &Front) -> Result<String, ApiError> {
-    let mut last = error::no_server_node();
-    for (_, node) in front.live_servers().await? {
-        let Some(address) = node.value.node_address else { continue };
-        match front.nodes.pass_get(&address, "/livez").await {
-            Ok(answer) if answer.status().is_success() => return Ok(address),
-            Ok(answer) => {
-                last = RestError::new(
-                    StatusCode::BAD_GATEWAY,
-                    format!("node {address} says {}", answer.status()),
-                )
-            }
-            Err(error) => last = error.into(),
-        }
-    }
-    Err(last.into())
 }
 
 /// `GET /icp`.

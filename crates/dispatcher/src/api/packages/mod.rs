@@ -1,6 +1,7 @@
 //! Handles `/icp`, the API of code packages.
 
 pub(crate) mod check;
+pub(crate) mod coordinator;
 pub(crate) mod copies;
 pub(crate) mod download;
 pub(crate) mod lifecycle;

@@ -1,7 +1,6 @@
 //! `/icp` for clients that list their files first: the list goes to a live node, which coordinates; each file that no
 //! node has goes to that coordinator, through whichever dispatcher.
 
-use axum::body::Bytes;
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use flink_rest::{RestError, respond};
@@ -11,49 +10,10 @@ use records::record::{Unit, UnitState};
 use records::{Scope, UnitId, nodes};
 
 use crate::api::openapi::{Missing, Received, Refused, UnitPath};
-use crate::api::packages::lifecycle::{created, reachable_server};
+use crate::api::packages::coordinator::path_of;
 use crate::error::{self, ApiError};
-use crate::limits::UPLOAD_IDLE;
-use crate::member::node_client::NodeError;
 use crate::params::{number_of, parameters_of};
 use crate::state::Front;
-
-/// `PUT /icp/:name/:version` with a list of files as JSON.
-pub async fn begin(
-    front: &Front,
-    unit: &UnitId,
-    passed: &str,
-    request: Request,
-) -> Result<Response, ApiError> {
-    let list = read_list(request).await?;
-    let address = reachable_server(front).await?;
-    let answer = front.nodes.post_json(&address, &format!("{}?{passed}", path_of(unit)), list).await;
-    let answer = answer.map_err(|error| unknown(&error, unit))?;
-    Ok(created(unit, &answer))
-}
-
-async fn read_list(request: Request) -> Result<Bytes, RestError> {
-    let limit = jobmaster::limits::MAX_FILE_LIST_BYTES;
-    match tokio::time::timeout(UPLOAD_IDLE, axum::body::to_bytes(request.into_body(), limit)).await {
-        Ok(Ok(list)) => Ok(list),
-        Ok(Err(_)) => {
-            let text = format!("the list of files broke off or is larger than {limit} bytes");
-            Err(RestError::new(StatusCode::PAYLOAD_TOO_LARGE, text))
-        }
-        Err(_) => Err(RestError::new(StatusCode::REQUEST_TIMEOUT, "the list stopped midway; send it again")),
-    }
-}
-
-/// A node that was asked to change something and did not answer.
-pub fn unknown(error: &NodeError, unit: &UnitId) -> RestError {
-    let ask = format!("{error}; it may go on: ask GET /icp/{}/{}", unit.name, unit.version);
-    RestError::new(StatusCode::BAD_GATEWAY, ask)
-}
-
-/// The package on the node API.
-pub fn path_of(unit: &UnitId) -> String {
-    format!("/packages/{}/{}", encode_segment(&unit.name), encode_segment(&unit.version))
-}
 
 /// `GET /icp/:name/:version/upload?op=`: what is still to be sent.
 #[utoipa::path(get, path = "/icp/{name}/{version}/upload", tag = "packages", operation_id = "icp_upload",

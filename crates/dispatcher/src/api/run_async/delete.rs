@@ -15,14 +15,14 @@ use tokio::time::Instant;
 
 use crate::admission::detached;
 use crate::admission::submission::parse_trigger;
-use crate::api::jars::lifecycle::of_failure;
 use crate::api::openapi::{Cancelling, Refused};
-use crate::api::run_async::status::not_found;
-use crate::error::ApiError;
+use crate::api::run_async::response::not_found;
+use crate::error::{ApiError, of_failure};
 use crate::limits::CANCEL_WAIT;
+use crate::member::clock::now_ms;
 use crate::params::{number_of, parameters_of};
 use crate::services::wait::wait_until;
-use crate::state::{Front, now_ms};
+use crate::state::Front;
 
 /// The handler. `timeout_ms` bounds the wait for the kill; past it the answer is 202.
 #[utoipa::path(delete, path = "/run-async/{triggerid}", tag = "runs", operation_id = "run_delete",

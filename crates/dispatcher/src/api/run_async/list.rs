@@ -16,7 +16,7 @@ use records::time::parse_rfc3339;
 use serde_json::{Value, json};
 
 use crate::api::openapi::{Refused, RunRow};
-use crate::api::run_async::status::queue_status;
+use crate::api::run_async::response::queue_status;
 use crate::error::ApiError;
 use crate::limits::LIST_PIECE;
 use crate::params::{above_zero, parameters_of, revision_of, stale_of};

@@ -2,5 +2,6 @@
 
 pub(crate) mod delete;
 pub(crate) mod list;
+pub(crate) mod response;
 pub(crate) mod status;
 pub(crate) mod submit;

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use crate::admission::submission::parse_trigger;
 use crate::api::openapi::{Refused, RunGone, RunStatus};
+use crate::api::run_async::response::{not_found, queue_status};
 use crate::error::ApiError;
 use crate::params::{parameters_of, revision_of, stale_of, wait_of};
 use crate::services::wait::wait_until;
@@ -111,11 +112,6 @@ impl Wait {
             Some(known) => view.snapshot().iter().any(|kv| kv.mod_revision > known),
         })
     }
-}
-
-/// IN_PROGRESS until there is a result.
-pub fn queue_status(run: &Run) -> QueueStatus {
-    if run.phase == Phase::Completed { QueueStatus::Completed } else { QueueStatus::InProgress }
 }
 
 struct RunFacts<'a> {
@@ -212,9 +208,4 @@ fn gone(trigger: &TriggerId, token: &RunToken, result: &RunResult) -> Response {
         "run": { "phase": Phase::Completed, "jobid": token.job, "completed-at": token.ended_at_ms },
     });
     respond::json(StatusCode::GONE, &body)
-}
-
-/// 404 of a run.
-pub fn not_found(trigger: &TriggerId, why: &str) -> RestError {
-    RestError::new(StatusCode::NOT_FOUND, format!("run \"{trigger}\": {why}"))
 }

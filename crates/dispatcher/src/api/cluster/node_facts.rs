@@ -1,0 +1,84 @@
+//! Describes the live nodes, in our format and as Flink task managers.
+
+use meta_client::Stored;
+use records::Refusal;
+use records::nodes::{is_draining, live};
+use records::record::Node;
+use serde_json::{Value, json};
+
+use crate::state::job_cache::KnownJobs;
+
+/// A live node with its free slots.
+pub(super) struct NodeFacts {
+    name: String,
+    pub(super) node: Stored<Node>,
+    pub(super) free: u64,
+    draining: bool,
+}
+
+impl NodeFacts {
+    pub(super) fn all(known: &KnownJobs) -> Result<Vec<Self>, Refusal> {
+        let (view, slots) = (known.view(), known.slots()?);
+        let nodes = live(view)?.into_iter().map(|(of, node)| {
+            let draining = is_draining(view, &of.node)?;
+            let free = slots.get(&of).map_or(0, |slots| u64::try_from(slots.free).unwrap_or(0));
+            Ok(Self { name: of.node, node, free, draining })
+        });
+        nodes.collect()
+    }
+
+    pub(super) fn slots(&self) -> u64 {
+        u64::from(self.node.slots)
+    }
+
+    pub(super) fn to_json(&self) -> Value {
+        json!({
+            "node": self.name,
+            "roles": self.node.roles,
+            "alive": true,
+            "draining": self.draining,
+            "incarnation": self.node.create_revision,
+            "rest-address": self.node.rest_address,
+            "node-address": self.node.node_address,
+            "slots": self.slots(),
+            "free-slots": self.free,
+            "version": self.node.version,
+            "java": self.node.java,
+            "single-enable": self.node.single_enable,
+            "started-at": self.node.started_at_ms,
+        })
+    }
+
+    /// A node as a task manager. What only a JVM has is zero.
+    pub(super) fn to_task_manager(&self) -> Value {
+        let resource = json!({
+            "cpuCores": self.slots() as f64, "taskHeapMemory": 0, "taskOffHeapMemory": 0,
+            "managedMemory": 0, "networkMemory": 0, "extendedResources": {},
+        });
+        let port = self.node.node_address.as_deref().and_then(|a| a.rsplit(':').next()?.parse::<u16>().ok());
+        json!({
+            "id": self.name,
+            "path": self.node.node_address,
+            "dataPort": port.unwrap_or_default(),
+            "jmxPort": -1,
+            "timeSinceLastHeartbeat": self.node.started_at_ms,
+            "slotsNumber": self.slots(),
+            "freeSlots": self.free,
+            "assignedTasks": self.slots().saturating_sub(self.free),
+            "totalResource": resource.clone(),
+            "freeResource": resource,
+            "hardware": { "cpuCores": self.slots(), "physicalMemory": 0, "freeMemory": 0, "managedMemory": 0 },
+            "memoryConfiguration": {
+                "frameworkHeap": 0, "taskHeap": 0, "frameworkOffHeap": 0, "taskOffHeap": 0, "networkMemory": 0,
+                "managedMemory": 0, "jvmMetaspace": 0, "jvmOverhead": 0, "totalFlinkMemory": 0,
+                "totalProcessMemory": 0,
+            },
+        })
+    }
+}
+
+/// A live server node as `/taskmanagers` lists it.
+pub(crate) fn task_manager_of(known: &KnownJobs, id: &str) -> Result<Option<Value>, Refusal> {
+    let node = NodeFacts::all(known)?.into_iter().find(|node| node.name == id && node.node.is_server());
+    Ok(node.map(|node| node.to_task_manager()))
+}

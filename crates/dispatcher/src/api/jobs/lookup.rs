@@ -1,0 +1,60 @@
+//! Looks up a job and converts its record to the fields of Flink's responses.
+
+use flink_rest::RestError;
+use flink_rest::answers::JobFacts;
+use records::jobs::{JobView, job as job_view};
+use records::record::{Exit, Job};
+use records::{JobId, Scope};
+
+use crate::error::ApiError;
+use crate::params::job_id_in_path;
+use crate::state::{Freshness, Front};
+
+/// The job that a path names, or Flink's refusal.
+pub(crate) async fn job_in_path(front: &Front, id: &str, freshness: Freshness) -> Result<JobView, ApiError> {
+    one_job(front, &job_id_in_path(id)?, freshness).await
+}
+
+pub(super) async fn one_job(front: &Front, id: &JobId, freshness: Freshness) -> Result<JobView, ApiError> {
+    let view = front.view(Scope::default().and_job(id), freshness).await?;
+    Ok(job_view(&view, id)?.ok_or_else(|| job_not_found(id))?)
+}
+
+fn job_not_found(id: &JobId) -> RestError {
+    RestError::not_found(format!("Job {id} not found"))
+}
+
+/// What Flink's answers are made of.
+pub fn facts(view: &JobView) -> JobFacts {
+    let job: &Job = &view.job;
+    let state = view.state();
+    let mut timestamps = vec![("INITIALIZING".to_owned(), job.admitted_at_ms)];
+    if let Some(created) = job.created_at_ms {
+        timestamps.push(("CREATED".to_owned(), created));
+        timestamps.push(("RUNNING".to_owned(), created));
+    }
+    if let (true, Some(ended)) = (state.is_terminal(), job.ended_at_ms) {
+        timestamps.push((state.as_str().to_owned(), ended));
+    }
+    let started = job.attempts.last().map(|attempt| attempt.started_at_ms);
+    JobFacts {
+        id: view.id.as_str().to_owned(),
+        name: job.spec.name.clone(),
+        state: state.as_str().to_owned(),
+        start_ms: job.admitted_at_ms,
+        end_ms: job.ended_at_ms,
+        modified_ms: job.ended_at_ms.or(job.created_at_ms).or(started).unwrap_or(job.admitted_at_ms),
+        timestamps,
+        parallelism: job.spec.parallelism,
+    }
+}
+
+/// What a job failed of, as a class and a text: the exit code or the signal, as far as there is one, then the last lines
+/// of its errors. The result of a run says it in the same words.
+pub(crate) fn cause_of(exit: &Exit) -> (String, String) {
+    let code = exit.code.map(|code| format!("exit code {code}"));
+    let signal = exit.signal.map(|signal| format!("killed by signal {signal}"));
+    let said = Some(exit.text.clone()).filter(|text| !text.is_empty());
+    let lines: Vec<String> = [code, signal, said].into_iter().flatten().collect();
+    (exit.class.clone().unwrap_or_else(|| "MAIN_FAILED".to_owned()), lines.join("\n"))
+}

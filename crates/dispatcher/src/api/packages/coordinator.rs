@@ -1,0 +1,80 @@
+//! Chooses and calls the server node that coordinates the creation of a package.
+
+use axum::body::Bytes;
+use axum::extract::Request;
+use axum::response::Response;
+use flink_rest::{RestError, respond};
+use http::StatusCode;
+use records::UnitId;
+use records::keys::encode_segment;
+
+use crate::error::{self, ApiError};
+use crate::limits::UPLOAD_IDLE;
+use crate::member::node_client::{NodeAnswer, NodeError};
+use crate::services::holders::{holders_in, if_few_hold};
+use crate::state::Front;
+
+/// A live server node that answers: a body can be sent only once.
+pub async fn reachable_server(front: &Front) -> Result<String, ApiError> {
+    let mut last = error::no_server_node();
+    for (_, node) in front.live_servers().await? {
+        let Some(address) = node.value.node_address else { continue };
+        match front.nodes.pass_get(&address, "/livez").await {
+            Ok(answer) if answer.status().is_success() => return Ok(address),
+            Ok(answer) => {
+                last = RestError::new(
+                    StatusCode::BAD_GATEWAY,
+                    format!("node {address} says {}", answer.status()),
+                )
+            }
+            Err(error) => last = error.into(),
+        }
+    }
+    Err(last.into())
+}
+
+/// A coordinator's answer to a create. Of a package that is READY on fewer than two live nodes a `Warning` says so.
+pub fn created(unit: &UnitId, answer: &NodeAnswer) -> Response {
+    let response = respond::json(answer.status, &answer.body);
+    match answer.status {
+        StatusCode::OK => if_few_hold(response, &unit.to_string(), &holders_in(&answer.body)),
+        _ => response,
+    }
+}
+
+/// `PUT /icp/:name/:version` with a list of files as JSON.
+pub async fn begin(
+    front: &Front,
+    unit: &UnitId,
+    passed: &str,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let list = read_list(request).await?;
+    let address = reachable_server(front).await?;
+    let answer = front.nodes.post_json(&address, &format!("{}?{passed}", path_of(unit)), list).await;
+    let answer = answer.map_err(|error| unknown(&error, unit))?;
+    Ok(created(unit, &answer))
+}
+
+async fn read_list(request: Request) -> Result<Bytes, RestError> {
+    let limit = jobmaster::limits::MAX_FILE_LIST_BYTES;
+    match tokio::time::timeout(UPLOAD_IDLE, axum::body::to_bytes(request.into_body(), limit)).await {
+        Ok(Ok(list)) => Ok(list),
+        Ok(Err(_)) => {
+            let text = format!("the list of files broke off or is larger than {limit} bytes");
+            Err(RestError::new(StatusCode::PAYLOAD_TOO_LARGE, text))
+        }
+        Err(_) => Err(RestError::new(StatusCode::REQUEST_TIMEOUT, "the list stopped midway; send it again")),
+    }
+}
+
+/// A node that was asked to change something and did not answer.
+pub fn unknown(error: &NodeError, unit: &UnitId) -> RestError {
+    let ask = format!("{error}; it may go on: ask GET /icp/{}/{}", unit.name, unit.version);
+    RestError::new(StatusCode::BAD_GATEWAY, ask)
+}
+
+/// The package on the node API.
+pub fn path_of(unit: &UnitId) -> String {
+    format!("/packages/{}/{}", encode_segment(&unit.name), encode_segment(&unit.version))
+}

@@ -1,0 +1,33 @@
+//! Stores the request to cancel a job.
+
+use flink_rest::RestError;
+use http::StatusCode;
+use records::jobs::{Cancel, cancel_by_force, request_cancel};
+use records::{Class, Failure, JobId, Scope};
+
+use crate::error::{ApiError, of_failure};
+use crate::member::clock::now_ms;
+use crate::state::Front;
+
+/// `force`: without waiting for a host that is away ([`cancel_by_force`]).
+pub(crate) async fn cancel_job(front: &Front, id: &JobId, force: bool) -> Result<(), ApiError> {
+    let wish = Cancel {
+        job: id.clone(),
+        reason: "cancelled by a user".to_owned(),
+        retention: front.retentions.job.lease(&*front.kv).await?,
+        now_ms: now_ms(),
+    };
+    let scope = Scope::default().and_job(id).and_nodes();
+    let planner = if force { cancel_by_force } else { request_cancel };
+    match front.carry(&scope, |view| planner(view, &wish)).await {
+        Ok(_) => Ok(()),
+        Err(Failure::Refused(refusal)) if refusal.class == Class::NotFound => {
+            Err(RestError::handler(StatusCode::NOT_FOUND, "Job could not be found.").into())
+        }
+        Err(Failure::Refused(refusal)) if refusal.class == Class::WrongState => {
+            let text = "Job cancellation failed because the job has already reached another terminal state";
+            Err(RestError::handler(StatusCode::CONFLICT, format!("{text}: {refusal}.")).into())
+        }
+        Err(failure) => Err(of_failure(failure, &format!("GET /jobs/{id}/status"))),
+    }
+}

@@ -1,0 +1,57 @@
+//! Streams one file of a package from a node that holds it.
+
+use axum::response::Response;
+use flink_rest::RestError;
+use http::{HeaderMap, StatusCode};
+use jobmaster::package_copy::sources;
+use records::keys::{ManifestKey, UnitKey};
+use records::packages::ready_package;
+use records::{Refusal, Scope, UnitId, View};
+
+use crate::error::ApiError;
+use crate::state::Front;
+
+/// The file from the first node that gives it, or its answer to `range`.
+pub async fn file_of(
+    front: &Front,
+    unit: &UnitId,
+    digest: &str,
+    range: HeaderMap,
+) -> Result<Response, ApiError> {
+    let view = front.fresh(Scope::package(unit)).await?;
+    ready_package(&view, unit)?;
+    let addresses = holders_of(front, &view, unit, digest).await?;
+    let path = format!("/blobs/{digest}");
+    let mut said = Vec::new();
+    for address in addresses {
+        match front.nodes.pass_get_with(&address, &path, range.clone()).await {
+            Ok(answer)
+                if answer.status().is_success() || answer.status() == StatusCode::RANGE_NOT_SATISFIABLE =>
+            {
+                return Ok(answer);
+            }
+            Ok(answer) => said.push(format!("{address} says {}", answer.status())),
+            Err(error) => said.push(error.to_string()),
+        }
+    }
+    let said = if said.is_empty() { "none is alive".to_owned() } else { said.join("; ") };
+    let text = format!("no node that holds {unit} gave the file: {said}; try again");
+    Err(RestError::new(StatusCode::BAD_GATEWAY, text).into())
+}
+
+/// Addresses of those that hold the package, if the file is one of its own.
+async fn holders_of(
+    front: &Front,
+    view: &View,
+    unit: &UnitId,
+    digest: &str,
+) -> Result<Vec<String>, ApiError> {
+    let none = || Refusal::not_found(format!("{unit} has no file with hash {digest}"));
+    let found = view.get(&UnitKey::new(unit))?.ok_or_else(none)?;
+    let key = ManifestKey { digest: found.manifest.clone().ok_or_else(none)? };
+    let manifest = front.fresh(Scope::default().and_key(&key)).await?.get(&key)?.ok_or_else(none)?;
+    if !manifest.files.iter().any(|file| file.hash == digest) {
+        return Err(none().into());
+    }
+    Ok(sources(view, unit, &found, "")?)
+}
