@@ -52,7 +52,9 @@ pub mod flink_disposal {
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod flink_front {
-    pub use crate::flink_proxy::{fallback, refused, route, with_flinks, with_flinks_overview};
+    pub use crate::flink_proxy::{
+        fallback, merge_job_list as with_flinks, merge_overview as with_flinks_overview, refused, route,
+    };
 }
 
 #[doc(hidden)]
@@ -80,7 +82,7 @@ pub mod flink_routes {
 #[deprecated(note = "internal to the dispatcher")]
 pub mod front {
     pub use crate::member::clock::now_ms;
-    pub use crate::state::{Freshness, Front};
+    pub use crate::state::{AppState as Front, Freshness};
 }
 
 #[doc(hidden)]
@@ -168,13 +170,13 @@ pub mod job_master_dispatcher {
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod job_master_primary_dispatcher {
-    pub use crate::reconcilers::placement::JobMasterPrimaryDispatcher;
+    pub use crate::reconcilers::placement::PlacementReconciler as JobMasterPrimaryDispatcher;
 }
 
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod known_jobs {
-    pub use crate::state::job_cache::{KnownJobs, LastJobs};
+    pub use crate::state::job_cache::{JobCache as LastJobs, JobSnapshot as KnownJobs};
 }
 
 #[doc(hidden)]
@@ -198,19 +200,21 @@ pub mod log_stream {
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod metrics {
-    pub use crate::state::metrics::{FrontMetrics, Outcome, Reconciler};
+    pub use crate::state::metrics::{DispatcherMetrics as FrontMetrics, Outcome, Reconciler};
 }
 
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod mirror {
-    pub use crate::member::watch_cache::Mirror;
+    pub use crate::member::watch_cache::WatchCache as Mirror;
 }
 
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod node_client {
-    pub use crate::member::node_client::{Deploy, NodeAnswer, NodeClient, NodeError, PassError};
+    pub use crate::member::node_client::{
+        Deploy, ForwardError as PassError, NodeClient, NodeError, NodeResponse as NodeAnswer,
+    };
 }
 
 #[doc(hidden)]
@@ -252,7 +256,7 @@ pub mod package_reconciler {
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod queue {
-    pub use crate::state::run_queue::{Counted, Place, Queue};
+    pub use crate::state::run_queue::{Permit as Place, RunCount as Counted, RunQueue as Queue};
 }
 
 #[doc(hidden)]
@@ -334,11 +338,11 @@ pub mod wait {
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod warning {
-    pub use crate::services::holders::{holders_in, holders_of, if_few_hold};
+    pub use crate::services::holders::{holders_in, holders_of, warn_if_under_replicated as if_few_hold};
 }
 
 #[doc(hidden)]
 #[deprecated(note = "use `dispatcher::RestService` and `dispatcher::openapi_json`")]
 pub mod web_submission_extension {
-    pub use crate::api::router::{FrontService, openapi, service};
+    pub use crate::api::router::{RestService as FrontService, openapi, service};
 }

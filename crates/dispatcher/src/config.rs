@@ -1,4 +1,4 @@
-//! What a dispatcher can be told.
+//! Defines the dispatcher's configuration keys and validates their values.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! What went wrong, as an answer: the class decides the status, the text says what to do.
+//! Maps errors to HTTP responses. The error class determines the status, and the message says what to do.
 
 use flink_rest::RestError;
 use flink_rest::path::RawPath;

@@ -33,7 +33,7 @@ mod services;
 mod state;
 
 pub use api::openapi::{FileList, ListedFile};
-pub use api::router::{FrontService, openapi_json};
+pub use api::router::{RestService, openapi_json};
 #[doc(hidden)]
 pub use compat::*;
 pub use config::{DispatcherOptions, JobDefaults};

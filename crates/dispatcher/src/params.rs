@@ -1,4 +1,4 @@
-//! The small parts of a request that handlers look at: query, path parameters, the raw path.
+//! Parses and validates query parameters, path parameters and headers.
 
 use std::str::FromStr;
 use std::time::Duration;

@@ -1,5 +1,7 @@
-//! Admission: what `/run-async` and `/jars/:jarid/run` share. The run is looked up first, then its packages are
-//! resolved, a JAR that was sent along becomes a private package, and one transaction makes run, job and pins.
+//! Admits the runs submitted through `/run-async` and `/jars/:jarid/run`.
+//!
+//! Admission looks up the run first, so a retry returns the earlier result. It then resolves the packages, stores an
+//! attached JAR as a private package, and creates the run, the job and the pins in one transaction.
 
 pub(crate) mod submission;
 
@@ -24,8 +26,8 @@ use crate::limits::{MAX_STATED_BYTES, WRITE_DEADLINE};
 use crate::member::clock::now_ms;
 use crate::member::receive::SpooledFile;
 use crate::services::jar_deploy::{self, JAR_PATH, inspect};
-use crate::state::Front;
-use crate::state::run_queue::{Counted, Place};
+use crate::state::AppState;
+use crate::state::run_queue::{Permit, RunCount};
 
 /// A run as it was admitted, now or before.
 #[derive(Debug, Clone)]
@@ -49,38 +51,38 @@ struct Program {
 const SESSION_TRIES: usize = 3;
 
 /// Admits a submission. `hidden`: an inner run of the synchronous call.
-pub async fn admit_run(front: &Front, submission: Submission, hidden: bool) -> Result<Accepted, ApiError> {
+pub async fn admit_run(app: &AppState, submission: Submission, hidden: bool) -> Result<Accepted, ApiError> {
     let Submission { trigger, mut stated, jar } = submission;
     let trigger = trigger.unwrap_or_else(|| TriggerId::from_random(rand::random()));
-    let known = Known::read(front, &trigger, stated.jar_id.as_deref()).await?;
+    let known = Known::read(app, &trigger, stated.jar_id.as_deref()).await?;
     stated.jar_digest = match &jar {
         Some(file) => Some(file.digest.clone()),
         None => known.jar.as_ref().map(|jar| jar.digest.clone()),
     };
     if let Some(admitted) = lookup(&known.view, &trigger, &stated)? {
-        front.metrics.run("repeated");
+        app.metrics.run("repeated");
         return Ok(Accepted { trigger, admitted });
     }
     check_size(&stated)?;
-    front.check_queue(known.counted.in_progress)?;
+    app.check_queue(known.counted.in_progress)?;
     // Before a JAR that was sent along is stored.
-    let settings = Settings::of(front, &stated)?;
-    let class_path = resolve_packages(front, stated.packages.as_deref().unwrap_or_default()).await?;
+    let settings = Settings::of(app, &stated)?;
+    let class_path = resolve_packages(app, stated.packages.as_deref().unwrap_or_default()).await?;
     let program = match &jar {
-        Some(file) => private_program(front, &stated, file).await?,
+        Some(file) => private_program(app, &stated, file).await?,
         None => uploaded_program(&stated, known.jar.as_ref())?,
     };
     let private = program.private.then(|| program.package.clone());
     let spec = job_spec(&stated, program, class_path, settings);
-    let admitted = match queue_up(front, &trigger, &stated, &known.counted).await {
-        Ok(Queued::Place(_place)) => carry_admission(front, &trigger, stated, spec, hidden).await,
+    let admitted = match queue_up(app, &trigger, &stated, &known.counted).await {
+        Ok(Queued::Permit(_permit)) => carry_admission(app, &trigger, stated, spec, hidden).await,
         Ok(Queued::Earlier(earlier)) => Ok(earlier),
         Err(error) => Err(error),
     };
-    drop_loser(front, private, &admitted).await;
+    drop_loser(app, private, &admitted).await;
     let admitted = admitted?;
-    front.metrics.run(if admitted.new { "accepted" } else { "repeated" });
-    let node = &front.options.node_name;
+    app.metrics.run(if admitted.new { "accepted" } else { "repeated" });
+    let node = &app.options.node_name;
     tracing::info!(%trigger, job = %admitted.job, node, new = admitted.new, "run accepted");
     Ok(Accepted { trigger, admitted })
 }
@@ -107,18 +109,18 @@ struct Known {
     /// The JAR that the request names.
     jar: Option<Jar>,
     /// How many runs are in progress.
-    counted: Counted,
+    counted: RunCount,
 }
 
 impl Known {
-    async fn read(front: &Front, trigger: &TriggerId, jar_id: Option<&str>) -> Result<Self, ApiError> {
+    async fn read(app: &AppState, trigger: &TriggerId, jar_id: Option<&str>) -> Result<Self, ApiError> {
         let key = jar_id.map(|id| JarKey { jar: id.to_owned() });
         let scope = Scope::run(trigger);
         let scope = key.iter().fold(scope, |scope, key| scope.and_key(key));
         let owners = KeyRange::prefix(RunOwnerKey::PREFIX);
-        let returned = front.queue.returned();
-        let (view, in_progress) = front.view_and_count(scope, owners).await?;
-        let counted = Counted { in_progress: u64::try_from(in_progress).unwrap_or(0), returned };
+        let returned = app.queue.returned();
+        let (view, in_progress) = app.view_and_count(scope, owners).await?;
+        let counted = RunCount { in_progress: u64::try_from(in_progress).unwrap_or(0), returned };
         let jar = key.map(|key| view.get(&key)).transpose()?.flatten().map(|jar| jar.value);
         Ok(Self { view, jar, counted })
     }
@@ -126,8 +128,8 @@ impl Known {
 
 /// What a run that is to be stored finds in the queue.
 enum Queued<'a> {
-    /// Its place.
-    Place(Place<'a>),
+    /// A permit to store the run.
+    Permit(Permit<'a>),
     /// An equal request that was stored meanwhile.
     Earlier(Admitted),
 }
@@ -135,35 +137,35 @@ enum Queued<'a> {
 /// Takes a place in the queue. Where only runs that are being stored are in the way, it waits for them: they may come to
 /// nothing, or be this very run.
 async fn queue_up<'a>(
-    front: &'a Front,
+    app: &'a AppState,
     trigger: &TriggerId,
     stated: &StatedRequest,
-    counted: &Counted,
+    counted: &RunCount,
 ) -> Result<Queued<'a>, ApiError> {
-    if let Some(place) = front.queue.enter(counted) {
-        return Ok(Queued::Place(place));
+    if let Some(permit) = app.queue.enter(counted) {
+        return Ok(Queued::Permit(permit));
     }
     let count_again = async {
-        let _turn = front.queue.turn().await;
+        let _turn = app.queue.turn().await;
         loop {
-            let known = Known::read(front, trigger, None).await?;
+            let known = Known::read(app, trigger, None).await?;
             if let Some(earlier) = lookup(&known.view, trigger, stated)? {
                 return Ok(Queued::Earlier(earlier));
             }
-            front.check_queue(known.counted.in_progress)?;
-            if let Some(place) = front.queue.enter(&known.counted) {
-                return Ok(Queued::Place(place));
+            app.check_queue(known.counted.in_progress)?;
+            if let Some(permit) = app.queue.enter(&known.counted) {
+                return Ok(Queued::Permit(permit));
             }
-            front.queue.returned_after(&known.counted).await;
+            app.queue.returned_after(&known.counted).await;
         }
     };
     match tokio::time::timeout(WRITE_DEADLINE, count_again).await {
         Ok(queued) => queued,
-        Err(_) => Err(front.queue_is_full("as many runs are being stored").into()),
+        Err(_) => Err(app.queue_is_full("as many runs are being stored").into()),
     }
 }
 
-async fn resolve_packages(front: &Front, stated: &[String]) -> Result<Vec<PackageRef>, ApiError> {
+async fn resolve_packages(app: &AppState, stated: &[String]) -> Result<Vec<PackageRef>, ApiError> {
     if stated.is_empty() {
         return Ok(Vec::new());
     }
@@ -171,14 +173,14 @@ async fn resolve_packages(front: &Front, stated: &[String]) -> Result<Vec<Packag
     for text in stated {
         scope = scope.and_versions(text.split(':').next().unwrap_or(text));
     }
-    let view = front.fresh(scope).await?;
+    let view = app.fresh(scope).await?;
     let packages = stated.iter().map(|text| resolve(&view, text));
     Ok(packages.collect::<Result<_, _>>()?)
 }
 
 /// The JAR is looked at before it is sent to a node: what can never run is not stored.
 async fn private_program(
-    front: &Front,
+    app: &AppState,
     stated: &StatedRequest,
     file: &SpooledFile,
 ) -> Result<Program, ApiError> {
@@ -187,7 +189,7 @@ async fn private_program(
         return Err(bad(&format!("{} is not a JAR", file.name)).into());
     }
     check_entry_class(stated, &file.name, &info.entry_classes)?;
-    let package = jar_deploy::deploy_jar(front, "private", file).await?.package;
+    let package = jar_deploy::deploy_jar(app, "private", file).await?.package;
     Ok(Program { package, file_name: file.name.clone(), entry_classes: info.entry_classes, private: true })
 }
 
@@ -225,14 +227,14 @@ struct Settings {
 }
 
 impl Settings {
-    fn of(front: &Front, stated: &StatedRequest) -> Result<Self, RestError> {
+    fn of(app: &AppState, stated: &StatedRequest) -> Result<Self, RestError> {
         let none = BTreeMap::new();
         let configuration = stated.flink_configuration.as_ref().unwrap_or(&none);
         let refuse = |why: &str| bad(&format!("flinkConfiguration: {why}"));
         let setting = |key: &str| configuration.get(key).map(String::as_str);
         let parallelism = match (stated.parallelism, setting("parallelism.default")) {
             (Some(stated), _) => stated,
-            (None, None) => front.options.parallelism,
+            (None, None) => app.options.parallelism,
             (None, Some(text)) => text.parse().ok().filter(|p| *p > 0).ok_or_else(|| {
                 refuse(&format!("parallelism.default must be at least 1, found \"{text}\""))
             })?,
@@ -240,13 +242,13 @@ impl Settings {
         if let Some(Err(why)) = setting("engine.process.created").map(str::parse::<CreatedBy>) {
             return Err(refuse(&why.to_string()));
         }
-        let engine = engine(setting("engine").unwrap_or(&front.options.restart.engine))
+        let engine = engine(setting("engine").unwrap_or(&app.options.restart.engine))
             .map_err(|refusal| refuse(&refusal.text))?;
         let (restart, on_lost_store) = match engine {
             Engine::Process => (
-                restart_strategy(configuration, &front.options.restart.settings())
+                restart_strategy(configuration, &app.options.restart.settings())
                     .map_err(|refusal| refuse(&refusal.text))?,
-                on_lost_store(configuration, &front.options.on_lost_store)
+                on_lost_store(configuration, &app.options.on_lost_store)
                     .map_err(|refusal| refuse(&refusal.text))?,
             ),
             // Flink restarts its jobs itself, and they run on whatever becomes of their JobMaster.
@@ -284,7 +286,7 @@ fn job_spec(
 
 /// The transaction. A registration that was lost meanwhile is waited for: it is this process's matter.
 async fn carry_admission(
-    front: &Front,
+    app: &AppState,
     trigger: &TriggerId,
     stated: StatedRequest,
     spec: JobSpec,
@@ -298,8 +300,8 @@ async fn carry_admission(
     let mut tries = 0;
     loop {
         tries += 1;
-        let session = front.session_soon().await?;
-        let wish = Admit {
+        let session = app.session_soon().await?;
+        let intent = Admit {
             trigger: trigger.clone(),
             stated: stated.clone(),
             job: job.clone(),
@@ -309,17 +311,17 @@ async fn carry_admission(
             hidden,
             now_ms: now_ms(),
         };
-        match front.carry(&scope, |view| admit(view, &wish)).await {
+        match app.carry(&scope, |view| admit(view, &intent)).await {
             // An answer that was lost is found by planning again: a random job id can only be of this request.
             Ok(done) => {
                 let is_ours = stated.job_id.is_none() && done.answer.job == job;
                 return Ok(Admitted { new: done.answer.new || is_ours, ..done.answer });
             }
             Err(failure) if tries < SESSION_TRIES && is_session_lost(&failure) => {
-                front.session_changed(&session).await;
+                app.session_changed(&session).await;
             }
             Err(failure) if is_session_lost(&failure) => {
-                front.metrics.run("refused");
+                app.metrics.run("refused");
                 let text =
                     "this dispatcher stops or lost its registration, and took nothing; ask another one";
                 return Err(retry_later(RestError::new(StatusCode::SERVICE_UNAVAILABLE, text)).into());
@@ -327,7 +329,7 @@ async fn carry_admission(
             Err(failure) => {
                 let ask = format!("GET /run-async/{}", records::keys::encode_segment(trigger.as_str()));
                 let outcome = if is_unknown(&failure) { "unknown" } else { "refused" };
-                front.metrics.run(outcome);
+                app.metrics.run(outcome);
                 return Err(of_failure(failure, &ask));
             }
         }
@@ -349,7 +351,7 @@ fn is_session_lost(failure: &Failure) -> bool {
 
 /// A JAR that was uploaded for a request which another one had won, or which was refused, goes at once. After an
 /// unknown outcome it stays: if the run was not admitted, the reconciler sweeps it.
-async fn drop_loser(front: &Front, private: Option<PackageRef>, admitted: &Result<Admitted, ApiError>) {
+async fn drop_loser(app: &AppState, private: Option<PackageRef>, admitted: &Result<Admitted, ApiError>) {
     let Some(mine) = private else { return };
     let is_needed = match admitted {
         Ok(admitted) => admitted.program.as_ref() == Some(&mine),
@@ -361,7 +363,7 @@ async fn drop_loser(front: &Front, private: Option<PackageRef>, admitted: &Resul
     if is_needed {
         return;
     }
-    let dropped = front.carry(&Scope::package(&mine.unit), |view| sweep_private(view, &mine.unit)).await;
+    let dropped = app.carry(&Scope::package(&mine.unit), |view| sweep_private(view, &mine.unit)).await;
     if let Err(failure) = dropped {
         tracing::warn!(package = %mine.unit, %failure, "an upload nobody needs stays until the sweep");
     }

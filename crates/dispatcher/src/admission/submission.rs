@@ -1,4 +1,4 @@
-//! What a caller states about a run, gathered from query, headers, JSON and multipart into one submission.
+//! Parses a run submission from the query, the headers and a JSON or multipart body.
 
 use axum::extract::Request;
 use flink_rest::query::Query;

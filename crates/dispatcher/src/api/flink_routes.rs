@@ -1,5 +1,6 @@
-//! Flink's routes: those that are answered here, and those that only a Flink cluster can answer (501). docs/flink-compat.md
-//! lists every one of them; a path that is in neither list is Flink's own 404.
+//! Routes Flink's REST API. Routes that need a Flink cluster return 501 unless they are proxied.
+//!
+//! docs/flink-compat.md lists every route. Any other path returns Flink's 404.
 
 use axum::Router;
 use axum::extract::{RawPathParams, Request};
@@ -9,7 +10,7 @@ use flink_rest::RestError;
 use crate::api::{cluster, jars, jobs};
 use crate::error::needs_flink;
 use crate::params::{check_ids, raw_path};
-use crate::state::Front;
+use crate::state::AppState;
 
 /// What only a Flink cluster can do.
 const NEEDS_FLINK: &[(MethodFilter, &str)] = &[
@@ -80,12 +81,12 @@ const OF_A_VERTEX: [&str; 14] = [
 ];
 
 /// All of them.
-pub fn routes() -> Router<Front> {
+pub fn routes() -> Router<AppState> {
     let answered = cluster_routes().merge(job_routes());
     NEEDS_FLINK.iter().fold(answered, |router, (method, path)| router.route(path, on(*method, refuse)))
 }
 
-fn cluster_routes() -> Router<Front> {
+fn cluster_routes() -> Router<AppState> {
     Router::new()
         .route("/jars", get(jars::lifecycle::list))
         .route("/jars/upload", post(jars::lifecycle::upload))
@@ -105,7 +106,7 @@ fn cluster_routes() -> Router<Front> {
         .route("/taskmanagers/{taskmanagerid}", get(cluster::task_manager::details))
 }
 
-fn job_routes() -> Router<Front> {
+fn job_routes() -> Router<AppState> {
     let vertex = "/jobs/{jobid}/vertices/{vertexid}";
     let router = OF_A_VERTEX.iter().fold(Router::new(), |router, below| {
         router.route(&format!("{vertex}/{below}"), get(jobs::details::no_vertex))

@@ -8,6 +8,7 @@ pub(crate) mod jars;
 pub(crate) mod jobs;
 pub(crate) mod openapi;
 pub(crate) mod packages;
+#[doc(alias = "WebSubmissionExtension")]
 pub(crate) mod router;
 pub(crate) mod run_async;
 pub(crate) mod settings;

@@ -1,4 +1,4 @@
-//! The routes of the REST front: Flink's, `/run-async`, `/icp`, `/nodes`; every one also below `/v1`.
+//! Builds the REST service from Flink's routes and our own. Every route is also served under `/v1`.
 
 use axum::extract::{DefaultBodyLimit, Request};
 use axum::middleware::Next;
@@ -17,14 +17,15 @@ use utoipa_axum::routes;
 use crate::api::{cluster, flink_routes, jobs, openapi, packages, run_async};
 use crate::flink_proxy;
 use crate::params::{self, parameters_of};
-use crate::state::Front;
+use crate::state::AppState;
 
-/// The whole front as a service: paths are made canonical before they are routed.
-pub type FrontService = BoxCloneSyncService<Request, Response, std::convert::Infallible>;
+/// The REST API as a tower service. It canonicalizes each path before routing.
+#[doc(alias = "RestEndpoint")]
+pub type RestService = BoxCloneSyncService<Request, Response, std::convert::Infallible>;
 
-/// Builds the front.
-pub fn service(front: Front, metrics: Metrics, readiness: Readiness) -> FrontService {
-    let to_flink = middleware::from_fn_with_state(front.clone(), flink_proxy::route);
+/// Builds the REST service.
+pub fn service(app: AppState, metrics: Metrics, readiness: Readiness) -> RestService {
+    let to_flink = middleware::from_fn_with_state(app.clone(), flink_proxy::route);
     let router = flink_routes::routes()
         .route_layer(to_flink)
         .merge(own_routes())
@@ -33,13 +34,13 @@ pub fn service(front: Front, metrics: Metrics, readiness: Readiness) -> FrontSer
         .layer(DefaultBodyLimit::disable())
         .layer(middleware::from_fn(refuse_paths))
         .layer(middleware::from_fn(process_kit::refused::read_rest))
-        .with_state(front)
+        .with_state(app)
         .merge(ops_routes(metrics, readiness));
     BoxCloneSyncService::new(router.map_request(|request: Request| canonicalize(request)))
 }
 
 /// Our own routes, each from the annotation of its handler: so none is without its description (`openapi`).
-fn own_routes() -> OpenApiRouter<Front> {
+fn own_routes() -> OpenApiRouter<AppState> {
     openapi_route()
         .routes(routes!(run_async::submit::submit, run_async::list::list))
         .routes(routes!(run_async::status::status, run_async::delete::delete))
@@ -68,7 +69,7 @@ pub fn openapi() -> OpenApi {
 }
 
 /// The route of the description itself.
-pub fn openapi_route() -> OpenApiRouter<Front> {
+pub fn openapi_route() -> OpenApiRouter<AppState> {
     OpenApiRouter::new().routes(routes!(get_openapi))
 }
 

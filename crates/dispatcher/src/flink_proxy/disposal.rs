@@ -1,6 +1,7 @@
-//! Savepoints that a Flink cluster is to delete. Flink draws the trigger id of a disposal itself, and knows it as long as
-//! the JobManager lives. Here the id that a client was given outlives it: what it is about is noted in the store, and a
-//! disposal that the cluster has lost is asked for again; the note then has the id under which it is known there.
+//! Proxies savepoint disposals so that their trigger ids survive a JobManager failover.
+//!
+//! Flink generates the trigger id and keeps it only in the JobManager's memory. The dispatcher journals the request
+//! under that id. If the cluster loses it, the dispatcher resubmits it and records the new id in the journal entry.
 
 use axum::extract::Request;
 use axum::response::Response;

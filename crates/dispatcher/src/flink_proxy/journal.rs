@@ -1,5 +1,6 @@
-//! Notes of what clients asked a Flink cluster for, under the trigger ids that they were given. The cluster has these ids
-//! in the memory of a JobManager; notes are in the store, so that what died with one can be asked for again.
+//! Records asynchronous Flink requests in the store under their trigger ids.
+//!
+//! Flink keeps these ids in a JobManager's memory. The journal lets the dispatcher resubmit a request after a failover.
 
 use std::time::Duration;
 

@@ -1,7 +1,8 @@
-//! A dispatcher that stands before a Flink cluster: what only that can answer goes there, and comes back as it is.
+//! Proxies to a Flink cluster the requests that only Flink can serve.
 //!
-//! Jobs that a run made are in our records: who wants one gone says so there. All else about a job that runs on the
-//! cluster is asked of it, and of our record once it has forgotten the job. Lists have both, each job once.
+//! A job that a run created has a record in the store, and its cancellation is written there. Other requests about a
+//! job on the cluster go to Flink, and fall back to the record once Flink has forgotten the job. Lists merge both
+//! sources without duplicates.
 
 pub(crate) mod disposal;
 pub(crate) mod journal;
@@ -33,7 +34,7 @@ use tokio::time::timeout;
 use crate::error::retry_later;
 use crate::flink_proxy::operations::Operation;
 use crate::params::{fallback as no_route, raw_path};
-use crate::state::Front;
+use crate::state::AppState;
 
 /// How long a list waits for what the cluster adds to it.
 const LIST_WAIT: Duration = Duration::from_secs(1);
@@ -46,38 +47,35 @@ const REFUSAL_BYTES: usize = 1 << 20;
 /// Files of these names hold the job of a submission; its id follows.
 const JOB_FILES: [&str; 2] = ["flink-jobgraph-", "flink-executionPlan-"];
 
-/// Who answers a request.
+/// The backend that serves a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Whose {
-    Ours,
-    Flinks,
+enum Backend {
+    Dispatcher,
+    Flink,
     /// Ours, if only we have something good to say.
-    FlinksFirst,
+    FlinkFirst,
     /// It gets a job.
     Submission,
 }
 
 /// Sends what is the cluster's to the cluster. Around the routes that Flink has.
-pub async fn route(State(front): State<Front>, request: Request, next: Next) -> Response {
-    let Some(flink) = &front.flink else { return next.run(request).await };
-    let whose = whose(&front, request.method(), request.uri().path());
-    if matches!(whose, Whose::Flinks | Whose::FlinksFirst)
+pub async fn route(State(app): State<AppState>, request: Request, next: Next) -> Response {
+    let Some(flink) = &app.flink else { return next.run(request).await };
+    let backend = backend_for(&app, request.method(), request.uri().path());
+    if matches!(backend, Backend::Flink | Backend::FlinkFirst)
         && let Some(operation) = Operation::of(request.method(), request.uri().path())
     {
         let raw = raw_path(&request).0;
-        return operation
-            .carry_out(&front, flink, request)
-            .await
-            .unwrap_or_else(|error| silent(&raw, &error));
+        return operation.carry_out(&app, flink, request).await.unwrap_or_else(|error| silent(&raw, &error));
     }
-    match whose {
-        Whose::Ours => next.run(request).await,
-        Whose::Flinks => pass_on(flink, request).await,
-        Whose::Submission => match front.check_submit_enabled() {
-            Ok(()) => submit(flink, request, front.options.upload_max_bytes.0).await,
+    match backend {
+        Backend::Dispatcher => next.run(request).await,
+        Backend::Flink => pass_on(flink, request).await,
+        Backend::Submission => match app.check_submit_enabled() {
+            Ok(()) => submit(flink, request, app.options.upload_max_bytes.0).await,
             Err(error) => error.into_response(),
         },
-        Whose::FlinksFirst => {
+        Backend::FlinkFirst => {
             let mut same = Request::new(axum::body::Body::empty());
             *same.uri_mut() = request.uri().clone();
             let late = |_| Err(ClusterError::Silent(format!("nothing within {JOB_WAIT:?}")));
@@ -93,43 +91,43 @@ pub async fn route(State(front): State<Front>, request: Request, next: Next) -> 
 }
 
 /// What is no route: a file of Flink's web page, if Flink is what jobs run on here.
-pub async fn fallback(State(front): State<Front>, request: Request) -> Response {
-    match &front.flink {
-        Some(flink) if is_default(&front) && request.method() == Method::GET => pass_on(flink, request).await,
+pub async fn fallback(State(app): State<AppState>, request: Request) -> Response {
+    match &app.flink {
+        Some(flink) if is_default(&app) && request.method() == Method::GET => pass_on(flink, request).await,
         _ => no_route(request).await,
     }
 }
 
-fn is_default(front: &Front) -> bool {
-    front.options.restart.engine == Engine::Flink.as_str()
+fn is_default(app: &AppState) -> bool {
+    app.options.restart.engine == Engine::Flink.as_str()
 }
 
-fn whose(front: &Front, method: &Method, path: &str) -> Whose {
+fn backend_for(app: &AppState, method: &Method, path: &str) -> Backend {
     let mut steps = path.trim_start_matches('/').splitn(4, '/');
     let steps = (steps.next().unwrap_or_default(), steps.next(), steps.next());
     let is_get = method == Method::GET;
     match steps {
-        ("jobs", None, None) if method == Method::POST => Whose::Submission,
-        ("jobs", None | Some("overview"), None) | ("jobs", Some(_), Some("attempts")) => Whose::Ours,
+        ("jobs", None, None) if method == Method::POST => Backend::Submission,
+        ("jobs", None | Some("overview"), None) | ("jobs", Some(_), Some("attempts")) => Backend::Dispatcher,
         ("jobs", Some("metrics"), None) | ("savepoint-disposal" | "datasets" | "applications", ..) => {
-            Whose::Flinks
+            Backend::Flink
         }
         ("jobs", Some(job), below) => {
-            let Ok(job) = job.to_ascii_lowercase().parse::<JobId>() else { return Whose::Ours };
+            let Ok(job) = job.to_ascii_lowercase().parse::<JobId>() else { return Backend::Dispatcher };
             // Which engine a job has never changes, so that a moment's delay of this view does no harm.
-            let found = front.mirror.views().borrow().get(&JobKey::new(&job)).ok().flatten();
-            let is_wish = matches!(below, None | Some("yarn-cancel" | "yarn-stop"))
+            let found = app.mirror.views().borrow().get(&JobKey::new(&job)).ok().flatten();
+            let is_cancel = matches!(below, None | Some("yarn-cancel" | "yarn-stop"))
                 && (method == Method::PATCH || below.is_some());
             match found.map(|found| found.spec.engine) {
-                Some(Engine::Process) => Whose::Ours,
-                Some(Engine::Flink) if is_wish => Whose::Ours,
+                Some(Engine::Process) => Backend::Dispatcher,
+                Some(Engine::Flink) if is_cancel => Backend::Dispatcher,
                 // It may be one that the view does not have yet.
-                None | Some(Engine::Flink) if is_get => Whose::FlinksFirst,
-                None | Some(Engine::Flink) => Whose::Flinks,
+                None | Some(Engine::Flink) if is_get => Backend::FlinkFirst,
+                None | Some(Engine::Flink) => Backend::Flink,
             }
         }
-        ("config" | "taskmanagers" | "jobmanager", ..) if is_default(front) => Whose::Flinks,
-        _ => Whose::Ours,
+        ("config" | "taskmanagers" | "jobmanager", ..) if is_default(app) => Backend::Flink,
+        _ => Backend::Dispatcher,
     }
 }
 
@@ -201,8 +199,8 @@ fn job_of(head: &[u8]) -> Option<String> {
 }
 
 /// Rows of a list of jobs, with those that only the cluster knows behind them. Of a job that runs there its word counts.
-pub async fn with_flinks(front: &Front, path: &str, id: &str, ours: Vec<Value>) -> Vec<Value> {
-    let Some(theirs) = ask(front, path).await else { return ours };
+pub async fn merge_job_list(app: &AppState, path: &str, id: &str, ours: Vec<Value>) -> Vec<Value> {
+    let Some(theirs) = ask(app, path).await else { return ours };
     let rows = theirs["jobs"].as_array().cloned().unwrap_or_default();
     let id_of = |row: &Value| row[id].as_str().unwrap_or_default().to_owned();
     let order: Vec<String> = rows.iter().map(id_of).collect();
@@ -213,15 +211,15 @@ pub async fn with_flinks(front: &Front, path: &str, id: &str, ours: Vec<Value>) 
 }
 
 /// The figures of both. Where jobs run on Flink by default, its version is told, and its slots.
-pub async fn with_flinks_overview(front: &Front, mut ours: Overview) -> Overview {
-    let Some(theirs) = ask(front, "/overview").await else { return ours };
+pub async fn merge_overview(app: &AppState, mut ours: Overview) -> Overview {
+    let Some(theirs) = ask(app, "/overview").await else { return ours };
     let number = |name: &str| theirs[name].as_u64().unwrap_or(0);
     let count = |name: &str| usize::try_from(number(name)).unwrap_or(usize::MAX);
     ours.jobs_running += count("jobs-running");
     ours.jobs_finished += count("jobs-finished");
     ours.jobs_cancelled += count("jobs-cancelled");
     ours.jobs_failed += count("jobs-failed");
-    if is_default(front) {
+    if is_default(app) {
         let text = |name: &str| theirs[name].as_str().unwrap_or_default().to_owned();
         ours.taskmanagers = count("taskmanagers");
         (ours.slots_total, ours.slots_available) = (number("slots-total"), number("slots-available"));
@@ -231,8 +229,8 @@ pub async fn with_flinks_overview(front: &Front, mut ours: Overview) -> Overview
 }
 
 /// What the cluster answers, if there is one and it does so soon.
-async fn ask(front: &Front, path: &str) -> Option<Value> {
-    match timeout(LIST_WAIT, front.flink.as_ref()?.get(path)).await {
+async fn ask(app: &AppState, path: &str) -> Option<Value> {
+    match timeout(LIST_WAIT, app.flink.as_ref()?.get(path)).await {
         Ok(Ok(answer)) => Some(answer),
         Ok(Err(error)) => {
             tracing::debug!(path, %error, "answered without the Flink cluster");

@@ -1,6 +1,7 @@
-//! Savepoints, checkpoints and stops of jobs on a Flink cluster. They take a while, so a client asks for one and then
-//! reads by its trigger id what became of it. Each is noted, and one that the cluster has lost, because a JobManager died
-//! with it, is asked for again under the same id.
+//! Proxies asynchronous operations on Flink jobs: savepoints, checkpoints and stops.
+//!
+//! A client triggers an operation and polls for its result by trigger id. The dispatcher journals each operation, and
+//! resubmits it under the same id if a JobManager failover loses it.
 
 use axum::extract::Request;
 use axum::response::Response;
@@ -16,7 +17,7 @@ use serde_json::{Value, json};
 
 use crate::flink_proxy::disposal;
 use crate::flink_proxy::journal::{in_progress, kept, note, noted, put, repeat, whole_answer, whole_request};
-use crate::state::Front;
+use crate::state::AppState;
 
 /// What a request is about.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,21 +54,21 @@ impl Operation {
     /// Asks the cluster.
     pub async fn carry_out(
         self,
-        front: &Front,
+        app: &AppState,
         flink: &Cluster,
         request: Request,
     ) -> Result<Response, ClusterError> {
         match self {
-            Self::Begin(job) => begin(front, flink, job, request).await,
-            Self::Read(key) => read(front, flink, &key, request).await,
-            Self::Dispose => disposal::begin(&*front.kv, flink, request).await,
-            Self::ReadDisposal(key) => disposal::read(&*front.kv, flink, &key, request).await,
+            Self::Begin(job) => begin(app, flink, job, request).await,
+            Self::Read(key) => read(app, flink, &key, request).await,
+            Self::Dispose => disposal::begin(&*app.kv, flink, request).await,
+            Self::ReadDisposal(key) => disposal::read(&*app.kv, flink, &key, request).await,
         }
     }
 }
 
 async fn begin(
-    front: &Front,
+    app: &AppState,
     flink: &Cluster,
     job: JobId,
     request: Request,
@@ -82,7 +83,7 @@ async fn begin(
         return flink.pass_on(Request::from_parts(head, body.into())).await;
     };
     let key = FlinkOperationKey { job, trigger };
-    let noted = note(&*front.kv, &key, head.uri.path(), &body).await;
+    let noted = note(&*app.kv, &key, head.uri.path(), &body).await;
     let noted = noted.inspect_err(|error| tracing::warn!(%error, "an operation is not noted"));
     head.headers.insert(CONTENT_LENGTH, HeaderValue::from(body.len()));
     let answer = flink.pass_on(Request::from_parts(head, body.into())).await?;
@@ -90,7 +91,7 @@ async fn begin(
         && !answer.status().is_success()
     {
         // Best effort: it runs out by itself.
-        let _ = front.kv.lease_revoke(lease).await;
+        let _ = app.kv.lease_revoke(lease).await;
     }
     Ok(answer)
 }
@@ -107,7 +108,7 @@ fn with_trigger(body: &Bytes) -> Option<(String, String)> {
 }
 
 async fn read(
-    front: &Front,
+    app: &AppState,
     flink: &Cluster,
     key: &FlinkOperationKey,
     request: Request,
@@ -117,7 +118,7 @@ async fn read(
     let body = whole_answer(body).await?;
     let is_lost = head.status == StatusCode::NOT_FOUND;
     if (is_lost || is_done(&body))
-        && let Ok(Some(operation)) = noted(&*front.kv, key).await
+        && let Ok(Some(operation)) = noted(&*app.kv, key).await
     {
         match &operation.result {
             Some(result) => return Ok(kept(result.clone())),
@@ -125,7 +126,7 @@ async fn read(
             None => {
                 let result = Some(String::from_utf8_lossy(&body).into_owned());
                 // What is not kept is asked for again.
-                let _ = put(&*front.kv, key, &FlinkOperation { result, ..operation }).await;
+                let _ = put(&*app.kv, key, &FlinkOperation { result, ..operation }).await;
             }
         }
     }

@@ -1,4 +1,4 @@
-//! A client of the node API: a package goes to the node that becomes its deploy coordinator, output comes back.
+//! Calls the node API of server nodes, for example to deploy a package or to read job output.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -49,7 +49,7 @@ impl From<NodeError> for RestError {
 
 /// Why a caller's body did not get to a node.
 #[derive(Debug, Error)]
-pub enum PassError {
+pub enum ForwardError {
     /// The caller's own connection.
     #[error("the upload broke off: {0}")]
     Body(String),
@@ -58,18 +58,18 @@ pub enum PassError {
     Node(#[from] NodeError),
 }
 
-impl From<PassError> for RestError {
-    fn from(error: PassError) -> Self {
+impl From<ForwardError> for RestError {
+    fn from(error: ForwardError) -> Self {
         match error {
-            PassError::Body(_) => Self::new(StatusCode::BAD_REQUEST, error.to_string()),
-            PassError::Node(error) => error.into(),
+            ForwardError::Body(_) => Self::new(StatusCode::BAD_REQUEST, error.to_string()),
+            ForwardError::Node(error) => error.into(),
         }
     }
 }
 
 /// A node's answer.
 #[derive(Debug)]
-pub struct NodeAnswer {
+pub struct NodeResponse {
     /// Its status.
     pub status: StatusCode,
     /// Its body.
@@ -107,7 +107,7 @@ impl NodeClient {
         deploy: &Deploy,
         file: &SpooledFile,
         path: &str,
-    ) -> Result<NodeAnswer, NodeError> {
+    ) -> Result<NodeResponse, NodeError> {
         // Say, too many open files here: nothing was sent.
         let not_sent = |error: std::io::Error| NodeError::NotReached {
             address: address.to_owned(),
@@ -131,7 +131,7 @@ impl NodeClient {
         address: &str,
         path_and_query: &str,
         request: Request,
-    ) -> Result<NodeAnswer, PassError> {
+    ) -> Result<NodeResponse, ForwardError> {
         let (parts, body) = request.into_parts();
         let broke = Arc::new(OnceLock::new());
         let breaks = broke.clone();
@@ -145,13 +145,13 @@ impl NodeClient {
         }
         let put = put.body(reqwest::Body::wrap_stream(body)).timeout(DEPLOY_DEADLINE * 2);
         self.answer(address, put).await.map_err(|error| match broke.get() {
-            Some(why) => PassError::Body(why.clone()),
+            Some(why) => ForwardError::Body(why.clone()),
             None => error.into(),
         })
     }
 
     /// Sends a small JSON body.
-    pub async fn post_json(&self, address: &str, path: &str, body: Bytes) -> Result<NodeAnswer, NodeError> {
+    pub async fn post_json(&self, address: &str, path: &str, body: Bytes) -> Result<NodeResponse, NodeError> {
         let request = self.http.post(format!("http://{address}{path}")).body(body);
         let request = request.header(header::CONTENT_TYPE, "application/json");
         self.answer(address, request.timeout(DEPLOY_DEADLINE)).await
@@ -164,7 +164,7 @@ impl NodeClient {
         unit: &UnitId,
         query: &str,
         within: Duration,
-    ) -> Result<NodeAnswer, NodeError> {
+    ) -> Result<NodeResponse, NodeError> {
         let url = format!("{}/register?{query}", package_url(address, unit));
         self.answer(address, self.http.post(url).timeout(within + NODE_ANSWER)).await
     }
@@ -175,13 +175,17 @@ impl NodeClient {
         address: &str,
         path_and_query: &str,
         limit: Duration,
-    ) -> Result<NodeAnswer, NodeError> {
+    ) -> Result<NodeResponse, NodeError> {
         let request = self.http.post(format!("http://{address}{path_and_query}")).timeout(limit);
         self.answer(address, request).await
     }
 
     /// A node's answer, for as long as the node lives: the connection of one that is frozen stays open.
-    async fn answer(&self, address: &str, request: reqwest::RequestBuilder) -> Result<NodeAnswer, NodeError> {
+    async fn answer(
+        &self,
+        address: &str,
+        request: reqwest::RequestBuilder,
+    ) -> Result<NodeResponse, NodeError> {
         tokio::select! {
             answered = answer(address, request) => answered,
             () = self.gone(address) => {
@@ -260,11 +264,11 @@ fn package_url(address: &str, unit: &UnitId) -> String {
     format!("http://{address}/packages/{name}/{version}")
 }
 
-async fn answer(address: &str, request: reqwest::RequestBuilder) -> Result<NodeAnswer, NodeError> {
+async fn answer(address: &str, request: reqwest::RequestBuilder) -> Result<NodeResponse, NodeError> {
     let response = request.send().await.map_err(|error| classify(address, &error))?;
     let status = response.status();
     let text = response.text().await.map_err(|error| classify(address, &error))?;
-    Ok(NodeAnswer { status, body: serde_json::from_str(&text).unwrap_or(Value::String(text)) })
+    Ok(NodeResponse { status, body: serde_json::from_str(&text).unwrap_or(Value::String(text)) })
 }
 
 fn is_listed(view: &View, address: &str) -> bool {

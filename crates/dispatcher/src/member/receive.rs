@@ -1,4 +1,4 @@
-//! Request bodies: JSON within its limit, multipart parts to memory or to an unlinked spool file with its digest.
+//! Reads request bodies within their size limits: JSON and text parts into memory, files into an unlinked spool file.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;

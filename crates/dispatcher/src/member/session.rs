@@ -1,5 +1,7 @@
-//! The dispatcher's registration under a lease. What it drives hangs on that lease, so when it dies or is cut off,
-//! other dispatchers adopt its runs. A lost lease means a new registration, with a new incarnation.
+//! Keeps the dispatcher registered under a lease.
+//!
+//! The runs that it drives are attached to the lease, so other dispatchers adopt them if it fails or is partitioned.
+//! After it loses the lease, it registers again with a new incarnation.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,7 @@
-//! A copy of all records, kept up to date by one watch: what reconcilers are woken by, and what requests about all
-//! jobs at once are answered from, once it has come as far as the store was when they asked.
+//! Caches all records and keeps them current with a single watch.
+//!
+//! Changes wake the reconcilers. Requests that list all jobs are served from the cache once it reaches the revision
+//! that the store had when the request arrived.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -25,7 +27,7 @@ const ASKS: u32 = 5;
 
 /// The copy. Clones share it.
 #[derive(Clone)]
-pub struct Mirror {
+pub struct WatchCache {
     views: watch::Receiver<View>,
     reached: watch::Receiver<Revision>,
     progress: Progress,
@@ -37,7 +39,7 @@ fn records(progress: Progress) -> Mirrored {
     Mirrored { kept: vec![all.clone()], watched: all, coalesce: COALESCE, progress }
 }
 
-impl Mirror {
+impl WatchCache {
     /// Starts it. The first view is at revision 0 and covers nothing. The process is not ready while the store cannot be
     /// followed.
     pub fn start(kv: Arc<dyn Kv>, readiness: Readiness, shutdown: &Shutdown) -> Self {

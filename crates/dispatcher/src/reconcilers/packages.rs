@@ -1,8 +1,10 @@
-//! What packages leave behind when processes die: creates of lost coordinators, rows of dead nodes, packages nobody
-//! came for, removals nobody finished, manifests nobody refers to. Every dispatcher looks; the guards make repeats harmless.
+//! Cleans up the package records that failed processes leave behind.
 //!
-//! A grace is counted by this process's own clock from the moment it first saw the situation, so clocks of other
-//! machines do not matter; a new dispatcher starts to count anew.
+//! It handles creates whose coordinator is lost, copies on dead nodes, unfinished removals, and unreferenced packages
+//! and manifests. Every dispatcher runs it; transaction preconditions make repeated steps harmless.
+//!
+//! A grace period starts when this process first observes the condition and is measured on its own clock. Clock skew
+//! does not matter, and a restarted dispatcher starts the period again.
 
 use std::collections::{HashMap, HashSet};
 
@@ -21,11 +23,11 @@ use tokio::time::Instant;
 use crate::error::ApiError;
 use crate::limits::RECONCILE_EVERY;
 use crate::reconcilers::runner::{Reconciler, leave_aside, name_unreadable};
-use crate::state::Front;
+use crate::state::AppState;
 
 /// The reconciler.
 pub struct PackageReconciler {
-    front: Front,
+    app: AppState,
     units: Parsed<UnitKey>,
     copies: Parsed<CopyKey>,
     nodes: Changes<NodeKey>,
@@ -75,9 +77,9 @@ impl Due {
 
 impl PackageReconciler {
     /// A reconciler that has seen nothing yet.
-    pub fn new(front: Front) -> Self {
+    pub fn new(app: AppState) -> Self {
         Self {
-            front,
+            app,
             units: Parsed::default(),
             copies: Parsed::default(),
             nodes: Changes::default(),
@@ -128,7 +130,7 @@ impl PackageReconciler {
         let now = Instant::now();
         let current: HashSet<&Due> = waiting.iter().collect();
         self.seen.retain(|due, _| current.contains(due));
-        let grace = self.front.options.icp_grace;
+        let grace = self.app.options.icp_grace;
         let mut ripe = Vec::new();
         for due in waiting {
             let since = *self.seen.entry(due.clone()).or_insert(now);
@@ -157,7 +159,7 @@ impl PackageReconciler {
                 .await?
             }
             Due::Manifest { digest } => {
-                let view = self.front.fresh(Scope::default().and_manifest(digest)).await?;
+                let view = self.app.fresh(Scope::default().and_manifest(digest)).await?;
                 self.carry(&manifest_scope(&view, digest)?, |view| collect_manifest(view, digest)).await?
             }
         };
@@ -169,7 +171,7 @@ impl PackageReconciler {
     }
 
     async fn with_request(&self, unit: &UnitId) -> Result<Scope, ApiError> {
-        let view = self.front.fresh(Scope::package(unit)).await?;
+        let view = self.app.fresh(Scope::package(unit)).await?;
         let request = view.get(&UnitKey::new(unit))?.and_then(|found| found.value.request);
         let scope = Scope::package(unit);
         Ok(match request {
@@ -184,7 +186,7 @@ impl PackageReconciler {
         scope: &Scope,
         planner: impl Fn(&View) -> Result<Plan<()>, Refusal> + Send + Sync,
     ) -> Result<bool, ApiError> {
-        match self.front.carry(scope, planner).await {
+        match self.app.carry(scope, planner).await {
             Ok(done) => Ok(done.wrote),
             Err(Failure::Refused(refusal)) if refusal.class == Class::Unreadable => Err(refusal.into()),
             Err(failure @ (Failure::Refused(_) | Failure::Contended)) => {

@@ -1,10 +1,10 @@
-//! JobMasterPrimaryDispatcher: places jobs on JobMaster processes and runs none itself. It is the ResourceManager
-//! too: a node's free slots are what it offers minus what live jobs take.
+//! Places jobs on server nodes. A node's free slots are the slots that it offers minus those of its live jobs.
 //!
-//! Every dispatcher places; the store's guards let one placement stand, and the claim of the node decides. So that
-//! dispatchers do not get in each other's way, the one that drives a run places its job, and the others step in a
-//! moment later. A job is placed again when its node is gone, takes no more jobs, or did not claim it within
-//! [`CLAIM_WITHIN`], counted by this process's clock, as the pause after a failure of main() is.
+//! Every dispatcher places jobs. Transaction preconditions let only one placement succeed, and the node's claim makes
+//! it final. To avoid conflicts, the dispatcher that owns a run places its job first and the others wait briefly.
+//!
+//! A job is placed again if its node is lost, stops accepting jobs, or does not claim it within [`CLAIM_WITHIN`]. This
+//! timeout and the restart delay after a failure of main() are measured on this process's clock.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -24,13 +24,14 @@ use crate::limits::{CLAIM_WITHIN, RECONCILE_EVERY, STEP_IN_AFTER};
 use crate::member::clock::now_ms;
 use crate::reconcilers::runner::{Reconciler, leave_aside, name_unreadable};
 use crate::services::cancel::cancel_job;
-use crate::state::Front;
+use crate::state::AppState;
 
 type Slots = BTreeMap<NodeRef, NodeSlots>;
 
-/// The reconciler.
-pub struct JobMasterPrimaryDispatcher {
-    front: Front,
+/// Places unowned jobs on server nodes that have free slots.
+#[doc(alias("JobMasterPrimaryDispatcher", "ResourceManager"))]
+pub struct PlacementReconciler {
+    app: AppState,
     jobs: Parsed<JobKey>,
     owners: Parsed<JobOwnerKey>,
     cancels: Changes<JobCancelKey>,
@@ -60,11 +61,11 @@ struct Seen {
     since: Instant,
 }
 
-impl JobMasterPrimaryDispatcher {
-    /// A dispatcher that has seen nothing yet.
-    pub fn new(front: Front) -> Self {
+impl PlacementReconciler {
+    /// Creates a reconciler that has not seen any record.
+    pub fn new(app: AppState) -> Self {
         Self {
-            front,
+            app,
             jobs: Parsed::default(),
             owners: Parsed::default(),
             cancels: Changes::default(),
@@ -175,7 +176,7 @@ impl JobMasterPrimaryDispatcher {
         // A job that may not start again is ended, not placed: nothing to wait for.
         let Some(age) = age.checked_sub(pause_of(job)) else { return false };
         let driver = self.run_owners.get(&RunOwnerKey::new(&job.trigger));
-        driver.is_none_or(|owner| owner.node == self.front.options.node_name) || age >= STEP_IN_AFTER
+        driver.is_none_or(|owner| owner.node == self.app.options.node_name) || age >= STEP_IN_AFTER
     }
 
     /// How long until the first pause of an open job is over.
@@ -207,15 +208,15 @@ impl JobMasterPrimaryDispatcher {
         id: &JobId,
         job: &Stored<Job>,
     ) -> Result<Option<Step>, ApiError> {
-        let wish = Drive {
+        let intent = Drive {
             job: id.clone(),
             waited_ms: self.waited_ms(id),
             give_up_on: self.give_up_on(id, job),
             // Only an end needs it, and a job ends here only if it was cancelled or its owner was lost.
-            retention: self.front.retentions.job.lease(&*self.front.kv).await?,
+            retention: self.app.retentions.job.lease(&*self.app.kv).await?,
             now_ms: now_ms(),
         };
-        let step = match drive_among(view, slots, &wish) {
+        let step = match drive_among(view, slots, &intent) {
             Ok(step) => step,
             Err(refusal) if refusal.class == Class::Unreadable => return Err(refusal.into()),
             Err(refusal) => {
@@ -241,7 +242,7 @@ impl JobMasterPrimaryDispatcher {
             if lost_host(view, &job)?.is_none() {
                 continue;
             }
-            cancel_job(&self.front, id, true).await?;
+            cancel_job(&self.app, id, true).await?;
             did.add("cancelled-by-force", 1);
         }
         Ok(())
@@ -250,7 +251,7 @@ impl JobMasterPrimaryDispatcher {
     /// Carries out what was planned on the view; false if a guard failed: the next view tells why.
     async fn write(&self, view: &View, writes: Steps) -> Result<bool, ApiError> {
         let plan = writes.answer(());
-        Ok(matches!(commit(&*self.front.kv, plan.txn(), view.revision()).await?, Commit::Done(_)))
+        Ok(matches!(commit(&*self.app.kv, plan.txn(), view.revision()).await?, Commit::Done(_)))
     }
 
     /// Tells jobs why they wait, many in one transaction: after a flood there are thousands. Where one of them
@@ -281,7 +282,7 @@ impl JobMasterPrimaryDispatcher {
 
     fn told(&self, wait: &Wait, did: &mut Did) {
         let Wait { job, trigger, why, .. } = wait;
-        tracing::info!(%trigger, %job, node = self.front.options.node_name, why, "job waits");
+        tracing::info!(%trigger, %job, node = self.app.options.node_name, why, "job waits");
         did.add("told-to-wait", 1);
     }
 
@@ -312,7 +313,7 @@ impl JobMasterPrimaryDispatcher {
         did: &mut Did,
     ) -> Result<Option<Wait>, ApiError> {
         let Some(Step { driven, writes }) = self.step(view, slots, id, job).await? else { return Ok(None) };
-        let (trigger, me) = (&job.trigger, &self.front.options.node_name);
+        let (trigger, me) = (&job.trigger, &self.app.options.node_name);
         if let Driven::Waiting(why) = driven {
             return Ok(Some(Wait { trigger: trigger.clone(), job: id.clone(), why, writes }));
         }
@@ -374,7 +375,7 @@ fn take(slots: &mut Slots, job: &Job, node: &NodeRef) {
     }
 }
 
-impl Reconciler for JobMasterPrimaryDispatcher {
+impl Reconciler for PlacementReconciler {
     const NAME: &'static str = "placement";
 
     fn next_due(&self) -> Duration {

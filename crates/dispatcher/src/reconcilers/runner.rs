@@ -1,5 +1,6 @@
-//! The frame of every reconciler: woken by a change of the mirror and by a timer, each round starts from a view of
-//! the records alone. What the last rounds did is told by `GET /reconcilers`.
+//! Runs a reconciler in a loop, woken by changes in the watch cache and by a timer.
+//!
+//! Each round starts from a view of the records. `GET /reconcilers` reports the results of recent rounds.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::error::ApiError;
 use crate::limits::RECONCILE_EVERY;
-use crate::state::Front;
+use crate::state::AppState;
 use crate::state::metrics::Reconciler as Label;
 
 /// A reconciler: idempotent, without input but the records, never hanging.
@@ -51,14 +52,14 @@ const PAUSE: Duration = Duration::from_millis(300);
 
 /// Runs a reconciler until the end.
 pub async fn run<R: Reconciler>(
-    front: Front,
+    app: AppState,
     mut reconciler: R,
     mut views: watch::Receiver<View>,
     shutdown: Shutdown,
 ) {
     let token = shutdown.token();
     let label = Label { name: R::NAME };
-    let rounds = front.rounds.of(R::NAME);
+    let rounds = app.rounds.of(R::NAME);
     loop {
         tokio::select! {
             () = token.cancelled() => return,
@@ -70,17 +71,17 @@ pub async fn run<R: Reconciler>(
         }
         let view = views.borrow_and_update().clone();
         // Who is not registered is cut off, or the cluster is frozen: others, or nobody, may change records now.
-        if view.revision() == 0 || front.session.borrow().is_none() {
+        if view.revision() == 0 || app.session.borrow().is_none() {
             continue;
         }
         let started = Instant::now();
         let mut did = Did::default();
         let outcome = reconciler.round(&view, &mut did).await;
-        front.metrics.reconciled.get_or_create(&label).inc_by(did.total());
+        app.metrics.reconciled.get_or_create(&label).inc_by(did.total());
         let error = outcome.err().map(|error| error.to_string());
         rounds.ended(started.elapsed(), &did, error.as_deref());
         if let Some(error) = error {
-            front.metrics.reconcile_failures.get_or_create(&label).inc();
+            app.metrics.reconcile_failures.get_or_create(&label).inc();
             tracing::warn!(reconciler = R::NAME, error, "round failed; it is repeated");
             tokio::time::sleep(PAUSE).await;
         }

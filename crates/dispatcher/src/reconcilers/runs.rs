@@ -1,6 +1,7 @@
-//! Runs: adopts orphans, lets each run of this dispatcher follow its job, and completes it. The run's record is
-//! written only under the epoch of `/run-owner/<trigger>`, which hangs on this dispatcher's lease: what a dead or cut
-//! off dispatcher drove becomes an orphan by itself.
+//! Adopts orphaned runs, advances this dispatcher's runs as their jobs progress, and completes them.
+//!
+//! Every write to a run is fenced by the epoch of `/run-owner/<trigger>`. That key is attached to the dispatcher's
+//! lease, so the runs of a failed or partitioned dispatcher become orphans when the lease expires.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -17,14 +18,14 @@ use crate::error::ApiError;
 use crate::member::clock::now_ms;
 use crate::member::session::Session;
 use crate::reconcilers::runner::{Reconciler, leave_aside, name_unreadable};
-use crate::state::Front;
+use crate::state::AppState;
 
 /// Transactions under way at once.
 const IN_FLIGHT: usize = 16;
 
 /// The reconciler.
 pub struct RunReconciler {
-    front: Front,
+    app: AppState,
     runs: Parsed<RunKey>,
     owners: Parsed<RunOwnerKey>,
     jobs: Changes<JobKey>,
@@ -47,9 +48,9 @@ struct Due {
 
 impl RunReconciler {
     /// A reconciler for this dispatcher's runs.
-    pub fn new(front: Front) -> Self {
+    pub fn new(app: AppState) -> Self {
         Self {
-            front,
+            app,
             runs: Parsed::default(),
             owners: Parsed::default(),
             jobs: Changes::default(),
@@ -124,7 +125,7 @@ impl RunReconciler {
         let plan = adopt(view, trigger, &session.me, session.lease);
         let done = self.commit(view, plan).await?;
         if done == Done::Written {
-            self.front.metrics.adopted.inc();
+            self.app.metrics.adopted.inc();
             let job = self.runs.get(&RunKey::new(trigger)).map(|run| run.job.to_string());
             tracing::info!(%trigger, job, node = session.me.node, "run adopted");
         }
@@ -164,18 +165,18 @@ impl RunReconciler {
         run: &Run,
         epoch: Revision,
     ) -> Result<(Done, bool), ApiError> {
-        let kv = &*self.front.kv;
+        let kv = &*self.app.kv;
         let completes = would_complete(view, run)?;
         let (run_retention, token_retention) = if completes {
-            (self.front.retentions.run.lease(kv).await?, self.front.retentions.token.lease(kv).await?)
+            (self.app.retentions.run.lease(kv).await?, self.app.retentions.token.lease(kv).await?)
         } else {
             (0, 0)
         };
-        let wish =
+        let intent =
             Advance { trigger: trigger.clone(), epoch, run_retention, token_retention, now_ms: now_ms() };
-        let done = self.commit(view, advance(view, &wish)).await?;
+        let done = self.commit(view, advance(view, &intent)).await?;
         if done == Done::Written && completes {
-            tracing::info!(%trigger, job = %run.job, node = self.front.options.node_name, "run completed");
+            tracing::info!(%trigger, job = %run.job, node = self.app.options.node_name, "run completed");
         }
         Ok((done, completes))
     }
@@ -189,7 +190,7 @@ impl RunReconciler {
     ) -> Result<Done, ApiError> {
         match plan {
             Ok(plan) if plan.is_empty() => Ok(Done::Nothing),
-            Ok(plan) => match commit(&*self.front.kv, plan.txn(), view.revision()).await? {
+            Ok(plan) => match commit(&*self.app.kv, plan.txn(), view.revision()).await? {
                 Commit::Done(_) => Ok(Done::Written),
                 Commit::Conflict => Ok(Done::NotNow),
             },
@@ -223,7 +224,7 @@ impl Reconciler for RunReconciler {
     const NAME: &'static str = "runs";
 
     async fn round(&mut self, view: &View, did: &mut Did) -> Result<(), ApiError> {
-        let Some(session) = self.front.session.borrow().clone() else { return Ok(()) };
+        let Some(session) = self.app.session.borrow().clone() else { return Ok(()) };
         let due = self.due(view, &session);
         name_unreadable(did, &self.runs);
         self.adopt_all(view, &session, due.orphans, did).await?;

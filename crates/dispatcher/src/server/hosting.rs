@@ -1,10 +1,9 @@
-//! JobMasterDispatcher: chooses the mode by `jobmanager.jobmaster.single.enable`.
+//! Registers the process in the mode that `jobmanager.jobmaster.single.enable` selects.
 //!
-//! * `false`: this process hosts JobMasters. It is a server node, registered under the dispatcher's name in both
-//!   roles, with `dispatcher.slots`.
-//! * `true`: it is a dispatcher only; JobMaster processes run the jobs, JobMasterPrimaryDispatcher places them.
+//! * `false`: it hosts JobMasters with `dispatcher.slots` slots, and registers as both a dispatcher and a server node.
+//! * `true`: it is only a dispatcher, and separate JobMaster processes run the jobs.
 //!
-//! Placing is the same in both modes and runs in every dispatcher: nodes are nodes.
+//! Placement is the same in both modes and runs in every dispatcher.
 
 use std::sync::Arc;
 

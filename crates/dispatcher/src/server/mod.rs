@@ -1,5 +1,6 @@
-//! Starting and stopping a dispatcher.
+//! Starts and stops a dispatcher.
 
+#[doc(alias = "JobMasterDispatcher")]
 pub(crate) mod hosting;
 
 use std::net::SocketAddr;
@@ -14,22 +15,22 @@ use thiserror::Error;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::api::router::{self, FrontService};
+use crate::api::router::{self, RestService};
 use crate::config::DispatcherOptions;
 use crate::member::node_client::NodeClient;
 use crate::member::receive::Spool;
 use crate::member::session::Session;
-use crate::member::watch_cache::Mirror;
+use crate::member::watch_cache::WatchCache;
 use crate::reconcilers::packages::PackageReconciler;
-use crate::reconcilers::placement::JobMasterPrimaryDispatcher;
+use crate::reconcilers::placement::PlacementReconciler;
 use crate::reconcilers::runner;
 use crate::reconcilers::runs::RunReconciler;
 use crate::server::hosting::Hosting;
-use crate::state::Front;
-use crate::state::job_cache::LastJobs;
-use crate::state::metrics::FrontMetrics;
+use crate::state::AppState;
+use crate::state::job_cache::JobCache;
+use crate::state::metrics::DispatcherMetrics;
 use crate::state::retention::{Retention, Retentions};
-use crate::state::run_queue::Queue;
+use crate::state::run_queue::RunQueue;
 
 /// Why a dispatcher did not start.
 #[derive(Debug, Error)]
@@ -63,7 +64,7 @@ pub struct Dispatcher {
     /// HOST:PORT under which others reach it.
     pub advertised: String,
     /// The front without its port, for tests and for embedding.
-    pub service: FrontService,
+    pub service: RestService,
     /// What it is in the store.
     pub session: watch::Receiver<Option<Session>>,
     /// Its figures.
@@ -115,11 +116,11 @@ impl Dispatcher {
         let flink = flink_of(&host)?;
         let Hosting { session, node } =
             hosting::start(kv.clone(), &options, host, &advertised, &shutdown, drained).await?;
-        let mirror = Mirror::start(kv.clone(), readiness.clone(), &shutdown);
-        let mut front = front(kv, options, &advertised, session.clone(), &metrics, mirror, &shutdown)?;
-        front.flink = flink.map(Arc::new);
-        let service = router::service(front.clone(), metrics.clone(), readiness.clone());
-        spawn_reconcilers(&front, &shutdown);
+        let mirror = WatchCache::start(kv.clone(), readiness.clone(), &shutdown);
+        let mut app = app_state(kv, options, &advertised, session.clone(), &metrics, mirror, &shutdown)?;
+        app.flink = flink.map(Arc::new);
+        let service = router::service(app.clone(), metrics.clone(), readiness.clone());
+        spawn_reconcilers(&app, &shutdown);
         spawn_readiness(session.clone(), readiness, &shutdown);
         let served = process_kit::serve(listener, service.clone(), shutdown.token());
         shutdown.spawn("rest front", async move {
@@ -149,15 +150,15 @@ fn listen_of(options: &DispatcherOptions) -> Listen {
     }
 }
 
-fn front(
+fn app_state(
     kv: Arc<dyn Kv>,
     options: DispatcherOptions,
     advertised: &str,
     session: watch::Receiver<Option<Session>>,
     metrics: &Metrics,
-    mirror: Mirror,
+    mirror: WatchCache,
     shutdown: &Shutdown,
-) -> Result<Front, StartError> {
+) -> Result<AppState, StartError> {
     let directory = options.spool_directory();
     let spool = Spool::open(directory.clone(), options.upload_max_bytes.0)
         .map_err(|source| StartError::Spool { directory: directory.display().to_string(), source })?;
@@ -166,35 +167,35 @@ fn front(
         token: Retention::new(options.token_retention),
         job: Retention::new(options.job_retention),
     };
-    let figures = FrontMetrics::default();
-    metrics.with(|registry| figures.register(registry));
-    Ok(Front {
+    let counters = DispatcherMetrics::default();
+    metrics.with(|registry| counters.register(registry));
+    Ok(AppState {
         nodes: NodeClient::new(mirror.views())?,
         mirror,
-        last_jobs: LastJobs::default(),
+        last_jobs: JobCache::default(),
         flink: None,
         kv,
         address: advertised.into(),
         session,
         spool,
         retentions: Arc::new(retentions),
-        metrics: figures,
+        metrics: counters,
         rounds: Rounds::default(),
-        queue: Arc::new(Queue::new(options.run_queue_max)),
+        queue: Arc::new(RunQueue::new(options.run_queue_max)),
         submits: Arc::new(Semaphore::new(options.run_submit_concurrent as usize)),
         ending: shutdown.token(),
         options: Arc::new(options),
     })
 }
 
-fn spawn_reconcilers(front: &Front, shutdown: &Shutdown) {
-    let views = front.mirror.views();
-    let runs = RunReconciler::new(front.clone());
-    shutdown.spawn("run reconciler", runner::run(front.clone(), runs, views.clone(), shutdown.clone()));
-    let placement = JobMasterPrimaryDispatcher::new(front.clone());
-    shutdown.spawn("placement", runner::run(front.clone(), placement, views.clone(), shutdown.clone()));
-    let packages = PackageReconciler::new(front.clone());
-    shutdown.spawn("package reconciler", runner::run(front.clone(), packages, views, shutdown.clone()));
+fn spawn_reconcilers(app: &AppState, shutdown: &Shutdown) {
+    let views = app.mirror.views();
+    let runs = RunReconciler::new(app.clone());
+    shutdown.spawn("run reconciler", runner::run(app.clone(), runs, views.clone(), shutdown.clone()));
+    let placement = PlacementReconciler::new(app.clone());
+    shutdown.spawn("placement", runner::run(app.clone(), placement, views.clone(), shutdown.clone()));
+    let packages = PackageReconciler::new(app.clone());
+    shutdown.spawn("package reconciler", runner::run(app.clone(), packages, views, shutdown.clone()));
 }
 
 /// `/readyz` says no while the dispatcher is not registered: it could take no run. The mirror says whether the store

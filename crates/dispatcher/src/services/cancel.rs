@@ -7,19 +7,19 @@ use records::{Class, Failure, JobId, Scope};
 
 use crate::error::{ApiError, of_failure};
 use crate::member::clock::now_ms;
-use crate::state::Front;
+use crate::state::AppState;
 
 /// `force`: without waiting for a host that is away ([`cancel_by_force`]).
-pub(crate) async fn cancel_job(front: &Front, id: &JobId, force: bool) -> Result<(), ApiError> {
-    let wish = Cancel {
+pub(crate) async fn cancel_job(app: &AppState, id: &JobId, force: bool) -> Result<(), ApiError> {
+    let intent = Cancel {
         job: id.clone(),
         reason: "cancelled by a user".to_owned(),
-        retention: front.retentions.job.lease(&*front.kv).await?,
+        retention: app.retentions.job.lease(&*app.kv).await?,
         now_ms: now_ms(),
     };
     let scope = Scope::default().and_job(id).and_nodes();
     let planner = if force { cancel_by_force } else { request_cancel };
-    match front.carry(&scope, |view| planner(view, &wish)).await {
+    match app.carry(&scope, |view| planner(view, &intent)).await {
         Ok(_) => Ok(()),
         Err(Failure::Refused(refusal)) if refusal.class == Class::NotFound => {
             Err(RestError::handler(StatusCode::NOT_FOUND, "Job could not be found.").into())

@@ -9,22 +9,22 @@ use records::packages::ready_package;
 use records::{Refusal, Scope, UnitId, View};
 
 use crate::error::ApiError;
-use crate::state::Front;
+use crate::state::AppState;
 
 /// The file from the first node that gives it, or its answer to `range`.
 pub async fn file_of(
-    front: &Front,
+    app: &AppState,
     unit: &UnitId,
     digest: &str,
     range: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let view = front.fresh(Scope::package(unit)).await?;
+    let view = app.fresh(Scope::package(unit)).await?;
     ready_package(&view, unit)?;
-    let addresses = holders_of(front, &view, unit, digest).await?;
+    let addresses = holders_of(app, &view, unit, digest).await?;
     let path = format!("/blobs/{digest}");
     let mut said = Vec::new();
     for address in addresses {
-        match front.nodes.pass_get_with(&address, &path, range.clone()).await {
+        match app.nodes.pass_get_with(&address, &path, range.clone()).await {
             Ok(answer)
                 if answer.status().is_success() || answer.status() == StatusCode::RANGE_NOT_SATISFIABLE =>
             {
@@ -41,7 +41,7 @@ pub async fn file_of(
 
 /// Addresses of those that hold the package, if the file is one of its own.
 async fn holders_of(
-    front: &Front,
+    app: &AppState,
     view: &View,
     unit: &UnitId,
     digest: &str,
@@ -49,7 +49,7 @@ async fn holders_of(
     let none = || Refusal::not_found(format!("{unit} has no file with hash {digest}"));
     let found = view.get(&UnitKey::new(unit))?.ok_or_else(none)?;
     let key = ManifestKey { digest: found.manifest.clone().ok_or_else(none)? };
-    let manifest = front.fresh(Scope::default().and_key(&key)).await?.get(&key)?.ok_or_else(none)?;
+    let manifest = app.fresh(Scope::default().and_key(&key)).await?.get(&key)?.ok_or_else(none)?;
     if !manifest.files.iter().any(|file| file.hash == digest) {
         return Err(none().into());
     }

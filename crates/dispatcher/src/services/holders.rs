@@ -1,4 +1,4 @@
-//! The `Warning` header of RFC 7234, for answers that are a success with a reservation: bytes that only one node holds.
+//! Lists the nodes that hold a package, and adds a `Warning` header (RFC 7234) if there are fewer than two.
 
 use axum::response::Response;
 use http::{HeaderValue, header};
@@ -22,7 +22,7 @@ pub fn holders_in(status: &Value) -> Vec<String> {
 }
 
 /// Adds the header if fewer than two nodes hold `what`.
-pub fn if_few_hold(mut response: Response, what: &str, holders: &[String]) -> Response {
+pub fn warn_if_under_replicated(mut response: Response, what: &str, holders: &[String]) -> Response {
     if let Some(text) = few_hold(what, holders) {
         response.headers_mut().insert(header::WARNING, header_value(&text));
     }

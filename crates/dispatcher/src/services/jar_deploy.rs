@@ -1,4 +1,4 @@
-//! One file becomes a package: streamed to a live node, which makes as many copies as asked and says when it is READY.
+//! Inspects an uploaded JAR and deploys it as a package through a live node, which replicates it and reports READY.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::error::{self, ApiError};
-use crate::member::node_client::{Deploy, NodeAnswer, NodeError};
+use crate::member::node_client::{Deploy, NodeError, NodeResponse};
 use crate::member::receive::SpooledFile;
 use crate::services::holders::holders_of;
-use crate::state::Front;
+use crate::state::AppState;
 
 /// The path of the JAR in its package. Users' names may hold what a class path cannot.
 pub const JAR_PATH: &str = "job.jar";
@@ -52,20 +52,20 @@ pub fn jar_unit(uuid: &str) -> Result<UnitId, ApiError> {
 
 /// Deploys a JAR as a package of its own; `origin` is `jar` or `private`. Nodes are tried in random order.
 pub async fn deploy_jar(
-    front: &Front,
+    app: &AppState,
     origin: &'static str,
     file: &SpooledFile,
 ) -> Result<JarPackage, ApiError> {
-    let servers = front.live_servers().await?;
+    let servers = app.live_servers().await?;
     let deploy = Deploy { origin, copies: JAR_COPIES.min(servers.len()) };
     let mut last = error::no_server_node();
     for (name, node) in servers {
         let Some(address) = node.value.node_address.as_deref() else { continue };
         let uuid = random_uuid();
         let unit = jar_unit(&uuid)?;
-        match front.nodes.put_file(address, &unit, &deploy, file, JAR_PATH).await {
+        match app.nodes.put_file(address, &unit, &deploy, file, JAR_PATH).await {
             Ok(answer) if answer.status.is_success() => {
-                return find_ready(front, &uuid, &unit).await;
+                return find_ready(app, &uuid, &unit).await;
             }
             Ok(answer) => {
                 let refusal = of_answer(&name, &answer);
@@ -76,7 +76,7 @@ pub async fn deploy_jar(
             }
             Err(error @ NodeError::NotReached { .. }) => last = error.into(),
             Err(error @ NodeError::Lost { .. }) => {
-                if let Some(jar) = await_ready(front, &uuid, &unit).await {
+                if let Some(jar) = await_ready(app, &uuid, &unit).await {
                     return Ok(jar);
                 }
                 last = error.into();
@@ -87,17 +87,17 @@ pub async fn deploy_jar(
     Err(last.into())
 }
 
-async fn find_ready(front: &Front, uuid: &str, unit: &UnitId) -> Result<JarPackage, ApiError> {
-    let view = front.fresh(Scope::package(unit)).await?;
+async fn find_ready(app: &AppState, uuid: &str, unit: &UnitId) -> Result<JarPackage, ApiError> {
+    let view = app.fresh(Scope::package(unit)).await?;
     let package = ready_package(&view, unit)?;
     Ok(JarPackage { uuid: uuid.to_owned(), package, holders: holders_of(&package_status(&view, unit)?) })
 }
 
 /// The node is lost, its create may go on: the record knows.
-async fn await_ready(front: &Front, uuid: &str, unit: &UnitId) -> Option<JarPackage> {
+async fn await_ready(app: &AppState, uuid: &str, unit: &UnitId) -> Option<JarPackage> {
     let deadline = Instant::now() + LOST_NODE_WAIT;
     loop {
-        match find_ready(front, uuid, unit).await {
+        match find_ready(app, uuid, unit).await {
             Ok(jar) => return Some(jar),
             Err(ApiError::Refused(refusal)) if refusal.class == Class::NotFound => return None,
             Err(_) if Instant::now() >= deadline => return None,
@@ -107,7 +107,7 @@ async fn await_ready(front: &Front, uuid: &str, unit: &UnitId) -> Option<JarPack
 }
 
 /// A node's refusal as ours.
-fn of_answer(name: &str, answer: &NodeAnswer) -> RestError {
+fn of_answer(name: &str, answer: &NodeResponse) -> RestError {
     let status = match answer.status {
         status if status.is_client_error() || status.is_server_error() => status,
         _ => StatusCode::BAD_GATEWAY,

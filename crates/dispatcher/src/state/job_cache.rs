@@ -1,5 +1,4 @@
-//! Every job, parsed once and kept up to date: what answers about all jobs at once are made of. There may be ten
-//! thousand, of which few change between two questions.
+//! Caches parsed job records for responses that list all jobs. Of ten thousand jobs, few change between two requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,12 +12,12 @@ use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 
 /// Jobs as of one view.
 #[derive(Default)]
-pub struct KnownJobs {
+pub struct JobSnapshot {
     view: View,
     jobs: Parsed<JobKey>,
 }
 
-impl KnownJobs {
+impl JobSnapshot {
     fn update(&mut self, view: View) {
         self.jobs.update(&view);
         self.view = view;
@@ -47,11 +46,11 @@ impl KnownJobs {
 
 /// The last jobs that were asked for. Clones share them.
 #[derive(Clone, Default)]
-pub struct LastJobs(Arc<RwLock<KnownJobs>>);
+pub struct JobCache(Arc<RwLock<JobSnapshot>>);
 
-impl LastJobs {
+impl JobCache {
     /// Jobs as of this view or a later one. Not to be held across a wait: nobody else gets later ones meanwhile.
-    pub async fn at(&self, view: View) -> OwnedRwLockReadGuard<KnownJobs> {
+    pub async fn at(&self, view: View) -> OwnedRwLockReadGuard<JobSnapshot> {
         let known = self.0.clone().read_owned().await;
         if known.view.revision() >= view.revision() {
             return known;

@@ -1,4 +1,4 @@
-//! Figures of a dispatcher.
+//! Defines the dispatcher's Prometheus metrics.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -24,7 +24,7 @@ const RECONCILERS: [&str; 3] = ["runs", "placement", "packages"];
 
 /// The counters; clones share them.
 #[derive(Debug, Clone, Default)]
-pub struct FrontMetrics {
+pub struct DispatcherMetrics {
     /// Run requests by what became of them.
     pub runs: Family<Outcome, Counter>,
     /// JARs uploaded.
@@ -37,7 +37,7 @@ pub struct FrontMetrics {
     pub adopted: Counter,
 }
 
-impl FrontMetrics {
+impl DispatcherMetrics {
     /// Registers them.
     pub fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("metastore_dispatcher");

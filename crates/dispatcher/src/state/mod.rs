@@ -1,4 +1,4 @@
-//! What every handler works with: the store, the options, who this dispatcher is, the nodes.
+//! Holds the application state (store client, configuration, session, caches) and bounds store calls with deadlines.
 
 pub(crate) mod job_cache;
 pub(crate) mod metrics;
@@ -26,15 +26,15 @@ use crate::limits::{SESSION_WAIT, STORE_DEADLINE, WRITE_DEADLINE};
 use crate::member::node_client::NodeClient;
 use crate::member::receive::Spool;
 use crate::member::session::Session;
-use crate::member::watch_cache::Mirror;
-use crate::state::job_cache::{KnownJobs, LastJobs};
-use crate::state::metrics::FrontMetrics;
+use crate::member::watch_cache::WatchCache;
+use crate::state::job_cache::{JobCache, JobSnapshot};
+use crate::state::metrics::DispatcherMetrics;
 use crate::state::retention::Retentions;
-use crate::state::run_queue::Queue;
+use crate::state::run_queue::RunQueue;
 
-/// The dispatcher's shared parts; clones share them.
+/// The state that handlers and reconcilers work with. Clones share it.
 #[derive(Clone)]
-pub struct Front {
+pub struct AppState {
     /// The store.
     pub kv: Arc<dyn Kv>,
     /// The configuration.
@@ -42,9 +42,9 @@ pub struct Front {
     /// HOST:PORT of the REST front.
     pub address: Arc<str>,
     /// A copy of all records.
-    pub mirror: Mirror,
+    pub mirror: WatchCache,
     /// Jobs parsed for whoever asked last.
-    pub last_jobs: LastJobs,
+    pub last_jobs: JobCache,
     /// Who this dispatcher is in the store, while it is registered.
     pub session: watch::Receiver<Option<Session>>,
     /// The nodes.
@@ -56,11 +56,11 @@ pub struct Front {
     /// Leases of what is over.
     pub retentions: Arc<Retentions>,
     /// Figures.
-    pub metrics: FrontMetrics,
+    pub metrics: DispatcherMetrics,
     /// What the reconcilers of this process did last.
     pub rounds: Rounds,
     /// How many runs may be in progress.
-    pub queue: Arc<Queue>,
+    pub queue: Arc<RunQueue>,
     /// Room for runs that are being taken.
     pub submits: Arc<Semaphore>,
     /// Cancelled when this dispatcher stops: whoever waits answers what is known.
@@ -83,7 +83,7 @@ impl Freshness {
     }
 }
 
-impl Front {
+impl AppState {
     /// Reads a scope as of one revision.
     pub async fn view(&self, scope: Scope, freshness: Freshness) -> Result<View, KvError> {
         Ok(self.read(scope, freshness, None).await?.0)
@@ -96,7 +96,7 @@ impl Front {
 
     /// All jobs and live nodes: from the mirror once it is as far as the store was when this was called, so that no
     /// record is read or parsed that did not change; read from the store if the mirror does not come that far soon.
-    pub async fn all_jobs(&self, freshness: Freshness) -> Result<OwnedRwLockReadGuard<KnownJobs>, KvError> {
+    pub async fn all_jobs(&self, freshness: Freshness) -> Result<OwnedRwLockReadGuard<JobSnapshot>, KvError> {
         let revision = match freshness {
             Freshness::Linearizable => in_time(self.kv.range(RangeRequest::get("/node/"))).await?.revision,
             // Any that was read once.

@@ -1,5 +1,7 @@
-//! Leases that records of what is over hang on. One lease serves all that ends within a few minutes, so that a
-//! completed run costs no lease of its own; its time to live is the retention plus those minutes.
+//! Grants the leases that expire the records of finished runs and jobs.
+//!
+//! Records that finish within a few minutes of each other share one lease, whose TTL is the retention period plus that
+//! window.
 
 use std::time::Duration;
 

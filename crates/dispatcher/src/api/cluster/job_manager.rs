@@ -1,4 +1,4 @@
-//! `/jobmanager`: the process that answers, which is this dispatcher. `/datasets`, which only Flink's jobs make.
+//! Handles `/jobmanager`, which describes this dispatcher, and `/datasets`, which is empty without Flink.
 
 use axum::extract::State;
 use axum::response::Response;
@@ -9,11 +9,11 @@ use serde_json::json;
 
 use crate::api::cluster::version::VERSION;
 use crate::api::settings::pairs;
-use crate::state::Front;
+use crate::state::AppState;
 
 /// `GET /jobmanager/config`: every key of this dispatcher with its value. None of them is a secret.
-pub async fn config(State(front): State<Front>) -> Response {
-    let settings = front.options.settings();
+pub async fn config(State(app): State<AppState>) -> Response {
+    let settings = app.options.settings();
     respond::ok(&pairs(settings.iter().map(|(key, value)| (*key, value.as_str()))))
 }
 

@@ -6,7 +6,7 @@ use records::nodes::{is_draining, live};
 use records::record::Node;
 use serde_json::{Value, json};
 
-use crate::state::job_cache::KnownJobs;
+use crate::state::job_cache::JobSnapshot;
 
 /// A live node with its free slots.
 pub(super) struct NodeFacts {
@@ -17,7 +17,7 @@ pub(super) struct NodeFacts {
 }
 
 impl NodeFacts {
-    pub(super) fn all(known: &KnownJobs) -> Result<Vec<Self>, Refusal> {
+    pub(super) fn all(known: &JobSnapshot) -> Result<Vec<Self>, Refusal> {
         let (view, slots) = (known.view(), known.slots()?);
         let nodes = live(view)?.into_iter().map(|(of, node)| {
             let draining = is_draining(view, &of.node)?;
@@ -78,7 +78,7 @@ impl NodeFacts {
 }
 
 /// A live server node as `/taskmanagers` lists it.
-pub(crate) fn task_manager_of(known: &KnownJobs, id: &str) -> Result<Option<Value>, Refusal> {
+pub(crate) fn task_manager_of(known: &JobSnapshot, id: &str) -> Result<Option<Value>, Refusal> {
     let node = NodeFacts::all(known)?.into_iter().find(|node| node.name == id && node.node.is_server());
     Ok(node.map(|node| node.to_task_manager()))
 }

@@ -1,4 +1,4 @@
-//! `/overview`, `/config`, `/taskmanagers`, `/nodes`: what is alive and how busy it is.
+//! Handles `/overview`, `/config`, `/taskmanagers` and `/nodes`, which report the live nodes and their load.
 
 use axum::extract::{Request, State};
 use axum::response::Response;
@@ -11,17 +11,16 @@ use crate::api::cluster::node_facts::NodeFacts;
 use crate::api::cluster::version::{COMMIT, VERSION};
 use crate::api::openapi::Nodes;
 use crate::error::ApiError;
-use crate::flink_proxy::with_flinks_overview;
+use crate::flink_proxy::merge_overview;
 use crate::params::{freshness_of, parameters_of, stale_of};
-use crate::state::Front;
+use crate::state::AppState;
 
 /// `GET /overview`.
-pub async fn overview(State(front): State<Front>, request: Request) -> Result<Response, ApiError> {
-    let known = front.all_jobs(freshness_of(&request)?).await?;
+pub async fn overview(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    let known = app.all_jobs(freshness_of(&request)?).await?;
     let servers: Vec<_> = NodeFacts::all(&known)?.into_iter().filter(|n| n.node.is_server()).collect();
     let count = |wanted: fn(JobState) -> bool| {
-        let here =
-            known.iter().filter(|(_, job)| front.flink.is_none() || job.spec.engine == Engine::Process);
+        let here = known.iter().filter(|(_, job)| app.flink.is_none() || job.spec.engine == Engine::Process);
         here.filter(|(_, job)| wanted(job.state)).count()
     };
     let ours = Overview {
@@ -36,11 +35,11 @@ pub async fn overview(State(front): State<Front>, request: Request) -> Result<Re
         flink_commit: COMMIT.to_owned(),
     };
     drop(known);
-    Ok(respond::ok(&with_flinks_overview(&front, ours).await))
+    Ok(respond::ok(&merge_overview(&app, ours).await))
 }
 
 /// `GET /config`.
-pub async fn config(State(front): State<Front>) -> Response {
+pub async fn config(State(app): State<AppState>) -> Response {
     respond::ok(&Config {
         refresh_interval: 3_000,
         timezone_name: "Coordinated Universal Time",
@@ -48,7 +47,7 @@ pub async fn config(State(front): State<Front>) -> Response {
         flink_version: VERSION.to_owned(),
         flink_revision: COMMIT.to_owned(),
         features: Features {
-            web_submit: front.options.web_submit,
+            web_submit: app.options.web_submit,
             web_cancel: true,
             web_rescale: false,
             web_history: false,
@@ -57,8 +56,8 @@ pub async fn config(State(front): State<Front>) -> Response {
 }
 
 /// `GET /taskmanagers`: the server nodes.
-pub async fn task_managers(State(front): State<Front>, request: Request) -> Result<Response, ApiError> {
-    let known = front.all_jobs(freshness_of(&request)?).await?;
+pub async fn task_managers(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    let known = app.all_jobs(freshness_of(&request)?).await?;
     let servers = NodeFacts::all(&known)?.into_iter().filter(|node| node.node.is_server());
     let servers: Vec<Value> = servers.map(|node| node.to_task_manager()).collect();
     Ok(respond::ok(&json!({ "taskmanagers": servers })))
@@ -67,9 +66,9 @@ pub async fn task_managers(State(front): State<Front>, request: Request) -> Resu
 /// `GET /nodes`: every live process of ours that is not a replica.
 #[utoipa::path(get, path = "/nodes", tag = "nodes", operation_id = "nodes", params(("stale" = Option<bool>, Query, description = "Take the answer of any replica, which may lag")),
     responses((status = 200, description = "What is alive", body = Nodes)))]
-pub async fn nodes(State(front): State<Front>, request: Request) -> Result<Response, ApiError> {
+pub async fn nodes(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
-    let known = front.all_jobs(freshness).await?;
+    let known = app.all_jobs(freshness).await?;
     let nodes: Vec<Value> = NodeFacts::all(&known)?.iter().map(NodeFacts::to_json).collect();
     Ok(respond::ok(&json!({ "nodes": nodes })))
 }

@@ -1,5 +1,6 @@
-//! `GET /reconcilers`: what every reconciler of the cluster did last. Each process knows its own and is asked for it;
-//! nothing of it is in the store.
+//! Handles `GET /reconcilers`, which reports the recent rounds of every reconciler in the cluster.
+//!
+//! The results are not in the store, so the handler queries each process.
 
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use serde_json::{Value, json};
 use crate::api::openapi::Reconcilers;
 use crate::error::ApiError;
 use crate::params::{flag_of, parameters_of};
-use crate::state::Front;
+use crate::state::AppState;
 
 /// How long a process is waited for. All are asked at once, and a page of status must not hang on one of them.
 const ANSWER: Duration = Duration::from_secs(2);
@@ -42,14 +43,14 @@ struct Asked {
 #[utoipa::path(get, path = "/reconcilers", tag = "nodes", operation_id = "reconcilers",
     params(("local" = Option<bool>, Query, description = "Only those of this dispatcher")),
     responses((status = 200, description = "What each did last", body = Reconcilers)))]
-pub async fn reconcilers(State(front): State<Front>, request: Request) -> Result<Response, ApiError> {
+pub async fn reconcilers(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let query = parameters_of(&request, &["local"])?;
     if flag_of(&query, "local")? {
-        return Ok(respond::ok(&json!({ "reconcilers": front.rounds.all() })));
+        return Ok(respond::ok(&json!({ "reconcilers": app.rounds.all() })));
     }
-    let nodes = front.fresh(Scope::nodes()).await?.all::<NodeKey>()?;
-    let asked: Vec<Asked> = nodes.iter().flat_map(|(key, node)| asked_of(&front, key, node)).collect();
-    let answers = join_all(asked.iter().map(|asked| ask(&front, asked))).await;
+    let nodes = app.fresh(Scope::nodes()).await?.all::<NodeKey>()?;
+    let asked: Vec<Asked> = nodes.iter().flat_map(|(key, node)| asked_of(&app, key, node)).collect();
+    let answers = join_all(asked.iter().map(|asked| ask(&app, asked))).await;
     let (mut rows, mut unreachable) = (Vec::new(), Vec::new());
     for (asked, answer) in asked.iter().zip(answers) {
         match answer {
@@ -63,10 +64,10 @@ pub async fn reconcilers(State(front): State<Front>, request: Request) -> Result
 }
 
 /// A dispatcher that hosts JobMasters answers at both of its ports, at each for that part.
-fn asked_of(front: &Front, key: &NodeKey, node: &Node) -> Vec<Asked> {
+fn asked_of(app: &AppState, key: &NodeKey, node: &Node) -> Vec<Asked> {
     let mut asked = Vec::new();
     if node.is_dispatcher() {
-        let address = node.rest_address.clone().filter(|address| **address != *front.address);
+        let address = node.rest_address.clone().filter(|address| **address != *app.address);
         let (node, path) = (key.node.clone(), "/reconcilers?local=true");
         asked.push(Asked { node, role: "dispatcher", address, path });
     }
@@ -77,9 +78,9 @@ fn asked_of(front: &Front, key: &NodeKey, node: &Node) -> Vec<Asked> {
     asked
 }
 
-async fn ask(front: &Front, asked: &Asked) -> Result<Vec<LastResult>, String> {
-    let Some(address) = &asked.address else { return Ok(front.rounds.all()) };
-    let answer = tokio::time::timeout(ANSWER, front.nodes.get_json(address, asked.path)).await;
+async fn ask(app: &AppState, asked: &Asked) -> Result<Vec<LastResult>, String> {
+    let Some(address) = &asked.address else { return Ok(app.rounds.all()) };
+    let answer = tokio::time::timeout(ANSWER, app.nodes.get_json(address, asked.path)).await;
     let answer = answer.map_err(|_| format!("{address} gave no answer within {ANSWER:?}"))?;
     let own: Own = serde_json::from_value(answer.map_err(|error| error.to_string())?).map_err(|error| {
         format!("the answer of {address} makes no sense: {error}; it is of another version of this program")

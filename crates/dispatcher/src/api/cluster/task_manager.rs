@@ -1,4 +1,4 @@
-//! `/taskmanagers/:taskmanagerid`: one of the server nodes that `/taskmanagers` lists, with the jobs that it runs.
+//! Handles `/taskmanagers/:taskmanagerid`, which describes one server node and the jobs that it runs.
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
@@ -11,10 +11,10 @@ use serde_json::{Map, Value, json};
 use crate::api::cluster::node_facts::task_manager_of;
 use crate::error::ApiError;
 use crate::params::freshness_of;
-use crate::state::Front;
+use crate::state::AppState;
 
 /// What Flink measures of a JVM. There is none, and each is 0.
-const JVM_FIGURES: [&str; 20] = [
+const JVM_METRICS: [&str; 20] = [
     "heapUsed",
     "heapCommitted",
     "heapMax",
@@ -39,17 +39,17 @@ const JVM_FIGURES: [&str; 20] = [
 
 /// The handler.
 pub async fn details(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let known = front.all_jobs(freshness_of(&request)?).await?;
+    let known = app.all_jobs(freshness_of(&request)?).await?;
     let Some(mut node) = task_manager_of(&known, &id)? else {
         let text = format!("Could not find TaskExecutor {id}.");
         return Err(RestError::handler(StatusCode::NOT_FOUND, text).into());
     };
     let mut metrics: Map<String, Value> =
-        JVM_FIGURES.iter().map(|name| ((*name).to_owned(), json!(0))).collect();
+        JVM_METRICS.iter().map(|name| ((*name).to_owned(), json!(0))).collect();
     metrics.insert("garbageCollectors".to_owned(), json!([]));
     node["metrics"] = Value::Object(metrics);
     node["allocatedSlots"] = Value::Array(allocated(known.view(), &id)?);

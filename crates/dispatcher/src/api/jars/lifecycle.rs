@@ -1,4 +1,6 @@
-//! `/jars`: upload, list, delete. A JAR is a package on server nodes; its id is a record every dispatcher reads.
+//! Uploads, lists, plans and deletes JARs.
+//!
+//! A JAR is stored as a package on server nodes. Its id is a record that every dispatcher can read.
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
@@ -18,16 +20,16 @@ use crate::member::clock::now_ms;
 use crate::member::receive::{self, SpooledFile};
 use crate::params::{freshness_of, jar_id_in_path, raw_path};
 use crate::services::download::file_of;
-use crate::services::holders::if_few_hold;
+use crate::services::holders::warn_if_under_replicated;
 use crate::services::jar_deploy::{self, JarPackage, inspect};
-use crate::state::Front;
+use crate::state::AppState;
 
 /// `POST /jars/upload`. 200 when two live nodes hold it, synced; if there is only one, a `Warning` says so.
-pub async fn upload(State(front): State<Front>, request: Request) -> Result<Response, ApiError> {
-    front.check_submit_enabled()?;
-    let file = receive_jar(&front, request).await?;
+pub async fn upload(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    app.check_submit_enabled()?;
+    let file = receive_jar(&app, request).await?;
     let info = inspect(&file).await;
-    let JarPackage { uuid, package, holders } = jar_deploy::deploy_jar(&front, "jar", &file).await?;
+    let JarPackage { uuid, package, holders } = jar_deploy::deploy_jar(&app, "jar", &file).await?;
     let id = format!("{uuid}_{}", file.name);
     let jar = Jar {
         unit: package.unit.clone(),
@@ -38,16 +40,16 @@ pub async fn upload(State(front): State<Front>, request: Request) -> Result<Resp
         entry_classes: info.entry_classes,
         extra: Default::default(),
     };
-    let wish = AddJar { id: id.clone(), jar };
+    let intent = AddJar { id: id.clone(), jar };
     let scope = Scope::package(&package.unit).and_key(&JarKey { jar: id.clone() });
-    let added = front.carry(&scope, |view| add_jar(view, &wish)).await;
+    let added = app.carry(&scope, |view| add_jar(view, &intent)).await;
     added.map_err(|failure| of_failure(failure, "GET /jars"))?;
-    front.metrics.uploads.inc();
+    app.metrics.uploads.inc();
     tracing::info!(jar = id, package = %package.unit, bytes = file.bytes, "JAR uploaded");
-    Ok(if_few_hold(respond::ok(&JarUploaded::of(&id)), &id, &holders))
+    Ok(warn_if_under_replicated(respond::ok(&JarUploaded::of(&id)), &id, &holders))
 }
 
-async fn receive_jar(front: &Front, request: Request) -> Result<SpooledFile, RestError> {
+async fn receive_jar(app: &AppState, request: Request) -> Result<SpooledFile, RestError> {
     if !receive::is_multipart(&request) {
         let body = receive::json_body(request).await.map_err(|_| upload::unexpected_body())?;
         let is_json = body.is_empty() || serde_json::from_slice::<serde_json::Value>(&body).is_ok();
@@ -60,7 +62,7 @@ async fn receive_jar(front: &Front, request: Request) -> Result<SpooledFile, Res
         let (field, file_name) = (part.name().map(str::to_owned), part.file_name().map(str::to_owned));
         if rules.part(field.as_deref(), file_name.as_deref())? {
             let name = upload::base_name(file_name.as_deref().unwrap_or_default()).to_owned();
-            stored = Some(front.spool.store(name, part).await.map_err(|error| match error.status() {
+            stored = Some(app.spool.store(name, part).await.map_err(|error| match error.status() {
                 StatusCode::BAD_REQUEST => upload::wrong_count(0),
                 _ => error,
             })?);
@@ -85,33 +87,33 @@ fn broken(error: FormError) -> RestError {
 }
 
 /// `GET /jars`.
-pub async fn list(State(front): State<Front>, request: Request) -> Result<Response, ApiError> {
-    let view = front.view(Scope::default().and_all::<JarKey>(), freshness_of(&request)?).await?;
+pub async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    let view = app.view(Scope::default().and_all::<JarKey>(), freshness_of(&request)?).await?;
     let files = jars(&view)?.into_iter().map(|(id, jar)| JarFile {
         id,
         name: jar.value.file_name,
         uploaded: jar.value.uploaded_at_ms,
         entry: jar.value.entry_classes.into_iter().map(|name| JarEntry { name, description: None }).collect(),
     });
-    Ok(respond::ok(&JarList { address: format!("http://{}", front.address), files: files.collect() }))
+    Ok(respond::ok(&JarList { address: format!("http://{}", app.address), files: files.collect() }))
 }
 
 /// `DELETE /jars/:jarid`: the id goes at once, the package when no job needs it any more.
 pub async fn delete(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     path: Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    front.check_submit_enabled()?;
+    app.check_submit_enabled()?;
     let id = jar_id_in_path(path, &raw_path(&request), request.method())?;
     let key = JarKey { jar: id.clone() };
-    let view = front.fresh(Scope::default().and_key(&key)).await?;
+    let view = app.fresh(Scope::default().and_key(&key)).await?;
     let Some(jar) = view.get(&key)? else {
         let text = format!("File {id} does not exist in flink-web-upload.");
         return Err(RestError::handler(StatusCode::BAD_REQUEST, text).into());
     };
     let scope = Scope::package(&jar.unit).and_key(&key);
-    let deleted = front.carry(&scope, |view| delete_jar(view, &id)).await;
+    let deleted = app.carry(&scope, |view| delete_jar(view, &id)).await;
     match deleted {
         Ok(_) => Ok(respond::empty(StatusCode::OK)),
         // Another DELETE was faster.
@@ -125,20 +127,20 @@ pub async fn delete(
 /// `GET|POST /jars/:jarid/plan`: Flink runs main() for it and looks at the graph, which only a Flink cluster can. The JAR is
 /// there for as long as that takes.
 pub async fn plan(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     path: Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    front.check_submit_enabled()?;
+    app.check_submit_enabled()?;
     let raw = raw_path(&request);
     let id = jar_id_in_path(path, &raw, request.method())?;
     let key = JarKey { jar: id.clone() };
-    let view = front.view(Scope::default().and_key(&key), freshness_of(&request)?).await?;
+    let view = app.view(Scope::default().and_key(&key), freshness_of(&request)?).await?;
     let jar = view.get(&key)?.ok_or_else(|| missing_jar(&id))?;
-    let flink = front.flink.clone().ok_or_else(|| needs_flink(request.method(), &raw))?;
+    let flink = app.flink.clone().ok_or_else(|| needs_flink(request.method(), &raw))?;
     let query = request.uri().query().unwrap_or_default().to_owned();
     let request = receive::json_body(request).await?;
-    let file = file_of(&front, &jar.unit, &jar.digest, HeaderMap::new()).await?;
+    let file = file_of(&app, &jar.unit, &jar.digest, HeaderMap::new()).await?;
     if !file.status().is_success() {
         return Ok(file);
     }

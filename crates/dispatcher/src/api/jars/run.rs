@@ -1,5 +1,6 @@
-//! `POST /jars/:jarid/run`: the synchronous submission. The same admission with an inner run that is not listed; the
-//! answer comes when main() has made the job.
+//! Handles `POST /jars/:jarid/run`, the synchronous submission.
+//!
+//! It admits a hidden run and responds when main() has created the job.
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
@@ -19,30 +20,30 @@ use crate::limits::SYNC_RUN_WAIT;
 use crate::member::receive;
 use crate::params::{jar_id_in_path, query_of, raw_path};
 use crate::services::wait::wait_until;
-use crate::state::Front;
+use crate::state::AppState;
 
 const NOT_EXECUTED: &str = "Could not execute application.";
 
 /// The handler. A client that hangs up changes nothing.
 pub async fn run(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     path: Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    front.check_submit_enabled()?;
+    app.check_submit_enabled()?;
     let jar_id = jar_id_in_path(path, &raw_path(&request), request.method())?;
-    let room = front.room_for_a_run()?;
+    let permit = app.room_for_a_run()?;
     let submission = read(jar_id.clone(), request).await?;
-    let admitting = front.clone();
+    let admitting = app.clone();
     let accepted = detached(async move {
         let admitted = admit_run(&admitting, submission, true).await;
-        drop(room);
+        drop(permit);
         admitted
     });
     let accepted = accepted.await;
     let accepted = accepted.map_err(|error| in_flinks_words(error, &jar_id))?;
     let job = accepted.admitted.job.clone();
-    match await_result(&front, &accepted).await? {
+    match await_result(&app, &accepted).await? {
         Some(RunResult::Jobid(job)) => Ok(respond::ok(&JarRun { jobid: job.to_string() })),
         Some(RunResult::FailureCause(cause)) => Err(main_failed(&job, &cause).into()),
         None => {
@@ -65,10 +66,10 @@ async fn read(jar_id: String, request: Request) -> Result<Submission, RestError>
 }
 
 /// The result of the inner run; `None` if there is none within the longest wait.
-async fn await_result(front: &Front, accepted: &Accepted) -> Result<Option<RunResult>, ApiError> {
+async fn await_result(app: &AppState, accepted: &Accepted) -> Result<Option<RunResult>, ApiError> {
     let trigger: &TriggerId = &accepted.trigger;
     let key = RunKey::new(trigger);
-    wait_until(front, Scope::run(trigger), Instant::now() + SYNC_RUN_WAIT, |view| {
+    wait_until(app, Scope::run(trigger), Instant::now() + SYNC_RUN_WAIT, |view| {
         let run = view.get(&key)?;
         Ok(run.and_then(|run| run.value.result))
     })

@@ -1,4 +1,4 @@
-//! `/jobs/:jobid/checkpoints`: a process of ours makes none, so the answers are Flink's for a job without checkpointing.
+//! Handles `/jobs/:jobid/checkpoints`. A process job responds like a Flink job with checkpointing disabled.
 
 use axum::extract::{Path, RawPathParams, Request, State};
 use axum::response::Response;
@@ -8,32 +8,32 @@ use http::StatusCode;
 use crate::api::jobs::lookup::job_in_path;
 use crate::error::ApiError;
 use crate::params::{check_ids, freshness_of};
-use crate::state::Front;
+use crate::state::AppState;
 
 /// `GET /jobs/:jobid/checkpoints`.
 pub async fn checkpoints(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    job_in_path(&front, &id, freshness_of(&request)?).await?;
+    job_in_path(&app, &id, freshness_of(&request)?).await?;
     Ok(respond::ok(&answers::none()))
 }
 
 /// `GET /jobs/:jobid/checkpoints/config`.
 pub async fn config(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let job = job_in_path(&front, &id, freshness_of(&request)?).await?;
+    let job = job_in_path(&app, &id, freshness_of(&request)?).await?;
     let text = format!("Checkpointing is not enabled for this job ({}).", job.id);
     Err(RestError::handler(StatusCode::NOT_FOUND, text).into())
 }
 
 /// `GET /jobs/:jobid/checkpoints/details/:checkpointid`, and of one vertex of it.
 pub async fn details(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     parameters: RawPathParams,
     request: Request,
 ) -> Result<Response, ApiError> {
@@ -49,7 +49,7 @@ pub async fn details(
     if checkpoint.parse::<i64>().is_err() {
         return Err(RestError::bad_path_parameter("checkpointid", &checkpoint).into());
     }
-    job_in_path(&front, &job, freshness_of(&request)?).await?;
+    job_in_path(&app, &job, freshness_of(&request)?).await?;
     let text = format!("Could not find checkpointing statistics for checkpoint {checkpoint}.");
     Err(RestError::handler(StatusCode::NOT_FOUND, text).into())
 }

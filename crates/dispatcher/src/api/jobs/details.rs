@@ -1,5 +1,4 @@
-//! `/jobs/:jobid/{exceptions,config,plan,metrics,accumulators,...}`: the rest of what Flink says about a job, as far as a
-//! record of a process can tell it.
+//! Reports a job's exceptions, configuration, plan, metrics and accumulators from its record.
 
 use axum::extract::{Path, RawPathParams, Request, State};
 use axum::response::Response;
@@ -14,11 +13,11 @@ use crate::api::settings::pairs;
 use crate::error::ApiError;
 use crate::member::clock::now_ms;
 use crate::params::{check_ids, freshness_of, query_of};
-use crate::state::Front;
+use crate::state::AppState;
 
 /// `GET /jobs/:jobid/exceptions`.
 pub async fn exceptions(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
@@ -27,7 +26,7 @@ pub async fn exceptions(
         None => DEFAULT_EXCEPTIONS,
         Some(text) => text.parse().map_err(|_| RestError::bad_query_parameter("maxExceptions", text))?,
     };
-    let job = job_in_path(&front, &id, freshness_of(&request)?).await?;
+    let job = job_in_path(&app, &id, freshness_of(&request)?).await?;
     // No failure of ours has a label.
     let failures = match query.non_empty("failureLabelFilter") {
         Some(_) => JobFailures::default(),
@@ -61,11 +60,11 @@ fn failure(exit: &Exit, at_ms: u64) -> JobFailure {
 
 /// `GET /jobs/:jobid/config`.
 pub async fn config(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let job = job_in_path(&front, &id, freshness_of(&request)?).await?;
+    let job = job_in_path(&app, &id, freshness_of(&request)?).await?;
     let spec = &job.job.spec;
     let stated = spec.configuration.iter();
     let stated: Map<String, Value> =
@@ -100,11 +99,11 @@ fn in_words(strategy: &RestartStrategy) -> String {
 
 /// `GET /jobs/:jobid/jobmanager/config`: what was stated for this job, and what became of what was not.
 pub async fn job_manager_config(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let job = job_in_path(&front, &id, freshness_of(&request)?).await?;
+    let job = job_in_path(&app, &id, freshness_of(&request)?).await?;
     let spec = &job.job.spec;
     let mut settings = spec.configuration.clone();
     settings.insert("parallelism.default".to_owned(), spec.parallelism.to_string());
@@ -116,24 +115,24 @@ pub async fn job_manager_config(
 
 /// `GET /jobs/:jobid/plan`.
 pub async fn plan(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let job = job_in_path(&front, &id, freshness_of(&request)?).await?;
+    let job = job_in_path(&app, &id, freshness_of(&request)?).await?;
     Ok(respond::ok(&json!({ "plan": facts(&job).plan() })))
 }
 
 /// `GET /jobs/:jobid/metrics`: their names, or with `get` the values of some. Names that we do not have are left out, as
 /// by Flink.
 pub async fn metrics(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let query = query_of(&request)?;
-    let job = job_in_path(&front, &id, freshness_of(&request)?).await?;
-    let known = figures(&job, now_ms());
+    let job = job_in_path(&app, &id, freshness_of(&request)?).await?;
+    let known = job_metrics(&job, now_ms());
     let answer: Value = match query.non_empty("get") {
         None => known.iter().map(|(name, _)| json!({ "id": name })).collect(),
         Some(wanted) => {
@@ -145,7 +144,7 @@ pub async fn metrics(
 }
 
 /// Those of Flink's figures of a job that its record tells.
-fn figures(view: &JobView, now_ms: u64) -> [(&'static str, i64); 2] {
+fn job_metrics(view: &JobView, now_ms: u64) -> [(&'static str, i64); 2] {
     let job = &view.job;
     let since = job.attempts.last().map(|attempt| attempt.started_at_ms).max(job.created_at_ms);
     let uptime = match (view.state(), since) {
@@ -158,11 +157,11 @@ fn figures(view: &JobView, now_ms: u64) -> [(&'static str, i64); 2] {
 
 /// `GET /jobs/:jobid/accumulators`: a process of ours has no way to have any.
 pub async fn accumulators(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    job_in_path(&front, &id, freshness_of(&request)?).await?;
+    job_in_path(&app, &id, freshness_of(&request)?).await?;
     Ok(respond::ok(&json!({
         "job-accumulators": [],
         "user-task-accumulators": [],
@@ -172,7 +171,7 @@ pub async fn accumulators(
 
 /// `GET /jobs/:jobid/vertices/:vertexid` and what is below: the job is a process and has no vertices.
 pub async fn no_vertex(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     parameters: RawPathParams,
     request: Request,
 ) -> Result<Response, ApiError> {
@@ -182,6 +181,6 @@ pub async fn no_vertex(
         found.map(|(_, value)| value.to_owned()).unwrap_or_default()
     };
     let (job, vertex) = (of("jobid"), of("vertexid"));
-    job_in_path(&front, &job, freshness_of(&request)?).await?;
+    job_in_path(&app, &job, freshness_of(&request)?).await?;
     Err(RestError::not_found(format!("JobVertex {vertex} not found")).into())
 }

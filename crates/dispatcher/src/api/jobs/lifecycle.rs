@@ -1,4 +1,4 @@
-//! `/jobs`: list, overview, details, status, cancel. Flink's answers from our records.
+//! Lists jobs, reports their status and cancels them, in Flink's response formats.
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
@@ -10,64 +10,64 @@ use serde_json::{Value, json};
 
 use crate::api::jobs::lookup::{cause_of, facts, job_in_path, one_job};
 use crate::error::ApiError;
-use crate::flink_proxy::with_flinks;
+use crate::flink_proxy::merge_job_list;
 use crate::member::clock::now_ms;
 use crate::params::{flag_of, freshness_of, job_id_in_path, query_of};
 use crate::services::cancel::cancel_job;
-use crate::state::{Freshness, Front};
+use crate::state::{AppState, Freshness};
 
 /// Jobs newest first, as Flink lists them.
-async fn all_jobs(front: &Front, freshness: Freshness) -> Result<Vec<JobView>, ApiError> {
-    let mut jobs = front.all_jobs(freshness).await?.joined()?;
+async fn all_jobs(app: &AppState, freshness: Freshness) -> Result<Vec<JobView>, ApiError> {
+    let mut jobs = app.all_jobs(freshness).await?.joined()?;
     jobs.reverse();
     Ok(jobs)
 }
 
 /// `GET /jobs`.
-pub async fn list(State(front): State<Front>, request: Request) -> Result<Response, ApiError> {
-    let jobs = all_jobs(&front, freshness_of(&request)?).await?;
+pub async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    let jobs = all_jobs(&app, freshness_of(&request)?).await?;
     let jobs: Vec<Value> = jobs.iter().map(|job| facts(job).id_with_status()).collect();
-    let jobs = with_flinks(&front, "/jobs", "id", jobs).await;
+    let jobs = merge_job_list(&app, "/jobs", "id", jobs).await;
     Ok(respond::ok(&json!({ "jobs": jobs })))
 }
 
 /// `GET /jobs/overview`.
-pub async fn overview(State(front): State<Front>, request: Request) -> Result<Response, ApiError> {
-    let jobs = all_jobs(&front, freshness_of(&request)?).await?;
+pub async fn overview(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    let jobs = all_jobs(&app, freshness_of(&request)?).await?;
     let now = now_ms();
     let jobs: Vec<Value> = jobs.iter().map(|job| facts(job).overview(now)).collect();
-    let jobs = with_flinks(&front, "/jobs/overview", "jid", jobs).await;
+    let jobs = merge_job_list(&app, "/jobs/overview", "jid", jobs).await;
     Ok(respond::ok(&json!({ "jobs": jobs })))
 }
 
 /// `GET /jobs/:jobid`.
 pub async fn details(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let job = job_in_path(&front, &id, freshness_of(&request)?).await?;
+    let job = job_in_path(&app, &id, freshness_of(&request)?).await?;
     Ok(respond::ok(&facts(&job).details(now_ms())))
 }
 
 /// `GET /jobs/:jobid/status`. Flink answers 500 for an unknown job here; 404 is right, and its clients take both.
 pub async fn status(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let job = job_in_path(&front, &id, freshness_of(&request)?).await?;
+    let job = job_in_path(&app, &id, freshness_of(&request)?).await?;
     Ok(respond::ok(&json!({ "status": job.state().as_str() })))
 }
 
 /// `GET /jobs/:jobid/execution-result`, which `bin/flink` polls.
 pub async fn execution_result(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let id = job_id_in_path(&id)?;
-    let job = one_job(&front, &id, freshness_of(&request)?).await?;
+    let job = one_job(&app, &id, freshness_of(&request)?).await?;
     let job = &job.job;
     let outcome = match job.state {
         JobState::Finished => "SUCCEEDED",
@@ -95,26 +95,26 @@ pub async fn execution_result(
 /// `PATCH /jobs/:jobid?mode=cancel` and `GET /jobs/:jobid/yarn-cancel`, for clients that can only GET: 202 once the
 /// wish is stored; the owner kills the job. With `force=true` a job that waits for a host that is away is over at once.
 pub async fn cancel(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let id = job_id_in_path(&id)?;
     let query = query_of(&request)?;
     check_mode(query.non_empty("mode").unwrap_or("cancel"))?;
-    cancel_job(&front, &id, flag_of(&query, "force")?).await?;
+    cancel_job(&app, &id, flag_of(&query, "force")?).await?;
     Ok(respond::empty(StatusCode::ACCEPTED))
 }
 
 /// `GET /jobs/:jobid/yarn-stop`: the same, and to stop is the default, which Flink has taken away.
 pub async fn stop(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let id = job_id_in_path(&id)?;
     check_mode(query_of(&request)?.non_empty("mode").unwrap_or("stop"))?;
-    cancel_job(&front, &id, false).await?;
+    cancel_job(&app, &id, false).await?;
     Ok(respond::empty(StatusCode::ACCEPTED))
 }
 

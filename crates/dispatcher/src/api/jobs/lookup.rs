@@ -8,15 +8,15 @@ use records::{JobId, Scope};
 
 use crate::error::ApiError;
 use crate::params::job_id_in_path;
-use crate::state::{Freshness, Front};
+use crate::state::{AppState, Freshness};
 
 /// The job that a path names, or Flink's refusal.
-pub(crate) async fn job_in_path(front: &Front, id: &str, freshness: Freshness) -> Result<JobView, ApiError> {
-    one_job(front, &job_id_in_path(id)?, freshness).await
+pub(crate) async fn job_in_path(app: &AppState, id: &str, freshness: Freshness) -> Result<JobView, ApiError> {
+    one_job(app, &job_id_in_path(id)?, freshness).await
 }
 
-pub(super) async fn one_job(front: &Front, id: &JobId, freshness: Freshness) -> Result<JobView, ApiError> {
-    let view = front.view(Scope::default().and_job(id), freshness).await?;
+pub(super) async fn one_job(app: &AppState, id: &JobId, freshness: Freshness) -> Result<JobView, ApiError> {
+    let view = app.view(Scope::default().and_job(id), freshness).await?;
     Ok(job_view(&view, id)?.ok_or_else(|| job_not_found(id))?)
 }
 

@@ -1,4 +1,4 @@
-//! `/jobs/:jobid/attempts/:n/{stdout,stderr}`: output lies on the node that ran the attempt and is passed on from it.
+//! Handles `/jobs/:jobid/attempts/:n/{stdout,stderr}` by forwarding to the node that ran the attempt.
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
@@ -12,7 +12,7 @@ use crate::api::jobs::output_stream;
 use crate::api::openapi::Refused;
 use crate::error::ApiError;
 use crate::params::{job_id_in_path, number_of, parameters_of};
-use crate::state::Front;
+use crate::state::AppState;
 
 /// The handler. `n` is an attempt's number or `latest`. Without a `limit` the answer is all that is kept.
 #[utoipa::path(get, path = "/jobs/{jobid}/attempts/{attempt}/{stream}", tag = "runs", operation_id = "job_output",
@@ -27,7 +27,7 @@ use crate::state::Front;
         (status = 404, description = "No such job or attempt", body = Refused),
         (status = 503, description = "Its node is not alive", body = Refused)))]
 pub async fn output(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path((id, attempt, stream)): Path<(String, String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
@@ -41,14 +41,14 @@ pub async fn output(
         return Err(RestError::new(StatusCode::NOT_FOUND, text).into());
     }
     let key = JobKey::new(&id);
-    let view = front.fresh(Scope::nodes().and_key(&key)).await?;
+    let view = app.fresh(Scope::nodes().and_key(&key)).await?;
     let job = view.get(&key)?.ok_or_else(|| no_job(&id))?;
     let attempt = find_attempt(&id, &job, &attempt)?;
     let address = address_of(&view, &attempt.owner)?;
     let path = format!("/jobs/{id}/attempts/{}/{stream}", attempt.number);
     let answer = match limit {
-        Some(limit) => front.nodes.pass_get(&address, &format!("{path}?offset={offset}&limit={limit}")).await,
-        None => output_stream::whole(&front.nodes, &address, &path, offset).await,
+        Some(limit) => app.nodes.pass_get(&address, &format!("{path}?offset={offset}&limit={limit}")).await,
+        None => output_stream::whole(&app.nodes, &address, &path, offset).await,
     };
     Ok(answer.map_err(RestError::from)?)
 }

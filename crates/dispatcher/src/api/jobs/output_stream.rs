@@ -1,4 +1,4 @@
-//! A job's output whole: a node gives it in pieces, and here they become one answer.
+//! Joins the chunks in which a node returns a job's output into one streamed response.
 
 use std::io;
 
@@ -26,7 +26,7 @@ pub async fn whole(
     };
     let (mut head, body) = first.into_parts();
     head.headers.remove(header::CONTENT_LENGTH);
-    let pieces = Pieces {
+    let chunks = Chunks {
         nodes: nodes.clone(),
         address: address.to_owned(),
         path: path.to_owned(),
@@ -35,11 +35,11 @@ pub async fn whole(
         at,
         end,
     };
-    Ok(Response::from_parts(head, Body::from_stream(try_unfold(pieces, Pieces::next))))
+    Ok(Response::from_parts(head, Body::from_stream(try_unfold(chunks, Chunks::next))))
 }
 
 /// What is still to be passed on.
-struct Pieces {
+struct Chunks {
     nodes: NodeClient,
     address: String,
     path: String,
@@ -52,7 +52,7 @@ struct Pieces {
     end: u64,
 }
 
-impl Pieces {
+impl Chunks {
     /// The next bytes. What cannot be had breaks the answer off, so that nobody takes it for the whole.
     async fn next(mut self) -> io::Result<Option<(Bytes, Self)>> {
         loop {

@@ -1,5 +1,6 @@
-//! `GET /openapi.json`: the description of our own routes, made from the annotations beside their handlers. A route is
-//! made of the same annotation, so that neither can be without the other; docs/openapi.json is a copy.
+//! Defines the schemas of the OpenAPI document and completes the document that the router collects.
+//!
+//! The annotation on a handler produces both its route and its description. docs/openapi.json is a generated copy.
 
 pub(crate) mod run_schemas;
 pub(crate) mod schemas;

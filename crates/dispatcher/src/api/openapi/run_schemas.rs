@@ -1,4 +1,4 @@
-//! The bodies of `/run-async` as the description tells of them.
+//! Describes the request and response bodies of `/run-async`.
 
 use serde::Serialize;
 use utoipa::ToSchema;

@@ -1,5 +1,5 @@
-//! The bodies of requests and answers that no type of ours makes: what the description says of them. A test compares
-//! real answers with it.
+//! Describes the request and response bodies that have no Rust type elsewhere. A test validates real responses against
+//! them.
 
 use std::collections::BTreeMap;
 

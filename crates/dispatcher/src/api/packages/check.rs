@@ -1,12 +1,11 @@
-//! `POST /icp/:name/:version/check`: every node that holds the package reads its copy again, against the manifest in
-//! the records.
+//! Handles `POST /icp/:name/:version/check`, which verifies every copy of a package against its manifest.
 //!
-//! 1. The package is read, linearizably: it must be READY. Its operation is remembered.
-//! 2. Every node that has a row is asked, all at once, each within its time. A node that does not answer is a row.
-//! 3. The package is read again: another operation or state means that the rows say nothing about it any more, 409
-//!    CHANGED_DURING_CHECK.
+//! 1. Read the package linearizably, require READY, and remember its operation id.
+//! 2. Ask all nodes with a copy concurrently, each with a timeout. A node that does not respond is UNREACHABLE.
+//! 3. Read the package again. If its operation or state changed, fail with 409 CHANGED_DURING_CHECK.
 //!
-//! Nothing is written here. With `repair` a node with damage writes its own row, and its agent replaces the copy.
+//! The handler writes nothing. With `repair`, a node with a corrupt copy updates its own record, and its agent replaces
+//! the copy.
 
 use std::time::Duration;
 
@@ -28,7 +27,7 @@ use crate::api::openapi::{Checked, Refused, UnitPath};
 use crate::error::ApiError;
 use crate::limits::{CHECK_ANSWER, CHECK_BYTES_PER_SECOND, CHECK_LONGEST};
 use crate::params::{flag_of, parameters_of, timeout_of};
-use crate::state::Front;
+use crate::state::AppState;
 
 /// One finding. A copy that is as it should be is one row with file `*`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -50,7 +49,7 @@ struct Holder {
 }
 
 /// What one node answered.
-struct Answered {
+struct NodeReport {
     rows: Vec<Row>,
     repair: Option<Value>,
 }
@@ -63,7 +62,7 @@ struct Answered {
         (status = 404, description = "There is none", body = Refused),
         (status = 409, description = "UNIT_NOT_READY, CHANGED_DURING_CHECK", body = Refused)))]
 pub async fn check(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
@@ -71,16 +70,16 @@ pub async fn check(
     let query = parameters_of(&request, &["repair", "timeout_ms"])?;
     let repair = flag_of(&query, "repair")?;
     let asked_limit = timeout_of(&query)?;
-    let before = front.fresh(Scope::package(&unit)).await?;
+    let before = app.fresh(Scope::package(&unit)).await?;
     let package = ready_package(&before, &unit)?;
     let Some(found) = before.get(&UnitKey::new(&unit))? else {
         return Err(Refusal::not_found(format!("there is no package {unit}")).into());
     };
     let limit = asked_limit.unwrap_or_else(|| time_for(found.bytes));
     let holders = holders(&before, &unit, &package.op)?;
-    let asked = holders.iter().map(|holder| ask(&front, &unit, &package.op, holder, repair, limit));
+    let asked = holders.iter().map(|holder| ask(&app, &unit, &package.op, holder, repair, limit));
     let answers = join_all(asked).await;
-    let after = front.fresh(Scope::package(&unit)).await?;
+    let after = app.fresh(Scope::package(&unit)).await?;
     unchanged(&unit, &found, after.get(&UnitKey::new(&unit))?.as_ref())?;
     let repairs: Vec<&Value> = answers.iter().filter_map(|answer| answer.repair.as_ref()).collect();
     let rows: Vec<&Row> = answers.iter().flat_map(|answer| &answer.rows).collect();
@@ -127,22 +126,22 @@ fn unchanged(unit: &UnitId, before: &Unit, after: Option<&Stored<Unit>>) -> Resu
 }
 
 async fn ask(
-    front: &Front,
+    app: &AppState,
     unit: &UnitId,
     op: &str,
     holder: &Holder,
     repair: bool,
     limit: Duration,
-) -> Answered {
+) -> NodeReport {
     let whole =
         |state, detail: Option<String>| Row { node: holder.node.clone(), file: WHOLE.into(), state, detail };
-    let only = |row| Answered { rows: vec![row], repair: None };
+    let only = |row| NodeReport { rows: vec![row], repair: None };
     let Some(address) = &holder.address else {
         return only(whole("UNREACHABLE", Some("the node is not alive".into())));
     };
     let (name, version) = (encode_segment(&unit.name), encode_segment(&unit.version));
     let path = format!("/packages/{name}/{version}/verify?op={}&repair={repair}", encode_value(op));
-    let answer = match front.nodes.post(address, &path, limit).await {
+    let answer = match app.nodes.post(address, &path, limit).await {
         Ok(answer) if answer.status == StatusCode::OK => answer.body,
         Ok(answer) => {
             let text = answer.body["errors"][0].as_str().map(str::to_owned);
@@ -181,5 +180,5 @@ async fn ask(
     let repair = verified
         .repair
         .map(|repair| json!({ "node": holder.node, "state": repair.state, "uses": repair.uses }));
-    Answered { rows, repair }
+    NodeReport { rows, repair }
 }

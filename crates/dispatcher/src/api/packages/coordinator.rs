@@ -10,16 +10,16 @@ use records::keys::encode_segment;
 
 use crate::error::{self, ApiError};
 use crate::limits::UPLOAD_IDLE;
-use crate::member::node_client::{NodeAnswer, NodeError};
-use crate::services::holders::{holders_in, if_few_hold};
-use crate::state::Front;
+use crate::member::node_client::{NodeError, NodeResponse};
+use crate::services::holders::{holders_in, warn_if_under_replicated};
+use crate::state::AppState;
 
 /// A live server node that answers: a body can be sent only once.
-pub async fn reachable_server(front: &Front) -> Result<String, ApiError> {
+pub async fn reachable_server(app: &AppState) -> Result<String, ApiError> {
     let mut last = error::no_server_node();
-    for (_, node) in front.live_servers().await? {
+    for (_, node) in app.live_servers().await? {
         let Some(address) = node.value.node_address else { continue };
-        match front.nodes.pass_get(&address, "/livez").await {
+        match app.nodes.pass_get(&address, "/livez").await {
             Ok(answer) if answer.status().is_success() => return Ok(address),
             Ok(answer) => {
                 last = RestError::new(
@@ -34,24 +34,24 @@ pub async fn reachable_server(front: &Front) -> Result<String, ApiError> {
 }
 
 /// A coordinator's answer to a create. Of a package that is READY on fewer than two live nodes a `Warning` says so.
-pub fn created(unit: &UnitId, answer: &NodeAnswer) -> Response {
+pub fn created(unit: &UnitId, answer: &NodeResponse) -> Response {
     let response = respond::json(answer.status, &answer.body);
     match answer.status {
-        StatusCode::OK => if_few_hold(response, &unit.to_string(), &holders_in(&answer.body)),
+        StatusCode::OK => warn_if_under_replicated(response, &unit.to_string(), &holders_in(&answer.body)),
         _ => response,
     }
 }
 
 /// `PUT /icp/:name/:version` with a list of files as JSON.
 pub async fn begin(
-    front: &Front,
+    app: &AppState,
     unit: &UnitId,
     passed: &str,
     request: Request,
 ) -> Result<Response, ApiError> {
     let list = read_list(request).await?;
-    let address = reachable_server(front).await?;
-    let answer = front.nodes.post_json(&address, &format!("{}?{passed}", path_of(unit)), list).await;
+    let address = reachable_server(app).await?;
+    let answer = app.nodes.post_json(&address, &format!("{}?{passed}", path_of(unit)), list).await;
     let answer = answer.map_err(|error| unknown(&error, unit))?;
     Ok(created(unit, &answer))
 }

@@ -1,5 +1,4 @@
-//! Packages as nodes have them: `GET /icp/:name/:version/refs`, `POST /icp/:name/:version/pull`, `GET
-//! /nodes/:node/icp`.
+//! Reports a package's references and a node's packages, and pulls a package to a node.
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
@@ -17,7 +16,7 @@ use crate::api::openapi::{NodePackages, Pulled, Refused, UnitPath};
 use crate::error::ApiError;
 use crate::limits::{DEPLOY_DEADLINE, NODE_ANSWER};
 use crate::params::{parameters_of, stale_of, timeout_of};
-use crate::state::Front;
+use crate::state::AppState;
 
 /// `GET /icp/:name/:version/refs`: every run, job and node that holds the package.
 #[utoipa::path(get, path = "/icp/{name}/{version}/refs", tag = "packages", operation_id = "icp_refs",
@@ -25,13 +24,13 @@ use crate::state::Front;
     responses((status = 200, description = "Who holds it", body = Refs),
         (status = 404, description = "There is none", body = Refused)))]
 pub async fn refs(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let unit = UnitId::new(&name, &version)?;
     let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
-    let view = front.view(Scope::package(&unit), freshness).await?;
+    let view = app.view(Scope::package(&unit), freshness).await?;
     Ok(respond::ok(&plan_refs(&view, &unit)?))
 }
 
@@ -45,14 +44,14 @@ pub async fn refs(
         (status = 502, description = "NO_SOURCE, and what each node said", body = Refused),
         (status = 504, description = "TIMEOUT: the node goes on by itself", body = Refused)))]
 pub async fn pull(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let unit = UnitId::new(&name, &version)?;
     let query = parameters_of(&request, &["node", "timeout_ms"])?;
     let limit = timeout_of(&query)?.unwrap_or(DEPLOY_DEADLINE);
-    let view = front.fresh(Scope::nodes()).await?;
+    let view = app.fresh(Scope::nodes()).await?;
     let Some(node) = query.non_empty("node") else {
         let text = format!("node is missing: the node to bring {unit} to; {}", servers_line(&view)?);
         return Err(RestError::new(StatusCode::BAD_REQUEST, text).into());
@@ -64,7 +63,7 @@ pub async fn pull(
         encode_segment(&unit.version),
         limit.as_millis()
     );
-    let answer = front.nodes.post(&address, &path, limit + NODE_ANSWER).await.map_err(|error| {
+    let answer = app.nodes.post(&address, &path, limit + NODE_ANSWER).await.map_err(|error| {
         let ask = format!("node {node}: {error}; it may go on: ask GET /nodes/{node}/icp");
         RestError::new(StatusCode::BAD_GATEWAY, ask)
     })?;
@@ -94,24 +93,24 @@ fn server_address(view: &View, name: &str) -> Result<String, ApiError> {
     responses((status = 200, description = "Its packages", body = NodePackages),
         (status = 404, description = "No such node", body = Refused)))]
 pub async fn on_node(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path(node): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
     check_node(&node)?;
     let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
-    let view = front.view(Scope::packages(), freshness).await?;
+    let view = app.view(Scope::packages(), freshness).await?;
     let alive = view.get(&NodeKey { node: node.clone() })?;
     let (status, disk, disk_error) = match alive {
         None => ("OFFLINE", None, Some("the node is not alive".to_owned())),
-        Some(_) => match disk_of(&front, &server_address(&view, &node)?).await {
+        Some(_) => match disk_of(&app, &server_address(&view, &node)?).await {
             Ok(disk) => ("ALIVE", Some(disk), None),
             Err(why) => ("UNREACHABLE", None, Some(why)),
         },
     };
     // What the node did while it was asked is in the records by now: no drift is told that is none.
     let view = match disk {
-        Some(_) => front.view(Scope::packages(), freshness).await?,
+        Some(_) => app.view(Scope::packages(), freshness).await?,
         None => view,
     };
     let packages = node_packages(&view, &node, disk.as_deref())?;
@@ -125,9 +124,8 @@ pub async fn on_node(
 }
 
 /// What a node finds on its disk.
-async fn disk_of(front: &Front, address: &str) -> Result<Vec<Found>, String> {
-    let listed: Value =
-        front.nodes.get_json(address, "/packages").await.map_err(|error| error.to_string())?;
+async fn disk_of(app: &AppState, address: &str) -> Result<Vec<Found>, String> {
+    let listed: Value = app.nodes.get_json(address, "/packages").await.map_err(|error| error.to_string())?;
     let listed: Vec<OnDisk> = serde_json::from_value(listed).map_err(|error| {
         format!(
             "the answer of node {address} makes no sense: {error}; it is of another version of this program"

@@ -1,4 +1,4 @@
-//! `GET /icp/:name/:version/files/:hash`: one file of a package, from whichever node gives it.
+//! Handles `GET /icp/:name/:version/files/:hash`, which downloads one file of a package.
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
@@ -9,7 +9,7 @@ use crate::api::openapi::{Refused, UnitPath};
 use crate::error::ApiError;
 use crate::params::parameters_of;
 use crate::services::download::file_of;
-use crate::state::Front;
+use crate::state::AppState;
 
 /// The handler. `Range: bytes=N-` goes on where a broken connection was.
 #[utoipa::path(get, path = "/icp/{name}/{version}/files/{digest}", tag = "packages", operation_id = "icp_file",
@@ -22,7 +22,7 @@ use crate::state::Front;
         (status = 416, description = "It has fewer bytes", body = Refused),
         (status = 502, description = "No live node gave it, and what each said", body = Refused)))]
 pub async fn file(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path((name, version, digest)): Path<(String, String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
@@ -34,5 +34,5 @@ pub async fn file(
         .map(|range| (header::RANGE, range.clone()))
         .into_iter()
         .collect();
-    file_of(&front, &unit, &digest, range).await
+    file_of(&app, &unit, &digest, range).await
 }

@@ -1,4 +1,6 @@
-//! `/icp`: packages. Creating goes to a random live node, which coordinates; the rest is records.
+//! Creates, lists, describes and removes packages.
+//!
+//! A random live node coordinates each create. The other operations only read and write records.
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
@@ -16,10 +18,10 @@ use serde_json::json;
 use crate::api::openapi::{Begun, FileList, FilesForm, Packages, Refused, Removed, UnitPath};
 use crate::api::packages::coordinator::{self, created, reachable_server};
 use crate::error::{ApiError, of_failure};
-use crate::member::node_client::PassError;
+use crate::member::node_client::ForwardError;
 use crate::member::receive::is_multipart;
 use crate::params::{flag_of, parameters_of, stale_of};
-use crate::state::Front;
+use crate::state::AppState;
 
 /// Parameters that are passed on to the coordinator.
 const CREATE_PARAMETERS: &[&str] = &["nodes", "timeout_ms", "request", "private"];
@@ -39,11 +41,11 @@ const CREATE_PARAMETERS: &[&str] = &["nodes", "timeout_ms", "request", "private"
         (status = 503, description = "No server node is alive", body = Refused),
         (status = 507, description = "A disk is full: undone on every node", body = Refused)))]
 pub async fn create(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    front.check_submit_enabled()?;
+    app.check_submit_enabled()?;
     let unit = UnitId::new(&name, &version)?;
     let query = parameters_of(&request, CREATE_PARAMETERS)?;
     let origin = if flag_of(&query, "private")? { "private" } else { "icp" };
@@ -56,18 +58,18 @@ pub async fn create(
     let content_type = request.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
     if content_type.is_some_and(|text| text.trim_start().to_ascii_lowercase().starts_with("application/json"))
     {
-        return coordinator::begin(&front, &unit, &passed, request).await;
+        return coordinator::begin(&app, &unit, &passed, request).await;
     }
     if !is_multipart(&request) {
         let text = "send the files as multipart/form-data, a part's file name being its path in the package, or \
                     their list as application/json";
         return Err(RestError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, text).into());
     }
-    let address = reachable_server(&front).await?;
+    let address = reachable_server(&app).await?;
     let path = format!("{}?{passed}", coordinator::path_of(&unit));
-    let answer = front.nodes.put_body(&address, &path, request).await.map_err(|error| match error {
-        PassError::Node(error) => coordinator::unknown(&error, &unit),
-        PassError::Body(_) => error.into(),
+    let answer = app.nodes.put_body(&address, &path, request).await.map_err(|error| match error {
+        ForwardError::Node(error) => coordinator::unknown(&error, &unit),
+        ForwardError::Body(_) => error.into(),
     })?;
     Ok(created(&unit, &answer))
 }
@@ -75,9 +77,9 @@ pub async fn create(
 /// `GET /icp`.
 #[utoipa::path(get, path = "/icp", tag = "packages", operation_id = "icp_list", params(("stale" = Option<bool>, Query, description = "Take the answer of any replica, which may lag")),
     responses((status = 200, description = "Every package", body = Packages)))]
-pub async fn list(State(front): State<Front>, request: Request) -> Result<Response, ApiError> {
+pub async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
-    let view = front.view(Scope::packages(), freshness).await?;
+    let view = app.view(Scope::packages(), freshness).await?;
     Ok(respond::ok(&json!({ "packages": packages(&view)? })))
 }
 
@@ -86,13 +88,13 @@ pub async fn list(State(front): State<Front>, request: Request) -> Result<Respon
     params(("name" = String, Path, description = "The name"), ("stale" = Option<bool>, Query, description = "Take the answer of any replica, which may lag")),
     responses((status = 200, description = "Every version of the name", body = Packages)))]
 pub async fn versions(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path(name): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
     records::names::check_name(&name)?;
     let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
-    let view = front.view(Scope::packages(), freshness).await?;
+    let view = app.view(Scope::packages(), freshness).await?;
     Ok(respond::ok(&json!({ "packages": versions_status(&view, &name)? })))
 }
 
@@ -102,18 +104,18 @@ pub async fn versions(
     responses((status = 200, description = "The package on every node", body = PackageStatus),
         (status = 404, description = "There is none", body = Refused)))]
 pub async fn status(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
     let unit = if version == LATEST {
-        let view = front.view(Scope::default().and_versions(&name), freshness).await?;
+        let view = app.view(Scope::default().and_versions(&name), freshness).await?;
         resolve(&view, &name)?.unit
     } else {
         UnitId::new(&name, &version)?
     };
-    let view = front.view(Scope::package(&unit), freshness).await?;
+    let view = app.view(Scope::package(&unit), freshness).await?;
     Ok(respond::ok(&package_status(&view, &unit)?))
 }
 
@@ -128,7 +130,7 @@ pub async fn status(
         (status = 404, description = "There is none", body = Refused),
         (status = 409, description = "IN_PROGRESS, or of another operation", body = Refused)))]
 pub async fn remove(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
@@ -143,25 +145,25 @@ pub async fn remove(
         }
     };
     let reason = if forced { "forced by an operator" } else { "removed" };
-    let wish = Remove {
+    let intent = Remove {
         unit: unit.clone(),
         op: query.non_empty("op").map(str::to_owned),
         reason: reason.to_owned(),
     };
     if flag_of(&query, "dry-run")? {
-        let view = front.fresh(Scope::package(&unit)).await?;
-        return Ok(respond::ok(&preview(&view, &wish, forced)?));
+        let view = app.fresh(Scope::package(&unit)).await?;
+        return Ok(respond::ok(&preview(&view, &intent, forced)?));
     }
     let ask = format!("GET /icp/{name}/{version}");
     let removal = if forced {
         // A create that is forced away settles its request too.
-        let view = front.fresh(Scope::package(&unit)).await?;
+        let view = app.fresh(Scope::package(&unit)).await?;
         let found = view.get(&records::keys::UnitKey::new(&unit))?;
         let request = found.and_then(|found| found.value.request);
         let scope = Scope::package(&unit).and_request(request.as_deref().unwrap_or_default());
-        front.carry(&scope, |view| force_remove(view, &wish)).await
+        app.carry(&scope, |view| force_remove(view, &intent)).await
     } else {
-        front.carry(&Scope::package(&unit), |view| plan_remove(view, &wish)).await
+        app.carry(&Scope::package(&unit), |view| plan_remove(view, &intent)).await
     };
     let removal = removal.map_err(|failure| of_failure(failure, &ask))?.answer;
     tracing::info!(package = %unit, forced, "package is being removed");

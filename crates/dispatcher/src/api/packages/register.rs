@@ -1,5 +1,6 @@
-//! `POST /icp/{name}/{version}/register`: what lies on the nodes already becomes a package. Goes to a random live node,
-//! which coordinates; its answer, with the rows of who is to blame, is passed on.
+//! Handles `POST /icp/:name/:version/register`, which makes a package from files that are already on the nodes.
+//!
+//! A random live node coordinates. Its response, including the findings for each node, is returned unchanged.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use crate::error::{self, ApiError};
 use crate::limits::DEPLOY_DEADLINE;
 use crate::member::node_client::NodeError;
 use crate::params::parameters_of;
-use crate::state::Front;
+use crate::state::AppState;
 
 /// Parameters that are passed on to the coordinator.
 const PARAMETERS: &[&str] = &["nodes", "from", "expect", "timeout_ms"];
@@ -33,11 +34,11 @@ const UNDOING: Duration = Duration::from_secs(10);
         (status = 404, description = "CONTENT_MISSING: no node has a file", body = Refused),
         (status = 409, description = "NOT_EQUAL, with rows; EXISTS, IN_PROGRESS, REMOVING", body = Refused)))]
 pub async fn register(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    front.check_submit_enabled()?;
+    app.check_submit_enabled()?;
     let unit = UnitId::new(&name, &version)?;
     let query = parameters_of(&request, PARAMETERS)?;
     let mut passed = Vec::new();
@@ -54,9 +55,9 @@ pub async fn register(
     }
     let passed = passed.join("&");
     let mut last = error::no_server_node();
-    for (_, node) in front.live_servers().await? {
+    for (_, node) in app.live_servers().await? {
         let Some(address) = node.value.node_address else { continue };
-        match front.nodes.post_register(&address, &unit, &passed, within.saturating_add(UNDOING)).await {
+        match app.nodes.post_register(&address, &unit, &passed, within.saturating_add(UNDOING)).await {
             Ok(answer) => return Ok(respond::json(answer.status, &answer.body)),
             // Nothing was begun there.
             Err(error @ NodeError::NotReached { .. }) => last = error.into(),

@@ -1,5 +1,6 @@
-//! `/icp` for clients that list their files first: the list goes to a live node, which coordinates; each file that no
-//! node has goes to that coordinator, through whichever dispatcher.
+//! Receives the files of a package whose file list was sent first.
+//!
+//! The client uploads each file that no node has. Any dispatcher forwards it to the coordinator of the create.
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
@@ -13,7 +14,7 @@ use crate::api::openapi::{Missing, Received, Refused, UnitPath};
 use crate::api::packages::coordinator::path_of;
 use crate::error::{self, ApiError};
 use crate::params::{number_of, parameters_of};
-use crate::state::Front;
+use crate::state::AppState;
 
 /// `GET /icp/:name/:version/upload?op=`: what is still to be sent.
 #[utoipa::path(get, path = "/icp/{name}/{version}/upload", tag = "packages", operation_id = "icp_upload",
@@ -22,15 +23,15 @@ use crate::state::Front;
         (status = 404, description = "No such operation: its request's outcome tells", body = Refused),
         (status = 409, description = "Nothing is to be sent any more", body = Refused)))]
 pub async fn missing(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let unit = UnitId::new(&name, &version)?;
     let (op, _) = which(&request, &["op"])?;
-    let address = coordinator_of(&front, &unit, &op).await?;
+    let address = coordinator_of(&app, &unit, &op).await?;
     let path = format!("{}/upload?op={}", path_of(&unit), encode_value(&op));
-    Ok(front.nodes.pass_get(&address, &path).await.map_err(RestError::from)?)
+    Ok(app.nodes.pass_get(&address, &path).await.map_err(RestError::from)?)
 }
 
 /// `PUT /icp/:name/:version/files/:blake3?op=&offset=`: the bytes of one file from `offset` on.
@@ -45,17 +46,17 @@ pub async fn missing(
         (status = 409, description = "OFFSET: send from the byte that it names; OVER", body = Refused),
         (status = 422, description = "HASH: other bytes than listed, nothing is kept", body = Refused)))]
 pub async fn put_file(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path((name, version, digest)): Path<(String, String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    front.check_submit_enabled()?;
+    app.check_submit_enabled()?;
     let unit = UnitId::new(&name, &version)?;
     let (op, offset) = which(&request, &["op", "offset"])?;
-    let address = coordinator_of(&front, &unit, &op).await?;
+    let address = coordinator_of(&app, &unit, &op).await?;
     let (digest, op) = (encode_segment(&digest), encode_value(&op));
     let path = format!("{}/files/{digest}?op={op}&offset={offset}", path_of(&unit));
-    let answer = front.nodes.put_body(&address, &path, request).await;
+    let answer = app.nodes.put_body(&address, &path, request).await;
     // What came is kept there: the client asks what is missing and goes on.
     let answer = answer.map_err(RestError::from)?;
     Ok(respond::json(answer.status, &answer.body))
@@ -69,8 +70,8 @@ fn which(request: &Request, known: &[&str]) -> Result<(String, u64), ApiError> {
 }
 
 /// Where the coordinator of a create listens.
-async fn coordinator_of(front: &Front, unit: &UnitId, op: &str) -> Result<String, ApiError> {
-    let view = front.fresh(Scope::package(unit)).await?;
+async fn coordinator_of(app: &AppState, unit: &UnitId, op: &str) -> Result<String, ApiError> {
+    let view = app.fresh(Scope::package(unit)).await?;
     let found = view.get(&UnitKey::new(unit))?.filter(|found| found.op == op);
     let Some(found) = found else {
         let text = format!("operation {op} of {unit} is over: its request's outcome says how it ended");

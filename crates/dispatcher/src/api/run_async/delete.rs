@@ -1,5 +1,6 @@
-//! `DELETE /run-async/:triggerid`: one transaction makes the tombstone and the wish to cancel; the answer waits for
-//! the kill.
+//! Handles `DELETE /run-async/:triggerid`.
+//!
+//! One transaction writes the tombstone and the cancel request. The response waits for the job to be killed.
 
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ use crate::limits::CANCEL_WAIT;
 use crate::member::clock::now_ms;
 use crate::params::{number_of, parameters_of};
 use crate::services::wait::wait_until;
-use crate::state::Front;
+use crate::state::AppState;
 
 /// The handler. `timeout_ms` bounds the wait for the kill; past it the answer is 202.
 #[utoipa::path(delete, path = "/run-async/{triggerid}", tag = "runs", operation_id = "run_delete",
@@ -32,7 +33,7 @@ use crate::state::Front;
         (status = 202, description = "Deleted, and its job is still being killed", body = Cancelling),
         (status = 404, description = "There is none", body = Refused)))]
 pub async fn delete(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path(trigger): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
@@ -41,38 +42,38 @@ pub async fn delete(
     let wait = number_of(&query, "timeout_ms", "a number of milliseconds")?;
     let wait = wait.map_or(CANCEL_WAIT, |ms| Duration::from_millis(ms).min(CANCEL_WAIT));
     let deadline = Instant::now() + wait;
-    let (deleting, of) = (front.clone(), trigger.clone());
+    let (deleting, of) = (app.clone(), trigger.clone());
     let deleted = detached(async move { carry_delete(&deleting, &of).await }).await?;
-    let node = &front.options.node_name;
+    let node = &app.options.node_name;
     tracing::info!(%trigger, job = %deleted.job, node, settled = deleted.settled, "run deleted");
-    if deleted.settled || killed(&front, &deleted.job, deadline).await? {
+    if deleted.settled || killed(&app, &deleted.job, deadline).await? {
         return Ok(respond::empty(StatusCode::OK));
     }
     Ok(respond::json(StatusCode::ACCEPTED, &json!({ "status": "cancelling", "jobid": deleted.job })))
 }
 
-async fn carry_delete(front: &Front, trigger: &TriggerId) -> Result<Deleted, ApiError> {
-    let view = front.fresh(Scope::run(trigger)).await?;
+async fn carry_delete(app: &AppState, trigger: &TriggerId) -> Result<Deleted, ApiError> {
+    let view = app.fresh(Scope::run(trigger)).await?;
     let of_run = view.get(&RunKey::new(trigger))?.map(|run| run.value.job);
     let of_token = view.get(&RunTokenKey::new(trigger))?.map(|token| token.value.job);
     let Some(job) = of_run.or(of_token) else {
         return Err(not_found(trigger, "there is no such run").into());
     };
-    let wish = Delete {
+    let intent = Delete {
         trigger: trigger.clone(),
-        token_retention: front.retentions.token.lease(&*front.kv).await?,
-        job_retention: front.retentions.job.lease(&*front.kv).await?,
+        token_retention: app.retentions.token.lease(&*app.kv).await?,
+        job_retention: app.retentions.job.lease(&*app.kv).await?,
         now_ms: now_ms(),
     };
     let scope = Scope::run(trigger).and_job(&job);
-    let done = front.carry(&scope, |view| plan_delete(view, &wish)).await;
+    let done = app.carry(&scope, |view| plan_delete(view, &intent)).await;
     let ask = format!("GET /run-async/{}", records::keys::encode_segment(trigger.as_str()));
     Ok(done.map_err(|failure| of_failure(failure, &ask))?.answer)
 }
 
 /// Waits until nothing of the job runs: the owner said so, or its lease ran out.
-async fn killed(front: &Front, job: &JobId, deadline: Instant) -> Result<bool, ApiError> {
-    let settled = wait_until(front, Scope::default().and_job(job), deadline, |view| {
+async fn killed(app: &AppState, job: &JobId, deadline: Instant) -> Result<bool, ApiError> {
+    let settled = wait_until(app, Scope::default().and_job(job), deadline, |view| {
         Ok(is_settled(view, job)?.then_some(()))
     })
     .await?;

@@ -1,5 +1,6 @@
-//! `GET /run-async`: every run with its status; with `limit`, page by page. The pages of one list are of one revision:
-//! runs that come, go or end meanwhile change none of them.
+//! Handles `GET /run-async`, which lists runs with their status.
+//!
+//! With `limit` the list is paginated. All pages are read at one revision, so concurrent changes do not affect them.
 
 use axum::extract::{Request, State};
 use axum::response::Response;
@@ -20,7 +21,7 @@ use crate::api::run_async::response::queue_status;
 use crate::error::ApiError;
 use crate::limits::LIST_PIECE;
 use crate::params::{above_zero, parameters_of, revision_of, stale_of};
-use crate::state::{Freshness, Front};
+use crate::state::{AppState, Freshness};
 
 const PARAMETERS: &[&str] = &["after", "limit", "revision", "since", "stale", "status"];
 
@@ -35,9 +36,9 @@ const PARAMETERS: &[&str] = &["after", "limit", "revision", "since", "stale", "s
     responses((status = 200, description = "The runs, by trigger id", body = [RunRow], headers(
             ("link" = String, description = "The next page, if there is one"))),
         (status = 410, description = "The store has forgotten that revision: list from the beginning", body = Refused)))]
-pub async fn list(State(front): State<Front>, request: Request) -> Result<Response, ApiError> {
+pub async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let wanted = Wanted::of(&parameters_of(&request, PARAMETERS)?)?;
-    let page = wanted.page(&front).await?;
+    let page = wanted.page(&app).await?;
     let rows: Vec<Value> = page.runs.iter().map(|(trigger, run)| row(trigger, run)).collect();
     let mut response = respond::json(StatusCode::OK, &rows);
     let last = page.runs.last().filter(|_| page.more);
@@ -84,7 +85,7 @@ impl Wanted {
     }
 
     /// Reads pieces until the page is full and one more run is seen, or there are no more.
-    async fn page(&self, front: &Front) -> Result<Page, ApiError> {
+    async fn page(&self, app: &AppState) -> Result<Page, ApiError> {
         let mut page = Page { runs: Vec::new(), revision: self.revision.unwrap_or(0), more: false };
         let limit = self.limit.unwrap_or(usize::MAX);
         let mut range = KeyRange::prefix(RunKey::PREFIX);
@@ -92,7 +93,7 @@ impl Wanted {
             range.key = behind(format!("{}{}", RunKey::PREFIX, encode_segment(after)).as_bytes());
         }
         loop {
-            let piece = front.piece(self.request(range.clone(), &page)).await.map_err(of_old_revision)?;
+            let piece = app.piece(self.request(range.clone(), &page)).await.map_err(of_old_revision)?;
             if page.revision == 0 {
                 page.revision = piece.revision;
             }

@@ -1,4 +1,4 @@
-//! `GET /run-async/:triggerid`: Flink's asynchronous result, and what we know beyond it under `run`.
+//! Handles `GET /run-async/:triggerid`, which returns Flink's asynchronous result and our details under `run`.
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
@@ -23,7 +23,7 @@ use crate::api::run_async::response::{not_found, queue_status};
 use crate::error::ApiError;
 use crate::params::{parameters_of, revision_of, stale_of, wait_of};
 use crate::services::wait::wait_until;
-use crate::state::Front;
+use crate::state::AppState;
 
 /// The handler.
 #[utoipa::path(get, path = "/run-async/{triggerid}", tag = "runs", operation_id = "run_status",
@@ -35,7 +35,7 @@ use crate::state::Front;
         (status = 404, description = "There is none, or it was deleted", body = Refused),
         (status = 410, description = "It was completed, and its details are gone; its outcome is not", body = RunGone)))]
 pub async fn status(
-    State(front): State<Front>,
+    State(app): State<AppState>,
     Path(trigger): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
@@ -43,18 +43,18 @@ pub async fn status(
     let query = parameters_of(&request, &["revision", "stale", "wait"])?;
     let freshness = stale_of(&query)?;
     let wait = Wait::of(&query)?;
-    let view = front.view(Scope::run(&trigger), freshness).await?;
+    let view = app.view(Scope::run(&trigger), freshness).await?;
     let Some(run) = view.get(&RunKey::new(&trigger))? else {
         return answer(&view, &trigger, None);
     };
     // The job id never changes once a run is admitted, so the job can be read in a second step.
     let scope = Scope::run(&trigger).and_job(&run.job);
     let view = match wait {
-        None => front.view(scope, freshness).await?,
-        Some(wait) => wait.until_due(&front, scope, &trigger).await?,
+        None => app.view(scope, freshness).await?,
+        Some(wait) => wait.until_due(&app, scope, &trigger).await?,
     };
     let waits = match job_view(&view, &run.job)?.filter(|job| job.is_kept) {
-        Some(job) => lost_host(&front.view(Scope::nodes(), freshness).await?, &job)?,
+        Some(job) => lost_host(&app.view(Scope::nodes(), freshness).await?, &job)?,
         None => None,
     };
     answer(&view, &trigger, waits)
@@ -95,13 +95,13 @@ impl Wait {
         }
     }
 
-    async fn until_due(&self, front: &Front, scope: Scope, trigger: &TriggerId) -> Result<View, ApiError> {
-        let due = wait_until(front, scope.clone(), self.until, |view| {
+    async fn until_due(&self, app: &AppState, scope: Scope, trigger: &TriggerId) -> Result<View, ApiError> {
+        let due = wait_until(app, scope.clone(), self.until, |view| {
             Ok(self.is_due(view, trigger)?.then(|| view.clone()))
         });
         match due.await? {
             Some(view) => Ok(view),
-            None => Ok(front.fresh(scope).await?),
+            None => Ok(app.fresh(scope).await?),
         }
     }
 

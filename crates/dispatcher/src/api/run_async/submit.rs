@@ -1,4 +1,4 @@
-//! `POST /run-async`: answers when the run is stored, not when it has run.
+//! Handles `POST /run-async`, which responds as soon as the run is stored.
 
 use axum::extract::{Request, State};
 use axum::response::Response;
@@ -9,7 +9,7 @@ use crate::admission::submission::Submission;
 use crate::admission::{admit_run, detached};
 use crate::api::openapi::{Refused, RunForm, RunRequest, Triggered};
 use crate::error::ApiError;
-use crate::state::Front;
+use crate::state::AppState;
 
 /// Says that an equal request was answered before, and this is its answer.
 pub const IDEMPOTENCY_REPLAYED: HeaderName = HeaderName::from_static("idempotency-replayed");
@@ -27,14 +27,14 @@ pub const IDEMPOTENCY_REPLAYED: HeaderName = HeaderName::from_static("idempotenc
         (status = 413, description = "It states more than can be kept of a run", body = Refused),
         (status = 429, description = "As many runs are in progress as may be; see `Retry-After`", body = Refused),
         (status = 503, description = "No server node is alive, or too many runs are being taken here", body = Refused)))]
-pub async fn submit(State(front): State<Front>, request: Request) -> Result<Response, ApiError> {
-    front.check_submit_enabled()?;
-    let room = front.room_for_a_run()?;
-    let submission = Submission::of_run_async(&front.spool, request).await;
+pub async fn submit(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    app.check_submit_enabled()?;
+    let permit = app.room_for_a_run()?;
+    let submission = Submission::of_run_async(&app.spool, request).await;
     let submission = submission.map_err(RestError::in_own_words)?;
     let accepted = detached(async move {
-        let admitted = admit_run(&front, submission, false).await;
-        drop(room);
+        let admitted = admit_run(&app, submission, false).await;
+        drop(permit);
         admitted
     });
     let accepted = accepted.await?;

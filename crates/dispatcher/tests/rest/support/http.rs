@@ -1,7 +1,7 @@
 //! Requests to a front without a port, bodies included.
 
 use axum::body::Body;
-use dispatcher::FrontService;
+use dispatcher::RestService;
 use http::Request;
 use http_body_util::BodyExt;
 use serde_json::Value;
@@ -63,7 +63,7 @@ pub fn multipart(parts: &[Part<'_>]) -> (String, Vec<u8>) {
 
 /// Sends a request through the whole front.
 pub async fn send(
-    service: &FrontService,
+    service: &RestService,
     method: &str,
     path: &str,
     headers: &[(&str, &str)],
@@ -78,7 +78,7 @@ pub async fn send(
 
 /// POSTs a body that comes piece by piece.
 pub fn send_stream(
-    service: &FrontService,
+    service: &RestService,
     path: &str,
     pieces: tokio::sync::mpsc::Receiver<String>,
 ) -> impl Future<Output = Answer> + use<> {
@@ -91,7 +91,7 @@ pub fn send_stream(
     async move { answer(&service, request).await }
 }
 
-async fn answer(service: &FrontService, request: Request<Body>) -> Answer {
+async fn answer(service: &RestService, request: Request<Body>) -> Answer {
     let response = service.clone().oneshot(request).await.unwrap();
     let (parts, body) = response.into_parts();
     let bytes = body.collect().await.unwrap().to_bytes();
