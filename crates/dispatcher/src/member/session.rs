@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use jobmaster::Session;
 use jobmaster::registration::until_free;
 use jobmaster::session::until_drained;
 use meta_client::{Kv, KvError};
@@ -15,9 +14,12 @@ use process_kit::Shutdown;
 use records::nodes::{Register, register};
 use records::record::Node;
 use records::{Failure, Scope, carry_out};
+use retry_policy::Policy;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+
+pub use jobmaster::Session;
 
 /// What keeps a registration.
 pub struct Registrar {
@@ -33,8 +35,6 @@ pub struct Registrar {
     pub drained: CancellationToken,
 }
 
-/// Pause before a registration or a renewal is tried again.
-const RETRY: Duration = Duration::from_millis(500);
 /// How long the revocation at the end may take.
 const REVOKE_WITHIN: Duration = Duration::from_secs(2);
 
@@ -68,12 +68,13 @@ impl Registrar {
 
     async fn register(&self) -> Session {
         let mut lease = None;
+        let mut backoff = Policy::SESSION.start();
         loop {
             match self.try_register(&mut lease).await {
                 Ok(session) => return session,
                 Err(error) => tracing::warn!(node = self.name, %error, "not registered yet"),
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 
@@ -94,16 +95,17 @@ impl Registrar {
     async fn keep(&self, held: &Session) {
         let every = self.ttl / 4;
         let mut next = Instant::now() + every;
+        let mut backoff = Policy::SESSION.start();
         loop {
             tokio::time::sleep_until(next).await;
             next = Instant::now() + every;
             match self.kv.lease_keep_alive(held.lease).await {
-                Ok(Some(_)) => {}
+                Ok(Some(_)) => backoff.reset(),
                 Ok(None) => return,
                 Err(KvError::Rejected { code: NOT_FOUND, .. }) => return,
                 Err(error) => {
                     tracing::warn!(%error, "the lease was not renewed; trying again");
-                    next = Instant::now() + RETRY;
+                    next = Instant::now() + backoff.next_delay();
                 }
             }
         }

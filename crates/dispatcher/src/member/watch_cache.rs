@@ -11,13 +11,12 @@ use meta_client::{Kv, Mirrored, Progress, follow};
 use meta_types::{KeyRange, Revision};
 use process_kit::{Readiness, Shutdown};
 use records::View;
+use retry_policy::Policy;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// What `/readyz` calls the store, here as in a JobMaster process.
 const STORE: &str = "store";
-/// Pause after the store could not be followed.
-const RETRY: Duration = Duration::from_millis(500);
 /// Changes within so long make one view.
 const COALESCE: Duration = Duration::from_millis(10);
 /// A question of how far the store is may be passed over; it is asked again after so long.
@@ -62,6 +61,7 @@ impl WatchCache {
                 reach.send_replace(snapshot.revision());
                 ControlFlow::Continue(())
             };
+            let mut backoff = Policy::SESSION.start();
             while !end.is_cancelled() {
                 let outcome = tokio::select! {
                     () = end.cancelled() => return,
@@ -70,7 +70,7 @@ impl WatchCache {
                 if let Err(error) = outcome {
                     readiness.waiting(STORE, error.to_string());
                     tracing::warn!(%error, "the store cannot be followed; trying again");
-                    tokio::time::sleep(RETRY).await;
+                    tokio::time::sleep(backoff.next_delay()).await;
                 }
             }
         });

@@ -7,6 +7,7 @@ use std::time::Duration;
 use meta_client::TypedKey;
 use process_kit::{Did, Shutdown};
 use records::{Parsed, View};
+use retry_policy::Policy;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -47,9 +48,6 @@ pub fn name_unreadable<K: TypedKey + Clone>(did: &mut Did, records: &Parsed<K>) 
     }
 }
 
-/// Pause after a failed round.
-const PAUSE: Duration = Duration::from_millis(300);
-
 /// Runs a reconciler until the end.
 pub async fn run<R: Reconciler>(
     app: AppState,
@@ -60,6 +58,7 @@ pub async fn run<R: Reconciler>(
     let token = shutdown.token();
     let label = Label { name: R::NAME };
     let rounds = app.rounds.of(R::NAME);
+    let mut backoff = Policy::UNAVAILABLE.start();
     loop {
         tokio::select! {
             () = token.cancelled() => return,
@@ -83,7 +82,9 @@ pub async fn run<R: Reconciler>(
         if let Some(error) = error {
             app.metrics.reconcile_failures.get_or_create(&label).inc();
             tracing::warn!(reconciler = R::NAME, error, "round failed; it is repeated");
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(backoff.next_delay()).await;
+        } else {
+            backoff.reset();
         }
         // Rounds over many records take long; they leave most of the time to requests.
         tokio::time::sleep((started.elapsed() * 3).min(RECONCILE_EVERY)).await;
