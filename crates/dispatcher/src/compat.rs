@@ -221,7 +221,8 @@ pub mod node_client {
 #[deprecated(note = "use `dispatcher::openapi_json`")]
 pub mod openapi {
     pub use crate::api::openapi::finish;
-    pub use crate::api::router::{get_openapi as openapi, openapi_json as text, openapi_route as route};
+    pub use crate::api::router::document::{get_openapi as openapi, openapi_route as route};
+    pub use crate::api::router::openapi_json as text;
 
     pub use self::bodies::*;
     pub use self::run_bodies::*;

@@ -106,7 +106,7 @@ fn content(document: &Value, at: &str, of: &Value) {
 #[test]
 fn no_route_of_ours_is_without_a_description() {
     let sources =
-        [include_str!("../../../src/api/router.rs"), include_str!("../../../src/api/flink_routes.rs")];
+        [include_str!("../../../src/api/router/mod.rs"), include_str!("../../../src/api/flink_routes.rs")];
     let quoted = sources.iter().flat_map(|source| source.split('"').skip(1).step_by(2));
     let literal: Vec<&str> = quoted.filter(|text| text.starts_with('/')).collect();
     for path in ["/jars/upload", "/savepoint-disposal"] {

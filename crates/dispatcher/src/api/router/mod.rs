@@ -1,9 +1,10 @@
 //! Builds the REST service from Flink's routes and our own. Every route is also served under `/v1`.
 
+pub(crate) mod document;
+
 use axum::extract::{DefaultBodyLimit, Request};
-use axum::middleware::Next;
+use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
-use axum::{Json, middleware};
 use flink_rest::RestError;
 use flink_rest::path::canonicalize;
 use http::{Method, StatusCode};
@@ -16,7 +17,7 @@ use utoipa_axum::routes;
 
 use crate::api::{cluster, flink_routes, jobs, openapi, packages, run_async};
 use crate::flink_proxy;
-use crate::params::{self, parameters_of};
+use crate::params;
 use crate::state::AppState;
 
 /// The REST API as a tower service. It canonicalizes each path before routing.
@@ -41,7 +42,7 @@ pub fn service(app: AppState, metrics: Metrics, readiness: Readiness) -> RestSer
 
 /// Our own routes, each from the annotation of its handler: so none is without its description (`openapi`).
 fn own_routes() -> OpenApiRouter<AppState> {
-    openapi_route()
+    document::openapi_route()
         .routes(routes!(run_async::submit::submit, run_async::list::list))
         .routes(routes!(run_async::status::status, run_async::delete::delete))
         .routes(routes!(packages::lifecycle::list))
@@ -66,19 +67,6 @@ fn own_routes() -> OpenApiRouter<AppState> {
 /// The description of our own routes.
 pub fn openapi() -> OpenApi {
     openapi::finish(own_routes().into_openapi())
-}
-
-/// The route of the description itself.
-pub fn openapi_route() -> OpenApiRouter<AppState> {
-    OpenApiRouter::new().routes(routes!(get_openapi))
-}
-
-/// The description of these routes.
-#[utoipa::path(get, path = "/openapi.json", tag = "about", operation_id = "openapi",
-    responses((status = 200, description = "An OpenAPI 3.1 document", body = Object)))]
-pub async fn get_openapi(request: Request) -> Result<Json<OpenApi>, RestError> {
-    parameters_of(&request, &[])?;
-    Ok(Json(openapi()))
 }
 
 /// Returns the OpenAPI document as it is stored in `docs/openapi.json`.

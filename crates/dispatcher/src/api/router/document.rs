@@ -1,0 +1,25 @@
+//! Serves `GET /openapi.json`. The document describes the router, so this handler belongs to the router.
+
+use axum::Json;
+use axum::extract::Request;
+use flink_rest::RestError;
+use utoipa::openapi::OpenApi;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::openapi;
+use crate::params::parameters_of;
+use crate::state::AppState;
+
+/// The route of the description itself.
+pub fn openapi_route() -> OpenApiRouter<AppState> {
+    OpenApiRouter::new().routes(routes!(get_openapi))
+}
+
+/// The description of these routes.
+#[utoipa::path(get, path = "/openapi.json", tag = "about", operation_id = "openapi",
+    responses((status = 200, description = "An OpenAPI 3.1 document", body = Object)))]
+pub async fn get_openapi(request: Request) -> Result<Json<OpenApi>, RestError> {
+    parameters_of(&request, &[])?;
+    Ok(Json(openapi()))
+}
