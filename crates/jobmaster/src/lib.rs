@@ -1,61 +1,42 @@
-//! JobMaster processes: the container runner, JobMasters, coordinators, engines, the guard, logs.
+//! Runs a server node: it stores packages and runs jobs, with one JobMaster for each job. Start one with
+//! [`Node::start`].
+//!
+//! Each module imports only from the modules listed below it:
 //!
 //! ```text
-//! Node::start (container_runner)
-//!   take_over            nothing of an earlier process on this work directory is alive; how it ended is reported
-//!   session              /node/<name> under a lease, renewed from its own thread; each renewal moves the guards' deadline
-//!   mirror               the records, a moment behind
-//!   package_agent        fetches, drains, deletes packages as the records say
-//!   deploy_coordinator   carries one create
-//!   register_coordinator, register_target   one register: what lies on the nodes already, if it is equal
-//!   claims               takes the jobs that are placed here
-//!   job_master           one task a job: claim -> packages -> attempt -> guard -> created -> ended
-//!     engines::process   the program to start      attempt, guard   the processes, their deadline and output
-//!     adoption           what a killed guard left comes here, and is killed
-//!   node_api             packages in, bytes and output out
+//! node         startup, registration, lease renewal and shutdown
+//! api          the node's HTTP API
+//! job          claims jobs; a JobMaster takes one from the claim to its final record
+//! packages     the package agent, the deploy and register coordinators, repair, garbage collection
+//! state        the state that all of the above share
+//! transfer     package uploads and blob fan-out
+//! supervisor   the node's side of job guards: attempts, control pipes, the work directory
+//! engine       turns a job into a program to start: a Java process or a Flink submission
+//! config       configuration keys and limits
+//! guard        the job guard, a separate process that kills an attempt at its deadline
 //! ```
-//! Everything written goes through the planners of `records`; whatever is decided on the mirror is guarded there.
+//! Every write goes through a planner of `records`. Decisions are made on the watch cache, which may be stale, so each
+//! transaction checks its preconditions in the store.
 
-pub mod adoption;
-pub mod attempt;
-pub mod blob_api;
-pub mod changes;
-pub mod claims;
-pub mod container_runner;
-pub mod deploy_coordinator;
-pub mod engines;
-pub mod error;
-mod fates;
-pub mod gates;
+mod api;
+mod compat;
+mod config;
+mod engine;
 pub mod guard;
-pub mod halt;
-pub mod host;
-pub mod job_master;
-pub mod kept;
-pub mod leftovers;
-pub mod limits;
-pub mod metrics;
-pub mod mirror;
-pub mod node_api;
-pub mod operation;
-pub mod options;
-pub mod package_agent;
-pub mod package_copy;
-pub mod package_handlers;
-pub mod package_repair;
-pub mod package_tasks;
-pub mod receive;
-mod register_api;
-pub mod register_coordinator;
-pub mod register_report;
-pub mod register_target;
-pub mod registration;
-pub mod session;
-mod settle;
-pub mod take_over;
-pub mod upload_api;
+mod job;
+mod node;
+mod node_error;
+mod packages;
+mod state;
+mod supervisor;
+mod transfer;
 
-pub use container_runner::Node;
-pub use error::NodeError;
-pub use options::{CreatedBy, HostConfig, JobmasterConfig, NodeOptions};
-pub use session::Session;
+pub use compat::*;
+pub use config::limits::{CAUSE_BYTES, RELEASE_PAUSE};
+pub use config::{CreatedBy, HostConfig, JobmasterConfig, NodeOptions};
+pub use engine::process::find_program;
+pub use node::Node;
+pub use node::registrar::Session;
+pub use node_error::NodeError;
+pub use packages::copy::to_record as manifest_record;
+pub use supervisor::orphans::adopt_orphans;

@@ -33,23 +33,24 @@ pub mod tree;
 
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
+use std::io::Read;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::mpsc::{self, Receiver};
+use std::sync::mpsc;
+use std::sync::mpsc::Receiver;
 use std::time::Duration;
-
-use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
 use cgroup::Group;
 use control::{Boottime, Order};
 use events::{Events, Happened};
 use init::InitReport;
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use spec::{AttemptDir, Cause, ExitRecord, Spec};
 use tree::{JOB_MARK, kill_of_job};
 
-use crate::limits::TAKE_OVER_WITHIN;
+use crate::config::limits::TAKE_OVER_WITHIN;
 
 /// How long the guard waits for the last output after the last process is gone. Only an output that was handed out
 /// of the tree can keep the pipe open.

@@ -1,0 +1,239 @@
+//! Keeps the public paths of release 0.1.0 resolving. Nothing in the workspace uses them.
+
+#![allow(deprecated, missing_docs)]
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod adoption {
+    pub use crate::supervisor::orphans::adopt_orphans;
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod attempt {
+    pub use crate::supervisor::attempt::Attempt;
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod blob_api {
+    pub use crate::api::blobs::{Given, blob};
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod changes {
+    pub use crate::node::changes::change_after;
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod claims {
+    pub use crate::job::claims::Claims;
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod container_runner {
+    pub use crate::node::Node;
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod deploy_coordinator {
+    pub use crate::packages::deploy::{
+        Create, CreateError, Listed, create, create_listed, reason_of, take_over,
+    };
+    pub use crate::transfer::upload::{MissingFile, Upload, UploadError, Uploads};
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod engines {
+    pub use crate::engine::failure;
+
+    pub mod flink {
+        pub use crate::engine::flink::{Flink, Jobs, Look};
+    }
+
+    pub mod process {
+        pub use crate::engine::process::{
+            Obstacle, Start, find_program, judge, look_pause, lost_its_container, was_created,
+        };
+    }
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod error {
+    pub use crate::node_error::NodeError;
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod gates {
+    pub use crate::state::usage::{Gates, Hold, Turns, Waiting};
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod halt {
+    pub use crate::job::stop_reason::Halt;
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod host {
+    pub use crate::state::{Host, blocking, now_ms};
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod job_master {
+    pub use crate::job::master::JobMaster;
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod kept {
+    pub use crate::job::resume::{Kept, Running, right_to_run};
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod leftovers {
+    pub use crate::packages::gc::run;
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod limits {
+    pub use crate::config::limits::{
+        ALIVE_AFTER, ATTEMPTS_KEPT, CAUSE_BYTES, CAUSE_LINES, COALESCE, CREATE_DEADLINE, CREATE_DEADLINE_MAX,
+        CREATED_LOOK, CREATED_LOOK_MAX, DRAIN_WITHIN, FETCH_RETRY, LAST_WRITES, LEFTOVERS_EVERY,
+        LEFTOVERS_PAUSE, LOG_ANSWER_BYTES, MAX_FALSE_STARTS, MAX_FILE_LIST_BYTES, MAX_REQUEST_ID,
+        PULL_DEADLINE, RELEASE_PAUSE, RENEWAL_LOOK, REQUEST_KEPT, RESCAN_EVERY, SAY_STOPPING, STORE_RETRY,
+        SUCCESSOR_PAUSE, TAKE_OVER_GRACE, TAKE_OVER_WITHIN, UNDO_WAIT, UNREADABLE_RETRY, UPLOAD_ABANDONED,
+        VERIFY_ROWS,
+    };
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod metrics {
+    pub use crate::state::metrics::{End, NodeMetrics};
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod mirror {
+    pub use crate::node::watch_cache::run;
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod node_api {
+    pub use crate::api::{
+        Failed, LOG_OFFSET, LOG_SIZE, PutQuery, bad_request, disk_failed, not_found, routes,
+    };
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod operation {
+    pub use crate::packages::operation::Operation;
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod options {
+    pub use crate::config::{CreatedBy, NodeOptions};
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod package_agent {
+    pub use crate::packages::agent::PackageAgent;
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod package_copy {
+    pub use crate::packages::copy::{
+        EnsureError, For, Trouble, drop_copy, ensure, forget, load, manifest_of, report, sources, to_record,
+    };
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod package_handlers {
+    pub use crate::api::maintenance::{
+        PullQuery, Repair, Verified, VerifiedFile, VerifyQuery, WHOLE, pull, verify,
+    };
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod package_repair {
+    pub use crate::packages::repair::{Suspect, Turn, condemn, in_words};
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod package_tasks {
+    pub use crate::packages::agent::tasks::{Outcome, Task, carry};
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod receive {
+    pub use crate::transfer::multipart::{ReceiveError, receive};
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod register_coordinator {
+    pub use crate::packages::register::coordinator::{Register, RegisterError, Registered, register};
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod register_report {
+    pub use crate::packages::register::report::{
+        Blame, Findings, MAX_ROWS, Report, Row, WHOLE, compare, unexpected,
+    };
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod register_target {
+    pub use crate::packages::register::target::{
+        Inspections, adopt_late, confirm, digest_of, is_due, register_roots, take_part,
+    };
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod registration {
+    pub use crate::node::registration::until_free;
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod session {
+    pub use crate::node::registrar::{
+        GuardPipe, GuardPipes, Pace, Registrar, RightToRun, Session, Tenure, until_drained,
+    };
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod take_over {
+    pub use crate::supervisor::work_dir::{Leftover, WorkDir, attempts_below, attempts_of, kill_left};
+}
+
+#[doc(hidden)]
+#[deprecated = "internal; use the crate root or `cluster_member`"]
+pub mod upload_api {
+    pub use crate::api::uploads::{FileList, UploadQuery, begin, have, missing, put_file};
+}

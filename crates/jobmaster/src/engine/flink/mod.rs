@@ -1,0 +1,153 @@
+//! Engine `flink`: a job runs on a Flink cluster. Its JobMaster submits it there under the job's own id, in a program of
+//! Flink's that ends with that (`driver`), and watches it from then on (`master`).
+//!
+//! All JobMasters of a node look at the cluster through one list of its jobs, read once a period.
+
+mod secrets;
+pub(crate) mod submission;
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flink_rest::cluster::{Cluster, ClusterError};
+use process_kit::ConfigError;
+use records::keys::JobKey;
+use records::record::JobState;
+use records::{JobId, View};
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::time::{Instant, sleep};
+
+use crate::config::HostConfig;
+
+/// Between two looks at the cluster's jobs.
+pub(crate) const PERIOD: Duration = Duration::from_secs(1);
+/// The cluster is looked at for so long after the last job of ours: a submission that was cut off may still arrive.
+const LATE: Duration = Duration::from_secs(60);
+
+/// The jobs of a cluster, by their ids: their states.
+pub type Jobs = Arc<HashMap<String, String>>;
+
+/// One look at the cluster's jobs.
+#[derive(Debug, Clone)]
+pub struct Look {
+    /// What it shows is as new as this, or newer.
+    pub(crate) began: Instant,
+    pub(crate) jobs: Result<Jobs, ClusterError>,
+}
+
+/// The Flink cluster of a node.
+#[derive(Debug)]
+pub struct Flink {
+    /// Its REST.
+    pub cluster: Cluster,
+    /// The `bin/flink` that submits. Without one JobManagers run main().
+    pub(crate) program: Option<PathBuf>,
+    /// Whether a job is submitted again of which nobody can tell whether it ran.
+    pub(crate) resubmits: bool,
+    /// Room for programs that submit: each is a JVM.
+    pub(crate) submissions: Semaphore,
+    looks: watch::Sender<Option<Look>>,
+    wanted: Notify,
+}
+
+/// What `engine.flink.on-unknown` says.
+fn resubmits(text: &str) -> Result<bool, ConfigError> {
+    match text {
+        "fail" => Ok(false),
+        "resubmit" => Ok(true),
+        other => {
+            let why = format!("\"{other}\": wants fail or resubmit");
+            Err(ConfigError::invalid("engine.flink.on-unknown", why))
+        }
+    }
+}
+
+impl Flink {
+    /// The cluster that the configuration names, if it names one.
+    pub fn of(config: &HostConfig) -> Result<Option<Arc<Self>>, ConfigError> {
+        let resubmits = resubmits(&config.flink_on_unknown)?;
+        if config.flink_rest.is_empty() {
+            return Ok(None);
+        }
+        let cluster = Cluster::new(&config.flink_rest);
+        let cluster = cluster.map_err(|why| ConfigError::invalid("engine.flink.rest", why))?;
+        if config.flink_submissions == 0 {
+            let why = "0: no job could be submitted";
+            return Err(ConfigError::invalid("engine.flink.submissions", why.to_owned()));
+        }
+        let home = &config.flink_home;
+        Ok(Some(Arc::new(Self {
+            cluster,
+            program: (!home.as_os_str().is_empty()).then(|| home.join("bin/flink")),
+            resubmits,
+            submissions: Semaphore::new(config.flink_submissions as usize),
+            looks: watch::Sender::new(None),
+            wanted: Notify::new(),
+        })))
+    }
+
+    /// The installation that submits, if there is one.
+    pub fn home(&self) -> Option<String> {
+        let home = self.program.as_ref()?.parent()?.parent()?;
+        Some(home.display().to_string())
+    }
+
+    /// The looks from now on. While somebody has them there is one a period.
+    pub(crate) fn looks(&self) -> watch::Receiver<Option<Look>> {
+        let looks = self.looks.subscribe();
+        self.wanted.notify_one();
+        looks
+    }
+
+    /// Looks at the cluster's jobs every second while anybody wants to know, else every minute, and ends those that were
+    /// cancelled here and run there: they came to the cluster only afterwards, or had no owner. Never returns.
+    pub async fn watch(self: Arc<Self>, views: watch::Receiver<View>) {
+        match &self.program {
+            Some(program) => tracing::info!(program = %program.display(), "submits the jobs of engine flink"),
+            None => tracing::info!(
+                "JobManagers run main() for jobs of engine flink: engine.flink.home is not set"
+            ),
+        }
+        let mut last_wanted: Option<Instant> = None;
+        loop {
+            let began = Instant::now();
+            let jobs = self.cluster.jobs().await.map(Arc::new);
+            if let Ok(jobs) = &jobs {
+                let view = views.borrow().clone();
+                self.end_late_ones(&view, jobs).await;
+            }
+            self.looks.send_replace(Some(Look { began, jobs }));
+            if self.looks.receiver_count() > 0 {
+                last_wanted = Some(Instant::now());
+            }
+            if last_wanted.is_some_and(|at| at.elapsed() < LATE) {
+                sleep(PERIOD).await;
+                continue;
+            }
+            tokio::select! {
+                () = self.wanted.notified() => {}
+                () = sleep(LATE) => {}
+            }
+        }
+    }
+
+    async fn end_late_ones(&self, view: &View, jobs: &Jobs) {
+        for (id, state) in jobs.iter().filter(|(_, state)| !is_over(state) && *state != "CANCELLING") {
+            let Ok(job) = id.parse::<JobId>() else { continue };
+            let found = view.get(&JobKey::new(&job)).ok().flatten();
+            if found.is_some_and(|found| found.state == JobState::Canceled) {
+                tracing::warn!(%job, state, "cancelled before it came to the Flink cluster; cancelling it there");
+                if let Err(error) = self.cluster.cancel(id).await {
+                    tracing::warn!(%job, %error, "not cancelled yet; trying again");
+                }
+            }
+        }
+    }
+}
+
+/// True for the states that a job does not leave.
+pub(crate) fn is_over(state: &str) -> bool {
+    matches!(state, "FINISHED" | "FAILED" | "CANCELED")
+}

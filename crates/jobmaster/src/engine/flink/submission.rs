@@ -1,0 +1,253 @@
+//! Two ways to submit a job under its own id, and why one failed.
+//!
+//! With an installation of Flink a program does it: `flink run -d`. While it runs main() it can be killed, and nothing is
+//! left of it. Without one the JobManager runs main(), which nobody can end; the job that it makes can be cancelled.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use flink_rest::cluster::root_cause;
+use flink_rest::jar::with_libraries;
+use records::record::{Exit, RestoreMode};
+use serde_json::{Map, Value, json};
+
+use super::super::failure;
+use super::super::process::{Obstacle, Start, find_program};
+use super::{Flink, secrets};
+use crate::config::limits::CAUSE_BYTES;
+use crate::guard::logs;
+use crate::guard::spec::{AttemptDir, ExitRecord, Spec};
+
+/// Key of the id that a job is to have.
+const JOB_ID: &str = "$internal.pipeline.job-id";
+/// Key of how long Flink's client waits for an answer.
+const IDLENESS: &str = "rest.idleness-timeout";
+/// A JobManager that relays a job to one that just died never answers; by itself the client waits for five minutes.
+const ANSWER: Duration = Duration::from_secs(30);
+/// Where `flink` begins to tell why it failed.
+const EXCEPTION: &str = "The program finished with the following exception:";
+/// Lines of its output that are searched for that.
+const SEARCHED_LINES: usize = 2000;
+/// Flink's variable for its configuration.
+const CONFIGURATION: &str = "FLINK_CONF_DIR";
+/// What to do about a failure, by a sign of it.
+const ADVICE: [(&str, &str); 6] = [
+    (
+        "Cannot find checkpoint or savepoint",
+        "savepointPath has to name a savepoint that the JobManagers can read",
+    ),
+    (
+        "Could not find a file system implementation",
+        "the installation and the JobManagers need that scheme's plugin",
+    ),
+    ("NoClassDefFoundError: org/apache/flink", NO_CLASS),
+    ("ClassNotFoundException: org.apache.flink", NO_CLASS),
+    (
+        "InvalidClassException: org.apache.flink",
+        "the JAR and engine.flink.home have to be of the version of Flink that the cluster has",
+    ),
+    ("UnsupportedClassVersionError", "build the JAR for the Java that Flink runs on"),
+];
+const NO_CLASS: &str = "the cluster has no such class: a connector belongs into the JAR, which has to be built for the cluster's version";
+/// Settings of a run that are ours, not Flink's.
+const OURS: [&str; 3] = ["engine", "engine.", "on-lost-store"];
+
+impl Start<'_> {
+    /// What the guard is to start so that the cluster gets the job. Reads and writes the disk.
+    pub fn submission(&self, flink: &Flink) -> Result<Spec, Obstacle> {
+        let program = flink.program.as_deref().unwrap_or(Path::new("bin/flink")).to_string_lossy();
+        let program = find_program(&program)
+            .map_err(|why| Obstacle::Flink(failure("NO_FLINK", self.no_flink(&why))))?;
+        let jar = self.whole_jar()?;
+        let mut args = vec!["run".to_owned(), "-d".into(), "-m".into(), flink.cluster.address()];
+        args.push(format!("-D{JOB_ID}={}", self.id));
+        args.push(format!("-D{IDLENESS}={}", ANSWER.as_millis()));
+        let conf = configuration(&program);
+        let (secret, open) = secrets::split(self.settings(), &conf);
+        args.extend(open.iter().map(|(key, value)| format!("-D{key}={value}")));
+        if let Some(class) = &self.job.spec.entry_class {
+            args.extend(["-c".into(), class.clone()]);
+        }
+        args.extend(["-p".into(), self.job.spec.parallelism.to_string()]);
+        if let Some(savepoint) = &self.job.spec.savepoint_path {
+            args.extend(["-s".into(), savepoint.clone()]);
+        }
+        if self.job.spec.allow_non_restored_state {
+            args.push("-n".into());
+        }
+        args.push(jar.to_string_lossy().into_owned());
+        args.extend(self.job.spec.args.iter().cloned());
+        // Limits are for jobs that run here.
+        let mut spec = Spec { submits: true, ..self.program(&program, args) };
+        if !secret.is_empty() {
+            let private = self.dir.path().join("conf");
+            let copied = self.dir.create().and_then(|()| secrets::copy_with(&secret, &conf, &private));
+            copied.map_err(|error| {
+                let why = self.no_flink(&format!("{}: {error}", conf.display()));
+                Obstacle::Flink(failure("NO_FLINK", why))
+            })?;
+            spec.env.insert(CONFIGURATION.to_owned(), private.to_string_lossy().into_owned());
+        }
+        Ok(spec)
+    }
+
+    /// The JAR whose main() a JobManager is to run, and the body of that request. Reads and writes the disk.
+    pub fn request(&self) -> Result<(PathBuf, Value), Obstacle> {
+        let jar = self.whole_jar()?;
+        let job = &self.job.spec;
+        let settings: Map<String, Value> =
+            self.settings().into_iter().map(|(key, value)| (key, Value::String(value))).collect();
+        let request = json!({
+            "jobId": self.id.as_str(),
+            "entryClass": job.entry_class,
+            "programArgsList": job.args,
+            "parallelism": job.parallelism,
+            "savepointPath": job.savepoint_path,
+            "allowNonRestoredState": job.allow_non_restored_state,
+            "claimMode": job.restore_mode.map(name_of),
+            "flinkConfiguration": settings,
+        });
+        Ok((jar, request))
+    }
+
+    fn no_flink(&self, why: &str) -> String {
+        let node = &self.options.name;
+        format!(
+            "node {node} cannot submit to Flink: {why}; engine.flink.home names an installation with bin/flink"
+        )
+    }
+
+    /// The JAR, with those of the packages inside: Flink takes a JAR's own `lib/` along to wherever the job runs.
+    fn whole_jar(&self) -> Result<PathBuf, Obstacle> {
+        let jar = self.jar()?;
+        let program = &self.job.spec.program;
+        let mut libraries = Vec::new();
+        for package in self.job.spec.class_path.iter().filter(|package| *package != program) {
+            libraries.extend(self.jars_of(package)?);
+        }
+        if libraries.is_empty() {
+            return Ok(jar);
+        }
+        let whole = self.dir.path().join("job.jar");
+        let made = self.dir.create().map_err(Into::into);
+        made.and_then(|()| with_libraries(&jar, &libraries, &whole)).map_err(|error| {
+            failure("PACKAGE_ERROR", format!("its packages cannot be put into the JAR: {error}"))
+        })?;
+        Ok(whole)
+    }
+
+    /// The run's configuration, for Flink.
+    fn settings(&self) -> Vec<(String, String)> {
+        let is_ours = |key: &str| {
+            OURS.iter().any(|ours| key == *ours || (ours.ends_with('.') && key.starts_with(ours)))
+        };
+        let stated = self.job.spec.configuration.iter().filter(|(key, _)| !is_ours(key));
+        let mut settings: Vec<_> = stated.map(|(key, value)| (key.clone(), value.clone())).collect();
+        if let Some(mode) = self.job.spec.restore_mode {
+            // The first of Flink 1.x, the second of 2.x.
+            for key in ["execution.savepoint-restore-mode", "execution.state-recovery.claim-mode"] {
+                settings.push((key.to_owned(), name_of(mode).to_owned()));
+            }
+        }
+        settings
+    }
+}
+
+/// Where an installation's configuration is.
+fn configuration(program: &Path) -> PathBuf {
+    let stated = std::env::var_os(CONFIGURATION).filter(|stated| !stated.is_empty());
+    // As its script does it: the program may be a link.
+    let whole = program.canonicalize().unwrap_or_else(|_| program.to_owned());
+    stated.map_or_else(|| whole.with_file_name("../conf"), Into::into)
+}
+
+fn name_of(mode: RestoreMode) -> &'static str {
+    match mode {
+        RestoreMode::Claim => "CLAIM",
+        RestoreMode::NoClaim => "NO_CLAIM",
+        RestoreMode::Legacy => "LEGACY",
+    }
+}
+
+/// Why a submission failed, as the program said it.
+pub fn judge(dir: &AttemptDir, exit: &ExitRecord) -> Exit {
+    let said = ["stderr", "stdout"].map(|stream| logs::last_lines(dir.path(), stream, SEARCHED_LINES));
+    let mut text = cause(&said[0]).or_else(|| cause(&said[1])).unwrap_or_else(|| last_line(&said));
+    finish(&mut text);
+    Exit { code: exit.code, signal: exit.signal, class: Some("MAIN_FAILED".into()), text }
+}
+
+/// The same, as a JobManager said it.
+pub fn refused(mut text: String) -> Exit {
+    finish(&mut text);
+    failure("MAIN_FAILED", text)
+}
+
+/// Cuts what is long, and says what to do if that is known.
+fn finish(text: &mut String) {
+    let advice = ADVICE.iter().find(|(sign, _)| text.contains(sign));
+    if let Some((at, _)) = text.char_indices().find(|(at, _)| *at > CAUSE_BYTES) {
+        text.truncate(at);
+    }
+    if let Some((_, advice)) = advice {
+        *text += "\n";
+        *text += advice;
+    }
+}
+
+fn cause(output: &str) -> Option<String> {
+    let (_, trace) = output.rsplit_once(EXCEPTION)?;
+    Some(root_cause(trace)).filter(|cause| !cause.is_empty())
+}
+
+/// Of the first output that says anything.
+fn last_line(outputs: &[String]) -> String {
+    let mut last = outputs.iter().filter_map(|output| output.lines().rfind(|line| !line.trim().is_empty()));
+    last.next().unwrap_or("it said nothing").to_owned()
+}
+
+/// True if Flink's script found no Java to run the program with.
+pub fn has_no_java(why: &Exit) -> bool {
+    why.text.contains("specify JAVA_HOME")
+}
+
+/// True if it failed because the cluster was away, or another JobManager than the one that got the JAR was asked: that
+/// says nothing about the job.
+pub fn could_not_reach(why: &Exit) -> bool {
+    let signs = [
+        "_job.jar does not exist",
+        "ConnectException",
+        "ConnectionIdleException",
+        "RetryException",
+        "ConnectionClosedException",
+        "leader election",
+        "RecipientUnreachableException",
+        "SocketTimeout",
+    ];
+    signs.iter().any(|sign| why.text.contains(sign))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_flink_says_at_length_is_told_in_two_lines() {
+        let said = "WARNING: x\n------\n The program finished with the following exception:\n\n\
+                    org.apache.flink.client.program.ProgramInvocationException: The main method caused an error: boom\n\
+                    \tat A.b(A.java:1)\nCaused by: java.lang.IllegalStateException: boom at midnight\n\t... 8 more";
+        let cause = cause(said).unwrap();
+        assert_eq!(cause.lines().count(), 2, "{cause}");
+        assert!(cause.ends_with("Caused by: java.lang.IllegalStateException: boom at midnight"), "{cause}");
+        assert_eq!(last_line(&["\n".into(), "a\nb\n\n".into()]), "b");
+    }
+
+    #[test]
+    fn a_known_failure_says_what_to_do() {
+        let said = "a.B: no job\nCaused by: java.io.FileNotFoundException: Cannot find checkpoint or savepoint \
+                    file/directory '/nope' on file system 'file'.";
+        let text = refused(said.into()).text;
+        assert!(text.starts_with(said) && text.ends_with("that the JobManagers can read"), "{text}");
+        assert_eq!(refused("a.B: boom".into()).text, "a.B: boom");
+    }
+}

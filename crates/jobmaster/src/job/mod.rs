@@ -1,0 +1,9 @@
+//! Claims the jobs that are placed on this node and supervises each with a JobMaster.
+
+pub(crate) mod claims;
+pub(crate) mod finish;
+pub(crate) mod flink;
+pub(crate) mod master;
+pub(crate) mod recovery;
+pub(crate) mod resume;
+pub(crate) mod stop_reason;

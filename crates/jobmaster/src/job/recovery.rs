@@ -1,0 +1,146 @@
+//! What became of attempts that no JobMaster of this process watches: those that an earlier process left, and those of
+//! jobs that are kept (`on-lost-store: keep`) whose JobMaster ended together with the lease. Nothing of them runs any
+//! more.
+
+use std::path::Path;
+
+use meta_types::Revision;
+use records::jobs::{AfterFailure, Ending, MainFailed, ended, main_failed, release};
+use records::keys::JobOwnerKey;
+use records::record::JobState;
+use records::{Failure, JobId, Scope, View, carry_out};
+use tokio::time::sleep;
+
+use crate::config::limits::STORE_RETRY;
+use crate::engine::process::{judge, was_created};
+use crate::guard::spec::{AttemptDir, Cause, ExitRecord, Spec};
+use crate::node::registrar::Tenure;
+use crate::node_error::NodeError;
+use crate::state::{Host, blocking, now_ms};
+use crate::supervisor::work_dir::{Leftover, attempts_of, kill_left};
+
+/// Ends that an earlier process saw but could not report. The epoch decides whether they still count.
+pub async fn report(host: &Host, leftovers: Vec<Leftover>) {
+    for leftover in leftovers {
+        let ended = leftover.exit.as_ref().filter(|exit| exit.cause == Cause::Exited);
+        if let Some(exit) = ended.filter(|_| !leftover.spec.submits) {
+            report_end(host, &leftover.job, &leftover.dir, &leftover.spec, exit).await;
+        }
+    }
+}
+
+/// Says what became of an attempt that the records name as kept here, and that nobody here watches: how it ended, or
+/// that it is gone, so that the job goes on elsewhere or here.
+pub async fn answer_for(host: &Host, tenure: &Tenure, job: &JobId, epoch: Revision) {
+    let job_dir = host.jobs_dir.join(job.as_str());
+    match blocking(move || settle(&job_dir, epoch)).await {
+        Ok(Some((dir, spec, exit))) if exit.cause == Cause::Exited => {
+            return report_end(host, job, &dir, &spec, &exit).await;
+        }
+        Ok(_) => {}
+        Err(error) => {
+            tracing::error!(%job, epoch, %error, "a process of a lost attempt lives on; trying again");
+            return sleep(STORE_RETRY).await;
+        }
+    }
+    let why = format!("node {} is back, and nothing of the job runs there any more", host.options.name);
+    let scope = Scope::default().and_job(job);
+    match host.insist(tenure, &scope, |view| release(view, job, epoch, &why)).await {
+        Ok(()) => tracing::info!(%job, epoch, "of an attempt that was kept nothing is left; given back"),
+        Err(refusal) => tracing::info!(%job, epoch, %refusal, "a lost attempt is not ours to give back"),
+    }
+}
+
+/// Ends what is left of the attempt of this epoch; answers how it ended, if that was written down. An attempt of which
+/// nobody can tell whose it is ends with it.
+fn settle(job_dir: &Path, epoch: Revision) -> Result<Option<(AttemptDir, Spec, ExitRecord)>, NodeError> {
+    let mut found = None;
+    for (_, dir) in attempts_of(job_dir) {
+        let spec = dir.read_spec();
+        if spec.as_ref().is_ok_and(|spec| spec.epoch != epoch) {
+            continue;
+        }
+        kill_left(&dir)?;
+        if let (Ok(spec), Ok(Some(exit))) = (spec, dir.read_exit()) {
+            found = Some((dir, spec, exit));
+        }
+    }
+    Ok(found)
+}
+
+async fn report_end(host: &Host, job: &JobId, dir: &AttemptDir, spec: &Spec, exit: &ExitRecord) {
+    let created = was_created(spec, exit);
+    let (state, end) = match judge(dir, spec, exit, created) {
+        Ok(end) => (JobState::Finished, end),
+        Err(end) => (JobState::Failed, end),
+    };
+    let (created, epoch) = (created || state == JobState::Finished, exit.epoch);
+    let scope = Scope::default().and_job(job);
+    loop {
+        let outcome = async {
+            let view = View::load(&*host.kv, scope.clone()).await?;
+            let owner = view.get(&JobOwnerKey::new(job))?;
+            if owner.is_none_or(|owner| owner.create_revision != epoch) {
+                return Ok(());
+            }
+            let retention = host.kv.lease_grant(0, host.options.job_retention).await?.id;
+            let ending = Ending { state, exit: end.clone(), created, retention, now_ms: now_ms() };
+            if state == JobState::Failed {
+                // How long it ran nobody knows by one clock: not long enough to forget its failures.
+                let wish = MainFailed { ending, ran_ms: 0, dice: rand::random() };
+                let planner = |view: &View| main_failed(view, job, epoch, &wish);
+                let after = carry_out(&*host.kv, &scope, planner).await?.answer;
+                if matches!(after, AfterFailure::Restarts { .. }) {
+                    // No record hangs on it; if this fails it runs out by itself.
+                    let _ = host.kv.lease_revoke(retention).await;
+                }
+            } else {
+                carry_out(&*host.kv, &scope, |view| ended(view, job, epoch, &ending)).await?;
+            }
+            tracing::info!(%job, epoch, state = state.as_str(), "reported how it ended before the restart");
+            Ok::<_, Failure>(())
+        };
+        match outcome.await {
+            Ok(()) => return,
+            Err(Failure::Refused(refusal)) => {
+                tracing::info!(%job, epoch, %refusal, "its end is not ours to report any more");
+                return;
+            }
+            Err(error) => tracing::warn!(%error, "not reported; trying again"),
+        }
+        sleep(STORE_RETRY).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::ExitStatusExt;
+    use std::process::{Child, Command};
+
+    use crate::guard::tree::MARK;
+
+    use super::*;
+
+    fn child_of(dir: &AttemptDir) -> Child {
+        Command::new("sleep").arg("600").env(MARK, dir.mark()).spawn().unwrap()
+    }
+
+    fn is_gone(pid: u32) -> bool {
+        !Path::new(&format!("/proc/{pid}")).exists()
+    }
+
+    /// A spec that was torn says nothing: the job would be given back while its child runs.
+    #[test]
+    fn an_attempt_of_which_nobody_can_tell_whose_it_is_ends_too() {
+        let jobs = tempfile::tempdir().unwrap();
+        let dir = AttemptDir::at(jobs.path().join("1"));
+        std::fs::create_dir_all(dir.path()).unwrap();
+        std::fs::write(dir.path().join("spec.json"), "{\"attempt\":").unwrap();
+        let mut child = child_of(&dir);
+        assert!(settle(jobs.path(), 7).unwrap().is_none());
+        // Whoever kills may also have waited for it.
+        assert!(
+            child.wait().is_ok_and(|status| status.signal() == Some(libc::SIGKILL)) || is_gone(child.id())
+        );
+    }
+}

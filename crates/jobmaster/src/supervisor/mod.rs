@@ -1,0 +1,5 @@
+//! Starts and controls job guards from the node's side, and kills the processes that a dead guard or node left behind.
+
+pub(crate) mod attempt;
+pub(crate) mod orphans;
+pub(crate) mod work_dir;
