@@ -17,7 +17,8 @@ pub mod attempt {
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod blob_api {
-    pub use crate::api::blobs::{Given, blob};
+    pub use crate::api::blobs::blob;
+    pub use crate::transfer::fan_out::Given;
 }
 
 #[doc(hidden)]
@@ -41,9 +42,8 @@ pub mod container_runner {
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod deploy_coordinator {
-    pub use crate::packages::deploy::{
-        Create, CreateError, Listed, create, create_listed, reason_of, take_over,
-    };
+    pub use crate::packages::deploy::{Create, Listed, create, create_listed, take_over};
+    pub use crate::transfer::error::{CreateError, reason_of};
     pub use crate::transfer::upload::{MissingFile, Upload, UploadError, Uploads};
 }
 
@@ -72,7 +72,8 @@ pub mod error {
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod gates {
-    pub use crate::state::usage::{Gates, Hold, Turns, Waiting};
+    pub use crate::state::locks::Turns;
+    pub use crate::state::usage::{Gates, Hold, Waiting};
 }
 
 #[doc(hidden)]
@@ -84,7 +85,8 @@ pub mod halt {
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod host {
-    pub use crate::state::{Host, blocking, now_ms};
+    pub use crate::blocking::blocking;
+    pub use crate::state::{Host, now_ms};
 }
 
 #[doc(hidden)]
@@ -96,7 +98,8 @@ pub mod job_master {
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod kept {
-    pub use crate::job::resume::{Kept, Running, right_to_run};
+    pub use crate::job::resume::right_to_run;
+    pub use crate::state::kept::{Kept, Running};
 }
 
 #[doc(hidden)]
@@ -113,9 +116,9 @@ pub mod limits {
         CREATED_LOOK, CREATED_LOOK_MAX, DRAIN_WITHIN, FETCH_RETRY, LAST_WRITES, LEFTOVERS_EVERY,
         LEFTOVERS_PAUSE, LOG_ANSWER_BYTES, MAX_FALSE_STARTS, MAX_FILE_LIST_BYTES, MAX_REQUEST_ID,
         PULL_DEADLINE, RELEASE_PAUSE, RENEWAL_LOOK, REQUEST_KEPT, RESCAN_EVERY, SAY_STOPPING, STORE_RETRY,
-        SUCCESSOR_PAUSE, TAKE_OVER_GRACE, TAKE_OVER_WITHIN, UNDO_WAIT, UNREADABLE_RETRY, UPLOAD_ABANDONED,
-        VERIFY_ROWS,
+        SUCCESSOR_PAUSE, TAKE_OVER_GRACE, UNDO_WAIT, UNREADABLE_RETRY, UPLOAD_ABANDONED, VERIFY_ROWS,
     };
+    pub use crate::guard::TAKE_OVER_WITHIN;
 }
 
 #[doc(hidden)]
@@ -133,9 +136,10 @@ pub mod mirror {
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod node_api {
-    pub use crate::api::{
-        Failed, LOG_OFFSET, LOG_SIZE, PutQuery, bad_request, disk_failed, not_found, routes,
-    };
+    pub use crate::api::create_query::PutQuery;
+    pub use crate::api::error::{Failed, bad_request, disk_failed, not_found};
+    pub use crate::api::logs::{LOG_OFFSET, LOG_SIZE};
+    pub use crate::api::routes;
 }
 
 #[doc(hidden)]
@@ -175,7 +179,8 @@ pub mod package_handlers {
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod package_repair {
-    pub use crate::packages::repair::{Suspect, Turn, condemn, in_words};
+    pub use crate::packages::repair::{Suspect, condemn, in_words};
+    pub use crate::state::locks::Turn;
 }
 
 #[doc(hidden)]
@@ -187,7 +192,15 @@ pub mod package_tasks {
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod receive {
-    pub use crate::transfer::multipart::{ReceiveError, receive};
+    pub use crate::transfer::multipart::ReceiveError;
+
+    pub async fn receive(
+        host: &crate::state::Host,
+        op: &str,
+        body: process_kit::Form,
+    ) -> Result<icp_store::Sealed, ReceiveError> {
+        crate::transfer::multipart::receive(&host.store, op, body).await
+    }
 }
 
 #[doc(hidden)]
@@ -208,8 +221,9 @@ pub mod register_report {
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod register_target {
     pub use crate::packages::register::target::{
-        Inspections, adopt_late, confirm, digest_of, is_due, register_roots, take_part,
+        adopt_late, confirm, digest_of, is_due, register_roots, take_part,
     };
+    pub use crate::state::inspections::Inspections;
 }
 
 #[doc(hidden)]
@@ -221,9 +235,9 @@ pub mod registration {
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod session {
-    pub use crate::node::registrar::{
-        GuardPipe, GuardPipes, Pace, Registrar, RightToRun, Session, Tenure, until_drained,
-    };
+    pub use crate::node::registrar::{Pace, Registrar, until_drained};
+    pub use crate::state::session::{Session, Tenure};
+    pub use crate::supervisor::pipes::{GuardPipe, GuardPipes, RightToRun};
 }
 
 #[doc(hidden)]

@@ -19,6 +19,7 @@
 //! transaction checks its preconditions in the store.
 
 mod api;
+mod blocking;
 mod compat;
 mod config;
 mod engine;
@@ -36,7 +37,7 @@ pub use config::limits::{CAUSE_BYTES, RELEASE_PAUSE};
 pub use config::{CreatedBy, HostConfig, JobmasterConfig, NodeOptions};
 pub use engine::process::find_program;
 pub use node::Node;
-pub use node::registrar::Session;
 pub use node_error::NodeError;
 pub use packages::copy::to_record as manifest_record;
+pub use state::session::Session;
 pub use supervisor::orphans::adopt_orphans;

@@ -1,9 +1,7 @@
 //! The node API's part that gives files of packages to other nodes.
 
-use std::collections::{BTreeMap, HashMap};
 use std::io::SeekFrom;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{Path, State};
@@ -11,55 +9,18 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::TryStreamExt;
 use icp_store::Digest;
-use icp_store::peer::{HOLDERS_HEADER, INSIST_HEADER, NODE_HEADER};
-use parking_lot::Mutex;
+use icp_store::peer::HOLDERS_HEADER;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
-use tokio::time::Instant;
 use tokio_util::io::ReaderStream;
 
-use crate::api::{Failed, bad_request, disk_failed, not_found};
+use crate::api::error::{Failed, bad_request, disk_failed, not_found};
 use crate::state::Host;
 
 /// Bytes read from a file at a time.
 const CHUNK_BYTES: usize = 64 * 1024;
 /// Smaller files are given to everybody.
 const SPREAD_FROM: u64 = 1 << 20;
-/// How many nodes are given a larger one before the others are sent to them.
-const GIVEN_TO: usize = 2;
-/// How long a node counts as one that was given a file.
-const GIVEN_FOR: Duration = Duration::from_secs(60);
-
-/// Who was given which file of late.
-#[derive(Debug, Default)]
-pub struct Given {
-    to: Mutex<HashMap<Digest, BTreeMap<String, Instant>>>,
-}
-
-impl Given {
-    /// Where the asking node is to go; none = it is given the file here. Who does not say where it serves files
-    /// itself is given everything.
-    fn others(&self, digest: Digest, asking: &HeaderMap) -> Option<Vec<String>> {
-        let node = asking.get(NODE_HEADER).and_then(|node| node.to_str().ok())?;
-        let insists = asking.contains_key(INSIST_HEADER);
-        self.next(digest, node, insists, Instant::now())
-    }
-
-    fn next(&self, digest: Digest, node: &str, insists: bool, now: Instant) -> Option<Vec<String>> {
-        let mut to = self.to.lock();
-        to.retain(|_, nodes| {
-            nodes.retain(|_, at| now.saturating_duration_since(*at) < GIVEN_FOR);
-            !nodes.is_empty()
-        });
-        let nodes = to.entry(digest).or_default();
-        if insists || nodes.contains_key(node) || nodes.len() < GIVEN_TO {
-            nodes.insert(node.to_owned(), now);
-            return None;
-        }
-        Some(nodes.keys().cloned().collect())
-    }
-}
-
 fn busy(holders: &[String]) -> Response {
     let text = format!("the file is being given to {}: ask there", holders.join(", "));
     let headers = [(HOLDERS_HEADER, holders.join(",")), (header::RETRY_AFTER.as_str(), "1".to_owned())];
@@ -116,22 +77,5 @@ fn range_start(range: &str, size: u64) -> Result<u64, Failed> {
             Err(Failed::new(StatusCode::RANGE_NOT_SATISFIABLE, "RANGE", format!("the file has {size} bytes")))
         }
         None => Err(bad_request(format!("range {range:?}: wants bytes=N-"))),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_third_node_is_sent_to_the_first_two_until_they_are_forgotten() {
-        let (given, file, now) = (Given::default(), Digest::of(b"x"), Instant::now());
-        let ask = |node: &str, at| given.next(file, node, false, now + Duration::from_secs(at));
-        assert_eq!((ask("a:1", 0), ask("b:1", 1)), (None, None));
-        assert_eq!(ask("a:1", 2), None, "a resumed transfer");
-        assert_eq!(ask("c:1", 3), Some(vec!["a:1".to_owned(), "b:1".to_owned()]));
-        assert_eq!(given.next(Digest::of(b"y"), "c:1", false, now), None, "another file");
-        assert_eq!(given.next(file, "d:1", true, now), None, "who insists is given it");
-        assert_eq!(ask("e:1", 100), None);
     }
 }

@@ -20,12 +20,13 @@ use serde_json::json;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{Failed, bad_request};
+use crate::api::error::{Failed, bad_request};
+use crate::blocking::blocking;
 use crate::config::limits::{CREATE_DEADLINE_MAX, PULL_DEADLINE, VERIFY_ROWS};
-use crate::node::registrar::Tenure;
-use crate::packages::copy::{EnsureError, For, Trouble, ensure, load, manifest_of};
+use crate::packages::copy::{For, ensure, load, manifest_of};
 use crate::packages::repair::{condemn, in_words};
-use crate::state::{Host, blocking};
+use crate::state::Host;
+use crate::state::session::Tenure;
 
 /// Stands for the whole package in a row.
 pub const WHOLE: &str = "*";
@@ -241,27 +242,6 @@ async fn pull_now(host: &Arc<Host>, unit: &UnitId) -> Result<Unit, Failed> {
         Ok(Ok(())) => Ok(found),
         Ok(Err(error)) => Err(error.into()),
         Err(_) => Err(Failed::new(StatusCode::INTERNAL_SERVER_ERROR, "PANICKED", "the pull broke off")),
-    }
-}
-
-impl From<EnsureError> for Failed {
-    fn from(error: EnsureError) -> Self {
-        match error {
-            EnsureError::Refused(refusal) => refusal.into(),
-            EnsureError::Failed(trouble) => trouble.into(),
-        }
-    }
-}
-
-impl From<Trouble> for Failed {
-    fn from(trouble: Trouble) -> Self {
-        let status = match trouble.code {
-            "ENOSPC" => StatusCode::INSUFFICIENT_STORAGE,
-            "NO_SOURCE" => StatusCode::BAD_GATEWAY,
-            "OCCUPIED" => StatusCode::CONFLICT,
-            _ => StatusCode::INTERNAL_SERVER_ERROR,
-        };
-        Self::new(status, trouble.code, trouble.why)
     }
 }
 

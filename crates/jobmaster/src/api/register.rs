@@ -15,7 +15,7 @@ use records::packages::Targets;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::api::{Failed, bad_request, not_found};
+use crate::api::error::{Failed, bad_request, not_found};
 use crate::config::limits::{CREATE_DEADLINE, CREATE_DEADLINE_MAX};
 use crate::packages::register::coordinator::{Register, RegisterError, register};
 use crate::packages::register::report::{Blame, Report};

@@ -12,10 +12,11 @@ use records::UnitId;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::api::{Failed, PutQuery, bad_request, not_found};
+use crate::api::create_query::PutQuery;
+use crate::api::error::{Failed, bad_request, not_found};
 use crate::packages::deploy::{Listed, create_listed};
 use crate::state::Host;
-use crate::transfer::upload::{Upload, UploadError};
+use crate::transfer::upload::Upload;
 
 /// The files of a package, as a client lists them.
 #[derive(Debug, Deserialize)]
@@ -100,22 +101,4 @@ pub async fn have(
         })
         .await;
     Ok(Json(found).into_response())
-}
-
-impl From<UploadError> for Failed {
-    fn from(error: UploadError) -> Self {
-        let (status, reason) = match &error {
-            UploadError::NotListed(_) => (StatusCode::NOT_FOUND, "NOT_FOUND"),
-            UploadError::Offset { .. } => (StatusCode::CONFLICT, "OFFSET"),
-            UploadError::TooLong { .. } => (StatusCode::BAD_REQUEST, "BAD_REQUEST"),
-            UploadError::Hash { .. } => (StatusCode::UNPROCESSABLE_ENTITY, "HASH"),
-            UploadError::Broken(_) => (StatusCode::BAD_REQUEST, "BROKEN"),
-            UploadError::Over => (StatusCode::CONFLICT, "OVER"),
-            UploadError::Store(error) if error.code() == "ENOSPC" => {
-                (StatusCode::INSUFFICIENT_STORAGE, "ENOSPC")
-            }
-            UploadError::Store(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.code()),
-        };
-        Self::new(status, reason, error.to_string())
-    }
 }

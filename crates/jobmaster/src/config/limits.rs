@@ -12,8 +12,6 @@ pub const CAUSE_BYTES: usize = 8 * 1024;
 pub const LOG_ANSWER_BYTES: usize = 4 * 1024 * 1024;
 /// How long a start waits for the guards of a dead predecessor to let go before it kills them itself.
 pub const TAKE_OVER_GRACE: Duration = Duration::from_secs(3);
-/// How long a start kills leftovers before it gives up with an error.
-pub const TAKE_OVER_WITHIN: Duration = Duration::from_secs(20);
 /// `created = started`: alive so long, and main() has made it a job.
 pub const ALIVE_AFTER: Duration = Duration::from_secs(1);
 /// How often the created file is looked for with `created = signal`, at first: the pause grows with the time that

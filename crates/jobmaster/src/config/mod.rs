@@ -1,5 +1,6 @@
 //! What a server node can be told.
 
+pub(crate) mod flink;
 pub(crate) mod limits;
 
 use std::ffi::OsString;
@@ -13,8 +14,8 @@ use process_kit::{ByteSize, ConfigError};
 use records::record::Role;
 use tokio_util::sync::CancellationToken;
 
+use crate::config::flink::FlinkSettings;
 use crate::config::limits::{LAST_WRITES, SAY_STOPPING};
-use crate::engine::flink::Flink;
 use crate::guard::logs::STREAM_LIMIT_BYTES;
 use crate::guard::spec::{Isolation, Limits};
 
@@ -234,7 +235,7 @@ impl NodeOptions {
         records::names::check_node(&self.name)
             .map_err(|refusal| ConfigError::invalid("node.name", refusal.text))?;
         self.created_by()?;
-        Flink::of(&self.host)?;
+        FlinkSettings::of(&self.host)?;
         // One renewal may be lost without killing every job; the margin must cover the error of the clocks.
         let needed = self.host.keep_alive * 2 + self.host.lease_margin;
         if self.lease <= needed {

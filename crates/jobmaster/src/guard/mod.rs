@@ -50,8 +50,8 @@ use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use spec::{AttemptDir, Cause, ExitRecord, Spec};
 use tree::{JOB_MARK, kill_of_job};
 
-use crate::config::limits::TAKE_OVER_WITHIN;
-
+/// How long leftover processes are killed before the attempt to clear them fails.
+pub const TAKE_OVER_WITHIN: Duration = Duration::from_secs(20);
 /// How long the guard waits for the last output after the last process is gone. Only an output that was handed out
 /// of the tree can keep the pipe open.
 const OUTPUT_GRACE: Duration = Duration::from_secs(2);

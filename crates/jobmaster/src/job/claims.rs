@@ -14,12 +14,13 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::blocking::blocking;
 use crate::config::limits::{RESCAN_EVERY, SAY_STOPPING, STORE_RETRY};
 use crate::job::master::JobMaster;
 use crate::job::recovery::answer_for;
-use crate::job::resume::Running;
-use crate::node::registrar::Tenure;
-use crate::state::{Host, blocking};
+use crate::state::Host;
+use crate::state::kept::Running;
+use crate::state::session::Tenure;
 
 /// Claims jobs that are placed here and starts their JobMasters.
 pub struct Claims<'a> {

@@ -23,19 +23,21 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 use tracing::field::Empty;
 
+use crate::blocking::blocking;
 use crate::config::limits::{ALIVE_AFTER, MAX_FALSE_STARTS, RELEASE_PAUSE, RENEWAL_LOOK, SUCCESSOR_PAUSE};
 use crate::engine::failure;
 use crate::engine::process::{Obstacle, Start, judge, look_pause, lost_its_container, was_created};
 use crate::guard::control::Order;
 use crate::guard::spec::{AttemptDir, ExitRecord, Spec};
-use crate::job::resume::{Running, right_to_run};
+use crate::job::resume::right_to_run;
 use crate::job::stop_reason::Halt;
-use crate::node::registrar::Tenure;
 use crate::packages::copy::{EnsureError, For, ensure};
 use crate::packages::repair::condemn;
+use crate::state::kept::Running;
 use crate::state::metrics::End;
+use crate::state::session::Tenure;
 use crate::state::usage::Hold;
-use crate::state::{Host, blocking, now_ms};
+use crate::state::{Host, now_ms};
 use crate::supervisor::attempt::Attempt;
 
 /// How an attempt ended whose guard could not say it.

@@ -11,12 +11,13 @@ use records::record::JobState;
 use records::{Failure, JobId, Scope, View, carry_out};
 use tokio::time::sleep;
 
+use crate::blocking::blocking;
 use crate::config::limits::STORE_RETRY;
 use crate::engine::process::{judge, was_created};
 use crate::guard::spec::{AttemptDir, Cause, ExitRecord, Spec};
-use crate::node::registrar::Tenure;
 use crate::node_error::NodeError;
-use crate::state::{Host, blocking, now_ms};
+use crate::state::session::Tenure;
+use crate::state::{Host, now_ms};
 use crate::supervisor::work_dir::{Leftover, attempts_of, kill_left};
 
 /// Ends that an earlier process saw but could not report. The epoch decides whether they still count.

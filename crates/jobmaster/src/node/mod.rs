@@ -23,7 +23,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
 use crate::api;
-use crate::api::blobs::Given;
+use crate::blocking::blocking;
 use crate::config::NodeOptions;
 use crate::config::limits::{LAST_WRITES, STORE_RETRY};
 use crate::engine::flink::Flink;
@@ -31,16 +31,20 @@ use crate::engine::process::find_program;
 use crate::guard::cgroup;
 use crate::job::claims::Claims;
 use crate::job::recovery;
-use crate::job::resume::Kept;
-use crate::node::registrar::{GuardPipes, Pace, Registrar, Session, Tenure, until_drained};
+use crate::node::registrar::{Pace, Registrar, until_drained};
 use crate::node_error::NodeError;
 use crate::packages::agent::PackageAgent;
 use crate::packages::gc;
-use crate::packages::register::target::Inspections;
+use crate::state::inspections::Inspections;
+use crate::state::kept::Kept;
+use crate::state::locks::Turns;
 use crate::state::metrics::NodeMetrics;
-use crate::state::usage::{Gates, Turns};
-use crate::state::{Host, blocking, now_ms};
+use crate::state::session::{Session, Tenure};
+use crate::state::usage::Gates;
+use crate::state::{Host, now_ms};
+use crate::supervisor::pipes::GuardPipes;
 use crate::supervisor::work_dir::{Leftover, WorkDir};
+use crate::transfer::fan_out::Given;
 use crate::transfer::upload::Uploads;
 
 /// A running server node. It lives until the shutdown it was started with.

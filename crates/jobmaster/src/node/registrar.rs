@@ -5,43 +5,24 @@
 //! receipt, which is later than the send time, so a guard kills before the store can give the job to a successor,
 //! as long as the rates of the clocks differ by less than the margin allows.
 
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use meta_client::{Kv, KvError};
 use meta_types::LeaseId;
-use parking_lot::Mutex;
 use records::nodes::{Register, register};
 use records::record::{Node, NodeRef};
 use records::{Failure, Scope, carry_out};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::limits::{DRAIN_WITHIN, STORE_RETRY};
-use crate::guard::control::{Boottime, Order};
+use crate::guard::control::Boottime;
 use crate::node::registration::until_free;
+use crate::state::session::{Session, Tenure};
+use crate::supervisor::pipes::GuardPipes;
 
 /// gRPC's code for "no such lease".
 const NOT_FOUND: i32 = 5;
-
-/// Who this boot is in the store.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Session {
-    /// Name and incarnation.
-    pub me: NodeRef,
-    /// The lease that the registration, owner keys and uses hang on.
-    pub lease: LeaseId,
-}
-
-/// A session while it lasts.
-#[derive(Debug, Clone)]
-pub struct Tenure {
-    /// Who.
-    pub session: Session,
-    /// Cancelled when the registration is gone.
-    pub lost: CancellationToken,
-}
 
 /// Returns when a stopping process has answered what came before under the registration of `me`, or took too long.
 pub async fn until_drained(drained: &CancellationToken, me: &NodeRef) {
@@ -50,79 +31,6 @@ pub async fn until_drained(drained: &CancellationToken, me: &NodeRef) {
             node = me.node,
             "requests are not answered yet; the registration is given back anyway"
         );
-    }
-}
-
-/// The pipes to all guards, and the deadline they were last told. Clones share them.
-#[derive(Debug, Clone, Default)]
-pub struct GuardPipes {
-    shared: Arc<PipesShared>,
-}
-
-#[derive(Debug, Default)]
-struct PipesShared {
-    deadline_ns: AtomicU64,
-    pipes: Mutex<Vec<Arc<OwnedFd>>>,
-}
-
-/// Until when an attempt may run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RightToRun {
-    /// As long as the lease is renewed.
-    Leased,
-    /// Until it is told to end: of a job that is kept when the store is lost.
-    Kept,
-}
-
-/// The pipe to one guard. When the last clone is dropped the guard kills.
-#[derive(Debug)]
-pub struct GuardPipe {
-    fd: Arc<OwnedFd>,
-    pipes: GuardPipes,
-}
-
-impl GuardPipes {
-    /// The deadline as of the last acknowledged renewal.
-    pub fn deadline(&self) -> Boottime {
-        Boottime::from_ns(self.shared.deadline_ns.load(Ordering::SeqCst))
-    }
-
-    /// A new deadline, told to every guard.
-    fn push(&self, deadline: Boottime) {
-        self.shared.deadline_ns.store(deadline.as_ns(), Ordering::SeqCst);
-        for pipe in self.shared.pipes.lock().iter() {
-            tell(pipe, Order::Deadline(deadline));
-        }
-    }
-
-    /// Adds the (non-blocking) writing end of a guard's pipe. The guard must be started with a deadline read before, or
-    /// with none if its attempt is kept.
-    pub fn add(&self, fd: OwnedFd, right: RightToRun) -> GuardPipe {
-        let fd = Arc::new(fd);
-        if right == RightToRun::Leased {
-            self.shared.pipes.lock().push(fd.clone());
-            // A renewal between reading the deadline and this line is not lost.
-            tell(&fd, Order::Deadline(self.deadline()));
-        }
-        GuardPipe { fd, pipes: self.clone() }
-    }
-}
-
-/// A full pipe belongs to a guard that does not run: it will find its deadline by the clock.
-fn tell(pipe: &OwnedFd, order: Order) {
-    let _ = rustix::io::write(pipe, order.line().as_bytes());
-}
-
-impl GuardPipe {
-    /// Gives an order.
-    pub fn tell(&self, order: Order) {
-        tell(&self.fd, order);
-    }
-}
-
-impl Drop for GuardPipe {
-    fn drop(&mut self) {
-        self.pipes.shared.pipes.lock().retain(|other| !Arc::ptr_eq(other, &self.fd));
     }
 }
 

@@ -14,11 +14,12 @@ use records::{Class, JobId, Plan, Refusal, Scope, UnitId, View, nodes};
 use tokio::time::sleep;
 
 use crate::config::limits::STORE_RETRY;
-use crate::node::registrar::Tenure;
 use crate::packages::register::target::adopt_late;
-use crate::packages::repair::{Suspect, Turn};
+use crate::packages::repair::Suspect;
 use crate::state::Host;
+use crate::state::locks::Turn;
 use crate::state::metrics::End;
+use crate::state::session::Tenure;
 
 /// Why a package is not here.
 #[derive(Debug)]

@@ -15,9 +15,9 @@ use records::{Refusal, Scope};
 use tokio::time::{Instant, sleep};
 
 use crate::config::limits::{LEFTOVERS_EVERY, LEFTOVERS_PAUSE};
-use crate::node::registrar::Tenure;
 use crate::packages::copy::load;
 use crate::state::Host;
+use crate::state::session::Tenure;
 
 /// Its name among the reconcilers.
 const NAME: &str = "leftovers";

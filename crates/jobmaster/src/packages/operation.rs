@@ -12,9 +12,9 @@ use records::{Class, Failure, Plan, Refusal, Scope, UnitId, View, carry_out};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::config::limits::{STORE_RETRY, UNDO_WAIT};
-use crate::packages::deploy::CreateError;
 use crate::state::Host;
 use crate::state::usage::Hold;
+use crate::transfer::error::CreateError;
 
 /// The epoch of an operation that nobody took over.
 const FIRST_EPOCH: u64 = 1;

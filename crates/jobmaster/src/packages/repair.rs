@@ -13,25 +13,20 @@
 //! A crash after any of them, or no source in 4, leaves a row that is not PRESENT, and with it nothing that a job
 //! would start from; the damaged copy stays until 5, so nothing good in it is lost. The agent tries again.
 
-use std::sync::Arc;
-
 use icp_store::{Manifest as DiskManifest, StoreError, VerifyReport, Wanted};
 use records::keys::CopyKey;
 use records::packages::{CopyReport, corrupt, fetching, present, was_ready};
 use records::record::{CopyState, PackageRef, Unit};
 use records::{Plan, Refusal, Scope, UnitId, View};
-use tokio::sync::OwnedMutexGuard;
 
-use crate::node::registrar::Tenure;
 use crate::packages::copy::{EnsureError, Trouble, manifest_of, sources};
 use crate::state::Host;
+use crate::state::locks::Turn;
 use crate::state::metrics::End;
+use crate::state::session::Tenure;
 
 /// Damaged files named in a row's error: it is for people.
 const NAMED: usize = 3;
-
-/// The turn of an operation. Kept by what runs on the disk even if its caller is gone.
-pub type Turn = Arc<OwnedMutexGuard<()>>;
 
 /// A copy on disk that is not trusted, with its turn held.
 pub struct Suspect<'a> {

@@ -1,6 +1,10 @@
 //! What the parts of a server node share.
 
+pub(crate) mod inspections;
+pub(crate) mod kept;
+pub(crate) mod locks;
 pub(crate) mod metrics;
+pub(crate) mod session;
 pub(crate) mod usage;
 
 use std::path::PathBuf;
@@ -13,15 +17,18 @@ use process_kit::{Rounds, Shutdown};
 use records::{Failure, Plan, Refusal, Scope, View, carry_out};
 use tokio::sync::{Notify, watch};
 
-use crate::api::blobs::Given;
+use crate::blocking::blocking;
 use crate::config::NodeOptions;
 use crate::config::limits::STORE_RETRY;
 use crate::engine::flink::Flink;
-use crate::job::resume::Kept;
-use crate::node::registrar::{GuardPipes, Session, Tenure};
-use crate::packages::register::target::Inspections;
+use crate::state::inspections::Inspections;
+use crate::state::kept::Kept;
+use crate::state::locks::Turns;
 use crate::state::metrics::NodeMetrics;
-use crate::state::usage::{Gates, Turns};
+use crate::state::session::{Session, Tenure};
+use crate::state::usage::Gates;
+use crate::supervisor::pipes::GuardPipes;
+use crate::transfer::fan_out::Given;
 use crate::transfer::upload::Uploads;
 
 /// One server node.
@@ -110,15 +117,5 @@ impl Host {
     ) -> T {
         let store = self.store.clone();
         blocking(move || work(&store)).await
-    }
-}
-
-/// Runs something that blocks, off the async threads.
-pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(done) => done,
-        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // Never begun: the runtime is going down, and whoever waits here with it.
-        Err(_) => std::future::pending().await,
     }
 }

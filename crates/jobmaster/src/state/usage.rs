@@ -89,22 +89,6 @@ fn one_less(counts: &Mutex<HashMap<String, usize>>, op: &str) {
     }
 }
 
-/// One lock an operation: who changes this node's copy of a package does it alone.
-#[derive(Debug, Default)]
-pub struct Turns {
-    locks: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
-}
-
-impl Turns {
-    /// The lock of an operation.
-    pub fn of(&self, op: &str) -> Arc<tokio::sync::Mutex<()>> {
-        let mut locks = self.locks.lock();
-        // Those that nobody holds or waits for any more.
-        locks.retain(|_, lock| Arc::strong_count(lock) > 1);
-        locks.entry(op.to_owned()).or_default().clone()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

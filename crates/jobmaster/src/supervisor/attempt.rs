@@ -7,15 +7,16 @@ use std::process::Stdio;
 use rustix::pipe::{PipeFlags, pipe_with};
 use tokio::process::{Child, Command};
 
+use crate::blocking::blocking;
 use crate::config::NodeOptions;
-use crate::config::limits::{ATTEMPTS_KEPT, TAKE_OVER_WITHIN};
+use crate::config::limits::ATTEMPTS_KEPT;
+use crate::guard::TAKE_OVER_WITHIN;
 use crate::guard::control::{Boottime, Order};
 use crate::guard::spec::{AttemptDir, ExitRecord, Spec};
 use crate::guard::tree::kill_marked;
-use crate::node::registrar::{GuardPipe, GuardPipes, RightToRun};
-use crate::state::blocking;
 use crate::supervisor::orphans;
 use crate::supervisor::orphans::kill_adopted;
+use crate::supervisor::pipes::{GuardPipe, GuardPipes, RightToRun};
 use crate::supervisor::work_dir::attempts_of;
 
 /// A running attempt. Dropping it closes the pipe, upon which the guard kills.

@@ -2,4 +2,5 @@
 
 pub(crate) mod attempt;
 pub(crate) mod orphans;
+pub(crate) mod pipes;
 pub(crate) mod work_dir;

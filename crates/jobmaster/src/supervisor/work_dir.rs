@@ -18,7 +18,8 @@ use records::JobId;
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::config::limits::{TAKE_OVER_GRACE, TAKE_OVER_WITHIN};
+use crate::config::limits::TAKE_OVER_GRACE;
+use crate::guard::TAKE_OVER_WITHIN;
 use crate::guard::spec::{AttemptDir, ExitRecord, Spec};
 use crate::guard::tree::kill_marked;
 use crate::node_error::NodeError;

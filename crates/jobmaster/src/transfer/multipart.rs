@@ -1,10 +1,10 @@
 //! A multipart body becomes staged files: each file part is a file of the package, its file name the path.
 
-use icp_store::{Sealed, Staging, StoreError};
+use icp_store::{PackageStore, Sealed, Staging, StoreError};
 use process_kit::{Form, FormError, Part};
 use tokio::sync::mpsc;
 
-use crate::state::{Host, blocking};
+use crate::blocking::blocking;
 
 /// Chunks of a file between the connection and the disk.
 const CHUNKS_IN_FLIGHT: usize = 8;
@@ -25,9 +25,9 @@ impl From<StoreError> for ReceiveError {
 }
 
 /// Receives the files under `op`. What was received of a broken body is deleted.
-pub async fn receive(host: &Host, op: &str, mut body: Form) -> Result<Sealed, ReceiveError> {
-    let id = op.to_owned();
-    let mut staging = host.on_disk(move |store| store.stage(&id)).await?;
+pub async fn receive(store: &PackageStore, op: &str, mut body: Form) -> Result<Sealed, ReceiveError> {
+    let (store, id) = (store.clone(), op.to_owned());
+    let mut staging = blocking(move || store.stage(&id)).await?;
     loop {
         let part = match body.next_part().await {
             Ok(Some(part)) => part,

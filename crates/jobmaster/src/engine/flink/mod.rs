@@ -20,6 +20,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::config::HostConfig;
+use crate::config::flink::FlinkSettings;
 
 /// Between two looks at the cluster's jobs.
 pub(crate) const PERIOD: Duration = Duration::from_secs(1);
@@ -52,31 +53,10 @@ pub struct Flink {
     wanted: Notify,
 }
 
-/// What `engine.flink.on-unknown` says.
-fn resubmits(text: &str) -> Result<bool, ConfigError> {
-    match text {
-        "fail" => Ok(false),
-        "resubmit" => Ok(true),
-        other => {
-            let why = format!("\"{other}\": wants fail or resubmit");
-            Err(ConfigError::invalid("engine.flink.on-unknown", why))
-        }
-    }
-}
-
 impl Flink {
     /// The cluster that the configuration names, if it names one.
     pub fn of(config: &HostConfig) -> Result<Option<Arc<Self>>, ConfigError> {
-        let resubmits = resubmits(&config.flink_on_unknown)?;
-        if config.flink_rest.is_empty() {
-            return Ok(None);
-        }
-        let cluster = Cluster::new(&config.flink_rest);
-        let cluster = cluster.map_err(|why| ConfigError::invalid("engine.flink.rest", why))?;
-        if config.flink_submissions == 0 {
-            let why = "0: no job could be submitted";
-            return Err(ConfigError::invalid("engine.flink.submissions", why.to_owned()));
-        }
+        let Some(FlinkSettings { cluster, resubmits }) = FlinkSettings::of(config)? else { return Ok(None) };
         let home = &config.flink_home;
         Ok(Some(Arc::new(Self {
             cluster,

@@ -22,10 +22,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::config::limits::{FETCH_RETRY, RESCAN_EVERY};
-use crate::node::registrar::Tenure;
 use crate::packages::agent::tasks::{Outcome, Task, carry};
 use crate::packages::register::target::is_due;
 use crate::state::Host;
+use crate::state::session::Tenure;
 
 /// The agent's name among the reconcilers.
 const NAME: &str = "package-agent";

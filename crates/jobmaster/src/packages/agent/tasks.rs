@@ -6,11 +6,11 @@ use records::packages::{abort, draining};
 use records::record::PackageRef;
 use records::{Class, JobId, Scope};
 
-use crate::node::registrar::Tenure;
 use crate::packages::copy::{EnsureError, For, drop_copy, ensure, forget, report};
 use crate::packages::deploy::take_over;
 use crate::packages::register::target::{confirm, take_part};
 use crate::state::Host;
+use crate::state::session::Tenure;
 
 /// Something to do about one package.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

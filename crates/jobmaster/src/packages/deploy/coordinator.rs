@@ -14,12 +14,13 @@ use records::{Class, Failure, Refusal, Scope, View, carry_out};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{Create, CreateError, Listed, TAKEN_OVER_DEADLINE, busy, reason_of};
+use super::{Create, Listed, TAKEN_OVER_DEADLINE, busy};
 use crate::config::limits::{REQUEST_KEPT, STORE_RETRY};
-use crate::node::registrar::Tenure;
 use crate::packages::copy::to_record;
 use crate::packages::operation::Operation;
+use crate::state::session::Tenure;
 use crate::state::{Host, now_ms};
+use crate::transfer::error::{CreateError, reason_of};
 use crate::transfer::multipart::receive;
 use crate::transfer::upload::Upload;
 
@@ -93,13 +94,16 @@ impl Coordinator {
         manifest: Manifest,
         answer: oneshot::Sender<Listed>,
     ) -> Result<(), CreateError> {
-        let upload = Arc::new(Upload::open(&self.operation.host, &self.operation.op, manifest).await?);
-        self.operation.host.uploads.add(&self.operation.op, &upload);
-        let peers = upload.look_around(&self.operation.host, &self.me.node).await;
+        let host = &self.operation.host;
+        let node = &host.options.name;
+        let upload = Arc::new(Upload::open(&host.store, node, &self.operation.op, manifest).await?);
+        host.uploads.add(&self.operation.op, &upload);
+        let view = host.views.borrow().clone();
+        let peers = upload.look_around(&view, &self.me.node).await;
         // A client that is gone comes back with the same request, or its upload is given up below.
         let _ = answer.send(Listed::Begun { op: self.operation.op.clone(), missing: upload.missing() });
         let sealed = tokio::select! {
-            sealed = upload.complete(&self.operation.host, peers, self.operation.deadline) => sealed?,
+            sealed = upload.complete(node, peers, self.operation.deadline) => sealed?,
             over = self.superseded() => return Err(over?),
         };
         self.publish_and_announce(targets, sealed).await
@@ -157,9 +161,11 @@ impl Coordinator {
 
     /// It exists: the same content is fine, other content is not.
     async fn compare(&self, digest: Option<String>, body: Form) -> Result<PackageStatus, CreateError> {
-        let received =
-            timeout_at(self.operation.deadline, receive(&self.operation.host, &self.operation.op, body))
-                .await;
+        let received = timeout_at(
+            self.operation.deadline,
+            receive(&self.operation.host.store, &self.operation.op, body),
+        )
+        .await;
         self.discard_staging().await;
         let sealed = received.map_err(|_| CreateError::TimedOut("the upload took too long".into()))?;
         let sealed = sealed.map_err(CreateError::Received)?;
@@ -208,9 +214,11 @@ impl Coordinator {
     ) -> Result<(), CreateError> {
         let enough = self.operation.host.on_disk(move |store| store.check_space(declared)).await;
         enough.map_err(|error| self.of_disk(&error))?;
-        let received =
-            timeout_at(self.operation.deadline, receive(&self.operation.host, &self.operation.op, body))
-                .await;
+        let received = timeout_at(
+            self.operation.deadline,
+            receive(&self.operation.host.store, &self.operation.op, body),
+        )
+        .await;
         let received = received.map_err(|_| CreateError::TimedOut("the upload took too long".into()))?;
         self.publish_and_announce(targets, received.map_err(CreateError::Received)?).await
     }

@@ -15,20 +15,20 @@ mod coordinator;
 use std::sync::Arc;
 use std::time::Duration;
 
-use icp_store::{Manifest, StoreError};
-use process_kit::{Form, FormError};
+use icp_store::Manifest;
+use process_kit::Form;
 use records::packages::{PackageStatus, Reserved, Targets};
 use records::record::{PackageRef, Policy, UnitOrigin};
-use records::{Class, Failure, Refusal, UnitId};
+use records::{Class, Refusal, UnitId};
 use tokio::sync::oneshot;
 
 use self::coordinator::Coordinator;
 use crate::config::limits::CREATE_DEADLINE;
-use crate::node::registrar::Tenure;
 use crate::packages::copy::{EnsureError, Trouble};
 use crate::state::Host;
 use crate::state::metrics::End;
-use crate::transfer::multipart::ReceiveError;
+use crate::state::session::Tenure;
+use crate::transfer::error::{CreateError, reason_of};
 use crate::transfer::upload::MissingFile;
 
 /// What a client wants.
@@ -48,54 +48,6 @@ pub struct Create {
     pub declared_bytes: u64,
     /// The client's name for this request: under it the outcome is kept.
     pub request: Option<String>,
-}
-
-/// Why there is no package.
-#[derive(Debug)]
-pub enum CreateError {
-    /// The records say no.
-    Refused(Refusal),
-    /// The body.
-    Received(ReceiveError),
-    /// It was begun and undone.
-    Undone(String),
-    /// The same, because a node's disk is full.
-    Full(String),
-    /// Time is up; undone.
-    TimedOut(String),
-    /// The store did not answer: it may be going on.
-    Unknown(String),
-    /// This node is not registered now.
-    NotRegistered,
-}
-
-impl CreateError {
-    /// What a node's disk said undoes the create.
-    pub fn of_disk(node: &str, error: &StoreError) -> Self {
-        let text = format!("node {node} failed: {error}");
-        if error.code() == "ENOSPC" { Self::Full(text) } else { Self::Undone(text) }
-    }
-}
-
-impl From<Refusal> for CreateError {
-    fn from(refusal: Refusal) -> Self {
-        Self::Refused(refusal)
-    }
-}
-
-impl From<Failure> for CreateError {
-    fn from(failure: Failure) -> Self {
-        match failure {
-            Failure::Refused(refusal) => Self::Refused(refusal),
-            other => Self::Unknown(other.to_string()),
-        }
-    }
-}
-
-impl From<StoreError> for CreateError {
-    fn from(error: StoreError) -> Self {
-        Self::Received(ReceiveError::Store(error))
-    }
 }
 
 /// Creates the package from the body. Runs to its end on a task of its own: a client that hangs up does not leave a
@@ -185,23 +137,6 @@ async fn counted<T>(
     let end = if outcome.is_ok() { "ok" } else { "failed" };
     coordinator.operation.host.metrics.creates.get_or_create(&End { end }).inc();
     outcome
-}
-
-/// One sentence for the record.
-pub fn reason_of(error: &CreateError) -> String {
-    match error {
-        CreateError::Refused(refusal) => refusal.text.clone(),
-        CreateError::Received(ReceiveError::Store(error)) => error.to_string(),
-        CreateError::Received(ReceiveError::Body(FormError::Broken(why))) => {
-            format!("the upload broke off: {why}")
-        }
-        CreateError::Received(ReceiveError::Body(error)) => error.to_string(),
-        CreateError::Undone(why)
-        | CreateError::Full(why)
-        | CreateError::TimedOut(why)
-        | CreateError::Unknown(why) => why.clone(),
-        CreateError::NotRegistered => "this node is not registered now".into(),
-    }
 }
 
 /// How long a create that was taken over may still take.

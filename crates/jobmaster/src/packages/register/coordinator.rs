@@ -26,14 +26,14 @@ use records::{Class, Refusal, UnitId, View};
 use tokio::time::{Instant, sleep};
 
 use crate::config::limits::STORE_RETRY;
-use crate::node::registrar::Session;
 use crate::packages::copy::to_record;
-use crate::packages::deploy::{CreateError, reason_of};
 use crate::packages::operation::Operation;
 use crate::packages::register::report::{Blame, Findings, Report, Row, compare, unexpected};
 use crate::packages::register::target::digest_of;
 use crate::state::metrics::End;
+use crate::state::session::Session;
 use crate::state::{Host, now_ms};
+use crate::transfer::error::{CreateError, reason_of};
 
 /// What a client wants.
 #[derive(Debug, Clone)]

@@ -9,58 +9,19 @@
 //! PURGING (aborted), or nothing is known of it          give up: the files are the user's again
 //! ```
 
-use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use icp_store::{Finding, InspectError, Inspection, StoreError};
-use parking_lot::Mutex;
+use icp_store::{InspectError, Inspection, StoreError};
 use records::keys::{CopyKey, UnitKey};
 use records::packages::{adopted, failed, inspected, was_ready};
 use records::record::{CopyState, PackageRef, Unit, UnitOrigin, UnitState};
 use records::{Refusal, Scope, UnitId};
 
-use crate::node::registrar::Tenure;
 use crate::packages::copy::{EnsureError, Trouble, delete, installed, load, report};
 use crate::state::Host;
-
-/// What this process found for registers, by operation: asked for by coordinators while one goes on.
-#[derive(Debug, Default)]
-pub struct Inspections {
-    by_op: Mutex<HashMap<String, Looked>>,
-}
-
-#[derive(Debug, Clone)]
-enum Looked {
-    Files(Arc<Inspection>),
-    Refused(Finding),
-}
-
-impl Inspections {
-    /// What was found for an operation.
-    pub fn finding(&self, op: &str) -> Option<Finding> {
-        Some(match self.by_op.lock().get(op)? {
-            Looked::Files(found) => Finding::Found { files: found.manifest.clone() },
-            Looked::Refused(finding) => finding.clone(),
-        })
-    }
-
-    /// Forgets those that nobody asks for any more.
-    pub fn retain(&self, is_needed: impl Fn(&str) -> bool) {
-        self.by_op.lock().retain(|op, _| is_needed(op));
-    }
-
-    fn put(&self, op: &str, looked: Looked) {
-        self.by_op.lock().insert(op.to_owned(), looked);
-    }
-
-    fn files(&self, op: &str) -> Option<Arc<Inspection>> {
-        match self.by_op.lock().get(op)? {
-            Looked::Files(found) => Some(found.clone()),
-            Looked::Refused(_) => None,
-        }
-    }
-}
+use crate::state::inspections::Looked;
+use crate::state::session::Tenure;
 
 /// Whether the next step of a register is this node's: `said` is the state of this boot's row and its digest.
 pub fn is_due(unit: &Unit, said: Option<(CopyState, bool)>) -> bool {

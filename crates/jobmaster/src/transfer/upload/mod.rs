@@ -12,18 +12,18 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use icp_store::fetch::download_part;
 use icp_store::peer::Peer;
-use icp_store::{Digest, FileEntry, Manifest, Sealed, Staging, StoreError, peer};
+use icp_store::{Digest, FileEntry, Manifest, PackageStore, Sealed, Staging, StoreError, peer};
 use parking_lot::Mutex;
-use records::nodes;
+use records::{View, nodes};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use self::file::Sender;
+use crate::blocking::blocking;
 use crate::config::limits::UPLOAD_ABANDONED;
-use crate::packages::deploy::CreateError;
-use crate::state::{Host, blocking};
+use crate::transfer::error::CreateError;
 
 pub use self::file::UploadError;
 
@@ -91,11 +91,16 @@ struct State {
 
 impl Upload {
     /// Stages what this node has of the files; refused if the rest would not fit.
-    pub(crate) async fn open(host: &Host, op: &str, manifest: Manifest) -> Result<Self, CreateError> {
+    pub(crate) async fn open(
+        store: &PackageStore,
+        node: &str,
+        op: &str,
+        manifest: Manifest,
+    ) -> Result<Self, CreateError> {
         let (id, files) = (op.to_owned(), manifest.files().to_vec());
-        let node = host.options.name.clone();
-        let staged = host.on_disk(move |store| stage(store, &id, &files)).await;
-        let (staging, wanted, parts) = staged.map_err(|error| CreateError::of_disk(&node, &error))?;
+        let store = store.clone();
+        let staged = blocking(move || stage(&store, &id, &files)).await;
+        let (staging, wanted, parts) = staged.map_err(|error| CreateError::of_disk(node, &error))?;
         let state = State {
             wanted,
             from_nodes: BTreeSet::new(),
@@ -131,13 +136,13 @@ impl Upload {
     }
 
     /// Asks the other live nodes for what is not here, so that the client sends only what no node has.
-    pub(crate) async fn look_around(&self, host: &Host, me: &str) -> Holders {
+    pub(crate) async fn look_around(&self, view: &View, me: &str) -> Holders {
         let wanted: Vec<Digest> = self.state.lock().wanted.keys().copied().collect();
         let mut holders = Holders::new();
         if wanted.is_empty() {
             return holders;
         }
-        let servers = nodes::live_servers(&host.views.borrow().clone()).unwrap_or_default();
+        let servers = nodes::live_servers(view).unwrap_or_default();
         let others = servers.into_iter().filter(|(of, _)| of.node != me);
         let client = peer::client();
         let asked = others.filter_map(|(_, node)| node.value.node_address).map(|address| {
@@ -163,7 +168,7 @@ impl Upload {
     /// Fetches what other nodes have, waits for the rest from the client, and seals the tree.
     pub(crate) async fn complete(
         &self,
-        host: &Host,
+        node: &str,
         holders: Holders,
         deadline: Instant,
     ) -> Result<Sealed, CreateError> {
@@ -178,7 +183,7 @@ impl Upload {
         match timeout_at(deadline, waited).await {
             Ok(done) => done.map_err(|error| match error {
                 CreateError::Received(crate::transfer::multipart::ReceiveError::Store(error)) => {
-                    CreateError::of_disk(&host.options.name, &error)
+                    CreateError::of_disk(node, &error)
                 }
                 other => other,
             })?,
@@ -270,7 +275,7 @@ fn take_part(staging: &mut Staging, entries: &[FileEntry]) -> Result<(), StoreEr
 type Staged = (Staging, BTreeMap<Digest, u64>, HashMap<Digest, PathBuf>);
 
 /// Takes what the blobs have, makes the empty files, and checks the space for the rest.
-fn stage(store: &icp_store::PackageStore, op: &str, files: &[FileEntry]) -> Result<Staged, StoreError> {
+fn stage(store: &PackageStore, op: &str, files: &[FileEntry]) -> Result<Staged, StoreError> {
     let mut staging = store.stage(op)?;
     let mut wanted = BTreeMap::new();
     let mut parts = HashMap::new();

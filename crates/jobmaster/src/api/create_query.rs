@@ -1,0 +1,61 @@
+//! Parses the query string that both ways of creating a package accept.
+
+use std::time::Duration;
+
+use records::UnitId;
+use records::packages::Targets;
+use records::record::{Policy, UnitOrigin};
+use serde::Deserialize;
+
+use crate::api::error::{Failed, bad_request};
+use crate::config::limits::{CREATE_DEADLINE, CREATE_DEADLINE_MAX, MAX_REQUEST_ID};
+use crate::packages::deploy::Create;
+
+/// How a package is to be created.
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PutQuery {
+    origin: Option<String>,
+    copies: Option<u32>,
+    nodes: Option<String>,
+    timeout_ms: Option<u64>,
+    request: Option<String>,
+}
+
+impl PutQuery {
+    /// As a wish.
+    pub fn create(self, unit: UnitId, declared_bytes: u64) -> Result<Create, Failed> {
+        let origin = match self.origin.as_deref() {
+            None | Some("icp") => UnitOrigin::Icp,
+            Some("jar") => UnitOrigin::Jar,
+            Some("private") => UnitOrigin::Private,
+            Some(other) => return Err(bad_request(format!("origin={other}: wants icp, jar or private"))),
+        };
+        let (targets, policy) = match (self.copies, self.nodes.as_deref()) {
+            (Some(_), Some(_)) => return Err(bad_request("copies and nodes exclude each other")),
+            (Some(copies), None) => (Targets::Some(copies), Policy::Copies(copies)),
+            (None, None | Some("all")) => (Targets::Live, Policy::All),
+            (None, Some("majority")) => (Targets::Live, Policy::Majority),
+            (None, Some(names)) => {
+                let names = names.split(',').map(|name| name.trim().to_owned()).collect();
+                (Targets::Named(names), Policy::All)
+            }
+        };
+        let timeout = self.timeout_ms.map_or(CREATE_DEADLINE, Duration::from_millis).min(CREATE_DEADLINE_MAX);
+        if let Some(request) = &self.request {
+            check_request(request)?;
+        }
+        Ok(Create { unit, origin, targets, policy, timeout, declared_bytes, request: self.request })
+    }
+}
+
+/// A client's name for a request becomes a key of the store.
+fn check_request(request: &str) -> Result<(), Failed> {
+    let fits = (1..=MAX_REQUEST_ID).contains(&request.len());
+    if fits && request.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)) {
+        return Ok(());
+    }
+    Err(bad_request(format!(
+        "request={request:?}: wants 1 to {MAX_REQUEST_ID} letters, digits, dots, dashes or underscores"
+    )))
+}

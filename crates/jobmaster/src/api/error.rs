@@ -1,0 +1,131 @@
+//! Maps errors to the JSON error responses of the node API.
+
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use process_kit::FormError;
+use records::Refusal;
+use serde_json::json;
+
+use crate::packages::copy::{EnsureError, Trouble};
+use crate::transfer::error::{CreateError, reason_of};
+use crate::transfer::multipart::ReceiveError;
+use crate::transfer::upload::UploadError;
+
+/// Bytes of a refusal's text.
+const MAX_REFUSAL_BYTES: usize = 64 * 1024;
+
+/// What a path or a body is refused with before its handler sees it, in the form of every other refusal.
+pub(super) async fn refusal_in_json(response: Response) -> Response {
+    let content_type = response.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    if !response.status().is_client_error()
+        || !content_type.is_some_and(|text| text.starts_with("text/plain"))
+    {
+        return response;
+    }
+    let (head, body) = response.into_parts();
+    let text = axum::body::to_bytes(body, MAX_REFUSAL_BYTES).await.unwrap_or_default();
+    Failed(head.status, "BAD_REQUEST", String::from_utf8_lossy(&text).into_owned()).into_response()
+}
+
+/// A failure as its status and one sentence.
+pub struct Failed(StatusCode, &'static str, String);
+
+impl Failed {
+    /// With its status, its code and its sentence.
+    pub fn new(status: StatusCode, code: &'static str, text: impl Into<String>) -> Self {
+        Self(status, code, text.into())
+    }
+}
+
+impl IntoResponse for Failed {
+    fn into_response(self) -> Response {
+        (self.0, axum::Json(json!({ "errors": [self.2], "reason": self.1 }))).into_response()
+    }
+}
+
+impl From<Refusal> for Failed {
+    fn from(refusal: Refusal) -> Self {
+        let status =
+            StatusCode::from_u16(refusal.class.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        Self(status, refusal.class.code(), refusal.text)
+    }
+}
+
+impl From<CreateError> for Failed {
+    fn from(error: CreateError) -> Self {
+        let text = reason_of(&error);
+        match error {
+            CreateError::Refused(refusal) => refusal.into(),
+            CreateError::Received(ReceiveError::Store(error)) => match error.code() {
+                "BAD_PATH" | "LIMIT" => Self(StatusCode::BAD_REQUEST, "BAD_REQUEST", text),
+                "ENOSPC" => Self(StatusCode::INSUFFICIENT_STORAGE, "ENOSPC", text),
+                code => Self(StatusCode::INTERNAL_SERVER_ERROR, code, text),
+            },
+            CreateError::Received(ReceiveError::Body(FormError::TooSlow)) => {
+                Self(StatusCode::REQUEST_TIMEOUT, "TIMEOUT", text)
+            }
+            CreateError::Received(ReceiveError::Body(_)) => {
+                Self(StatusCode::BAD_REQUEST, "BAD_REQUEST", text)
+            }
+            CreateError::Full(_) => Self(StatusCode::INSUFFICIENT_STORAGE, "ENOSPC", text),
+            CreateError::Undone(_) => Self(StatusCode::INTERNAL_SERVER_ERROR, "UNDONE", text),
+            CreateError::TimedOut(_) => Self(StatusCode::GATEWAY_TIMEOUT, "TIMEOUT", text),
+            CreateError::Unknown(_) => Self(StatusCode::SERVICE_UNAVAILABLE, "UNKNOWN", text),
+            CreateError::NotRegistered => Self(StatusCode::SERVICE_UNAVAILABLE, "NOT_REGISTERED", text),
+        }
+    }
+}
+
+/// 400.
+pub fn bad_request(text: impl Into<String>) -> Failed {
+    Failed(StatusCode::BAD_REQUEST, "BAD_REQUEST", text.into())
+}
+
+/// 404.
+pub fn not_found(text: impl Into<String>) -> Failed {
+    Failed(StatusCode::NOT_FOUND, "NOT_FOUND", text.into())
+}
+
+/// 500: the disk.
+pub fn disk_failed(error: impl std::fmt::Display) -> Failed {
+    Failed(StatusCode::INTERNAL_SERVER_ERROR, "EIO", error.to_string())
+}
+
+impl From<EnsureError> for Failed {
+    fn from(error: EnsureError) -> Self {
+        match error {
+            EnsureError::Refused(refusal) => refusal.into(),
+            EnsureError::Failed(trouble) => trouble.into(),
+        }
+    }
+}
+
+impl From<Trouble> for Failed {
+    fn from(trouble: Trouble) -> Self {
+        let status = match trouble.code {
+            "ENOSPC" => StatusCode::INSUFFICIENT_STORAGE,
+            "NO_SOURCE" => StatusCode::BAD_GATEWAY,
+            "OCCUPIED" => StatusCode::CONFLICT,
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        Self::new(status, trouble.code, trouble.why)
+    }
+}
+
+impl From<UploadError> for Failed {
+    fn from(error: UploadError) -> Self {
+        let (status, reason) = match &error {
+            UploadError::NotListed(_) => (StatusCode::NOT_FOUND, "NOT_FOUND"),
+            UploadError::Offset { .. } => (StatusCode::CONFLICT, "OFFSET"),
+            UploadError::TooLong { .. } => (StatusCode::BAD_REQUEST, "BAD_REQUEST"),
+            UploadError::Hash { .. } => (StatusCode::UNPROCESSABLE_ENTITY, "HASH"),
+            UploadError::Broken(_) => (StatusCode::BAD_REQUEST, "BROKEN"),
+            UploadError::Over => (StatusCode::CONFLICT, "OVER"),
+            UploadError::Store(error) if error.code() == "ENOSPC" => {
+                (StatusCode::INSUFFICIENT_STORAGE, "ENOSPC")
+            }
+            UploadError::Store(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.code()),
+        };
+        Self::new(status, reason, error.to_string())
+    }
+}

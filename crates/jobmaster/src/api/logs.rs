@@ -1,0 +1,58 @@
+//! Serves an attempt's captured stdout and stderr.
+
+use std::sync::Arc;
+
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Path, Query, State};
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use records::JobId;
+use serde::Deserialize;
+
+use crate::api::error::{Failed, bad_request, disk_failed, not_found};
+use crate::blocking::blocking;
+use crate::config::limits::LOG_ANSWER_BYTES;
+use crate::guard::logs;
+use crate::state::Host;
+
+/// Where the end of the stream is, in the answer to a read of output.
+pub const LOG_SIZE: &str = "x-log-size";
+/// Where the bytes of the answer begin: later than asked for if output was dropped there.
+pub const LOG_OFFSET: &str = "x-log-offset";
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct OutputQuery {
+    offset: Option<i64>,
+    limit: Option<usize>,
+}
+
+pub(super) async fn output(
+    State(host): State<Arc<Host>>,
+    Path((job, attempt, stream)): Path<(String, u32, String)>,
+    query: Result<Query<OutputQuery>, QueryRejection>,
+) -> Result<Response, Failed> {
+    let Query(query) = query
+        .map_err(|e| bad_request(format!("{}; offset and limit are numbers of bytes", e.body_text())))?;
+    let job: JobId = job.parse().map_err(Failed::from)?;
+    if stream != "stdout" && stream != "stderr" {
+        return Err(not_found(format!("there is no output {stream}: ask for stdout or stderr")));
+    }
+    let dir = host.jobs_dir.join(job.as_str()).join(attempt.to_string());
+    let limit = query.limit.unwrap_or(LOG_ANSWER_BYTES).min(LOG_ANSWER_BYTES);
+    let offset = query.offset.unwrap_or(0);
+    let piece = blocking(move || logs::read(&dir, &stream, offset, limit)).await;
+    let piece = match piece {
+        Ok(piece) => piece,
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
+            return Err(not_found(format!("attempt {attempt} of job {job} is not on this node (any more)")));
+        }
+        Err(e) => return Err(disk_failed(e)),
+    };
+    let headers = [
+        (header::CONTENT_TYPE.as_str(), "text/plain; charset=utf-8".to_owned()),
+        (LOG_SIZE, piece.end.to_string()),
+        (LOG_OFFSET, piece.offset.to_string()),
+    ];
+    Ok((headers, piece.bytes).into_response())
+}

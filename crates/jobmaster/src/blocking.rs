@@ -1,0 +1,11 @@
+//! Runs blocking work off the async threads.
+
+/// Runs something that blocks, off the async threads.
+pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(done) => done,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        // Never begun: the runtime is going down, and whoever waits here with it.
+        Err(_) => std::future::pending().await,
+    }
+}

@@ -1,0 +1,45 @@
+//! Caches the result of inspecting this node's files for each package registration in progress.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use icp_store::{Finding, Inspection};
+use parking_lot::Mutex;
+
+/// What this process found for registers, by operation: asked for by coordinators while one goes on.
+#[derive(Debug, Default)]
+pub struct Inspections {
+    by_op: Mutex<HashMap<String, Looked>>,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) enum Looked {
+    Files(Arc<Inspection>),
+    Refused(Finding),
+}
+
+impl Inspections {
+    /// What was found for an operation.
+    pub fn finding(&self, op: &str) -> Option<Finding> {
+        Some(match self.by_op.lock().get(op)? {
+            Looked::Files(found) => Finding::Found { files: found.manifest.clone() },
+            Looked::Refused(finding) => finding.clone(),
+        })
+    }
+
+    /// Forgets those that nobody asks for any more.
+    pub fn retain(&self, is_needed: impl Fn(&str) -> bool) {
+        self.by_op.lock().retain(|op, _| is_needed(op));
+    }
+
+    pub(crate) fn put(&self, op: &str, looked: Looked) {
+        self.by_op.lock().insert(op.to_owned(), looked);
+    }
+
+    pub(crate) fn files(&self, op: &str) -> Option<Arc<Inspection>> {
+        match self.by_op.lock().get(op)? {
+            Looked::Files(found) => Some(found.clone()),
+            Looked::Refused(_) => None,
+        }
+    }
+}

@@ -1,0 +1,26 @@
+//! Serializes changes to this node's copy of a package, with one lock for each operation.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::OwnedMutexGuard;
+
+/// A held lock. Blocking disk work keeps a clone, so the lock outlives a cancelled caller.
+pub type Turn = Arc<OwnedMutexGuard<()>>;
+
+/// The locks, by operation id.
+#[derive(Debug, Default)]
+pub struct Turns {
+    locks: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
+}
+
+impl Turns {
+    /// The lock of an operation.
+    pub fn of(&self, op: &str) -> Arc<tokio::sync::Mutex<()>> {
+        let mut locks = self.locks.lock();
+        // Those that nobody holds or waits for any more.
+        locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+        locks.entry(op.to_owned()).or_default().clone()
+    }
+}

@@ -1,0 +1,63 @@
+//! Limits how many nodes download a large blob from this node. The others are redirected to those nodes, so a package
+//! spreads as a tree.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+use axum::http::HeaderMap;
+use icp_store::Digest;
+use icp_store::peer::{INSIST_HEADER, NODE_HEADER};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// How many nodes are given a larger one before the others are sent to them.
+const GIVEN_TO: usize = 2;
+/// How long a node counts as one that was given a file.
+const GIVEN_FOR: Duration = Duration::from_secs(60);
+
+/// Who was given which file of late.
+#[derive(Debug, Default)]
+pub struct Given {
+    to: Mutex<HashMap<Digest, BTreeMap<String, Instant>>>,
+}
+
+impl Given {
+    /// Where the asking node is to go; none = it is given the file here. Who does not say where it serves files
+    /// itself is given everything.
+    pub(crate) fn others(&self, digest: Digest, asking: &HeaderMap) -> Option<Vec<String>> {
+        let node = asking.get(NODE_HEADER).and_then(|node| node.to_str().ok())?;
+        let insists = asking.contains_key(INSIST_HEADER);
+        self.next(digest, node, insists, Instant::now())
+    }
+
+    fn next(&self, digest: Digest, node: &str, insists: bool, now: Instant) -> Option<Vec<String>> {
+        let mut to = self.to.lock();
+        to.retain(|_, nodes| {
+            nodes.retain(|_, at| now.saturating_duration_since(*at) < GIVEN_FOR);
+            !nodes.is_empty()
+        });
+        let nodes = to.entry(digest).or_default();
+        if insists || nodes.contains_key(node) || nodes.len() < GIVEN_TO {
+            nodes.insert(node.to_owned(), now);
+            return None;
+        }
+        Some(nodes.keys().cloned().collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_third_node_is_sent_to_the_first_two_until_they_are_forgotten() {
+        let (given, file, now) = (Given::default(), Digest::of(b"x"), Instant::now());
+        let ask = |node: &str, at| given.next(file, node, false, now + Duration::from_secs(at));
+        assert_eq!((ask("a:1", 0), ask("b:1", 1)), (None, None));
+        assert_eq!(ask("a:1", 2), None, "a resumed transfer");
+        assert_eq!(ask("c:1", 3), Some(vec!["a:1".to_owned(), "b:1".to_owned()]));
+        assert_eq!(given.next(Digest::of(b"y"), "c:1", false, now), None, "another file");
+        assert_eq!(given.next(file, "d:1", true, now), None, "who insists is given it");
+        assert_eq!(ask("e:1", 100), None);
+    }
+}
