@@ -18,7 +18,7 @@ pub mod attempt {
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod blob_api {
     pub use crate::api::blobs::blob;
-    pub use crate::transfer::fan_out::Given;
+    pub use crate::transfer::fan_out::FanOut as Given;
 }
 
 #[doc(hidden)]
@@ -53,12 +53,13 @@ pub mod engines {
     pub use crate::engine::failure;
 
     pub mod flink {
-        pub use crate::engine::flink::{Flink, Jobs, Look};
+        pub use crate::engine::flink::{Flink, Jobs, JobsPoll as Look};
     }
 
     pub mod process {
         pub use crate::engine::process::{
-            Obstacle, Start, find_program, judge, look_pause, lost_its_container, was_created,
+            LaunchError as Obstacle, Start, find_program, judge, lost_its_container,
+            poll_interval as look_pause, was_created,
         };
     }
 }
@@ -72,34 +73,65 @@ pub mod error {
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod gates {
-    pub use crate::state::locks::Turns;
-    pub use crate::state::usage::{Gates, Hold, Waiting};
+    pub use crate::state::locks::OperationLocks as Turns;
+    pub use crate::state::usage::{PendingUse as Waiting, UsageCounts as Gates, UsageGuard as Hold};
 }
 
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod halt {
-    pub use crate::job::stop_reason::Halt;
+    pub use crate::job::stop_reason::StopReason as Halt;
 }
 
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod host {
+    use records::{Plan, Refusal, Scope, View};
+
     pub use crate::blocking::blocking;
-    pub use crate::state::{Host, now_ms};
+    pub use crate::state::now_ms;
+
+    pub use crate::state::Host;
+
+    impl Host {
+        #[doc(hidden)]
+        pub async fn insist<T: Send>(
+            &self,
+            tenure: &super::session::Tenure,
+            scope: &Scope,
+            planner: impl Fn(&View) -> Result<Plan<T>, Refusal> + Send + Sync,
+        ) -> Result<T, Refusal> {
+            self.commit(tenure, scope, planner).await
+        }
+    }
 }
 
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod job_master {
-    pub use crate::job::master::JobMaster;
+
+    pub struct JobMaster {
+        pub host: std::sync::Arc<crate::state::Host>,
+        pub tenure: super::session::Tenure,
+        pub id: records::JobId,
+        pub epoch: meta_types::Revision,
+        pub stop: tokio_util::sync::CancellationToken,
+    }
+
+    impl JobMaster {
+        pub async fn run(self, left: Option<super::kept::Running>) -> bool {
+            let Self { host, tenure, id, epoch, stop } = self;
+            let master = crate::job::master::JobMaster { host, session: tenure, id, epoch, stop };
+            Box::pin(master.run(left)).await
+        }
+    }
 }
 
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod kept {
     pub use crate::job::resume::right_to_run;
-    pub use crate::state::kept::{Kept, Running};
+    pub use crate::state::kept::{KeptAttempts as Kept, RunningAttempt as Running};
 }
 
 #[doc(hidden)]
@@ -113,10 +145,11 @@ pub mod leftovers {
 pub mod limits {
     pub use crate::config::limits::{
         ALIVE_AFTER, ATTEMPTS_KEPT, CAUSE_BYTES, CAUSE_LINES, COALESCE, CREATE_DEADLINE, CREATE_DEADLINE_MAX,
-        CREATED_LOOK, CREATED_LOOK_MAX, DRAIN_WITHIN, FETCH_RETRY, LAST_WRITES, LEFTOVERS_EVERY,
-        LEFTOVERS_PAUSE, LOG_ANSWER_BYTES, MAX_FALSE_STARTS, MAX_FILE_LIST_BYTES, MAX_REQUEST_ID,
-        PULL_DEADLINE, RELEASE_PAUSE, RENEWAL_LOOK, REQUEST_KEPT, RESCAN_EVERY, SAY_STOPPING, STORE_RETRY,
-        SUCCESSOR_PAUSE, TAKE_OVER_GRACE, UNDO_WAIT, UNREADABLE_RETRY, UPLOAD_ABANDONED, VERIFY_ROWS,
+        CREATED_POLL as CREATED_LOOK, CREATED_POLL_MAX as CREATED_LOOK_MAX, DRAIN_WITHIN, FETCH_RETRY,
+        LAST_WRITES, LEFTOVERS_EVERY, LEFTOVERS_PAUSE, LOG_RESPONSE_BYTES as LOG_ANSWER_BYTES,
+        MAX_FALSE_STARTS, MAX_FILE_LIST_BYTES, MAX_REQUEST_ID, PULL_DEADLINE, RELEASE_PAUSE,
+        RENEWAL_POLL as RENEWAL_LOOK, REQUEST_KEPT, RESCAN_EVERY, SAY_STOPPING, STORE_RETRY, SUCCESSOR_PAUSE,
+        TAKE_OVER_GRACE, UNDO_WAIT, UNREADABLE_RETRY, UPLOAD_ABANDONED, VERIFY_ROWS,
     };
     pub use crate::guard::TAKE_OVER_WITHIN;
 }
@@ -137,7 +170,7 @@ pub mod mirror {
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod node_api {
     pub use crate::api::create_query::PutQuery;
-    pub use crate::api::error::{Failed, bad_request, disk_failed, not_found};
+    pub use crate::api::error::{ApiError as Failed, bad_request, disk_failed, not_found};
     pub use crate::api::logs::{LOG_OFFSET, LOG_SIZE};
     pub use crate::api::routes;
 }
@@ -164,7 +197,8 @@ pub mod package_agent {
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod package_copy {
     pub use crate::packages::copy::{
-        EnsureError, For, Trouble, drop_copy, ensure, forget, load, manifest_of, report, sources, to_record,
+        CopyError as Trouble, EnsureError, Requester as For, drop_copy, ensure, forget, load, manifest_of,
+        report, sources, to_record,
     };
 }
 
@@ -179,14 +213,32 @@ pub mod package_handlers {
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod package_repair {
-    pub use crate::packages::repair::{Suspect, condemn, in_words};
-    pub use crate::state::locks::Turn;
+    pub use crate::packages::repair::{describe_damage as in_words, mark_corrupt as condemn};
+    pub use crate::state::locks::OperationLock as Turn;
+
+    pub struct Suspect<'a> {
+        pub host: &'a crate::state::Host,
+        pub tenure: &'a super::session::Tenure,
+        pub view: &'a records::View,
+        pub found: &'a records::record::Unit,
+        pub report: &'a records::packages::CopyReport,
+        pub turn: Turn,
+    }
+
+    impl Suspect<'_> {
+        pub async fn settle(self) -> Result<(), super::package_copy::EnsureError> {
+            let Self { host, tenure, view, found, report, turn } = self;
+            crate::packages::repair::UnverifiedCopy { host, session: tenure, view, found, report, turn }
+                .settle()
+                .await
+        }
+    }
 }
 
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod package_tasks {
-    pub use crate::packages::agent::tasks::{Outcome, Task, carry};
+    pub use crate::packages::agent::tasks::{Outcome, Task, execute as carry};
 }
 
 #[doc(hidden)]
@@ -235,8 +287,8 @@ pub mod registration {
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod session {
-    pub use crate::node::registrar::{Pace, Registrar, until_drained};
-    pub use crate::state::session::{Session, Tenure};
+    pub use crate::node::registrar::{LeaseTiming as Pace, Registrar, until_drained};
+    pub use crate::state::session::{ActiveSession as Tenure, Session};
     pub use crate::supervisor::pipes::{GuardPipe, GuardPipes, RightToRun};
 }
 

@@ -1,4 +1,4 @@
-//! Why a server node does not start.
+//! Describes why a server node failed to start.
 
 use std::io;
 use std::path::PathBuf;

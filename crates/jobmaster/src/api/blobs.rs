@@ -1,4 +1,4 @@
-//! The node API's part that gives files of packages to other nodes.
+//! Serves package files to other nodes, by content hash.
 
 use std::io::SeekFrom;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio_util::io::ReaderStream;
 
-use crate::api::error::{Failed, bad_request, disk_failed, not_found};
+use crate::api::error::{ApiError, bad_request, disk_failed, not_found};
 use crate::state::Host;
 
 /// Bytes read from a file at a time.
@@ -34,7 +34,7 @@ pub async fn blob(
     State(host): State<Arc<Host>>,
     Path(digest): Path<String>,
     headers: HeaderMap,
-) -> Result<Response, Failed> {
+) -> Result<Response, ApiError> {
     let digest: Digest = digest.parse().map_err(bad_request)?;
     let path = host.on_disk(move |store| store.blob(&digest)).await;
     let path = path.ok_or_else(|| not_found(format!("no file with hash {digest} is on this node")))?;
@@ -69,13 +69,15 @@ pub async fn blob(
 }
 
 /// `bytes=N-`, the only form that a resumed fetch needs.
-fn range_start(range: &str, size: u64) -> Result<u64, Failed> {
+fn range_start(range: &str, size: u64) -> Result<u64, ApiError> {
     let start = range.strip_prefix("bytes=").and_then(|r| r.strip_suffix('-')).and_then(|n| n.parse().ok());
     match start {
         Some(start) if start <= size => Ok(start),
-        Some(_) => {
-            Err(Failed::new(StatusCode::RANGE_NOT_SATISFIABLE, "RANGE", format!("the file has {size} bytes")))
-        }
+        Some(_) => Err(ApiError::new(
+            StatusCode::RANGE_NOT_SATISFIABLE,
+            "RANGE",
+            format!("the file has {size} bytes"),
+        )),
         None => Err(bad_request(format!("range {range:?}: wants bytes=N-"))),
     }
 }

@@ -7,7 +7,7 @@ use records::packages::Targets;
 use records::record::{Policy, UnitOrigin};
 use serde::Deserialize;
 
-use crate::api::error::{Failed, bad_request};
+use crate::api::error::{ApiError, bad_request};
 use crate::config::limits::{CREATE_DEADLINE, CREATE_DEADLINE_MAX, MAX_REQUEST_ID};
 use crate::packages::deploy::Create;
 
@@ -24,7 +24,7 @@ pub struct PutQuery {
 
 impl PutQuery {
     /// As a wish.
-    pub fn create(self, unit: UnitId, declared_bytes: u64) -> Result<Create, Failed> {
+    pub fn create(self, unit: UnitId, declared_bytes: u64) -> Result<Create, ApiError> {
         let origin = match self.origin.as_deref() {
             None | Some("icp") => UnitOrigin::Icp,
             Some("jar") => UnitOrigin::Jar,
@@ -50,7 +50,7 @@ impl PutQuery {
 }
 
 /// A client's name for a request becomes a key of the store.
-fn check_request(request: &str) -> Result<(), Failed> {
+fn check_request(request: &str) -> Result<(), ApiError> {
     let fits = (1..=MAX_REQUEST_ID).contains(&request.len());
     if fits && request.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)) {
         return Ok(());

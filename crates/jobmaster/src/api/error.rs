@@ -6,7 +6,7 @@ use process_kit::FormError;
 use records::Refusal;
 use serde_json::json;
 
-use crate::packages::copy::{EnsureError, Trouble};
+use crate::packages::copy::{CopyError, EnsureError};
 use crate::transfer::error::{CreateError, reason_of};
 use crate::transfer::multipart::ReceiveError;
 use crate::transfer::upload::UploadError;
@@ -15,7 +15,7 @@ use crate::transfer::upload::UploadError;
 const MAX_REFUSAL_BYTES: usize = 64 * 1024;
 
 /// What a path or a body is refused with before its handler sees it, in the form of every other refusal.
-pub(super) async fn refusal_in_json(response: Response) -> Response {
+pub(super) async fn rejection_as_json(response: Response) -> Response {
     let content_type = response.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
     if !response.status().is_client_error()
         || !content_type.is_some_and(|text| text.starts_with("text/plain"))
@@ -24,26 +24,26 @@ pub(super) async fn refusal_in_json(response: Response) -> Response {
     }
     let (head, body) = response.into_parts();
     let text = axum::body::to_bytes(body, MAX_REFUSAL_BYTES).await.unwrap_or_default();
-    Failed(head.status, "BAD_REQUEST", String::from_utf8_lossy(&text).into_owned()).into_response()
+    ApiError(head.status, "BAD_REQUEST", String::from_utf8_lossy(&text).into_owned()).into_response()
 }
 
 /// A failure as its status and one sentence.
-pub struct Failed(StatusCode, &'static str, String);
+pub struct ApiError(StatusCode, &'static str, String);
 
-impl Failed {
+impl ApiError {
     /// With its status, its code and its sentence.
     pub fn new(status: StatusCode, code: &'static str, text: impl Into<String>) -> Self {
         Self(status, code, text.into())
     }
 }
 
-impl IntoResponse for Failed {
+impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         (self.0, axum::Json(json!({ "errors": [self.2], "reason": self.1 }))).into_response()
     }
 }
 
-impl From<Refusal> for Failed {
+impl From<Refusal> for ApiError {
     fn from(refusal: Refusal) -> Self {
         let status =
             StatusCode::from_u16(refusal.class.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
@@ -51,7 +51,7 @@ impl From<Refusal> for Failed {
     }
 }
 
-impl From<CreateError> for Failed {
+impl From<CreateError> for ApiError {
     fn from(error: CreateError) -> Self {
         let text = reason_of(&error);
         match error {
@@ -77,21 +77,21 @@ impl From<CreateError> for Failed {
 }
 
 /// 400.
-pub fn bad_request(text: impl Into<String>) -> Failed {
-    Failed(StatusCode::BAD_REQUEST, "BAD_REQUEST", text.into())
+pub fn bad_request(text: impl Into<String>) -> ApiError {
+    ApiError(StatusCode::BAD_REQUEST, "BAD_REQUEST", text.into())
 }
 
 /// 404.
-pub fn not_found(text: impl Into<String>) -> Failed {
-    Failed(StatusCode::NOT_FOUND, "NOT_FOUND", text.into())
+pub fn not_found(text: impl Into<String>) -> ApiError {
+    ApiError(StatusCode::NOT_FOUND, "NOT_FOUND", text.into())
 }
 
 /// 500: the disk.
-pub fn disk_failed(error: impl std::fmt::Display) -> Failed {
-    Failed(StatusCode::INTERNAL_SERVER_ERROR, "EIO", error.to_string())
+pub fn disk_failed(error: impl std::fmt::Display) -> ApiError {
+    ApiError(StatusCode::INTERNAL_SERVER_ERROR, "EIO", error.to_string())
 }
 
-impl From<EnsureError> for Failed {
+impl From<EnsureError> for ApiError {
     fn from(error: EnsureError) -> Self {
         match error {
             EnsureError::Refused(refusal) => refusal.into(),
@@ -100,8 +100,8 @@ impl From<EnsureError> for Failed {
     }
 }
 
-impl From<Trouble> for Failed {
-    fn from(trouble: Trouble) -> Self {
+impl From<CopyError> for ApiError {
+    fn from(trouble: CopyError) -> Self {
         let status = match trouble.code {
             "ENOSPC" => StatusCode::INSUFFICIENT_STORAGE,
             "NO_SOURCE" => StatusCode::BAD_GATEWAY,
@@ -112,7 +112,7 @@ impl From<Trouble> for Failed {
     }
 }
 
-impl From<UploadError> for Failed {
+impl From<UploadError> for ApiError {
     fn from(error: UploadError) -> Self {
         let (status, reason) = match &error {
             UploadError::NotListed(_) => (StatusCode::NOT_FOUND, "NOT_FOUND"),

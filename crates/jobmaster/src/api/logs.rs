@@ -9,9 +9,9 @@ use axum::response::{IntoResponse, Response};
 use records::JobId;
 use serde::Deserialize;
 
-use crate::api::error::{Failed, bad_request, disk_failed, not_found};
+use crate::api::error::{ApiError, bad_request, disk_failed, not_found};
 use crate::blocking::blocking;
-use crate::config::limits::LOG_ANSWER_BYTES;
+use crate::config::limits::LOG_RESPONSE_BYTES;
 use crate::guard::logs;
 use crate::state::Host;
 
@@ -31,15 +31,15 @@ pub(super) async fn output(
     State(host): State<Arc<Host>>,
     Path((job, attempt, stream)): Path<(String, u32, String)>,
     query: Result<Query<OutputQuery>, QueryRejection>,
-) -> Result<Response, Failed> {
+) -> Result<Response, ApiError> {
     let Query(query) = query
         .map_err(|e| bad_request(format!("{}; offset and limit are numbers of bytes", e.body_text())))?;
-    let job: JobId = job.parse().map_err(Failed::from)?;
+    let job: JobId = job.parse().map_err(ApiError::from)?;
     if stream != "stdout" && stream != "stderr" {
         return Err(not_found(format!("there is no output {stream}: ask for stdout or stderr")));
     }
     let dir = host.jobs_dir.join(job.as_str()).join(attempt.to_string());
-    let limit = query.limit.unwrap_or(LOG_ANSWER_BYTES).min(LOG_ANSWER_BYTES);
+    let limit = query.limit.unwrap_or(LOG_RESPONSE_BYTES).min(LOG_RESPONSE_BYTES);
     let offset = query.offset.unwrap_or(0);
     let piece = blocking(move || logs::read(&dir, &stream, offset, limit)).await;
     let piece = match piece {

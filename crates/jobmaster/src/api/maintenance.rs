@@ -1,7 +1,7 @@
-//! What operators ask of a node's packages: to read a copy again, and to fetch one.
+//! Handles operator requests to verify this node's copy of a package, or to pull one.
 //!
 //! A verification writes nothing, unless it is asked to repair: then a damaged copy's row becomes CORRUPT, and the
-//! package agent replaces it (`package_repair`). A pull is what a job's start does, without the job.
+//! package agent replaces it (`packages::repair`). A pull is what a job's start does, without the job.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,13 +20,13 @@ use serde_json::json;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::error::{Failed, bad_request};
+use crate::api::error::{ApiError, bad_request};
 use crate::blocking::blocking;
 use crate::config::limits::{CREATE_DEADLINE_MAX, PULL_DEADLINE, VERIFY_ROWS};
-use crate::packages::copy::{For, ensure, load, manifest_of};
-use crate::packages::repair::{condemn, in_words};
+use crate::packages::copy::{Requester, ensure, load, manifest_of};
+use crate::packages::repair::{describe_damage, mark_corrupt};
 use crate::state::Host;
-use crate::state::session::Tenure;
+use crate::state::session::ActiveSession;
 
 /// Stands for the whole package in a row.
 pub const WHOLE: &str = "*";
@@ -83,8 +83,8 @@ pub struct PullQuery {
     timeout_ms: Option<u64>,
 }
 
-/// The tenure of this boot, as far as a request needs it: it ends with the registration.
-fn tenure_of(host: &Arc<Host>) -> Result<Tenure, Failed> {
+/// The session of this boot, as far as a request needs it: it ends with the registration.
+fn session_of(host: &Arc<Host>) -> Result<ActiveSession, ApiError> {
     let session = host.session.borrow().clone().ok_or_else(not_registered)?;
     let lost = CancellationToken::new();
     let (mut sessions, mine, ends) = (host.session.clone(), session.clone(), lost.clone());
@@ -96,12 +96,12 @@ fn tenure_of(host: &Arc<Host>) -> Result<Tenure, Failed> {
             () = ends.cancelled() => {}
         }
     });
-    Ok(Tenure { session, lost })
+    Ok(ActiveSession { session, lost })
 }
 
-fn not_registered() -> Failed {
+fn not_registered() -> ApiError {
     let text = "this node is not registered in the metastore now; try again";
-    Failed::new(StatusCode::SERVICE_UNAVAILABLE, "NOT_REGISTERED", text)
+    ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "NOT_REGISTERED", text)
 }
 
 /// `POST /packages/{name}/{version}/verify?op=OP[&repair=true]`.
@@ -109,20 +109,20 @@ pub async fn verify(
     State(host): State<Arc<Host>>,
     Path((name, version)): Path<(String, String)>,
     query: Result<Query<VerifyQuery>, QueryRejection>,
-) -> Result<Response, Failed> {
+) -> Result<Response, ApiError> {
     let unit = UnitId::new(&name, &version)?;
     let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
     let op = query.op.filter(|op| !op.is_empty());
     let op = op.ok_or_else(|| bad_request("op is missing: the operation whose copy is to be read"))?;
     let package = PackageRef { unit, op };
-    let tenure = tenure_of(&host)?;
-    let _done = tenure.lost.clone().drop_guard();
-    let found = recorded(&host, &tenure, &package).await?;
-    let (files, checked) = read_again(&host, &tenure, &package, &found).await?;
+    let session = session_of(&host)?;
+    let _done = session.lost.clone().drop_guard();
+    let found = recorded(&host, &session, &package).await?;
+    let (files, checked) = read_again(&host, &session, &package, &found).await?;
     let mut answer = Verified { op: package.op.clone(), files, rows: vec![], left_off: 0, repair: None };
     let damage = answer.take(checked);
     if let Some(damage) = damage.filter(|_| query.repair == Some(true)) {
-        let is_corrupt = condemn(&host, &tenure, &package, &damage).await?;
+        let is_corrupt = mark_corrupt(&host, &session, &package, &damage).await?;
         let uses = host.gates.running(&package.op);
         let state = match (is_corrupt, uses) {
             (false, _) => "NONE",
@@ -135,8 +135,8 @@ pub async fn verify(
 }
 
 /// The package's record, if it is still of this operation.
-async fn recorded(host: &Host, tenure: &Tenure, package: &PackageRef) -> Result<Unit, Failed> {
-    let view = load(host, tenure, Scope::package(&package.unit)).await?;
+async fn recorded(host: &Host, session: &ActiveSession, package: &PackageRef) -> Result<Unit, ApiError> {
+    let view = load(host, session, Scope::package(&package.unit)).await?;
     let found = view.get(&UnitKey::new(&package.unit))?.map(|found| found.value);
     match found {
         Some(found) if found.op == package.op => Ok(found),
@@ -152,11 +152,11 @@ async fn recorded(host: &Host, tenure: &Tenure, package: &PackageRef) -> Result<
 /// the caller of the first is gone.
 async fn read_again(
     host: &Host,
-    tenure: &Tenure,
+    session: &ActiveSession,
     package: &PackageRef,
     found: &Unit,
-) -> Result<(usize, Result<Option<VerifyReport>, StoreError>), Failed> {
-    let manifest = manifest_of(host, tenure, found).await?;
+) -> Result<(usize, Result<Option<VerifyReport>, StoreError>), ApiError> {
+    let manifest = manifest_of(host, session, found).await?;
     let files = manifest.files().len();
     let alone = host.verifications.of(&package.op).lock_owned().await;
     let (store, package) = (host.store.clone(), package.clone());
@@ -182,7 +182,7 @@ impl Verified {
                 self.rows = damaged.collect();
                 self.left_off = self.rows.len().saturating_sub(VERIFY_ROWS);
                 self.rows.truncate(VERIFY_ROWS);
-                in_words(&report)
+                describe_damage(&report)
             }
             Ok(None) => {
                 let text = "nothing that this operation published is on the disk";
@@ -202,7 +202,7 @@ pub async fn pull(
     State(host): State<Arc<Host>>,
     Path((name, version)): Path<(String, String)>,
     query: Result<Query<PullQuery>, QueryRejection>,
-) -> Result<Response, Failed> {
+) -> Result<Response, ApiError> {
     let unit = UnitId::new(&name, &version)?;
     let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
     let limit = query.timeout_ms.map_or(PULL_DEADLINE, Duration::from_millis).min(CREATE_DEADLINE_MAX);
@@ -213,7 +213,7 @@ pub async fn pull(
     let found = pulled.unwrap_or_else(|_| {
         let node = &host.options.name;
         let text = format!("{unit} is not on node {node} after {limit:?}; the node goes on by itself");
-        Err(Failed::new(StatusCode::GATEWAY_TIMEOUT, "TIMEOUT", text))
+        Err(ApiError::new(StatusCode::GATEWAY_TIMEOUT, "TIMEOUT", text))
     })?;
     Ok(axum::Json(json!({
         "name": unit.name, "version": unit.version, "node": host.options.name, "status": "PRESENT",
@@ -222,26 +222,26 @@ pub async fn pull(
     .into_response())
 }
 
-async fn pull_now(host: &Arc<Host>, unit: &UnitId) -> Result<Unit, Failed> {
-    let tenure = tenure_of(host)?;
-    let view = load(host, &tenure, Scope::package(unit)).await?;
+async fn pull_now(host: &Arc<Host>, unit: &UnitId) -> Result<Unit, ApiError> {
+    let session = session_of(host)?;
+    let view = load(host, &session, Scope::package(unit)).await?;
     let package = ready_package(&view, unit)?;
-    let found = recorded(host, &tenure, &package).await?;
+    let found = recorded(host, &session, &package).await?;
     // A task of its own: a caller that hangs up does not stop it half way, it only does not hear of the end.
     let (told, outcome) = oneshot::channel();
     let host = host.clone();
     tokio::spawn(async move {
         let done = tokio::select! {
-            done = ensure(&host, &tenure, &package, For::Node) => done,
-            () = tenure.lost.cancelled() => Err(Refusal::fenced("the registration of this node is gone").into()),
+            done = ensure(&host, &session, &package, Requester::Node) => done,
+            () = session.lost.cancelled() => Err(Refusal::fenced("the registration of this node is gone").into()),
         };
-        tenure.lost.cancel();
+        session.lost.cancel();
         let _ = told.send(done);
     });
     match outcome.await {
         Ok(Ok(())) => Ok(found),
         Ok(Err(error)) => Err(error.into()),
-        Err(_) => Err(Failed::new(StatusCode::INTERNAL_SERVER_ERROR, "PANICKED", "the pull broke off")),
+        Err(_) => Err(ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "PANICKED", "the pull broke off")),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The node's HTTP API: packages in, package bytes and output of jobs out. For dispatchers and other nodes.
+//! Routes the node's HTTP API, which dispatchers and other nodes call to transfer packages and read job output.
 
 pub(crate) mod blobs;
 pub(crate) mod create_query;
@@ -44,7 +44,7 @@ pub fn routes(host: Arc<Host>) -> Router {
         .route("/packages/{name}/{version}/verify", post(maintenance::verify))
         .route("/packages/{name}/{version}/pull", post(maintenance::pull))
         .route("/jobs/{job}/attempts/{attempt}/{stream}", get(logs::output))
-        .layer(middleware::map_response(error::refusal_in_json))
+        .layer(middleware::map_response(error::rejection_as_json))
         .layer(middleware::from_fn(process_kit::refused::read_rest))
         .with_state(host)
 }

@@ -10,7 +10,7 @@ use process_kit::Form;
 use records::UnitId;
 
 use crate::api::create_query::PutQuery;
-use crate::api::error::{Failed, bad_request, disk_failed, not_found};
+use crate::api::error::{ApiError, bad_request, disk_failed, not_found};
 use crate::packages::deploy::create;
 use crate::state::Host;
 
@@ -19,17 +19,17 @@ pub(super) async fn put_package(
     Path((name, version)): Path<(String, String)>,
     query: Result<Query<PutQuery>, QueryRejection>,
     request: Request,
-) -> Result<Response, Failed> {
+) -> Result<Response, ApiError> {
     let unit = UnitId::new(&name, &version)?;
     let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
     let length = request.headers().get(header::CONTENT_LENGTH).and_then(|l| l.to_str().ok()?.parse().ok());
-    let wish = query.create(unit, length.unwrap_or(0))?;
+    let params = query.create(unit, length.unwrap_or(0))?;
     let body = Form::of(request).await.map_err(|e| bad_request(e.to_string()))?;
-    let status = create(host, wish, body).await?;
+    let status = create(host, params, body).await?;
     Ok(axum::Json(status).into_response())
 }
 
-pub(super) async fn list(State(host): State<Arc<Host>>) -> Result<Response, Failed> {
+pub(super) async fn list(State(host): State<Arc<Host>>) -> Result<Response, ApiError> {
     let found = host.on_disk(icp_store::PackageStore::list).await.map_err(disk_failed)?;
     Ok(axum::Json(found).into_response())
 }
@@ -37,7 +37,7 @@ pub(super) async fn list(State(host): State<Arc<Host>>) -> Result<Response, Fail
 pub(super) async fn manifest(
     State(host): State<Arc<Host>>,
     Path((name, version)): Path<(String, String)>,
-) -> Result<Response, Failed> {
+) -> Result<Response, ApiError> {
     let unit = UnitId::new(&name, &version)?;
     let found = host.on_disk(move |store| store.installed(&unit.name, &unit.version)).await;
     match found.map_err(disk_failed)? {

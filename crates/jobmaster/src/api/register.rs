@@ -1,4 +1,4 @@
-//! The part of the node API that registers are made with.
+//! Handles requests to register a package and to read the result of an inspection.
 
 use std::path::{Component, Path};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use records::packages::Targets;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::api::error::{Failed, bad_request, not_found};
+use crate::api::error::{ApiError, bad_request, not_found};
 use crate::config::limits::{CREATE_DEADLINE, CREATE_DEADLINE_MAX};
 use crate::packages::register::coordinator::{Register, RegisterError, register};
 use crate::packages::register::report::{Blame, Report};
@@ -34,7 +34,7 @@ pub(crate) struct RegisterQuery {
 }
 
 impl RegisterQuery {
-    fn register(self, unit: UnitId) -> Result<Register, Failed> {
+    fn register(self, unit: UnitId) -> Result<Register, ApiError> {
         let targets = match self.nodes.as_deref() {
             None | Some("all") => Targets::Live,
             Some("majority") => {
@@ -54,7 +54,7 @@ impl RegisterQuery {
     }
 }
 
-fn check_from(from: &str) -> Result<(), Failed> {
+fn check_from(from: &str) -> Result<(), ApiError> {
     let why = if !Path::new(from).is_absolute() {
         "it is not absolute: the nodes have no directory in common that it could be below"
     } else if Path::new(from).components().any(|part| matches!(part, Component::ParentDir)) {
@@ -73,11 +73,11 @@ pub(crate) async fn post(
     State(host): State<Arc<Host>>,
     UrlPath((name, version)): UrlPath<(String, String)>,
     query: Result<Query<RegisterQuery>, QueryRejection>,
-) -> Result<Response, Failed> {
+) -> Result<Response, ApiError> {
     let unit = UnitId::new(&name, &version)?;
     let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
-    let wish = query.register(unit)?;
-    match register(host, wish).await {
+    let params = query.register(unit)?;
+    match register(host, params).await {
         Ok(done) => {
             let mut answer = json!(done.status);
             answer["rows"] = json!(done.rows);
@@ -111,7 +111,7 @@ pub(crate) async fn inspection(
     State(host): State<Arc<Host>>,
     UrlPath((name, version)): UrlPath<(String, String)>,
     query: Result<Query<InspectionQuery>, QueryRejection>,
-) -> Result<Json<Finding>, Failed> {
+) -> Result<Json<Finding>, ApiError> {
     UnitId::new(&name, &version)?;
     let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
     let found = host.inspections.finding(&query.op);

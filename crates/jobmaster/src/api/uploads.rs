@@ -1,4 +1,4 @@
-//! The node API's part for packages whose files are listed first: reserve, what is missing, one file after the other.
+//! Handles resumable uploads: reserves a package from its file list, reports missing files and receives them.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::api::create_query::PutQuery;
-use crate::api::error::{Failed, bad_request, not_found};
+use crate::api::error::{ApiError, bad_request, not_found};
 use crate::packages::deploy::{Listed, create_listed};
 use crate::state::Host;
 use crate::transfer::upload::Upload;
@@ -31,14 +31,14 @@ pub async fn begin(
     Path((name, version)): Path<(String, String)>,
     query: Result<Query<PutQuery>, QueryRejection>,
     list: Result<Json<FileList>, JsonRejection>,
-) -> Result<Response, Failed> {
+) -> Result<Response, ApiError> {
     let unit = UnitId::new(&name, &version)?;
     let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
     let Json(list) = list.map_err(|e| bad_request(format!("the list of files: {}", e.body_text())))?;
     let manifest = Manifest::new(list.files).map_err(|e| bad_request(e.to_string()))?;
     let digest = manifest.digest();
-    let wish = query.create(unit, 0)?;
-    Ok(match create_listed(host.clone(), wish, manifest).await? {
+    let params = query.create(unit, 0)?;
+    Ok(match create_listed(host.clone(), params, manifest).await? {
         Listed::Ready(status) => Json(status).into_response(),
         Listed::Begun { op, missing } => {
             let coordinator = &host.options.name;
@@ -60,7 +60,7 @@ pub struct UploadQuery {
     offset: u64,
 }
 
-fn upload_of(host: &Host, op: &str) -> Result<Arc<Upload>, Failed> {
+fn upload_of(host: &Host, op: &str) -> Result<Arc<Upload>, ApiError> {
     host.uploads.get(op).ok_or_else(|| not_found(format!("no upload of operation {op} goes on here")))
 }
 
@@ -68,7 +68,7 @@ fn upload_of(host: &Host, op: &str) -> Result<Arc<Upload>, Failed> {
 pub async fn missing(
     State(host): State<Arc<Host>>,
     query: Result<Query<UploadQuery>, QueryRejection>,
-) -> Result<Response, Failed> {
+) -> Result<Response, ApiError> {
     let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
     let upload = upload_of(&host, &query.op)?;
     Ok(Json(json!({ "op": query.op, "missing": upload.missing() })).into_response())
@@ -80,7 +80,7 @@ pub async fn put_file(
     Path((_, _, digest)): Path<(String, String, String)>,
     query: Result<Query<UploadQuery>, QueryRejection>,
     request: Request,
-) -> Result<Response, Failed> {
+) -> Result<Response, ApiError> {
     let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
     let digest: Digest = digest.parse().map_err(bad_request)?;
     let upload = upload_of(&host, &query.op)?;
@@ -93,7 +93,7 @@ pub async fn put_file(
 pub async fn have(
     State(host): State<Arc<Host>>,
     digests: Result<Json<Vec<Digest>>, JsonRejection>,
-) -> Result<Response, Failed> {
+) -> Result<Response, ApiError> {
     let Json(digests) = digests.map_err(|e| bad_request(e.body_text()))?;
     let found = host
         .on_disk(move |store| {

@@ -1,4 +1,4 @@
-//! Named limits of a server node, each with what a user sees.
+//! Defines a server node's limits, deadlines and intervals.
 
 use std::time::Duration;
 
@@ -9,16 +9,16 @@ pub const CAUSE_LINES: usize = 20;
 /// Bytes of a failure-cause: the store's values are small.
 pub const CAUSE_BYTES: usize = 8 * 1024;
 /// Bytes of output in one answer.
-pub const LOG_ANSWER_BYTES: usize = 4 * 1024 * 1024;
+pub const LOG_RESPONSE_BYTES: usize = 4 * 1024 * 1024;
 /// How long a start waits for the guards of a dead predecessor to let go before it kills them itself.
 pub const TAKE_OVER_GRACE: Duration = Duration::from_secs(3);
 /// `created = started`: alive so long, and main() has made it a job.
 pub const ALIVE_AFTER: Duration = Duration::from_secs(1);
 /// How often the created file is looked for with `created = signal`, at first: the pause grows with the time that
 /// was waited, of which it stays a twentieth.
-pub const CREATED_LOOK: Duration = Duration::from_millis(50);
+pub const CREATED_POLL: Duration = Duration::from_millis(50);
 /// The longest such pause.
-pub const CREATED_LOOK_MAX: Duration = Duration::from_secs(1);
+pub const CREATED_POLL_MAX: Duration = Duration::from_secs(1);
 /// What a successor of a lost owner waits before it starts: the difference of clock rates over a lease, with room to
 /// spare. After an owner that gave the job back it starts at once.
 pub const SUCCESSOR_PAUSE: Duration = Duration::from_secs(1);
@@ -67,4 +67,4 @@ pub const MAX_FILE_LIST_BYTES: usize = 4 * 1024 * 1024;
 pub const MAX_REQUEST_ID: usize = 128;
 
 /// Pause before the next look whether the lease was renewed, of an attempt that may not start before that.
-pub const RENEWAL_LOOK: Duration = Duration::from_millis(20);
+pub const RENEWAL_POLL: Duration = Duration::from_millis(20);

@@ -1,4 +1,4 @@
-//! What a server node can be told.
+//! Defines and validates a server node's configuration.
 
 pub(crate) mod flink;
 pub(crate) mod limits;

@@ -12,7 +12,7 @@ use records::JobId;
 use records::record::{Exit, Job, PackageRef, RestoreMode};
 
 use super::failure;
-use crate::config::limits::{ALIVE_AFTER, CAUSE_BYTES, CAUSE_LINES, CREATED_LOOK, CREATED_LOOK_MAX};
+use crate::config::limits::{ALIVE_AFTER, CAUSE_BYTES, CAUSE_LINES, CREATED_POLL, CREATED_POLL_MAX};
 use crate::config::{CreatedBy, NodeOptions};
 use crate::guard::logs;
 use crate::guard::spec::{ATTEMPT_VERSION, AttemptDir, Cause, ExitRecord, Limits, Spec};
@@ -41,7 +41,7 @@ pub struct Start<'a> {
 
 /// Why main() cannot be started, and whose fault that is.
 #[derive(Debug)]
-pub enum Obstacle {
+pub enum LaunchError {
     /// The job's: no node can start it.
     Job(Exit),
     /// This node's: it has no Java.
@@ -52,7 +52,7 @@ pub enum Obstacle {
     Package(Box<PackageRef>, Exit),
 }
 
-impl From<Exit> for Obstacle {
+impl From<Exit> for LaunchError {
     fn from(exit: Exit) -> Self {
         Self::Job(exit)
     }
@@ -60,9 +60,9 @@ impl From<Exit> for Obstacle {
 
 impl Start<'_> {
     /// What the guard is to start. Reads the disk.
-    pub fn spec(&self) -> Result<Spec, Obstacle> {
+    pub fn spec(&self) -> Result<Spec, LaunchError> {
         let program = find_program(&self.options.host.java)
-            .map_err(|why| Obstacle::Java(failure("NO_JAVA", self.no_java(&why))))?;
+            .map_err(|why| LaunchError::Java(failure("NO_JAVA", self.no_java(&why))))?;
         let jar = self.jar()?;
         let class = match &self.job.spec.entry_class {
             Some(class) => class.clone(),
@@ -116,17 +116,17 @@ impl Start<'_> {
         self.dir.path().join("created")
     }
 
-    fn package_dir(&self, package: &PackageRef) -> Result<PathBuf, Obstacle> {
+    fn package_dir(&self, package: &PackageRef) -> Result<PathBuf, LaunchError> {
         let (name, version) = (&package.unit.name, &package.unit.version);
         self.store.layout().package(name, version).map_err(|e| self.damaged(package, &e.to_string()))
     }
 
-    fn damaged(&self, package: &PackageRef, what: &str) -> Obstacle {
+    fn damaged(&self, package: &PackageRef, what: &str) -> LaunchError {
         let text = format!("package {} on node {}: {what}", package.unit, self.options.name);
-        Obstacle::Package(Box::new(package.clone()), failure("PACKAGE_ERROR", text))
+        LaunchError::Package(Box::new(package.clone()), failure("PACKAGE_ERROR", text))
     }
 
-    pub(super) fn jar(&self) -> Result<PathBuf, Obstacle> {
+    pub(super) fn jar(&self) -> Result<PathBuf, LaunchError> {
         let program = &self.job.spec.program;
         let jar = self.package_dir(program)?.join(&self.job.spec.jar_file);
         if jar.is_file() {
@@ -136,7 +136,7 @@ impl Start<'_> {
     }
 
     /// The class that the JAR itself names.
-    fn main_class(&self, jar: &Path) -> Result<String, Obstacle> {
+    fn main_class(&self, jar: &Path) -> Result<String, LaunchError> {
         let name = jar.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let file = File::open(jar)
             .map_err(|e| self.damaged(&self.job.spec.program, &format!("{name} cannot be read: {e}")))?;
@@ -150,7 +150,7 @@ impl Start<'_> {
     }
 
     /// The JAR, then each package: its JARs, and its directory for classes and resources.
-    fn class_path(&self, jar: &Path) -> Result<Vec<PathBuf>, Obstacle> {
+    fn class_path(&self, jar: &Path) -> Result<Vec<PathBuf>, LaunchError> {
         let mut entries = vec![jar.to_path_buf()];
         for package in &self.job.spec.class_path {
             entries.extend(self.jars_of(package)?);
@@ -159,7 +159,7 @@ impl Start<'_> {
         Ok(entries)
     }
 
-    pub(super) fn jars_of(&self, package: &PackageRef) -> Result<Vec<PathBuf>, Obstacle> {
+    pub(super) fn jars_of(&self, package: &PackageRef) -> Result<Vec<PathBuf>, LaunchError> {
         let (name, version) = (&package.unit.name, &package.unit.version);
         let files = self.store.class_path(name, version, &package.op);
         let mut files = files.map_err(|e| self.damaged(package, &e.to_string()))?;
@@ -238,8 +238,8 @@ fn find_class(class: &str, class_path: &[PathBuf]) -> Result<(), Exit> {
 }
 
 /// Pause before the next look for the created file, of a main() that has not made it for so long.
-pub fn look_pause(waited: Duration) -> Duration {
-    (waited / 20).clamp(CREATED_LOOK, CREATED_LOOK_MAX)
+pub fn poll_interval(waited: Duration) -> Duration {
+    (waited / 20).clamp(CREATED_POLL, CREATED_POLL_MAX)
 }
 
 /// True if main() had made it a job when it ended: what a node that comes back has to go by.
@@ -329,13 +329,13 @@ mod tests {
     fn a_main_that_never_makes_it_a_job_is_looked_at_less_and_less_often() {
         let (mut waited, mut looks) = (Duration::ZERO, 0);
         while waited < Duration::from_secs(3600) {
-            let pause = look_pause(waited);
-            assert!(pause <= CREATED_LOOK.max(waited / 20), "late after {waited:?}");
+            let pause = poll_interval(waited);
+            assert!(pause <= CREATED_POLL.max(waited / 20), "late after {waited:?}");
             waited += pause;
             looks += 1;
         }
         assert!(looks < 3700, "{looks} looks in an hour");
-        assert_eq!(look_pause(Duration::ZERO), CREATED_LOOK);
+        assert_eq!(poll_interval(Duration::ZERO), CREATED_POLL);
     }
 
     #[test]

@@ -17,27 +17,27 @@ use tokio_util::sync::CancellationToken;
 use crate::blocking::blocking;
 use crate::config::limits::{RESCAN_EVERY, SAY_STOPPING, STORE_RETRY};
 use crate::job::master::JobMaster;
-use crate::job::recovery::answer_for;
+use crate::job::recovery::report_kept_attempt;
 use crate::state::Host;
-use crate::state::kept::Running;
-use crate::state::session::Tenure;
+use crate::state::kept::RunningAttempt;
+use crate::state::session::ActiveSession;
 
 /// Claims jobs that are placed here and starts their JobMasters.
 pub struct Claims<'a> {
     host: &'a Arc<Host>,
-    tenure: &'a Tenure,
+    session: &'a ActiveSession,
     /// Tasks by their id: the job and its epoch.
     running: HashMap<tokio::task::Id, (JobId, Revision)>,
     /// Each tells whether it ended its epoch.
     masters: JoinSet<bool>,
     /// Tells them to let go.
     stop: CancellationToken,
-    here: Here,
+    local: LocalJobs,
 }
 
 /// Which jobs concern this node, kept up to date with what changed alone: very many others may wait.
 #[derive(Default)]
-struct Here {
+struct LocalJobs {
     jobs: Changes<JobKey>,
     owners: Changes<JobOwnerKey>,
     /// Placed here and not over, oldest first.
@@ -45,7 +45,7 @@ struct Here {
     age: HashMap<JobId, Revision>,
     /// Epochs of the jobs that this boot owns.
     owned: HashMap<JobId, Revision>,
-    /// Epochs that their JobMasters ended: the owner keys show until the mirror has caught up.
+    /// Epochs that their JobMasters ended: the owner keys show until the watch cache has caught up.
     done: HashMap<JobId, Revision>,
     /// Epochs of the jobs that an earlier boot on this work directory kept.
     left: HashMap<JobId, Revision>,
@@ -55,7 +55,7 @@ struct Here {
     refused: HashSet<JobId>,
 }
 
-impl Here {
+impl LocalJobs {
     /// Takes over what changed since the last view; answers how many records that was.
     fn update(&mut self, view: &View, me: &NodeRef, work_dir: &str) -> usize {
         let mut looked_at = 0;
@@ -108,12 +108,12 @@ impl Here {
 
 impl<'a> Claims<'a> {
     /// Nothing is claimed yet.
-    pub fn new(host: &'a Arc<Host>, tenure: &'a Tenure) -> Self {
+    pub fn new(host: &'a Arc<Host>, session: &'a ActiveSession) -> Self {
         let (running, masters) = (HashMap::new(), JoinSet::new());
-        Self { host, tenure, running, masters, stop: CancellationToken::new(), here: Here::default() }
+        Self { host, session, running, masters, stop: CancellationToken::new(), local: LocalJobs::default() }
     }
 
-    /// Returns when the last JobMaster let go of its job, after the tenure was lost or the process stops.
+    /// Returns when the last JobMaster let go of its job, after the session was lost or the process stops.
     pub async fn run(mut self) {
         self.claim_until_the_end().await;
         self.say_stopping().await;
@@ -124,12 +124,12 @@ impl<'a> Claims<'a> {
 
     /// Before any job is given back: its place is then on another node. A store that does not answer is not waited for.
     async fn say_stopping(&self) {
-        if self.tenure.lost.is_cancelled() {
+        if self.session.lost.is_cancelled() {
             return;
         }
-        let me = &self.tenure.session.me;
+        let me = &self.session.me;
         let scope = Scope::default().and_key(&NodeKey::new(&me.node));
-        let said = self.host.insist(self.tenure, &scope, |view| say_stopping(view, me));
+        let said = self.host.commit(self.session, &scope, |view| say_stopping(view, me));
         match timeout(SAY_STOPPING, said).await {
             Ok(Ok(())) => {}
             Ok(Err(refusal)) => {
@@ -146,7 +146,7 @@ impl<'a> Claims<'a> {
         let mut pruned_at = Instant::now();
         loop {
             let view = views.borrow_and_update().clone();
-            if view.revision() >= self.tenure.session.me.incarnation {
+            if view.revision() >= self.session.me.incarnation {
                 again = tokio::select! {
                     biased;
                     // A claim on its way ends with the lease if it took place.
@@ -160,23 +160,23 @@ impl<'a> Claims<'a> {
             }
             let pause = if again { STORE_RETRY } else { RESCAN_EVERY };
             tokio::select! {
-                () = self.tenure.lost.cancelled() => return,
+                () = self.session.lost.cancelled() => return,
                 () = end.cancelled() => return,
                 changed = views.changed() => if changed.is_err() { return },
                 Some(done) = self.masters.join_next_with_id() => {
                     match done {
                         Ok((id, is_over)) => {
                             let ended = self.running.remove(&id);
-                            self.here.done.extend(ended.filter(|_| is_over));
+                            self.local.done.extend(ended.filter(|_| is_over));
                         }
                         Err(error) => {
                             tracing::error!(%error, "a JobMaster panicked");
                             self.running.remove(&error.id());
                         }
                     }
-                    self.here.refused.clear();
+                    self.local.refused.clear();
                 }
-                () = sleep(pause) => self.here.refused.clear(),
+                () = sleep(pause) => self.local.refused.clear(),
             }
         }
     }
@@ -187,45 +187,45 @@ impl<'a> Claims<'a> {
 
     /// True if something is to be tried again soon.
     async fn look(&mut self, view: &View) -> bool {
-        let me = &self.tenure.session.me;
-        self.here.update(view, me, &self.host.work_dir_id);
+        let me = &self.session.me;
+        self.local.update(view, me, &self.host.work_dir_id);
         // What the last lease left goes on, if the records still say so: that is looked at by who takes it.
         for (job, running) in self.host.kept.take() {
             self.start(job, running.epoch, Some(running));
         }
-        let left = self.here.left.iter().filter(|(job, _)| !self.is_running(job));
+        let left = self.local.left.iter().filter(|(job, _)| !self.is_running(job));
         let left: Vec<(JobId, Revision)> = left.map(|(job, epoch)| (job.clone(), *epoch)).collect();
         for (job, epoch) in left {
-            let (host, tenure, id) = (self.host.clone(), self.tenure.clone(), job.clone());
+            let (host, session, id) = (self.host.clone(), self.session.clone(), job.clone());
             let answer = async move {
-                answer_for(&host, &tenure, &id, epoch).await;
+                report_kept_attempt(&host, &session, &id, epoch).await;
                 false
             };
             let task = self.masters.spawn(answer);
             self.running.insert(task.id(), (job, epoch));
         }
         // A claim whose answer was lost: the epoch is known from the record.
-        let lost = self.here.owned_and_open().filter(|(job, _)| !self.is_running(job));
+        let lost = self.local.owned_and_open().filter(|(job, _)| !self.is_running(job));
         let lost: Vec<(JobId, Revision)> = lost.map(|(job, epoch)| (job.clone(), *epoch)).collect();
         for (job, epoch) in lost {
             self.start(job, epoch, None);
         }
-        for job in self.here.claimable() {
+        for job in self.local.claimable() {
             if self.is_running(&job) {
                 continue;
             }
-            let lease = self.tenure.session.lease;
+            let lease = self.session.lease;
             let scope = Scope::claim(&job);
             let claimed = carry_out(&*self.host.kv, &scope, |view| claim(view, &job, me, lease)).await;
             match claimed {
                 Ok(done) => self.start(job, done.answer, None),
                 Err(Failure::Refused(refusal)) => {
                     tracing::debug!(%job, %refusal, "not claimed");
-                    self.here.refused.insert(job);
+                    self.local.refused.insert(job);
                 }
                 Err(Failure::Store(error @ KvError::Rejected { .. })) => {
                     tracing::warn!(%job, %error, "the store does not take its claim; going on with the others");
-                    self.here.refused.insert(job);
+                    self.local.refused.insert(job);
                 }
                 Err(error) => {
                     tracing::warn!(%job, %error, "not claimed; trying again");
@@ -237,9 +237,9 @@ impl<'a> Claims<'a> {
         false
     }
 
-    fn start(&mut self, id: JobId, epoch: Revision, left: Option<Running>) {
-        let (host, tenure, stop) = (self.host.clone(), self.tenure.clone(), self.stop.clone());
-        let master = JobMaster { host, tenure, id: id.clone(), epoch, stop };
+    fn start(&mut self, id: JobId, epoch: Revision, left: Option<RunningAttempt>) {
+        let (host, session, stop) = (self.host.clone(), self.session.clone(), self.stop.clone());
+        let master = JobMaster { host, session, id: id.clone(), epoch, stop };
         let task = self.masters.spawn(master.run(left));
         self.running.insert(task.id(), (id, epoch));
     }
@@ -350,19 +350,19 @@ mod tests {
     #[test]
     fn what_is_placed_here_is_found_and_left_again() {
         let mut snapshot = many_waiting();
-        let mut here = Here::default();
-        assert_eq!(here.update(&snapshot.clone().into(), &me(), "w"), WAITING);
-        assert!(here.claimable().is_empty());
+        let mut local = LocalJobs::default();
+        assert_eq!(local.update(&snapshot.clone().into(), &me(), "w"), WAITING);
+        assert!(local.claimable().is_empty());
         let revision = WAITING as i64 + 1;
         snapshot.advance(revision, &[put(&JobKey::new(&id(3)), job(true), revision)]);
-        assert_eq!(here.update(&snapshot.clone().into(), &me(), "w"), 1);
-        assert_eq!(here.claimable(), [id(3)]);
+        assert_eq!(local.update(&snapshot.clone().into(), &me(), "w"), 1);
+        assert_eq!(local.claimable(), [id(3)]);
         // Refused: not tried again until something changes.
-        here.refused.insert(id(3));
-        assert!(here.claimable().is_empty());
+        local.refused.insert(id(3));
+        assert!(local.claimable().is_empty());
         snapshot.advance(revision + 1, &[put(&JobKey::new(&id(3)), job(true), revision + 1)]);
-        here.update(&snapshot.clone().into(), &me(), "w");
-        assert_eq!(here.claimable(), [id(3)]);
+        local.update(&snapshot.clone().into(), &me(), "w");
+        assert_eq!(local.claimable(), [id(3)]);
         // A claim whose answer was lost shows as owned; the end of it frees what was refused for want of slots.
         let owner = to_bytes(&JobOwner {
             node: "n1".into(),
@@ -373,28 +373,28 @@ mod tests {
         });
         let owned = put(&JobOwnerKey::new(&id(3)), owner, revision + 2);
         snapshot.advance(revision + 2, std::slice::from_ref(&owned));
-        here.update(&snapshot.clone().into(), &me(), "w");
-        assert_eq!(here.owned.get(&id(3)), Some(&(revision + 2)));
-        assert_eq!(here.owned_and_open().count(), 1);
-        // Its JobMaster is done, and the mirror is behind: it is not started again. Another epoch is.
-        here.done.insert(id(3), revision + 2);
-        assert_eq!(here.owned_and_open().count(), 0);
-        here.done.insert(id(3), revision + 1);
-        assert_eq!(here.owned_and_open().count(), 1);
-        assert!(here.claimable().is_empty());
-        here.refused.insert(id(9));
+        local.update(&snapshot.clone().into(), &me(), "w");
+        assert_eq!(local.owned.get(&id(3)), Some(&(revision + 2)));
+        assert_eq!(local.owned_and_open().count(), 1);
+        // Its JobMaster is done, and the watch cache is behind: it is not started again. Another epoch is.
+        local.done.insert(id(3), revision + 2);
+        assert_eq!(local.owned_and_open().count(), 0);
+        local.done.insert(id(3), revision + 1);
+        assert_eq!(local.owned_and_open().count(), 1);
+        assert!(local.claimable().is_empty());
+        local.refused.insert(id(9));
         let gone = KeyValue { mod_revision: revision + 3, ..(*owned.kv).clone() };
         snapshot.advance(revision + 3, &[Event { kind: EventKind::Delete, kv: Arc::new(gone), prev: None }]);
-        here.update(&snapshot.into(), &me(), "w");
-        assert!(here.refused.is_empty() && here.owned.is_empty());
+        local.update(&snapshot.into(), &me(), "w");
+        assert!(local.refused.is_empty() && local.owned.is_empty());
     }
 
     /// What a change costs beside thousands of jobs that wait: as many records are looked at as changed.
     #[test]
     fn a_change_costs_no_look_at_the_jobs_that_wait() {
         let mut snapshot = many_waiting();
-        let mut here = Here::default();
-        here.update(&snapshot.clone().into(), &me(), "w");
+        let mut local = LocalJobs::default();
+        local.update(&snapshot.clone().into(), &me(), "w");
         let (rounds, mut spent) = (100, std::time::Duration::ZERO);
         for n in 0..rounds {
             let revision = (WAITING + n + 1) as i64;
@@ -402,8 +402,8 @@ mod tests {
             let started = Instant::now();
             snapshot.advance(revision, &[event]);
             let view = View::from(snapshot.clone());
-            assert_eq!(here.update(&view, &me(), "w"), 1);
-            assert!(here.claimable().is_empty());
+            assert_eq!(local.update(&view, &me(), "w"), 1);
+            assert!(local.claimable().is_empty());
             spent += started.elapsed();
         }
         let started = Instant::now();

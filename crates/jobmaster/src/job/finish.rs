@@ -1,4 +1,4 @@
-//! What a JobMaster writes last: how its job ended, or that it goes on elsewhere. Nothing of the job runs any more.
+//! Writes a JobMaster's final record once the attempt has no live processes: the job's outcome, or its release.
 
 use std::time::Duration;
 
@@ -11,20 +11,20 @@ use tokio::time::{sleep, timeout};
 
 use crate::config::limits::{LAST_WRITES, RELEASE_PAUSE, STORE_RETRY, UNREADABLE_RETRY};
 use crate::engine::failure;
-use crate::job::master::{JobMaster, Trace};
-use crate::job::stop_reason::Halt;
+use crate::job::master::{JobMaster, JobProgress};
+use crate::job::stop_reason::StopReason;
 use crate::state::now_ms;
 
 impl JobMaster {
     /// Ends the uses and writes the end. A stopping process does not wait for ever for the store: the next owner finds
     /// out. True if it was written, so that this epoch is over for certain.
-    pub(crate) async fn settle(&self, halt: Halt, trace: Trace) -> bool {
+    pub(crate) async fn settle(&self, halt: StopReason, progress: JobProgress) -> bool {
         let writes = async {
-            for package in &trace.in_use {
+            for package in &progress.in_use {
                 self.end_use(package).await;
             }
-            let is_ours = !matches!(halt, Halt::Fenced(_));
-            match self.write_end(halt, &trace).await {
+            let is_ours = !matches!(halt, StopReason::Fenced(_));
+            match self.write_end(halt, &progress).await {
                 Ok(()) => is_ours,
                 Err(refusal) => {
                     tracing::info!(%refusal, "the end was not ours to write");
@@ -46,25 +46,25 @@ impl JobMaster {
         }
     }
 
-    async fn write_end(&self, halt: Halt, trace: &Trace) -> Result<(), Refusal> {
+    async fn write_end(&self, halt: StopReason, progress: &JobProgress) -> Result<(), Refusal> {
         let (id, epoch) = (&self.id, self.epoch);
         match halt {
-            Halt::Fenced(why) => {
+            StopReason::Fenced(why) => {
                 tracing::warn!(why, "no longer the owner: nothing to write");
                 Ok(())
             }
-            Halt::Released(why) if trace.main_started => {
+            StopReason::Released(why) if progress.main_started => {
                 self.write_last(|view| release(view, id, epoch, &why)).await
             }
-            Halt::Released(why) => {
+            StopReason::Released(why) => {
                 // A node that stops is no reason to wait: the next one may do.
-                let pauses = trace.cannot_start && !self.stop.is_cancelled();
+                let pauses = progress.cannot_start && !self.stop.is_cancelled();
                 let pause_ms = pauses.then_some(RELEASE_PAUSE.as_millis() as u64);
                 self.write_last(|view| release_unstarted(view, id, epoch, &why, pause_ms)).await
             }
-            Halt::Cancelled(why) => self.end(JobState::Canceled, failure("CANCELED", why), false).await,
-            Halt::Over { state, exit, created } => self.end(state, exit, created).await,
-            Halt::MainFailed { exit, created, ran } => self.main_failed(exit, created, ran).await,
+            StopReason::Cancelled(why) => self.end(JobState::Canceled, failure("CANCELED", why), false).await,
+            StopReason::Over { state, exit, created } => self.end(state, exit, created).await,
+            StopReason::MainFailed { exit, created, ran } => self.main_failed(exit, created, ran).await,
         }
     }
 
@@ -85,8 +85,8 @@ impl JobMaster {
         let retention = self.retention().await;
         let ending = Ending { state: JobState::Failed, exit, created, retention, now_ms: now_ms() };
         let ran_ms = u64::try_from(ran.as_millis()).unwrap_or(u64::MAX);
-        let wish = MainFailed { ending, ran_ms, dice: rand::random() };
-        let written = self.write_last(|view| main_failed(view, &self.id, self.epoch, &wish)).await;
+        let params = MainFailed { ending, ran_ms, dice: rand::random() };
+        let written = self.write_last(|view| main_failed(view, &self.id, self.epoch, &params)).await;
         match &written {
             Ok(AfterFailure::Over(state)) => tracing::info!(state = state.as_str(), "the job is over"),
             Ok(AfterFailure::Restarts { pause_ms }) => {
@@ -106,7 +106,7 @@ impl JobMaster {
     ) -> Result<T, Refusal> {
         let mut is_named = false;
         loop {
-            let refusal = match self.host.insist(&self.tenure, &self.scope(), &planner).await {
+            let refusal = match self.host.commit(&self.session, &self.scope(), &planner).await {
                 Err(refusal) if refusal.class == Class::Unreadable => refusal,
                 done => return done,
             };
@@ -114,7 +114,7 @@ impl JobMaster {
                 tracing::error!(%refusal, "the job's end is written when its record can be read");
             }
             tokio::select! {
-                () = self.tenure.lost.cancelled() => return Err(refusal),
+                () = self.session.lost.cancelled() => return Err(refusal),
                 () = sleep(UNREADABLE_RETRY) => {}
             }
         }
@@ -126,7 +126,7 @@ impl JobMaster {
                 Ok(granted) => return granted.id,
                 Err(error) => tracing::warn!(%error, "no lease for the record; trying again"),
             }
-            if self.tenure.lost.is_cancelled() {
+            if self.session.lost.is_cancelled() {
                 return 0;
             }
             sleep(STORE_RETRY).await;
@@ -143,9 +143,9 @@ impl JobMaster {
 
     /// If it cannot be written the key ends with the lease.
     async fn end_use(&self, package: &PackageRef) {
-        let (scope, me) = (Scope::package(&package.unit), &self.tenure.session.me);
+        let (scope, me) = (Scope::package(&package.unit), &self.session.me);
         let holder = self.id.as_str();
-        let ended = self.host.insist(&self.tenure, &scope, |view| end_use(view, &package.unit, me, holder));
+        let ended = self.host.commit(&self.session, &scope, |view| end_use(view, &package.unit, me, holder));
         if let Err(refusal) = ended.await {
             tracing::debug!(package = %package.unit, %refusal, "the use is over anyhow");
         }
@@ -156,7 +156,7 @@ impl JobMaster {
         let scope = self.scope();
         let write = self
             .host
-            .insist(&self.tenure, &scope, |view| records::jobs::cancelling(view, &self.id, self.epoch));
+            .commit(&self.session, &scope, |view| records::jobs::cancelling(view, &self.id, self.epoch));
         let _ = timeout(STORE_RETRY, write).await;
     }
 }

@@ -1,4 +1,4 @@
-//! A JobMaster whose job runs on a Flink cluster.
+//! Supervises a job that runs on a Flink cluster.
 //!
 //! ```text
 //! claimed -> is it there already? -> (attempt counted -> submitted) -> created -> watched to its end
@@ -18,11 +18,11 @@ use tokio::time::{Instant, sleep};
 
 use crate::engine::failure;
 use crate::engine::flink::submission::{could_not_reach, has_no_java, judge, refused};
-use crate::engine::flink::{Flink, Jobs, Look, PERIOD, is_over};
+use crate::engine::flink::{Flink, Jobs, JobsPoll, PERIOD, is_over};
 use crate::engine::process::lost_its_container;
 use crate::guard::spec::ExitRecord;
-use crate::job::master::{JobMaster, Trace, not_started};
-use crate::job::stop_reason::Halt;
+use crate::job::master::{JobMaster, JobProgress, not_started};
+use crate::job::stop_reason::StopReason;
 use crate::state::now_ms;
 use crate::supervisor::attempt::Attempt;
 
@@ -51,22 +51,22 @@ enum Submitted {
 }
 
 /// The cluster's jobs as one JobMaster sees them.
-struct Eyes<'a> {
+struct ClusterObserver<'a> {
     master: &'a JobMaster,
-    looks: watch::Receiver<Option<Look>>,
+    polls: watch::Receiver<Option<JobsPoll>>,
     /// Looks that began before say nothing new.
     since: Instant,
     /// Whether the record says that the cluster is waited for.
     is_waiting: bool,
 }
 
-impl Eyes<'_> {
+impl ClusterObserver<'_> {
     /// The jobs as of a moment after this was called. While the cluster does not answer, the record says so.
-    async fn look(&mut self) -> Jobs {
+    async fn poll(&mut self) -> Jobs {
         self.since = self.since.max(Instant::now());
         loop {
-            let look = self.looks.borrow_and_update().clone();
-            match look.filter(|look| look.began >= self.since).map(|look| look.jobs) {
+            let poll = self.polls.borrow_and_update().clone();
+            match poll.filter(|poll| poll.began >= self.since).map(|poll| poll.jobs) {
                 Some(Ok(jobs)) => {
                     self.say(None).await;
                     return jobs;
@@ -75,7 +75,7 @@ impl Eyes<'_> {
                 None => {}
             }
             // Its sender lives as long as the node.
-            let _ = self.looks.changed().await;
+            let _ = self.polls.changed().await;
         }
     }
 
@@ -96,41 +96,41 @@ impl Eyes<'_> {
 impl JobMaster {
     /// Writes something for people to see. A refusal means that the job is not ours any more, which is seen elsewhere.
     async fn note(&self, planner: impl Fn(&View) -> Result<Plan<()>, Refusal> + Send + Sync) {
-        if let Err(refusal) = self.host.insist(&self.tenure, &self.scope(), planner).await {
+        if let Err(refusal) = self.host.commit(&self.session, &self.scope(), planner).await {
             tracing::debug!(%refusal, "not noted");
         }
     }
 
     /// Supervises a claimed job whose engine is a Flink cluster.
-    pub(crate) async fn supervise_on_flink(&self, job: &Job, trace: &mut Trace) -> Halt {
+    pub(crate) async fn supervise_on_flink(&self, job: &Job, progress: &mut JobProgress) -> StopReason {
         let Some(flink) = self.host.flink.clone() else {
-            trace.cannot_start = true;
+            progress.cannot_start = true;
             let text = format!(
                 "node {} knows no Flink cluster: engine.flink.rest is not set",
                 self.host.options.name
             );
             return not_started(job, failure("NO_FLINK", text));
         };
-        let mut eyes = Eyes {
+        let mut observer = ClusterObserver {
             master: self,
-            looks: flink.looks(),
+            polls: flink.polls(),
             since: Instant::now(),
             is_waiting: job.waiting.is_some(),
         };
-        let halt = match self.bring(&flink, job, &mut eyes, trace).await {
+        let halt = match self.bring(&flink, job, &mut observer, progress).await {
             Ok(()) => {
-                trace.main_started = true;
+                progress.main_started = true;
                 self.host.metrics.running.inc();
                 let halt = tokio::select! {
                     halt = self.unwanted(job, true) => halt,
-                    end = self.follow(&flink, &mut eyes) => end,
+                    end = self.follow(&flink, &mut observer) => end,
                 };
                 self.host.metrics.running.dec();
                 halt
             }
             Err(halt) => halt,
         };
-        self.end_there(&flink, &mut eyes, halt).await
+        self.end_there(&flink, &mut observer, halt).await
     }
 
     /// Returns when the cluster has the job and the record says so.
@@ -138,37 +138,37 @@ impl JobMaster {
         &self,
         flink: &Flink,
         job: &Job,
-        eyes: &mut Eyes<'_>,
-        trace: &mut Trace,
-    ) -> Result<(), Halt> {
+        observer: &mut ClusterObserver<'_>,
+        progress: &mut JobProgress,
+    ) -> Result<(), StopReason> {
         let begin = tokio::select! {
             halt = self.unwanted(job, job.main_starts() > 0) => return Err(halt),
-            begin = self.begin_there(flink, job, eyes, trace) => begin.inspect_err(|halt| {
-                trace.cannot_start = matches!(halt, Halt::Released(_));
+            begin = self.begin_there(flink, job, observer, progress) => begin.inspect_err(|halt| {
+                progress.cannot_start = matches!(halt, StopReason::Released(_));
             })?,
         };
         let mut submitted = None;
         if let Begin::Submit(number, permit) = begin {
             submitted = Some(match &flink.program {
-                Some(_) => self.submit_by_program(job, number, trace).await?,
-                None => self.submit_by_request(flink, job, number, trace).await?,
+                Some(_) => self.submit_by_program(job, number, progress).await?,
+                None => self.submit_by_request(flink, job, number, progress).await?,
             });
             drop(permit);
         }
         if !job.is_created() {
             // Whatever is said of it, the cluster knows.
             let jobs = tokio::select! {
-                jobs = eyes.look() => jobs,
+                jobs = observer.poll() => jobs,
                 halt = self.unwanted(job, true) => return Err(halt),
             };
             match (jobs.get(self.id.as_str()).map(String::as_str), submitted) {
-                (None, Some(submitted)) => return Err(self.not_submitted(job, submitted, trace)),
+                (None, Some(submitted)) => return Err(self.not_submitted(job, submitted, progress)),
                 (Some("FAILED"), _) => self.has_begun(flink).await?,
                 (None | Some(_), _) => {}
             }
         }
         let write = |view: &View| created(view, &self.id, self.epoch, now_ms());
-        match self.host.insist(&self.tenure, &self.scope(), write).await {
+        match self.host.commit(&self.session, &self.scope(), write).await {
             Ok(()) => {
                 tracing::info!(flink = flink.cluster.address(), "the Flink cluster has it: RUNNING");
                 Ok(())
@@ -182,36 +182,36 @@ impl JobMaster {
         &self,
         flink: &'a Flink,
         job: &Job,
-        eyes: &mut Eyes<'_>,
-        trace: &mut Trace,
-    ) -> Result<Begin<'a>, Halt> {
+        observer: &mut ClusterObserver<'_>,
+        progress: &mut JobProgress,
+    ) -> Result<Begin<'a>, StopReason> {
         self.until_may_start(job).await;
         // One that ran there and is not in the list may only be late: it is watched all the same.
-        if eyes.look().await.contains_key(self.id.as_str()) || job.is_created() {
+        if observer.poll().await.contains_key(self.id.as_str()) || job.is_created() {
             self.count(job, |view| adopt(view, &self.id, self.epoch, now_ms())).await?;
             return Ok(Begin::Adopted);
         }
-        self.use_packages(job, job.attempt + 1, trace).await?;
+        self.use_packages(job, job.attempt + 1, progress).await?;
         let about = loop {
             match flink.cluster.about().await {
                 Ok(about) => break about,
-                Err(error) => eyes.say(Some(&error.to_string())).await,
+                Err(error) => observer.say(Some(&error.to_string())).await,
             }
             sleep(PERIOD).await;
         };
         if let Err(why) = about.check() {
-            return Err(Halt::failed(failure("WRONG_FLINK", why), false));
+            return Err(StopReason::failed(failure("WRONG_FLINK", why), false));
         }
         let before = job.attempts.iter().rev().find(|attempt| !attempt.not_started);
         if let Some(before) = before
             && !about.remembers(before.job_manager.as_deref())
             && !flink.resubmits
         {
-            return Err(Halt::failed(failure("OUTCOME_UNKNOWN", UNKNOWN), false));
+            return Err(StopReason::failed(failure("OUTCOME_UNKNOWN", UNKNOWN), false));
         }
         // It lives as long as the node.
         let Ok(permit) = flink.submissions.acquire().await else {
-            return Err(Halt::Released("stopping".into()));
+            return Err(StopReason::Released("stopping".into()));
         };
         let job_manager = about.job_manager.as_deref();
         let number =
@@ -219,13 +219,18 @@ impl JobMaster {
         Ok(Begin::Submit(number, permit))
     }
 
-    async fn submit_by_program(&self, job: &Job, number: u32, trace: &mut Trace) -> Result<Submitted, Halt> {
+    async fn submit_by_program(
+        &self,
+        job: &Job,
+        number: u32,
+        progress: &mut JobProgress,
+    ) -> Result<Submitted, StopReason> {
         // From here on a guard may be on its way: it is waited for, whoever wants the job gone.
         let launched = self.launch(job, number).await;
         let (mut attempt, _) = launched.inspect_err(|halt| {
-            trace.cannot_start = matches!(halt, Halt::Released(_));
+            progress.cannot_start = matches!(halt, StopReason::Released(_));
         })?;
-        trace.main_started = true;
+        progress.main_started = true;
         tokio::select! {
             exit = attempt.exited() => Ok(Submitted::Program(Box::new(attempt), exit)),
             halt = self.unwanted(job, true) => {
@@ -241,17 +246,17 @@ impl JobMaster {
         flink: &Flink,
         job: &Job,
         number: u32,
-        trace: &mut Trace,
-    ) -> Result<Submitted, Halt> {
+        progress: &mut JobProgress,
+    ) -> Result<Submitted, StopReason> {
         let (jar, request) = match self.make_ready(job, number, |start| start.request()).await {
             Ok(prepared) => prepared,
             Err(obstacle) => {
                 let halt = self.blocked(job, obstacle).await;
-                trace.cannot_start = matches!(halt, Halt::Released(_));
+                progress.cannot_start = matches!(halt, StopReason::Released(_));
                 return Err(halt);
             }
         };
-        trace.main_started = true;
+        progress.main_started = true;
         tokio::select! {
             ended = flink.cluster.run_jar(&jar, &request) => Ok(Submitted::JobManager(ended)),
             halt = self.unwanted(job, true) => Err(halt),
@@ -260,18 +265,18 @@ impl JobMaster {
 
     /// A job that the cluster took and could not begin, as from a savepoint that does not exist, is a failed submission to
     /// Flink's clients. So it is here.
-    async fn has_begun(&self, flink: &Flink) -> Result<(), Halt> {
+    async fn has_begun(&self, flink: &Flink) -> Result<(), StopReason> {
         let why = self.why_it_failed(flink).await;
         match why.class.as_deref().is_some_and(|class| class.ends_with(".JobInitializationException")) {
-            true => Err(Halt::failed(why, false)),
+            true => Err(StopReason::failed(why, false)),
             false => Ok(()),
         }
     }
 
     /// A submission has ended, and the cluster does not have the job.
-    fn not_submitted(&self, job: &Job, submitted: Submitted, trace: &mut Trace) -> Halt {
+    fn not_submitted(&self, job: &Job, submitted: Submitted, progress: &mut JobProgress) -> StopReason {
         let why = match submitted {
-            Submitted::Program(attempt, exit) => match self.judge_program(job, &attempt, exit, trace) {
+            Submitted::Program(attempt, exit) => match self.judge_program(job, &attempt, exit, progress) {
                 Ok(why) => why,
                 Err(halt) => return halt,
             },
@@ -284,9 +289,9 @@ impl JobMaster {
             || why.class.as_deref() == Some(NO_ANSWER)
             || could_not_reach(&why);
         if is_cut_short && job.main_starts() + 1 < MAX_CUT_SHORT {
-            return Halt::Released(format!("it could not be submitted: {}", why.text));
+            return StopReason::Released(format!("it could not be submitted: {}", why.text));
         }
-        Halt::failed(why, false)
+        StopReason::failed(why, false)
     }
 
     /// Why main() made no job, or what became of an attempt that never got so far.
@@ -295,12 +300,12 @@ impl JobMaster {
         job: &Job,
         attempt: &Attempt,
         exit: Option<ExitRecord>,
-        trace: &mut Trace,
-    ) -> Result<Exit, Halt> {
+        progress: &mut JobProgress,
+    ) -> Result<Exit, StopReason> {
         let node = &self.host.options.name;
         let Some(exit) = exit.filter(|exit| !lost_its_container(Some(exit))) else {
             let text = format!("node {node} lost the right to submit it, or its guard was killed");
-            return Err(Halt::Released(text));
+            return Err(StopReason::Released(text));
         };
         if exit.is_success() {
             return Ok(failure("NO_JOB", NO_JOB.to_owned()));
@@ -311,32 +316,32 @@ impl JobMaster {
             None if has_no_java(&why) => failure("NO_JAVA", format!("node {node}: {}", why.text)),
             None => return Ok(why),
         };
-        (trace.main_started, trace.cannot_start) = (false, true);
+        (progress.main_started, progress.cannot_start) = (false, true);
         Err(not_started(job, obstacle))
     }
 
     /// Watches a job that the cluster has to its end.
-    async fn follow(&self, flink: &Flink, eyes: &mut Eyes<'_>) -> Halt {
+    async fn follow(&self, flink: &Flink, observer: &mut ClusterObserver<'_>) -> StopReason {
         let mut last_seen = Instant::now();
         loop {
-            match eyes.look().await.get(self.id.as_str()).map(String::as_str) {
+            match observer.poll().await.get(self.id.as_str()).map(String::as_str) {
                 Some(state) if is_over(state) => return self.ended_there(flink, state).await,
                 Some(_) => last_seen = Instant::now(),
                 None if last_seen.elapsed() > FORGOTTEN_AFTER => {
-                    return Halt::failed(failure("ENGINE_FORGOT", FORGOTTEN), true);
+                    return StopReason::failed(failure("ENGINE_FORGOT", FORGOTTEN), true);
                 }
                 None => {}
             }
         }
     }
 
-    async fn ended_there(&self, flink: &Flink, state: &str) -> Halt {
+    async fn ended_there(&self, flink: &Flink, state: &str) -> StopReason {
         let (state, exit) = match state {
             "FINISHED" => (JobState::Finished, Exit::default()),
             "CANCELED" => (JobState::Canceled, failure("CANCELED", "cancelled on the Flink cluster")),
             _ => (JobState::Failed, self.why_it_failed(flink).await),
         };
-        Halt::Over { state, exit, created: true }
+        StopReason::Over { state, exit, created: true }
     }
 
     async fn why_it_failed(&self, flink: &Flink) -> Exit {
@@ -347,11 +352,16 @@ impl JobMaster {
     }
 
     /// A job that is wanted gone is ended on the cluster before its record says that it is over.
-    async fn end_there(&self, flink: &Flink, eyes: &mut Eyes<'_>, halt: Halt) -> Halt {
+    async fn end_there(
+        &self,
+        flink: &Flink,
+        observer: &mut ClusterObserver<'_>,
+        halt: StopReason,
+    ) -> StopReason {
         let is_wanted_gone = match &halt {
-            Halt::Cancelled(_) => true,
-            Halt::Over { exit, .. } => exit.class.as_deref() == Some("PACKAGE_REMOVED"),
-            Halt::Fenced(_) | Halt::Released(_) | Halt::MainFailed { .. } => false,
+            StopReason::Cancelled(_) => true,
+            StopReason::Over { exit, .. } => exit.class.as_deref() == Some("PACKAGE_REMOVED"),
+            StopReason::Fenced(_) | StopReason::Released(_) | StopReason::MainFailed { .. } => false,
         };
         if !is_wanted_gone {
             return halt;
@@ -359,7 +369,7 @@ impl JobMaster {
         self.say_cancelling().await;
         let gone = async {
             loop {
-                match eyes.look().await.get(self.id.as_str()).map(String::as_str) {
+                match observer.poll().await.get(self.id.as_str()).map(String::as_str) {
                     None | Some("CANCELED") => return None,
                     Some(state) if is_over(state) => return Some(state.to_owned()),
                     Some(_) => {}
@@ -371,8 +381,8 @@ impl JobMaster {
         };
         let ended = tokio::select! {
             ended = gone => ended,
-            () = self.tenure.lost.cancelled() => return Halt::Fenced("registration lost".into()),
-            () = self.stop.cancelled() => return Halt::Released("cancelled, but not on the Flink cluster yet".into()),
+            () = self.session.lost.cancelled() => return StopReason::Fenced("registration lost".into()),
+            () = self.stop.cancelled() => return StopReason::Released("cancelled, but not on the Flink cluster yet".into()),
         };
         match ended {
             // It was over first.

@@ -24,19 +24,19 @@ use tracing::Instrument;
 use tracing::field::Empty;
 
 use crate::blocking::blocking;
-use crate::config::limits::{ALIVE_AFTER, MAX_FALSE_STARTS, RELEASE_PAUSE, RENEWAL_LOOK, SUCCESSOR_PAUSE};
+use crate::config::limits::{ALIVE_AFTER, MAX_FALSE_STARTS, RELEASE_PAUSE, RENEWAL_POLL, SUCCESSOR_PAUSE};
 use crate::engine::failure;
-use crate::engine::process::{Obstacle, Start, judge, look_pause, lost_its_container, was_created};
+use crate::engine::process::{LaunchError, Start, judge, lost_its_container, poll_interval, was_created};
 use crate::guard::control::Order;
 use crate::guard::spec::{AttemptDir, ExitRecord, Spec};
 use crate::job::resume::right_to_run;
-use crate::job::stop_reason::Halt;
-use crate::packages::copy::{EnsureError, For, ensure};
-use crate::packages::repair::condemn;
-use crate::state::kept::Running;
+use crate::job::stop_reason::StopReason;
+use crate::packages::copy::{EnsureError, Requester, ensure};
+use crate::packages::repair::mark_corrupt;
+use crate::state::kept::RunningAttempt;
 use crate::state::metrics::End;
-use crate::state::session::Tenure;
-use crate::state::usage::Hold;
+use crate::state::session::ActiveSession;
+use crate::state::usage::UsageGuard;
 use crate::state::{Host, now_ms};
 use crate::supervisor::attempt::Attempt;
 
@@ -48,7 +48,7 @@ pub struct JobMaster {
     /// The node.
     pub host: Arc<Host>,
     /// Its right to run anything.
-    pub tenure: Tenure,
+    pub session: ActiveSession,
     /// The job.
     pub id: JobId,
     /// The epoch of the claim.
@@ -59,7 +59,7 @@ pub struct JobMaster {
 
 /// What a JobMaster has done so far that its last writes depend on.
 #[derive(Default)]
-pub(crate) struct Trace {
+pub(crate) struct JobProgress {
     /// Packages that a use was begun of, or may have been.
     pub in_use: Vec<PackageRef>,
     /// Whether main() was started, or may have been.
@@ -71,46 +71,46 @@ pub(crate) struct Trace {
 impl JobMaster {
     /// Runs until nothing is left to do for the job here, going on with an attempt that an earlier JobMaster left if
     /// there is one. True if it ended the epoch. Every line it logs carries job, trigger and node.
-    pub async fn run(self, left: Option<Running>) -> bool {
+    pub async fn run(self, left: Option<RunningAttempt>) -> bool {
         let node = self.host.options.name.as_str();
         let span = tracing::info_span!("job", job = %self.id, trigger = Empty, node, epoch = self.epoch);
         self.run_to_the_end(left).instrument(span).await
     }
 
-    async fn run_to_the_end(&self, left: Option<Running>) -> bool {
-        let mut trace = Trace::default();
+    async fn run_to_the_end(&self, left: Option<RunningAttempt>) -> bool {
+        let mut progress = JobProgress::default();
         let halt = match left {
             None => {
                 tracing::info!("claimed");
-                self.supervise(&mut trace).await
+                self.supervise(&mut progress).await
             }
             Some(running) => {
                 tracing::info!(attempt = running.spec.attempt, "going on with what was kept");
-                self.go_on(running, &mut trace).await
+                self.go_on(running, &mut progress).await
             }
         };
         tracing::info!(?halt, "left");
-        self.settle(halt, trace).await
+        self.settle(halt, progress).await
     }
 
     pub(crate) fn scope(&self) -> Scope {
         Scope::default().and_job(&self.id)
     }
 
-    async fn supervise(&self, trace: &mut Trace) -> Halt {
+    async fn supervise(&self, progress: &mut JobProgress) -> StopReason {
         let job = match self.read().await {
             Ok(job) => job,
             Err(halt) => return halt,
         };
         // Held by this process before the store knows, and until nothing runs any more.
         let ops: BTreeSet<&str> = job.packages().map(|package| package.op.as_str()).collect();
-        let holds: Vec<Hold> = ops.into_iter().map(|op| self.host.gates.hold(op)).collect();
+        let holds: Vec<UsageGuard> = ops.into_iter().map(|op| self.host.gates.hold(op)).collect();
         if job.spec.engine == Engine::Flink {
-            return self.supervise_on_flink(&job, trace).await;
+            return self.supervise_on_flink(&job, progress).await;
         }
         let prepared = tokio::select! {
             halt = self.unwanted(&job, false) => return halt,
-            prepared = self.prepare(&job, trace) => prepared,
+            prepared = self.prepare(&job, progress) => prepared,
         };
         let launched = match prepared {
             // From here on a guard may be on its way: it is waited for, whoever wants the job gone.
@@ -120,21 +120,25 @@ impl JobMaster {
         let (attempt, spec) = match launched {
             Ok(started) => started,
             Err(halt) => {
-                trace.cannot_start = matches!(halt, Halt::Released(_));
+                progress.cannot_start = matches!(halt, StopReason::Released(_));
                 return halt;
             }
         };
         let (epoch, started_at) = (self.epoch, Instant::now());
         let (is_created, is_left) = (false, false);
-        let running = Running { job, epoch, attempt, spec, started_at, is_created, is_left, holds };
-        self.see_to_the_end(running, trace).await
+        let running = RunningAttempt { job, epoch, attempt, spec, started_at, is_created, is_left, holds };
+        self.see_to_the_end(running, progress).await
     }
 
-    pub(crate) async fn see_to_the_end(&self, running: Running, trace: &mut Trace) -> Halt {
-        trace.main_started = true;
+    pub(crate) async fn see_to_the_end(
+        &self,
+        running: RunningAttempt,
+        progress: &mut JobProgress,
+    ) -> StopReason {
+        progress.main_started = true;
         self.host.metrics.running.inc();
         let (started_at, may_move) = (running.started_at, running.job.spec.may_move());
-        let (halt, end) = self.attend(running, trace).await;
+        let (halt, end) = self.attend(running, progress).await;
         self.host.metrics.running.dec();
         if may_move && end == Some(LOST) && started_at.elapsed() < ALIVE_AFTER {
             self.pause_before_release().await;
@@ -151,8 +155,8 @@ impl JobMaster {
     }
 
     /// Packages, and the attempt is counted.
-    async fn prepare(&self, job: &Job, trace: &mut Trace) -> Result<u32, Halt> {
-        self.use_packages(job, job.attempt + 1, trace).await?;
+    async fn prepare(&self, job: &Job, progress: &mut JobProgress) -> Result<u32, StopReason> {
+        self.use_packages(job, job.attempt + 1, progress).await?;
         self.until_may_start(job).await;
         self.count(job, |view| start_attempt(view, &self.id, self.epoch, now_ms())).await
     }
@@ -162,10 +166,10 @@ impl JobMaster {
         &self,
         job: &Job,
         planner: impl Fn(&View) -> Result<Plan<u32>, Refusal> + Send + Sync,
-    ) -> Result<u32, Halt> {
+    ) -> Result<u32, StopReason> {
         let packages: Vec<PackageRef> = job.packages().cloned().collect();
-        let scope = Scope::start(&self.id, &packages, &self.tenure.session.me.node);
-        match self.host.insist(&self.tenure, &scope, planner).await {
+        let scope = Scope::start(&self.id, &packages, &self.session.me.node);
+        match self.host.commit(&self.session, &scope, planner).await {
             Ok(number) => Ok(number),
             Err(refusal) => Err(self.or_cancelled(refusal).await),
         }
@@ -179,24 +183,29 @@ impl JobMaster {
         }
         // The right to run may be over until the next renewal: what started now would be killed at once.
         while self.host.pipes.deadline().left().is_zero() {
-            sleep(RENEWAL_LOOK).await;
+            sleep(RENEWAL_POLL).await;
         }
     }
 
-    pub(crate) async fn use_packages(&self, job: &Job, attempt: u32, trace: &mut Trace) -> Result<(), Halt> {
+    pub(crate) async fn use_packages(
+        &self,
+        job: &Job,
+        attempt: u32,
+        progress: &mut JobProgress,
+    ) -> Result<(), StopReason> {
         for package in job.packages() {
-            if trace.in_use.contains(package) {
+            if progress.in_use.contains(package) {
                 continue;
             }
             self.ensure(package).await?;
-            trace.in_use.push(package.clone());
+            progress.in_use.push(package.clone());
             self.begin_use(package, attempt).await?;
         }
         Ok(())
     }
 
     /// The guard, which starts main(). On an error nothing was started.
-    pub(crate) async fn launch(&self, job: &Job, number: u32) -> Result<(Attempt, Spec), Halt> {
+    pub(crate) async fn launch(&self, job: &Job, number: u32) -> Result<(Attempt, Spec), StopReason> {
         let spec = match self.spec(job, number).await {
             Ok(spec) => spec,
             Err(obstacle) => return Err(self.blocked(job, obstacle).await),
@@ -219,14 +228,14 @@ impl JobMaster {
     }
 
     /// main() cannot be started here. Another node may be able to, and a copy that is not whole is replaced.
-    pub(crate) async fn blocked(&self, job: &Job, obstacle: Obstacle) -> Halt {
+    pub(crate) async fn blocked(&self, job: &Job, obstacle: LaunchError) -> StopReason {
         match obstacle {
-            Obstacle::Job(exit) => Halt::failed(exit, false),
-            Obstacle::Flink(exit) => not_started(job, exit),
-            Obstacle::Java(exit) if self.others_have_java() => not_started(job, exit),
-            Obstacle::Java(exit) => Halt::failed(exit, false),
-            Obstacle::Package(package, exit) => {
-                match condemn(&self.host, &self.tenure, &package, &exit.text).await {
+            LaunchError::Job(exit) => StopReason::failed(exit, false),
+            LaunchError::Flink(exit) => not_started(job, exit),
+            LaunchError::Java(exit) if self.others_have_java() => not_started(job, exit),
+            LaunchError::Java(exit) => StopReason::failed(exit, false),
+            LaunchError::Package(package, exit) => {
+                match mark_corrupt(&self.host, &self.session, &package, &exit.text).await {
                     Ok(_) => not_started(job, exit),
                     Err(refusal) => refusal.into(),
                 }
@@ -239,7 +248,7 @@ impl JobMaster {
         servers.iter().any(|(node, record)| node.node != self.host.options.name && record.java.is_some())
     }
 
-    async fn spec(&self, job: &Job, attempt: u32) -> Result<Spec, Obstacle> {
+    async fn spec(&self, job: &Job, attempt: u32) -> Result<Spec, LaunchError> {
         let flink = self.host.flink.clone().filter(|_| job.spec.engine == Engine::Flink);
         self.make_ready(job, attempt, move |start| match &flink {
             Some(flink) => start.submission(flink),
@@ -253,8 +262,8 @@ impl JobMaster {
         &self,
         job: &Job,
         attempt: u32,
-        make: impl FnOnce(Start<'_>) -> Result<T, Obstacle> + Send + 'static,
-    ) -> Result<T, Obstacle> {
+        make: impl FnOnce(Start<'_>) -> Result<T, LaunchError> + Send + 'static,
+    ) -> Result<T, LaunchError> {
         let (host, id, job, dir, epoch) =
             (self.host.clone(), self.id.clone(), job.clone(), self.attempt_dir(attempt), self.epoch);
         blocking(move || {
@@ -275,23 +284,23 @@ impl JobMaster {
         AttemptDir::at(self.host.jobs_dir.join(self.id.as_str()).join(attempt.to_string()))
     }
 
-    async fn ensure(&self, package: &PackageRef) -> Result<(), Halt> {
-        match ensure(&self.host, &self.tenure, package, For::Start(&self.id)).await {
+    async fn ensure(&self, package: &PackageRef) -> Result<(), StopReason> {
+        match ensure(&self.host, &self.session, package, Requester::Start(&self.id)).await {
             Ok(()) => Ok(()),
             Err(EnsureError::Refused(refusal)) => Err(refusal.into()),
             Err(EnsureError::Failed(why)) => {
                 let node = &self.host.options.name;
-                Err(Halt::Released(format!("node {node} cannot get package {}: {why}", package.unit)))
+                Err(StopReason::Released(format!("node {node} cannot get package {}: {why}", package.unit)))
             }
         }
     }
 
-    async fn begin_use(&self, package: &PackageRef, attempt: u32) -> Result<(), Halt> {
-        let wish = BeginUse {
+    async fn begin_use(&self, package: &PackageRef, attempt: u32) -> Result<(), StopReason> {
+        let params = BeginUse {
             unit: package.unit.clone(),
             op: package.op.clone(),
-            me: self.tenure.session.me.clone(),
-            lease: self.tenure.session.lease,
+            me: self.session.me.clone(),
+            lease: self.session.lease,
             holder: self.id.to_string(),
             job: Some(self.id.clone()),
             epoch: Some(self.epoch),
@@ -299,21 +308,25 @@ impl JobMaster {
             now_ms: now_ms(),
         };
         let scope = Scope::package(&package.unit).and_key(&JobOwnerKey::new(&self.id));
-        Ok(self.host.insist(&self.tenure, &scope, |view| begin_use(view, &wish)).await?)
+        Ok(self.host.commit(&self.session, &scope, |view| begin_use(view, &params)).await?)
     }
 
     /// Watches a running attempt to its end. Also answers the end in one word, for the figures; none if it goes on.
-    async fn attend(&self, mut running: Running, trace: &mut Trace) -> (Halt, Option<&'static str>) {
-        let Running { job, attempt, spec, is_created, is_left, .. } = &mut running;
+    async fn attend(
+        &self,
+        mut running: RunningAttempt,
+        progress: &mut JobProgress,
+    ) -> (StopReason, Option<&'static str>) {
+        let RunningAttempt { job, attempt, spec, is_created, is_left, .. } = &mut running;
         let stop = tokio::select! {
             exit = attempt.exited() => Ok(exit),
             halt = self.unwanted(job, true) => Err(halt),
             halt = self.see_it_created(spec, is_created) => Err(halt),
-            halt = self.take(job, spec.attempt, trace), if *is_left => Err(halt),
+            halt = self.take(job, spec.attempt, progress), if *is_left => Err(halt),
         };
         match stop {
             Ok(Some(ExitRecord { error: Some(why), .. })) => {
-                (trace.main_started, trace.cannot_start) = (false, true);
+                (progress.main_started, progress.cannot_start) = (false, true);
                 let text = format!("node {}: {why}", self.host.options.name);
                 (not_started(job, failure("CANNOT_START", text)), None)
             }
@@ -321,49 +334,49 @@ impl JobMaster {
                 let (halt, end) = self.ended_by_itself(&running, exit);
                 (halt, Some(end))
             }
-            Err(halt) => self.leave(running, halt, trace).await,
+            Err(halt) => self.leave(running, halt, progress).await,
         }
     }
 
     pub(crate) fn ended_by_itself(
         &self,
-        running: &Running,
+        running: &RunningAttempt,
         exit: Option<ExitRecord>,
-    ) -> (Halt, &'static str) {
-        let Running { attempt, spec, is_created, is_left, started_at, .. } = running;
+    ) -> (StopReason, &'static str) {
+        let RunningAttempt { attempt, spec, is_created, is_left, started_at, .. } = running;
         let Some(exit) = exit.filter(|exit| !lost_its_container(Some(exit))) else {
             let why =
                 format!("node {} lost the right to run it, or its guard was killed", self.host.options.name);
-            return (Halt::Released(why), LOST);
+            return (StopReason::Released(why), LOST);
         };
         // The file may have appeared in the last moment, and anything while nobody watched.
         let is_created = *is_created
             || spec.created_file.as_ref().is_some_and(|file| file.exists())
             || (*is_left && was_created(spec, &exit));
         match judge(attempt.dir(), spec, &exit, is_created) {
-            Ok(exit) => (Halt::Over { state: JobState::Finished, exit, created: true }, "finished"),
+            Ok(exit) => (StopReason::Over { state: JobState::Finished, exit, created: true }, "finished"),
             Err(exit) => {
                 let ran = started_at.elapsed();
-                (Halt::MainFailed { exit, created: is_created, ran }, "failed")
+                (StopReason::MainFailed { exit, created: is_created, ran }, "failed")
             }
         }
     }
 
     /// Waits for the moment that makes it a job and writes it down. Returns only if that is refused.
-    async fn see_it_created(&self, spec: &Spec, is_created: &mut bool) -> Halt {
+    async fn see_it_created(&self, spec: &Spec, is_created: &mut bool) -> StopReason {
         match &spec.created_file {
             None => sleep(ALIVE_AFTER).await,
             Some(file) => {
                 let since = Instant::now();
                 while !file.exists() {
-                    sleep(look_pause(since.elapsed())).await;
+                    sleep(poll_interval(since.elapsed())).await;
                 }
             }
         }
         *is_created = true;
         let written = self
             .host
-            .insist(&self.tenure, &self.scope(), |view| created(view, &self.id, self.epoch, now_ms()))
+            .commit(&self.session, &self.scope(), |view| created(view, &self.id, self.epoch, now_ms()))
             .await;
         match written {
             Ok(()) => {
@@ -375,26 +388,28 @@ impl JobMaster {
     }
 
     /// A refusal of the owner's step: if somebody wants the job gone, that is why.
-    pub(crate) async fn or_cancelled(&self, refusal: Refusal) -> Halt {
+    pub(crate) async fn or_cancelled(&self, refusal: Refusal) -> StopReason {
         let intent = match View::load(&*self.host.kv, self.scope()).await {
             Ok(view) => view.get(&JobCancelKey::new(&self.id)).ok().flatten(),
             Err(_) => None,
         };
         match intent {
-            Some(intent) if refusal.class == Class::WrongState => Halt::Cancelled(intent.value.reason),
+            Some(intent) if refusal.class == Class::WrongState => StopReason::Cancelled(intent.value.reason),
             _ => refusal.into(),
         }
     }
 
     /// Ends a running attempt, and returns when nothing of it runs.
-    pub(crate) async fn stop(&self, attempt: &mut Attempt, halt: &Halt) -> Option<ExitRecord> {
+    pub(crate) async fn stop(&self, attempt: &mut Attempt, halt: &StopReason) -> Option<ExitRecord> {
         let options = &self.host.options.host;
         let grace = match halt {
-            Halt::Fenced(_) => Duration::ZERO,
-            Halt::Released(_) => options.stop_timeout,
-            Halt::Cancelled(_) | Halt::Over { .. } | Halt::MainFailed { .. } => options.cancel_grace,
+            StopReason::Fenced(_) => Duration::ZERO,
+            StopReason::Released(_) => options.stop_timeout,
+            StopReason::Cancelled(_) | StopReason::Over { .. } | StopReason::MainFailed { .. } => {
+                options.cancel_grace
+            }
         };
-        if let Halt::Cancelled(_) = halt {
+        if let StopReason::Cancelled(_) = halt {
             self.say_cancelling().await;
         }
         if !grace.is_zero() {
@@ -411,11 +426,11 @@ impl JobMaster {
 
 /// main() was not started here, which says nothing about the job: another node, or this one a little later, tries again,
 /// but not for ever.
-pub(crate) fn not_started(job: &Job, mut exit: Exit) -> Halt {
+pub(crate) fn not_started(job: &Job, mut exit: Exit) -> StopReason {
     tracing::warn!(why = exit.text, "main() was not started");
     if job.false_starts() + 1 < MAX_FALSE_STARTS {
-        return Halt::Released(exit.text);
+        return StopReason::Released(exit.text);
     }
     exit.text = format!("{}; that was start {MAX_FALSE_STARTS} in a row that came to nothing", exit.text);
-    Halt::failed(exit, false)
+    StopReason::failed(exit, false)
 }

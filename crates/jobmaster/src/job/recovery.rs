@@ -1,6 +1,5 @@
-//! What became of attempts that no JobMaster of this process watches: those that an earlier process left, and those of
-//! jobs that are kept (`on-lost-store: keep`) whose JobMaster ended together with the lease. Nothing of them runs any
-//! more.
+//! Reports the outcome of attempts that have no JobMaster: those of an earlier process, and kept attempts
+//! (`on-lost-store: keep`) whose JobMaster ended with the lease.
 
 use std::path::Path;
 
@@ -16,7 +15,7 @@ use crate::config::limits::STORE_RETRY;
 use crate::engine::process::{judge, was_created};
 use crate::guard::spec::{AttemptDir, Cause, ExitRecord, Spec};
 use crate::node_error::NodeError;
-use crate::state::session::Tenure;
+use crate::state::session::ActiveSession;
 use crate::state::{Host, now_ms};
 use crate::supervisor::work_dir::{Leftover, attempts_of, kill_left};
 
@@ -32,7 +31,7 @@ pub async fn report(host: &Host, leftovers: Vec<Leftover>) {
 
 /// Says what became of an attempt that the records name as kept here, and that nobody here watches: how it ended, or
 /// that it is gone, so that the job goes on elsewhere or here.
-pub async fn answer_for(host: &Host, tenure: &Tenure, job: &JobId, epoch: Revision) {
+pub async fn report_kept_attempt(host: &Host, session: &ActiveSession, job: &JobId, epoch: Revision) {
     let job_dir = host.jobs_dir.join(job.as_str());
     match blocking(move || settle(&job_dir, epoch)).await {
         Ok(Some((dir, spec, exit))) if exit.cause == Cause::Exited => {
@@ -46,7 +45,7 @@ pub async fn answer_for(host: &Host, tenure: &Tenure, job: &JobId, epoch: Revisi
     }
     let why = format!("node {} is back, and nothing of the job runs there any more", host.options.name);
     let scope = Scope::default().and_job(job);
-    match host.insist(tenure, &scope, |view| release(view, job, epoch, &why)).await {
+    match host.commit(session, &scope, |view| release(view, job, epoch, &why)).await {
         Ok(()) => tracing::info!(%job, epoch, "of an attempt that was kept nothing is left; given back"),
         Err(refusal) => tracing::info!(%job, epoch, %refusal, "a lost attempt is not ours to give back"),
     }
@@ -88,8 +87,8 @@ async fn report_end(host: &Host, job: &JobId, dir: &AttemptDir, spec: &Spec, exi
             let ending = Ending { state, exit: end.clone(), created, retention, now_ms: now_ms() };
             if state == JobState::Failed {
                 // How long it ran nobody knows by one clock: not long enough to forget its failures.
-                let wish = MainFailed { ending, ran_ms: 0, dice: rand::random() };
-                let planner = |view: &View| main_failed(view, job, epoch, &wish);
+                let params = MainFailed { ending, ran_ms: 0, dice: rand::random() };
+                let planner = |view: &View| main_failed(view, job, epoch, &params);
                 let after = carry_out(&*host.kv, &scope, planner).await?.answer;
                 if matches!(after, AfterFailure::Restarts { .. }) {
                     // No record hangs on it; if this fails it runs out by itself.

@@ -1,4 +1,4 @@
-//! Why a JobMaster stops, and what the records say about that.
+//! Determines from the records when and why a JobMaster must stop supervising its job.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::job::master::JobMaster;
 
 /// Why a job is not supervised any further.
 #[derive(Debug)]
-pub enum Halt {
+pub enum StopReason {
     /// The right to write is gone: another owner, or none, decides.
     Fenced(String),
     /// Somebody wants it gone.
@@ -42,14 +42,14 @@ pub enum Halt {
     Released(String),
 }
 
-impl Halt {
+impl StopReason {
     /// The job failed.
     pub fn failed(exit: Exit, created: bool) -> Self {
         Self::Over { state: JobState::Failed, exit, created }
     }
 }
 
-impl Halt {
+impl StopReason {
     /// The same, of a job that main() had made one by then.
     pub fn with_created(self, is_created: bool) -> Self {
         match self {
@@ -59,7 +59,7 @@ impl Halt {
     }
 }
 
-impl From<Refusal> for Halt {
+impl From<Refusal> for StopReason {
     fn from(refusal: Refusal) -> Self {
         match refusal.class {
             Class::Fenced | Class::NotFound => Self::Fenced(refusal.text),
@@ -73,17 +73,17 @@ impl From<Refusal> for Halt {
 
 /// Why the records say that this owner is to stop, if they do. `may_move`: main() was not started yet, or may start
 /// again.
-fn look(view: &View, id: &JobId, epoch: Revision, job: &Job, may_move: bool) -> Option<Halt> {
+fn look(view: &View, id: &JobId, epoch: Revision, job: &Job, may_move: bool) -> Option<StopReason> {
     // A view from before the claim says nothing about it.
     if view.revision() < epoch {
         return None;
     }
     let owner = view.get(&JobOwnerKey::new(id)).ok()?;
     let Some(owner) = owner.filter(|owner| owner.create_revision == epoch) else {
-        return Some(Halt::Fenced(format!("epoch {} is over", epoch)));
+        return Some(StopReason::Fenced(format!("epoch {} is over", epoch)));
     };
     if let Some(intent) = view.get(&JobCancelKey::new(id)).ok()? {
-        return Some(Halt::Cancelled(intent.value.reason));
+        return Some(StopReason::Cancelled(intent.value.reason));
     }
     let forced = |package: &&PackageRef| match view.get(&UnitKey::new(&package.unit)) {
         Ok(Some(unit)) => unit.op != package.op || unit.state == UnitState::Purging,
@@ -92,16 +92,16 @@ fn look(view: &View, id: &JobId, epoch: Revision, job: &Job, may_move: bool) -> 
     };
     if let Some(package) = job.packages().find(forced) {
         let text = format!("package {} was removed by force", package.unit);
-        return Some(Halt::failed(failure("PACKAGE_REMOVED", text), false));
+        return Some(StopReason::failed(failure("PACKAGE_REMOVED", text), false));
     }
     let is_drained = may_move && is_draining(view, &owner.node).unwrap_or(false);
-    is_drained.then(|| Halt::Released(format!("node {} is being drained", owner.node)))
+    is_drained.then(|| StopReason::Released(format!("node {} is being drained", owner.node)))
 }
 
 impl JobMaster {
-    /// The job, if this is its owner. The mirror that led here may be behind: a job that is over, or has moved, is not
+    /// The job, if this is its owner. The watch cache that led here may be behind: a job that is over, or has moved, is not
     /// started again. One that cannot be read is waited for: nobody else may take it, nor end it.
-    pub(crate) async fn read(&self) -> Result<Job, Halt> {
+    pub(crate) async fn read(&self) -> Result<Job, StopReason> {
         let mut is_named = false;
         loop {
             match self.read_once().await {
@@ -116,38 +116,38 @@ impl JobMaster {
                 Err(halt) => return Err(halt),
             }
             tokio::select! {
-                () = self.tenure.lost.cancelled() => return Err(Halt::Fenced("registration lost".into())),
-                () = self.stop.cancelled() => return Err(Halt::Fenced("its record cannot be read".into())),
+                () = self.session.lost.cancelled() => return Err(StopReason::Fenced("registration lost".into())),
+                () = self.stop.cancelled() => return Err(StopReason::Fenced("its record cannot be read".into())),
                 () = sleep(UNREADABLE_RETRY) => {}
             }
         }
     }
 
     /// The refusal says why it cannot be read.
-    async fn read_once(&self) -> Result<Result<Job, Refusal>, Halt> {
+    async fn read_once(&self) -> Result<Result<Job, Refusal>, StopReason> {
         let view = loop {
             match View::load(&*self.host.kv, self.scope()).await {
                 Ok(view) => break view,
-                Err(_) if self.tenure.lost.is_cancelled() => {
-                    return Err(Halt::Fenced("registration lost".into()));
+                Err(_) if self.session.lost.is_cancelled() => {
+                    return Err(StopReason::Fenced("registration lost".into()));
                 }
                 Err(_) => sleep(STORE_RETRY).await,
             }
         };
         if view.created_at(&JobOwnerKey::new(&self.id))? != Some(self.epoch) {
-            return Err(Halt::Fenced(format!("epoch {} is over", self.epoch)));
+            return Err(StopReason::Fenced(format!("epoch {} is over", self.epoch)));
         }
         match view.get(&JobKey::new(&self.id)) {
             Ok(Some(job)) => Ok(Ok(job.value)),
-            Ok(None) => Err(Halt::Fenced("the record is gone".into())),
+            Ok(None) => Err(StopReason::Fenced("the record is gone".into())),
             Err(refusal) => Ok(Err(refusal)),
         }
     }
 
     /// Returns when the job is not to run here any more, and why.
-    pub(crate) async fn unwanted(&self, job: &Job, main_started: bool) -> Halt {
+    pub(crate) async fn unwanted(&self, job: &Job, main_started: bool) -> StopReason {
         let mut views = self.host.views.clone();
-        let lost = &self.tenure.lost;
+        let lost = &self.session.lost;
         let may_move = !main_started || job.spec.may_move();
         loop {
             let view = views.borrow_and_update().clone();
@@ -157,12 +157,12 @@ impl JobMaster {
             tokio::select! {
                 biased;
                 // First: with the lease the node lets go of all its jobs, and that is no wish to stop them.
-                () = lost.cancelled() => return Halt::Fenced("the registration of this node is gone".into()),
+                () = lost.cancelled() => return StopReason::Fenced("the registration of this node is gone".into()),
                 () = self.stop.cancelled() => {
-                    return Halt::Released(format!("node {} is stopping", self.host.options.name));
+                    return StopReason::Released(format!("node {} is stopping", self.host.options.name));
                 }
                 changed = views.changed() => if changed.is_err() {
-                    return Halt::Released(format!("node {} is stopping", self.host.options.name));
+                    return StopReason::Released(format!("node {} is stopping", self.host.options.name));
                 }
             }
         }

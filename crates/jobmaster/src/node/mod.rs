@@ -1,5 +1,5 @@
-//! The container runner: one server node. Makes sure that nothing of an earlier process lives, registers under a
-//! lease, and hosts the package agent, the JobMasters and the node API while it lasts.
+//! Starts and stops a server node. It kills the processes of an earlier run, registers under a lease, and runs the
+//! package agent and the JobMasters for as long as the session lasts.
 
 pub(crate) mod changes;
 pub(crate) mod registrar;
@@ -31,24 +31,25 @@ use crate::engine::process::find_program;
 use crate::guard::cgroup;
 use crate::job::claims::Claims;
 use crate::job::recovery;
-use crate::node::registrar::{Pace, Registrar, until_drained};
+use crate::node::registrar::{LeaseTiming, Registrar, until_drained};
 use crate::node_error::NodeError;
 use crate::packages::agent::PackageAgent;
 use crate::packages::gc;
 use crate::state::inspections::Inspections;
-use crate::state::kept::Kept;
-use crate::state::locks::Turns;
+use crate::state::kept::KeptAttempts;
+use crate::state::locks::OperationLocks;
 use crate::state::metrics::NodeMetrics;
-use crate::state::session::{Session, Tenure};
-use crate::state::usage::Gates;
+use crate::state::session::{ActiveSession, Session};
+use crate::state::usage::UsageCounts;
 use crate::state::{Host, now_ms};
 use crate::supervisor::pipes::GuardPipes;
 use crate::supervisor::work_dir::{Leftover, WorkDir};
-use crate::transfer::fan_out::Given;
+use crate::transfer::fan_out::FanOut;
 use crate::transfer::upload::Uploads;
 
 /// A running server node. It lives until the shutdown it was started with.
 #[derive(Clone)]
+#[doc(alias = "JobMasterContainerRunner")]
 pub struct Node {
     host: Arc<Host>,
     address: SocketAddr,
@@ -88,20 +89,20 @@ impl Node {
             kv: kv.clone(),
             fetcher: Fetcher::new(store.clone(), peer::client_of(&advertised)),
             store,
-            gates: Gates::default(),
-            creates: Gates::default(),
+            gates: UsageCounts::default(),
+            creates: UsageCounts::default(),
             uploads: Uploads::default(),
-            given: Given::default(),
+            given: FanOut::default(),
             inspections: Inspections::default(),
-            turns: Turns::default(),
-            verifications: Turns::default(),
+            turns: OperationLocks::default(),
+            verifications: OperationLocks::default(),
             flink,
             pipes: GuardPipes::default(),
             views,
             session,
             jobs_dir: work_dir.jobs(),
             work_dir_id: work_dir.id.clone(),
-            kept: Kept::default(),
+            kept: KeptAttempts::default(),
             metrics: NodeMetrics::register(&metrics),
             rounds: Rounds::default(),
             disk_changed: Notify::new(),
@@ -174,11 +175,11 @@ struct Runner {
 
 impl Runner {
     async fn run(self, leftovers: Vec<Leftover>, sessions: watch::Sender<Option<Session>>) {
-        self.run_tenures(leftovers, sessions).await;
+        self.run_sessions(leftovers, sessions).await;
         self.host.kept.end(self.host.options.host.stop_timeout).await;
     }
 
-    async fn run_tenures(&self, leftovers: Vec<Leftover>, sessions: watch::Sender<Option<Session>>) {
+    async fn run_sessions(&self, leftovers: Vec<Leftover>, sessions: watch::Sender<Option<Session>>) {
         let end = self.host.shutdown.token();
         let prepared = async {
             recovery::report(&self.host, leftovers).await;
@@ -190,27 +191,27 @@ impl Runner {
         }
         let registrar = self.registrar();
         while !end.is_cancelled() {
-            let tenure = tokio::select! {
+            let session = tokio::select! {
                 () = end.cancelled() => return,
                 never = self.host.kept.mind(self.host.views.clone()) => match never {},
-                tenure = registrar.register(|why| self.readiness.waiting("registration", why)) => tenure,
+                session = registrar.register(|why| self.readiness.waiting("registration", why)) => session,
             };
             self.work_dir.forget_predecessors();
             self.readiness.ready("registration");
-            let me = &tenure.session.me;
+            let me = &session.me;
             tracing::info!(node = me.node, incarnation = me.incarnation, address = %self.address, "registered");
-            sessions.send_replace(Some(tenure.session.clone()));
-            self.serve_tenure(&tenure).await;
+            sessions.send_replace(Some(session.session.clone()));
+            self.serve_session(&session).await;
             if end.is_cancelled() {
-                let lost = tenure.lost.cancelled();
+                let lost = session.lost.cancelled();
                 tokio::select! { () = lost => {}, () = until_drained(&self.host.options.drained, me) => {} }
                 sessions.send_replace(None);
-                self.give_back(&tenure).await;
+                self.give_back(&session).await;
                 return;
             }
             sessions.send_replace(None);
             self.readiness.waiting("registration", "the lease is gone; registering anew");
-            tracing::warn!(node = tenure.session.me.node, "the lease is gone; registering anew");
+            tracing::warn!(node = session.me.node, "the lease is gone; registering anew");
         }
     }
 
@@ -237,7 +238,7 @@ impl Runner {
             kv: self.host.kv.clone(),
             name: options.name.clone(),
             node,
-            pace: Pace {
+            pace: LeaseTiming {
                 ttl: options.lease,
                 keep_alive: options.host.keep_alive,
                 margin: options.host.lease_margin,
@@ -247,11 +248,11 @@ impl Runner {
         }
     }
 
-    /// Until the tenure is lost or the process stops, and nothing of its jobs runs any more.
-    async fn serve_tenure(&self, tenure: &Tenure) {
-        let agent = tokio::spawn(PackageAgent::new(self.host.clone(), tenure.clone()).run());
-        let collector = tokio::spawn(gc::run(self.host.clone(), tenure.clone()));
-        Claims::new(&self.host, tenure).run().await;
+    /// Until the session is lost or the process stops, and nothing of its jobs runs any more.
+    async fn serve_session(&self, session: &ActiveSession) {
+        let agent = tokio::spawn(PackageAgent::new(self.host.clone(), session.clone()).run());
+        let collector = tokio::spawn(gc::run(self.host.clone(), session.clone()));
+        Claims::new(&self.host, session).run().await;
         for task in [agent, collector] {
             task.abort();
             // Aborted, or panicked, which was logged: either way it is over.
@@ -259,12 +260,11 @@ impl Runner {
         }
     }
 
-    async fn give_back(&self, tenure: &Tenure) {
-        let revoked =
-            tokio::time::timeout(LAST_WRITES, self.host.kv.lease_revoke(tenure.session.lease)).await;
-        tenure.lost.cancel();
+    async fn give_back(&self, session: &ActiveSession) {
+        let revoked = tokio::time::timeout(LAST_WRITES, self.host.kv.lease_revoke(session.lease)).await;
+        session.lost.cancel();
         match revoked {
-            Ok(Ok(())) => tracing::info!(node = tenure.session.me.node, "registration given back"),
+            Ok(Ok(())) => tracing::info!(node = session.me.node, "registration given back"),
             _ => tracing::warn!("the lease was not given back and runs out by itself"),
         }
     }

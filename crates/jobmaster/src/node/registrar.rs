@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use crate::config::limits::{DRAIN_WITHIN, STORE_RETRY};
 use crate::guard::control::Boottime;
 use crate::node::registration::until_free;
-use crate::state::session::{Session, Tenure};
+use crate::state::session::{ActiveSession, Session};
 use crate::supervisor::pipes::GuardPipes;
 
 /// gRPC's code for "no such lease".
@@ -36,7 +36,7 @@ pub async fn until_drained(drained: &CancellationToken, me: &NodeRef) {
 
 /// How a lease is kept.
 #[derive(Debug, Clone, Copy)]
-pub struct Pace {
+pub struct LeaseTiming {
     /// TTL to ask for.
     pub ttl: Duration,
     /// Time between renewals.
@@ -54,7 +54,7 @@ pub struct Registrar {
     /// What it says about itself.
     pub node: Node,
     /// How the lease is kept.
-    pub pace: Pace,
+    pub pace: LeaseTiming,
     /// The guards that hang on it.
     pub pipes: GuardPipes,
     /// Boots before this one on the same work directory, which are certainly dead.
@@ -63,10 +63,10 @@ pub struct Registrar {
 
 impl Registrar {
     /// Registers, trying until it works, and starts to renew.
-    pub async fn register(&self, waiting: impl Fn(&str)) -> Tenure {
+    pub async fn register(&self, waiting: impl Fn(&str)) -> ActiveSession {
         loop {
             match self.try_register(&waiting).await {
-                Ok(tenure) => return tenure,
+                Ok(session) => return session,
                 Err(error) => {
                     waiting(&error.to_string());
                     tracing::warn!(node = self.name, %error, "not registered yet; trying again");
@@ -76,12 +76,12 @@ impl Registrar {
         }
     }
 
-    async fn try_register(&self, waiting: impl Fn(&str)) -> Result<Tenure, Failure> {
+    async fn try_register(&self, waiting: impl Fn(&str)) -> Result<ActiveSession, Failure> {
         self.retire_predecessors().await?;
         until_free(&*self.kv, &self.name, &self.node, waiting).await?;
         let asked_at = Boottime::now();
         let granted = self.kv.lease_grant(0, self.pace.ttl).await?;
-        let keeper = Keeper {
+        let keeper = LeaseRenewer {
             kv: self.kv.clone(),
             lease: granted.id,
             ttl: granted.ttl,
@@ -96,7 +96,7 @@ impl Registrar {
                 let session = Session { me: done.answer, lease: granted.id };
                 let lost = keeper.lost.clone();
                 keeper.start(asked_at);
-                Ok(Tenure { session, lost })
+                Ok(ActiveSession { session, lost })
             }
             Err(failure) => {
                 // Not needed any more; if this fails too it runs out by itself.
@@ -127,16 +127,16 @@ impl Registrar {
 }
 
 /// Renews one lease.
-struct Keeper {
+struct LeaseRenewer {
     kv: Arc<dyn Kv>,
     lease: LeaseId,
     ttl: Duration,
-    pace: Pace,
+    pace: LeaseTiming,
     pipes: GuardPipes,
     lost: CancellationToken,
 }
 
-impl Keeper {
+impl LeaseRenewer {
     fn start(self, granted_at: Boottime) {
         self.acknowledged(granted_at);
         let lost = self.lost.clone();

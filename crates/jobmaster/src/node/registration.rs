@@ -16,12 +16,12 @@ const LOOK_EVERY: Duration = Duration::from_secs(10);
 /// Returns once `node` may register as `name`. Until then `waiting` hears why, and the log does, once for each reason.
 pub async fn until_free(kv: &dyn Kv, name: &str, node: &Node, waiting: impl Fn(&str)) -> Result<(), Failure> {
     // Only to be asked about: nobody carries out its plan.
-    let wish = Register { name: name.to_owned(), node: node.clone(), lease: 0 };
+    let params = Register { name: name.to_owned(), node: node.clone(), lease: 0 };
     let mut said = String::new();
     loop {
         let scope = Scope::registration();
         let view = View::load(kv, scope.clone()).await?;
-        let Err(refusal) = register(&view, &wish) else { return Ok(()) };
+        let Err(refusal) = register(&view, &params) else { return Ok(()) };
         let why = refusal.to_string();
         waiting(&why);
         if said != why {

@@ -1,5 +1,5 @@
-//! One node's copy of a package: having it, and giving it up. Whoever changes a copy holds its turn, so that a job's
-//! fetch, the agent's and a deletion never cross.
+//! Fetches and deletes this node's copy of a package. Every change holds the operation's lock, so fetches and
+//! deletions never overlap.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use tokio::time::sleep;
 
 use crate::config::limits::STORE_RETRY;
 use crate::packages::register::target::adopt_late;
-use crate::packages::repair::Suspect;
+use crate::packages::repair::UnverifiedCopy;
 use crate::state::Host;
-use crate::state::locks::Turn;
+use crate::state::locks::OperationLock;
 use crate::state::metrics::End;
-use crate::state::session::Tenure;
+use crate::state::session::ActiveSession;
 
 /// Why a package is not here.
 #[derive(Debug)]
@@ -27,19 +27,19 @@ pub enum EnsureError {
     /// It may not be here, or no longer.
     Refused(Refusal),
     /// It cannot be had: disk or sources.
-    Failed(Trouble),
+    Failed(CopyError),
 }
 
 /// What is wrong with the disk or the sources.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Trouble {
+pub struct CopyError {
     /// In one word for programs: `ENOSPC`, `EIO`, `NO_SOURCE`, ...
     pub code: &'static str,
     /// In words.
     pub why: String,
 }
 
-impl Trouble {
+impl CopyError {
     /// What the node says about its copy.
     pub fn plan(&self, view: &View, report: &CopyReport) -> Result<Plan<()>, Refusal> {
         let says = if self.code == "ENOSPC" { disk_full } else { failed };
@@ -47,39 +47,39 @@ impl Trouble {
     }
 }
 
-impl std::fmt::Display for Trouble {
+impl std::fmt::Display for CopyError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.why)
     }
 }
 
-impl From<StoreError> for Trouble {
+impl From<StoreError> for CopyError {
     fn from(error: StoreError) -> Self {
         Self { code: error.code(), why: error.to_string() }
     }
 }
 
-impl From<FetchError> for Trouble {
+impl From<FetchError> for CopyError {
     fn from(error: FetchError) -> Self {
         Self { code: error.code(), why: error.to_string() }
     }
 }
 
-impl From<Refusal> for Trouble {
+impl From<Refusal> for CopyError {
     fn from(refusal: Refusal) -> Self {
         Self { code: refusal.class.code(), why: refusal.text }
     }
 }
 
-impl From<Trouble> for EnsureError {
-    fn from(trouble: Trouble) -> Self {
+impl From<CopyError> for EnsureError {
+    fn from(trouble: CopyError) -> Self {
         Self::Failed(trouble)
     }
 }
 
 /// For whom a copy is made sure of.
 #[derive(Debug, Clone, Copy)]
-pub enum For<'a> {
+pub enum Requester<'a> {
     /// The node.
     Node,
     /// A job that may still start here, later.
@@ -126,18 +126,18 @@ fn from_record(record: &Manifest, digest: &str) -> Result<DiskManifest, String> 
 /// first fetches, the others find it here.
 pub async fn ensure(
     host: &Host,
-    tenure: &Tenure,
+    session: &ActiveSession,
     package: &PackageRef,
-    whom: For<'_>,
+    whom: Requester<'_>,
 ) -> Result<(), EnsureError> {
     let (for_job, waiting) = match whom {
-        For::Node => (None, None),
-        For::Pin(job) => (Some(job), None),
-        For::Start(job) => (Some(job), Some(host.gates.wait(&package.op))),
+        Requester::Node => (None, None),
+        Requester::Pin(job) => (Some(job), None),
+        Requester::Start(job) => (Some(job), Some(host.gates.wait(&package.op))),
     };
-    let turn: Turn = Arc::new(host.turns.of(&package.op).lock_owned().await);
-    let done = ensure_alone(host, tenure, package, for_job, &turn).await;
-    // Before the turn: see `Gates::wait`.
+    let turn: OperationLock = Arc::new(host.turns.of(&package.op).lock_owned().await);
+    let done = ensure_alone(host, session, package, for_job, &turn).await;
+    // Before the turn: see `UsageCounts::wait`.
     drop(waiting);
     done
 }
@@ -145,24 +145,24 @@ pub async fn ensure(
 /// [`ensure`], with the turn held.
 async fn ensure_alone(
     host: &Host,
-    tenure: &Tenure,
+    session: &ActiveSession,
     package: &PackageRef,
     for_job: Option<&JobId>,
-    turn: &Turn,
+    turn: &OperationLock,
 ) -> Result<(), EnsureError> {
     let unit = &package.unit;
     let report = CopyReport {
         unit: unit.clone(),
         op: package.op.clone(),
-        me: tenure.session.me.clone(),
+        me: session.me.clone(),
         for_job: for_job.cloned(),
     };
-    let view = load(host, tenure, Scope::package(unit)).await?;
+    let view = load(host, session, Scope::package(unit)).await?;
     let Some(found) = view.get(&UnitKey::new(unit))?.filter(|found| found.op == package.op) else {
         return Err(Refusal::new(Class::UnitNotReady, format!("package {unit} is gone")).into());
     };
     let scope = Scope::package(unit);
-    let on_disk = installed(host, unit).await.map_err(Trouble::from)?;
+    let on_disk = installed(host, unit).await.map_err(CopyError::from)?;
     if let Some((op, bytes)) = on_disk {
         if op == package.op {
             let row = view.get(&CopyKey::new(unit, &report.me.node))?.filter(|row| row.op == op);
@@ -171,25 +171,25 @@ async fn ensure_alone(
             }
             // What an earlier boot verified stays verified. Without that, or with a word of damage, it is read again.
             if row.is_some_and(|row| drains(row.state)) {
-                return Ok(host.insist(tenure, &scope, |view| present(view, &report, bytes)).await?);
+                return Ok(host.commit(session, &scope, |view| present(view, &report, bytes)).await?);
             }
             let (view, found, report, turn) = (&view, &found.value, &report, turn.clone());
-            return Suspect { host, tenure, view, found, report, turn }.settle().await;
+            return UnverifiedCopy { host, session, view, found, report, turn }.settle().await;
         }
         // What the records do not know any more makes room.
-        delete(host, unit, &op).await.map_err(Trouble::from)?;
+        delete(host, unit, &op).await.map_err(CopyError::from)?;
     }
-    host.insist(tenure, &scope, |view| fetching(view, &report, 0)).await?;
-    match fetch(host, tenure, &view, unit, &found).await {
+    host.commit(session, &scope, |view| fetching(view, &report, 0)).await?;
+    match fetch(host, session, &view, unit, &found).await {
         Ok(bytes) => {
             host.metrics.fetches.get_or_create(&End { end: "ok" }).inc();
             tracing::info!(package = %unit, bytes, "fetched");
-            Ok(host.insist(tenure, &scope, |view| present(view, &report, bytes)).await?)
+            Ok(host.commit(session, &scope, |view| present(view, &report, bytes)).await?)
         }
         Err(trouble) => {
             host.metrics.fetches.get_or_create(&End { end: "failed" }).inc();
             tracing::warn!(package = %unit, why = trouble.why, "not fetched");
-            host.insist(tenure, &scope, |view| trouble.plan(view, &report)).await?;
+            host.commit(session, &scope, |view| trouble.plan(view, &report)).await?;
             Err(trouble.into())
         }
     }
@@ -206,13 +206,13 @@ fn is_usable(row: &Copy, report: &CopyReport) -> bool {
 }
 
 /// Reads a scope, however long the store stays away, as long as this boot has the right to write.
-pub async fn load(host: &Host, tenure: &Tenure, scope: Scope) -> Result<View, Refusal> {
+pub async fn load(host: &Host, session: &ActiveSession, scope: Scope) -> Result<View, Refusal> {
     loop {
         match View::load(&*host.kv, scope.clone()).await {
             Ok(view) => return Ok(view),
             Err(error) => tracing::warn!(%error, "not read; trying again"),
         }
-        if tenure.lost.is_cancelled() {
+        if session.lost.is_cancelled() {
             return Err(Refusal::fenced("the registration of this node is gone"));
         }
         sleep(STORE_RETRY).await;
@@ -241,30 +241,34 @@ pub(crate) async fn delete(host: &Host, unit: &UnitId, op: &str) -> Result<Given
 
 async fn fetch(
     host: &Host,
-    tenure: &Tenure,
+    session: &ActiveSession,
     view: &View,
     unit: &UnitId,
     found: &Unit,
-) -> Result<u64, Trouble> {
+) -> Result<u64, CopyError> {
     if let Some(bytes) = adopt_late(host, unit, found).await? {
         return Ok(bytes);
     }
-    let manifest = manifest_of(host, tenure, found).await?;
+    let manifest = manifest_of(host, session, found).await?;
     let bytes = manifest.total_bytes();
     let sources = sources(view, unit, found, &host.options.name)?;
     let wanted =
         Wanted { op: found.op.clone(), name: unit.name.clone(), version: unit.version.clone(), manifest };
     let fetched = host.fetcher.fetch(&wanted, &sources).await;
-    fetched.map_err(|error| Trouble { code: error.code(), why: error.to_string() })?;
+    fetched.map_err(|error| CopyError { code: error.code(), why: error.to_string() })?;
     Ok(bytes)
 }
 
 /// The manifest that the cluster recorded for a package.
-pub async fn manifest_of(host: &Host, tenure: &Tenure, found: &Unit) -> Result<DiskManifest, Trouble> {
-    let unknown = |why: &str| Trouble { code: "NO_MANIFEST", why: why.to_owned() };
+pub async fn manifest_of(
+    host: &Host,
+    session: &ActiveSession,
+    found: &Unit,
+) -> Result<DiskManifest, CopyError> {
+    let unknown = |why: &str| CopyError { code: "NO_MANIFEST", why: why.to_owned() };
     let digest = found.manifest.clone().ok_or_else(|| unknown("its content is not known yet"))?;
     let key = ManifestKey { digest: digest.clone() };
-    let manifests = load(host, tenure, Scope::default().and_key(&key)).await?;
+    let manifests = load(host, session, Scope::default().and_key(&key)).await?;
     let record = manifests.get(&key)?.ok_or_else(|| unknown("its manifest is gone"))?;
     from_record(&record, &digest).map_err(|why| unknown(&why))
 }
@@ -293,29 +297,28 @@ pub fn sources(view: &View, unit: &UnitId, found: &Unit, not: &str) -> Result<Ve
 }
 
 /// What this boot says about its own copy, for nobody in particular.
-pub fn report(tenure: &Tenure, package: &PackageRef) -> CopyReport {
-    CopyReport {
-        unit: package.unit.clone(),
-        op: package.op.clone(),
-        me: tenure.session.me.clone(),
-        for_job: None,
-    }
+pub fn report(session: &ActiveSession, package: &PackageRef) -> CopyReport {
+    CopyReport { unit: package.unit.clone(), op: package.op.clone(), me: session.me.clone(), for_job: None }
 }
 
 /// N3: first asks whether the row may go, then takes the files out of sight, then deletes the row, then the bytes. Files
 /// that were registered are deleted only if the package was READY; from a register that failed they go back.
 /// A crash in between leaves a row without files, which the next boot deletes.
-pub async fn drop_copy(host: &Host, tenure: &Tenure, package: &PackageRef) -> Result<(), EnsureError> {
-    let report = report(tenure, package);
+pub async fn drop_copy(
+    host: &Host,
+    session: &ActiveSession,
+    package: &PackageRef,
+) -> Result<(), EnsureError> {
+    let report = report(session, package);
     let scope = Scope::package(&package.unit);
     let turn = host.turns.of(&package.op);
     let _mine = turn.lock().await;
-    let view = load(host, tenure, scope.clone()).await?;
+    let view = load(host, session, scope.clone()).await?;
     dropped(&view, &report)?;
     if host.gates.count(&package.op) > 0 {
         return Err(Refusal::not_yet("something still runs on it here").into());
     }
-    let failed = |e: StoreError| EnsureError::from(Trouble::from(e));
+    let failed = |e: StoreError| EnsureError::from(CopyError::from(e));
     let found = view.get(&UnitKey::new(&package.unit))?.filter(|found| found.op == package.op);
     let proven = found.is_some_and(|found| was_ready(&found));
     let (unit, op) = (package.unit.clone(), package.op.clone());
@@ -326,7 +329,7 @@ pub async fn drop_copy(host: &Host, tenure: &Tenure, package: &PackageRef) -> Re
         store.give_up(&unit.name, &unit.version, &op)
     });
     let given_up = given_up.await.map_err(failed)?;
-    host.insist(tenure, &scope, |view| dropped(view, &report)).await?;
+    host.commit(session, &scope, |view| dropped(view, &report)).await?;
     let op = package.op.clone();
     host.on_disk(move |store| store.empty_trash(&op).and_then(|()| store.discard(&op)))
         .await
@@ -337,13 +340,13 @@ pub async fn drop_copy(host: &Host, tenure: &Tenure, package: &PackageRef) -> Re
 
 /// A package on disk whose operation the records do not know. They are asked once more, linearizably: the operation
 /// of a package that this node received itself is in them before the package is on disk.
-pub async fn forget(host: &Host, tenure: &Tenure, package: &PackageRef) -> Result<(), EnsureError> {
-    let view = load(host, tenure, Scope::package(&package.unit)).await?;
+pub async fn forget(host: &Host, session: &ActiveSession, package: &PackageRef) -> Result<(), EnsureError> {
+    let view = load(host, session, Scope::package(&package.unit)).await?;
     let known = view.get(&UnitKey::new(&package.unit))?;
     if known.is_some_and(|unit| unit.op == package.op) || host.gates.count(&package.op) > 0 {
         return Ok(());
     }
-    let given_up = delete(host, &package.unit, &package.op).await.map_err(Trouble::from)?;
+    let given_up = delete(host, &package.unit, &package.op).await.map_err(CopyError::from)?;
     tracing::info!(package = %package.unit, op = package.op, ?given_up, "the cluster does not know it any more");
     Ok(())
 }

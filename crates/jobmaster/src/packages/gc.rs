@@ -1,5 +1,4 @@
-//! What nobody needs any more on this node's disk goes, without a restart: staging and trash of operations that are
-//! over, and blobs that no package and no receive links to.
+//! Collects garbage on disk: the staging and trash directories of finished operations, and unreferenced blobs.
 //!
 //! Woken by the package agent and by a timer, it starts from the disk alone. An operation is over when the records do
 //! not know it (asked linearizably, *after* it was seen on disk: it is reserved before anything of it is staged),
@@ -17,27 +16,27 @@ use tokio::time::{Instant, sleep};
 use crate::config::limits::{LEFTOVERS_EVERY, LEFTOVERS_PAUSE};
 use crate::packages::copy::load;
 use crate::state::Host;
-use crate::state::session::Tenure;
+use crate::state::session::ActiveSession;
 
 /// Its name among the reconcilers.
 const NAME: &str = "leftovers";
 
-/// Works until the tenure is lost.
-pub async fn run(host: Arc<Host>, tenure: Tenure) {
+/// Works until the session is lost.
+pub async fn run(host: Arc<Host>, session: ActiveSession) {
     let rounds = host.rounds.of(NAME);
     loop {
         let (begun, mut did) = (Instant::now(), Did::default());
-        let outcome = round(&host, &tenure, &mut did).await;
+        let outcome = round(&host, &session, &mut did).await;
         if let Err(error) = &outcome {
             tracing::warn!(error, "leftovers stay until the next look");
         }
         rounds.ended(begun.elapsed(), &did, outcome.err().as_deref());
         tokio::select! {
-            () = tenure.lost.cancelled() => return,
+            () = session.lost.cancelled() => return,
             () = sleep(LEFTOVERS_PAUSE) => {}
         }
         tokio::select! {
-            () = tenure.lost.cancelled() => return,
+            () = session.lost.cancelled() => return,
             () = host.leftovers.notified() => {}
             () = sleep(LEFTOVERS_EVERY) => {}
         }
@@ -45,10 +44,10 @@ pub async fn run(host: Arc<Host>, tenure: Tenure) {
 }
 
 /// One look; the error is for people.
-async fn round(host: &Arc<Host>, tenure: &Tenure, did: &mut Did) -> Result<(), String> {
+async fn round(host: &Arc<Host>, session: &ActiveSession, did: &mut Did) -> Result<(), String> {
     let unfinished = host.on_disk(icp_store::PackageStore::unfinished).await.map_err(|e| e.to_string())?;
     if !unfinished.is_empty() {
-        let known = known_ops(host, tenure).await.map_err(|refusal| refusal.to_string())?;
+        let known = known_ops(host, session).await.map_err(|refusal| refusal.to_string())?;
         for op in unfinished.into_iter().filter(|op| !known.contains(op)) {
             match drop_if_over(host, &op).await {
                 Ok(dropped) => did.add("operations-cleared", u64::from(dropped)),
@@ -61,8 +60,8 @@ async fn round(host: &Arc<Host>, tenure: &Tenure, did: &mut Did) -> Result<(), S
     Ok(())
 }
 
-async fn known_ops(host: &Arc<Host>, tenure: &Tenure) -> Result<HashSet<String>, Refusal> {
-    let view = load(host, tenure, Scope::packages()).await?;
+async fn known_ops(host: &Arc<Host>, session: &ActiveSession) -> Result<HashSet<String>, Refusal> {
+    let view = load(host, session, Scope::packages()).await?;
     Ok(view.all::<UnitKey>()?.into_iter().map(|(_, unit)| unit.value.op).collect())
 }
 

@@ -1,5 +1,5 @@
-//! A create or register that this node coordinates: writes within its deadline, looks at views until they say what is
-//! waited for, READY, or the undoing everywhere.
+//! Provides the steps that the deploy and register coordinators share: writing within a deadline, waiting for the
+//! targets, marking the package READY and rolling back.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::config::limits::{STORE_RETRY, UNDO_WAIT};
 use crate::state::Host;
-use crate::state::usage::Hold;
+use crate::state::usage::UsageGuard;
 use crate::transfer::error::CreateError;
 
 /// The epoch of an operation that nobody took over.
@@ -41,7 +41,7 @@ pub struct Operation {
 /// From before the record until the last word about it: the package agent undoes what nobody carries.
 struct Carried {
     host: Arc<Host>,
-    hold: Option<Hold>,
+    hold: Option<UsageGuard>,
 }
 
 impl Carried {
@@ -179,7 +179,7 @@ impl Operation {
         let (unit, op, epoch) = (&self.unit, &self.op, self.epoch);
         tracing::warn!(package = %unit, op, reason, "failed; undoing it on every node");
         let until = Instant::now() + UNDO_WAIT;
-        let giving_up = self.insist(|view| abort(view, unit, op, epoch, reason));
+        let giving_up = self.commit(|view| abort(view, unit, op, epoch, reason));
         match timeout_at(until, giving_up).await {
             Ok(Ok(())) => {}
             Ok(Err(refusal)) => {
@@ -193,7 +193,7 @@ impl Operation {
         }
     }
 
-    async fn insist<T: Send>(
+    async fn commit<T: Send>(
         &self,
         planner: impl Fn(&View) -> Result<Plan<T>, Refusal> + Send + Sync,
     ) -> Result<T, Refusal> {

@@ -1,6 +1,5 @@
-//! A node's copy that is on disk and has to prove itself: it was found damaged, or nobody remembers that it was
-//! verified (its row is gone, or says that it is being fetched). A good one is PRESENT at once; a damaged one is
-//! replaced by a copy of which every byte was verified.
+//! Verifies and repairs a copy that is on disk but not trusted: it was found corrupt, or no record says that it was
+//! verified. An intact copy becomes PRESENT at once; a corrupt one is replaced by a verified copy.
 //!
 //! ```text
 //! 1 row CORRUPT       by a check; no use begins on it from here on, those that run go on
@@ -19,21 +18,21 @@ use records::packages::{CopyReport, corrupt, fetching, present, was_ready};
 use records::record::{CopyState, PackageRef, Unit};
 use records::{Plan, Refusal, Scope, UnitId, View};
 
-use crate::packages::copy::{EnsureError, Trouble, manifest_of, sources};
+use crate::packages::copy::{CopyError, EnsureError, manifest_of, sources};
 use crate::state::Host;
-use crate::state::locks::Turn;
+use crate::state::locks::OperationLock;
 use crate::state::metrics::End;
-use crate::state::session::Tenure;
+use crate::state::session::ActiveSession;
 
 /// Damaged files named in a row's error: it is for people.
 const NAMED: usize = 3;
 
 /// A copy on disk that is not trusted, with its turn held.
-pub struct Suspect<'a> {
+pub struct UnverifiedCopy<'a> {
     /// The node.
     pub host: &'a Host,
     /// Its right to write.
-    pub tenure: &'a Tenure,
+    pub session: &'a ActiveSession,
     /// The records it was found with.
     pub view: &'a View,
     /// The package's record.
@@ -41,24 +40,24 @@ pub struct Suspect<'a> {
     /// Who reports.
     pub report: &'a CopyReport,
     /// The turn.
-    pub turn: Turn,
+    pub turn: OperationLock,
 }
 
-impl Suspect<'_> {
+impl UnverifiedCopy<'_> {
     /// Makes it PRESENT: as it is, or repaired.
     pub async fn settle(self) -> Result<(), EnsureError> {
         let CopyReport { unit, op, .. } = self.report;
         let scope = Scope::package(unit);
-        let manifest = manifest_of(self.host, self.tenure, self.found).await?;
+        let manifest = manifest_of(self.host, self.session, self.found).await?;
         let bytes = manifest.total_bytes();
-        let damage = match verify(self.host, unit, op, &manifest).await.map_err(Trouble::from)? {
-            Some(report) => in_words(&report),
+        let damage = match verify(self.host, unit, op, &manifest).await.map_err(CopyError::from)? {
+            Some(report) => describe_damage(&report),
             None => Some("it is gone".to_owned()),
         };
         let Some(damage) = damage else {
             return Ok(self
                 .host
-                .insist(self.tenure, &scope, |view| present(view, self.report, bytes))
+                .commit(self.session, &scope, |view| present(view, self.report, bytes))
                 .await?);
         };
         let running = self.host.gates.running(op);
@@ -71,25 +70,25 @@ impl Suspect<'_> {
             .into());
         }
         tracing::warn!(package = %unit, damage, "the copy here is damaged; replacing it");
-        self.host.insist(self.tenure, &scope, |view| fetching(view, self.report, 0)).await?;
+        self.host.commit(self.session, &scope, |view| fetching(view, self.report, 0)).await?;
         match self.replace(manifest).await {
             Ok(()) => {
                 self.host.metrics.fetches.get_or_create(&End { end: "ok" }).inc();
                 tracing::info!(package = %unit, bytes, "repaired");
-                Ok(self.host.insist(self.tenure, &scope, |view| present(view, self.report, bytes)).await?)
+                Ok(self.host.commit(self.session, &scope, |view| present(view, self.report, bytes)).await?)
             }
             Err(trouble) => {
                 self.host.metrics.fetches.get_or_create(&End { end: "failed" }).inc();
                 let why = format!("damaged here ({damage}) and not repaired: {trouble}");
                 tracing::warn!(package = %unit, why, "not repaired");
-                let trouble = Trouble { code: trouble.code, why };
-                self.host.insist(self.tenure, &scope, |view| trouble.plan(view, self.report)).await?;
+                let trouble = CopyError { code: trouble.code, why };
+                self.host.commit(self.session, &scope, |view| trouble.plan(view, self.report)).await?;
                 Err(trouble.into())
             }
         }
     }
 
-    async fn replace(&self, manifest: DiskManifest) -> Result<(), Trouble> {
+    async fn replace(&self, manifest: DiskManifest) -> Result<(), CopyError> {
         let CopyReport { unit, op, .. } = self.report;
         let sources = sources(self.view, unit, self.found, &self.host.options.name)?;
         let (name, version) = (unit.name.clone(), unit.version.clone());
@@ -122,7 +121,7 @@ async fn verify(
 }
 
 /// What is damaged, for people; `None` if nothing is.
-pub fn in_words(report: &VerifyReport) -> Option<String> {
+pub fn describe_damage(report: &VerifyReport) -> Option<String> {
     let all: Vec<String> =
         report.damage().map(|(path, state)| format!("{path} {}", state.as_str())).collect();
     let more = all.len().saturating_sub(NAMED);
@@ -136,16 +135,16 @@ pub fn in_words(report: &VerifyReport) -> Option<String> {
 
 /// Writes down that the copy is damaged, so that the agent replaces it. A row that says it is not usable anyway stays
 /// as it is. True if the row is CORRUPT now.
-pub async fn condemn(
+pub async fn mark_corrupt(
     host: &Host,
-    tenure: &Tenure,
+    session: &ActiveSession,
     package: &PackageRef,
     damage: &str,
 ) -> Result<bool, Refusal> {
-    let report = crate::packages::copy::report(tenure, package);
+    let report = crate::packages::copy::report(session, package);
     let key = CopyKey::new(&package.unit, &report.me.node);
     let scope = Scope::package(&package.unit);
-    host.insist(tenure, &scope, |view| {
+    host.commit(session, &scope, |view| {
         let state = view.get(&key)?.filter(|row| row.op == package.op).map(|row| row.state);
         Ok(match state {
             Some(CopyState::Present | CopyState::Draining) => corrupt(view, &report, damage)?.map(|()| true),

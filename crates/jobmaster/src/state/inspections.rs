@@ -9,11 +9,11 @@ use parking_lot::Mutex;
 /// What this process found for registers, by operation: asked for by coordinators while one goes on.
 #[derive(Debug, Default)]
 pub struct Inspections {
-    by_op: Mutex<HashMap<String, Looked>>,
+    by_op: Mutex<HashMap<String, InspectionResult>>,
 }
 
 #[derive(Debug, Clone)]
-pub(crate) enum Looked {
+pub(crate) enum InspectionResult {
     Files(Arc<Inspection>),
     Refused(Finding),
 }
@@ -22,8 +22,8 @@ impl Inspections {
     /// What was found for an operation.
     pub fn finding(&self, op: &str) -> Option<Finding> {
         Some(match self.by_op.lock().get(op)? {
-            Looked::Files(found) => Finding::Found { files: found.manifest.clone() },
-            Looked::Refused(finding) => finding.clone(),
+            InspectionResult::Files(found) => Finding::Found { files: found.manifest.clone() },
+            InspectionResult::Refused(finding) => finding.clone(),
         })
     }
 
@@ -32,14 +32,14 @@ impl Inspections {
         self.by_op.lock().retain(|op, _| is_needed(op));
     }
 
-    pub(crate) fn put(&self, op: &str, looked: Looked) {
+    pub(crate) fn put(&self, op: &str, looked: InspectionResult) {
         self.by_op.lock().insert(op.to_owned(), looked);
     }
 
     pub(crate) fn files(&self, op: &str) -> Option<Arc<Inspection>> {
         match self.by_op.lock().get(op)? {
-            Looked::Files(found) => Some(found.clone()),
-            Looked::Refused(_) => None,
+            InspectionResult::Files(found) => Some(found.clone()),
+            InspectionResult::Refused(_) => None,
         }
     }
 }

@@ -16,12 +16,12 @@ use tokio::time::{Instant, timeout};
 
 use crate::guard::control::Order;
 use crate::guard::spec::Spec;
-use crate::state::usage::Hold;
+use crate::state::usage::UsageGuard;
 use crate::supervisor::attempt::Attempt;
 
 /// A started attempt and what its JobMaster knows of it.
 #[derive(Debug)]
-pub struct Running {
+pub struct RunningAttempt {
     /// The job as it was when the attempt was started.
     pub job: Job,
     /// The owner's epoch.
@@ -37,10 +37,10 @@ pub struct Running {
     /// Whether an earlier JobMaster left it.
     pub is_left: bool,
     /// Its packages stay as long as it runs.
-    pub holds: Vec<Hold>,
+    pub holds: Vec<UsageGuard>,
 }
 
-impl Running {
+impl RunningAttempt {
     async fn end(mut self, grace: Duration) {
         if !grace.is_zero() {
             self.attempt.tell(Order::Terminate);
@@ -55,18 +55,18 @@ impl Running {
 
 /// What runs without a JobMaster, by its job.
 #[derive(Debug, Default)]
-pub struct Kept {
-    running: Mutex<HashMap<JobId, Running>>,
+pub struct KeptAttempts {
+    running: Mutex<HashMap<JobId, RunningAttempt>>,
 }
 
-impl Kept {
+impl KeptAttempts {
     /// Leaves it to the next JobMaster.
-    pub fn leave(&self, job: JobId, running: Running) {
+    pub fn leave(&self, job: JobId, running: RunningAttempt) {
         self.running.lock().insert(job, running);
     }
 
     /// Takes what is here.
-    pub fn take(&self) -> Vec<(JobId, Running)> {
+    pub fn take(&self) -> Vec<(JobId, RunningAttempt)> {
         self.running.lock().drain().collect()
     }
 
@@ -84,8 +84,8 @@ impl Kept {
         }
     }
 
-    fn fenced(&self, view: &View) -> Vec<(JobId, Running)> {
-        let is_over = |job: &JobId, running: &mut Running| {
+    fn fenced(&self, view: &View) -> Vec<(JobId, RunningAttempt)> {
+        let is_over = |job: &JobId, running: &mut RunningAttempt| {
             let owner = view.get(&JobOwnerKey::new(job));
             // A view from before the claim says nothing about it, nor does a record that cannot be read.
             view.revision() >= running.epoch

@@ -7,15 +7,15 @@ use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
 /// A held lock. Blocking disk work keeps a clone, so the lock outlives a cancelled caller.
-pub type Turn = Arc<OwnedMutexGuard<()>>;
+pub type OperationLock = Arc<OwnedMutexGuard<()>>;
 
 /// The locks, by operation id.
 #[derive(Debug, Default)]
-pub struct Turns {
+pub struct OperationLocks {
     locks: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }
 
-impl Turns {
+impl OperationLocks {
     /// The lock of an operation.
     pub fn of(&self, op: &str) -> Arc<tokio::sync::Mutex<()>> {
         let mut locks = self.locks.lock();

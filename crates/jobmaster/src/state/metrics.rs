@@ -1,4 +1,4 @@
-//! Figures of a server node.
+//! Defines a server node's metrics.
 
 use process_kit::Metrics;
 use prometheus_client::encoding::EncodeLabelSet;

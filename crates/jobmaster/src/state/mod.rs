@@ -1,4 +1,4 @@
-//! What the parts of a server node share.
+//! Holds the state that a server node's API handlers, JobMasters and package agent share.
 
 pub(crate) mod inspections;
 pub(crate) mod kept;
@@ -22,13 +22,13 @@ use crate::config::NodeOptions;
 use crate::config::limits::STORE_RETRY;
 use crate::engine::flink::Flink;
 use crate::state::inspections::Inspections;
-use crate::state::kept::Kept;
-use crate::state::locks::Turns;
+use crate::state::kept::KeptAttempts;
+use crate::state::locks::OperationLocks;
 use crate::state::metrics::NodeMetrics;
-use crate::state::session::{Session, Tenure};
-use crate::state::usage::Gates;
+use crate::state::session::{ActiveSession, Session};
+use crate::state::usage::UsageCounts;
 use crate::supervisor::pipes::GuardPipes;
-use crate::transfer::fan_out::Given;
+use crate::transfer::fan_out::FanOut;
 use crate::transfer::upload::Uploads;
 
 /// One server node.
@@ -42,19 +42,19 @@ pub struct Host {
     /// Fetches packages.
     pub fetcher: Fetcher,
     /// What runs on which package.
-    pub gates: Gates,
+    pub gates: UsageCounts,
     /// Creates that are being carried.
-    pub creates: Gates,
+    pub creates: UsageCounts,
     /// Their uploads.
     pub uploads: Uploads,
     /// Whom files were given to.
-    pub given: Given,
+    pub given: FanOut,
     /// What was found for registers that go on.
     pub inspections: Inspections,
     /// Who changes which copy.
-    pub turns: Turns,
+    pub turns: OperationLocks,
     /// Who verifies which copy.
-    pub verifications: Turns,
+    pub verifications: OperationLocks,
     /// The Flink cluster that it submits jobs to, if any.
     pub flink: Option<Arc<Flink>>,
     /// The pipes to its guards.
@@ -68,7 +68,7 @@ pub struct Host {
     /// What its work directory is called.
     pub work_dir_id: String,
     /// Attempts that run on while it is not registered.
-    pub kept: Kept,
+    pub kept: KeptAttempts,
     /// Figures.
     pub metrics: NodeMetrics,
     /// What its reconcilers did last.
@@ -89,9 +89,9 @@ pub fn now_ms() -> u64 {
 impl Host {
     /// Carries a plan out, however long the store stays away, as long as this boot has the right to write. The
     /// refusal is the planner's, or says that the right is gone.
-    pub async fn insist<T: Send>(
+    pub async fn commit<T: Send>(
         &self,
-        tenure: &Tenure,
+        session: &ActiveSession,
         scope: &Scope,
         planner: impl Fn(&View) -> Result<Plan<T>, Refusal> + Send + Sync,
     ) -> Result<T, Refusal> {
@@ -102,7 +102,7 @@ impl Host {
                 Err(error) => tracing::warn!(%error, "not written; trying again"),
             }
             tokio::select! {
-                () = tenure.lost.cancelled() => {
+                () = session.lost.cancelled() => {
                     return Err(Refusal::fenced("the registration of this node is gone"));
                 }
                 () = tokio::time::sleep(STORE_RETRY) => {}

@@ -15,9 +15,17 @@ pub struct Session {
 
 /// A session while it lasts.
 #[derive(Debug, Clone)]
-pub struct Tenure {
+pub struct ActiveSession {
     /// Who.
     pub session: Session,
     /// Cancelled when the registration is gone.
     pub lost: CancellationToken,
+}
+
+impl std::ops::Deref for ActiveSession {
+    type Target = Session;
+
+    fn deref(&self) -> &Session {
+        &self.session
+    }
 }

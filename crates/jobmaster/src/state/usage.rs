@@ -1,5 +1,5 @@
-//! What this process itself knows of running code: files of a package are deleted only while nothing here runs on
-//! them, whatever the store says. Creates that are being carried are counted in the same way.
+//! Counts the uses of each package on this node. A package's files are deleted only while its count is zero, whatever
+//! the store says. Package creations in progress are counted the same way.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 
 /// Counts running uses by the package's operation. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub struct Gates {
+pub struct UsageCounts {
     shared: Arc<Shared>,
 }
 
@@ -22,23 +22,23 @@ struct Shared {
 
 /// A use that waits for the copy: it is held, and nothing of it runs yet.
 #[derive(Debug)]
-pub struct Waiting {
+pub struct PendingUse {
     op: String,
     shared: Arc<Shared>,
 }
 
 /// A running use. Dropped when nothing of it runs any more.
 #[derive(Debug)]
-pub struct Hold {
+pub struct UsageGuard {
     op: String,
     shared: Arc<Shared>,
 }
 
-impl Gates {
+impl UsageCounts {
     /// Begins a use.
-    pub fn hold(&self, op: &str) -> Hold {
+    pub fn hold(&self, op: &str) -> UsageGuard {
         *self.shared.held.lock().entry(op.to_owned()).or_default() += 1;
-        Hold { op: op.to_owned(), shared: self.shared.clone() }
+        UsageGuard { op: op.to_owned(), shared: self.shared.clone() }
     }
 
     /// Uses, running or about to.
@@ -48,9 +48,9 @@ impl Gates {
 
     /// Says that a held use still waits for the copy. Dropped with the turn of the operation still held, so that who
     /// has the turn knows what runs.
-    pub fn wait(&self, op: &str) -> Waiting {
+    pub fn wait(&self, op: &str) -> PendingUse {
         *self.shared.waiting.lock().entry(op.to_owned()).or_default() += 1;
-        Waiting { op: op.to_owned(), shared: self.shared.clone() }
+        PendingUse { op: op.to_owned(), shared: self.shared.clone() }
     }
 
     /// Uses that may have opened something: those that do not wait for the copy any more.
@@ -66,14 +66,14 @@ impl Gates {
     }
 }
 
-impl Drop for Hold {
+impl Drop for UsageGuard {
     fn drop(&mut self) {
         one_less(&self.shared.held, &self.op);
         self.shared.changed.notify_one();
     }
 }
 
-impl Drop for Waiting {
+impl Drop for PendingUse {
     fn drop(&mut self) {
         one_less(&self.shared.waiting, &self.op);
     }
@@ -95,7 +95,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_use_counts_until_it_is_dropped() {
-        let gates = Gates::default();
+        let gates = UsageCounts::default();
         let (a, b) = (gates.hold("op"), gates.hold("op"));
         assert_eq!(gates.count("op"), 2);
         drop(a);
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn a_use_that_waits_for_the_copy_does_not_run_on_it() {
-        let gates = Gates::default();
+        let gates = UsageCounts::default();
         let (_runs, _starts) = (gates.hold("op"), gates.hold("op"));
         let waiting = gates.wait("op");
         assert_eq!((gates.count("op"), gates.running("op")), (2, 1));

@@ -1,4 +1,4 @@
-//! One attempt: a guard and its pipe.
+//! Starts the job guard of one attempt and waits for its exit.
 
 use std::io;
 use std::path::Path;

@@ -1,6 +1,5 @@
-//! What a JobMaster process adopts. A guard that is killed leaves its processes behind; without a namespace those
-//! that left by a double fork live on, and come to the nearest subreaper above: this process. It kills and reaps them
-//! before the attempt counts as over, whatever they made of their environment.
+//! Kills and reaps the processes that a killed guard leaves behind. Without a PID namespace, double-forked processes
+//! survive and are reparented to the nearest subreaper, which is this process. The attempt ends only once they are dead.
 //!
 //! A child of this process is its own (a guard, whose status somebody here waits for) or adopted. Own children are
 //! started by `spawn`, under the lock that also holds while adopted ones are looked for; so a number is never taken

@@ -1,5 +1,5 @@
-//! What a start does before anything else: it makes sure that nothing an earlier process started on this work
-//! directory is alive, and finds out how it ended.
+//! Takes over the work directory at startup: ensures that no process started by an earlier run is alive, and reads
+//! how its attempts ended.
 //!
 //! 1. The work directory's lock: one process at a time.
 //! 2. The lock of every attempt. A guard whose parent died lets go within moments; one that does not is killed.

@@ -17,11 +17,11 @@ const GIVEN_FOR: Duration = Duration::from_secs(60);
 
 /// Who was given which file of late.
 #[derive(Debug, Default)]
-pub struct Given {
+pub struct FanOut {
     to: Mutex<HashMap<Digest, BTreeMap<String, Instant>>>,
 }
 
-impl Given {
+impl FanOut {
     /// Where the asking node is to go; none = it is given the file here. Who does not say where it serves files
     /// itself is given everything.
     pub(crate) fn others(&self, digest: Digest, asking: &HeaderMap) -> Option<Vec<String>> {
@@ -51,7 +51,7 @@ mod tests {
 
     #[test]
     fn the_third_node_is_sent_to_the_first_two_until_they_are_forgotten() {
-        let (given, file, now) = (Given::default(), Digest::of(b"x"), Instant::now());
+        let (given, file, now) = (FanOut::default(), Digest::of(b"x"), Instant::now());
         let ask = |node: &str, at| given.next(file, node, false, now + Duration::from_secs(at));
         assert_eq!((ask("a:1", 0), ask("b:1", 1)), (None, None));
         assert_eq!(ask("a:1", 2), None, "a resumed transfer");

@@ -1,4 +1,4 @@
-//! A multipart body becomes staged files: each file part is a file of the package, its file name the path.
+//! Stages the files of a multipart body. Each file part is one file of the package, and its file name is the path.
 
 use icp_store::{PackageStore, Sealed, Staging, StoreError};
 use process_kit::{Form, FormError, Part};

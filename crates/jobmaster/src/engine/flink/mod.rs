@@ -1,5 +1,5 @@
-//! Engine `flink`: a job runs on a Flink cluster. Its JobMaster submits it there under the job's own id, in a program of
-//! Flink's that ends with that (`driver`), and watches it from then on (`master`).
+//! Engine `flink`: runs a job on a Flink cluster, under the job's own id. `submission` prepares the submission, and
+//! `job::flink` monitors the job afterwards.
 //!
 //! All JobMasters of a node look at the cluster through one list of its jobs, read once a period.
 
@@ -32,7 +32,7 @@ pub type Jobs = Arc<HashMap<String, String>>;
 
 /// One look at the cluster's jobs.
 #[derive(Debug, Clone)]
-pub struct Look {
+pub struct JobsPoll {
     /// What it shows is as new as this, or newer.
     pub(crate) began: Instant,
     pub(crate) jobs: Result<Jobs, ClusterError>,
@@ -49,7 +49,7 @@ pub struct Flink {
     pub(crate) resubmits: bool,
     /// Room for programs that submit: each is a JVM.
     pub(crate) submissions: Semaphore,
-    looks: watch::Sender<Option<Look>>,
+    polls: watch::Sender<Option<JobsPoll>>,
     wanted: Notify,
 }
 
@@ -63,7 +63,7 @@ impl Flink {
             program: (!home.as_os_str().is_empty()).then(|| home.join("bin/flink")),
             resubmits,
             submissions: Semaphore::new(config.flink_submissions as usize),
-            looks: watch::Sender::new(None),
+            polls: watch::Sender::new(None),
             wanted: Notify::new(),
         })))
     }
@@ -75,10 +75,10 @@ impl Flink {
     }
 
     /// The looks from now on. While somebody has them there is one a period.
-    pub(crate) fn looks(&self) -> watch::Receiver<Option<Look>> {
-        let looks = self.looks.subscribe();
+    pub(crate) fn polls(&self) -> watch::Receiver<Option<JobsPoll>> {
+        let polls = self.polls.subscribe();
         self.wanted.notify_one();
-        looks
+        polls
     }
 
     /// Looks at the cluster's jobs every second while anybody wants to know, else every minute, and ends those that were
@@ -98,8 +98,8 @@ impl Flink {
                 let view = views.borrow().clone();
                 self.end_late_ones(&view, jobs).await;
             }
-            self.looks.send_replace(Some(Look { began, jobs }));
-            if self.looks.receiver_count() > 0 {
+            self.polls.send_replace(Some(JobsPoll { began, jobs }));
+            if self.polls.receiver_count() > 0 {
                 last_wanted = Some(Instant::now());
             }
             if last_wanted.is_some_and(|at| at.elapsed() < LATE) {

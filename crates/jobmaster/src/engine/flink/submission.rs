@@ -12,7 +12,7 @@ use records::record::{Exit, RestoreMode};
 use serde_json::{Map, Value, json};
 
 use super::super::failure;
-use super::super::process::{Obstacle, Start, find_program};
+use super::super::process::{LaunchError, Start, find_program};
 use super::{Flink, secrets};
 use crate::config::limits::CAUSE_BYTES;
 use crate::guard::logs;
@@ -54,10 +54,10 @@ const OURS: [&str; 3] = ["engine", "engine.", "on-lost-store"];
 
 impl Start<'_> {
     /// What the guard is to start so that the cluster gets the job. Reads and writes the disk.
-    pub fn submission(&self, flink: &Flink) -> Result<Spec, Obstacle> {
+    pub fn submission(&self, flink: &Flink) -> Result<Spec, LaunchError> {
         let program = flink.program.as_deref().unwrap_or(Path::new("bin/flink")).to_string_lossy();
         let program = find_program(&program)
-            .map_err(|why| Obstacle::Flink(failure("NO_FLINK", self.no_flink(&why))))?;
+            .map_err(|why| LaunchError::Flink(failure("NO_FLINK", self.no_flink(&why))))?;
         let jar = self.whole_jar()?;
         let mut args = vec!["run".to_owned(), "-d".into(), "-m".into(), flink.cluster.address()];
         args.push(format!("-D{JOB_ID}={}", self.id));
@@ -84,7 +84,7 @@ impl Start<'_> {
             let copied = self.dir.create().and_then(|()| secrets::copy_with(&secret, &conf, &private));
             copied.map_err(|error| {
                 let why = self.no_flink(&format!("{}: {error}", conf.display()));
-                Obstacle::Flink(failure("NO_FLINK", why))
+                LaunchError::Flink(failure("NO_FLINK", why))
             })?;
             spec.env.insert(CONFIGURATION.to_owned(), private.to_string_lossy().into_owned());
         }
@@ -92,7 +92,7 @@ impl Start<'_> {
     }
 
     /// The JAR whose main() a JobManager is to run, and the body of that request. Reads and writes the disk.
-    pub fn request(&self) -> Result<(PathBuf, Value), Obstacle> {
+    pub fn request(&self) -> Result<(PathBuf, Value), LaunchError> {
         let jar = self.whole_jar()?;
         let job = &self.job.spec;
         let settings: Map<String, Value> =
@@ -118,7 +118,7 @@ impl Start<'_> {
     }
 
     /// The JAR, with those of the packages inside: Flink takes a JAR's own `lib/` along to wherever the job runs.
-    fn whole_jar(&self) -> Result<PathBuf, Obstacle> {
+    fn whole_jar(&self) -> Result<PathBuf, LaunchError> {
         let jar = self.jar()?;
         let program = &self.job.spec.program;
         let mut libraries = Vec::new();

@@ -1,9 +1,9 @@
 //! Keeps this node's packages what the records say: fetches what it is to hold, drains and deletes what is removed,
 //! undoes creates of its own that nobody carries any more.
 //!
-//! The agent decides on the mirror, which may be a moment behind. That is harmless for what it writes (each write is
+//! The agent decides on the watch cache, which may be a moment behind. That is harmless for what it writes (each write is
 //! guarded) and for what it fetches (never published under a wrong op). What it *deletes* without a row of its own is
-//! looked up in the store first: a package that this node just received may be newer than the mirror.
+//! looked up in the store first: a package that this node just received may be newer than the watch cache.
 
 pub(crate) mod tasks;
 
@@ -22,27 +22,27 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::config::limits::{FETCH_RETRY, RESCAN_EVERY};
-use crate::packages::agent::tasks::{Outcome, Task, carry};
+use crate::packages::agent::tasks::{Outcome, Task, execute};
 use crate::packages::register::target::is_due;
 use crate::state::Host;
-use crate::state::session::Tenure;
+use crate::state::session::ActiveSession;
 
 /// The agent's name among the reconcilers.
 const NAME: &str = "package-agent";
 
 /// A package on disk.
-struct Here {
+struct LocalCopy {
     op: String,
     /// Registered, and not yet known to have been READY.
     tentative: bool,
 }
 
-/// The agent of one tenure.
+/// The agent of one session.
 pub struct PackageAgent {
     host: Arc<Host>,
-    tenure: Tenure,
+    session: ActiveSession,
     /// What is on disk, by package.
-    disk: BTreeMap<UnitId, Here>,
+    disk: BTreeMap<UnitId, LocalCopy>,
     scanned_at: Option<Instant>,
     units: Parsed<UnitKey>,
     copies: Changes<CopyKey>,
@@ -58,12 +58,12 @@ pub struct PackageAgent {
 }
 
 impl PackageAgent {
-    /// For this tenure.
-    pub fn new(host: Arc<Host>, tenure: Tenure) -> Self {
+    /// For this session.
+    pub fn new(host: Arc<Host>, session: ActiveSession) -> Self {
         Self {
             rounds: host.rounds.of(NAME),
             host,
-            tenure,
+            session,
             disk: BTreeMap::new(),
             scanned_at: None,
             units: Parsed::default(),
@@ -76,15 +76,15 @@ impl PackageAgent {
         }
     }
 
-    /// Works until the tenure is lost.
+    /// Works until the session is lost.
     pub async fn run(mut self) {
         let mut tasks: JoinSet<(Task, Outcome)> = JoinSet::new();
         let mut views = self.host.views.clone();
-        let lost = self.tenure.lost.clone();
+        let lost = self.session.lost.clone();
         loop {
             let view = views.borrow_and_update().clone();
             // Before the first view, and behind this boot's own registration, nothing is known.
-            if view.revision() >= self.tenure.session.me.incarnation {
+            if view.revision() >= self.session.me.incarnation {
                 let (begun, mut did) = (Instant::now(), Did::default());
                 let scanned = self.scan_if_due().await;
                 let error = scanned.and_then(|()| self.start_tasks(&view, &mut tasks, &mut did)).err();
@@ -171,9 +171,9 @@ impl PackageAgent {
             {
                 continue;
             }
-            let (host, tenure) = (self.host.clone(), self.tenure.clone());
+            let (host, session) = (self.host.clone(), self.session.clone());
             tasks.spawn(async move {
-                let outcome = carry(&host, &tenure, &task).await;
+                let outcome = execute(&host, &session, &task).await;
                 (task, outcome)
             });
         }
@@ -183,7 +183,7 @@ impl PackageAgent {
     /// Packages of which something changed that decides what is to be done here. Not every change: each run pins
     /// packages, and only the last pin to go lets one be deleted.
     fn changed(&mut self, view: &View) -> BTreeSet<UnitId> {
-        let me = self.tenure.session.me.node.clone();
+        let me = self.session.me.node.clone();
         let mut changed: BTreeSet<UnitId> = self.units.update(view).into_iter().map(|key| key.unit).collect();
         if changed.iter().any(|unit| self.units.get(&UnitKey::new(unit)).is_none()) {
             self.host.leftovers.notify_one();
@@ -229,7 +229,7 @@ impl PackageAgent {
         for (key, unit) in self.units.iter() {
             look_at(key, unit)?;
         }
-        for (unit, Here { op, .. }) in &self.disk {
+        for (unit, LocalCopy { op, .. }) in &self.disk {
             let key = UnitKey::new(unit);
             let found = self.units.get(&key);
             // There, and cannot be read: it may well be this one.
@@ -247,7 +247,7 @@ impl PackageAgent {
     }
 
     fn todo_for(&self, view: &View, key: &UnitKey, unit: &Unit) -> Result<Option<Task>, Refusal> {
-        let me = &self.tenure.session.me;
+        let me = &self.session.me;
         let package = PackageRef { unit: key.unit.clone(), op: unit.op.clone() };
         if is_stranded(unit, me, |op| self.host.creates.count(op) > 0) {
             return Ok(Some(Task::Abort(package, unit.epoch, unit.request.clone())));
@@ -309,10 +309,10 @@ impl PackageAgent {
     }
 }
 
-fn ours(found: OnDisk) -> Option<(UnitId, Here)> {
+fn ours(found: OnDisk) -> Option<(UnitId, LocalCopy)> {
     match found.state {
         DiskState::Published { op, tentative, .. } => {
-            Some((UnitId::new(&found.name, &found.version).ok()?, Here { op, tentative }))
+            Some((UnitId::new(&found.name, &found.version).ok()?, LocalCopy { op, tentative }))
         }
         DiskState::Unregistered => None,
     }

@@ -1,4 +1,4 @@
-//! What the package agent does about one package at a time, and how it ends.
+//! Executes the package agent's tasks, each of which concerns one package.
 
 use std::sync::Arc;
 
@@ -6,11 +6,11 @@ use records::packages::{abort, draining};
 use records::record::PackageRef;
 use records::{Class, JobId, Scope};
 
-use crate::packages::copy::{EnsureError, For, drop_copy, ensure, forget, report};
+use crate::packages::copy::{EnsureError, Requester, drop_copy, ensure, forget, report};
 use crate::packages::deploy::take_over;
 use crate::packages::register::target::{confirm, take_part};
 use crate::state::Host;
-use crate::state::session::Tenure;
+use crate::state::session::ActiveSession;
 
 /// Something to do about one package.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -91,28 +91,30 @@ pub enum Outcome {
 }
 
 /// Does one task.
-pub async fn carry(host: &Arc<Host>, tenure: &Tenure, task: &Task) -> Outcome {
+pub async fn execute(host: &Arc<Host>, session: &ActiveSession, task: &Task) -> Outcome {
     let package = task.package();
     let outcome = match task {
-        Task::TakePart(package) => take_part(host, tenure, package).await,
+        Task::TakePart(package) => take_part(host, session, package).await,
         Task::Confirm(package) => confirm(host, package).await,
-        Task::Ensure(package) | Task::MakeGood(package) => ensure(host, tenure, package, For::Node).await,
-        Task::Keep(package, job) => ensure(host, tenure, package, For::Pin(job)).await,
+        Task::Ensure(package) | Task::MakeGood(package) => {
+            ensure(host, session, package, Requester::Node).await
+        }
+        Task::Keep(package, job) => ensure(host, session, package, Requester::Pin(job)).await,
         Task::Drain(package, uses) => {
-            let report = report(tenure, package);
+            let report = report(session, package);
             let uses = *uses as u64;
             let scope = Scope::package(&package.unit);
-            host.insist(tenure, &scope, |view| draining(view, &report, uses)).await.map_err(Into::into)
+            host.commit(session, &scope, |view| draining(view, &report, uses)).await.map_err(Into::into)
         }
-        Task::Drop(package) => drop_copy(host, tenure, package).await,
-        Task::TakeOver(package) => take_over(host, tenure, package).await,
-        Task::Forget(package) => forget(host, tenure, package).await,
+        Task::Drop(package) => drop_copy(host, session, package).await,
+        Task::TakeOver(package) => take_over(host, session, package).await,
+        Task::Forget(package) => forget(host, session, package).await,
         Task::Abort(package, epoch, request) => {
             let scope = Scope::package(&package.unit);
             let scope = request.iter().fold(scope, |scope, request| scope.and_request(request));
             let why = "its coordinator lost track of it: the store did not answer in time";
             let PackageRef { unit, op } = package;
-            let given_up = host.insist(tenure, &scope, |view| abort(view, unit, op, *epoch, why)).await;
+            let given_up = host.commit(session, &scope, |view| abort(view, unit, op, *epoch, why)).await;
             if given_up.is_ok() {
                 tracing::warn!(package = %unit, op, "a create that nobody carried is undone");
             }

@@ -1,4 +1,4 @@
-//! One create, step by step.
+//! Executes the steps of one package creation.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use super::{Create, Listed, TAKEN_OVER_DEADLINE, busy};
 use crate::config::limits::{REQUEST_KEPT, STORE_RETRY};
 use crate::packages::copy::to_record;
 use crate::packages::operation::Operation;
-use crate::state::session::Tenure;
+use crate::state::session::ActiveSession;
 use crate::state::{Host, now_ms};
 use crate::transfer::error::{CreateError, reason_of};
 use crate::transfer::multipart::receive;
@@ -31,23 +31,23 @@ pub(super) struct Coordinator {
 }
 
 impl Coordinator {
-    pub fn new(host: Arc<Host>, wish: &Create) -> Result<Self, CreateError> {
+    pub fn new(host: Arc<Host>, params: &Create) -> Result<Self, CreateError> {
         let Some(session) = host.session.borrow().clone() else { return Err(CreateError::NotRegistered) };
         let operation =
-            Operation::new(host, wish.unit.clone(), wish.timeout).with_request(wish.request.clone());
+            Operation::new(host, params.unit.clone(), params.timeout).with_request(params.request.clone());
         Ok(Self { me: session.me, operation })
     }
 
     /// Makes this node the coordinator of a create whose own is lost.
     pub async fn taking_over(
         host: Arc<Host>,
-        tenure: &Tenure,
+        session: &ActiveSession,
         package: &PackageRef,
     ) -> Result<Self, Refusal> {
-        let me = tenure.session.me.clone();
+        let me = session.me.clone();
         let PackageRef { unit, op } = package;
         let scope = Scope::package(unit);
-        let epoch = host.insist(tenure, &scope, |view| take_over(view, unit, op, &me)).await?;
+        let epoch = host.commit(session, &scope, |view| take_over(view, unit, op, &me)).await?;
         let view = View::load(&*host.kv, scope).await.map_err(|e| Refusal::not_yet(e.to_string()))?;
         let found = view.get(&UnitKey::new(unit))?;
         let request = found.and_then(|found| found.request.clone());
@@ -56,12 +56,12 @@ impl Coordinator {
         Ok(Self { me, operation })
     }
 
-    pub async fn create_from_body(&self, wish: &Create, body: Form) -> Result<PackageStatus, CreateError> {
+    pub async fn create_from_body(&self, params: &Create, body: Form) -> Result<PackageStatus, CreateError> {
         let unit = &self.operation.unit;
-        match self.reserve(wish, None).await {
+        match self.reserve(params, None).await {
             Ok(Reserved::Started { targets }) => {
                 tracing::info!(package = %unit, op = self.operation.op, ?targets, "UploadNewICP: create begun");
-                let begun = self.receive_and_announce(&targets, body, wish.declared_bytes).await;
+                let begun = self.receive_and_announce(&targets, body, params.declared_bytes).await;
                 self.conclude(begun).await
             }
             Ok(Reserved::Ready { digest, .. }) => self.compare(digest, body).await,
@@ -71,8 +71,12 @@ impl Coordinator {
     }
 
     /// T1 with the files of the package.
-    pub async fn reserve_listed(&self, wish: &Create, manifest: &Manifest) -> Result<Reserved, CreateError> {
-        self.reserve(wish, Some(manifest)).await
+    pub async fn reserve_listed(
+        &self,
+        params: &Create,
+        manifest: &Manifest,
+    ) -> Result<Reserved, CreateError> {
+        self.reserve(params, Some(manifest)).await
     }
 
     /// The upload of what was reserved with its list; `answer` hears what is to be sent.
@@ -99,7 +103,7 @@ impl Coordinator {
         let upload = Arc::new(Upload::open(&host.store, node, &self.operation.op, manifest).await?);
         host.uploads.add(&self.operation.op, &upload);
         let view = host.views.borrow().clone();
-        let peers = upload.look_around(&view, &self.me.node).await;
+        let peers = upload.find_holders(&view, &self.me.node).await;
         // A client that is gone comes back with the same request, or its upload is given up below.
         let _ = answer.send(Listed::Begun { op: self.operation.op.clone(), missing: upload.missing() });
         let sealed = tokio::select! {
@@ -110,31 +114,31 @@ impl Coordinator {
     }
 
     /// T1, waiting within the deadline for what goes away by itself.
-    async fn reserve(&self, wish: &Create, manifest: Option<&Manifest>) -> Result<Reserved, CreateError> {
-        let mut wish = Reserve {
+    async fn reserve(&self, params: &Create, manifest: Option<&Manifest>) -> Result<Reserved, CreateError> {
+        let mut params = Reserve {
             unit: self.operation.unit.clone(),
             op: self.operation.op.clone(),
-            origin: wish.origin,
+            origin: params.origin,
             coordinator: self.me.clone(),
             manifest: manifest.map(|manifest| (manifest.digest().to_string(), to_record(manifest))),
             uploading: manifest.is_some(),
-            targets: wish.targets.clone(),
-            policy: wish.policy,
+            targets: params.targets.clone(),
+            policy: params.policy,
             request: None,
             now_ms: now_ms(),
             from: None,
         };
         let mut scope = self.operation.scope();
-        if let Some((digest, _)) = &wish.manifest {
+        if let Some((digest, _)) = &params.manifest {
             scope = scope.and_manifest(digest);
         }
         let mut lease = None;
         loop {
             if let (Some(request), None) = (&self.operation.request, lease) {
                 lease = Some(self.request_lease().await?);
-                wish.request = lease.map(|lease| (request.clone(), lease));
+                params.request = lease.map(|lease| (request.clone(), lease));
             }
-            match carry_out(&*self.operation.host.kv, &scope, |view| reserve(view, &wish)).await {
+            match carry_out(&*self.operation.host.kv, &scope, |view| reserve(view, &params)).await {
                 Err(Failure::Refused(refusal))
                     if refusal.transient && Instant::now() < self.operation.deadline =>
                 {

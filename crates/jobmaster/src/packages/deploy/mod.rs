@@ -1,4 +1,4 @@
-//! The deploy coordinator: carries one create from the reservation to READY, or undoes it everywhere.
+//! Coordinates the creation of a package from its reservation to READY, or rolls it back on every node.
 //!
 //! ```text
 //! of a body   T1 reserve -> receive and hash the files -> publish here -> announce the manifest
@@ -24,10 +24,10 @@ use tokio::sync::oneshot;
 
 use self::coordinator::Coordinator;
 use crate::config::limits::CREATE_DEADLINE;
-use crate::packages::copy::{EnsureError, Trouble};
+use crate::packages::copy::{CopyError, EnsureError};
 use crate::state::Host;
 use crate::state::metrics::End;
-use crate::state::session::Tenure;
+use crate::state::session::ActiveSession;
 use crate::transfer::error::{CreateError, reason_of};
 use crate::transfer::upload::MissingFile;
 
@@ -52,10 +52,10 @@ pub struct Create {
 
 /// Creates the package from the body. Runs to its end on a task of its own: a client that hangs up does not leave a
 /// create behind that nobody carries.
-pub async fn create(host: Arc<Host>, wish: Create, body: Form) -> Result<PackageStatus, CreateError> {
+pub async fn create(host: Arc<Host>, params: Create, body: Form) -> Result<PackageStatus, CreateError> {
     let task = tokio::spawn(async move {
-        let coordinator = Coordinator::new(host, &wish)?;
-        counted(coordinator, async |coordinator| coordinator.create_from_body(&wish, body).await).await
+        let coordinator = Coordinator::new(host, &params)?;
+        counted(coordinator, async |coordinator| coordinator.create_from_body(&params, body).await).await
     });
     task.await.unwrap_or_else(|e| std::panic::resume_unwind(e.into_panic()))
 }
@@ -76,11 +76,15 @@ pub enum Listed {
 
 /// Reserves the package with its files and answers what is to be sent; the create goes on when it is here, on a task
 /// of its own.
-pub async fn create_listed(host: Arc<Host>, wish: Create, manifest: Manifest) -> Result<Listed, CreateError> {
+pub async fn create_listed(
+    host: Arc<Host>,
+    params: Create,
+    manifest: Manifest,
+) -> Result<Listed, CreateError> {
     let (answer, answered) = oneshot::channel();
     let task = tokio::spawn(async move {
-        let coordinator = Coordinator::new(host, &wish)?;
-        carry_listed(coordinator, wish, manifest, answer).await
+        let coordinator = Coordinator::new(host, &params)?;
+        carry_listed(coordinator, params, manifest, answer).await
     });
     tokio::select! {
         biased;
@@ -94,11 +98,11 @@ pub async fn create_listed(host: Arc<Host>, wish: Create, manifest: Manifest) ->
 
 async fn carry_listed(
     coordinator: Coordinator,
-    wish: Create,
+    params: Create,
     manifest: Manifest,
     answer: oneshot::Sender<Listed>,
 ) -> Result<Option<Listed>, CreateError> {
-    match coordinator.reserve_listed(&wish, &manifest).await? {
+    match coordinator.reserve_listed(&params, &manifest).await? {
         Reserved::Ready { .. } => Ok(Some(Listed::Ready(Box::new(coordinator.operation.status().await?)))),
         // The same request again: what it still lacks.
         Reserved::Joined { op } => {
@@ -114,8 +118,12 @@ async fn carry_listed(
 }
 
 /// T2': goes on with a create whose coordinator is lost; this node holds the whole package.
-pub async fn take_over(host: &Arc<Host>, tenure: &Tenure, package: &PackageRef) -> Result<(), EnsureError> {
-    let coordinator = Coordinator::taking_over(host.clone(), tenure, package).await?;
+pub async fn take_over(
+    host: &Arc<Host>,
+    session: &ActiveSession,
+    package: &PackageRef,
+) -> Result<(), EnsureError> {
+    let coordinator = Coordinator::taking_over(host.clone(), session, package).await?;
     let timeout = coordinator.operation.timeout;
     tracing::info!(package = %package.unit, op = package.op, epoch = coordinator.operation.epoch, "create taken over");
     match counted(coordinator, async |coordinator| coordinator.finish_create().await).await {
@@ -123,7 +131,7 @@ pub async fn take_over(host: &Arc<Host>, tenure: &Tenure, package: &PackageRef) 
         Err(CreateError::Refused(refusal)) => Err(EnsureError::Refused(refusal)),
         Err(error) => {
             tracing::warn!(package = %package.unit, ?timeout, "a create that was taken over failed");
-            Err(Trouble { code: "UNDONE", why: reason_of(&error) }.into())
+            Err(CopyError { code: "UNDONE", why: reason_of(&error) }.into())
         }
     }
 }
@@ -131,9 +139,9 @@ pub async fn take_over(host: &Arc<Host>, tenure: &Tenure, package: &PackageRef) 
 /// Counts the end of a create.
 async fn counted<T>(
     coordinator: Coordinator,
-    carry: impl AsyncFnOnce(&Coordinator) -> Result<T, CreateError>,
+    execute: impl AsyncFnOnce(&Coordinator) -> Result<T, CreateError>,
 ) -> Result<T, CreateError> {
-    let outcome = carry(&coordinator).await;
+    let outcome = execute(&coordinator).await;
     let end = if outcome.is_ok() { "ok" } else { "failed" };
     coordinator.operation.host.metrics.creates.get_or_create(&End { end }).inc();
     outcome

@@ -1,5 +1,5 @@
-//! The register coordinator: carries one register from the reservation to READY, or undoes it. No byte is sent: the
-//! files lie on the nodes, and `register_target` is what each of them does.
+//! Coordinates the registration of a package from its reservation to READY, or rolls it back. No content is
+//! transferred: the files are already on the nodes, and each node runs the steps in `target`.
 //!
 //! ```text
 //! T1 reserve(origin register) -> every live target: FETCHING with the digest of what it found, or FAILED
@@ -75,14 +75,14 @@ impl<E: Into<CreateError>> From<E> for RegisterError {
 }
 
 /// Registers what lies on the nodes. Runs to its end on a task of its own, whatever becomes of the client.
-pub async fn register(host: Arc<Host>, wish: Register) -> Result<Registered, RegisterError> {
+pub async fn register(host: Arc<Host>, params: Register) -> Result<Registered, RegisterError> {
     let metrics = host.metrics.clone();
     let task = tokio::spawn(async move {
         let Some(session) = host.session.borrow().clone() else {
             return Err(CreateError::NotRegistered.into());
         };
-        let operation = Operation::new(host, wish.unit.clone(), wish.timeout);
-        Coordinator { session, wish, operation }.run().await
+        let operation = Operation::new(host, params.unit.clone(), params.timeout);
+        Coordinator { session, params, operation }.run().await
     });
     let outcome = task.await.unwrap_or_else(|e| std::panic::resume_unwind(e.into_panic()));
     let end = if outcome.is_ok() { "ok" } else { "failed" };
@@ -92,31 +92,31 @@ pub async fn register(host: Arc<Host>, wish: Register) -> Result<Registered, Reg
 
 struct Coordinator {
     session: Session,
-    wish: Register,
+    params: Register,
     operation: Operation,
 }
 
 impl Coordinator {
     async fn run(self) -> Result<Registered, RegisterError> {
-        let (unit, op) = (&self.wish.unit, &self.operation.op);
-        let wish = Reserve {
+        let (unit, op) = (&self.params.unit, &self.operation.op);
+        let params = Reserve {
             unit: unit.clone(),
             op: op.clone(),
             origin: UnitOrigin::Register,
             coordinator: self.session.me.clone(),
             manifest: None,
             uploading: false,
-            targets: self.wish.targets.clone(),
+            targets: self.params.targets.clone(),
             policy: Policy::All,
             request: None,
             now_ms: now_ms(),
-            from: self.wish.from.clone(),
+            from: self.params.from.clone(),
         };
         let scope = self.operation.scope();
-        match self.operation.write(&scope, true, |view| reserve(view, &wish)).await? {
+        match self.operation.write(&scope, true, |view| reserve(view, &params)).await? {
             Reserved::Started { targets } => {
-                tracing::info!(package = %unit, op, ?targets, from = wish.from, "RegisterNewICP: begun");
-                self.carry().await
+                tracing::info!(package = %unit, op, ?targets, from = params.from, "RegisterNewICP: begun");
+                self.execute().await
             }
             Reserved::Ready { digest, .. } => self.compare_with_ready(digest).await,
             Reserved::Joined { .. } => {
@@ -128,7 +128,7 @@ impl Coordinator {
 
     /// It exists: the same files are fine, others are not.
     async fn compare_with_ready(&self, digest: Option<String>) -> Result<Registered, RegisterError> {
-        let unit = &self.wish.unit;
+        let unit = &self.params.unit;
         let exists = |found: &str| {
             let digest = digest.as_deref().unwrap_or("unknown");
             Refusal::new(
@@ -138,12 +138,12 @@ impl Coordinator {
                 ),
             )
         };
-        if let Some(expect) = self.wish.expect.map(|expect| expect.to_string())
+        if let Some(expect) = self.params.expect.map(|expect| expect.to_string())
             && digest.as_ref() != Some(&expect)
         {
             return Err(exists(&expect).into());
         }
-        if let Some(from) = self.wish.from.clone() {
+        if let Some(from) = self.params.from.clone() {
             let found = digest_of(&self.operation.host, unit, from).await?;
             if digest.as_ref() != Some(&found) {
                 return Err(exists(&found).into());
@@ -152,8 +152,8 @@ impl Coordinator {
         self.registered().await
     }
 
-    async fn carry(&self) -> Result<Registered, RegisterError> {
-        let (unit, op) = (&self.wish.unit, &self.operation.op);
+    async fn execute(&self) -> Result<Registered, RegisterError> {
+        let (unit, op) = (&self.params.unit, &self.operation.op);
         match self.agree().await {
             Ok(()) => {
                 tracing::info!(package = %unit, op, "RegisterNewICPDone: READY");
@@ -171,7 +171,7 @@ impl Coordinator {
     }
 
     async fn agree(&self) -> Result<(), RegisterError> {
-        let (unit, op) = (&self.wish.unit, &self.operation.op);
+        let (unit, op) = (&self.params.unit, &self.operation.op);
         let said = self.until_all_looked().await?;
         let manifest = self.judge(&said).await?;
         let (digest, record) = (manifest.digest().to_string(), to_record(&manifest));
@@ -200,7 +200,7 @@ impl Coordinator {
 
     /// Every live target said what it found.
     async fn until_all_looked(&self) -> Result<Inspections, RegisterError> {
-        let (unit, op) = (&self.wish.unit, &self.operation.op);
+        let (unit, op) = (&self.params.unit, &self.operation.op);
         let mut waiting = Vec::new();
         let said = self.operation.next(|view| {
             let said = inspections(view, unit, op)?;
@@ -211,7 +211,7 @@ impl Coordinator {
         said.ok_or_else(|| {
             let text = format!(
                 "not every node hashed its files within {:?}: waited for {}",
-                self.wish.timeout,
+                self.params.timeout,
                 waiting.join(", ")
             );
             CreateError::TimedOut(text).into()
@@ -223,13 +223,13 @@ impl Coordinator {
         let digests: BTreeSet<&String> = said.found.iter().map(|(_, digest)| digest).collect();
         let (Some(digest), true, 1) = (digests.first(), said.failed.is_empty(), digests.len()) else {
             let nodes: Vec<&String> = said.found.iter().chain(&said.failed).map(|(node, _)| node).collect();
-            return match compare(&self.ask(&nodes).await?, self.wish.expect.as_ref()) {
+            return match compare(&self.ask(&nodes).await?, self.params.expect.as_ref()) {
                 Err(report) => Err(RegisterError::Files(report)),
                 Ok(_) => Err(CreateError::Undone("the nodes contradict their rows: try again".into()).into()),
             };
         };
         let nodes: Vec<&String> = said.found.iter().map(|(node, _)| node).collect();
-        if let Some(expect) = self.wish.expect.filter(|expect| expect.to_string() != **digest) {
+        if let Some(expect) = self.params.expect.filter(|expect| expect.to_string() != **digest) {
             return Err(RegisterError::Files(unexpected(&nodes, digest, &expect)));
         }
         for node in nodes {
@@ -269,7 +269,7 @@ impl Coordinator {
     }
 
     async fn ask_one(&self, peer: Peer) -> Result<Finding, String> {
-        let UnitId { name, version, .. } = &self.wish.unit;
+        let UnitId { name, version, .. } = &self.params.unit;
         peer.inspection(name, version, &self.operation.op).await.map_err(|e| e.to_string())
     }
 

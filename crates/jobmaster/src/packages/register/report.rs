@@ -1,4 +1,4 @@
-//! Whether all nodes found the same files, and if not, which node and file is to blame.
+//! Compares the files that the nodes found, and reports which node and file differ.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -18,10 +18,10 @@ use records::packages::{adopted, failed, inspected, was_ready};
 use records::record::{CopyState, PackageRef, Unit, UnitOrigin, UnitState};
 use records::{Refusal, Scope, UnitId};
 
-use crate::packages::copy::{EnsureError, Trouble, delete, installed, load, report};
+use crate::packages::copy::{CopyError, EnsureError, delete, installed, load, report};
 use crate::state::Host;
-use crate::state::inspections::Looked;
-use crate::state::session::Tenure;
+use crate::state::inspections::InspectionResult;
+use crate::state::session::ActiveSession;
 
 /// Whether the next step of a register is this node's: `said` is the state of this boot's row and its digest.
 pub fn is_due(unit: &Unit, said: Option<(CopyState, bool)>) -> bool {
@@ -33,11 +33,15 @@ pub fn is_due(unit: &Unit, said: Option<(CopyState, bool)>) -> bool {
 }
 
 /// The next step.
-pub async fn take_part(host: &Host, tenure: &Tenure, package: &PackageRef) -> Result<(), EnsureError> {
+pub async fn take_part(
+    host: &Host,
+    session: &ActiveSession,
+    package: &PackageRef,
+) -> Result<(), EnsureError> {
     let turn = host.turns.of(&package.op);
     let _mine = turn.lock().await;
-    let view = load(host, tenure, Scope::package(&package.unit)).await?;
-    let me = &tenure.session.me;
+    let view = load(host, session, Scope::package(&package.unit)).await?;
+    let me = &session.me;
     let unit = view.get(&UnitKey::new(&package.unit))?.filter(|unit| unit.op == package.op);
     let Some(unit) = unit.filter(|unit| unit.state == UnitState::Creating) else { return Ok(()) };
     let row = view.get(&CopyKey::new(&package.unit, &me.node))?;
@@ -49,18 +53,18 @@ pub async fn take_part(host: &Host, tenure: &Tenure, package: &PackageRef) -> Re
         Some(found) => found,
         None => match look(host, package, &unit).await? {
             Ok(found) => found,
-            Err(error) => return refuse(host, tenure, package, &error).await,
+            Err(error) => return refuse(host, session, package, &error).await,
         },
     };
     match &unit.manifest {
-        None => say_found(host, tenure, package, &found).await,
+        None => say_found(host, session, package, &found).await,
         Some(announced) if *announced == found.digest().to_string() => {
-            take_over(host, tenure, package, &found).await
+            take_over(host, session, package, &found).await
         }
         Some(announced) => {
             let why = format!("these are not the files that were announced (digest {announced})");
             let path = ".".to_owned();
-            refuse(host, tenure, package, &InspectError::Refused { path, why }).await
+            refuse(host, session, package, &InspectError::Refused { path, why }).await
         }
     }
 }
@@ -71,7 +75,7 @@ async fn look(
     package: &PackageRef,
     unit: &Unit,
 ) -> Result<Result<Arc<Inspection>, InspectError>, EnsureError> {
-    let later = |e: StoreError| EnsureError::from(Trouble::from(e));
+    let later = |e: StoreError| EnsureError::from(CopyError::from(e));
     if let Some((op, _)) = installed(host, &package.unit).await.map_err(later)?
         && op != package.op
     {
@@ -101,32 +105,32 @@ pub fn register_roots(host: &Host) -> Vec<PathBuf> {
 
 async fn say_found(
     host: &Host,
-    tenure: &Tenure,
+    session: &ActiveSession,
     package: &PackageRef,
     found: &Arc<Inspection>,
 ) -> Result<(), EnsureError> {
-    host.inspections.put(&package.op, Looked::Files(found.clone()));
+    host.inspections.put(&package.op, InspectionResult::Files(found.clone()));
     let (digest, bytes) = (found.digest().to_string(), found.manifest.total_bytes());
     tracing::info!(package = %package.unit, op = package.op, digest, bytes, "RegisterNewICP: inspected");
-    let report = report(tenure, package);
+    let report = report(session, package);
     let scope = Scope::package(&package.unit);
-    Ok(host.insist(tenure, &scope, |view| inspected(view, &report, &digest, bytes)).await?)
+    Ok(host.commit(session, &scope, |view| inspected(view, &report, &digest, bytes)).await?)
 }
 
 async fn take_over(
     host: &Host,
-    tenure: &Tenure,
+    session: &ActiveSession,
     package: &PackageRef,
     found: &Arc<Inspection>,
 ) -> Result<(), EnsureError> {
     if let Err(error) = adopt(host, package, found).await {
-        return refuse(host, tenure, package, &error).await;
+        return refuse(host, session, package, &error).await;
     }
     let (digest, bytes) = (found.digest().to_string(), found.manifest.total_bytes());
     tracing::info!(package = %package.unit, op = package.op, digest, "RegisterNewICPDone: here");
-    let report = report(tenure, package);
+    let report = report(session, package);
     let scope = Scope::package(&package.unit);
-    Ok(host.insist(tenure, &scope, |view| adopted(view, &report, &digest, bytes)).await?)
+    Ok(host.commit(session, &scope, |view| adopted(view, &report, &digest, bytes)).await?)
 }
 
 async fn adopt(host: &Host, package: &PackageRef, found: &Arc<Inspection>) -> Result<(), InspectError> {
@@ -136,16 +140,16 @@ async fn adopt(host: &Host, package: &PackageRef, found: &Arc<Inspection>) -> Re
 
 async fn refuse(
     host: &Host,
-    tenure: &Tenure,
+    session: &ActiveSession,
     package: &PackageRef,
     error: &InspectError,
 ) -> Result<(), EnsureError> {
-    host.inspections.put(&package.op, Looked::Refused(error.into()));
+    host.inspections.put(&package.op, InspectionResult::Refused(error.into()));
     let why = format!("{}: {error}", error.state());
     tracing::warn!(package = %package.unit, op = package.op, why, "RegisterNewICPDone: not here");
-    let report = report(tenure, package);
+    let report = report(session, package);
     let scope = Scope::package(&package.unit);
-    Ok(host.insist(tenure, &scope, |view| failed(view, &report, &why)).await?)
+    Ok(host.commit(session, &scope, |view| failed(view, &report, &why)).await?)
 }
 
 /// The package was READY: registered files on this disk are its own from now on.
@@ -154,13 +158,13 @@ pub async fn confirm(host: &Host, package: &PackageRef) -> Result<(), EnsureErro
     let _mine = turn.lock().await;
     let PackageRef { unit, op } = package.clone();
     let confirmed = host.on_disk(move |store| store.confirm(&unit.name, &unit.version, &op)).await;
-    confirmed.map(|_| ()).map_err(|e| Trouble::from(e).into())
+    confirmed.map(|_| ()).map_err(|e| CopyError::from(e).into())
 }
 
 /// A target of a register that was away when the others took theirs over: what lies in its place is the package if it
 /// is equal. Other files of the user are neither replaced nor deleted. None if there is nothing and it is to be
 /// fetched; nodes that were not asked to register what they have are left alone too.
-pub async fn adopt_late(host: &Host, unit: &UnitId, found: &Unit) -> Result<Option<u64>, Trouble> {
+pub async fn adopt_late(host: &Host, unit: &UnitId, found: &Unit) -> Result<Option<u64>, CopyError> {
     let concerned = found.origin == UnitOrigin::Register
         && found.from.is_none()
         && found.targets.contains(&host.options.name)
@@ -181,9 +185,9 @@ pub async fn adopt_late(host: &Host, unit: &UnitId, found: &Unit) -> Result<Opti
     Ok(Some(here.manifest.total_bytes()))
 }
 
-fn in_the_way(unit: &UnitId, why: &str) -> Trouble {
+fn in_the_way(unit: &UnitId, why: &str) -> CopyError {
     let why = format!("files lie where {unit} belongs and are not replaced: {why}; move them away");
-    Trouble { code: "OCCUPIED", why }
+    CopyError { code: "OCCUPIED", why }
 }
 
 /// Digest of `from` on this node, for a register of what is READY already.

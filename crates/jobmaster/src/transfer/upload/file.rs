@@ -1,4 +1,4 @@
-//! One file's way in: one sender at a time, appended where the last one ended.
+//! Receives one file of an upload. One sender at a time appends at the current offset.
 
 use std::sync::Arc;
 

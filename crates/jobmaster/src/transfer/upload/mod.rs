@@ -1,5 +1,5 @@
-//! Receiving the files of a package whose list is known: only those that no node has, each by its hash, each resumed
-//! where an earlier connection broke off.
+//! Receives the files of a package whose manifest is known. The client sends only files that no node has, by hash, and
+//! can resume an interrupted transfer.
 
 mod file;
 #[cfg(test)]
@@ -136,7 +136,7 @@ impl Upload {
     }
 
     /// Asks the other live nodes for what is not here, so that the client sends only what no node has.
-    pub(crate) async fn look_around(&self, view: &View, me: &str) -> Holders {
+    pub(crate) async fn find_holders(&self, view: &View, me: &str) -> Holders {
         let wanted: Vec<Digest> = self.state.lock().wanted.keys().copied().collect();
         let mut holders = Holders::new();
         if wanted.is_empty() {

@@ -1,4 +1,4 @@
-//! What ends an upload is silence, not slowness.
+//! Tests that an upload times out when it is idle, not when it is slow.
 
 use std::time::Duration;
 
