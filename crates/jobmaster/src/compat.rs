@@ -24,7 +24,7 @@ pub mod blob_api {
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod changes {
-    pub use crate::node::changes::change_after;
+    pub use cluster_member::watch_cache::change_after;
 }
 
 #[doc(hidden)]
@@ -89,7 +89,7 @@ pub mod host {
     use records::{Plan, Refusal, Scope, View};
 
     pub use crate::blocking::blocking;
-    pub use crate::state::now_ms;
+    pub use cluster_member::now_ms;
 
     pub use crate::state::Host;
 
@@ -145,13 +145,15 @@ pub mod leftovers {
 pub mod limits {
     pub use crate::config::limits::{
         ALIVE_AFTER, ATTEMPTS_KEPT, CAUSE_BYTES, CAUSE_LINES, COALESCE, CREATE_DEADLINE, CREATE_DEADLINE_MAX,
-        CREATED_POLL as CREATED_LOOK, CREATED_POLL_MAX as CREATED_LOOK_MAX, DRAIN_WITHIN, FETCH_RETRY,
-        LAST_WRITES, LEFTOVERS_EVERY, LEFTOVERS_PAUSE, LOG_RESPONSE_BYTES as LOG_ANSWER_BYTES,
-        MAX_FALSE_STARTS, MAX_FILE_LIST_BYTES, MAX_REQUEST_ID, PULL_DEADLINE, RELEASE_PAUSE,
-        RENEWAL_POLL as RENEWAL_LOOK, REQUEST_KEPT, RESCAN_EVERY, SAY_STOPPING, STORE_RETRY, SUCCESSOR_PAUSE,
-        TAKE_OVER_GRACE, UNDO_WAIT, UNREADABLE_RETRY, UPLOAD_ABANDONED, VERIFY_ROWS,
+        CREATED_POLL as CREATED_LOOK, CREATED_POLL_MAX as CREATED_LOOK_MAX, FETCH_RETRY, LAST_WRITES,
+        LEFTOVERS_EVERY, LEFTOVERS_PAUSE, LOG_RESPONSE_BYTES as LOG_ANSWER_BYTES, MAX_FALSE_STARTS,
+        MAX_REQUEST_ID, PULL_DEADLINE, RELEASE_PAUSE, RENEWAL_POLL as RENEWAL_LOOK, REQUEST_KEPT,
+        RESCAN_EVERY, SAY_STOPPING, STORE_RETRY, SUCCESSOR_PAUSE, TAKE_OVER_GRACE, UNDO_WAIT,
+        UNREADABLE_RETRY, UPLOAD_ABANDONED, VERIFY_ROWS,
     };
     pub use crate::guard::TAKE_OVER_WITHIN;
+    pub use cluster_member::node_api::MAX_FILE_LIST_BYTES;
+    pub use cluster_member::session::DRAIN_WITHIN;
 }
 
 #[doc(hidden)]
@@ -163,7 +165,18 @@ pub mod metrics {
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod mirror {
-    pub use crate::node::watch_cache::run;
+
+    pub async fn run(
+        kv: std::sync::Arc<dyn meta_client::Kv>,
+        views: tokio::sync::watch::Sender<records::View>,
+        readiness: process_kit::Readiness,
+        shutdown: process_kit::Shutdown,
+    ) {
+        let mut cached = crate::node::watch_cache::start(kv, readiness, &shutdown).views();
+        while cached.changed().await.is_ok() {
+            views.send_replace(cached.borrow_and_update().clone());
+        }
+    }
 }
 
 #[doc(hidden)]
@@ -171,8 +184,8 @@ pub mod mirror {
 pub mod node_api {
     pub use crate::api::create_query::PutQuery;
     pub use crate::api::error::{ApiError as Failed, bad_request, disk_failed, not_found};
-    pub use crate::api::logs::{LOG_OFFSET, LOG_SIZE};
     pub use crate::api::routes;
+    pub use cluster_member::node_api::{LOG_OFFSET, LOG_SIZE};
 }
 
 #[doc(hidden)]
@@ -184,7 +197,8 @@ pub mod operation {
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod options {
-    pub use crate::config::{CreatedBy, NodeOptions};
+    pub use crate::config::NodeOptions;
+    pub use cluster_member::CreatedBy;
 }
 
 #[doc(hidden)]
@@ -198,16 +212,16 @@ pub mod package_agent {
 pub mod package_copy {
     pub use crate::packages::copy::{
         CopyError as Trouble, EnsureError, Requester as For, drop_copy, ensure, forget, load, manifest_of,
-        report, sources, to_record,
+        report, to_record,
     };
+    pub use cluster_member::node_api::sources;
 }
 
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod package_handlers {
-    pub use crate::api::maintenance::{
-        PullQuery, Repair, Verified, VerifiedFile, VerifyQuery, WHOLE, pull, verify,
-    };
+    pub use crate::api::maintenance::{PullQuery, VerifyQuery, pull, verify};
+    pub use cluster_member::node_api::{Repair, Verified, VerifiedFile, WHOLE};
 }
 
 #[doc(hidden)]
@@ -281,15 +295,15 @@ pub mod register_target {
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod registration {
-    pub use crate::node::registration::until_free;
+    pub use cluster_member::session::until_free;
 }
 
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod session {
-    pub use crate::node::registrar::{LeaseTiming as Pace, Registrar, until_drained};
-    pub use crate::state::session::{ActiveSession as Tenure, Session};
+    pub use crate::node::registrar::{LeaseTiming as Pace, Registrar};
     pub use crate::supervisor::pipes::{GuardPipe, GuardPipes, RightToRun};
+    pub use cluster_member::session::{ActiveSession as Tenure, Session, until_drained};
 }
 
 #[doc(hidden)]

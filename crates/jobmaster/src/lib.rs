@@ -32,12 +32,13 @@ mod state;
 mod supervisor;
 mod transfer;
 
+pub use cluster_member::CreatedBy;
+pub use cluster_member::session::Session;
 pub use compat::*;
 pub use config::limits::{CAUSE_BYTES, RELEASE_PAUSE};
-pub use config::{CreatedBy, HostConfig, JobmasterConfig, NodeOptions};
+pub use config::{HostConfig, JobmasterConfig, NodeOptions};
 pub use engine::process::find_program;
 pub use node::Node;
 pub use node_error::NodeError;
 pub use packages::copy::to_record as manifest_record;
-pub use state::session::Session;
 pub use supervisor::orphans::adopt_orphans;

@@ -23,12 +23,26 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("flink-rest", &["retry-policy"]),
     ("process-kit", &["meta-types", "retry-policy"]),
     (
-        "jobmaster",
+        "cluster-member",
         &["meta-types", "meta-client", "records", "icp-store", "flink-rest", "process-kit", "retry-policy"],
+    ),
+    (
+        "jobmaster",
+        &[
+            "cluster-member",
+            "meta-types",
+            "meta-client",
+            "records",
+            "icp-store",
+            "flink-rest",
+            "process-kit",
+            "retry-policy",
+        ],
     ),
     (
         "dispatcher",
         &[
+            "cluster-member",
             "meta-types",
             "meta-client",
             "records",

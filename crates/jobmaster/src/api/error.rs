@@ -2,7 +2,7 @@
 
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use process_kit::FormError;
+use cluster_member::body::form_error_status;
 use records::Refusal;
 use serde_json::json;
 
@@ -61,11 +61,10 @@ impl From<CreateError> for ApiError {
                 "ENOSPC" => Self(StatusCode::INSUFFICIENT_STORAGE, "ENOSPC", text),
                 code => Self(StatusCode::INTERNAL_SERVER_ERROR, code, text),
             },
-            CreateError::Received(ReceiveError::Body(FormError::TooSlow)) => {
-                Self(StatusCode::REQUEST_TIMEOUT, "TIMEOUT", text)
-            }
-            CreateError::Received(ReceiveError::Body(_)) => {
-                Self(StatusCode::BAD_REQUEST, "BAD_REQUEST", text)
+            CreateError::Received(ReceiveError::Body(error)) => {
+                let status = form_error_status(&error);
+                let code = if status == StatusCode::REQUEST_TIMEOUT { "TIMEOUT" } else { "BAD_REQUEST" };
+                Self(status, code, text)
             }
             CreateError::Full(_) => Self(StatusCode::INSUFFICIENT_STORAGE, "ENOSPC", text),
             CreateError::Undone(_) => Self(StatusCode::INTERNAL_SERVER_ERROR, "UNDONE", text),

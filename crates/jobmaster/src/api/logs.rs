@@ -6,6 +6,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
+use cluster_member::node_api::{LOG_OFFSET, LOG_SIZE};
 use records::JobId;
 use serde::Deserialize;
 
@@ -14,11 +15,6 @@ use crate::blocking::blocking;
 use crate::config::limits::LOG_RESPONSE_BYTES;
 use crate::guard::logs;
 use crate::state::Host;
-
-/// Where the end of the stream is, in the answer to a read of output.
-pub const LOG_SIZE: &str = "x-log-size";
-/// Where the bytes of the answer begin: later than asked for if output was dropped there.
-pub const LOG_OFFSET: &str = "x-log-offset";
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -10,12 +10,14 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use cluster_member::node_api::{Repair, Verified, VerifiedFile, WHOLE};
+use cluster_member::session::ActiveSession;
 use icp_store::{FileState, StoreError, VerifyReport};
 use records::keys::UnitKey;
 use records::packages::ready_package;
 use records::record::{PackageRef, Unit};
 use records::{Refusal, Scope, UnitId};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -26,47 +28,6 @@ use crate::config::limits::{CREATE_DEADLINE_MAX, PULL_DEADLINE, VERIFY_ROWS};
 use crate::packages::copy::{Requester, ensure, load, manifest_of};
 use crate::packages::repair::{describe_damage, mark_corrupt};
 use crate::state::Host;
-use crate::state::session::ActiveSession;
-
-/// Stands for the whole package in a row.
-pub const WHOLE: &str = "*";
-
-/// A node's answer to a verification.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Verified {
-    /// The operation whose copy was read.
-    pub op: String,
-    /// Files of the package.
-    pub files: usize,
-    /// What is not as it should be; none = all is well.
-    pub rows: Vec<VerifiedFile>,
-    /// How many rows more there would be.
-    pub left_off: usize,
-    /// What is done about it, if that was asked for and something is wrong.
-    pub repair: Option<Repair>,
-}
-
-/// A file that is not as it should be.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VerifiedFile {
-    /// Its path in the package, or [`WHOLE`].
-    pub file: String,
-    /// How it is.
-    pub state: FileState,
-    /// More about it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub detail: Option<String>,
-}
-
-/// What becomes of a damaged copy.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Repair {
-    /// BEGUN; WAITING for running uses to end; NONE if the copy's record said before that it cannot be used, so that
-    /// the node works on it anyway.
-    pub state: String,
-    /// Uses that run on the copy.
-    pub uses: usize,
-}
 
 /// The query of a verification.
 #[derive(Debug, Default, Deserialize)]
@@ -120,7 +81,7 @@ pub async fn verify(
     let found = recorded(&host, &session, &package).await?;
     let (files, checked) = read_again(&host, &session, &package, &found).await?;
     let mut answer = Verified { op: package.op.clone(), files, rows: vec![], left_off: 0, repair: None };
-    let damage = answer.take(checked);
+    let damage = add_damage(&mut answer, checked);
     if let Some(damage) = damage.filter(|_| query.repair == Some(true)) {
         let is_corrupt = mark_corrupt(&host, &session, &package, &damage).await?;
         let uses = host.gates.running(&package.op);
@@ -168,31 +129,26 @@ async fn read_again(
     Ok((files, checked.await))
 }
 
-impl Verified {
-    /// Takes over what was found; the damage in words, if there is any.
-    fn take(&mut self, checked: Result<Option<VerifyReport>, StoreError>) -> Option<String> {
-        let whole = |state, detail: String| VerifiedFile { file: WHOLE.into(), state, detail: Some(detail) };
-        match checked {
-            Ok(Some(report)) => {
-                let damaged = report.damage().map(|(path, state)| VerifiedFile {
-                    file: path.into(),
-                    state,
-                    detail: None,
-                });
-                self.rows = damaged.collect();
-                self.left_off = self.rows.len().saturating_sub(VERIFY_ROWS);
-                self.rows.truncate(VERIFY_ROWS);
-                describe_damage(&report)
-            }
-            Ok(None) => {
-                let text = "nothing that this operation published is on the disk";
-                self.rows = vec![whole(FileState::Missing, text.into())];
-                Some(text.into())
-            }
-            Err(error) => {
-                self.rows = vec![whole(FileState::Unreadable, error.to_string())];
-                Some(error.to_string())
-            }
+/// Adds the damaged files to `response`. Returns a summary of the damage, if any.
+fn add_damage(response: &mut Verified, checked: Result<Option<VerifyReport>, StoreError>) -> Option<String> {
+    let whole = |state, detail: String| VerifiedFile { file: WHOLE.into(), state, detail: Some(detail) };
+    match checked {
+        Ok(Some(report)) => {
+            let damaged =
+                report.damage().map(|(path, state)| VerifiedFile { file: path.into(), state, detail: None });
+            response.rows = damaged.collect();
+            response.left_off = response.rows.len().saturating_sub(VERIFY_ROWS);
+            response.rows.truncate(VERIFY_ROWS);
+            describe_damage(&report)
+        }
+        Ok(None) => {
+            let text = "nothing that this operation published is on the disk";
+            response.rows = vec![whole(FileState::Missing, text.into())];
+            Some(text.into())
+        }
+        Err(error) => {
+            response.rows = vec![whole(FileState::Unreadable, error.to_string())];
+            Some(error.to_string())
         }
     }
 }
@@ -258,16 +214,16 @@ mod tests {
         let mut clean = VerifyReport::default();
         clean.files.insert("good".into(), FileState::Ok);
         let mut answer = fresh();
-        assert_eq!(answer.take(Ok(Some(clean.clone()))), None);
+        assert_eq!(add_damage(&mut answer, Ok(Some(clean.clone()))), None);
         assert!(answer.rows.is_empty());
         let mut damaged = clean;
         damaged.files.extend((0..VERIFY_ROWS + 3).map(|n| (format!("f{n:05}"), FileState::Corrupt)));
         let mut answer = fresh();
-        let words = answer.take(Ok(Some(damaged))).unwrap();
+        let words = add_damage(&mut answer, Ok(Some(damaged))).unwrap();
         assert_eq!(words, "f00000 CORRUPT, f00001 CORRUPT, f00002 CORRUPT and 1000 more");
         assert_eq!((answer.rows.len(), answer.left_off), (VERIFY_ROWS, 3));
         let mut answer = fresh();
-        assert!(answer.take(Ok(None)).is_some());
+        assert!(add_damage(&mut answer, Ok(None)).is_some());
         assert_eq!((answer.rows[0].file.as_str(), answer.rows[0].state), (WHOLE, FileState::Missing));
     }
 }

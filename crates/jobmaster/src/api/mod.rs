@@ -15,9 +15,9 @@ use axum::extract::{DefaultBodyLimit, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post, put};
 use axum::{Router, middleware};
+use cluster_member::node_api::MAX_FILE_LIST_BYTES;
 use serde_json::json;
 
-use crate::config::limits::MAX_FILE_LIST_BYTES;
 use crate::state::Host;
 
 /// The routes, without those of health and figures.

@@ -47,8 +47,6 @@ pub const CREATE_DEADLINE: Duration = Duration::from_secs(300);
 pub const CREATE_DEADLINE_MAX: Duration = Duration::from_secs(3600);
 /// How long a coordinator that gave up waits for the undoing before it answers.
 pub const UNDO_WAIT: Duration = Duration::from_secs(5);
-/// A stopping process keeps its registration for so long, so that requests that came before are answered.
-pub const DRAIN_WITHIN: Duration = Duration::from_secs(5);
 /// How long the last writes of a stopping node may take.
 pub const LAST_WRITES: Duration = Duration::from_secs(3);
 /// How long a stopping node tries to say so before it lets go of its jobs.
@@ -61,8 +59,6 @@ pub const COALESCE: Duration = Duration::from_millis(5);
 pub const UPLOAD_ABANDONED: Duration = Duration::from_secs(60);
 /// How long the outcome of a request about a package is kept.
 pub const REQUEST_KEPT: Duration = Duration::from_secs(24 * 3600);
-/// Bytes of a package's list of files as JSON.
-pub const MAX_FILE_LIST_BYTES: usize = 4 * 1024 * 1024;
 /// Bytes of a client's name for a request.
 pub const MAX_REQUEST_ID: usize = 128;
 

@@ -7,9 +7,9 @@ use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
-use std::str::FromStr;
 use std::time::Duration;
 
+use cluster_member::CreatedBy;
 use process_kit::{ByteSize, ConfigError};
 use records::record::Role;
 use tokio_util::sync::CancellationToken;
@@ -18,28 +18,6 @@ use crate::config::flink::FlinkSettings;
 use crate::config::limits::{LAST_WRITES, SAY_STOPPING};
 use crate::guard::logs::STREAM_LIMIT_BYTES;
 use crate::guard::spec::{Isolation, Limits};
-
-/// When a job that runs as a process counts as created.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum CreatedBy {
-    /// Alive after 1 s, or exit 0 before.
-    #[default]
-    Started,
-    /// The program creates the file `$JOB_CREATED_FILE`.
-    Signal,
-}
-
-impl FromStr for CreatedBy {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        match text {
-            "started" => Ok(Self::Started),
-            "signal" => Ok(Self::Signal),
-            other => Err(format!("engine.process.created = {other:?}: wants \"started\" or \"signal\"")),
-        }
-    }
-}
 
 process_kit::config! {
     /// What every process that hosts JobMasters can be told, whatever else it is.

@@ -6,14 +6,15 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use cluster_member::CreatedBy;
 use flink_rest::jar;
 use icp_store::PackageStore;
 use records::JobId;
 use records::record::{Exit, Job, PackageRef, RestoreMode};
 
 use super::failure;
+use crate::config::NodeOptions;
 use crate::config::limits::{ALIVE_AFTER, CAUSE_BYTES, CAUSE_LINES, CREATED_POLL, CREATED_POLL_MAX};
-use crate::config::{CreatedBy, NodeOptions};
 use crate::guard::logs;
 use crate::guard::spec::{ATTEMPT_VERSION, AttemptDir, Cause, ExitRecord, Limits, Spec};
 use crate::guard::tree::{JOB_MARK, MARK};

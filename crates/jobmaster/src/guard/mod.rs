@@ -82,7 +82,7 @@ fn guard(dir: PathBuf, deadline: Boottime) -> Result<(), String> {
     let lock = dir.lock().map_err(|e| format!("{}: {e}", dir.path().display()))?;
     let spec = dir.read_spec()?;
     detach().map_err(|e| format!("cannot detach: {e}"))?;
-    let started_at_ms = wall_clock_ms();
+    let started_at_ms = cluster_member::now_ms();
     let record = |cause, report: &InitReport| ExitRecord::new(&spec, cause, report, started_at_ms);
     let end = match clear(&spec, deadline) {
         // It says nothing about the program: the job is to go on elsewhere, not to fail.
@@ -123,11 +123,6 @@ fn detach() -> io::Result<()> {
     let _ = rustix::process::setsid();
     sys::ignore_ordinary_signals()?;
     rustix::process::set_child_subreaper(Some(rustix::process::getpid())).map_err(io::Error::from)
-}
-
-fn wall_clock_ms() -> u64 {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    since.map_or(0, |d| d.as_millis() as u64)
 }
 
 /// The attempt while it runs.

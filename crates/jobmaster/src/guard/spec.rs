@@ -158,7 +158,7 @@ impl ExitRecord {
             signal,
             error,
             started_at_ms,
-            ended_at_ms: super::wall_clock_ms(),
+            ended_at_ms: cluster_member::now_ms(),
         }
     }
 

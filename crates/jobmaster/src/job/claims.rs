@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
+use cluster_member::session::ActiveSession;
 use meta_client::KvError;
 use meta_types::Revision;
 use records::jobs::{claim, is_claimable, is_kept};
@@ -20,7 +21,6 @@ use crate::job::master::JobMaster;
 use crate::job::recovery::report_kept_attempt;
 use crate::state::Host;
 use crate::state::kept::RunningAttempt;
-use crate::state::session::ActiveSession;
 
 /// Claims jobs that are placed here and starts their JobMasters.
 pub struct Claims<'a> {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cluster_member::now_ms;
 use meta_types::LeaseId;
 use records::jobs::{AfterFailure, Ending, MainFailed, ended, main_failed, release, release_unstarted};
 use records::packages::end_use;
@@ -13,7 +14,6 @@ use crate::config::limits::{LAST_WRITES, RELEASE_PAUSE, STORE_RETRY, UNREADABLE_
 use crate::engine::failure;
 use crate::job::master::{JobMaster, JobProgress};
 use crate::job::stop_reason::StopReason;
-use crate::state::now_ms;
 
 impl JobMaster {
     /// Ends the uses and writes the end. A stopping process does not wait for ever for the store: the next owner finds

@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use cluster_member::now_ms;
 use flink_rest::cluster::ClusterError;
 use records::jobs::{adopt, created, say_waiting, submit};
 use records::record::{Exit, Job, JobState};
@@ -23,7 +24,6 @@ use crate::engine::process::lost_its_container;
 use crate::guard::spec::ExitRecord;
 use crate::job::master::{JobMaster, JobProgress, not_started};
 use crate::job::stop_reason::StopReason;
-use crate::state::now_ms;
 use crate::supervisor::attempt::Attempt;
 
 /// A cluster that answers, and does not have the job for so long, has lost it: one that takes over from a dead

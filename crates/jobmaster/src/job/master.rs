@@ -11,6 +11,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_member::now_ms;
+use cluster_member::session::ActiveSession;
 use meta_types::Revision;
 use records::jobs::{created, start_attempt};
 use records::keys::{JobCancelKey, JobOwnerKey};
@@ -33,11 +35,10 @@ use crate::job::resume::right_to_run;
 use crate::job::stop_reason::StopReason;
 use crate::packages::copy::{EnsureError, Requester, ensure};
 use crate::packages::repair::mark_corrupt;
+use crate::state::Host;
 use crate::state::kept::RunningAttempt;
 use crate::state::metrics::End;
-use crate::state::session::ActiveSession;
 use crate::state::usage::UsageGuard;
-use crate::state::{Host, now_ms};
 use crate::supervisor::attempt::Attempt;
 
 /// How an attempt ended whose guard could not say it.

@@ -3,6 +3,8 @@
 
 use std::path::Path;
 
+use cluster_member::now_ms;
+use cluster_member::session::ActiveSession;
 use meta_types::Revision;
 use records::jobs::{AfterFailure, Ending, MainFailed, ended, main_failed, release};
 use records::keys::JobOwnerKey;
@@ -15,8 +17,7 @@ use crate::config::limits::STORE_RETRY;
 use crate::engine::process::{judge, was_created};
 use crate::guard::spec::{AttemptDir, Cause, ExitRecord, Spec};
 use crate::node_error::NodeError;
-use crate::state::session::ActiveSession;
-use crate::state::{Host, now_ms};
+use crate::state::Host;
 use crate::supervisor::work_dir::{Leftover, attempts_of, kill_left};
 
 /// Ends that an earlier process saw but could not report. The epoch decides whether they still count.

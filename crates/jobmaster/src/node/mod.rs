@@ -1,15 +1,15 @@
 //! Starts and stops a server node. It kills the processes of an earlier run, registers under a lease, and runs the
 //! package agent and the JobMasters for as long as the session lasts.
 
-pub(crate) mod changes;
 pub(crate) mod registrar;
-pub(crate) mod registration;
 pub(crate) mod watch_cache;
 
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
+use cluster_member::now_ms;
+use cluster_member::session::{ActiveSession, Session, until_drained};
 use icp_store::{Fetcher, PackageStore, StoreOptions, peer};
 use meta_client::Kv;
 use process_kit::net::{Listen, bind_range};
@@ -31,17 +31,16 @@ use crate::engine::process::find_program;
 use crate::guard::cgroup;
 use crate::job::claims::Claims;
 use crate::job::recovery;
-use crate::node::registrar::{LeaseTiming, Registrar, until_drained};
+use crate::node::registrar::{LeaseTiming, Registrar};
 use crate::node_error::NodeError;
 use crate::packages::agent::PackageAgent;
 use crate::packages::gc;
+use crate::state::Host;
 use crate::state::inspections::Inspections;
 use crate::state::kept::KeptAttempts;
 use crate::state::locks::OperationLocks;
 use crate::state::metrics::NodeMetrics;
-use crate::state::session::{ActiveSession, Session};
 use crate::state::usage::UsageCounts;
-use crate::state::{Host, now_ms};
 use crate::supervisor::pipes::GuardPipes;
 use crate::supervisor::work_dir::{Leftover, WorkDir};
 use crate::transfer::fan_out::FanOut;
@@ -81,12 +80,11 @@ impl Node {
         let at = work_dir.path().to_path_buf();
         let store = blocking(move || PackageStore::open(&at, StoreOptions { min_free_bytes })).await?;
         let (metrics, readiness) = (Metrics::new("jobmaster"), Readiness::new());
-        readiness.waiting("store", "not read yet");
+        let views = watch_cache::start(kv.clone(), readiness.clone(), &shutdown).views();
         readiness.waiting("registration", "not registered yet");
-        let (views_in, views) = watch::channel(View::default());
         let (session_in, session) = watch::channel(None);
         let host = Arc::new(Host {
-            kv: kv.clone(),
+            kv,
             fetcher: Fetcher::new(store.clone(), peer::client_of(&advertised)),
             store,
             gates: UsageCounts::default(),
@@ -116,7 +114,6 @@ impl Node {
             let (end, watch) = (shutdown.token(), flink.watch(host.views.clone()));
             tokio::spawn(end.run_until_cancelled_owned(watch));
         }
-        tokio::spawn(watch_cache::run(kv, views_in, readiness.clone(), shutdown.clone()));
         let runner = Runner { host: host.clone(), work_dir, readiness: readiness.clone(), address };
         shutdown.spawn("container runner", runner.run(leftovers, session_in));
         Ok(Self { host, address, readiness, metrics })
@@ -206,7 +203,8 @@ impl Runner {
                 let lost = session.lost.cancelled();
                 tokio::select! { () = lost => {}, () = until_drained(&self.host.options.drained, me) => {} }
                 sessions.send_replace(None);
-                self.give_back(&session).await;
+                session.revoke(&*self.host.kv, LAST_WRITES).await;
+                session.lost.cancel();
                 return;
             }
             sessions.send_replace(None);
@@ -257,15 +255,6 @@ impl Runner {
             task.abort();
             // Aborted, or panicked, which was logged: either way it is over.
             let _ = task.await;
-        }
-    }
-
-    async fn give_back(&self, session: &ActiveSession) {
-        let revoked = tokio::time::timeout(LAST_WRITES, self.host.kv.lease_revoke(session.lease)).await;
-        session.lost.cancel();
-        match revoked {
-            Ok(Ok(())) => tracing::info!(node = session.me.node, "registration given back"),
-            _ => tracing::warn!("the lease was not given back and runs out by itself"),
         }
     }
 

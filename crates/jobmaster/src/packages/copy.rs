@@ -1,16 +1,15 @@
 //! Fetches and deletes this node's copy of a package. Every change holds the operation's lock, so fetches and
 //! deletions never overlap.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
+use cluster_member::node_api::sources;
+use cluster_member::session::ActiveSession;
 use icp_store::{FetchError, FileEntry, GivenUp, Manifest as DiskManifest, StoreError, Wanted};
-use meta_client::TypedKey;
-use rand::seq::SliceRandom;
-use records::keys::{CopyKey, ManifestKey, NodeKey, UnitKey, below};
+use records::keys::{CopyKey, ManifestKey, UnitKey};
 use records::packages::{CopyReport, disk_full, drains, dropped, failed, fetching, present, was_ready};
-use records::record::{Copy, CopyState, Manifest, ManifestFile, NodeRef, PackageRef, Unit, UnitState};
-use records::{Class, JobId, Plan, Refusal, Scope, UnitId, View, nodes};
+use records::record::{Copy, CopyState, Manifest, ManifestFile, PackageRef, Unit};
+use records::{Class, JobId, Plan, Refusal, Scope, UnitId, View};
 use tokio::time::sleep;
 
 use crate::config::limits::STORE_RETRY;
@@ -19,7 +18,6 @@ use crate::packages::repair::UnverifiedCopy;
 use crate::state::Host;
 use crate::state::locks::OperationLock;
 use crate::state::metrics::End;
-use crate::state::session::ActiveSession;
 
 /// Why a package is not here.
 #[derive(Debug)]
@@ -271,29 +269,6 @@ pub async fn manifest_of(
     let manifests = load(host, session, Scope::default().and_key(&key)).await?;
     let record = manifests.get(&key)?.ok_or_else(|| unknown("its manifest is gone"))?;
     from_record(&record, &digest).map_err(|why| unknown(&why))
-}
-
-/// Addresses of live nodes that have it, in random order; the coordinator of a running create last.
-pub fn sources(view: &View, unit: &UnitId, found: &Unit, not: &str) -> Result<Vec<String>, Refusal> {
-    let address = |node: &str| -> Result<Option<String>, Refusal> {
-        Ok(view.get(&NodeKey { node: node.into() })?.and_then(|node| node.value.node_address))
-    };
-    let mut addresses = Vec::new();
-    for (key, copy) in view.under::<CopyKey>(&below(CopyKey::PREFIX, unit))? {
-        let holds = matches!(copy.state, CopyState::Present | CopyState::Draining) && copy.op == found.op;
-        let writer = NodeRef { node: key.node.clone(), incarnation: copy.incarnation };
-        if holds && key.node != not && nodes::is_alive(view, &writer)? {
-            addresses.extend(address(&key.node)?);
-        }
-    }
-    addresses.shuffle(&mut rand::rng());
-    if found.state == UnitState::Creating && found.coordinator.node != not {
-        let coordinator = address(&found.coordinator.node)?;
-        addresses.extend(coordinator.filter(|_| nodes::is_alive(view, &found.coordinator).unwrap_or(false)));
-    }
-    let mut seen = HashSet::new();
-    addresses.retain(|address| seen.insert(address.clone()));
-    Ok(addresses)
 }
 
 /// What this boot says about its own copy, for nobody in particular.

@@ -8,15 +8,16 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use cluster_member::reconciler::Round;
+use cluster_member::session::ActiveSession;
 use process_kit::Did;
 use records::keys::UnitKey;
 use records::{Refusal, Scope};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::config::limits::{LEFTOVERS_EVERY, LEFTOVERS_PAUSE};
 use crate::packages::copy::load;
 use crate::state::Host;
-use crate::state::session::ActiveSession;
 
 /// Its name among the reconcilers.
 const NAME: &str = "leftovers";
@@ -25,12 +26,12 @@ const NAME: &str = "leftovers";
 pub async fn run(host: Arc<Host>, session: ActiveSession) {
     let rounds = host.rounds.of(NAME);
     loop {
-        let (begun, mut did) = (Instant::now(), Did::default());
-        let outcome = round(&host, &session, &mut did).await;
+        let mut round = Round::begin();
+        let outcome = collect(&host, &session, &mut round.did).await;
         if let Err(error) = &outcome {
             tracing::warn!(error, "leftovers stay until the next look");
         }
-        rounds.ended(begun.elapsed(), &did, outcome.err().as_deref());
+        round.finish(&rounds, outcome.err().as_deref());
         tokio::select! {
             () = session.lost.cancelled() => return,
             () = sleep(LEFTOVERS_PAUSE) => {}
@@ -43,8 +44,8 @@ pub async fn run(host: Arc<Host>, session: ActiveSession) {
     }
 }
 
-/// One look; the error is for people.
-async fn round(host: &Arc<Host>, session: &ActiveSession, did: &mut Did) -> Result<(), String> {
+/// Runs one round. The error is a message for the operator.
+async fn collect(host: &Arc<Host>, session: &ActiveSession, did: &mut Did) -> Result<(), String> {
     let unfinished = host.on_disk(icp_store::PackageStore::unfinished).await.map_err(|e| e.to_string())?;
     if !unfinished.is_empty() {
         let known = known_ops(host, session).await.map_err(|refusal| refusal.to_string())?;

@@ -12,17 +12,18 @@
 //! A crash after any of them, or no source in 4, leaves a row that is not PRESENT, and with it nothing that a job
 //! would start from; the damaged copy stays until 5, so nothing good in it is lost. The agent tries again.
 
+use cluster_member::node_api::sources;
+use cluster_member::session::ActiveSession;
 use icp_store::{Manifest as DiskManifest, StoreError, VerifyReport, Wanted};
 use records::keys::CopyKey;
 use records::packages::{CopyReport, corrupt, fetching, present, was_ready};
 use records::record::{CopyState, PackageRef, Unit};
 use records::{Plan, Refusal, Scope, UnitId, View};
 
-use crate::packages::copy::{CopyError, EnsureError, manifest_of, sources};
+use crate::packages::copy::{CopyError, EnsureError, manifest_of};
 use crate::state::Host;
 use crate::state::locks::OperationLock;
 use crate::state::metrics::End;
-use crate::state::session::ActiveSession;
 
 /// Damaged files named in a row's error: it is for people.
 const NAMED: usize = 3;

@@ -4,13 +4,12 @@ pub(crate) mod inspections;
 pub(crate) mod kept;
 pub(crate) mod locks;
 pub(crate) mod metrics;
-pub(crate) mod session;
 pub(crate) mod usage;
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
+use cluster_member::session::{ActiveSession, Session};
 use icp_store::{Fetcher, PackageStore};
 use meta_client::Kv;
 use process_kit::{Rounds, Shutdown};
@@ -25,7 +24,6 @@ use crate::state::inspections::Inspections;
 use crate::state::kept::KeptAttempts;
 use crate::state::locks::OperationLocks;
 use crate::state::metrics::NodeMetrics;
-use crate::state::session::{ActiveSession, Session};
 use crate::state::usage::UsageCounts;
 use crate::supervisor::pipes::GuardPipes;
 use crate::transfer::fan_out::FanOut;
@@ -79,11 +77,6 @@ pub struct Host {
     pub leftovers: Notify,
     /// The end of the process.
     pub shutdown: Shutdown,
-}
-
-/// Wall clock, for people.
-pub fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as u64)
 }
 
 impl Host {

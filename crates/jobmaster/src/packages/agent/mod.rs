@@ -10,6 +10,8 @@ pub(crate) mod tasks;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
+use cluster_member::reconciler::{Round, skip_unreadable};
+use cluster_member::session::ActiveSession;
 use icp_store::{DiskState, OnDisk};
 use meta_client::{Stored, TypedKey};
 use process_kit::Did;
@@ -25,7 +27,6 @@ use crate::config::limits::{FETCH_RETRY, RESCAN_EVERY};
 use crate::packages::agent::tasks::{Outcome, Task, execute};
 use crate::packages::register::target::is_due;
 use crate::state::Host;
-use crate::state::session::ActiveSession;
 
 /// The agent's name among the reconcilers.
 const NAME: &str = "package-agent";
@@ -85,10 +86,10 @@ impl PackageAgent {
             let view = views.borrow_and_update().clone();
             // Before the first view, and behind this boot's own registration, nothing is known.
             if view.revision() >= self.session.me.incarnation {
-                let (begun, mut did) = (Instant::now(), Did::default());
+                let mut round = Round::begin();
                 let scanned = self.scan_if_due().await;
-                let error = scanned.and_then(|()| self.start_tasks(&view, &mut tasks, &mut did)).err();
-                self.rounds.ended(begun.elapsed(), &did, error.as_deref());
+                let error = scanned.and_then(|()| self.start_tasks(&view, &mut tasks, &mut round.did)).err();
+                round.finish(&self.rounds, error.as_deref());
             }
             tokio::select! {
                 () = lost.cancelled() => break,
@@ -200,9 +201,7 @@ impl PackageAgent {
 
     fn todo(&mut self, view: &View, did: &mut Did) -> Result<Vec<Task>, Refusal> {
         let changed = self.changed(view);
-        for (key, error) in self.units.unreadable() {
-            did.leave_aside(key, error);
-        }
+        skip_unreadable(did, &self.units);
         let mut todo = Vec::new();
         // A package whose records cannot be read stops no other.
         let mut look_at = |key: &UnitKey, unit: &Unit| match self.todo_for(view, key, unit) {

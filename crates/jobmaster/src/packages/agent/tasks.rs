@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cluster_member::session::ActiveSession;
 use records::packages::{abort, draining};
 use records::record::PackageRef;
 use records::{Class, JobId, Scope};
@@ -10,7 +11,6 @@ use crate::packages::copy::{EnsureError, Requester, drop_copy, ensure, forget, r
 use crate::packages::deploy::take_over;
 use crate::packages::register::target::{confirm, take_part};
 use crate::state::Host;
-use crate::state::session::ActiveSession;
 
 /// Something to do about one package.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

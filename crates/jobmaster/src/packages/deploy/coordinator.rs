@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use cluster_member::now_ms;
+use cluster_member::session::ActiveSession;
 use icp_store::{Manifest, Sealed, StoreError};
 use meta_types::LeaseId;
 use process_kit::Form;
@@ -18,8 +20,7 @@ use super::{Create, Listed, TAKEN_OVER_DEADLINE, busy};
 use crate::config::limits::{REQUEST_KEPT, STORE_RETRY};
 use crate::packages::copy::to_record;
 use crate::packages::operation::Operation;
-use crate::state::session::ActiveSession;
-use crate::state::{Host, now_ms};
+use crate::state::Host;
 use crate::transfer::error::{CreateError, reason_of};
 use crate::transfer::multipart::receive;
 use crate::transfer::upload::Upload;

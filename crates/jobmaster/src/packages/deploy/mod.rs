@@ -15,6 +15,7 @@ mod coordinator;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_member::session::ActiveSession;
 use icp_store::Manifest;
 use process_kit::Form;
 use records::packages::{PackageStatus, Reserved, Targets};
@@ -27,7 +28,6 @@ use crate::config::limits::CREATE_DEADLINE;
 use crate::packages::copy::{CopyError, EnsureError};
 use crate::state::Host;
 use crate::state::metrics::End;
-use crate::state::session::ActiveSession;
 use crate::transfer::error::{CreateError, reason_of};
 use crate::transfer::upload::MissingFile;
 

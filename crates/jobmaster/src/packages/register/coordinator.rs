@@ -14,6 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_member::now_ms;
+use cluster_member::session::Session;
 use futures_util::future::join_all;
 use icp_store::peer::Peer;
 use icp_store::{Digest, Finding, Manifest, peer};
@@ -30,9 +32,8 @@ use crate::packages::copy::to_record;
 use crate::packages::operation::Operation;
 use crate::packages::register::report::{Blame, Findings, Report, Row, compare, unexpected};
 use crate::packages::register::target::digest_of;
+use crate::state::Host;
 use crate::state::metrics::End;
-use crate::state::session::Session;
-use crate::state::{Host, now_ms};
 use crate::transfer::error::{CreateError, reason_of};
 
 /// What a client wants.

@@ -12,6 +12,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use cluster_member::session::ActiveSession;
 use icp_store::{InspectError, Inspection, StoreError};
 use records::keys::{CopyKey, UnitKey};
 use records::packages::{adopted, failed, inspected, was_ready};
@@ -21,7 +22,6 @@ use records::{Refusal, Scope, UnitId};
 use crate::packages::copy::{CopyError, EnsureError, delete, installed, load, report};
 use crate::state::Host;
 use crate::state::inspections::InspectionResult;
-use crate::state::session::ActiveSession;
 
 /// Whether the next step of a register is this node's: `said` is the state of this boot's row and its digest.
 pub fn is_due(unit: &Unit, said: Option<(CopyState, bool)>) -> bool {

@@ -1,4 +1,4 @@
-//! Waiting for a change of records, by a watch.
+//! Waits for a change to a set of records, using a watch.
 
 use std::time::Duration;
 
@@ -7,16 +7,17 @@ use meta_client::{Kv, WatchRequest};
 use meta_types::Revision;
 use records::Scope;
 
-/// How long a change may stay unseen while nothing can be watched.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+/// How long a change can go unnoticed while the watch is unavailable.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns at the first change in the scope behind `revision`; a little later, if nothing can be watched.
+/// Returns at the first change in `scope` after `revision`. If the watch fails it returns after a second, so the caller
+/// falls back to polling.
 pub async fn change_after(kv: &dyn Kv, scope: &Scope, revision: Revision) {
     let mut watches = Vec::new();
     for range in scope.ranges() {
         let request =
             WatchRequest { range: range.clone(), start_revision: revision + 1, ..WatchRequest::default() };
-        let Ok(watcher) = kv.watch(request).await else { return tokio::time::sleep(LOOK_AGAIN).await };
+        let Ok(watcher) = kv.watch(request).await else { return tokio::time::sleep(POLL_INTERVAL).await };
         watches.push(watcher.batches.filter(|batch| {
             let is_change = batch.as_ref().is_ok_and(|batch| !batch.events.is_empty());
             std::future::ready(is_change)
@@ -24,6 +25,6 @@ pub async fn change_after(kv: &dyn Kv, scope: &Scope, revision: Revision) {
     }
     let mut changes = futures_util::stream::select_all(watches);
     if changes.next().await.is_none() {
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

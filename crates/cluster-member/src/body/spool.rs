@@ -1,0 +1,125 @@
+//! Spools an uploaded file to an unlinked temporary file, and computes its digest on the way.
+
+use std::fs::File;
+use std::os::fd::AsRawFd;
+use std::path::PathBuf;
+
+use flink_rest::RestError;
+use http::StatusCode;
+use process_kit::Part;
+use tokio::io::AsyncWriteExt;
+
+use super::form_error;
+
+/// An uploaded file on this machine's disk. It has no name there, so its space is free again with the last one who
+/// reads it, also when the process is killed, and no other dispatcher on this machine can take it for a leftover.
+#[derive(Debug)]
+pub struct SpooledFile {
+    file: File,
+    /// Its name as the client gave it.
+    pub name: String,
+    /// Its size.
+    pub bytes: u64,
+    /// BLAKE3 of its bytes, hex.
+    pub digest: String,
+}
+
+impl SpooledFile {
+    /// Opens it for reading, from its start.
+    pub fn open(&self) -> std::io::Result<File> {
+        // A clone of the descriptor would share its position with the other readers.
+        File::open(format!("/proc/self/fd/{}", self.file.as_raw_fd()))
+    }
+}
+
+/// Where uploads wait for a node to take them.
+#[derive(Debug, Clone)]
+pub struct Spool {
+    directory: PathBuf,
+    max_bytes: u64,
+}
+
+impl Spool {
+    /// Makes the directory if there is none.
+    pub fn open(directory: PathBuf, max_bytes: u64) -> std::io::Result<Self> {
+        std::fs::create_dir_all(&directory)?;
+        Ok(Self { directory, max_bytes })
+    }
+
+    /// Writes a file part to disk.
+    pub async fn store(&self, name: String, mut part: Part<'_>) -> Result<SpooledFile, RestError> {
+        let mut file = tokio::fs::File::from_std(self.create().map_err(|e| self.disk_error(&e))?);
+        let mut bytes = 0;
+        let mut hasher = blake3::Hasher::new();
+        while let Some(chunk) = part.chunk().await.map_err(form_error)? {
+            bytes += chunk.len() as u64;
+            if bytes > self.max_bytes {
+                return Err(self.too_large());
+            }
+            hasher.update(&chunk);
+            file.write_all(&chunk).await.map_err(|e| self.disk_error(&e))?;
+        }
+        file.flush().await.map_err(|e| self.disk_error(&e))?;
+        let digest = hasher.finalize().to_hex().to_string();
+        Ok(SpooledFile { file: file.into_std().await, name, bytes, digest })
+    }
+
+    /// Somebody's cleaner may have taken the directory from under the server: it is made anew.
+    fn create(&self) -> std::io::Result<File> {
+        match tempfile::tempfile_in(&self.directory) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                tracing::warn!(directory = %self.directory.display(), "the spool directory is gone; it is made anew");
+                std::fs::create_dir_all(&self.directory)?;
+                tempfile::tempfile_in(&self.directory)
+            }
+            created => created,
+        }
+    }
+
+    fn too_large(&self) -> RestError {
+        let max = self.max_bytes;
+        RestError::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            format!("the file is larger than {max} bytes; raise web.upload.max-bytes on the dispatchers"),
+        )
+    }
+
+    fn disk_error(&self, error: &std::io::Error) -> RestError {
+        tracing::error!(directory = %self.directory.display(), %error, "an upload could not be written");
+        let text = format!("the upload could not be written to the dispatcher's disk: {error}");
+        RestError::new(StatusCode::INSUFFICIENT_STORAGE, text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+
+    use axum::body::Body;
+    use axum::extract::Request;
+    use http::header;
+    use process_kit::Form;
+
+    use super::*;
+
+    const FORM: &str =
+        "--x\r\nContent-Disposition: form-data; name=\"f\"; filename=\"a.jar\"\r\n\r\nbytes\r\n--x--\r\n";
+
+    /// Two clusters on one machine may both have a dispatcher of this name.
+    #[tokio::test]
+    async fn a_dispatcher_that_starts_leaves_the_uploads_of_another_in_the_same_directory() {
+        let directory = tempfile::tempdir().unwrap();
+        let spool = Spool::open(directory.path().to_owned(), 100).unwrap();
+        let request = Request::post("/").header(header::CONTENT_TYPE, "multipart/form-data; boundary=x");
+        let mut form = Form::of(request.body(Body::from(FORM)).unwrap()).await.unwrap();
+        let part = form.next_part().await.unwrap().unwrap();
+        let file = spool.store("a.jar".to_owned(), part).await.unwrap();
+        Spool::open(directory.path().to_owned(), 100).unwrap();
+        for _node in 0..2 {
+            let mut read = String::new();
+            file.open().unwrap().read_to_string(&mut read).unwrap();
+            assert_eq!((read.as_str(), file.bytes), ("bytes", 5));
+        }
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0, "nothing to sweep after a kill");
+    }
+}

@@ -1,0 +1,25 @@
+//! Parses the job settings that a dispatcher validates at admission and a server node applies at start.
+
+use std::str::FromStr;
+
+/// When a job that runs as a process counts as created.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum CreatedBy {
+    /// Alive after 1 s, or exit 0 before.
+    #[default]
+    Started,
+    /// The program creates the file `$JOB_CREATED_FILE`.
+    Signal,
+}
+
+impl FromStr for CreatedBy {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "started" => Ok(Self::Started),
+            "signal" => Ok(Self::Signal),
+            other => Err(format!("engine.process.created = {other:?}: wants \"started\" or \"signal\"")),
+        }
+    }
+}

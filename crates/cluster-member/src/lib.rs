@@ -1,0 +1,20 @@
+//! Provides what every member of a cluster needs, whether it is a dispatcher or a server node.
+//!
+//! | module | what it does |
+//! |---|---|
+//! | [`session`] | registers the process under a lease, and keeps the lease alive |
+//! | [`watch_cache`] | keeps a local copy of the records up to date, and waits for changes |
+//! | [`reconciler`] | runs a reconciler in a loop, and records its rounds |
+//! | [`node_api`] | defines the types of the server nodes' HTTP API, and a client for it |
+//! | [`body`] | receives multipart request bodies |
+
+pub mod body;
+mod clock;
+mod job_settings;
+pub mod node_api;
+pub mod reconciler;
+pub mod session;
+pub mod watch_cache;
+
+pub use clock::now_ms;
+pub use job_settings::CreatedBy;

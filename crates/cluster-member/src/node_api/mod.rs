@@ -1,0 +1,20 @@
+//! Defines what server nodes and their callers agree on in the node API (`docs/node-api.md`), and a client for it.
+
+mod client;
+mod sources;
+mod verify;
+
+pub use self::client::{
+    DEPLOY_DEADLINE, Deploy, ForwardError, NODE_CONNECT_TIMEOUT, NODE_RESPONSE_TIMEOUT, NodeClient,
+    NodeError, NodeResponse,
+};
+pub use self::sources::sources;
+pub use self::verify::{Repair, Verified, VerifiedFile, WHOLE};
+
+/// Response header of a log read: the offset at which the stream currently ends.
+pub const LOG_SIZE: &str = "x-log-size";
+/// Response header of a log read: the offset of the first byte returned. It is later than the requested offset if
+/// that part of the output was dropped.
+pub const LOG_OFFSET: &str = "x-log-offset";
+/// The maximum size of a package's file list as JSON, in bytes.
+pub const MAX_FILE_LIST_BYTES: usize = 4 * 1024 * 1024;

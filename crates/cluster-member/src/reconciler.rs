@@ -1,0 +1,105 @@
+//! Runs a reconciler whenever the watch cache changes or a timer fires, and records each round for `GET /reconcilers`.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use meta_client::TypedKey;
+use process_kit::rounds::RoundsOf;
+use process_kit::{Did, Rounds, Shutdown};
+use records::{Parsed, View};
+use retry_policy::Policy;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::session::Session;
+
+/// The longest interval between two rounds.
+pub const RECONCILE_EVERY: Duration = Duration::from_secs(2);
+
+/// Moves the records towards their desired state. A round is idempotent, bounded in time, and reads only the records.
+pub trait Reconciler: Send + 'static {
+    /// The name in logs and metrics.
+    const NAME: &'static str;
+
+    /// Why a round failed.
+    type Error: Display;
+
+    /// Does the work that is due, and counts each committed transaction in `did`. The view may be stale, so every
+    /// write must check its preconditions. An error ends the round for all records; skip a single bad one instead.
+    fn round(&mut self, view: &View, did: &mut Did) -> impl Future<Output = Result<(), Self::Error>> + Send;
+
+    /// Returns how long after a round the next one is due if no record changes.
+    fn next_due(&self) -> Duration {
+        RECONCILE_EVERY
+    }
+}
+
+/// Times one round and collects what it did. Loops with their own triggers use it without [`run`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Round {
+    started: Instant,
+    /// The work done and the records skipped so far.
+    pub did: Did,
+}
+
+impl Round {
+    /// Starts the timer.
+    pub fn begin() -> Self {
+        Self { started: Instant::now(), did: Did::default() }
+    }
+
+    /// Records the round in `history`.
+    pub fn finish(&self, history: &RoundsOf, error: Option<&str>) {
+        history.ended(self.started.elapsed(), &self.did, error);
+    }
+}
+
+/// Reports the records that cannot be parsed as skipped.
+pub fn skip_unreadable<K: TypedKey + Clone>(did: &mut Did, records: &Parsed<K>) {
+    for (key, error) in records.unreadable() {
+        did.leave_aside(key, error);
+    }
+}
+
+/// Runs `reconciler` until `shutdown`. After each round, `observe` receives what it did and whether it failed.
+pub async fn run<R: Reconciler>(
+    mut reconciler: R,
+    mut views: watch::Receiver<View>,
+    session: watch::Receiver<Option<Session>>,
+    rounds: Rounds,
+    shutdown: Shutdown,
+    observe: impl Fn(&Did, bool),
+) {
+    let end = shutdown.token();
+    let history = rounds.of(R::NAME);
+    let mut backoff = Policy::UNAVAILABLE.start();
+    loop {
+        tokio::select! {
+            () = end.cancelled() => return,
+            changed = timeout(reconciler.next_due().min(RECONCILE_EVERY), views.changed()) => {
+                if matches!(changed, Ok(Err(_))) {
+                    return;
+                }
+            }
+        }
+        let view = views.borrow_and_update().clone();
+        // Without a session this process is partitioned or the cluster is frozen, so it must not write.
+        if view.revision() == 0 || session.borrow().is_none() {
+            continue;
+        }
+        let mut round = Round::begin();
+        let error = reconciler.round(&view, &mut round.did).await.err().map(|error| error.to_string());
+        observe(&round.did, error.is_some());
+        round.finish(&history, error.as_deref());
+        match error {
+            Some(error) => {
+                tracing::warn!(reconciler = R::NAME, error, "round failed; it is repeated");
+                sleep(backoff.next_delay()).await;
+            }
+            None => backoff.reset(),
+        }
+        // Rounds over many records are slow. The pause leaves most of the time to requests.
+        sleep((round.started.elapsed() * 3).min(RECONCILE_EVERY)).await;
+    }
+}

@@ -1,0 +1,57 @@
+//! Renews a lease until the store reports that it has expired.
+
+use std::time::Duration;
+
+use meta_client::{Kv, KvError};
+use meta_types::LeaseId;
+use retry_policy::Policy;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::LEASE_NOT_FOUND;
+
+/// The schedule on which a lease is renewed. Set the optional fields after [`KeepAlive::every`].
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct KeepAlive {
+    interval: Duration,
+    /// The backoff after a failed renewal. Defaults to [`Policy::SESSION`].
+    pub retry: Policy,
+    /// The deadline of one renewal. By default only the client's own deadline applies.
+    pub timeout: Option<Duration>,
+}
+
+impl KeepAlive {
+    /// Sends each renewal `interval` after the previous one was sent.
+    pub fn every(interval: Duration) -> Self {
+        Self { interval, retry: Policy::SESSION, timeout: None }
+    }
+
+    /// Returns once the lease has expired or was revoked. Drop the future to stop renewing.
+    ///
+    /// For each acknowledged renewal, `acknowledged` receives the value of `clock` from before the request was sent.
+    /// The store counts the TTL from receipt, so a deadline based on that value never outlasts the lease.
+    pub async fn run<T>(self, kv: &dyn Kv, lease: LeaseId, clock: impl Fn() -> T, acknowledged: impl Fn(T)) {
+        let mut backoff = self.retry.start();
+        let mut next = Instant::now() + self.interval;
+        loop {
+            sleep_until(next).await;
+            next = Instant::now() + self.interval;
+            let sent_at = clock();
+            let renewed = match self.timeout {
+                Some(limit) => timeout(limit, kv.lease_keep_alive(lease)).await,
+                None => Ok(kv.lease_keep_alive(lease).await),
+            };
+            match renewed {
+                Ok(Ok(Some(_))) => {
+                    acknowledged(sent_at);
+                    backoff.reset();
+                    continue;
+                }
+                Ok(Ok(None) | Err(KvError::Rejected { code: LEASE_NOT_FOUND, .. })) => return,
+                Ok(Err(error)) => tracing::warn!(%error, "the lease was not renewed; trying again"),
+                Err(_) => tracing::warn!("no answer to a renewal of the lease; trying again"),
+            }
+            next = Instant::now() + backoff.next_delay();
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Registers a process in the store under a lease, and keeps the lease alive.
+//!
+//! 1. [`Registration::register`] waits until the name is free, obtains a lease and writes `/node/<name>` under it.
+//! 2. [`KeepAlive::run`] renews the lease until the store reports that it has expired. The process then registers
+//!    again, with a new incarnation.
+//! 3. At shutdown the process calls [`until_drained`] and [`Session::revoke`], so that others take over at once.
+//!
+//! After a crash the lease expires, and the store deletes the registration and every other key attached to it.
+
+mod keep_alive;
+mod registration;
+
+use std::ops::Deref;
+use std::time::Duration;
+
+use meta_client::Kv;
+use meta_types::LeaseId;
+use records::record::NodeRef;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+pub use self::keep_alive::KeepAlive;
+pub use self::registration::{Registered, Registration, UnusedLease, until_free};
+
+/// The gRPC status code with which the store rejects an unknown lease.
+pub const LEASE_NOT_FOUND: i32 = 5;
+/// How long a stopping process keeps its registration in order to finish the requests in flight.
+pub const DRAIN_WITHIN: Duration = Duration::from_secs(5);
+
+/// The identity of one registration.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Session {
+    /// The node's name and incarnation. The incarnation fences the node's writes.
+    pub me: NodeRef,
+    /// The lease that the registration, owner keys and package uses are attached to.
+    pub lease: LeaseId,
+}
+
+impl Session {
+    /// Revokes the lease. A failure or timeout is only logged, because the lease then expires.
+    pub async fn revoke(&self, kv: &dyn Kv, within: Duration) {
+        match timeout(within, kv.lease_revoke(self.lease)).await {
+            Ok(Ok(())) => tracing::info!(node = self.me.node, "registration given back"),
+            Ok(Err(error)) => tracing::warn!(%error, "the lease was not given back and runs out by itself"),
+            Err(_) => tracing::warn!("the lease was not given back in time and runs out by itself"),
+        }
+    }
+}
+
+/// A [`Session`] together with the signal that it has ended.
+#[derive(Debug, Clone)]
+pub struct ActiveSession {
+    /// The registration's identity.
+    pub session: Session,
+    /// Cancelled when the lease has expired or was revoked.
+    pub lost: CancellationToken,
+}
+
+impl Deref for ActiveSession {
+    type Target = Session;
+
+    fn deref(&self) -> &Session {
+        &self.session
+    }
+}
+
+/// Waits until `drained` signals that no request is in flight, for at most [`DRAIN_WITHIN`].
+pub async fn until_drained(drained: &CancellationToken, me: &NodeRef) {
+    if timeout(DRAIN_WITHIN, drained.cancelled()).await.is_err() {
+        tracing::warn!(
+            node = me.node,
+            "requests are not answered yet; the registration is given back anyway"
+        );
+    }
+}

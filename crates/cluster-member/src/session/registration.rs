@@ -1,0 +1,150 @@
+//! Writes a process's node record under a lease. Nothing is granted or written while the cluster is frozen or another
+//! process holds the name.
+
+use std::time::Duration;
+
+use meta_client::{Kv, KvError};
+use meta_types::LeaseId;
+use records::keys::NodeKey;
+use records::nodes::{Register, register};
+use records::record::Node;
+use records::{Failure, Scope, View, carry_out};
+use retry_policy::Policy;
+
+use super::{LEASE_NOT_FOUND, Session};
+use crate::watch_cache::change_after;
+
+/// How often the records are read again if the watch reports no change.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What happens to the lease of a registration attempt that failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum UnusedLease {
+    /// The next attempt renews it and uses it, unless it has expired.
+    Reuse,
+    /// It is revoked, and the next attempt obtains a new one.
+    Revoke,
+}
+
+/// A request to register. Set the optional fields after [`Registration::new`].
+#[non_exhaustive]
+pub struct Registration<'a> {
+    kv: &'a dyn Kv,
+    name: &'a str,
+    node: &'a Node,
+    ttl: Duration,
+    /// The backoff between attempts. Defaults to [`Policy::SESSION`].
+    pub retry: Policy,
+    /// Defaults to [`UnusedLease::Reuse`].
+    pub unused_lease: UnusedLease,
+    /// Boot ids of earlier processes whose lease may be revoked instead of waiting for it to expire. The caller must
+    /// have made sure that they and all their jobs are dead.
+    pub predecessors: &'a [String],
+}
+
+/// A successful registration.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Registered<T> {
+    /// The new session.
+    pub session: Session,
+    /// The TTL that the store granted, which may differ from the requested one.
+    pub ttl: Duration,
+    /// The caller's clock just before the lease was requested or renewed. The lease lasts at least `ttl` from then.
+    pub sent_at: T,
+}
+
+impl<'a> Registration<'a> {
+    /// Prepares to register `node` as `name`, under a lease of `ttl`.
+    pub fn new(kv: &'a dyn Kv, name: &'a str, node: &'a Node, ttl: Duration) -> Self {
+        Self {
+            kv,
+            name,
+            node,
+            ttl,
+            retry: Policy::SESSION,
+            unused_lease: UnusedLease::Reuse,
+            predecessors: &[],
+        }
+    }
+
+    /// Retries until the process is registered. `waiting` receives the reason for each delay.
+    pub async fn register<T>(&self, clock: impl Fn() -> T, waiting: impl Fn(&str)) -> Registered<T> {
+        let mut backoff = self.retry.start();
+        let mut unused = None;
+        loop {
+            match self.try_register(&mut unused, &clock, &waiting).await {
+                Ok(registered) => return registered,
+                Err(error) => {
+                    waiting(&error.to_string());
+                    tracing::warn!(node = self.name, %error, "not registered yet; trying again");
+                }
+            }
+            tokio::time::sleep(backoff.next_delay()).await;
+        }
+    }
+
+    async fn try_register<T>(
+        &self,
+        unused: &mut Option<(LeaseId, Duration)>,
+        clock: impl Fn() -> T,
+        waiting: impl Fn(&str),
+    ) -> Result<Registered<T>, Failure> {
+        self.revoke_predecessor().await?;
+        until_free(self.kv, self.name, self.node, waiting).await?;
+        let sent_at = clock();
+        let (lease, ttl) = match *unused {
+            Some((lease, ttl)) if self.kv.lease_keep_alive(lease).await?.is_some() => (lease, ttl),
+            _ => self.kv.lease_grant(0, self.ttl).await.map(|granted| (granted.id, granted.ttl))?,
+        };
+        let request = Register { name: self.name.to_owned(), node: self.node.clone(), lease };
+        let failure = match carry_out(self.kv, &Scope::registration(), |view| register(view, &request)).await
+        {
+            Ok(done) => return Ok(Registered { session: Session { me: done.answer, lease }, ttl, sent_at }),
+            Err(failure) => failure,
+        };
+        match self.unused_lease {
+            UnusedLease::Reuse => *unused = Some((lease, ttl)),
+            // If the revocation fails too, the lease expires.
+            UnusedLease::Revoke => drop(self.kv.lease_revoke(lease).await),
+        }
+        Err(failure)
+    }
+
+    async fn revoke_predecessor(&self) -> Result<(), Failure> {
+        if self.predecessors.is_empty() {
+            return Ok(());
+        }
+        let view = View::load(self.kv, Scope::nodes()).await?;
+        let held = view.get(&NodeKey { node: self.name.to_owned() }).map_err(Failure::Refused)?;
+        let ours = held.filter(|held| self.predecessors.contains(&held.boot) && held.lease != 0);
+        let Some(held) = ours else { return Ok(()) };
+        match self.kv.lease_revoke(held.lease).await {
+            Ok(()) | Err(KvError::Rejected { code: LEASE_NOT_FOUND, .. }) => {
+                tracing::info!(node = self.name, "took over from the boot before this one");
+                Ok(())
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+/// Waits until `node` may register as `name`. Passes each rejection to `waiting`, and logs it when the reason changes.
+pub async fn until_free(kv: &dyn Kv, name: &str, node: &Node, waiting: impl Fn(&str)) -> Result<(), Failure> {
+    // This request is only planned, never executed, so it needs no lease.
+    let request = Register { name: name.to_owned(), node: node.clone(), lease: 0 };
+    let mut logged = String::new();
+    loop {
+        let scope = Scope::registration();
+        let view = View::load(kv, scope.clone()).await?;
+        let Err(refusal) = register(&view, &request) else { return Ok(()) };
+        let why = refusal.to_string();
+        waiting(&why);
+        if logged != why {
+            tracing::warn!(node = name, why, "not registered yet; waiting");
+            logged = why;
+        }
+        let _ = tokio::time::timeout(POLL_INTERVAL, change_after(kv, &scope, view.revision())).await;
+    }
+}
