@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use retry_policy::Policy;
+
 /// Attempts of a job whose output is kept on a node: older ones are deleted when a new one starts.
 pub const ATTEMPTS_KEPT: usize = 5;
 /// Lines of stderr in a failure-cause.
@@ -22,15 +24,13 @@ pub const CREATED_POLL_MAX: Duration = Duration::from_secs(1);
 /// What a successor of a lost owner waits before it starts: the difference of clock rates over a lease, with room to
 /// spare. After an owner that gave the job back it starts at once.
 pub const SUCCESSOR_PAUSE: Duration = Duration::from_secs(1);
-/// Pause before something that the store did not answer is tried again.
-pub const STORE_RETRY: Duration = Duration::from_millis(300);
-/// Pause before a job's record that could not be read is read again: somebody has to mend it first.
-pub const UNREADABLE_RETRY: Duration = Duration::from_secs(2);
+/// How long a cancellation waits for the CANCELLING state to be written before it signals the job.
+pub const CANCELLING_WRITE: Duration = Duration::from_millis(300);
 /// Pause before a job is placed again whose package could not be had or whose guard did not start, and before one is given
 /// back whose guard died at once.
 pub const RELEASE_PAUSE: Duration = Duration::from_secs(2);
-/// Pause before a READY package that could not be fetched is fetched again.
-pub const FETCH_RETRY: Duration = Duration::from_secs(10);
+/// The delay before the package agent retries a failed task. It does not grow: a fetch is expensive from the first retry.
+pub const FETCH_BACKOFF: Policy = Policy::new(Duration::from_secs(10), Duration::from_secs(10));
 /// Files named in the answer to a verification, those that are fine aside: "N more" says how many others there are.
 pub const VERIFY_ROWS: usize = 1000;
 /// Default deadline of a pull.

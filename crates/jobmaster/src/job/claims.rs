@@ -11,12 +11,13 @@ use records::keys::{JobKey, JobOwnerKey, NodeKey};
 use records::nodes::say_stopping;
 use records::record::NodeRef;
 use records::{Changes, Failure, JobId, Scope, View, carry_out, mod_revision};
+use retry_policy::Policy;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::blocking::blocking;
-use crate::config::limits::{RESCAN_EVERY, SAY_STOPPING, STORE_RETRY};
+use crate::config::limits::{RESCAN_EVERY, SAY_STOPPING};
 use crate::job::master::JobMaster;
 use crate::job::recovery::report_kept_attempt;
 use crate::state::Host;
@@ -143,6 +144,7 @@ impl<'a> Claims<'a> {
         let mut views = self.host.views.clone();
         let end = self.host.shutdown.token();
         let mut again = false;
+        let mut backoff = Policy::UNAVAILABLE.start();
         let mut pruned_at = Instant::now();
         loop {
             let view = views.borrow_and_update().clone();
@@ -158,7 +160,12 @@ impl<'a> Claims<'a> {
                     self.prune(&view).await;
                 }
             }
-            let pause = if again { STORE_RETRY } else { RESCAN_EVERY };
+            let pause = if again {
+                backoff.next_delay()
+            } else {
+                backoff.reset();
+                RESCAN_EVERY
+            };
             tokio::select! {
                 () = self.session.lost.cancelled() => return,
                 () = end.cancelled() => return,

@@ -8,9 +8,10 @@ use records::jobs::{AfterFailure, Ending, MainFailed, ended, main_failed, releas
 use records::packages::end_use;
 use records::record::{Exit, JobState, PackageRef};
 use records::{Class, Plan, Refusal, Scope, View};
+use retry_policy::Policy;
 use tokio::time::{sleep, timeout};
 
-use crate::config::limits::{LAST_WRITES, RELEASE_PAUSE, STORE_RETRY, UNREADABLE_RETRY};
+use crate::config::limits::{CANCELLING_WRITE, LAST_WRITES, RELEASE_PAUSE};
 use crate::engine::failure;
 use crate::job::master::{JobMaster, JobProgress};
 use crate::job::stop_reason::StopReason;
@@ -105,6 +106,7 @@ impl JobMaster {
         planner: impl Fn(&View) -> Result<Plan<T>, Refusal> + Send + Sync,
     ) -> Result<T, Refusal> {
         let mut is_named = false;
+        let mut backoff = Policy::BACKGROUND.start();
         loop {
             let refusal = match self.host.commit(&self.session, &self.scope(), &planner).await {
                 Err(refusal) if refusal.class == Class::Unreadable => refusal,
@@ -115,12 +117,13 @@ impl JobMaster {
             }
             tokio::select! {
                 () = self.session.lost.cancelled() => return Err(refusal),
-                () = sleep(UNREADABLE_RETRY) => {}
+                () = sleep(backoff.next_delay()) => {}
             }
         }
     }
 
     async fn retention(&self) -> LeaseId {
+        let mut backoff = Policy::UNAVAILABLE.start();
         loop {
             match self.host.kv.lease_grant(0, self.host.options.job_retention).await {
                 Ok(granted) => return granted.id,
@@ -129,7 +132,7 @@ impl JobMaster {
             if self.session.lost.is_cancelled() {
                 return 0;
             }
-            sleep(STORE_RETRY).await;
+            sleep(backoff.next_delay()).await;
         }
     }
 
@@ -157,6 +160,6 @@ impl JobMaster {
         let write = self
             .host
             .commit(&self.session, &scope, |view| records::jobs::cancelling(view, &self.id, self.epoch));
-        let _ = timeout(STORE_RETRY, write).await;
+        let _ = timeout(CANCELLING_WRITE, write).await;
     }
 }

@@ -10,10 +10,10 @@ use records::jobs::{AfterFailure, Ending, MainFailed, ended, main_failed, releas
 use records::keys::JobOwnerKey;
 use records::record::JobState;
 use records::{Failure, JobId, Scope, View, carry_out};
+use retry_policy::Policy;
 use tokio::time::sleep;
 
 use crate::blocking::blocking;
-use crate::config::limits::STORE_RETRY;
 use crate::engine::process::{judge, was_created};
 use crate::guard::spec::{AttemptDir, Cause, ExitRecord, Spec};
 use crate::node_error::NodeError;
@@ -41,7 +41,7 @@ pub async fn report_kept_attempt(host: &Host, session: &ActiveSession, job: &Job
         Ok(_) => {}
         Err(error) => {
             tracing::error!(%job, epoch, %error, "a process of a lost attempt lives on; trying again");
-            return sleep(STORE_RETRY).await;
+            return sleep(Policy::UNAVAILABLE.start().next_delay()).await;
         }
     }
     let why = format!("node {} is back, and nothing of the job runs there any more", host.options.name);
@@ -77,6 +77,7 @@ async fn report_end(host: &Host, job: &JobId, dir: &AttemptDir, spec: &Spec, exi
     };
     let (created, epoch) = (created || state == JobState::Finished, exit.epoch);
     let scope = Scope::default().and_job(job);
+    let mut backoff = Policy::UNAVAILABLE.start();
     loop {
         let outcome = async {
             let view = View::load(&*host.kv, scope.clone()).await?;
@@ -109,7 +110,7 @@ async fn report_end(host: &Host, job: &JobId, dir: &AttemptDir, spec: &Spec, exi
             }
             Err(error) => tracing::warn!(%error, "not reported; trying again"),
         }
-        sleep(STORE_RETRY).await;
+        sleep(backoff.next_delay()).await;
     }
 }
 

@@ -7,9 +7,9 @@ use records::keys::{JobCancelKey, JobKey, JobOwnerKey, UnitKey};
 use records::nodes::is_draining;
 use records::record::{Exit, Job, JobState, PackageRef, UnitState};
 use records::{Class, JobId, Refusal, View};
+use retry_policy::Policy;
 use tokio::time::sleep;
 
-use crate::config::limits::{STORE_RETRY, UNREADABLE_RETRY};
 use crate::engine::failure;
 use crate::job::master::JobMaster;
 
@@ -103,6 +103,7 @@ impl JobMaster {
     /// started again. One that cannot be read is waited for: nobody else may take it, nor end it.
     pub(crate) async fn read(&self) -> Result<Job, StopReason> {
         let mut is_named = false;
+        let mut backoff = Policy::BACKGROUND.start();
         loop {
             match self.read_once().await {
                 Ok(Ok(job)) => {
@@ -118,20 +119,21 @@ impl JobMaster {
             tokio::select! {
                 () = self.session.lost.cancelled() => return Err(StopReason::Fenced("registration lost".into())),
                 () = self.stop.cancelled() => return Err(StopReason::Fenced("its record cannot be read".into())),
-                () = sleep(UNREADABLE_RETRY) => {}
+                () = sleep(backoff.next_delay()) => {}
             }
         }
     }
 
     /// The refusal says why it cannot be read.
     async fn read_once(&self) -> Result<Result<Job, Refusal>, StopReason> {
+        let mut backoff = Policy::UNAVAILABLE.start();
         let view = loop {
             match View::load(&*self.host.kv, self.scope()).await {
                 Ok(view) => break view,
                 Err(_) if self.session.lost.is_cancelled() => {
                     return Err(StopReason::Fenced("registration lost".into()));
                 }
-                Err(_) => sleep(STORE_RETRY).await,
+                Err(_) => sleep(backoff.next_delay()).await,
             }
         };
         if view.created_at(&JobOwnerKey::new(&self.id))? != Some(self.epoch) {

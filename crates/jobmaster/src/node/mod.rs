@@ -18,6 +18,7 @@ use records::frozen::refuse_if_frozen;
 use records::keys::{FrozenKey, UnitKey};
 use records::record::{Node as NodeRecord, UnitState};
 use records::{Class, Scope, View};
+use retry_policy::Policy;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
@@ -25,7 +26,7 @@ use tokio::time::sleep;
 use crate::api;
 use crate::blocking::blocking;
 use crate::config::NodeOptions;
-use crate::config::limits::{LAST_WRITES, STORE_RETRY};
+use crate::config::limits::LAST_WRITES;
 use crate::engine::flink::Flink;
 use crate::engine::process::find_program;
 use crate::guard::cgroup;
@@ -262,6 +263,7 @@ impl Runner {
     /// what that is.
     async fn sweep(&self) {
         let scope = Scope::packages().and_all::<FrozenKey>();
+        let mut backoff = Policy::UNAVAILABLE.start();
         let live = loop {
             let view = View::load(&*self.host.kv, scope.clone()).await;
             match view.map(|view| refuse_if_frozen(&view).and_then(|()| view.all::<UnitKey>())) {
@@ -275,7 +277,7 @@ impl Runner {
                 }
                 Err(error) => tracing::warn!(%error, "the packages cannot be read; trying again"),
             }
-            sleep(STORE_RETRY).await;
+            sleep(backoff.next_delay()).await;
         };
         let going: Vec<String> = live
             .into_iter()

@@ -10,9 +10,9 @@ use records::keys::{CopyKey, ManifestKey, UnitKey};
 use records::packages::{CopyReport, disk_full, drains, dropped, failed, fetching, present, was_ready};
 use records::record::{Copy, CopyState, Manifest, ManifestFile, PackageRef, Unit};
 use records::{Class, JobId, Plan, Refusal, Scope, UnitId, View};
+use retry_policy::Policy;
 use tokio::time::sleep;
 
-use crate::config::limits::STORE_RETRY;
 use crate::packages::register::target::adopt_late;
 use crate::packages::repair::UnverifiedCopy;
 use crate::state::Host;
@@ -205,6 +205,7 @@ fn is_usable(row: &Copy, report: &CopyReport) -> bool {
 
 /// Reads a scope, however long the store stays away, as long as this boot has the right to write.
 pub async fn load(host: &Host, session: &ActiveSession, scope: Scope) -> Result<View, Refusal> {
+    let mut backoff = Policy::UNAVAILABLE.start();
     loop {
         match View::load(&*host.kv, scope.clone()).await {
             Ok(view) => return Ok(view),
@@ -213,7 +214,7 @@ pub async fn load(host: &Host, session: &ActiveSession, scope: Scope) -> Result<
         if session.lost.is_cancelled() {
             return Err(Refusal::fenced("the registration of this node is gone"));
         }
-        sleep(STORE_RETRY).await;
+        sleep(backoff.next_delay()).await;
     }
 }
 

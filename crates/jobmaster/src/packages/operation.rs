@@ -9,9 +9,10 @@ use records::keys::{CopyKey, UnitKey, below};
 use records::packages::{PackageStatus, Progress, abort, finish, package_status, progress, ready, stand_in};
 use records::record::PackageRef;
 use records::{Class, Failure, Plan, Refusal, Scope, UnitId, View, carry_out};
+use retry_policy::Policy;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::config::limits::{STORE_RETRY, UNDO_WAIT};
+use crate::config::limits::UNDO_WAIT;
 use crate::state::Host;
 use crate::state::usage::UsageGuard;
 use crate::transfer::error::CreateError;
@@ -94,6 +95,7 @@ impl Operation {
         patient: bool,
         planner: impl Fn(&View) -> Result<Plan<T>, Refusal> + Send + Sync,
     ) -> Result<T, CreateError> {
+        let mut backoff = Policy::UNAVAILABLE.start();
         loop {
             let in_time = Instant::now() < self.deadline;
             match carry_out(&*self.host.kv, scope, &planner).await {
@@ -102,7 +104,7 @@ impl Operation {
                     return Err(refusal.into());
                 }
                 Err(failure) if !in_time => return Err(CreateError::Unknown(failure.to_string())),
-                Err(_) => sleep(STORE_RETRY).await,
+                Err(_) => sleep(backoff.next_delay()).await,
             }
         }
     }
@@ -132,6 +134,7 @@ impl Operation {
     /// Waits until enough targets hold it, and makes it READY.
     pub async fn until_ready(&self) -> Result<(), CreateError> {
         let (unit, op) = (&self.unit, &self.op);
+        let mut backoff = Policy::UNAVAILABLE.start();
         loop {
             let step = self
                 .next(|view| match progress(view, unit, op)? {
@@ -145,7 +148,7 @@ impl Operation {
                     match self.write(&scope, false, |view| ready(view, unit, op, self.epoch)).await {
                         // A target died or failed in between: look again.
                         Err(CreateError::Refused(refusal)) if refusal.class == Class::NotYet => {
-                            sleep(STORE_RETRY).await;
+                            sleep(backoff.next_delay()).await;
                         }
                         other => return other,
                     }
@@ -197,11 +200,12 @@ impl Operation {
         &self,
         planner: impl Fn(&View) -> Result<Plan<T>, Refusal> + Send + Sync,
     ) -> Result<T, Refusal> {
+        let mut backoff = Policy::UNAVAILABLE.start();
         loop {
             match carry_out(&*self.host.kv, &self.scope(), &planner).await {
                 Ok(done) => return Ok(done.answer),
                 Err(Failure::Refused(refusal)) => return Err(refusal),
-                Err(_) => sleep(STORE_RETRY).await,
+                Err(_) => sleep(backoff.next_delay()).await,
             }
         }
     }

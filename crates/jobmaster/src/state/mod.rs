@@ -14,11 +14,11 @@ use icp_store::{Fetcher, PackageStore};
 use meta_client::Kv;
 use process_kit::{Rounds, Shutdown};
 use records::{Failure, Plan, Refusal, Scope, View, carry_out};
+use retry_policy::Policy;
 use tokio::sync::{Notify, watch};
 
 use crate::blocking::blocking;
 use crate::config::NodeOptions;
-use crate::config::limits::STORE_RETRY;
 use crate::engine::flink::Flink;
 use crate::state::inspections::Inspections;
 use crate::state::kept::KeptAttempts;
@@ -88,6 +88,7 @@ impl Host {
         scope: &Scope,
         planner: impl Fn(&View) -> Result<Plan<T>, Refusal> + Send + Sync,
     ) -> Result<T, Refusal> {
+        let mut backoff = Policy::UNAVAILABLE.start();
         loop {
             match carry_out(&*self.kv, scope, &planner).await {
                 Ok(done) => return Ok(done.answer),
@@ -98,7 +99,7 @@ impl Host {
                 () = session.lost.cancelled() => {
                     return Err(Refusal::fenced("the registration of this node is gone"));
                 }
-                () = tokio::time::sleep(STORE_RETRY) => {}
+                () = tokio::time::sleep(backoff.next_delay()) => {}
             }
         }
     }

@@ -21,9 +21,9 @@ use records::packages::{drains, is_stranded, substitutes};
 use records::record::{Copy, CopyState, PackageRef, Unit, UnitOrigin, UnitState};
 use records::{Changes, Class, Parsed, Refusal, UnitId, View, mod_revision, nodes};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::config::limits::{FETCH_RETRY, RESCAN_EVERY};
+use crate::config::limits::{FETCH_BACKOFF, RESCAN_EVERY};
 use crate::packages::agent::tasks::{Outcome, Task, execute};
 use crate::packages::register::target::is_due;
 use crate::state::Host;
@@ -53,8 +53,8 @@ pub struct PackageAgent {
     all_due: bool,
     /// Packages that a task works on.
     busy: HashSet<PackageRef>,
-    /// Operations whose fetch failed, and when.
-    failures: HashMap<String, Instant>,
+    /// When each operation whose task failed may be retried.
+    retry_at: HashMap<String, Instant>,
     rounds: RoundsOf,
 }
 
@@ -73,7 +73,7 @@ impl PackageAgent {
             nodes: Changes::default(),
             all_due: true,
             busy: HashSet::new(),
-            failures: HashMap::new(),
+            retry_at: HashMap::new(),
         }
     }
 
@@ -123,13 +123,14 @@ impl PackageAgent {
         };
         self.rounds.finished(&did, error.as_deref());
         if matches!(outcome, Outcome::Done | Outcome::MovedOn) {
-            self.failures.remove(op);
+            self.retry_at.remove(op);
         } else {
-            self.failures.insert(op.clone(), Instant::now());
+            let retry_at = Instant::now() + FETCH_BACKOFF.start().next_delay();
+            self.retry_at.insert(op.clone(), retry_at);
             // Looked at again when the pause is over.
             let host = self.host.clone();
             tokio::spawn(async move {
-                sleep(FETCH_RETRY).await;
+                sleep_until(retry_at).await;
                 host.disk_changed.notify_one();
             });
         }
@@ -166,10 +167,8 @@ impl PackageAgent {
             format!("the records cannot be read: {refusal}")
         })?;
         for task in todo {
-            let failed = self.failures.get(&task.package().op);
-            if failed.is_some_and(|at| at.elapsed() < FETCH_RETRY)
-                || !self.busy.insert(task.package().clone())
-            {
+            let retry_at = self.retry_at.get(&task.package().op);
+            if retry_at.is_some_and(|at| Instant::now() < *at) || !self.busy.insert(task.package().clone()) {
                 continue;
             }
             let (host, session) = (self.host.clone(), self.session.clone());

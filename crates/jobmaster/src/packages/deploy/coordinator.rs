@@ -13,11 +13,12 @@ use records::packages::{
 };
 use records::record::{NodeRef, PackageRef, UnitState};
 use records::{Class, Failure, Refusal, Scope, View, carry_out};
+use retry_policy::Policy;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Create, Listed, TAKEN_OVER_DEADLINE, busy};
-use crate::config::limits::{REQUEST_KEPT, STORE_RETRY};
+use crate::config::limits::REQUEST_KEPT;
 use crate::packages::copy::to_record;
 use crate::packages::operation::Operation;
 use crate::state::Host;
@@ -134,6 +135,7 @@ impl Coordinator {
             scope = scope.and_manifest(digest);
         }
         let mut lease = None;
+        let mut backoff = Policy::UNAVAILABLE.start();
         loop {
             if let (Some(request), None) = (&self.operation.request, lease) {
                 lease = Some(self.request_lease().await?);
@@ -143,7 +145,7 @@ impl Coordinator {
                 Err(Failure::Refused(refusal))
                     if refusal.transient && Instant::now() < self.operation.deadline =>
                 {
-                    sleep(STORE_RETRY).await;
+                    sleep(backoff.next_delay()).await;
                 }
                 Ok(done) if matches!(done.answer, Reserved::Started { .. }) => return Ok(done.answer),
                 // Unknown: it may hang on the lease by now.

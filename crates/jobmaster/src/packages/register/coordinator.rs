@@ -27,7 +27,6 @@ use records::record::{Policy, UnitOrigin};
 use records::{Class, Refusal, UnitId, View};
 use tokio::time::{Instant, sleep};
 
-use crate::config::limits::STORE_RETRY;
 use crate::packages::copy::to_record;
 use crate::packages::operation::Operation;
 use crate::packages::register::report::{Blame, Findings, Report, Row, compare, unexpected};
@@ -276,13 +275,14 @@ impl Coordinator {
 
     async fn fresh(&self) -> Result<View, RegisterError> {
         // A leader that dies now is no reason to give the register up.
+        let mut backoff = retry_policy::Policy::UNAVAILABLE.start();
         loop {
             match View::load(&*self.operation.host.kv, self.operation.scope()).await {
                 Ok(view) => return Ok(view),
                 Err(error) if Instant::now() >= self.operation.deadline => {
                     return Err(CreateError::Unknown(error.to_string()).into());
                 }
-                Err(_) => sleep(STORE_RETRY).await,
+                Err(_) => sleep(backoff.next_delay()).await,
             }
         }
     }
