@@ -49,7 +49,7 @@ use crate::transfer::upload::Uploads;
 
 /// A running server node. It lives until the shutdown it was started with.
 #[derive(Clone)]
-#[doc(alias = "JobMasterContainerRunner")]
+#[doc(alias("JobMasterContainerRunner", "JobMaster"))]
 pub struct Node {
     host: Arc<Host>,
     address: SocketAddr,

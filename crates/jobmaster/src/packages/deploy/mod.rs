@@ -52,6 +52,7 @@ pub struct Create {
 
 /// Creates the package from the body. Runs to its end on a task of its own: a client that hangs up does not leave a
 /// create behind that nobody carries.
+#[doc(alias("UploadNewICP", "UploadNewICPDone"))]
 pub async fn create(host: Arc<Host>, params: Create, body: Form) -> Result<PackageStatus, CreateError> {
     let task = tokio::spawn(async move {
         let coordinator = Coordinator::new(host, &params)?;

@@ -75,6 +75,7 @@ impl<E: Into<CreateError>> From<E> for RegisterError {
 }
 
 /// Registers what lies on the nodes. Runs to its end on a task of its own, whatever becomes of the client.
+#[doc(alias("RegisterNewICP", "RegisterNewICPDone"))]
 pub async fn register(host: Arc<Host>, params: Register) -> Result<Registered, RegisterError> {
     let metrics = host.metrics.clone();
     let task = tokio::spawn(async move {
