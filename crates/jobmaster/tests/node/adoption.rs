@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use jobmaster::NodeOptions;
-use jobmaster::adoption::adopt_orphans;
+use jobmaster::adopt_orphans;
 use jobmaster::guard::spec::{AttemptDir, Isolation};
 use jobmaster::guard::tree::{children, descendants};
 use records::record::{JobState, RestartStrategy};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use jobmaster::engines::process::find_program;
+use jobmaster::find_program;
 use jobmaster::guard::control::Boottime;
 use jobmaster::guard::spec::{ATTEMPT_VERSION, AttemptDir, Cause, Isolation, Limits, Spec};
 use meta_client::TypedKey;

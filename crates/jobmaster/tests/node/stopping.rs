@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use futures_util::StreamExt;
 use jobmaster::NodeOptions;
 use jobmaster::guard::spec::{AttemptDir, Cause, ExitRecord};
-use jobmaster::limits::RELEASE_PAUSE;
+use jobmaster::RELEASE_PAUSE;
 use meta_client::record::from_bytes;
 use meta_client::{Kv, TypedKey, WatchRequest};
 use meta_types::KeyRange;

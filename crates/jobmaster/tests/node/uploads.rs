@@ -294,7 +294,7 @@ async fn a_create_of_a_lost_coordinator_is_finished_by_a_node_that_has_it() {
         op: "0".repeat(32),
         origin: UnitOrigin::Icp,
         coordinator: lost,
-        manifest: Some((digest.clone(), jobmaster::package_copy::to_record(&manifest))),
+        manifest: Some((digest.clone(), jobmaster::manifest_record(&manifest))),
         uploading: false,
         targets: Targets::Named(vec!["b".into(), "x".into()]),
         policy: Policy::All,

@@ -92,7 +92,7 @@ async fn stop_replica(replica: Replica) {
 
 /// A process that hosts jobs adopts what a guard that is killed leaves. Before it starts any.
 fn adopt_orphans() {
-    if let Err(error) = ::jobmaster::adoption::adopt_orphans() {
+    if let Err(error) = ::jobmaster::adopt_orphans() {
         tracing::warn!(%error, "no subreaper: what a killed guard leaves is found by its mark only");
     }
 }
