@@ -81,8 +81,8 @@ pub mod flink_routes {
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod front {
-    pub use crate::member::clock::now_ms;
     pub use crate::state::{AppState as Front, Freshness};
+    pub use cluster_member::now_ms;
 }
 
 #[doc(hidden)]
@@ -206,13 +206,13 @@ pub mod metrics {
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod mirror {
-    pub use crate::member::watch_cache::WatchCache as Mirror;
+    pub use cluster_member::watch_cache::WatchCache as Mirror;
 }
 
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod node_client {
-    pub use crate::member::node_client::{
+    pub use cluster_member::node_api::{
         Deploy, ForwardError as PassError, NodeClient, NodeError, NodeResponse as NodeAnswer,
     };
 }
@@ -263,13 +263,74 @@ pub mod queue {
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod receive {
-    pub use crate::member::receive::{Spool, SpooledFile, broken, is_multipart, json_body, text_part};
+    pub use cluster_member::body::{Spool, SpooledFile, form_error as broken, is_multipart};
+
+    pub use crate::body::{json_body, text_part};
 }
 
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod reconcile {
-    pub use crate::reconcilers::runner::{Reconciler, leave_aside, name_unreadable, run};
+    #![allow(missing_docs)]
+
+    use std::time::Duration;
+
+    use cluster_member::reconciler as shared;
+    pub use cluster_member::reconciler::skip_unreadable as name_unreadable;
+    use process_kit::{Did, Shutdown};
+    use records::View;
+    use tokio::sync::watch;
+
+    use crate::error::ApiError;
+    pub use crate::reconcilers::runner::skip_record as leave_aside;
+    use crate::state::AppState;
+
+    pub trait Reconciler: Send + 'static {
+        const NAME: &'static str;
+
+        fn round(&mut self, view: &View, did: &mut Did) -> impl Future<Output = Result<(), ApiError>> + Send;
+
+        fn next_due(&self) -> Duration {
+            shared::RECONCILE_EVERY
+        }
+    }
+
+    impl<R: shared::Reconciler<Error = ApiError>> Reconciler for R {
+        const NAME: &'static str = <R as shared::Reconciler>::NAME;
+
+        fn round(&mut self, view: &View, did: &mut Did) -> impl Future<Output = Result<(), ApiError>> + Send {
+            shared::Reconciler::round(self, view, did)
+        }
+
+        fn next_due(&self) -> Duration {
+            shared::Reconciler::next_due(self)
+        }
+    }
+
+    struct Adapter<R>(R);
+
+    impl<R: Reconciler> shared::Reconciler for Adapter<R> {
+        const NAME: &'static str = R::NAME;
+
+        type Error = ApiError;
+
+        fn round(&mut self, view: &View, did: &mut Did) -> impl Future<Output = Result<(), ApiError>> + Send {
+            self.0.round(view, did)
+        }
+
+        fn next_due(&self) -> Duration {
+            self.0.next_due()
+        }
+    }
+
+    pub async fn run<R: Reconciler>(
+        front: AppState,
+        reconciler: R,
+        views: watch::Receiver<View>,
+        shutdown: Shutdown,
+    ) {
+        crate::reconcilers::runner::run(front, Adapter(reconciler), views, shutdown).await;
+    }
 }
 
 #[doc(hidden)]
@@ -308,7 +369,9 @@ pub mod run_submission {
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod session {
-    pub use crate::member::session::{NOT_FOUND, Registrar, Session};
+    pub use cluster_member::session::{LEASE_NOT_FOUND as NOT_FOUND, Session};
+
+    pub use crate::server::registrar::Registrar;
 }
 
 #[doc(hidden)]

@@ -11,21 +11,20 @@
 //! | `server` | startup and shutdown |
 //! | `api` | routers and handlers |
 //! | `admission`, `flink_proxy`, `reconcilers` | subsystems |
-//! | `services`, `params` | shared operations; request parameters |
+//! | `services`, `params`, `body` | shared operations; request parameters and bodies |
 //! | `state` | application state |
-//! | `member` | session, watch cache, node API client |
 //! | `config`, `error`, `limits` | configuration, error responses, limits |
 
 // Public only because earlier releases exported this path.
 #[doc(hidden)]
 pub mod admission;
 mod api;
+mod body;
 mod compat;
 mod config;
 mod error;
 mod flink_proxy;
 pub mod limits;
-mod member;
 mod params;
 mod reconcilers;
 mod server;

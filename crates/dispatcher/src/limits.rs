@@ -2,6 +2,11 @@
 
 use std::time::Duration;
 
+pub use cluster_member::node_api::{
+    DEPLOY_DEADLINE, NODE_CONNECT_TIMEOUT as NODE_CONNECT, NODE_RESPONSE_TIMEOUT as NODE_ANSWER,
+};
+pub use cluster_member::reconciler::RECONCILE_EVERY;
+
 /// A JSON body, blanks and escapes included.
 pub const MAX_JSON_BYTES: usize = 1 << 20;
 
@@ -24,15 +29,6 @@ pub const STORE_DEADLINE: Duration = Duration::from_secs(10);
 
 /// A guarded transaction on behalf of a request, with every repeat and every new plan.
 pub const WRITE_DEADLINE: Duration = Duration::from_secs(30);
-
-/// A node that does not answer a connection for so long is skipped.
-pub const NODE_CONNECT: Duration = Duration::from_secs(3);
-
-/// A node that does not begin a small answer within so long is given up.
-pub const NODE_ANSWER: Duration = Duration::from_secs(5);
-
-/// A package's way to its nodes, from the first byte to READY.
-pub const DEPLOY_DEADLINE: Duration = Duration::from_secs(300);
 
 /// A node that reads a package again answers within so long, and the time that its bytes take at
 /// [`CHECK_BYTES_PER_SECOND`].
@@ -61,9 +57,6 @@ pub const SYNC_RUN_WAIT: Duration = Duration::from_secs(600);
 
 /// How long a DELETE of a run waits for the kill before it answers 202.
 pub const CANCEL_WAIT: Duration = Duration::from_secs(20);
-
-/// A reconciler looks again after so long even if no watch woke it.
-pub const RECONCILE_EVERY: Duration = Duration::from_secs(2);
 
 /// A placed job that its node has not claimed for so long is placed again.
 pub const CLAIM_WITHIN: Duration = Duration::from_secs(2);

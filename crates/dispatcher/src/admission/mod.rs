@@ -7,9 +7,10 @@ pub(crate) mod submission;
 
 use std::collections::BTreeMap;
 
+use cluster_member::body::SpooledFile;
+use cluster_member::{CreatedBy, now_ms};
 use flink_rest::RestError;
 use http::StatusCode;
-use jobmaster::options::CreatedBy;
 use meta_client::{KvError, TypedKey};
 use meta_types::KeyRange;
 use records::jobs::{on_lost_store, restart_strategy};
@@ -23,9 +24,8 @@ use crate::admission::submission::Submission;
 use crate::config::engine;
 use crate::error::{ApiError, of_failure, retry_later};
 use crate::limits::{MAX_STATED_BYTES, WRITE_DEADLINE};
-use crate::member::clock::now_ms;
-use crate::member::receive::SpooledFile;
-use crate::services::jar_deploy::{self, JAR_PATH, inspect};
+use crate::services::jar_deploy;
+use crate::services::jar_deploy::{JAR_PATH, inspect};
 use crate::state::AppState;
 use crate::state::run_queue::{Permit, RunCount};
 
@@ -344,7 +344,7 @@ fn is_unknown(failure: &Failure) -> bool {
 fn is_session_lost(failure: &Failure) -> bool {
     match failure {
         Failure::Refused(refusal) => refusal.class == Class::Fenced,
-        Failure::Store(KvError::Rejected { code, .. }) => *code == crate::member::session::NOT_FOUND,
+        Failure::Store(KvError::Rejected { code, .. }) => *code == cluster_member::session::LEASE_NOT_FOUND,
         Failure::Store(_) | Failure::Contended => false,
     }
 }

@@ -1,6 +1,7 @@
 //! Parses a run submission from the query, the headers and a JSON or multipart body.
 
 use axum::extract::Request;
+use cluster_member::body::{Spool, SpooledFile, form_error, is_multipart};
 use flink_rest::query::Query;
 use flink_rest::{RestError, RestoreMode, Route, RunRequest, upload};
 use http::{HeaderMap, StatusCode};
@@ -8,8 +9,8 @@ use process_kit::Form;
 use records::TriggerId;
 use records::record::{RestoreMode as RecordedRestoreMode, StatedRequest};
 
+use crate::body::{json_body, text_part};
 use crate::limits::MAX_PARTS;
-use crate::member::receive::{self, Spool, SpooledFile};
 use crate::params::query_of;
 
 /// The header that can carry the trigger id.
@@ -31,10 +32,10 @@ impl Submission {
     pub async fn of_run_async(spool: &Spool, request: Request) -> Result<Self, RestError> {
         let query = RunRequest::from_query(Route::RunAsync, &query_of(&request)?)?;
         let header = idempotency_key(request.headers())?;
-        let (body, jar) = if receive::is_multipart(&request) {
-            read_parts(spool, Form::of(request).await.map_err(receive::broken)?).await?
+        let (body, jar) = if is_multipart(&request) {
+            read_parts(spool, Form::of(request).await.map_err(form_error)?).await?
         } else {
-            (RunRequest::from_body(Route::RunAsync, &receive::json_body(request).await?)?, None)
+            (RunRequest::from_body(Route::RunAsync, &json_body(request).await?)?, None)
         };
         let request = RunRequest::merge(query, body)?.checked(Route::RunAsync)?;
         let trigger = trigger_of(request.trigger_id.as_deref(), header.as_deref())?;
@@ -58,7 +59,7 @@ async fn read_parts(spool: &Spool, mut form: Form) -> Result<(RunRequest, Option
     let mut pairs = Vec::new();
     let mut jar = None;
     let mut seen = 0;
-    while let Some(part) = form.next_part().await.map_err(receive::broken)? {
+    while let Some(part) = form.next_part().await.map_err(form_error)? {
         seen += 1;
         if seen > MAX_PARTS {
             return Err(bad(&format!("more than {MAX_PARTS} parts")));
@@ -70,12 +71,12 @@ async fn read_parts(spool: &Spool, mut form: Form) -> Result<(RunRequest, Option
                 return Err(bad("two parts named request were sent; send one"));
             }
             _ if name == "request" => {
-                let text = receive::text_part(part).await?;
+                let text = text_part(part).await?;
                 json = Some(RunRequest::from_body(Route::RunAsync, text.as_bytes())?);
             }
             Some(_) if jar.is_some() => return Err(bad("two files were sent; send the one JAR")),
             Some(file_name) => jar = Some(spool.store(upload::check_name(file_name)?, part).await?),
-            None => pairs.push((name, receive::text_part(part).await?)),
+            None => pairs.push((name, text_part(part).await?)),
         }
     }
     let form = RunRequest::from_query(Route::RunAsync, &Query::of_pairs(pairs)?)?;

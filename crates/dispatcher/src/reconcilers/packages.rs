@@ -8,6 +8,7 @@
 
 use std::collections::{HashMap, HashSet};
 
+use cluster_member::reconciler::{Reconciler, skip_unreadable};
 use meta_client::TypedKey;
 use meta_types::Revision;
 use process_kit::Did;
@@ -22,7 +23,7 @@ use tokio::time::Instant;
 
 use crate::error::ApiError;
 use crate::limits::RECONCILE_EVERY;
-use crate::reconcilers::runner::{Reconciler, leave_aside, name_unreadable};
+use crate::reconcilers::runner::skip_record;
 use crate::state::AppState;
 
 /// The reconciler.
@@ -67,10 +68,10 @@ impl Due {
     fn leave_aside(&self, did: &mut Did, error: ApiError) -> Result<(), ApiError> {
         match self {
             Self::Create { unit, .. } | Self::Unreferenced { unit, .. } => {
-                leave_aside(did, &UnitKey::new(unit), error)
+                skip_record(did, &UnitKey::new(unit), error)
             }
-            Self::Row { unit, node, .. } => leave_aside(did, &CopyKey::new(unit, node), error),
-            Self::Manifest { digest } => leave_aside(did, &ManifestKey { digest: digest.clone() }, error),
+            Self::Row { unit, node, .. } => skip_record(did, &CopyKey::new(unit, node), error),
+            Self::Manifest { digest } => skip_record(did, &ManifestKey { digest: digest.clone() }, error),
         }
     }
 }
@@ -209,7 +210,7 @@ impl PackageReconciler {
             };
             match self.carry(&scope, |view| finish(view, &key.unit, &found.op)).await {
                 Ok(wrote) => did.add("removals-finished", u64::from(wrote)),
-                Err(error) => leave_aside(did, key, error)?,
+                Err(error) => skip_record(did, key, error)?,
             }
         }
         Ok(())
@@ -241,6 +242,8 @@ fn is_unreferenced(view: &View, unit: &UnitId, found: &Unit) -> Result<bool, Ref
 impl Reconciler for PackageReconciler {
     const NAME: &'static str = "packages";
 
+    type Error = ApiError;
+
     async fn round(&mut self, view: &View, did: &mut Did) -> Result<(), ApiError> {
         let is_news = self.note(view);
         if !is_news && self.looked_at.is_some_and(|at| at.elapsed() < RECONCILE_EVERY) {
@@ -248,8 +251,8 @@ impl Reconciler for PackageReconciler {
             return Ok(());
         }
         self.looked_at = None;
-        name_unreadable(did, &self.units);
-        name_unreadable(did, &self.copies);
+        skip_unreadable(did, &self.units);
+        skip_unreadable(did, &self.copies);
         self.finish_removals(view, did).await?;
         for due in self.ripe(self.waiting(view)?) {
             if let Err(error) = self.settle(&due, did).await {

@@ -10,6 +10,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_member::now_ms;
+use cluster_member::reconciler::{Reconciler, skip_unreadable};
 use meta_client::{Commit, Stored, commit};
 use meta_types::Revision;
 use process_kit::Did;
@@ -21,8 +23,7 @@ use tokio::time::Instant;
 
 use crate::error::ApiError;
 use crate::limits::{CLAIM_WITHIN, RECONCILE_EVERY, STEP_IN_AFTER};
-use crate::member::clock::now_ms;
-use crate::reconcilers::runner::{Reconciler, leave_aside, name_unreadable};
+use crate::reconcilers::runner::skip_record;
 use crate::services::cancel::cancel_job;
 use crate::state::AppState;
 
@@ -273,7 +274,7 @@ impl PlacementReconciler {
                 match self.write(view, wait.writes.clone()).await {
                     Ok(true) => self.told(&wait, did),
                     Ok(false) => {}
-                    Err(error) => leave_aside(did, &JobKey::new(&wait.job), error)?,
+                    Err(error) => skip_record(did, &JobKey::new(&wait.job), error)?,
                 }
             }
         }
@@ -298,7 +299,7 @@ impl PlacementReconciler {
         for (id, job) in due {
             match self.place_one(view, slots, &id, &job, did).await {
                 Ok(wait) => waits.extend(wait),
-                Err(error) => leave_aside(did, &JobKey { job: id }, error)?,
+                Err(error) => skip_record(did, &JobKey { job: id }, error)?,
             }
         }
         Ok(waits)
@@ -378,14 +379,16 @@ fn take(slots: &mut Slots, job: &Job, node: &NodeRef) {
 impl Reconciler for PlacementReconciler {
     const NAME: &'static str = "placement";
 
+    type Error = ApiError;
+
     fn next_due(&self) -> Duration {
         self.next_due
     }
 
     async fn round(&mut self, view: &View, did: &mut Did) -> Result<(), ApiError> {
         self.note(view);
-        name_unreadable(did, &self.jobs);
-        name_unreadable(did, &self.owners);
+        skip_unreadable(did, &self.jobs);
+        skip_unreadable(did, &self.owners);
         let taking = self.taking.iter();
         let counted = taking.filter_map(|id| Some((id, &self.jobs.get(&JobKey::new(id))?.value)));
         let mut slots = count_slots(view, counted)?;

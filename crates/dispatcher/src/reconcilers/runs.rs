@@ -5,6 +5,9 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use cluster_member::now_ms;
+use cluster_member::reconciler::{Reconciler, skip_unreadable};
+use cluster_member::session::Session;
 use futures_util::{StreamExt, stream};
 use meta_client::{Commit, commit};
 use meta_types::Revision;
@@ -15,9 +18,7 @@ use records::runs::{Advance, adopt, advance, would_complete};
 use records::{Changes, Class, JobId, Parsed, Plan, Refusal, TriggerId, View};
 
 use crate::error::ApiError;
-use crate::member::clock::now_ms;
-use crate::member::session::Session;
-use crate::reconcilers::runner::{Reconciler, leave_aside, name_unreadable};
+use crate::reconcilers::runner::skip_record;
 use crate::state::AppState;
 
 /// Transactions under way at once.
@@ -115,7 +116,7 @@ impl RunReconciler {
         while let Some((adopted, trigger)) = adopting.next().await {
             match adopted {
                 Ok(done) => did.add("adopted", done.count()),
-                Err(error) => leave_aside(did, &RunKey { trigger }, error)?,
+                Err(error) => skip_record(did, &RunKey { trigger }, error)?,
             }
         }
         Ok(())
@@ -152,7 +153,7 @@ impl RunReconciler {
                         settled.push(trigger);
                     }
                 }
-                Err(error) => leave_aside(did, &RunKey { trigger }, error)?,
+                Err(error) => skip_record(did, &RunKey { trigger }, error)?,
             }
         }
         Ok(settled)
@@ -223,10 +224,12 @@ impl Done {
 impl Reconciler for RunReconciler {
     const NAME: &'static str = "runs";
 
+    type Error = ApiError;
+
     async fn round(&mut self, view: &View, did: &mut Did) -> Result<(), ApiError> {
         let Some(session) = self.app.session.borrow().clone() else { return Ok(()) };
         let due = self.due(view, &session);
-        name_unreadable(did, &self.runs);
+        skip_unreadable(did, &self.runs);
         self.adopt_all(view, &session, due.orphans, did).await?;
         let settled = self.advance_all(view, due.mine, did).await?;
         for trigger in settled {

@@ -7,6 +7,8 @@
 
 use std::sync::Arc;
 
+use cluster_member::now_ms;
+use cluster_member::session::Session;
 use jobmaster::{HostConfig, NodeOptions};
 use meta_client::Kv;
 use process_kit::Shutdown;
@@ -15,8 +17,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::DispatcherOptions;
-use crate::member::clock::now_ms;
-use crate::member::session::{Registrar, Session};
+use crate::server::registrar::Registrar;
 
 /// What a dispatcher is besides its front: a server node, or only registered.
 pub struct Hosting {

@@ -2,10 +2,15 @@
 
 #[doc(alias = "JobMasterDispatcher")]
 pub(crate) mod hosting;
+pub(crate) mod registrar;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use cluster_member::body::Spool;
+use cluster_member::node_api::NodeClient;
+use cluster_member::session::Session;
+use cluster_member::watch_cache::WatchCache;
 use flink_rest::cluster::Cluster;
 use jobmaster::HostConfig;
 use meta_client::Kv;
@@ -15,12 +20,9 @@ use thiserror::Error;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::api::router::{self, RestService};
+use crate::api::router;
+use crate::api::router::RestService;
 use crate::config::DispatcherOptions;
-use crate::member::node_client::NodeClient;
-use crate::member::receive::Spool;
-use crate::member::session::Session;
-use crate::member::watch_cache::WatchCache;
 use crate::reconcilers::packages::PackageReconciler;
 use crate::reconcilers::placement::PlacementReconciler;
 use crate::reconcilers::runner;

@@ -1,12 +1,12 @@
 //! Stores the request to cancel a job.
 
+use cluster_member::now_ms;
 use flink_rest::RestError;
 use http::StatusCode;
 use records::jobs::{Cancel, cancel_by_force, request_cancel};
 use records::{Class, Failure, JobId, Scope};
 
 use crate::error::{ApiError, of_failure};
-use crate::member::clock::now_ms;
 use crate::state::AppState;
 
 /// `force`: without waiting for a host that is away ([`cancel_by_force`]).

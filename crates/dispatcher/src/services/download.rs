@@ -1,9 +1,9 @@
 //! Streams one file of a package from a node that holds it.
 
 use axum::response::Response;
+use cluster_member::node_api::sources;
 use flink_rest::RestError;
 use http::{HeaderMap, StatusCode};
-use jobmaster::package_copy::sources;
 use records::keys::{ManifestKey, UnitKey};
 use records::packages::ready_package;
 use records::{Refusal, Scope, UnitId, View};

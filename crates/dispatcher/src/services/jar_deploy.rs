@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use cluster_member::body::SpooledFile;
+use cluster_member::node_api::{Deploy, NodeError, NodeResponse};
 use flink_rest::{RestError, jar};
 use http::StatusCode;
 use records::packages::{JAR_UNIT_PREFIX, package_status, ready_package};
@@ -10,9 +12,8 @@ use records::{Class, Scope, UnitId};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::error::{self, ApiError};
-use crate::member::node_client::{Deploy, NodeError, NodeResponse};
-use crate::member::receive::SpooledFile;
+use crate::error;
+use crate::error::ApiError;
 use crate::services::holders::holders_of;
 use crate::state::AppState;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jobmaster::changes::change_after;
+use cluster_member::watch_cache::change_after;
 use records::{Refusal, Scope, View};
 use tokio::time::Instant;
 

@@ -7,6 +7,10 @@ pub(crate) mod run_queue;
 
 use std::sync::Arc;
 
+use cluster_member::body::Spool;
+use cluster_member::node_api::NodeClient;
+use cluster_member::session::Session;
+use cluster_member::watch_cache::WatchCache;
 use flink_rest::RestError;
 use flink_rest::cluster::Cluster;
 use meta_client::{Kv, KvError, Revisioned, Snapshot, Stored};
@@ -21,12 +25,9 @@ use tokio::sync::{OwnedRwLockReadGuard, OwnedSemaphorePermit, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::DispatcherOptions;
-use crate::error::{self, ApiError};
+use crate::error;
+use crate::error::ApiError;
 use crate::limits::{SESSION_WAIT, STORE_DEADLINE, WRITE_DEADLINE};
-use crate::member::node_client::NodeClient;
-use crate::member::receive::Spool;
-use crate::member::session::Session;
-use crate::member::watch_cache::WatchCache;
 use crate::state::job_cache::{JobCache, JobSnapshot};
 use crate::state::metrics::DispatcherMetrics;
 use crate::state::retention::Retentions;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use cluster_member::session::until_free;
 use dispatcher::{Dispatcher, DispatcherOptions};
 use jobmaster::HostConfig;
-use jobmaster::registration::until_free;
 use meta_client::{Kv as _, MemKv, TypedKey as _};
 use meta_types::PutRequest;
 use process_kit::Shutdown;

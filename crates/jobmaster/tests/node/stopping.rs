@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
 use jobmaster::NodeOptions;
-use jobmaster::guard::spec::{AttemptDir, Cause, ExitRecord};
 use jobmaster::RELEASE_PAUSE;
+use jobmaster::guard::spec::{AttemptDir, Cause, ExitRecord};
 use meta_client::record::from_bytes;
 use meta_client::{Kv, TypedKey, WatchRequest};
 use meta_types::KeyRange;

@@ -4,6 +4,8 @@
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
+use cluster_member::body::{SpooledFile, form_error, is_multipart};
+use cluster_member::now_ms;
 use flink_rest::answers::{JarEntry, JarFile, JarList, JarUploaded};
 use flink_rest::{RestError, respond, upload};
 use http::{HeaderMap, StatusCode};
@@ -14,14 +16,14 @@ use records::record::Jar;
 use records::{Failure, Scope};
 
 use crate::api::jars::errors::missing_jar;
+use crate::body::json_body;
 use crate::error::{ApiError, needs_flink, of_failure};
 use crate::flink_proxy;
-use crate::member::clock::now_ms;
-use crate::member::receive::{self, SpooledFile};
 use crate::params::{freshness_of, jar_id_in_path, raw_path};
 use crate::services::download::file_of;
 use crate::services::holders::warn_if_under_replicated;
-use crate::services::jar_deploy::{self, JarPackage, inspect};
+use crate::services::jar_deploy;
+use crate::services::jar_deploy::{JarPackage, inspect};
 use crate::state::AppState;
 
 /// `POST /jars/upload`. 200 when two live nodes hold it, synced; if there is only one, a `Warning` says so.
@@ -50,8 +52,8 @@ pub async fn upload(State(app): State<AppState>, request: Request) -> Result<Res
 }
 
 async fn receive_jar(app: &AppState, request: Request) -> Result<SpooledFile, RestError> {
-    if !receive::is_multipart(&request) {
-        let body = receive::json_body(request).await.map_err(|_| upload::unexpected_body())?;
+    if !is_multipart(&request) {
+        let body = json_body(request).await.map_err(|_| upload::unexpected_body())?;
         let is_json = body.is_empty() || serde_json::from_slice::<serde_json::Value>(&body).is_ok();
         return Err(if is_json { upload::wrong_count(0) } else { upload::unexpected_body() });
     }
@@ -79,7 +81,7 @@ async fn receive_jar(app: &AppState, request: Request) -> Result<SpooledFile, Re
 /// A body that breaks off holds no whole file.
 fn broken(error: FormError) -> RestError {
     match error {
-        FormError::TooSlow => receive::broken(error),
+        FormError::TooSlow => form_error(error),
         FormError::NoForm(_) | FormError::Broken(_) | FormError::Head | FormError::FileName => {
             upload::wrong_count(0)
         }
@@ -139,7 +141,7 @@ pub async fn plan(
     let jar = view.get(&key)?.ok_or_else(|| missing_jar(&id))?;
     let flink = app.flink.clone().ok_or_else(|| needs_flink(request.method(), &raw))?;
     let query = request.uri().query().unwrap_or_default().to_owned();
-    let request = receive::json_body(request).await?;
+    let request = json_body(request).await?;
     let file = file_of(&app, &jar.unit, &jar.digest, HeaderMap::new()).await?;
     if !file.status().is_success() {
         return Ok(file);

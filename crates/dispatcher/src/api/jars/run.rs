@@ -4,6 +4,7 @@
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
+use cluster_member::body::is_multipart;
 use flink_rest::answers::JarRun;
 use flink_rest::{RestError, Route, RunRequest, respond};
 use http::StatusCode;
@@ -15,9 +16,9 @@ use tokio::time::Instant;
 use crate::admission::submission::{Submission, stated_of};
 use crate::admission::{Accepted, admit_run, detached};
 use crate::api::jars::errors::{COMPLETION, missing_jar};
+use crate::body::json_body;
 use crate::error::ApiError;
 use crate::limits::SYNC_RUN_WAIT;
-use crate::member::receive;
 use crate::params::{jar_id_in_path, query_of, raw_path};
 use crate::services::wait::wait_until;
 use crate::state::AppState;
@@ -54,11 +55,11 @@ pub async fn run(
 }
 
 async fn read(jar_id: String, request: Request) -> Result<Submission, RestError> {
-    if receive::is_multipart(&request) {
+    if is_multipart(&request) {
         return Err(RestError::new(StatusCode::BAD_REQUEST, "File upload not allowed").without_cors());
     }
     let query = RunRequest::from_query(Route::JarsRun, &query_of(&request)?)?;
-    let body = RunRequest::from_body(Route::JarsRun, &receive::json_body(request).await?)?;
+    let body = RunRequest::from_body(Route::JarsRun, &json_body(request).await?)?;
     let request = RunRequest::merge(query, body)?.checked(Route::JarsRun)?;
     let mut stated = stated_of(request)?;
     stated.jar_id = Some(jar_id);

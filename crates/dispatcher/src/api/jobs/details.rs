@@ -2,6 +2,7 @@
 
 use axum::extract::{Path, RawPathParams, Request, State};
 use axum::response::Response;
+use cluster_member::now_ms;
 use flink_rest::exceptions::{DEFAULT_EXCEPTIONS, JobFailure, JobFailures};
 use flink_rest::{RestError, respond, sensitive};
 use records::jobs::{JobView, ON_LOST_STORE};
@@ -11,7 +12,6 @@ use serde_json::{Map, Value, json};
 use crate::api::jobs::lookup::{cause_of, facts, job_in_path};
 use crate::api::settings::pairs;
 use crate::error::ApiError;
-use crate::member::clock::now_ms;
 use crate::params::{check_ids, freshness_of, query_of};
 use crate::state::AppState;
 

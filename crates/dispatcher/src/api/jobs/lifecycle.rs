@@ -2,6 +2,7 @@
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
+use cluster_member::now_ms;
 use flink_rest::{RestError, respond};
 use http::StatusCode;
 use records::jobs::JobView;
@@ -11,7 +12,6 @@ use serde_json::{Value, json};
 use crate::api::jobs::lookup::{cause_of, facts, job_in_path, one_job};
 use crate::error::ApiError;
 use crate::flink_proxy::merge_job_list;
-use crate::member::clock::now_ms;
 use crate::params::{flag_of, freshness_of, job_id_in_path, query_of};
 use crate::services::cancel::cancel_job;
 use crate::state::{AppState, Freshness};

@@ -4,12 +4,10 @@ use std::io;
 
 use axum::body::{Body, BodyDataStream, Bytes};
 use axum::response::Response;
+use cluster_member::node_api::{LOG_OFFSET, LOG_SIZE, NodeClient, NodeError};
 use futures_util::StreamExt;
 use futures_util::stream::try_unfold;
 use http::header;
-use jobmaster::node_api::{LOG_OFFSET, LOG_SIZE};
-
-use crate::member::node_client::{NodeClient, NodeError};
 
 /// The output at `path` of a node, from `offset` on, up to where it ends now. What a node has dropped in the middle of a
 /// very long one is left out.

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
+use cluster_member::node_api::{Verified, WHOLE};
 use flink_rest::respond;
 use futures_util::future::join_all;
 use http::StatusCode;
-use jobmaster::package_handlers::{Verified, WHOLE};
 use meta_client::{Stored, TypedKey};
 use records::keys::{CopyKey, NodeKey, UnitKey, below, encode_segment, encode_value};
 use records::packages::ready_package;

@@ -3,14 +3,15 @@
 use axum::body::Bytes;
 use axum::extract::Request;
 use axum::response::Response;
+use cluster_member::node_api::{NodeError, NodeResponse};
 use flink_rest::{RestError, respond};
 use http::StatusCode;
 use records::UnitId;
 use records::keys::encode_segment;
 
-use crate::error::{self, ApiError};
+use crate::error;
+use crate::error::ApiError;
 use crate::limits::UPLOAD_IDLE;
-use crate::member::node_client::{NodeError, NodeResponse};
 use crate::services::holders::{holders_in, warn_if_under_replicated};
 use crate::state::AppState;
 
@@ -57,7 +58,7 @@ pub async fn begin(
 }
 
 async fn read_list(request: Request) -> Result<Bytes, RestError> {
-    let limit = jobmaster::limits::MAX_FILE_LIST_BYTES;
+    let limit = cluster_member::node_api::MAX_FILE_LIST_BYTES;
     match tokio::time::timeout(UPLOAD_IDLE, axum::body::to_bytes(request.into_body(), limit)).await {
         Ok(Ok(list)) => Ok(list),
         Ok(Err(_)) => {

@@ -4,6 +4,8 @@
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
+use cluster_member::body::is_multipart;
+use cluster_member::node_api::ForwardError;
 use flink_rest::{RestError, respond};
 use http::{StatusCode, header};
 use records::keys::encode_value;
@@ -16,10 +18,9 @@ use records::{Scope, UnitId};
 use serde_json::json;
 
 use crate::api::openapi::{Begun, FileList, FilesForm, Packages, Refused, Removed, UnitPath};
-use crate::api::packages::coordinator::{self, created, reachable_server};
+use crate::api::packages::coordinator;
+use crate::api::packages::coordinator::{created, reachable_server};
 use crate::error::{ApiError, of_failure};
-use crate::member::node_client::ForwardError;
-use crate::member::receive::is_multipart;
 use crate::params::{flag_of, parameters_of, stale_of};
 use crate::state::AppState;
 

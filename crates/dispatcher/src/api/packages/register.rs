@@ -6,15 +6,16 @@ use std::time::Duration;
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
+use cluster_member::node_api::NodeError;
 use flink_rest::{RestError, respond};
 use http::StatusCode;
 use records::UnitId;
 use records::keys::encode_value;
 
 use crate::api::openapi::{Refused, Registered, UnitPath};
-use crate::error::{self, ApiError};
+use crate::error;
+use crate::error::ApiError;
 use crate::limits::DEPLOY_DEADLINE;
-use crate::member::node_client::NodeError;
 use crate::params::parameters_of;
 use crate::state::AppState;
 

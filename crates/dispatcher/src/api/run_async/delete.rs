@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
+use cluster_member::now_ms;
 use flink_rest::respond;
 use http::StatusCode;
 use records::keys::{RunKey, RunTokenKey};
@@ -20,7 +21,6 @@ use crate::api::openapi::{Cancelling, Refused};
 use crate::api::run_async::response::not_found;
 use crate::error::{ApiError, of_failure};
 use crate::limits::CANCEL_WAIT;
-use crate::member::clock::now_ms;
 use crate::params::{number_of, parameters_of};
 use crate::services::wait::wait_until;
 use crate::state::AppState;

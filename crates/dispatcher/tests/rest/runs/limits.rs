@@ -6,7 +6,7 @@ use dispatcher::DispatcherOptions;
 use dispatcher::limits::MAX_STATED_BYTES;
 use flink_rest::startable::MAX_ARGUMENT_BYTES;
 use futures_util::future::join_all;
-use jobmaster::limits::CAUSE_BYTES;
+use jobmaster::CAUSE_BYTES;
 use meta_types::limits::MAX_REQUEST_BYTES;
 use records::UnitId;
 use records::record::{Attempt, Job, NodeRef, PackageRef, StatedRequest};
