@@ -19,6 +19,8 @@ const BOUND: u64 = 2 * TRIGGER + 3 * SEGMENT;
 const VALUE: usize = 2 * 1024;
 /// How often as much as a trigger is written.
 const ROUNDS: usize = 20;
+/// Time for the purge that follows a checkpoint.
+const PURGE: Duration = Duration::from_millis(50);
 
 fn small(options: &mut RaftOptions) {
     options.checkpoints = CheckpointOptions { min_log_bytes: TRIGGER, kind: CheckpointKind::Disk };
@@ -46,18 +48,29 @@ async fn write_much(cluster: &Cluster, through: usize) {
         let running = cluster.nodes.iter().filter(|node| node.handle.is_some());
         running.map(|node| bytes_in(&node.path("log"))).collect::<Vec<_>>()
     };
+    let checkpoints = || {
+        let running = cluster.nodes.iter().filter_map(|node| node.handle.as_ref());
+        running.map(|handle| handle.status().borrow().checkpoint).collect::<Vec<_>>()
+    };
     for round in 0..ROUNDS {
-        for n in 0..TRIGGER as usize / VALUE {
-            write_one(cluster, through, n).await;
-        }
         let purged = async {
-            // While a checkpoint is written the log grows beyond; then the next one has to come.
-            for n in 0.. {
-                if logs().iter().all(|bytes| *bytes <= BOUND) {
-                    return;
+            // A checkpoint that comes late leaves more log, and then the next one has to come. Writes pause until each
+            // replica has made one: otherwise the bound would depend on how fast this machine writes.
+            loop {
+                let before = checkpoints();
+                for n in 0..TRIGGER as usize / VALUE {
+                    write_one(cluster, through, n).await;
                 }
-                write_one(cluster, through, n).await;
-                tokio::time::sleep(Duration::from_millis(5)).await;
+                loop {
+                    let all_advanced = checkpoints().iter().zip(&before).all(|(now, before)| now > before);
+                    tokio::time::sleep(PURGE).await;
+                    if logs().iter().all(|bytes| *bytes <= BOUND) {
+                        return;
+                    }
+                    if all_advanced {
+                        break;
+                    }
+                }
             }
         };
         let in_time = tokio::time::timeout(SOON, purged).await.is_ok();
