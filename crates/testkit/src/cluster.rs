@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use crate::binaries;
 use crate::ctl::Ctl;
 use crate::rest::Rest;
+use crate::{binaries, loopback};
 
 /// What to start.
 #[derive(Debug, Clone)]
@@ -60,6 +60,8 @@ impl Cluster {
         ] {
             args.extend([flag.into(), count.to_string()]);
         }
+        let ports = 2 * options.replicas + 2 * options.dispatchers + options.jobmasters;
+        args.extend(["--port-base".into(), loopback::port_block(ports).to_string()]);
         for (key, value) in &options.set {
             args.extend(["--set".into(), format!("{key}={value}")]);
         }

@@ -1,16 +1,38 @@
 //! Loopback addresses of a test's own: a port that a test leaves for a moment is still free when it comes back. On
 //! 127.0.0.1 the system may give it away meanwhile, to an outgoing connection or to another test.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, TcpStream};
+use std::ops::Range;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// How many addresses a process has before it meets those of the next process id.
-const PER_PROCESS: u32 = 64;
+const PER_PROCESS: u32 = 512;
 
 /// An address of 127.0.0.0/8 that no other test uses at this time. On it bind port 0, and that port again later.
 pub fn own_address() -> Ipv4Addr {
     static GIVEN: AtomicU32 = AtomicU32::new(0);
     address_of(std::process::id(), GIVEN.fetch_add(1, Ordering::Relaxed))
+}
+
+/// The first of `count` consecutive free ports on 127.0.0.1.
+///
+/// Clusters of one process get different blocks. Probing alone would not do: a cluster that is starting, or whose
+/// member was killed, holds no port.
+pub(crate) fn port_block(count: usize) -> u16 {
+    /// Below the kernel's ephemeral ports.
+    const PORTS: Range<u16> = 12_000..31_000;
+    const BLOCK: u16 = 64;
+    const BLOCKS: u32 = ((PORTS.end - PORTS.start) / BLOCK) as u32;
+    static GIVEN: AtomicU32 = AtomicU32::new(0);
+
+    assert!(count <= BLOCK.into(), "a cluster needs {count} ports; the limit is {BLOCK}");
+    let next = || {
+        let block = std::process::id().wrapping_add(GIVEN.fetch_add(1, Ordering::Relaxed)) % BLOCKS;
+        PORTS.start + block as u16 * BLOCK
+    };
+    let is_free = |port| TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_err();
+    let mut blocks = std::iter::repeat_with(next).take(BLOCKS as usize);
+    blocks.find(|first| (*first..).take(count).all(is_free)).expect("a block of free ports")
 }
 
 fn address_of(process: u32, given: u32) -> Ipv4Addr {
@@ -34,6 +56,13 @@ mod tests {
         let addresses: BTreeSet<_> = of(4711).chain(of(4712)).collect();
         assert_eq!(addresses.len(), 2 * PER_PROCESS as usize);
         assert!(addresses.iter().all(|address| address.is_loopback() && address.octets()[1] > 0));
+    }
+
+    #[test]
+    fn clusters_that_hold_no_port_yet_get_different_blocks() {
+        let blocks: Vec<u16> = (0..100).map(|_| port_block(12)).collect();
+        let ports: BTreeSet<u16> = blocks.iter().flat_map(|first| *first..first + 12).collect();
+        assert_eq!(ports.len(), 100 * 12);
     }
 
     /// What takes a port on 127.0.0.1 does not take it here.

@@ -231,7 +231,7 @@ async fn a_job_that_is_brought_twice_is_taken_twice() {
 /// A cluster that is away takes the rest of the front nothing.
 #[tokio::test]
 async fn without_an_answer_of_flink_the_rest_works() {
-    let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let closed = std::net::TcpListener::bind((testkit::own_address(), 0)).unwrap().local_addr().unwrap();
     let mut cluster = Cluster::start(0).await;
     cluster.add_dispatcher_before_flink(closed.to_string()).await;
     assert_eq!(cluster.get(0, "/jobs").await.json, json!({ "jobs": [] }));
