@@ -5,6 +5,8 @@ use crate::{lint, prove, tools};
 /// Runs every step and stops at the first that fails.
 pub fn run() -> anyhow::Result<()> {
     lint::run()?;
-    tools::step("tests", || tools::run(&mut tools::cargo(&["test", "--no-fail-fast"])))?;
+    tools::step("tests", || {
+        tools::run(tools::cargo(&["test", "--no-fail-fast"]).env("METASTORE_CAMPAIGNS", "full"))
+    })?;
     tools::step("prove", prove::check)
 }

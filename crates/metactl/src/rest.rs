@@ -210,7 +210,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_what_was_sent_may_have_been_carried_out() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = TcpListener::bind((testkit::own_address(), 0)).await.unwrap();
         let nobody = listener.local_addr().unwrap().to_string();
         drop(listener);
         let ask = |failure: Failure| failure.ask("run status t1").to_string();

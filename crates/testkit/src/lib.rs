@@ -2,6 +2,7 @@
 //! and command-line clients. A failing test keeps its directory and prints it.
 
 pub mod binaries;
+mod campaign;
 pub mod cluster;
 pub mod ctl;
 pub mod fake_java;
@@ -10,6 +11,7 @@ mod own_process;
 pub mod rest;
 pub mod wait;
 
+pub use campaign::campaign_size;
 pub use cluster::{Cluster, ClusterOptions};
 pub use ctl::Ctl;
 pub use loopback::own_address;

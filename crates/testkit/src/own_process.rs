@@ -24,14 +24,3 @@ pub fn in_own_process(test: &str, wrapper: &[&str]) -> bool {
     assert!(passed, "{test} did not pass in its own process:\n{stdout}\n{stderr}");
     false
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    #[should_panic(expected = "did not pass in its own process")]
-    fn a_name_that_matches_no_test_fails() {
-        in_own_process("own_process::tests::no_such_test", &[]);
-    }
-}

@@ -2,13 +2,13 @@
 
 use raft_tests::{JobCluster, run_request};
 
-/// Runs accepted while every slot is taken.
-const RUNS: usize = 10_000;
 /// Clients that post and ask, each one after the other.
 const CLIENTS: usize = 16;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_post_on_one_dispatcher_is_never_404_on_the_other() {
+async fn campaign_a_post_on_one_dispatcher_is_never_404_on_the_other() {
+    // Runs accepted while every slot is taken.
+    let runs = testkit::campaign_size(500, 10_000);
     let world = JobCluster::start(3, 2, 1, |o| o.set("node.slots", "1"));
     let jar = world.upload().await;
     let (a, b) = (world.cluster.rest(0), world.cluster.rest(1));
@@ -20,7 +20,7 @@ async fn a_post_on_one_dispatcher_is_never_404_on_the_other() {
     for client in 0..CLIENTS {
         let (a, b, jar) = (a.clone(), b.clone(), jar.clone());
         clients.spawn(async move {
-            for number in (client..RUNS).step_by(CLIENTS) {
+            for number in (client..runs).step_by(CLIENTS) {
                 let trigger = format!("waits-{number}");
                 let posted = a.post("/run-async", &run_request(&jar, &trigger, "Hello", &[])).await.unwrap();
                 assert_eq!(posted.0, 200, "{}", posted.1);
@@ -34,5 +34,5 @@ async fn a_post_on_one_dispatcher_is_never_404_on_the_other() {
         done.unwrap();
     }
     let listed = b.get_ok("/run-async").await;
-    assert_eq!(listed.as_array().map(Vec::len), Some(RUNS + 1));
+    assert_eq!(listed.as_array().map(Vec::len), Some(runs + 1));
 }

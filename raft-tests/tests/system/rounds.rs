@@ -4,19 +4,17 @@
 use raft_tests::rounds::Rounds;
 use raft_tests::strike::Victim;
 
-/// Rounds of the normal suite.
-const ROUNDS: u32 = 20;
-
 fn number<T: std::str::FromStr>(name: &str) -> Option<T> {
     let text = std::env::var(name).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is no number")))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_run_has_one_job_that_ends_whatever_dies() {
+async fn campaign_every_run_has_one_job_that_ends_whatever_dies() {
     let seed = number("ROUNDS_SEED").unwrap_or_else(rand::random);
     println!("ROUNDS_SEED={seed}");
-    let counts = Rounds::start(seed).await.run(number("ROUNDS").unwrap_or(ROUNDS)).await;
+    let rounds = number("ROUNDS").unwrap_or(testkit::campaign_size(3, 20));
+    let counts = Rounds::start(seed).await.run(rounds).await;
     println!("{counts:?}");
     // With so many a blow has hit somebody who submitted.
     assert!(counts.rounds < 100 || counts.unanswered > 0);

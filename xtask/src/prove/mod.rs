@@ -18,8 +18,6 @@ use serde_json::Value;
 use crate::tools;
 use table::Table;
 
-/// The cargo configuration that simulations are built with.
-const CONFIG: &str = ".cargo/sim.toml";
 /// Violations of a seed that are shown; its event log has the rest.
 const SHOWN: usize = 5;
 /// Seeds of `cargo xtask check`.
@@ -147,8 +145,8 @@ impl Seeds {
 fn build() -> anyhow::Result<PathBuf> {
     // Cargo builds a package's binaries with its integration tests, so this one build serves both.
     tools::run(control_tests().args(["--no-run", "--quiet"]))?;
-    // A `cargo test` in the meantime would put its unoptimized build at the same path.
-    let binary = tools::target().join("debug/prove-optimized");
+    // A `cargo test` in the meantime would put a build without the injected bugs at the same path.
+    let binary = tools::target().join("debug/prove-with-controls");
     let copy = binary.with_extension(std::process::id().to_string());
     std::fs::copy(tools::target().join("debug/prove"), &copy).context("copying the simulator")?;
     std::fs::rename(&copy, &binary).context("renaming the simulator")?;
@@ -157,15 +155,7 @@ fn build() -> anyhow::Result<PathBuf> {
 
 /// The `positive_controls` tests of all crates, which `cargo test` leaves out because they need the injected bugs.
 fn control_tests() -> Command {
-    tools::cargo(&[
-        "test",
-        "--config",
-        CONFIG,
-        "--test",
-        "positive_controls",
-        "--features",
-        "positive-controls",
-    ])
+    tools::cargo(&["test", "--test", "positive_controls", "--features", "positive-controls"])
 }
 
 /// Runs a seed. One that failed runs again with its event log on.

@@ -8,7 +8,7 @@ use process_kit::Shutdown;
 use crate::lone;
 
 fn metactl(args: &[&str]) -> (i32, String, String) {
-    let output = Command::new(testkit::binaries::path("metactl")).args(args).output().unwrap();
+    let output = Command::new(env!("CARGO_BIN_EXE_metactl")).args(args).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
 }

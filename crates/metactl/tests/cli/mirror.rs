@@ -19,7 +19,7 @@ struct Stores {
 
 impl Stores {
     fn mirror(&self, flags: &[&str]) -> Command {
-        let mut command = Command::new(testkit::binaries::path("metactl"));
+        let mut command = Command::new(env!("CARGO_BIN_EXE_metactl"));
         command.args(["--endpoints", &self.to, "mirror", "--from", &self.from]).args(flags);
         command
     }

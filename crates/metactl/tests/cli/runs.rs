@@ -76,7 +76,7 @@ impl Site {
     }
 
     fn spawn(&self, words: &[String]) -> Child {
-        let mut command = Command::new(binaries::path("metactl"));
+        let mut command = Command::new(env!("CARGO_BIN_EXE_metactl"));
         command.arg("--endpoints").arg(self.cluster.endpoints.join(",")).args(words);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
     }

@@ -1,4 +1,5 @@
 //! Tests the deployment scripts and the operator recipes against real processes.
 
+mod harness;
 mod recipes;
 mod scripts;

@@ -70,9 +70,9 @@ async fn checked(seed: u64) -> [u64; 7] {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_correct_store_has_no_findings() {
+async fn campaign_a_correct_store_has_no_findings() {
     let mut counts = [0; 7];
-    for seed in 1..=8 {
+    for seed in 1..=testkit::campaign_size(2, 8) {
         let of_seed = checked(seed).await;
         counts.iter_mut().zip(of_seed).for_each(|(sum, count)| *sum += count);
     }
