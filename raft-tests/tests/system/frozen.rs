@@ -16,9 +16,6 @@ use records::{Class, Failure, JobId, Plan, Scope, View, carry_out};
 use rustix::process::Signal;
 use testkit::{Rest, eventually_async};
 
-/// Times that a JobMaster process is stopped, in the normal suite.
-const ROUNDS: u32 = 3;
-
 /// A job that runs until it is cancelled, on a cluster with two JobMaster processes.
 struct Scene {
     world: JobCluster,
@@ -83,8 +80,9 @@ impl Scene {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_jobmaster_process_that_is_stopped_longer_than_its_lease() {
-    let rounds = std::env::var("FROZEN_ROUNDS").map_or(ROUNDS, |text| text.parse().expect("a number"));
+async fn campaign_a_jobmaster_process_that_is_stopped_longer_than_its_lease() {
+    let rounds = std::env::var("FROZEN_ROUNDS")
+        .map_or(testkit::campaign_size(1, 3), |text| text.parse().expect("a number"));
     let mut scene = Scene::start("Locked").await;
     let jar = scene.world.upload().await;
     for round in 0..rounds {

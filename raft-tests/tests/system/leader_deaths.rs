@@ -17,8 +17,6 @@ use testkit::{Cluster, ClusterOptions, eventually, eventually_async};
 
 /// Clients that write, a third of them through each replica.
 const WRITERS: usize = 64;
-/// Leaders that die, in the normal suite.
-const DEATHS: usize = 3;
 /// Of the writes that are sent to a replica that lives, so many of a thousand must be acknowledged when a leader is killed.
 const ACKNOWLEDGED: usize = 990;
 
@@ -150,15 +148,16 @@ async fn versions(kv: &EtcdKv) -> BTreeMap<String, i64> {
     }
 }
 
-fn deaths() -> usize {
-    std::env::var("LEADER_DEATHS").map_or(DEATHS, |text| text.parse().expect("a number"))
+/// How often the leader is ended, unless `LEADER_DEATHS` says otherwise.
+fn deaths(default: usize) -> usize {
+    std::env::var("LEADER_DEATHS").map_or(default, |text| text.parse().expect("a number"))
 }
 
 async fn leaders_end_by(signal: Signal) -> (usize, usize) {
     let mut cluster = Cluster::start(&ClusterOptions::new(3, 0, 0));
     let writers = Writers::start(&cluster);
     let mut away = Vec::new();
-    for _ in 0..deaths() {
+    for _ in 0..deaths(testkit::campaign_size(1, 3)) {
         writers.at_work().await;
         away.push(tokio::task::block_in_place(|| end_leader(&mut cluster, signal)));
     }
@@ -170,13 +169,13 @@ async fn leaders_end_by(signal: Signal) -> (usize, usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_leader_costs_survivors_next_to_nothing() {
+async fn campaign_a_killed_leader_costs_survivors_next_to_nothing() {
     let (sent, acknowledged) = leaders_end_by(Signal::KILL).await;
     assert!(acknowledged * 1000 >= sent * ACKNOWLEDGED, "{acknowledged} of {sent}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_is_told_to_stop_costs_survivors_nothing() {
+async fn campaign_a_leader_that_is_told_to_stop_costs_survivors_nothing() {
     let (sent, acknowledged) = leaders_end_by(Signal::TERM).await;
     assert_eq!(acknowledged, sent);
 }
@@ -187,14 +186,13 @@ async fn leases_that_are_renewed_outlive_every_leader() {
     let ttl = Duration::from_secs(10);
     let mut cluster = Cluster::start(&ClusterOptions::new(3, 0, 0));
     let kv = Arc::new(connect(&cluster.endpoints));
-    for id in 1..=LEASES {
-        kv.lease_grant(id, ttl).await.expect("granted");
-        let key = format!("leased/{id:02}");
-        kv.put(PutRequest { key: key.into(), lease: id, ..PutRequest::default() }).await.expect("put");
-    }
     let renewed = Arc::new(AtomicBool::new(true));
     let mut keepers = tokio::task::JoinSet::new();
     for id in 1..=LEASES {
+        // Renewals start with each grant: on a busy machine, granting all leases takes longer than the TTL.
+        kv.lease_grant(id, ttl).await.expect("granted");
+        let key = format!("leased/{id:02}");
+        kv.put(PutRequest { key: key.into(), lease: id, ..PutRequest::default() }).await.expect("put");
         let (kv, renewed) = (kv.clone(), renewed.clone());
         keepers.spawn(async move {
             let mut last = Instant::now();
@@ -208,7 +206,7 @@ async fn leases_that_are_renewed_outlive_every_leader() {
             (id, last)
         });
     }
-    for number in 0..deaths() {
+    for number in 0..deaths(3) {
         let signal = if number % 2 == 0 { Signal::KILL } else { Signal::TERM };
         tokio::task::block_in_place(|| end_leader(&mut cluster, signal));
     }

@@ -8,7 +8,7 @@ const CLIENTS: usize = 16;
 #[tokio::test(flavor = "multi_thread")]
 async fn campaign_a_post_on_one_dispatcher_is_never_404_on_the_other() {
     // Runs accepted while every slot is taken.
-    let runs = testkit::campaign_size(500, 10_000);
+    let runs = testkit::campaign_size(200, 10_000);
     let world = JobCluster::start(3, 2, 1, |o| o.set("node.slots", "1"));
     let jar = world.upload().await;
     let (a, b) = (world.cluster.rest(0), world.cluster.rest(1));

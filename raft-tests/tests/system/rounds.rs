@@ -13,7 +13,7 @@ fn number<T: std::str::FromStr>(name: &str) -> Option<T> {
 async fn campaign_every_run_has_one_job_that_ends_whatever_dies() {
     let seed = number("ROUNDS_SEED").unwrap_or_else(rand::random);
     println!("ROUNDS_SEED={seed}");
-    let rounds = number("ROUNDS").unwrap_or(testkit::campaign_size(3, 20));
+    let rounds = number("ROUNDS").unwrap_or(testkit::campaign_size(2, 20));
     let counts = Rounds::start(seed).await.run(rounds).await;
     println!("{counts:?}");
     // With so many a blow has hit somebody who submitted.

@@ -210,14 +210,12 @@ async fn a_refused_duplicate_leaves_the_running_job_recoverable() {
     world.cluster.ctl().ok(&["doctor"]);
 }
 
-/// Times that the leader is killed, in the normal suite: `LEADER_ROUNDS=100 cargo test --test system run_cases::`.
-const LEADER_ROUNDS: usize = 5;
-
 /// Case C10: what was acknowledged is stored. The leader is killed the moment the POST is answered, each time; the next
-/// one knows the trigger, and so does the other dispatcher at once.
+/// one knows the trigger, and so does the other dispatcher at once. `LEADER_ROUNDS` sets the number of kills.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_killed_right_after_each_answer_has_lost_none() {
-    let rounds = std::env::var("LEADER_ROUNDS").map_or(LEADER_ROUNDS, |text| text.parse().expect("a number"));
+async fn campaign_a_leader_killed_right_after_each_answer_has_lost_none() {
+    let rounds = std::env::var("LEADER_ROUNDS")
+        .map_or(testkit::campaign_size(1, 5), |text| text.parse().expect("a number"));
     let mut world = JobCluster::start(3, 2, 2, |o| o);
     let jar = world.upload().await;
     for round in 0..rounds {

@@ -65,11 +65,11 @@ async fn a_thousand_puts_survive_the_death_of_all_three_replicas() {
 
 /// Killed at any moment, also in the middle of a checkpoint, it opens what it left.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_is_killed_again_and_again_opens_every_time() {
+async fn campaign_a_replica_that_is_killed_again_and_again_opens_every_time() {
     let options = ClusterOptions::new(1, 0, 0).set("checkpoint.min-log-bytes", "64KiB");
     let mut cluster = Cluster::start(&options);
     let acknowledged: Arc<Mutex<Vec<String>>> = Arc::default();
-    for kill in 0..times("KILLS", 6) {
+    for kill in 0..times("KILLS", testkit::campaign_size(2, 6)) {
         let mut writing = JoinSet::new();
         for writer in 0..8 {
             let (kv, acknowledged) = (client(&cluster.endpoints[0]), acknowledged.clone());

@@ -107,10 +107,11 @@ fn good(seed: u64, seen: &Seen) {
 }
 
 #[test]
-fn its_histories_are_accepted_and_every_kind_of_call_happens() {
+fn campaign_its_histories_are_accepted_and_every_kind_of_call_happens() {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
-    // `WORKLOAD_SEED=N` runs that one alone.
+    // `WORKLOAD_SEED=N` runs that one alone; the small campaign is seed 1 alone.
     let alone = std::env::var("WORKLOAD_SEED").ok().and_then(|seed| seed.parse().ok());
+    let alone = alone.or(testkit::campaign_size(Some(1), None));
     let mut missing: Vec<_> = EXPECTED.to_vec();
     for seed in alone.map_or(1..SEEDS + 1, |seed| seed..seed + 1) {
         if seed > JUDGED && missing.is_empty() {

@@ -17,8 +17,6 @@ const SEGMENT: u64 = 16 * 1024;
 const BOUND: u64 = 2 * TRIGGER + 3 * SEGMENT;
 /// Bytes of one value.
 const VALUE: usize = 2 * 1024;
-/// How often as much as a trigger is written.
-const ROUNDS: usize = 20;
 /// Time for the purge that follows a checkpoint.
 const PURGE: Duration = Duration::from_millis(50);
 
@@ -52,7 +50,7 @@ async fn write_much(cluster: &Cluster, through: usize) {
         let running = cluster.nodes.iter().filter_map(|node| node.handle.as_ref());
         running.map(|handle| handle.status().borrow().checkpoint).collect::<Vec<_>>()
     };
-    for round in 0..ROUNDS {
+    for round in 0..testkit::campaign_size(5, 20) {
         let purged = async {
             // A checkpoint that comes late leaves more log, and then the next one has to come. Writes pause until each
             // replica has made one: otherwise the bound would depend on how fast this machine writes.
@@ -79,7 +77,7 @@ async fn write_much(cluster: &Cluster, through: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn the_log_takes_two_triggers_and_three_segments_whoever_is_away() {
+async fn campaign_the_log_takes_two_triggers_and_three_segments_whoever_is_away() {
     let mut cluster = Cluster::start(3, small).await;
     write_much(&cluster, 0).await;
     let away = (cluster.leader().await + 1) % 3;

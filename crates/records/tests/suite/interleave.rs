@@ -13,10 +13,10 @@ pub fn number(name: &str) -> Option<u64> {
 }
 
 #[test]
-fn random_interleavings_keep_every_invariant_and_come_to_an_end() {
+fn campaign_random_interleavings_keep_every_invariant_and_come_to_an_end() {
     let seeds = match number("SIM_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..number("SIM_SEEDS").unwrap_or(4),
+        None => 0..number("SIM_SEEDS").unwrap_or(testkit::campaign_size(1, 4)),
     };
     let many = seeds.clone().count() >= MANY;
     let mut carried: BTreeMap<&'static str, u32> = BTreeMap::new();

@@ -11,8 +11,6 @@ use crate::interleave::number;
 use crate::sim::Sim;
 use crate::sim_literal::Literal;
 
-/// Schedules of the normal suite: a few seconds without optimisation.
-const SCHEDULES: u64 = 100;
 /// So many must reach every planner.
 const MANY: u64 = 1000;
 /// Steps of the storm.
@@ -73,11 +71,11 @@ fn run(seeds: std::ops::Range<u64>) -> Carried {
 }
 
 #[test]
-fn every_schedule_keeps_the_promises_about_packages_and_leaves_nothing() {
+fn campaign_every_schedule_keeps_the_promises_about_packages_and_leaves_nothing() {
     if let Some(seed) = number("PACKAGE_SCHEDULE") {
         return drop(run(seed..seed + 1));
     }
-    let schedules = number("PACKAGE_SCHEDULES").unwrap_or(SCHEDULES);
+    let schedules = number("PACKAGE_SCHEDULES").unwrap_or(testkit::campaign_size(20, 100));
     let carried = run(0..schedules);
     println!("{schedules} schedules: {carried:?}");
     // They must reach every planner, or they prove nothing about it.

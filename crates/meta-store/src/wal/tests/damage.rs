@@ -97,9 +97,10 @@ fn flip_bits(disk: &MemDisk, whole: &Model, segment_bytes: u64, from: usize, ste
 }
 
 #[test]
-fn every_bit_of_a_thousand_synced_records() {
-    let size = (format::SEGMENT_HEADER_BYTES + 1000 * TINY_RECORD_BYTES) as u64 + 64;
-    let (disk, whole) = tiny_log(1000, 1, size);
+fn campaign_every_bit_of_a_thousand_synced_records() {
+    let records = testkit::campaign_size(100, 1000);
+    let size = (format::SEGMENT_HEADER_BYTES + records as usize * TINY_RECORD_BYTES) as u64 + 64;
+    let (disk, whole) = tiny_log(records, 1, size);
     assert_eq!(files(&disk).len(), 1);
     let Opens { refused, complete, short } = flip_every_bit(&disk, &whole, size);
     assert_eq!(short, TINY_RECORD_BYTES * 8, "only the last record, any bit of it");

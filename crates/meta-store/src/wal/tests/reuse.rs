@@ -48,12 +48,14 @@ fn a_file_that_is_used_again_holds_what_was_written_since() {
 
 /// Each bit of the files, the remains and their checksums among them: refused, or nothing is lost but the last record.
 #[test]
-fn every_bit_of_files_that_are_used_again() {
+fn campaign_every_bit_of_files_that_are_used_again() {
     let (disk, whole) = reused();
     let last = whole.entries.keys().next_back().copied();
+    // The small campaign flips one bit of each byte.
+    let bits = testkit::campaign_size(1, 8);
     let mut short = 0;
     for (path, good) in files(&disk).into_iter().filter(|(_, bytes)| is_reused(bytes)) {
-        for bit in 0..good.len() * 8 {
+        for bit in (0..good.len() * 8).filter(|bit| bit % 8 < bits) {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
             let disk = disk.crash(0);
@@ -67,7 +69,7 @@ fn every_bit_of_files_that_are_used_again() {
             assert_eq!(Model::of(&wal), expected, "bit {bit} of {}", path.display());
         }
     }
-    assert_eq!(short, TINY_RECORD_BYTES * 8);
+    assert_eq!(short, TINY_RECORD_BYTES * bits);
 }
 
 /// What is read from a segment that is purged meanwhile is still what was written.

@@ -1,6 +1,7 @@
 //! The scripts of the archive's bin/: whole clusters of real processes from lists of hosts. Each host is a loopback
 //! address of the test's own, so that the usual ports are free there; `over_ssh` has those that are reached by ssh.
 
+mod bin_dir;
 mod closed_connection;
 mod find_java;
 mod home;

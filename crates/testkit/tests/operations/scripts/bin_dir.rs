@@ -1,0 +1,39 @@
+//! Tests how the scripts find or build the binaries.
+
+use std::process::{Command, Output};
+
+use testkit::binaries;
+
+/// Runs `bin_dir` with a `cargo` that only prints its arguments.
+fn bin_dir(profile: &str, given: &str) -> Output {
+    let script = r#". "$0"; cargo() { echo "cargo $*"; }; bin_dir "$1""#;
+    let mut bash = Command::new("bash");
+    bash.args(["-c", script]).arg(binaries::root().join("deploy/lib.sh")).arg(profile);
+    bash.env("CARGO_TARGET_DIR", "/built").env("METASTORE_BIN", given).output().unwrap()
+}
+
+#[test]
+fn a_checkout_builds_the_shipped_packages() {
+    let manifest = binaries::root().join("Cargo.toml");
+    for (profile, flag) in [("debug", ""), ("release", " --release")] {
+        let output = bin_dir(profile, "");
+        let build = format!("cargo build --quiet --manifest-path {} --target-dir /built", manifest.display());
+        assert_eq!(
+            String::from_utf8_lossy(&output.stderr),
+            format!("{build}{flag} -p metastored -p metactl\n")
+        );
+        assert_eq!(String::from_utf8_lossy(&output.stdout), format!("/built/{profile}\n"));
+    }
+}
+
+#[test]
+fn given_binaries_are_used_without_a_build() {
+    let given = binaries::directory().to_str().unwrap();
+    let output = bin_dir("release", given);
+    assert_eq!(String::from_utf8_lossy(&output.stdout), format!("{given}\n"));
+    assert_eq!(String::from_utf8_lossy(&output.stderr), "");
+
+    let output = bin_dir("debug", "/nowhere");
+    assert!(!output.status.success());
+    assert!(String::from_utf8_lossy(&output.stderr).contains("METASTORE_BIN is /nowhere"));
+}
