@@ -19,8 +19,11 @@ pub fn build_debug() -> anyhow::Result<PathBuf> {
     Ok(tools::target().join("debug"))
 }
 
-/// Selects by package: `--bin` alone would unify features with every default member.
+/// Cargo's arguments that select them. `--bin` alone would unify features with every default member.
+pub fn packages() -> impl Iterator<Item = &'static str> {
+    BINARIES.into_iter().flat_map(|name| ["--package", name])
+}
+
 fn build(flags: &[&str]) -> anyhow::Result<()> {
-    let packages = BINARIES.iter().flat_map(|name| ["--package", name]);
-    tools::run(tools::cargo(&["build", "--quiet"]).args(flags).args(packages))
+    tools::run(tools::cargo(&["build", "--quiet"]).args(flags).args(packages()))
 }

@@ -27,7 +27,10 @@ pub fn run(is_short: bool) -> anyhow::Result<Ended> {
     if let Some(lacking) = ["python3", "javac", "jar"].into_iter().find(|program| !has(program)) {
         return Ok(Ended::Lacks(format!("no {lacking}")));
     }
-    shipped::build_debug()?;
+    let binaries = match std::env::var_os("METASTORE_BIN") {
+        Some(directory) => std::path::absolute(directory)?,
+        None => shipped::build_debug()?,
+    };
     for version in versions {
         let mut get = tools::program("bash", &[]);
         get.arg(scripts().join("flink/get-flink.sh")).arg(place()).arg(version);
@@ -41,7 +44,7 @@ pub fn run(is_short: bool) -> anyhow::Result<Ended> {
             program
                 .arg(scripts().join("flink").join(script))
                 .arg(home.trim())
-                .arg(tools::target().join("debug/metastored"))
+                .arg(binaries.join("metastored"))
                 .arg(place().join(format!("jobs-on-{version}")))
                 .args(*more);
             tools::run(&mut program)?;

@@ -2,7 +2,7 @@
 
 mod scripts;
 
-use crate::{tidy, tools};
+use crate::{shipped, tidy, tools};
 
 /// Runs every check and stops at the first that fails.
 pub fn run() -> anyhow::Result<()> {
@@ -14,10 +14,11 @@ pub fn run() -> anyhow::Result<()> {
 }
 
 fn clippy() -> anyhow::Result<()> {
-    // Only `meta-types` has code that a feature removes, so it is checked without features too.
-    for selection in [&["--workspace", "--all-features"], &["--package", "meta-types"]] {
-        let mut clippy = tools::cargo(&["clippy", "--quiet", "--all-targets"]);
-        tools::run(clippy.args(selection).args(["--", "--deny", "warnings"]))?;
+    let everything = ["--workspace", "--all-targets", "--all-features"];
+    // What ships must also compile without the features that tests turn on.
+    let shipped: Vec<_> = shipped::packages().collect();
+    for selection in [&everything[..], &shipped] {
+        tools::run(tools::cargo(&["clippy", "--quiet"]).args(selection).args(["--", "--deny", "warnings"]))?;
     }
     Ok(())
 }
