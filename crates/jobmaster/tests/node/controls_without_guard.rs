@@ -71,6 +71,17 @@ impl Lock {
         assert_eq!(self.lines("starts"), times);
     }
 
+    /// Waits for the program's long-lived child. Its other children come and go.
+    fn detached_child(&self) -> Pid {
+        let is_it = |pid: &Pid| {
+            fs::read(format!("/proc/{}/cmdline", pid.as_raw_pid()))
+                .is_ok_and(|line| line == b"sleep\x001000\0")
+        };
+        testkit::eventually(BOUND, "the program's child", || {
+            self.holders().into_iter().find(is_it).ok_or_else(|| "not started".to_owned())
+        })
+    }
+
     fn holders(&self) -> Vec<Pid> {
         let holds = |pid: &Pid| {
             let fds = fs::read_dir(format!("/proc/{}/fd", pid.as_raw_pid())).into_iter().flatten().flatten();
@@ -131,11 +142,11 @@ fn lives(pid: Pid) -> bool {
 struct Frozen(Vec<Pid>);
 
 impl Frozen {
-    /// The guard and everything below it, until nothing of that runs that could start more.
-    fn all_of(guard: Pid) -> Self {
+    /// Stops the guard, its descendants and `child`, which has left the tree of a stand-in guard.
+    fn all_of(guard: Pid, child: Pid) -> Self {
         let mut frozen = Self(Vec::new());
         loop {
-            let all = descendants(guard).into_iter().chain([guard]);
+            let all = descendants(guard).into_iter().filter(|pid| *pid != child).chain([guard, child]);
             let new: Vec<Pid> = all.filter(|pid| lives(*pid) && !frozen.0.contains(pid)).collect();
             if new.is_empty() {
                 return frozen;
@@ -195,6 +206,8 @@ impl Scene {
         }
         let job = cluster.admit(wish).await;
         assert_eq!(cluster.until_running(&job).await.attempts[0].owner.node, "a");
+        // RUNNING is recorded before the program has taken the lock.
+        until("the first start", || lock.lines("starts") > 0);
         Self { cluster, kv, a, _b: b, job }
     }
 
@@ -271,7 +284,7 @@ fn a_partition_of_three_leases() {
 fn a_process_that_is_frozen_with_guard_and_child_and_thaws_too_late() {
     let scene = async |guard, lock: &Lock| {
         let scene = Scene::start(guard, lock, "locked").await;
-        let frozen = Frozen::all_of(scene.guard());
+        let frozen = Frozen::all_of(scene.guard(), lock.detached_child());
         assert!(frozen.0.len() >= 3, "guard, program and child: {:?}", frozen.0);
         scene.process_stops().await;
         let all = frozen.thaw();
