@@ -131,8 +131,10 @@ async fn every_process_of_an_attempt_is_in_its_group_and_the_group_goes_with_it(
         let guard = Pid::from_raw(dir.holder().expect("a guard")).unwrap();
 
         // Init, the program and what that started; processes of a moment may be gone by now.
-        let all = descendants(guard);
-        assert!(all.len() >= 3, "{all:?}");
+        let all = testkit::eventually(BOUND, "the program has a child", || {
+            let all = descendants(guard);
+            if all.len() >= 3 { Ok(all) } else { Err(format!("{all:?}")) }
+        });
         let wanted = format!("metastore-job-{job}-1-{epoch}");
         for (tree, at) in &trees {
             let mut members = 0;
