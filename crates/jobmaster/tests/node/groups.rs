@@ -41,13 +41,17 @@ fn usable(tree: &str) -> Option<PathBuf> {
     let points = if tree.is_empty() { vec!["unified", "."] } else { vec![tree] };
     points.into_iter().find_map(|point| {
         let below = Path::new("/sys/fs/cgroup").join(point).join(own.trim_start_matches('/'));
-        let probe = below.join(format!("probe-{}", std::process::id()));
+        // Named after the thread, because tests probe concurrently.
+        let probe = below.join(format!("probe-{}", rustix::thread::gettid().as_raw_pid()));
         fs::create_dir(&probe).ok()?;
         let mut member = Command::new("/bin/sleep").arg("1000").stdout(Stdio::null()).spawn().unwrap();
         let joined = fs::write(probe.join("cgroup.procs"), member.id().to_string()).is_ok();
         member.kill().unwrap();
         member.wait().unwrap();
-        fs::remove_dir(&probe).unwrap();
+        // The kernel may still count the reaped process as a member for a moment.
+        testkit::eventually(BOUND, "the probe is removed", || {
+            fs::remove_dir(&probe).map_err(|e| e.to_string())
+        });
         joined.then_some(below)
     })
 }
