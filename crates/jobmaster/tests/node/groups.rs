@@ -41,6 +41,8 @@ fn usable(tree: &str) -> Option<PathBuf> {
     let points = if tree.is_empty() { vec!["unified", "."] } else { vec![tree] };
     points.into_iter().find_map(|point| {
         let below = Path::new("/sys/fs/cgroup").join(point).join(own.trim_start_matches('/'));
+        // With cgroup v1, /sys/fs/cgroup itself is a plain tmpfs.
+        below.join("cgroup.procs").exists().then_some(())?;
         // Named after the thread, because tests probe concurrently.
         let probe = below.join(format!("probe-{}", rustix::thread::gettid().as_raw_pid()));
         fs::create_dir(&probe).ok()?;
@@ -48,10 +50,7 @@ fn usable(tree: &str) -> Option<PathBuf> {
         let joined = fs::write(probe.join("cgroup.procs"), member.id().to_string()).is_ok();
         member.kill().unwrap();
         member.wait().unwrap();
-        // The kernel may still count the reaped process as a member for a moment.
-        testkit::eventually(BOUND, "the probe is removed", || {
-            fs::remove_dir(&probe).map_err(|e| e.to_string())
-        });
+        fs::remove_dir(&probe).unwrap();
         joined.then_some(below)
     })
 }
