@@ -5,7 +5,7 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // Never begun: the runtime is going down, and whoever waits here with it.
+        // The task never started: the runtime is shutting down and will drop this future.
         Err(_) => std::future::pending().await,
     }
 }

@@ -40,9 +40,9 @@ impl Session {
     /// Revokes the lease. A failure or timeout is only logged, because the lease then expires.
     pub async fn revoke(&self, kv: &dyn Kv, within: Duration) {
         match timeout(within, kv.lease_revoke(self.lease)).await {
-            Ok(Ok(())) => tracing::info!(node = self.me.node, "registration given back"),
-            Ok(Err(error)) => tracing::warn!(%error, "the lease was not given back and runs out by itself"),
-            Err(_) => tracing::warn!("the lease was not given back in time and runs out by itself"),
+            Ok(Ok(())) => tracing::info!(node = self.me.node, "revoked the node lease"),
+            Ok(Err(error)) => tracing::warn!(%error, "failed to revoke the node lease; it will expire"),
+            Err(_) => tracing::warn!("timed out revoking the node lease; it will expire"),
         }
     }
 }
@@ -67,9 +67,6 @@ impl Deref for ActiveSession {
 /// Waits until `drained` signals that no request is in flight, for at most [`DRAIN_WITHIN`].
 pub async fn until_drained(drained: &CancellationToken, me: &NodeRef) {
     if timeout(DRAIN_WITHIN, drained.cancelled()).await.is_err() {
-        tracing::warn!(
-            node = me.node,
-            "requests are not answered yet; the registration is given back anyway"
-        );
+        tracing::warn!(node = me.node, "timed out draining requests in flight; revoking the node lease");
     }
 }

@@ -56,7 +56,7 @@ impl Registrar {
                 () = keep_alive.run(&*self.kv, held.lease, || (), |()| ()) => {}
             }
             session.send_replace(None);
-            tracing::warn!(node = held.me.node, "the lease is gone; registering anew");
+            tracing::warn!(node = held.me.node, "lost the node lease; registering again");
         }
     }
 }

@@ -23,7 +23,7 @@ pub struct PutQuery {
 }
 
 impl PutQuery {
-    /// As a wish.
+    /// Validates the query and converts it to a create request.
     pub fn create(self, unit: UnitId, declared_bytes: u64) -> Result<Create, ApiError> {
         let origin = match self.origin.as_deref() {
             None | Some("icp") => UnitOrigin::Icp,

@@ -20,8 +20,8 @@ impl JobMaster {
         }
     }
 
-    /// What an earlier JobMaster left is this boot's: its uses and its owner are written anew. Returns only if that is
-    /// refused.
+    /// Takes over an earlier JobMaster's attempt by rewriting its package uses and its owner. Returns only if that write
+    /// is rejected.
     pub(crate) async fn take(&self, job: &Job, attempt: u32, progress: &mut JobProgress) -> StopReason {
         let taken = async {
             self.use_packages(job, attempt, progress).await?;

@@ -209,8 +209,8 @@ impl Runner {
                 return;
             }
             sessions.send_replace(None);
-            self.readiness.waiting("registration", "the lease is gone; registering anew");
-            tracing::warn!(node = session.me.node, "the lease is gone; registering anew");
+            self.readiness.waiting("registration", "lost the node lease; registering again");
+            tracing::warn!(node = session.me.node, "lost the node lease; registering again");
         }
     }
 

@@ -27,7 +27,7 @@ impl Inspections {
         })
     }
 
-    /// Forgets those that nobody asks for any more.
+    /// Removes the inspections that are no longer requested.
     pub fn retain(&self, is_needed: impl Fn(&str) -> bool) {
         self.by_op.lock().retain(|op, _| is_needed(op));
     }

@@ -19,7 +19,7 @@ impl OperationLocks {
     /// The lock of an operation.
     pub fn of(&self, op: &str) -> Arc<tokio::sync::Mutex<()>> {
         let mut locks = self.locks.lock();
-        // Those that nobody holds or waits for any more.
+        // Remove locks that have no holder and no waiter.
         locks.retain(|_, lock| Arc::strong_count(lock) > 1);
         locks.entry(op.to_owned()).or_default().clone()
     }

@@ -93,7 +93,7 @@ pub async fn execution_result(
 }
 
 /// `PATCH /jobs/:jobid?mode=cancel` and `GET /jobs/:jobid/yarn-cancel`, for clients that can only GET: 202 once the
-/// wish is stored; the owner kills the job. With `force=true` a job that waits for a host that is away is over at once.
+/// request is stored; the owner kills the job. With `force=true`, a job that waits for an unreachable host ends at once.
 pub async fn cancel(
     State(app): State<AppState>,
     Path(id): Path<String>,
