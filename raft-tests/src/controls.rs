@@ -2,7 +2,7 @@
 //!
 //! Each known bug sits at its real place (search for its name in `Control`), and is turned on for a whole process.
 //! `within` says within how many seeds, run one after the other from any first seed, at least one must be caught by
-//! one of the checkers named. It is measured over several first seeds (see `docs/proof.md`) and then doubled.
+//! one of the checkers named. It is measured over several first seeds (see `docs/internals/testing.md`) and then doubled.
 
 use meta_types::controls::Control;
 

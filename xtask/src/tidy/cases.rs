@@ -1,10 +1,10 @@
-//! Each test that docs/cases.md names is there: a page that says what is shown must not outlive what shows it.
+//! Each test that docs/internals/regressions.md names is there: a page that says what is shown must not outlive what shows it.
 
 use anyhow::Context as _;
 
 use crate::tools;
 
-const PAGE: &str = "docs/cases.md";
+const PAGE: &str = "docs/internals/regressions.md";
 
 /// What is named and not there, a line each.
 pub fn check() -> anyhow::Result<Vec<String>> {
@@ -31,7 +31,10 @@ mod tests {
     fn a_test_that_is_not_there_is_seen() {
         let page = "| C1 | one job | `a/b.rs::works`, `a/b.rs::gone` (`key = value`) |\n";
         let has = |file: &str, test: &str| (file, test) == ("a/b.rs", "works");
-        assert_eq!(missing(page, has), ["docs/cases.md names gone in a/b.rs, which is not there"]);
+        assert_eq!(
+            missing(page, has),
+            ["docs/internals/regressions.md names gone in a/b.rs, which is not there"]
+        );
         assert!(missing(page, |_, _| true).is_empty());
     }
 }

@@ -1,6 +1,6 @@
 //! Routes Flink's REST API. Routes that need a Flink cluster return 501 unless they are proxied.
 //!
-//! docs/flink-compat.md lists every route. Any other path returns Flink's 404.
+//! docs/reference/flink-compat.md lists every route. Any other path returns Flink's 404.
 
 use axum::Router;
 use axum::extract::{RawPathParams, Request, State};

@@ -1,6 +1,6 @@
 //! Records a replica's metrics as events happen. `http::scrape` reads the gauges at scrape time.
 //!
-//! `docs/metrics.md` lists names, meanings and units.
+//! `docs/reference/metrics.md` lists names, meanings and units.
 
 pub(crate) mod counters;
 pub(crate) mod slow_calls;

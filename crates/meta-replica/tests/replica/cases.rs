@@ -1,4 +1,4 @@
-//! Faults that users of other stores met, where no other test shows them; see docs/cases.md.
+//! Faults that users of other stores met, where no other test shows them; see docs/internals/regressions.md.
 
 use std::time::Duration;
 

@@ -66,7 +66,7 @@ async fn kv_for_curl() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_page_of_metrics_lists_what_is_exported() {
-    let page = include_str!("../../../../docs/metrics.md");
+    let page = include_str!("../../../../docs/reference/metrics.md");
     let rows = page.split("## Replica").nth(1).unwrap().split("\n## ").next().unwrap();
     let names =
         |line: &str| line.strip_prefix("| `").and_then(|rest| Some(rest.split_once('`')?.0.to_owned()));

@@ -13,7 +13,7 @@ fn exported(text: &str) -> BTreeSet<String> {
 
 /// The names in the first columns of the page, with whether they have labels: such a family is exported once it counts.
 fn documented() -> Vec<(String, bool)> {
-    let page = include_str!("../../../../docs/metrics.md");
+    let page = include_str!("../../../../docs/reference/metrics.md");
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `metastore_"));
     rows.map(|row| {
         let mut cells = row.split('|');
@@ -55,12 +55,18 @@ fn it_serves_measures_stops_and_comes_back() {
         let names = exported(&wait_until_ok(address, "/metrics"));
         assert!(names.contains("metastore_build"), "{names:?}");
         for name in &names {
-            assert!(page.iter().any(|(known, _)| known == name), "{name} is not in docs/metrics.md");
+            assert!(
+                page.iter().any(|(known, _)| known == name),
+                "{name} is not in docs/reference/metrics.md"
+            );
         }
         all.extend(names);
     }
     for (name, has_labels) in &page {
-        assert!(*has_labels || all.contains(name), "docs/metrics.md has {name}, and no process exports it");
+        assert!(
+            *has_labels || all.contains(name),
+            "docs/reference/metrics.md has {name}, and no process exports it"
+        );
     }
     assert!(first.stop().success());
     let mut second = Standalone::start(dir.path());

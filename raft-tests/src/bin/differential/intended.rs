@@ -1,4 +1,4 @@
-//! What is meant to differ from etcd 3.7.3: one table, a reason each. `docs/etcd-compat.md` says the same to users.
+//! What is meant to differ from etcd 3.7.3: one table, a reason each. `docs/reference/etcd-compat.md` says the same to users.
 
 use meta_api::pb::etcdserverpb as pb;
 use pb::response_op::Response;

@@ -1,5 +1,5 @@
 //! What is answered otherwise than Flink did, and why. Anything else that differs fails the replay; an entry that names no
-//! case, or changes nothing, fails too. docs/flink-compat.md says the same to users.
+//! case, or changes nothing, fails too. docs/reference/flink-compat.md says the same to users.
 
 use super::recordings::{Case, VERSIONS, cases};
 

@@ -1,4 +1,4 @@
-//! Every path that Flink has: docs/flink-compat.md says what becomes of it here, and that is what a dispatcher does.
+//! Every path that Flink has: docs/reference/flink-compat.md says what becomes of it here, and that is what a dispatcher does.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ type Endpoint = (String, String);
 
 /// The rows of the page's table: `ours`, `501` or `404` of every endpoint.
 fn documented() -> BTreeMap<Endpoint, String> {
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/flink-compat.md");
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/flink-compat.md");
     let page = std::fs::read_to_string(page).unwrap();
     let mut all = BTreeMap::new();
     let table = page.split("## Every path of Flink").nth(1).unwrap().split("\n## ").next().unwrap();

@@ -1,5 +1,5 @@
 //! Exports the metrics that have an etcd equivalent under etcd's names, so that existing dashboards and alerts work.
-//! `docs/etcd-compat.md` lists which are supported.
+//! `docs/reference/etcd-compat.md` lists which are supported.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};

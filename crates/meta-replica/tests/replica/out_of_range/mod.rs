@@ -18,7 +18,7 @@ use crate::rig::{Lone, PATIENCE, channel};
 const RECORD_FROM: &str = "RECORD_OUT_OF_RANGE_FROM";
 const RECORDED: &str = include_str!("../../../testdata/etcd-3.7.3/out-of-range.txt");
 
-/// Where we answer otherwise on purpose, as docs/etcd-compat.md says: the case, and our answer.
+/// Where we answer otherwise on purpose, as docs/reference/etcd-compat.md says: the case, and our answer.
 const INTENDED: &[(&str, &str)] = &[
     ("Txn: nested: 1000 deep", "Internal: too deep"),
     ("Txn: compare: result -1", "InvalidArgument: metastore: compare result -1 does not exist"),

@@ -1,5 +1,5 @@
 //! Every flag of etcd 3.7, and what becomes of it here: honoured, accepted because it only tunes etcd's insides, or
-//! refused by name. The rows are in [`mod@table`]; `docs/etcd-compat.md` shows the same ones.
+//! refused by name. The rows are in [`mod@table`]; `docs/reference/etcd-compat.md` shows the same ones.
 
 mod table;
 pub mod takes;
@@ -92,11 +92,11 @@ mod tests {
 
     #[test]
     fn the_page_has_the_same_table() {
-        let page = include_str!("../../../../../docs/etcd-compat.md");
+        let page = include_str!("../../../../../docs/reference/etcd-compat.md");
         let section = page.split("\n## Flags\n").nth(1).unwrap().split("\n## ").next().unwrap();
         let listed: Vec<_> = section.lines().filter(|line| line.starts_with("| `--")).collect();
         let rows: Vec<_> = FLAGS.iter().map(row).collect();
-        assert!(rows == listed, "docs/etcd-compat.md must have these rows:\n{}", rows.join("\n"));
+        assert!(rows == listed, "docs/reference/etcd-compat.md must have these rows:\n{}", rows.join("\n"));
     }
 
     /// A flag as a row of the page.

@@ -6,7 +6,7 @@ use crate::etcd::member::{ALONE, Member};
 use crate::support::ask;
 
 const RECORDED: &str = include_str!("../../../testdata/etcd-3.7.3/metrics.txt");
-const PAGE: &str = include_str!("../../../../../docs/etcd-compat.md");
+const PAGE: &str = include_str!("../../../../../docs/reference/etcd-compat.md");
 
 /// The names in the first column of a table; `*` at the end of one stands for anything.
 fn listed(table: &str) -> Vec<&str> {
@@ -42,5 +42,5 @@ fn what_has_etcds_name_is_what_etcd_has_and_the_page_tells_the_rest() {
         assert_eq!(is_in(&missing, name), !ours.contains_key(name), "{name} in the page's second table");
     }
     let gone: Vec<_> = same.iter().filter(|name| !ours.contains_key(*name)).collect();
-    assert!(gone.is_empty(), "docs/etcd-compat.md has {gone:?}, which are not exported");
+    assert!(gone.is_empty(), "docs/reference/etcd-compat.md has {gone:?}, which are not exported");
 }
