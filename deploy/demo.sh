@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# The main job from end to end, in plain words: three replicas, two dispatchers and two JobMaster processes on free
-# loopback ports; a Java job submitted twice under one triggerId; the leader killed meanwhile; one job, finished.
+# Runs an end-to-end demo: starts three replicas, two dispatchers and two JobMaster processes on free loopback ports,
+# submits a Java job twice under one triggerId, kills the leader in between, and checks that exactly one job finishes.
 #
 #   demo.sh [--keep] [--no-install] [--release]
 #
-# --keep leaves the cluster up, --no-install never installs a Java, --release runs optimized binaries.
-# Needs Rust (in a checkout) and Java 11 or newer, which it finds or installs before anything is built.
+# --keep leaves the cluster running, --no-install never installs Java, --release runs optimized binaries.
+# Needs Rust (in a checkout) and Java 11 or newer. The script finds or installs Java before it builds anything.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
@@ -33,7 +33,7 @@ post_run() {
     code=0
     http POST "$1/run-async" "$dir/run.json" || code=$?
     [ "$code" = 4 ] && [ "$tries" != 3 ] || return "$code"
-    say "asking again, with the same triggerId"
+    say "retrying with the same triggerId"
   done
 }
 
@@ -62,7 +62,7 @@ clean_up() {
     say "The demo failed; logs and data are kept in $dir"
     local_cluster stop > /dev/null 2>&1 || true
   elif [ -n "$keep" ]; then
-    tell "The cluster stays up: endpoints $endpoints, dispatchers ${dispatchers[*]}"
+    tell "The cluster is still running: endpoints $endpoints, dispatchers ${dispatchers[*]}"
     tell "Stop it with: $deploy_dir/local-cluster.sh stop --dir $dir"
   else
     local_cluster stop > /dev/null && rm -rf "$dir"
@@ -87,36 +87,36 @@ tell "dispatchers ${dispatchers[*]}"
 
 step "Uploading examples/hello.jar: POST ${dispatchers[0]}/jars/upload"
 jar=$(upload "${dispatchers[0]}")
-[ -n "$jar" ] || die "no jar id in the answer: $(cat "$dir/uploaded")"
+[ -n "$jar" ] || die "no jar id in the response: $(cat "$dir/uploaded")"
 tell "jar id $jar"
 
 printf '{"jarId":"%s","triggerId":"%s","parallelism":1,"programArgsList":["6","500"]}' "$jar" "$trigger" > "$dir/run.json"
-step "Asking for a run, triggerId $trigger: POST ${dispatchers[0]}/run-async"
+step "Submitting a run with triggerId $trigger: POST ${dispatchers[0]}/run-async"
 first=$(post_run "${dispatchers[0]}") || die "the run was not accepted"
-tell "answer $first"
+tell "response $first"
 
-step "kill -9 of the store's leader while the job is being started"
+step "Killing the store's leader with SIGKILL while the job starts"
 killed=$(local_cluster kill leader | sed -n 's/^endpoint //p')
 tell "killed the replica at $killed"
 
-step "The same POST through the other dispatcher: ${dispatchers[1]}/run-async"
-second=$(post_run "${dispatchers[1]}") || die "the second POST was not answered"
-tell "answer $second"
-[ "$first" = "$second" ] || die "the two answers differ"
+step "Repeating the POST through the other dispatcher: ${dispatchers[1]}/run-async"
+second=$(post_run "${dispatchers[1]}") || die "the second POST failed"
+tell "response $second"
+[ "$first" = "$second" ] || die "the two responses differ"
 
 step "Waiting for the run to complete"
-wait_for 60 run_completed || die "the run does not complete: $(http GET "${dispatchers[1]}/run-async/$trigger" 2>&1)"
+wait_for 60 run_completed || die "the run did not complete within 60 s: $(http GET "${dispatchers[1]}/run-async/$trigger" 2>&1)"
 status=$(http GET "${dispatchers[1]}/run-async/$trigger")
 job=$(job_id <<< "$status")
-[ -n "$job" ] || die "the run made no job: $status"
+[ -n "$job" ] || die "the run created no job: $status"
 tell "job $job"
 
 for i in "${!replicas[@]}"; do
-  [ "${replicas[i]}" != "$killed" ] || { step "Starting the killed replica again"; local_cluster start "replica-$((i + 1))"; }
+  [ "${replicas[i]}" != "$killed" ] || { step "Restarting the killed replica"; local_cluster start "replica-$((i + 1))"; }
 done
 
 step "Waiting for the job to end"
-wait_for 60 job_ended || die "the job does not end: $(job_state)"
+wait_for 60 job_ended || die "the job did not end within 60 s: $(job_state)"
 
 step "The run as each replica and each dispatcher sees it"
 for at in "${replicas[@]}"; do
@@ -129,7 +129,7 @@ for at in "${dispatchers[@]}"; do
   printf '\n'
 done
 
-step "One job, for two POSTs"
+step "Checking that the two POSTs created one job"
 http GET "${dispatchers[0]}/jobs" > "$dir/jobs"
 tell "$(cat "$dir/jobs")"
 [ "$(grep -o '"id"' "$dir/jobs" | wc -l)" = 1 ] || die "there should be exactly one job"

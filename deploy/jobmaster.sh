@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# JobMaster processes by hand.
+# Starts and stops individual JobMaster processes.
 #
-#   jobmaster.sh start [HOST[:PORT]]               starts those that conf/JOB_MASTERS lists for HOST
-#   jobmaster.sh stop [HOST[:PORT]]                stops them
-#   jobmaster.sh stop-all [HOST]                   stops every JobMaster process of HOST, listed or not
-#   jobmaster.sh start-foreground [HOST[:PORT]]    the first of them that is not running, in the foreground
+#   jobmaster.sh start [HOST[:PORT]]               start the processes that conf/JOB_MASTERS lists for HOST
+#   jobmaster.sh stop [HOST[:PORT]]                stop them
+#   jobmaster.sh stop-all [HOST]                   stop every JobMaster process of HOST, listed or not
+#   jobmaster.sh start-foreground [HOST[:PORT]]    run the first one that is not running, in the foreground
 #
-# HOST left out is this machine. A HOST that is not listed gets one more process, jobmaster-HOST. Where the store is,
-# conf/REPLICAS says. A process that runs already is left alone, exit 0. See start-cluster.sh for the rest.
+# HOST defaults to this machine. An unlisted HOST gets a process named jobmaster-HOST. The store's addresses come from
+# conf/REPLICAS. Starting a process that is already running does nothing and exits 0. See also start-cluster.sh --help.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/lists.sh"
 
@@ -53,7 +53,7 @@ choose() {
   listed_on "$host" "$port"
   [ "${#chosen[@]}" = 0 ] || return 0
   [ -n "$host" ] ||
-    die_usage "$home/conf/JOB_MASTERS lists no process of this machine: add a line, or name the HOST by which others reach it"
+    die_usage "$home/conf/JOB_MASTERS lists no process of this machine: add a line, or pass the HOST that other machines connect to"
   name=jobmaster-${host//[][:]/_}${port:+-$port}
   add_process "$name" "$host" "${port:-$node_port}" 0
   survey "$name"
@@ -88,7 +88,7 @@ is_free() {
 case $# in 1 | 2) ;; *) usage ;; esac
 command=$1 host='' port=''
 [ -z "${2:-}" ] || split_address "$2" || die_usage "$(not_an_address "$2")"
-[ -z "$port" ] || is_port "$port" || die_usage "$2: no such port; 1 to 65534"
+[ -z "$port" ] || is_port "$port" || die_usage "$2: the port must be from 1 to 65534"
 chosen=()
 read_lists
 case $command in
@@ -102,8 +102,8 @@ case $command in
     each chosen stop_process
     ;;
   stop-all)
-    [ -z "$port" ] || die_usage "stop-all takes a HOST without a port: it stops all of them"
-    on_host "${host:-localhost}" process.sh stop-all jobmaster || die "host ${host:-localhost} failed"
+    [ -z "$port" ] || die_usage "stop-all takes a HOST without a port, because it stops every JobMaster process on the host"
+    on_host "${host:-localhost}" process.sh stop-all jobmaster || die "stop-all failed on host ${host:-localhost}"
     ;;
   start-foreground)
     choose

@@ -53,7 +53,7 @@ read_list() {
   local role=$1 file=$home/conf/$2 first=$3 line number=0 host port place name
   local -n entries=$4
   local -A on=()
-  [ -r "$file" ] || die_usage "$file cannot be read: it lists hosts, one a line, as HOST or HOST:PORT"
+  [ -r "$file" ] || die_usage "cannot read $file: it must list one host per line, as HOST or HOST:PORT"
   while IFS= read -r line || [ -n "$line" ]; do
     number=$((number + 1))
     line=${line%%#*}
@@ -64,7 +64,7 @@ read_list() {
     on[$(same_host "$host")]=$((place + 1))
     entries+=("$role-$((${#entries[@]} + 1))")
     add_process "${entries[-1]}" "$host" "${port:-$((first + 10 * place))}" "$place" ||
-      die_usage "$file line $number: $line: no such port; 1 to 65534"
+      die_usage "$file line $number: $line: the port must be from 1 to 65534"
     name=${entries[-1]}
     written_host[$name]=$host host_in[$name]=$(same_host "$host") has_port[$name]=$port
     port_in[$name]=${port_of[$name]} place_in[$name]=$place
@@ -127,8 +127,8 @@ address_of() {
   fi
   address=$(getent ahostsv4 "$1" | awk 'NR == 1 { print $1 }') || true
   [ -n "$address" ] || address=$(getent ahostsv6 "$1" | awk 'NR == 1 { print "[" $1 "]" }') || true
-  [ -n "$address" ] || { say "the name $1 has no address here"; return 1; }
-  ! is_local "$address" || say "warning: $1 is $address here: other machines will not reach it under that address"
+  [ -n "$address" ] || { say "cannot resolve the host name $1"; return 1; }
+  ! is_local "$address" || say "warning: $1 resolves to $address on this machine, which other machines cannot connect to"
   printf '%s\n' "$address"
 }
 
@@ -172,7 +172,7 @@ warn_of_mixed_hosts() {
     if is_local "${host_of[$name]}"; then here=${host_of[$name]}; else elsewhere=${host_of[$name]}; fi
   done
   [ -z "$here" ] || [ -z "$elsewhere" ] ||
-    say "warning: $elsewhere does not reach this machine as $here: write the name that others know it by in $home/conf"
+    say "warning: $elsewhere cannot reach this machine as $here: use this machine's network name in $home/conf"
 }
 
 # ---- processes ----------------------------------------------------------------------------------------------------

@@ -1,16 +1,16 @@
 #!/usr/bin/env bash
-# A whole cluster as processes on loopback ports, for trying things and for tests.
+# Runs a whole cluster on loopback ports, for experiments and tests.
 #
 #   local-cluster.sh start --replicas N --dispatchers N --jobmasters N --dir DIR
 #                          [--port-base N] [--release] [--secure] [--set KEY=VALUE]...
-#   local-cluster.sh kill NAME|leader --dir DIR      SIGKILL; for leader prints: endpoint HOST:PORT
-#   local-cluster.sh start NAME --dir DIR            starts a stopped process again, with its data and ports
-#   local-cluster.sh stop --dir DIR                  SIGTERM to all, SIGKILL to what is left after 15 s
+#   local-cluster.sh kill NAME|leader --dir DIR      send SIGKILL; for leader, also print: endpoint HOST:PORT
+#   local-cluster.sh start NAME --dir DIR            restart a stopped process with its data and ports
+#   local-cluster.sh stop --dir DIR                  send SIGTERM to all processes, then SIGKILL after 15 s
 #
-# start prints endpoints=HOST:PORT,... and dispatchers=URL,... and a line "pid NAME N" for each process. The processes
-# are replica-1.., dispatcher-1.., jobmaster-1..; data in DIR/NAME, work-dir DIR/NAME/work, log DIR/NAME.log, config
-# DIR/NAME.toml. With --jobmasters 0 the dispatchers host the JobMasters (single.enable = false). A --set goes to every
-# process whose role knows the key. --secure runs `metactl cluster init` into DIR/secure and starts a secured cluster;
+# start prints endpoints=HOST:PORT,..., dispatchers=URL,... and "pid NAME N" for each process. The processes are named
+# replica-N, dispatcher-N and jobmaster-N. Each has its data in DIR/NAME, its work-dir in DIR/NAME/work, its log in
+# DIR/NAME.log and its config in DIR/NAME.toml. With --jobmasters 0, the dispatchers run the jobs. --set applies to every
+# process whose role has that key. --secure runs `metactl cluster init` into DIR/secure and starts a secured cluster;
 # start then also prints ca=FILE and context=FILE, the administrator's context for metactl --context.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
@@ -46,8 +46,8 @@ names() { sed -n 's/^name=//p' "$dir/cluster"; }
 
 launch_one() {
   local name=$1 args=()
-  ! is_alive "$name" || die "$name is running already"
-  wait_for 10 is_gone "$name" || die "$name is killed and still holds its ports"
+  ! is_alive "$name" || die "$name is already running"
+  wait_for 10 is_gone "$name" || die "$name was killed but still holds its ports"
   mapfile -t args < "$dir/$name.args"
   launch "$dir/$name.pid" "$dir/$name.log" \
     "$bin/metastored" "$(role_of "$name")" --config "$dir/$name.toml" "${args[@]}"
@@ -76,9 +76,9 @@ check_sets() {
   # Not through a pipe: grep -q ends at the first match, and what it leaves unread would fail the pipe.
   known=$(for role in replica dispatcher jobmaster; do known_sets "$role"; done)
   for set in "${sets[@]}"; do
-    [[ $set = *=* ]] || die_usage "--set $set: wants KEY=VALUE"
+    [[ $set = *=* ]] || die_usage "--set $set: expected KEY=VALUE"
     grep -qxF -- "$set" <<< "$known" && continue
-    die_usage "--set $set: no process knows the key ${set%%=*}"
+    die_usage "--set $set: unknown config key ${set%%=*}"
   done
 }
 
@@ -155,7 +155,7 @@ start_cluster() {
   [ -z "$release" ] || profile=release
   bin=$(bin_dir "$profile")
   mkdir -p "$dir"
-  [ ! -e "$dir/cluster" ] || die "$dir holds a cluster already: stop it and remove the directory, or start NAME"
+  [ ! -e "$dir/cluster" ] || die "$dir already contains a cluster: stop it and remove the directory, or restart one process with start NAME"
   check_sets
   [ -n "$base" ] || base=$(free_block $((2 * replicas + 2 * dispatchers + jobmasters)))
   [ -z "$secure" ] || init_secure
@@ -184,14 +184,14 @@ start_one() {
 kill_one() {
   local name=$1 pid endpoint
   if [ "$name" = leader ]; then
-    wait_for 15 leader_name || die "no replica says that it is the leader"
-    name=$(leader_name) || die "the leader changed meanwhile: try again"
+    wait_for 15 leader_name || die "no replica became the leader within 15 s"
+    name=$(leader_name) || die "the leader has just changed: try again"
     endpoint=$(cat "$dir/$name.url")
   fi
   is_alive "$name" || die "$name is not running"
   pid=$(pid_of "$name")
   kill -KILL "$pid"
-  wait_for 10 is_gone "$name" || die "$name is still there after SIGKILL"
+  wait_for 10 is_gone "$name" || die "$name is still running after SIGKILL"
   [ -z "${endpoint:-}" ] || printf 'endpoint %s\n' "${endpoint#*://}"
 }
 
@@ -259,7 +259,7 @@ case $command in
   *) usage ;;
 esac
 if [ "$command" = start ] && [ -z "$name" ]; then
-  [[ "$replicas$dispatchers$jobmasters${base:-0}" =~ ^[0-9]+$ ]] && [ "$replicas" -gt 0 ] || die_usage "numbers, and at least one replica"
+  [[ "$replicas$dispatchers$jobmasters${base:-0}" =~ ^[0-9]+$ ]] && [ "$replicas" -gt 0 ] || die_usage "--replicas, --dispatchers, --jobmasters and --port-base must be numbers, and --replicas at least 1"
   start_cluster
   exit
 fi

@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
-# One process on this machine: what start-cluster.sh, stop-cluster.sh and jobmaster.sh run, here or by ssh on a host.
+# Starts or stops one process on this machine. start-cluster.sh, stop-cluster.sh and jobmaster.sh run it on each host.
 #
-#   process.sh start ROLE NAME URL [KEY=VALUE]...    returns when URL answers; says so if it is running already
-#   process.sh run ROLE NAME [KEY=VALUE]...          in the foreground, instead of this script
-#   process.sh stop NAME                             SIGTERM, SIGKILL if it is still there after a while
-#   process.sh stop-all ROLE                         every process of that role that was started from here
-#   process.sh install NAME                          unpacks its TLS files from standard input into secrets/NAME
+#   process.sh start ROLE NAME URL [KEY=VALUE]...    start it unless it is running, and wait until URL responds
+#   process.sh run ROLE NAME [KEY=VALUE]...          run it in the foreground, replacing this script
+#   process.sh stop NAME                             send SIGTERM, then SIGKILL after the stop timeout
+#   process.sh stop-all ROLE                         stop every process of that role in this installation
+#   process.sh install NAME                          unpack its TLS files from standard input into secrets/NAME
 #
-# ROLE is replica, dispatcher or jobmaster, its config $METASTORE_HOME/conf/ROLE.toml with each KEY=VALUE on top. The
-# process id is in run/NAME.pid, the log is log/NAME.log, the data in data/NAME (or $METASTORE_DATA/NAME).
-# METASTORE_START_SECONDS (60) and METASTORE_STOP_SECONDS (30) bound the waits.
+# ROLE is replica, dispatcher or jobmaster. Its config is $METASTORE_HOME/conf/ROLE.toml, and each KEY=VALUE overrides a
+# key. The process id is in run/NAME.pid, the log in log/NAME.log, and the data in data/NAME (or $METASTORE_DATA/NAME).
+# METASTORE_START_SECONDS (default 60) and METASTORE_STOP_SECONDS (default 30) set the timeouts.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 . "$deploy_dir/secrets.sh"
@@ -58,7 +58,7 @@ names_of() {
 # take_lock NAME: holds NAME's lock in $lock until it is closed, so that two starts at once start one process.
 take_lock() {
   exec {lock}> "$home/run/$1.lock"
-  flock -w 120 "$lock" || die "$1: another start or stop of it does not end"
+  flock -w 120 "$lock" || die "$1: timed out waiting for another start or stop of this process"
 }
 
 # The whole command of a process, an argument a line.

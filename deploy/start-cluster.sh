@@ -2,14 +2,14 @@
 # Starts the processes of a cluster, each on its host: those that `metactl cluster init` wrote into secure/ (or
 # $METASTORE_SECURE_DIR), or else those that conf/REPLICAS, conf/DISPATCHERS and conf/JOB_MASTERS list.
 #
-#   start-cluster.sh           in a secured cluster, first copies each process's TLS files to secrets/ on its host
-#   start-cluster.sh --push    only copies them; running processes reload them
+#   start-cluster.sh           in a secured cluster, first copy each process's TLS files to secrets/ on its host
+#   start-cluster.sh --push    only copy them; running processes reload them
 #
-# $METASTORE_HOME is the unpacked archive, here and on every host; this script's own if unset. localhost and 127.0.0.0/8
-# are this machine, others are reached by ssh $METASTORE_SSH_OPTS HOST. Returns when all serve: process ids are in
-# run/, logs in log/, data in data/ (or $METASTORE_DATA) on each host. What runs already is left alone. What fails is
-# named with its host, exit 1, and the rest stays. Unless the cluster is secured, addresses other than loopback need
-# security.insecure = true in conf/*.toml of that host, which says what that means.
+# $METASTORE_HOME is the path of the unpacked archive on every host (default: the archive that contains this script).
+# localhost and 127.0.0.0/8 are started locally, other hosts through ssh $METASTORE_SSH_OPTS HOST. The script skips running
+# processes and returns when all are ready. Each host has process ids in run/, logs in log/ and data in data/ (or
+# $METASTORE_DATA). If a process fails, the script names it and its host, leaves the others running, and exits 1. Unless
+# the cluster is secured, a host with an address other than loopback needs security.insecure = true in its conf/*.toml.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/lists.sh"
 
@@ -22,7 +22,7 @@ if [ $# = 1 ]; then
   [ "${#failed[@]}" = 0 ] || die "failed: ${failed[*]}"
   exit
 fi
-single=$(single_enable) || die "conf/dispatcher.toml is not right"
+single=$(single_enable) || die "conf/dispatcher.toml is invalid"
 if [[ $single != true && -z $inventory ]]; then
   echo "jobmanager.jobmaster.single.enable = false: the dispatchers host the JobMasters, conf/JOB_MASTERS is not used"
   jobmasters=()
@@ -34,7 +34,7 @@ claim_ports "$single"
 warn_of_unused_replicas
 warn_of_mixed_hosts "${replicas[@]}" "${dispatchers[@]}" "${jobmasters[@]}"
 each replicas start_process "$single"
-[ "${#failed[@]}" -lt "${#replicas[@]}" ] || die "no replica serves: nothing else is started"
+[ "${#failed[@]}" -lt "${#replicas[@]}" ] || die "no replica is ready; not starting dispatchers or JobMaster processes"
 each dispatchers start_process "$single"
 each jobmasters start_process "$single"
 [ "${#failed[@]}" = 0 ] || die "failed: ${failed[*]}"

@@ -183,12 +183,12 @@ fn what_makes_no_sense_is_said_with_file_and_line() {
         ("REPLICAS", "$(reboot)\n", "is not HOST or HOST:PORT"),
         ("REPLICAS", "::1:2379\n", "an IPv6 address in brackets"),
         ("REPLICAS", "https://h1\n", "sets up TLS"),
-        ("REPLICAS", "h1:65535\n", "line 1: h1:65535: no such port"),
+        ("REPLICAS", "h1:65535\n", "line 1: h1:65535: the port must be from 1 to 65534"),
         ("REPLICAS", "# none\n", "conf/REPLICAS lists no host"),
         ("REPLICAS", "h1\nh1:2380\n", "replica-2 and replica-1 would both listen on port 2380 of h1"),
         ("REPLICAS", "localhost\n127.0.0.1:2379\n", "would both listen on port 2379 of 127.0.0.1"),
-        ("DISPATCHERS", "h1:0\n", "DISPATCHERS line 1: h1:0: no such port"),
-        ("DISPATCHERS", "h1:99999999999999999999\n", "no such port"),
+        ("DISPATCHERS", "h1:0\n", "DISPATCHERS line 1: h1:0: the port must be from 1 to 65534"),
+        ("DISPATCHERS", "h1:99999999999999999999\n", "the port must be from 1 to 65534"),
         ("DISPATCHERS", "h1:2379\n", "dispatcher-1 and replica-1 would both listen on port 2379 of h1"),
         ("JOB_MASTERS", "h1:\n", "JOB_MASTERS line 1: \"h1:\" is not HOST or HOST:PORT"),
         ("JOB_MASTERS", "H1:8081\n", "jobmaster-1 and dispatcher-1 would both listen on port 8081 of H1"),
@@ -201,7 +201,7 @@ fn what_makes_no_sense_is_said_with_file_and_line() {
         home.list(list, "h1\n");
     }
     std::fs::remove_file(home.path("conf/DISPATCHERS")).unwrap();
-    assert!(home.run("start-cluster.sh").err.contains("conf/DISPATCHERS cannot be read"));
+    assert!(home.run("start-cluster.sh").err.contains("conf/DISPATCHERS: it must list one host per line"));
     home.list("DISPATCHERS", "h1\n");
     for line in ["jobmaster.sh", "jobmaster.sh restart", "jobmaster.sh start a b", "start-cluster.sh x"] {
         let did = home.run(line);

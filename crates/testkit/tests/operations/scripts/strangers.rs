@@ -52,7 +52,7 @@ fn what_a_stranger_answers_is_no_start() {
     let home = Home::new(true, &format!("{a}\n"), &format!("{b}\n"), &format!("{b}\n"));
     let in_the_way = [Stranger::on(a, 2379), Stranger::on(b, 8081), Stranger::on(b, 8092)];
     let did = home.run("start-cluster.sh");
-    assert!(did.code == 1 && did.err.contains("no replica serves"), "{did:?}");
+    assert!(did.code == 1 && did.err.contains("no replica is ready"), "{did:?}");
     let [replica, others @ ..] = in_the_way;
     drop(replica);
     let did = home.run("start-cluster.sh");
@@ -90,7 +90,7 @@ fn a_process_that_does_not_have_its_port_has_not_started() {
     );
     let did = Did::of(Command::new("bash").args(["-c", &script]).output().unwrap());
     assert_eq!(did.code, 1, "{did:?}");
-    let says = format!("does not listen on {} (listen.node)", stranger.at);
+    let says = format!("is not listening on {} (listen.node)", stranger.at);
     assert!(did.err.contains(&says) && did.err.contains("its log: /dev/null"), "{did:?}");
 }
 
