@@ -1,5 +1,4 @@
-//! Waiting for records to change: a watch from the revision that was read, so that nothing is missed and nobody asks
-//! again and again.
+//! Waits for records to change. The watch starts after the revision that was read, so no change is missed.
 
 use std::{
     ops::ControlFlow,
@@ -20,14 +19,14 @@ use crate::{
     view,
 };
 
-/// A watch that was silent for so long is not trusted: the records are read again.
+/// The records are read again after this long without an event, in case the watch has stalled.
 const MAX_SILENCE: Duration = Duration::from_secs(30);
 /// How often the records are read while no dispatcher can report changes.
 const POLL_WITHOUT_WATCH: Duration = Duration::from_millis(500);
-/// How long a command that waits bears with a store that does not answer.
-const STORE_PATIENCE: Duration = Duration::from_secs(60);
+/// How long a waiting command retries while the store is unavailable.
+const STORE_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Changes in the store.
+/// A source of change notifications.
 pub enum Changes {
     /// Watched in the store.
     Store(EtcdKv),
@@ -44,7 +43,7 @@ impl Changes {
         })
     }
 
-    /// Returns when something in the scope changed after this revision, or may have.
+    /// Returns when a record in `scope` has changed after `revision`, or may have.
     pub async fn after(&self, scope: &Scope, revision: Revision) {
         let changed = async {
             match self {
@@ -62,7 +61,7 @@ impl Changes {
                 },
             }
         };
-        // Silence is no error: the caller reads again either way.
+        // A timeout is not an error: the caller reads again either way.
         let _ = timeout(MAX_SILENCE, changed).await;
     }
 }
@@ -80,7 +79,7 @@ async fn changed(kv: &EtcdKv, range: &KeyRange, start_revision: Revision) {
     sleep(Policy::SESSION.start().next_delay()).await;
 }
 
-/// The store as planners write to it.
+/// Creates the store client that planned transactions are written through.
 pub fn kv(globals: &Globals) -> Result<EtcdKv, Failure> {
     let login = globals.user.clone();
     let options = EtcdOptions { call_timeout: globals.command_timeout, login, ..EtcdOptions::default() };
@@ -88,13 +87,13 @@ pub fn kv(globals: &Globals) -> Result<EtcdKv, Failure> {
         .map_err(|error| Failure::usage(error.to_string()))
 }
 
-/// Reads a scope, and bears for a while with a store that does not answer.
-pub async fn load_patiently(globals: &Globals, scope: &Scope) -> Result<View, Failure> {
+/// Reads a scope, and retries for up to [`STORE_RETRY_TIMEOUT`] while the store is unavailable.
+pub async fn load_with_retry(globals: &Globals, scope: &Scope) -> Result<View, Failure> {
     let start = Instant::now();
     let mut backoff = Policy::UNAVAILABLE.start();
     loop {
         match view::load(globals, scope.clone()).await {
-            Err(failure) if failure.code == UNAVAILABLE && start.elapsed() < STORE_PATIENCE => {
+            Err(failure) if failure.code == UNAVAILABLE && start.elapsed() < STORE_RETRY_TIMEOUT => {
                 sleep(backoff.next_delay()).await;
             }
             other => return other,
@@ -102,23 +101,23 @@ pub async fn load_patiently(globals: &Globals, scope: &Scope) -> Result<View, Fa
     }
 }
 
-/// Looks at a scope now and after each change until `look` breaks with an answer; `None` when the time is up. A store
-/// that does not answer at first is an error at once.
+/// Calls `check` on the current records of `scope`, and again after each change, until it breaks with a result. Returns
+/// `None` when `time` has elapsed. The first read is not retried, so a wrong address fails immediately.
 pub async fn until<T>(
     globals: &Globals,
     scope: &Scope,
     time: Option<Duration>,
-    mut look: impl FnMut(&View) -> Result<ControlFlow<T>, Failure>,
+    mut check: impl FnMut(&View) -> Result<ControlFlow<T>, Failure>,
 ) -> Result<Option<T>, Failure> {
     let changes = Changes::new(globals)?;
-    let mut seen = view::load(globals, scope.clone()).await?;
+    let mut current = view::load(globals, scope.clone()).await?;
     let waiting = async {
         loop {
-            if let ControlFlow::Break(answer) = look(&seen)? {
-                return Ok(answer);
+            if let ControlFlow::Break(result) = check(&current)? {
+                return Ok(result);
             }
-            changes.after(scope, seen.revision()).await;
-            seen = load_patiently(globals, scope).await?;
+            changes.after(scope, current.revision()).await;
+            current = load_with_retry(globals, scope).await?;
         }
     };
     match time {
@@ -151,7 +150,7 @@ mod tests {
         let key = JobKey::new(&records::JobId::from_random(1));
         let scope = Scope::default().and_key(&key).and_all::<records::keys::RunKey>();
         let looks = AtomicUsize::new(0);
-        let look = |view: &View| {
+        let check = |view: &View| {
             looks.fetch_add(1, Ordering::Relaxed);
             let text = meta_client::TypedKey::encode(&key);
             Ok(if view.snapshot().get(text.as_bytes()).is_some() {
@@ -161,7 +160,7 @@ mod tests {
             })
         };
         let time = Some(Duration::from_millis(700));
-        assert_eq!(until(&globals, &scope, time, look).await.unwrap(), None);
+        assert_eq!(until(&globals, &scope, time, check).await.unwrap(), None);
         assert_eq!(looks.load(Ordering::Relaxed), 1, "nothing changed");
 
         let put = |key: String| async {
@@ -176,7 +175,7 @@ mod tests {
             }
             put(meta_client::TypedKey::encode(&key)).await;
         };
-        let waiting = until(&globals, &scope, Some(Duration::from_secs(30)), look);
+        let waiting = until(&globals, &scope, Some(Duration::from_secs(30)), check);
         let (found, ()) = tokio::join!(waiting, writer);
         assert_eq!(found.unwrap(), Some(()));
         assert_eq!(looks.load(Ordering::Relaxed), 4, "at first, after /run/x, after the job");

@@ -1,4 +1,4 @@
-//! The command line: global flags and the tree of commands. Each command's own flags are in its file.
+//! Defines the global flags and the command tree. Each command defines its own flags in its module.
 
 use std::{
     ffi::OsString,
@@ -23,14 +23,14 @@ use crate::context::{
 use crate::{exit::Failure, rest::Dispatchers, tls::Credentials};
 
 /// Longer timeouts are reduced to this, so that deadlines computed from them cannot overflow.
-const LONGEST_DURATION: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+const MAX_DURATION: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 const EXIT_CODES: &str = "\
 Exit codes:
-  0 ok   1 failed   2 usage   3 unavailable or timeout   4 conflict   5 not found
-  run submit --wait: 0 finished, 10 failed, 11 cancelled   141 nobody reads the output any more
+  0 success   1 failure   2 usage error   3 unavailable or timed out   4 conflict   5 not found   141 stdout closed
+  run wait, run submit --wait: 0 job finished, 10 job failed, 11 job cancelled
 
-One replica's address is enough: everything else is found in the store.
+One replica's address is enough; metactl discovers the other processes through the store.
   metactl --endpoints 127.0.0.1:2379 cluster status
 A context file holds the addresses, the CA and a credential.
   metactl --context admin.toml cluster status
@@ -40,14 +40,14 @@ The run, job and icp commands need only a dispatcher, and a token in METACTL_TOK
 /// The heading of the flags that select a cluster and a credential.
 const CONNECTION: &str = "Connection";
 
-/// The operator's tool for a metastore.
+/// Manage a Metastore cluster: its keys, members, packages, runs and jobs.
 #[derive(Debug, Parser)]
 #[command(name = "metactl", version, after_help = EXIT_CODES, disable_help_subcommand = true)]
 pub struct Cli {
-    /// The flags of every command.
+    /// The flags that every command accepts.
     #[command(flatten)]
     pub flags: GlobalFlags,
-    /// The command.
+    /// The command to run.
     #[command(subcommand)]
     pub command: Command,
 }
@@ -70,39 +70,39 @@ impl Cli {
 /// Flags of every command. Their ids differ from those of the commands' own arguments, which would replace them.
 #[derive(Debug, clap::Args)]
 pub struct GlobalFlags {
-    /// A file with the addresses, the CA and a credential; empty for none [default: ~/.config/metastore/context.toml]
+    /// Context file with the addresses, the CA and a credential; '' for none [default: ~/.config/metastore/context.toml]
     #[arg(long = "context", global = true, env = "METACTL_CONTEXT", value_name = "FILE", value_parser = path, help_heading = CONNECTION)]
     context_file: Option<PathBuf>,
-    /// Client addresses of replicas, HOST:PORT or https://HOST:PORT; one is enough, the others are fallbacks [default:
-    /// 127.0.0.1:2379]
+    /// Comma-separated client addresses of replicas, as HOST:PORT or https://HOST:PORT. One is enough; the others are
+    /// used for failover [default: 127.0.0.1:2379]
     #[arg(long, global = true, env = "METACTL_ENDPOINTS", value_delimiter = ',', value_parser = store_endpoint, help_heading = CONNECTION)]
     endpoints: Vec<String>,
-    /// URLs of dispatchers, which the run, job and icp commands then use instead of the store; tried in this order.
+    /// Comma-separated dispatcher URLs, tried in order. The run, job and icp commands use them instead of the store.
     #[arg(long = "dispatcher", global = true, env = "METACTL_DISPATCHER", hide_env_values = true, value_name = "URL", value_delimiter = ',', help_heading = CONNECTION)]
     dispatcher_urls: Vec<String>,
-    /// The CAs that servers are verified with; the system's if left out. With it, HOST:PORT means TLS.
+    /// CA bundle for verifying servers. If it is set, HOST:PORT addresses use TLS [default: the system's CAs]
     #[arg(long = "cacert", global = true, env = "METACTL_CACERT", value_name = "FILE", value_parser = path, help_heading = CONNECTION)]
     client_ca: Option<PathBuf>,
-    /// The client certificate.
+    /// Client certificate file.
     #[arg(long = "cert", global = true, env = "METACTL_CERT", value_name = "FILE", value_parser = path, help_heading = CONNECTION)]
     client_cert: Option<PathBuf>,
-    /// The private key of the client certificate.
+    /// Private key file of the client certificate.
     #[arg(long = "key", global = true, env = "METACTL_KEY", value_name = "FILE", value_parser = path, help_heading = CONNECTION)]
     client_key: Option<PathBuf>,
-    /// A file with the token for dispatchers. Without it: METACTL_TOKEN, then the file in METACTL_TOKEN_FILE.
+    /// File with the bearer token for dispatchers [default: METACTL_TOKEN, then the file in METACTL_TOKEN_FILE]
     #[arg(long, global = true, value_name = "FILE", value_parser = path, help_heading = CONNECTION)]
     token_file: Option<PathBuf>,
-    /// The store user. Its password comes from --password-file, METACTL_PASSWORD or a prompt; NAME:PASSWORD works too,
-    /// but shows the password in the process list.
+    /// Store user to log in as. The password comes from --password-file, METACTL_PASSWORD or a prompt. NAME:PASSWORD also
+    /// works, but exposes the password in the process list.
     #[arg(long, global = true, env = "METACTL_USER", hide_env_values = true, value_name = "NAME", help_heading = CONNECTION)]
     user: Option<String>,
-    /// A file with the password of --user.
+    /// File with the password of --user.
     #[arg(long, global = true, env = "METACTL_PASSWORD_FILE", value_name = "FILE", value_parser = path, help_heading = CONNECTION)]
     password_file: Option<PathBuf>,
-    /// Form of the output.
+    /// Output format [default: table]
     #[arg(short, long, global = true, env = "METACTL_OUTPUT", value_enum, ignore_case = true)]
     output: Option<Output>,
-    /// How long one call may take.
+    /// Timeout of each request, such as 500ms or 1m.
     #[arg(long, global = true, env = "METACTL_COMMAND_TIMEOUT", default_value = "5s", value_parser = duration)]
     command_timeout: Duration,
     /// Where the endpoints, the dispatchers, the user and the password file were given.
@@ -111,7 +111,7 @@ pub struct GlobalFlags {
 }
 
 impl GlobalFlags {
-    /// The settings of a command that contacts no cluster. No file is read.
+    /// Returns the settings for a command that contacts no cluster. Reads no file.
     pub fn offline(&self) -> Globals {
         Globals::offline(self.output, self.command_timeout)
     }
@@ -143,16 +143,16 @@ impl GlobalFlags {
     }
 }
 
-/// What every command works with: the addresses of one cluster, the credentials, and the form of the output.
+/// The resolved settings of a command: the addresses of one cluster, the credentials and the output format.
 #[derive(Debug, Clone)]
 pub struct Globals {
     /// Client addresses of replicas. Those that use TLS start with `https://`. Empty if only dispatchers are known.
     pub endpoints: Vec<String>,
-    /// URLs of dispatchers. Empty if they are to be found in the store.
+    /// URLs of dispatchers. If empty, they are discovered through the store.
     pub dispatchers: Vec<String>,
     /// Whether records are read through `dispatchers` instead of from the store.
     pub reads_through_dispatchers: bool,
-    /// Whether `endpoints` and `dispatchers` were given together, so that the former can stand in for the latter.
+    /// Whether `endpoints` and `dispatchers` come from the same source, so that reads can fall back to the store.
     pub is_one_cluster: bool,
     /// The CAs and the client certificate.
     pub tls: Credentials,
@@ -164,18 +164,18 @@ pub struct Globals {
     pub unused_context: Option<PathBuf>,
     /// The client of `dispatchers`, created at its first use.
     pub rest: Arc<OnceLock<Dispatchers>>,
-    /// Form of the output.
+    /// The output format; a table by default.
     pub output: Option<Output>,
-    /// How long one call may take.
+    /// The timeout of each request.
     pub command_timeout: Duration,
 }
 
-/// Form of the output.
+/// The value of `--output`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Output {
-    /// Columns for people.
+    /// Human-readable text and tables.
     Table,
-    /// JSON for programs.
+    /// JSON, one value per line.
     Json,
 }
 
@@ -205,7 +205,7 @@ impl Globals {
     /// Returns the endpoint for a client URL in the member list. A stale `http://` does not turn TLS off.
     pub fn member_endpoint(&self, url: &str) -> String {
         let address = without_scheme(url);
-        // While a cluster moves to TLS its ports take both, and a client that has not moved yet keeps working.
+        // While a cluster moves to TLS, its ports accept both protocols, so a plaintext client keeps working.
         let is_given_plain =
             self.endpoints.iter().any(|given| !is_tls(given) && without_scheme(given) == address);
         let is_anonymous = self.user.is_none() && !self.tls.is_configured();
@@ -218,13 +218,13 @@ impl Globals {
         }
     }
 
-    /// True if the output is for programs.
+    /// Whether `--output json` is set.
     pub fn json(&self) -> bool {
         self.output == Some(Output::Json)
     }
 }
 
-/// The commands.
+/// The top-level commands. Their help is the doc comment of each variant's type.
 #[derive(Debug, Subcommand)]
 #[allow(missing_docs)]
 pub enum Command {
@@ -294,8 +294,8 @@ pub fn without_empty(mut endpoints: Vec<String>, flag: &str) -> Result<Vec<Strin
 pub fn duration(text: &str) -> Result<Duration, String> {
     let parsed = config::parse_duration(text::unquote(text));
     parsed
-        .map(|value| value.min(LONGEST_DURATION))
-        .map_err(|error| format!("\"{text}\" is no duration: {error}"))
+        .map(|value| value.min(MAX_DURATION))
+        .map_err(|error| format!("\"{text}\" is not a valid duration: {error}"))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Exit codes, and how the errors of the store and of dispatchers become them.
+//! Defines the exit codes, and maps the errors of the store and of dispatchers to them.
 
 use std::{error::Error as _, fmt, io};
 
@@ -7,36 +7,36 @@ use meta_client::{KvError, etcd::requires_tls};
 use meta_types::AuthRefusal;
 use tonic::Code;
 
-/// Done.
+/// The command succeeded.
 pub const OK: u8 = 0;
-/// The server said no, or something broke.
+/// The server rejected the request, or the command failed for a reason that has no other code.
 pub const FAILED: u8 = 1;
-/// The command line makes no sense.
+/// The command line or an input file is invalid.
 pub const USAGE: u8 = 2;
-/// Nobody answered in time; the text says whether it may have been carried out.
+/// No server responded in time. The message says whether the outcome is unknown.
 pub const UNAVAILABLE: u8 = 3;
-/// It exists already, or the state does not allow it.
+/// The object already exists, or its state does not allow the operation.
 pub const CONFLICT: u8 = 4;
-/// There is no such thing.
+/// The object does not exist.
 pub const NOT_FOUND: u8 = 5;
 /// `run submit --wait`: the job failed.
 pub const JOB_FAILED: u8 = 10;
 /// `run submit --wait`: the job was cancelled.
 pub const JOB_CANCELLED: u8 = 11;
 
-/// Whoever read our output wants no more of it: what a shell makes of SIGPIPE.
+/// The reader closed stdout. A shell reports the same code for SIGPIPE.
 pub const PIPE_CLOSED: u8 = 128 + 13;
 
-/// What a command ends with.
-pub type Done = Result<u8, Failure>;
+/// A command's exit code, or a failure to print.
+pub type CommandResult = Result<u8, Failure>;
 
-/// Why a command failed: one line, and the exit code.
+/// A command's error: a one-line message and the exit code.
 #[derive(Debug)]
 pub struct Failure {
     /// The exit code.
     pub code: u8,
     text: String,
-    /// Nobody knows whether it was carried out.
+    /// Whether the request was sent and its outcome is unknown.
     is_unknown: bool,
     kind: Kind,
 }
@@ -47,7 +47,7 @@ enum Kind {
     Other,
     /// The connection to a replica broke, possibly because of TLS.
     Disconnected,
-    /// One server and this client do not agree on TLS.
+    /// The TLS settings of this client and of one server are incompatible.
     Tls,
     /// The credential is missing, invalid or insufficient.
     Denied,
@@ -64,50 +64,47 @@ impl fmt::Display for Failure {
 impl std::error::Error for Failure {}
 
 impl Failure {
-    /// A failure with any code.
+    /// Creates a failure with the given exit code.
     pub fn new(code: u8, text: impl Into<String>) -> Self {
         Self { code, text: text.into(), is_unknown: false, kind: Kind::Other }
     }
 
-    /// A plain failure.
+    /// Creates a failure that exits with [`FAILED`].
     pub fn failed(text: impl Into<String>) -> Self {
         Self::new(FAILED, text)
     }
 
-    /// The command line makes no sense.
+    /// Reports an invalid command line or input file.
     pub fn usage(text: impl Into<String>) -> Self {
         Self::new(USAGE, text)
     }
 
-    /// There is no such thing.
+    /// Reports an object that does not exist.
     pub fn not_found(text: impl Into<String>) -> Self {
         Self::new(NOT_FOUND, text)
     }
 
-    /// Nobody answered.
+    /// Reports that no server responded.
     pub fn unavailable(text: impl Into<String>) -> Self {
         Self::new(UNAVAILABLE, text)
     }
 
-    /// It was sent, and not answered.
+    /// Reports a request that was sent but got no response, so its outcome is unknown.
     pub fn unknown(text: impl Into<String>) -> Self {
-        Self {
-            is_unknown: true,
-            ..Self::unavailable(format!("{}; it may have been carried out", text.into()))
-        }
+        Self { is_unknown: true, ..Self::unavailable(format!("{}; the outcome is unknown", text.into())) }
     }
 
-    /// TLS failed. Unlike an unavailable server, this does not end by waiting.
+    /// Reports a TLS failure. Unlike an unavailable server, it does not go away with a retry.
     pub fn tls(text: impl Into<String>) -> Self {
         Self::failed(text).of_kind(Kind::Tls)
     }
 
-    /// The dispatcher does not have the route.
+    /// Reports that the dispatcher does not have the route.
     pub fn unsupported(text: impl Into<String>) -> Self {
         Self::failed(text).of_kind(Kind::Unsupported)
     }
 
-    /// Every server failed, each for its own reason. `prefix` starts the text.
+    /// Combines the failures of all servers into one, whose message starts with `prefix`.
     pub fn of_all(prefix: &str, failures: &[Self]) -> Self {
         let text = format!("{prefix}{}", failures.iter().map(|it| &*it.text).collect::<Vec<_>>().join("; "));
         let is_tls = !failures.is_empty() && failures.iter().all(|it| it.kind == Kind::Tls);
@@ -119,7 +116,7 @@ impl Failure {
     }
 
     /// Whether another server may succeed.
-    pub fn is_of_one_server(&self) -> bool {
+    pub fn is_server_specific(&self) -> bool {
         self.code == UNAVAILABLE || matches!(self.kind, Kind::Tls | Kind::Unsupported)
     }
 
@@ -128,7 +125,7 @@ impl Failure {
         self.kind == Kind::Disconnected
     }
 
-    /// Whether this client and the server do not agree on TLS.
+    /// Whether the TLS settings of this client and the server are incompatible.
     pub fn is_tls(&self) -> bool {
         self.kind == Kind::Tls
     }
@@ -138,37 +135,39 @@ impl Failure {
         matches!(self.kind, Kind::Tls | Kind::Denied)
     }
 
-    /// The same failure, with a further remark.
+    /// Appends `note` to the message.
     pub fn with_note(self, note: &str) -> Self {
         Self { text: format!("{}; {note}", self.text), ..self }
     }
 
-    /// The same failure; if the outcome is unknown it names the command that tells.
-    pub fn ask(mut self, command: &str) -> Self {
+    /// If the outcome is unknown, appends the command that shows it.
+    pub fn with_check_command(mut self, command: &str) -> Self {
         if self.is_unknown {
-            self.text += &format!(": ask with metactl {command}");
+            self.text += &format!(": check with metactl {command}");
         }
         self
     }
 
-    /// A call to a replica failed. `ask` is the command that tells whether a write took place; empty for a read.
-    pub fn of_status(endpoint: &str, status: &tonic::Status, ask: &str) -> Self {
+    /// Converts a replica's gRPC error. `check_command` shows whether a write was applied; it is empty for a read.
+    pub fn of_status(endpoint: &str, status: &tonic::Status, check_command: &str) -> Self {
         let failure = match classify(status) {
             _ if requires_tls(status) => Self::unavailable(format!("{endpoint} requires TLS")),
             ErrorClass::Rejected { code, message } => return Self::rejected(endpoint, code, message),
             ErrorClass::Compacted { compact_revision } => Self::failed(format!(
-                "the revision asked for is compacted away; the oldest left is {}",
+                "the requested revision has been compacted; the oldest available revision is {}",
                 compact_revision + 1
             )),
-            ErrorClass::NotSent(why) => Self::unavailable(format!("{endpoint}: {why}; nothing was changed")),
-            ErrorClass::Unknown(why) if ask.is_empty() => Self::unavailable(format!(
-                "{endpoint}: {why}; metactl endpoint health tells whether a majority of the replicas runs"
+            ErrorClass::NotSent(reason) => {
+                Self::unavailable(format!("{endpoint}: {reason}; nothing was changed"))
+            }
+            ErrorClass::Unknown(reason) if check_command.is_empty() => Self::unavailable(format!(
+                "{endpoint}: {reason}; check the quorum with metactl endpoint health"
             )),
-            ErrorClass::Unknown(why) => Self::unavailable(format!(
-                "{endpoint}: {why}; it may have been carried out: ask with metactl {ask}"
+            ErrorClass::Unknown(reason) => Self::unavailable(format!(
+                "{endpoint}: {reason}; the outcome is unknown: check with metactl {check_command}"
             )),
         };
-        // Only a status that this client made has a source.
+        // Only a status that this client's transport created has a source.
         let broke =
             requires_tls(status) || (status.source().is_some() && !status.message().contains("Timeout"));
         if broke { failure.of_kind(Kind::Disconnected) } else { failure }
@@ -189,27 +188,27 @@ impl Failure {
         Self::new(of_grpc(code), message).of_kind(if is_denied { Kind::Denied } else { Kind::Other })
     }
 
-    /// A write by a planner failed. `ask` is the command that tells whether it took place.
-    pub fn of_plan(failure: records::Failure, ask: &str) -> Self {
+    /// Converts the failure of a planned transaction. `check_command` shows whether it was applied.
+    pub fn of_plan(failure: records::Failure, check_command: &str) -> Self {
         match failure {
-            records::Failure::Refused(refusal) => refusal.into(),
+            records::Failure::Refused(rejection) => rejection.into(),
             records::Failure::Store(KvError::Rejected { code, message }) => {
                 Self::rejected("the store", code, message)
             }
             records::Failure::Store(error @ KvError::Compacted { .. }) => Self::failed(error.to_string()),
-            records::Failure::Store(KvError::NotSent(why)) => {
-                Self::unavailable(format!("the store is unavailable: {why}; nothing was changed"))
+            records::Failure::Store(KvError::NotSent(reason)) => {
+                Self::unavailable(format!("the store is unavailable: {reason}; nothing was changed"))
                     .of_kind(Kind::Disconnected)
             }
-            records::Failure::Store(KvError::Unknown(why)) => Self::unavailable(format!(
-                "no answer from the store: {why}; it may have been carried out: ask with metactl {ask}"
+            records::Failure::Store(KvError::Unknown(reason)) => Self::unavailable(format!(
+                "no response from the store: {reason}; the outcome is unknown: check with metactl {check_command}"
             ))
             .of_kind(Kind::Disconnected),
             records::Failure::Contended => Self::new(CONFLICT, failure.to_string()),
         }
     }
 
-    /// A dispatcher answered with an error.
+    /// Converts a dispatcher's HTTP error status.
     pub fn of_http(status: u16, text: impl Into<String>) -> Self {
         let code = match status {
             400 | 413 => USAGE,
@@ -222,7 +221,7 @@ impl Failure {
     }
 }
 
-/// gRPC's code as an exit code.
+/// Maps a gRPC status code to an exit code.
 fn of_grpc(code: i32) -> u8 {
     match code {
         4 | 14 => UNAVAILABLE,
@@ -234,15 +233,15 @@ fn of_grpc(code: i32) -> u8 {
 
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
-        // Only stdout is a pipe of ours.
+        // The only pipe that metactl writes to is stdout.
         let code = if error.kind() == io::ErrorKind::BrokenPipe { PIPE_CLOSED } else { FAILED };
         Self::new(code, error.to_string())
     }
 }
 
 impl From<records::Refusal> for Failure {
-    fn from(refusal: records::Refusal) -> Self {
-        Self::of_http(refusal.class.http_status(), refusal.text)
+    fn from(rejection: records::Refusal) -> Self {
+        Self::of_http(rejection.class.http_status(), rejection.text)
     }
 }
 
@@ -262,7 +261,7 @@ mod tests {
         let lost = tonic::Status::unavailable("connection reset");
         let failure = Failure::of_status("127.0.0.1:1", &lost, "get k");
         assert_eq!(failure.code, UNAVAILABLE);
-        assert!(failure.to_string().ends_with("it may have been carried out: ask with metactl get k"));
+        assert!(failure.to_string().ends_with("the outcome is unknown: check with metactl get k"));
         let refused = tonic::Status::not_found("etcdserver: requested lease not found");
         let failure = Failure::of_status("127.0.0.1:1", &refused, "get k");
         assert_eq!(

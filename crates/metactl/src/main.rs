@@ -1,8 +1,9 @@
-//! metactl, the operator's tool: one binary, one replica's address, everything else is found in the store.
+//! Implements `metactl`, the command-line client. Given one replica's address, it discovers the rest of the cluster.
 //!
-//! stdout is data, stderr is talk. Exit codes are in `exit`; each command has a file of its own in `commands`.
+//! Results go to stdout; progress and errors go to stderr. `exit` defines the exit codes, and `commands` has one module
+//! per command.
 
-// It panics when nobody reads any more: output goes through `show`.
+// `println!` panics on a closed pipe, so all output goes through `show`.
 #![warn(clippy::print_stdout)]
 
 mod changes;
@@ -23,7 +24,7 @@ fn main() -> ExitCode {
     let cli = match cli::Cli::read(commands::run::separate_program_arguments(std::env::args_os().collect())) {
         Ok(cli) => cli,
         Err(error) => {
-            // Help and version are no errors; what is wrong goes to stderr. A closed pipe is no error of ours.
+            // clap reports `--help` and `--version` as errors that print to stdout. A closed pipe is ignored.
             let _ = error.print();
             return ExitCode::from(if error.use_stderr() { exit::USAGE } else { exit::OK });
         }
@@ -31,13 +32,13 @@ fn main() -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            eprintln!("metactl: cannot start: {error}");
+            eprintln!("metactl: failed to start the async runtime: {error}");
             return ExitCode::from(exit::FAILED);
         }
     };
     match runtime.block_on(commands::run(cli)) {
         Ok(code) => ExitCode::from(code),
-        // As `metactl ... | head` ends: there is nothing to say.
+        // A closed pipe, as in `metactl ... | head`, needs no message.
         Err(error) if error.code == exit::PIPE_CLOSED => ExitCode::from(error.code),
         Err(error) => {
             eprintln!("metactl: {}", show::plain(&error.to_string()));

@@ -40,9 +40,7 @@ pub struct Dispatchers {
 }
 
 impl Dispatchers {
-    /// Sends a request to the first dispatcher that can be reached, for one that answers an error the failure says
-    /// so. `make` builds the request anew for each. A request that was sent and not answered is only repeated
-    /// elsewhere if `repeatable`.
+    /// Sends a request with failover, like [`Self::send`], and turns an error status into a failure.
     pub async fn call<F>(
         &self,
         method: Method,
@@ -53,12 +51,13 @@ impl Dispatchers {
     where
         F: AsyncFn(RequestBuilder) -> Result<RequestBuilder, Failure>,
     {
-        success(self.answer(method, path, repeatable, make).await?).await
+        success(self.send(method, path, repeatable, make).await?).await
     }
 
-    /// The same, and an error is an answer like any other. One that cannot take it now (503) does not count as long as
-    /// there is another to ask.
-    pub async fn answer<F>(
+    /// Sends a request to the first reachable dispatcher and returns its response, even with an error status. `make`
+    /// builds the request for each attempt. Only a `repeatable` request is retried on another dispatcher after a 503 or
+    /// after it was sent without a response.
+    pub async fn send<F>(
         &self,
         method: Method,
         path: &str,
@@ -104,8 +103,10 @@ impl Dispatchers {
                 Err(error) => match self.tls.failure(address, &error) {
                     Some(failure) if error.is_connect() || method == Method::GET => failures.push(failure),
                     tls => {
-                        let reason =
-                            tls.map_or_else(|| format!("{address}: {}", why(&error)), |it| it.to_string());
+                        let reason = tls.map_or_else(
+                            || format!("{address}: {}", root_cause(&error)),
+                            |it| it.to_string(),
+                        );
                         if !error.is_connect() && !repeatable {
                             return Err(Failure::unknown(reason));
                         }
@@ -144,24 +145,24 @@ impl Dispatchers {
             }
             Some(_) => "the token was not sent, because this address does not use TLS",
         };
-        let why = of_body(401, &response.text().await.unwrap_or_default());
-        Failure::of_http(401, format!("{}: {why}; {remedy}", without_scheme(url)))
+        let error = of_body(401, &response.text().await.unwrap_or_default());
+        Failure::of_http(401, format!("{}: {error}; {remedy}", without_scheme(url)))
     }
 
-    /// The same for requests without a body, within `timeout`.
+    /// Calls a route without a request body. `GET` and `DELETE` count as repeatable.
     pub async fn simple(&self, method: Method, path: &str, timeout: Duration) -> Result<Response, Failure> {
         let repeatable = method == Method::GET || method == Method::DELETE;
         self.call(method, path, repeatable, async |request| Ok(request.timeout(timeout))).await
     }
 }
 
-/// The texts of an answer's `Warning` headers: a success with a reservation.
+/// Returns the texts of a response's `Warning` headers.
 fn warnings(response: &Response) -> Vec<String> {
     let values = response.headers().get_all(reqwest::header::WARNING).iter();
     values.filter_map(|value| warning_text(value.to_str().ok()?)).collect()
 }
 
-/// The quoted text of `CODE AGENT "TEXT"`, what may follow it aside.
+/// Extracts the text of `CODE AGENT "TEXT"`, and ignores anything after it.
 fn warning_text(value: &str) -> Option<String> {
     let quoted = value.split_once('"')?.1;
     let (mut text, mut escaped) = (String::new(), false);
@@ -179,15 +180,14 @@ fn warning_text(value: &str) -> Option<String> {
     None
 }
 
-/// The answer's JSON.
+/// Reads a response's body as JSON.
 pub async fn json(response: Response) -> Result<Value, Failure> {
-    response
-        .json()
-        .await
-        .map_err(|error| Failure::failed(format!("the dispatcher's answer: {}", why(&error))))
+    response.json().await.map_err(|error| {
+        Failure::failed(format!("invalid response from the dispatcher: {}", root_cause(&error)))
+    })
 }
 
-/// The answer, if it is no error.
+/// Returns a successful response, and converts any other into a failure.
 pub async fn success(response: Response) -> Result<Response, Failure> {
     if response.status().is_success() {
         return Ok(response);
@@ -201,7 +201,7 @@ pub async fn success(response: Response) -> Result<Response, Failure> {
     Err(of_body(status, &body))
 }
 
-/// An error's text becomes the failure.
+/// Converts the status and body of an error response into a failure.
 pub fn of_body(status: u16, body: &str) -> Failure {
     let text = serde_json::from_str::<Value>(body).ok().and_then(|value| error_text(&value));
     let text = text.unwrap_or_else(|| body.to_owned());
@@ -217,17 +217,17 @@ pub fn of_body(status: u16, body: &str) -> Failure {
     Failure::of_http(status, text.trim().to_owned())
 }
 
-/// The text in Flink's `{"errors": [...]}`, or in `{"error": ...}`.
+/// Extracts the message from Flink's `{"errors": [...]}`, or from `{"error": ...}`.
 fn error_text(value: &Value) -> Option<String> {
     let listed = value.get("errors").and_then(Value::as_array);
     let lines = listed.map(|errors| errors.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(" "));
     lines.or_else(|| value.get("error")?.as_str().map(str::to_owned))
 }
 
-/// The innermost cause of a failed request.
-fn why(error: &reqwest::Error) -> String {
+/// Describes the innermost cause of a failed request.
+fn root_cause(error: &reqwest::Error) -> String {
     if error.is_timeout() {
-        return "no answer in time".to_owned();
+        return "timed out".to_owned();
     }
     let mut at: &dyn std::error::Error = error;
     while let Some(next) = at.source() {
@@ -254,8 +254,8 @@ mod tests {
             let (mut stream, _) = listener.accept().await.unwrap();
             assert_ne!(stream.read(&mut [0; 4096]).await.unwrap(), 0);
             if let Some(status) = status {
-                let answer = format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
-                stream.write_all(answer.as_bytes()).await.unwrap();
+                let raw = format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
+                stream.write_all(raw.as_bytes()).await.unwrap();
             }
         });
         address
@@ -264,7 +264,7 @@ mod tests {
     async fn post(addresses: Vec<String>) -> Result<u16, Failure> {
         let urls = addresses.iter().map(|address| format!("http://{address}")).collect();
         let dispatchers = Dispatchers::new(&Globals::offline(None, Duration::from_secs(5)), urls)?;
-        let sent = dispatchers.answer(Method::POST, "/run-async", true, async |request| Ok(request)).await;
+        let sent = dispatchers.send(Method::POST, "/run-async", true, async |request| Ok(request)).await;
         sent.map(|response| response.status().as_u16())
     }
 
@@ -302,11 +302,11 @@ mod tests {
         let listener = TcpListener::bind((testkit::own_address(), 0)).await.unwrap();
         let nobody = listener.local_addr().unwrap().to_string();
         drop(listener);
-        let ask = |failure: Failure| failure.ask("run status t1").to_string();
+        let ask = |failure: Failure| failure.with_check_command("run status t1").to_string();
         let refused = ask(post(vec![nobody]).await.unwrap_err());
-        assert!(!refused.contains("carried out"), "{refused}");
+        assert!(!refused.contains("outcome is unknown"), "{refused}");
         let lost = ask(post(vec![server(None).await]).await.unwrap_err());
-        assert!(lost.ends_with("it may have been carried out: ask with metactl run status t1"), "{lost}");
+        assert!(lost.ends_with("the outcome is unknown: check with metactl run status t1"), "{lost}");
     }
 
     #[test]

@@ -1,7 +1,8 @@
-//! Output: tables with aligned columns, sentences, JSON, raw bytes as they are.
+//! Writes to stdout: tables, lines of text, JSON and raw bytes.
 //!
-//! Nothing else writes to stdout: here a closed pipe is an error, which `exit` turns into a quiet end, where `println!`
-//! panics. What others wrote into records is text to a table and a sentence: it cannot steer the terminal.
+//! No other module writes to stdout. These functions return an error on a closed pipe, where `println!` would panic,
+//! and `exit` turns that into a silent exit. Tables and lines escape control characters, so that text from records
+//! cannot control the terminal.
 
 use std::fmt::Display;
 use std::io::{self, Write};
@@ -12,10 +13,10 @@ pub use records::time::rfc3339 as time;
 use serde_json::{Value, json};
 
 use crate::cli::Globals;
-use crate::exit::{Done, OK};
+use crate::exit::{CommandResult, OK};
 
-/// Prints a table: a line of column names in capitals, then the rows. Cells never contain spaces in numbers and
-/// flags, so that columns can be cut out; an empty cell is `-`.
+/// Prints a table with upper-case column names. An empty cell is `-`, and numbers and flags contain no spaces, so that
+/// scripts can split the columns at whitespace.
 pub fn table(columns: &[&str], rows: &[Vec<String>]) -> io::Result<()> {
     let cell = |text: &str| if text.is_empty() { "-".to_owned() } else { one_line(text) };
     let head: Vec<_> = columns.iter().map(|column| column.to_uppercase()).collect();
@@ -32,8 +33,8 @@ pub fn table(columns: &[&str], rows: &[Vec<String>]) -> io::Result<()> {
     Ok(())
 }
 
-/// Text of records without what a terminal would carry out: control characters become escapes, such as `\u{1b}`. Line
-/// ends stay.
+/// Replaces control characters other than newlines with escapes such as `\u{1b}`, so that a terminal does not interpret
+/// them.
 pub fn plain(text: &str) -> String {
     let mut plain = String::with_capacity(text.len());
     for c in text.chars() {
@@ -46,28 +47,28 @@ pub fn plain(text: &str) -> String {
     plain
 }
 
-/// The same in one line.
+/// Like [`plain`], but also replaces newlines and tabs with spaces.
 pub fn one_line(text: &str) -> String {
     plain(&text.replace(['\n', '\t'], " "))
 }
 
-/// Prints a sentence.
+/// Prints a line, with control characters escaped.
 pub fn line(text: impl Display) -> io::Result<()> {
     writeln!(io::stdout().lock(), "{}", plain(&text.to_string()))
 }
 
-/// Says what a command has changed.
-pub fn done(globals: &Globals, said: String) -> Done {
+/// Prints the confirmation of a change, as a line or as `{"done": ...}`.
+pub fn done(globals: &Globals, message: String) -> CommandResult {
     if globals.json() {
-        json_line(&json!({ "done": said }))?;
+        json_line(&json!({ "done": message }))?;
     } else {
-        line(said)?;
+        line(message)?;
     }
     Ok(OK)
 }
 
-/// Prints names, a line each.
-pub fn names(globals: &Globals, of: &str, names: &[String]) -> Done {
+/// Prints one name per line, or a JSON object with the list in the field `of`.
+pub fn names(globals: &Globals, of: &str, names: &[String]) -> CommandResult {
     if globals.json() {
         json_line(&json!({ of: names }))?;
     } else {
@@ -81,14 +82,14 @@ pub fn json_line(value: &Value) -> io::Result<()> {
     writeln!(io::stdout().lock(), "{value}")
 }
 
-/// Prints bytes as they are, and a newline.
+/// Prints raw bytes and a newline.
 pub fn bytes_line(bytes: &[u8]) -> io::Result<()> {
     let mut out = io::stdout().lock();
     out.write_all(bytes)?;
     out.write_all(b"\n")
 }
 
-/// Bytes as etcdctl's JSON has them.
+/// Encodes bytes as etcdctl's JSON output does.
 pub fn base64(bytes: &[u8]) -> String {
     BASE64_STANDARD.encode(bytes)
 }
@@ -99,7 +100,7 @@ pub fn now_ms() -> u64 {
     u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The header as etcdctl's JSON has it.
+/// Converts a response header to etcdctl's JSON format.
 pub fn header(header: Option<&pb::ResponseHeader>) -> Value {
     header.map_or(Value::Null, |header| {
         json!({
@@ -111,7 +112,7 @@ pub fn header(header: Option<&pb::ResponseHeader>) -> Value {
     })
 }
 
-/// A key as etcdctl's JSON has it: fields that are zero are left out.
+/// Converts a key-value pair to etcdctl's JSON format, which omits a lease of 0.
 pub fn key_value(kv: &mvccpb::KeyValue) -> Value {
     let mut out = json!({
         "key": base64(&kv.key),

@@ -1,4 +1,4 @@
-//! Calls to replicas: the first that answers, within the command's time.
+//! Connects to a replica, with failover between the endpoints, and provides its gRPC clients.
 
 use std::time::Duration;
 
@@ -19,24 +19,24 @@ use crate::cli::Globals;
 use crate::context::address::{is_tls, without_scheme};
 use crate::exit::Failure;
 
-/// How long a connection may take, all addresses together bounded by the command's time.
-const CONNECT: Duration = Duration::from_secs(2);
-/// The same, including a TLS handshake.
-const CONNECT_TLS: Duration = Duration::from_secs(4);
-/// A range's answer may be far larger than a request.
-const MAX_ANSWER_BYTES: usize = 1 << 31;
+/// Timeout for connecting to one endpoint, unless `--command-timeout` is shorter.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The connect timeout if there is a TLS handshake.
+const TLS_CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+/// Size limit of a response. A range response can be far larger than any request.
+const MAX_RESPONSE_BYTES: usize = 1 << 31;
 
-/// A replica that answers.
+/// A connection to one replica.
 #[derive(Debug, Clone)]
 pub struct Store {
-    /// Its address.
+    /// The replica's address, as messages name it.
     pub endpoint: String,
     line: Line,
 }
 
 impl Store {
-    /// Connects to the first endpoint that knows a leader, or else to the first that answers. One that was just started
-    /// takes connections before it can do anything, and another one can.
+    /// Connects to the first endpoint that knows a leader, or else to the first that responds. A replica that has just
+    /// started accepts connections before it can serve requests, so another one is preferred.
     pub async fn connect(globals: &Globals) -> Result<Self, Failure> {
         let (mut failures, mut leaderless) = (Vec::new(), None);
         for endpoint in &globals.endpoints {
@@ -57,7 +57,7 @@ impl Store {
                 Err(failure) => failure,
             };
             // The others would reject the request too.
-            if !failure.is_of_one_server() {
+            if !failure.is_server_specific() {
                 return Err(failure);
             }
             failures.push(failure);
@@ -78,67 +78,67 @@ impl Store {
         Ok(Self { endpoint: address.to_owned(), line: token.on(channel) })
     }
 
-    /// Keys and transactions.
+    /// Returns a client of the KV service, with raised message size limits.
     pub fn kv(&self) -> KvClient<Line> {
         KvClient::new(self.line.clone())
-            .max_decoding_message_size(MAX_ANSWER_BYTES)
+            .max_decoding_message_size(MAX_RESPONSE_BYTES)
             .max_encoding_message_size(MAX_GRPC_MESSAGE_BYTES)
     }
 
-    /// Leases.
+    /// Returns a client of the Lease service.
     pub fn lease(&self) -> LeaseClient<Line> {
         LeaseClient::new(self.line.clone())
     }
 
-    /// Watches.
+    /// Returns a client of the Watch service, with a raised response size limit.
     pub fn watch(&self) -> WatchClient<Line> {
-        WatchClient::new(self.line.clone()).max_decoding_message_size(MAX_ANSWER_BYTES)
+        WatchClient::new(self.line.clone()).max_decoding_message_size(MAX_RESPONSE_BYTES)
     }
 
-    /// Users and roles.
+    /// Returns a client of the Auth service.
     pub fn auth(&self) -> AuthClient<Line> {
         AuthClient::new(self.line.clone())
     }
 
-    /// Members.
+    /// Returns a client of the Cluster service, which manages the members.
     pub fn cluster(&self) -> ClusterClient<Line> {
         ClusterClient::new(self.line.clone())
     }
 
-    /// Snapshots: they take as long as they take, and come to an end only if something comes.
+    /// Returns a Maintenance client for snapshots. The stream has no deadline, so the caller must detect a stall.
     pub fn snapshots(&self) -> MaintenanceClient<Line> {
-        self.maintenance().max_decoding_message_size(MAX_ANSWER_BYTES)
+        self.maintenance().max_decoding_message_size(MAX_RESPONSE_BYTES)
     }
 
-    /// One replica's own state.
+    /// Returns a client of the Maintenance service: status, alarms, hashes and leadership transfer.
     pub fn maintenance(&self) -> MaintenanceClient<Line> {
         MaintenanceClient::new(self.line.clone())
     }
 
-    /// A call on this replica failed; see [`Failure::of_status`].
-    pub fn failure(&self, status: &tonic::Status, ask: &str) -> Failure {
-        Failure::of_status(&self.endpoint, status, ask)
+    /// Converts an error of this replica with [`Failure::of_status`].
+    pub fn failure(&self, status: &tonic::Status, check_command: &str) -> Failure {
+        Failure::of_status(&self.endpoint, status, check_command)
     }
 
-    /// A read on this replica failed; see [`diagnose`].
+    /// Converts the error of a read, and checks with [`diagnose`] whether TLS caused it.
     pub async fn diagnosed(&self, globals: &Globals, status: &tonic::Status) -> Failure {
         diagnose(globals, &[&self.endpoint], self.failure(status, "")).await
     }
 }
 
 async fn open(address: &str, globals: &Globals) -> Result<Channel, Failure> {
-    let invalid = |error| Failure::usage(format!("--endpoints {address}: {error}; wants HOST:PORT"));
+    let invalid = |error| Failure::usage(format!("--endpoints {address}: {error}; expected HOST:PORT"));
     let built = Endpoint::from_shared(format!("http://{}", without_scheme(address))).map_err(invalid)?;
     let built = built.timeout(globals.command_timeout).tcp_nodelay(true);
     let connected = if is_tls(address) {
         let origin = Endpoint::from_shared(address.to_owned()).map_err(invalid)?.uri().clone();
         let (built, dialer) = (built.origin(origin), TlsDialer::new(globals.tls.connector()));
-        timeout(CONNECT_TLS.min(globals.command_timeout), built.connect_with_connector(dialer)).await
+        timeout(TLS_CONNECT_TIMEOUT.min(globals.command_timeout), built.connect_with_connector(dialer)).await
     } else {
-        timeout(CONNECT.min(globals.command_timeout), built.connect()).await
+        timeout(CONNECT_TIMEOUT.min(globals.command_timeout), built.connect()).await
     };
-    let unreachable = |why: &str| Failure::unavailable(format!("cannot reach {address}: {why}"));
-    connected.map_err(|_| unreachable("no answer in time"))?.map_err(|error| {
+    let unreachable = |reason: &str| Failure::unavailable(format!("cannot reach {address}: {reason}"));
+    connected.map_err(|_| unreachable("timed out"))?.map_err(|error| {
         globals.tls.failure(address, &error).unwrap_or_else(|| unreachable(&innermost(&error)))
     })
 }
@@ -154,12 +154,12 @@ pub async fn diagnose(globals: &Globals, endpoints: &[impl AsRef<str>], failure:
 /// Returns the causes if TLS fails with each of `endpoints`.
 pub async fn diagnose_all(globals: &Globals, endpoints: &[impl AsRef<str>]) -> Option<Failure> {
     let probes = join_all(endpoints.iter().map(|endpoint| globals.tls.probe(endpoint.as_ref())));
-    let causes = timeout(CONNECT_TLS.min(globals.command_timeout), probes).await.ok()?;
+    let causes = timeout(TLS_CONNECT_TIMEOUT.min(globals.command_timeout), probes).await.ok()?;
     let causes: Vec<_> = causes.into_iter().collect::<Option<_>>()?;
     (!causes.is_empty()).then(|| Failure::of_all("", &causes))
 }
 
-/// The cause that says most: "Connection refused (os error 111)".
+/// Returns the root cause, which is the most specific: "Connection refused (os error 111)".
 fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
     let mut at = error;
     while let Some(next) = at.source() {

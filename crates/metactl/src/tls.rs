@@ -67,18 +67,18 @@ impl Credentials {
 
     /// Returns the failure for a TLS error among the causes of `error`, if there is one.
     pub fn failure(&self, address: &str, error: &(dyn Error + 'static)) -> Option<Failure> {
-        let (why, from) = (tls_kit::explain(error)?, self.flag_prefix);
-        let flags = if why.ends_with("CA file of this server") {
+        let (reason, from) = (tls_kit::explain(error)?, self.flag_prefix);
+        let flags = if reason.ends_with("CA file of this server") {
             format!(" (--{from}cacert, or ca-file in a context)")
-        } else if why.ends_with("certificate and its key") {
+        } else if reason.ends_with("certificate and its key") {
             format!(" (--{from}cert and --{from}key, or a context)")
         } else {
             String::new()
         };
-        Some(Failure::tls(format!("{address}: {why}{flags}")))
+        Some(Failure::tls(format!("{address}: {reason}{flags}")))
     }
 
-    /// Connects to a store endpoint again to see whether TLS is why a call broke off. gRPC reports neither that a TLS
+    /// Connects to a store endpoint again to see whether TLS caused a failed call. gRPC reports neither that a TLS
     /// port received plain text nor that the server rejected the certificate after a TLS 1.3 handshake.
     pub async fn probe(&self, endpoint: &str) -> Option<Failure> {
         let address = without_scheme(endpoint);
@@ -99,9 +99,9 @@ impl Credentials {
         }
         // Nothing is sent over this connection, so the server need not be verified.
         let handshake = Connector::system().without_verification().connect(host, ALPN_GRPC, stream).await;
-        if handshake
-            .is_err_and(|error| tls_kit::explain(&error).is_none_or(|why| why.contains("not speak TLS")))
-        {
+        if handshake.is_err_and(|error| {
+            tls_kit::explain(&error).is_none_or(|reason| reason.contains("not speak TLS"))
+        }) {
             return None;
         }
         let from = self.flag_prefix;

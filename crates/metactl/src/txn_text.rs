@@ -1,11 +1,11 @@
-//! The text of a transaction, as etcdctl reads it: compares, success requests and failure requests, each a line,
-//! the three parts parted by an empty line.
+//! Parses etcdctl's text format for transactions: compares, success requests and failure requests, one per line, with
+//! an empty line between the three sections.
 
 use meta_types::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, Op, PutRequest, RangeRequest, Txn,
 };
 
-/// Reads a transaction. The error names the line.
+/// Parses a transaction. An error includes the line number.
 pub fn parse(text: &str) -> Result<Txn, String> {
     let mut txn = Txn::default();
     let mut part = 0;
@@ -19,42 +19,43 @@ pub fn parse(text: &str) -> Result<Txn, String> {
             0 => compare(line).map(|compare| txn.compare.push(compare)),
             1 => operation(line).map(|op| txn.success.push(op)),
             2 => operation(line).map(|op| txn.failure.push(op)),
-            _ => Err("only three parts: compares, success requests, failure requests".to_owned()),
+            _ => Err("a transaction has only three sections: compares, success requests, failure requests"
+                .to_owned()),
         };
-        parsed.map_err(|why| format!("line {}: {why}: {line}", number + 1))?;
+        parsed.map_err(|reason| format!("line {}: {reason}: {line}", number + 1))?;
     }
     Ok(txn)
 }
 
-/// `mod("a") > "0"`.
+/// Parses a compare such as `mod("a") > "0"`.
 fn compare(line: &str) -> Result<Compare, String> {
-    const WANTS: &str = "wants ver|create|mod|val|lease(\"KEY\") =|!=|<|> \"VALUE\"";
-    let (target, rest) = line.split_once('(').ok_or(WANTS)?;
-    let (key, rest) = split_at_parenthesis(rest).ok_or(WANTS)?;
+    const EXPECTED: &str = "expected ver|create|mod|val|lease(\"KEY\") =|!=|<|> \"VALUE\"";
+    let (target, rest) = line.split_once('(').ok_or(EXPECTED)?;
+    let (key, rest) = split_at_parenthesis(rest).ok_or(EXPECTED)?;
     let rest = rest.trim();
-    let end = rest.find(|c: char| !"=!<>".contains(c)).ok_or(WANTS)?;
+    let end = rest.find(|c: char| !"=!<>".contains(c)).ok_or(EXPECTED)?;
     let (relation, value) = rest.split_at(end);
     let result = match relation {
         "=" => CompareResult::Equal,
         "!=" => CompareResult::NotEqual,
         "<" => CompareResult::Less,
         ">" => CompareResult::Greater,
-        _ => return Err(WANTS.to_owned()),
+        _ => return Err(EXPECTED.to_owned()),
     };
     let (key, value) = (one_word(key)?, one_word(value)?);
-    let number = || value.parse::<i64>().map_err(|_| format!("{value} is no number"));
+    let number = || value.parse::<i64>().map_err(|_| format!("{value} is not a number"));
     let target = match target.trim() {
         "ver" | "version" => CompareTarget::Version(number()?),
         "c" | "create" => CompareTarget::CreateRevision(number()?),
         "m" | "mod" => CompareTarget::ModRevision(number()?),
         "val" | "value" => CompareTarget::Value(value.into()),
         "lease" => CompareTarget::Lease(lease_id(&value)?),
-        _ => return Err(WANTS.to_owned()),
+        _ => return Err(EXPECTED.to_owned()),
     };
     Ok(Compare { range: KeyRange::one(key), result, target })
 }
 
-/// Before and behind the first `)` that is not in quotes.
+/// Splits at the first `)` outside quotes.
 fn split_at_parenthesis(text: &str) -> Option<(&str, &str)> {
     let mut quote = None;
     for (at, c) in text.char_indices() {
@@ -68,7 +69,7 @@ fn split_at_parenthesis(text: &str) -> Option<(&str, &str)> {
     None
 }
 
-/// `put KEY VALUE`, `get KEY [END] [--prefix]`, `del KEY [END] [--prefix]`.
+/// Parses `put KEY VALUE`, `get KEY [END] [--prefix]` or `del KEY [END] [--prefix]`.
 fn operation(line: &str) -> Result<Op, String> {
     let words = words(line)?;
     let (flags, words): (Vec<_>, Vec<_>) = words.into_iter().partition(|word| word.starts_with("--"));
@@ -93,7 +94,7 @@ fn operation(line: &str) -> Result<Op, String> {
         ["del", key, end] => {
             Ok(Op::DeleteRange(DeleteRangeRequest { range: range(key, Some(end))?, prev_kv: false }))
         }
-        _ => Err("wants put KEY VALUE, get KEY or del KEY".to_owned()),
+        _ => Err("expected put KEY VALUE, get KEY or del KEY".to_owned()),
     }
 }
 
@@ -107,23 +108,23 @@ fn put(key: &str, value: &str, flags: &[String]) -> Result<Op, String> {
     Ok(Op::Put(put))
 }
 
-/// A lease id in hexadecimal, as etcdctl prints it.
+/// Parses a hexadecimal lease id, as etcdctl prints it.
 pub fn lease_id(text: &str) -> Result<i64, String> {
     let digits = text.trim().trim_start_matches("0x");
     u64::from_str_radix(digits, 16)
         .ok()
         .and_then(|id| i64::try_from(id).ok())
-        .ok_or_else(|| format!("\"{text}\" is no lease id (hexadecimal)"))
+        .ok_or_else(|| format!("\"{text}\" is not a hexadecimal lease id"))
 }
 
 fn one_word(text: &str) -> Result<String, String> {
     match words(text)?.as_slice() {
         [word] => Ok(word.clone()),
-        _ => Err("wants one word or one quoted text".to_owned()),
+        _ => Err("expected one word or one quoted string".to_owned()),
     }
 }
 
-/// Words parted by blanks; quotes keep blanks, a backslash in double quotes keeps the next character.
+/// Splits at whitespace outside quotes. Inside double quotes, a backslash escapes the next character.
 fn words(text: &str) -> Result<Vec<String>, String> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;

@@ -1,4 +1,4 @@
-//! Records as of one revision, read from a replica or through a dispatcher.
+//! Reads records at one revision, from a replica or through a dispatcher.
 
 use meta_api::convert::{txn_reply_from_wire, txn_to_wire};
 use meta_client::Snapshot;
@@ -21,7 +21,7 @@ pub async fn load(globals: &Globals, scope: Scope) -> Result<View, Failure> {
     }
     match Dispatchers::configured(globals)?.read(&scope, globals.command_timeout).await {
         // An administrator can still read while no dispatcher runs, or while they are of an earlier release.
-        Err(failure) if failure.is_of_one_server() && globals.is_one_cluster => {
+        Err(failure) if failure.is_server_specific() && globals.is_one_cluster => {
             load_from_store(globals, &scope).await.map_err(|_| failure)
         }
         read => read,
@@ -36,7 +36,7 @@ async fn load_from_store(globals: &Globals, scope: &Scope) -> Result<View, Failu
             load_from(&store, scope.clone()).await
         };
         match read.await {
-            Err(failure) if failure.is_of_one_server() => {
+            Err(failure) if failure.is_server_specific() => {
                 // A wait continues through an outage, also if one replica has a bad certificate.
                 last = last.filter(|_| failure.is_tls()).or(Some(failure));
             }

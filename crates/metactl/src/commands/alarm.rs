@@ -1,4 +1,4 @@
-//! `metactl alarm`.
+//! Implements `metactl alarm`: lists and clears the alarms that block writes.
 
 use clap::Subcommand;
 use meta_api::pb::etcdserverpb as pb;
@@ -7,43 +7,43 @@ use serde_json::json;
 
 use crate::{
     cli::Globals,
-    exit::{Done, OK},
+    exit::{CommandResult, OK},
     show,
     store::Store,
 };
 
 const EXAMPLES: &str = "\
-NOSPACE of a full quota or a full disk lifts itself once there is room. CORRUPT means that replicas differ and no
-majority agrees: compare them with metactl endpoint hashkv --cluster, remove the one that is wrong, then disarm.";
+NOSPACE means that a disk or the quota is full. It clears automatically once there is free space.
+CORRUPT means that the replicas' states differ and no majority agrees. Compare them with metactl endpoint hashkv
+--cluster, remove the replica that is wrong, then run metactl alarm disarm.";
 
-/// Alarms: what keeps the store from taking writes.
+/// List and clear the alarms that block writes.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub enum Alarm {
-    /// Lists the alarms that are raised.
+    /// List the active alarms.
     List,
-    /// Lifts all alarms that do not lift themselves.
+    /// Clear all alarms, except those that clear automatically.
     Disarm,
 }
 
 impl Alarm {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         let store = Store::connect(globals).await?;
-        let raised = ask(&store, AlarmAction::Get, &pb::AlarmMember::default()).await?;
+        let raised = send(&store, AlarmAction::Get, &pb::AlarmMember::default()).await?;
         if matches!(self, Self::List) {
             return print(globals, &raised);
         }
-        let mut lifted = Vec::new();
+        let mut cleared = Vec::new();
         for alarm in &raised {
-            lifted.extend(ask(&store, AlarmAction::Deactivate, alarm).await?);
+            cleared.extend(send(&store, AlarmAction::Deactivate, alarm).await?);
         }
-        print(globals, &lifted)
+        print(globals, &cleared)
     }
 }
 
-/// Asks for alarms, or changes one.
-pub async fn ask(
+/// Sends an alarm request, and returns the alarms that it listed or changed.
+pub async fn send(
     store: &Store,
     action: AlarmAction,
     alarm: &pb::AlarmMember,
@@ -53,7 +53,7 @@ pub async fn ask(
     Ok(reply.map_err(|status| store.failure(&status, "alarm list"))?.into_inner().alarms)
 }
 
-fn print(globals: &Globals, alarms: &[pb::AlarmMember]) -> Done {
+fn print(globals: &Globals, alarms: &[pb::AlarmMember]) -> CommandResult {
     if globals.json() {
         let alarms: Vec<_> = alarms
             .iter()

@@ -1,4 +1,4 @@
-//! `metactl auth`.
+//! Implements `metactl auth`: enables and disables store authentication.
 
 use clap::Subcommand;
 use meta_api::pb::etcdserverpb as pb;
@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::{
     cli::Globals,
-    exit::{Done, OK},
+    exit::{CommandResult, OK},
     show,
     store::Store,
 };
@@ -17,23 +17,22 @@ const EXAMPLES: &str = "Examples:
   metactl auth enable
   metactl --user root:PASSWORD auth status
 
-Give dispatchers and nodes a user (store.user, store.password-file) before it is turned on.";
+Configure store.user and store.password-file on dispatchers and nodes before you enable authentication.";
 
-/// Whether the store asks who a client is.
+/// Enable or disable store authentication.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub enum Auth {
-    /// From now on every client needs a user. There must be one named root with the role root.
+    /// Require every client to authenticate. The user root must exist and have the role root.
     Enable,
-    /// From now on everybody may do everything.
+    /// Allow every client full access without authentication.
     Disable,
-    /// Says which of both it is.
+    /// Show whether authentication is enabled.
     Status,
 }
 
 impl Auth {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         let store = Store::connect(globals).await?;
         let failure = |status: tonic::Status| store.failure(&status, "auth status");
         let enabled = match self {

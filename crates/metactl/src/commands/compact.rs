@@ -1,4 +1,4 @@
-//! `metactl compact`.
+//! Implements `metactl compact`: discards the key history below a revision.
 
 use clap::Args;
 use meta_api::{convert::range_request_to_wire, pb::etcdserverpb as pb};
@@ -7,24 +7,23 @@ use serde_json::json;
 
 use crate::{
     cli::Globals,
-    exit::{Done, Failure, OK},
+    exit::{CommandResult, Failure, OK},
     show,
     store::Store,
 };
 
-/// Forgets the history below a revision. What is current then stays, and space comes back by itself.
+/// Discard the key history below a revision. Current values are kept, and disk space is reclaimed automatically.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  metactl compact          forgets all that is not current
+  metactl compact          discard all history
   metactl compact 120000")]
 pub struct Compact {
-    /// The oldest revision that can still be read afterwards; the newest there is, if it is left out.
+    /// Oldest revision that stays readable [default: the current revision]
     revision: Option<i64>,
 }
 
 impl Compact {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         let store = Store::connect(globals).await?;
         let revision = match self.revision {
             Some(revision) => revision,

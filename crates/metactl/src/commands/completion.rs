@@ -1,4 +1,4 @@
-//! `metactl completion`.
+//! Implements `metactl completion`: generates shell completion scripts.
 
 use std::io::Write as _;
 
@@ -7,23 +7,22 @@ use clap_complete::{Shell, generate};
 
 use crate::{
     cli::Cli,
-    exit::{Done, OK},
+    exit::{CommandResult, OK},
 };
 
 const EXAMPLES: &str = "Example:
   metactl completion bash > /etc/bash_completion.d/metactl";
 
-/// Prints a completion script for a shell.
+/// Print a shell completion script.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Completion {
-    /// The shell.
+    /// Shell to generate the script for.
     shell: Shell,
 }
 
 impl Completion {
-    /// Runs it.
-    pub fn run(self) -> Done {
+    pub fn run(self) -> CommandResult {
         let mut script = Vec::new();
         generate(self.shell, &mut Cli::command(), "metactl", &mut script);
         std::io::stdout().write_all(&script)?;

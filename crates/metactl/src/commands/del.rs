@@ -1,4 +1,4 @@
-//! `metactl del`.
+//! Implements `metactl del`: deletes a key or a range of keys.
 
 use clap::Args;
 use meta_api::{convert::delete_request_to_wire, pb::etcdserverpb as pb};
@@ -8,7 +8,7 @@ use serde_json::json;
 use super::keys::Keys;
 use crate::{
     cli::Globals,
-    exit::{Done, NOT_FOUND, OK},
+    exit::{CommandResult, NOT_FOUND, OK},
     show,
     store::Store,
 };
@@ -17,31 +17,30 @@ const EXAMPLES: &str = "Examples:
   metactl del /app/color
   metactl del /app/ --prefix --prev-kv
 
-Prints the number of deleted keys; 0 is no error unless --fail is given (exit 5).";
+Prints the number of deleted keys. Exits 0 even if no key matched, unless --fail is set.";
 
-/// Deletes a key or a range.
+/// Delete a key or a range of keys.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Del {
     #[command(flatten)]
     keys: Keys,
-    /// Prints what was deleted.
+    /// Print the deleted keys and values.
     #[arg(long)]
     prev_kv: bool,
-    /// Exits 5 if nothing was deleted.
+    /// Exit 5 if no key was deleted.
     #[arg(long)]
     fail: bool,
 }
 
 impl Del {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         let store = Store::connect(globals).await?;
         let range = self.keys.range();
         let request = delete_request_to_wire(DeleteRangeRequest { range, prev_kv: self.prev_kv });
-        let ask = format!("get {}", self.keys.key);
+        let check_command = format!("get {}", self.keys.key);
         let reply = store.kv().delete_range(request).await;
-        let reply = reply.map_err(|status| store.failure(&status, &ask))?.into_inner();
+        let reply = reply.map_err(|status| store.failure(&status, &check_command))?.into_inner();
         print(globals, &reply)?;
         Ok(if self.fail && reply.deleted == 0 { NOT_FOUND } else { OK })
     }

@@ -1,4 +1,4 @@
-//! `metactl doctor`.
+//! Implements `metactl doctor`: checks the record invariants and the package copies of a live cluster.
 
 use clap::Args;
 use meta_client::TypedKey as _;
@@ -8,7 +8,7 @@ use serde_json::json;
 use super::icp::{Copies, inspect_copies};
 use crate::{
     cli::Globals,
-    exit::{Done, FAILED, Failure, OK},
+    exit::{CommandResult, FAILED, Failure, OK},
     show, view,
 };
 
@@ -18,14 +18,13 @@ const EXAMPLES: &str = "Example:
 Exits 1 if there is a violation: records that contradict each other or cannot be read, or a package that is LOST.
 A package that lacks only some copies, or whose nodes are down, is a warning.";
 
-/// Checks that all records are consistent at one revision, and that every package has an intact copy.
+/// Check that all records are consistent at one revision, and that every package has an intact copy.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Doctor {}
 
 impl Doctor {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         let view = view::load(globals, Scope::everything()).await?;
         let mut violations = invariants(&view);
         // A store user that may not read the tokens still gets the other checks.

@@ -1,4 +1,4 @@
-//! `metactl endpoint`.
+//! Implements `metactl endpoint`: the status, health and keyspace hash of individual replicas.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     cli::{Globals, duration},
-    exit::{Done, Failure, OK, UNAVAILABLE},
+    exit::{CommandResult, Failure, OK, UNAVAILABLE},
     show,
     store::Store,
 };
@@ -28,56 +28,55 @@ const EXAMPLES: &str = "Examples:
 Exits 3 if any endpoint does not respond. health then prints a verdict on the cluster: degraded (it still has a
 quorum), no quorum, unavailable (a majority responds but does not serve) or unreachable.";
 
-/// Between two questions of a health that is waited for.
-const ASK_AGAIN: Duration = Duration::from_millis(200);
+/// Interval between health checks with `--wait`.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Each replica on its own.
+/// Query individual replicas for their status, health or keyspace hash.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub enum Endpoint {
-    /// What each replica says of itself.
-    Status(Which),
-    /// Whether each replica carries out a linearizable read.
+    /// Show each replica's version, database size, leadership and Raft progress.
+    Status(Replicas),
+    /// Check that each replica serves a linearizable read.
     Health {
-        /// Which replicas.
         #[command(flatten)]
-        which: Which,
-        /// Asks again until all of them do, for so long.
+        replicas: Replicas,
+        /// Retry for up to this long, until all replicas are healthy.
         #[arg(long, value_name = "TIME", default_value = "0s", value_parser = duration)]
         wait: Duration,
     },
-    /// A hash of the keyspace at one revision: equal on all replicas that are compacted alike.
+    /// Print each replica's keyspace hash at one revision. Replicas with the same compact revision must agree.
     #[command(name = "hashkv")]
     HashKv {
-        /// Which replicas.
         #[command(flatten)]
-        which: Which,
-        /// The revision; the newest that all of them have, if it is left out.
+        replicas: Replicas,
+        /// Revision to hash; 0 selects the latest revision that all the replicas have.
         #[arg(long, value_name = "REVISION", default_value_t = 0)]
         rev: i64,
     },
 }
 
-/// Which replicas.
+/// The flag that selects the replicas to query.
 #[derive(Debug, Args)]
-pub struct Which {
-    /// Every member of the cluster, not only those of --endpoints.
+pub struct Replicas {
+    /// Query every member of the cluster, not only those in --endpoints.
     #[arg(long)]
     cluster: bool,
 }
 
 impl Endpoint {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         match self {
-            Self::Status(which) => status(globals, &which.endpoints(globals).await?).await,
-            Self::Health { which, wait } => health(globals, &which, wait).await,
-            Self::HashKv { which, rev } => hash_kv(globals, &which.endpoints(globals).await?, rev).await,
+            Self::Status(replicas) => status(globals, &replicas.endpoints(globals).await?).await,
+            Self::Health { replicas, wait } => health(globals, &replicas, wait).await,
+            Self::HashKv { replicas, rev } => {
+                hash_kv(globals, &replicas.endpoints(globals).await?, rev).await
+            }
         }
     }
 }
 
-impl Which {
+impl Replicas {
     async fn endpoints(&self, globals: &Globals) -> Result<Vec<String>, Failure> {
         if !self.cluster {
             return Ok(globals.endpoints.clone());
@@ -93,7 +92,7 @@ impl Which {
     }
 }
 
-async fn status(globals: &Globals, endpoints: &[String]) -> Done {
+async fn status(globals: &Globals, endpoints: &[String]) -> CommandResult {
     let (mut rows, mut objects, mut failed) = (Vec::new(), Vec::new(), false);
     for endpoint in endpoints {
         match status_of(globals, endpoint).await {
@@ -154,23 +153,23 @@ fn status_json(endpoint: &str, status: &pb::StatusResponse) -> Value {
     })
 }
 
-/// Whether one replica serves.
+/// The result of one replica's health check.
 struct Health {
     endpoint: String,
     took: Duration,
     error: Option<String>,
 }
 
-async fn health(globals: &Globals, which: &Which, wait: Duration) -> Done {
+async fn health(globals: &Globals, replicas: &Replicas, wait: Duration) -> CommandResult {
     let deadline = Instant::now() + wait;
     let all = loop {
-        // The members anew each time: the one that told them may be the one that is away.
-        let found = healths(globals, which).await;
-        let well = found.as_ref().is_ok_and(|all| all.iter().all(|one| one.error.is_none()));
-        if well || Instant::now() >= deadline {
+        // The member list is read again each time, because the replica that served it may be the one that is down.
+        let found = check_health(globals, replicas).await;
+        let is_healthy = found.as_ref().is_ok_and(|all| all.iter().all(|one| one.error.is_none()));
+        if is_healthy || Instant::now() >= deadline {
             break found?;
         }
-        tokio::time::sleep(ASK_AGAIN).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     };
     let (verdict, problem) = verdict(globals, &all).await;
     let took = |one: &Health| format!("{:.1}ms", one.took.as_secs_f64() * 1000.0);
@@ -211,17 +210,17 @@ async fn verdict(globals: &Globals, all: &[Health]) -> (&'static str, Option<Str
     }
 }
 
-async fn healths(globals: &Globals, which: &Which) -> Result<Vec<Health>, Failure> {
+async fn check_health(globals: &Globals, replicas: &Replicas) -> Result<Vec<Health>, Failure> {
     let check = async |endpoint: String| {
         let start = Instant::now();
-        let error = read_something(globals, &endpoint).await.err().map(|failure| failure.to_string());
+        let error = linearizable_read(globals, &endpoint).await.err().map(|failure| failure.to_string());
         Health { endpoint, took: start.elapsed(), error }
     };
-    Ok(join_all(which.endpoints(globals).await?.into_iter().map(check)).await)
+    Ok(join_all(replicas.endpoints(globals).await?.into_iter().map(check)).await)
 }
 
-/// A linearizable read of a key that need not exist: it needs a leader and a majority.
-async fn read_something(globals: &Globals, endpoint: &str) -> Result<(), Failure> {
+/// Performs a linearizable read, which needs a leader and a quorum. The key need not exist.
+async fn linearizable_read(globals: &Globals, endpoint: &str) -> Result<(), Failure> {
     let store = Store::connect_to(endpoint, globals).await?;
     let request = range_request_to_wire(RangeRequest { limit: 1, ..RangeRequest::get("health") });
     match store.kv().range(request).await {
@@ -230,10 +229,10 @@ async fn read_something(globals: &Globals, endpoint: &str) -> Result<(), Failure
     }
 }
 
-async fn hash_kv(globals: &Globals, endpoints: &[String], revision: i64) -> Done {
+async fn hash_kv(globals: &Globals, endpoints: &[String], revision: i64) -> CommandResult {
     let mut revision = revision;
     if revision == 0 {
-        // Replicas are not at one revision in one moment; the smallest is on all of them.
+        // Replicas apply entries at different times, so only the lowest revision exists on all of them.
         for endpoint in endpoints {
             let at = status_of(globals, endpoint).await?.header.unwrap_or_default().revision;
             revision = if revision == 0 { at } else { revision.min(at) };

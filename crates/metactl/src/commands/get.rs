@@ -1,4 +1,4 @@
-//! `metactl get`.
+//! Implements `metactl get`: reads a key or a range of keys.
 
 use clap::{Args, ValueEnum};
 use meta_api::{convert::range_request_to_wire, pb::etcdserverpb as pb};
@@ -8,7 +8,7 @@ use serde_json::json;
 use super::keys::Keys;
 use crate::{
     cli::Globals,
-    exit::{Done, NOT_FOUND, OK},
+    exit::{CommandResult, NOT_FOUND, OK},
     show,
     store::Store,
 };
@@ -17,41 +17,41 @@ const EXAMPLES: &str = "Examples:
   metactl get /app/color
   metactl get /app/ --prefix --keys-only
   metactl get /app/color --rev 12 -o json
-  metactl get /app/color --consistency s     also without a majority, may be stale
+  metactl get /app/color --consistency s     works without a quorum, but may be stale
 
 A missing key prints nothing and exits 0; with --fail it exits 5.";
 
-/// Reads a key or a range.
+/// Read a key or a range of keys.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Get {
     #[command(flatten)]
     keys: Keys,
-    /// At most so many keys.
+    /// Maximum number of keys to return; 0 means no limit.
     #[arg(long, default_value_t = 0)]
     limit: i64,
-    /// As of this revision.
+    /// Revision to read at; 0 means the current revision.
     #[arg(long, default_value_t = 0)]
     rev: i64,
-    /// Order of the answer.
+    /// Sort order of the results.
     #[arg(long, value_enum, ignore_case = true)]
     order: Option<Order>,
-    /// What it is ordered by.
+    /// Field to sort the results by; create and modify are the revisions.
     #[arg(long, value_enum, ignore_case = true)]
     sort_by: Option<SortBy>,
-    /// Only keys.
+    /// Print only the keys.
     #[arg(long)]
     keys_only: bool,
-    /// Only the number of keys.
+    /// Print only the number of keys.
     #[arg(long)]
     count_only: bool,
-    /// Only values.
+    /// Print only the values.
     #[arg(long)]
     print_value_only: bool,
-    /// l: linearizable; s: what the replica has, perhaps stale.
+    /// Read consistency: l is linearizable; s is serializable, which reads one replica's state and may be stale.
     #[arg(long, value_enum, default_value = "l")]
     consistency: Consistency,
-    /// Exits 5 if nothing is found.
+    /// Exit 5 if no key is found.
     #[arg(long)]
     fail: bool,
 }
@@ -78,8 +78,7 @@ enum Consistency {
 }
 
 impl Get {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         let store = Store::connect(globals).await?;
         let request = range_request_to_wire(self.request());
         let reply =

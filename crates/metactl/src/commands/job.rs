@@ -1,4 +1,4 @@
-//! `metactl job`.
+//! Implements `metactl job`: lists, shows and cancels jobs, and prints their output.
 
 use clap::{Args, Subcommand};
 use records::{
@@ -11,10 +11,10 @@ use records::{
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use super::logs::{self, WhichLogs};
+use super::logs::{self, LogOptions};
 use crate::{
     cli::Globals,
-    exit::{Done, Failure, JOB_CANCELLED, JOB_FAILED, OK},
+    exit::{CommandResult, Failure, JOB_CANCELLED, JOB_FAILED, OK},
     rest::Dispatchers,
     show, view,
 };
@@ -27,54 +27,52 @@ const EXAMPLES: &str = "Examples:
   metactl job cancel 4f9c...
   metactl job cancel 4f9c... --force";
 
-/// Jobs.
+/// List, inspect and cancel jobs.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub enum Job {
-    /// Lists the jobs.
+    /// List the jobs.
     List,
-    /// One job.
+    /// Show a job's state, node, attempt and exit status.
     Status {
-        /// The job.
+        /// Job id.
         id: JobId,
     },
-    /// Cancels a job; returns when the wish is written, the job's owner carries it out.
+    /// Cancel a job. Returns once the request is stored; the job's node then stops it.
     Cancel {
-        /// The job.
+        /// Job id.
         id: JobId,
-        /// Do not wait for a node that is away: a job that was started with on-lost-store = keep, and whose node is gone,
-        /// is CANCELED at once. What that node still runs of it is killed only when it is back. Any other job is
-        /// cancelled as without this flag.
+        /// Mark the job CANCELED immediately if it was started with on-lost-store = keep and its node is down. Its
+        /// processes are killed only when that node returns. The flag has no effect on other jobs.
         #[arg(long)]
         force: bool,
     },
-    /// Prints a job's output, all that is kept of it.
+    /// Print a job's retained output.
     Logs(Logs),
 }
 
-/// Which output.
+/// The flags of `job logs`.
 #[derive(Debug, Args)]
 pub struct Logs {
-    /// The job.
+    /// Job id.
     id: JobId,
-    /// Flags.
+    /// The attempt and stream to print.
     #[command(flatten)]
-    pub which: WhichLogs,
+    pub options: LogOptions,
 }
 
 impl Job {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         match self {
             Self::List => list(globals).await,
             Self::Status { id } => status(globals, &id).await,
             Self::Cancel { id, force } => cancel(globals, &id, force).await,
-            Self::Logs(logs) => logs::print(globals, &logs.id, &logs.which).await,
+            Self::Logs(logs) => logs::print(globals, &logs.id, &logs.options).await,
         }
     }
 }
 
-async fn list(globals: &Globals) -> Done {
+async fn list(globals: &Globals) -> CommandResult {
     let view = view::load(globals, Scope::jobs()).await?;
     view::warn_unreadable(&view);
     let jobs = view.all::<JobKey>()?;
@@ -100,7 +98,7 @@ async fn list(globals: &Globals) -> Done {
     Ok(OK)
 }
 
-/// The job as users see it: with its owner, and CANCELLING as soon as somebody wants it gone.
+/// Returns the job as users see it: with its owner, and CANCELLING as soon as a cancellation is requested.
 fn seen(view: &View, id: &JobId) -> Result<JobView, Failure> {
     job_view(view, id)?.ok_or_else(|| no_job(id))
 }
@@ -109,13 +107,13 @@ fn no_job(id: &JobId) -> Failure {
     Failure::not_found(format!("there is no job {id}"))
 }
 
-/// The job in a view.
+/// Returns the job's record, or a "not found" failure.
 pub fn find(view: &View, id: &JobId) -> Result<JobRecord, Failure> {
     let found = view.get(&JobKey::new(id))?;
     Ok(found.ok_or_else(|| no_job(id))?.value)
 }
 
-async fn status(globals: &Globals, id: &JobId) -> Done {
+async fn status(globals: &Globals, id: &JobId) -> CommandResult {
     let view = view::load(globals, Scope::default().and_job(id).and_nodes()).await?;
     let object = object(&view, &seen(&view, id)?);
     if globals.json() {
@@ -126,7 +124,7 @@ async fn status(globals: &Globals, id: &JobId) -> Done {
     Ok(OK)
 }
 
-/// Prints an object's fields, a line each; what is null is left out.
+/// Prints an object's fields, one per line, and omits those that are null.
 pub fn print_fields(object: &Value) -> std::io::Result<()> {
     for (name, value) in object.as_object().into_iter().flatten() {
         match value {
@@ -142,7 +140,8 @@ fn owner(job: &JobView) -> Option<String> {
     job.owner.as_ref().map(|owner| owner.node.clone())
 }
 
-/// What the job waits for. The view must include the nodes; if a node's record is unreadable, the job's own reason is used.
+/// Returns what the job waits for. The view must include the nodes. If a node's record is unreadable, the job's own
+/// reason is used.
 pub fn wait_reason(view: &View, job: &JobView) -> Option<String> {
     lost_host(view, job).ok().flatten().or_else(|| job.wait_reason(show::now_ms()))
 }
@@ -170,8 +169,8 @@ fn object(view: &View, seen: &JobView) -> Value {
     })
 }
 
-async fn cancel(globals: &Globals, id: &JobId, force: bool) -> Done {
-    // Flink's words for it, which dispatchers keep, do not name the job.
+async fn cancel(globals: &Globals, id: &JobId, force: bool) -> CommandResult {
+    // Checked here, because the dispatcher's error uses Flink's text, which does not name the job.
     let view = view::load(globals, Scope::default().and_job(id)).await?;
     view.created_at(&JobKey::new(id))?.ok_or_else(|| no_job(id))?;
     let dispatchers = Dispatchers::find(globals).await?;
@@ -179,12 +178,12 @@ async fn cancel(globals: &Globals, id: &JobId, force: bool) -> Done {
     let path = format!("/jobs/{id}?mode=cancel{force}");
     dispatchers.simple(Method::PATCH, &path, globals.command_timeout).await?;
     if !globals.json() {
-        eprintln!("job {id} is being cancelled: ask with metactl job status {id}");
+        eprintln!("job {id} is being cancelled: check with metactl job status {id}");
     }
     Ok(OK)
 }
 
-/// The exit code that a job's end means to `--wait`.
+/// Maps a job's final state to the exit code of `--wait`.
 pub fn exit_code(state: JobState) -> u8 {
     match state {
         JobState::Finished => OK,

@@ -1,4 +1,4 @@
-//! Which keys a command is about, as every command says it.
+//! Defines the arguments that select a key or a range, which several commands share.
 
 use clap::Args;
 use meta_types::KeyRange;
@@ -6,20 +6,20 @@ use meta_types::KeyRange;
 /// A key or a range.
 #[derive(Debug, Args)]
 pub struct Keys {
-    /// The key, or the first of a range.
+    /// Key, or the first key of a range.
     pub key: String,
-    /// End of the range, itself not in it.
+    /// End of the range (exclusive).
     range_end: Option<String>,
-    /// Every key that starts with KEY.
+    /// Select every key that starts with KEY.
     #[arg(long, conflicts_with_all = ["range_end", "from_key"])]
     prefix: bool,
-    /// Every key from KEY on.
+    /// Select every key that is greater than or equal to KEY.
     #[arg(long, conflicts_with = "range_end")]
     from_key: bool,
 }
 
 impl Keys {
-    /// The range that it names.
+    /// Converts the arguments to etcd's range encoding.
     pub fn range(&self) -> KeyRange {
         let key = self.key.clone();
         match (self.prefix, self.from_key, &self.range_end) {

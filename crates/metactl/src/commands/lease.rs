@@ -1,4 +1,4 @@
-//! `metactl lease`.
+//! Implements `metactl lease`, with the same output as etcdctl.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::{
     cli::Globals,
-    exit::{Done, Failure, NOT_FOUND, OK},
+    exit::{CommandResult, Failure, NOT_FOUND, OK},
     show,
     store::Store,
     txn_text::lease_id,
@@ -21,47 +21,46 @@ const EXAMPLES: &str = "Examples:
   metactl lease keep-alive 694d5765fc71500b --once
   metactl lease timetolive 694d5765fc71500b --keys";
 
-/// Leases: keys that end with whoever keeps them alive. Ids are hexadecimal.
+/// Manage leases. A key that is attached to a lease is deleted when the lease expires.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub enum Lease {
-    /// Makes a lease.
+    /// Create a lease and print its id.
     Grant {
-        /// Seconds it lives without a keep-alive.
+        /// Time to live in seconds. The lease expires after this long without a keep-alive.
         ttl: i64,
     },
-    /// Ends a lease and deletes its keys.
+    /// Revoke a lease and delete its keys.
     Revoke {
-        /// The lease.
+        /// Lease id, in hexadecimal.
         #[arg(value_parser = lease_id)]
         id: i64,
     },
-    /// Says how long a lease still lives.
+    /// Show a lease's granted and remaining time to live.
     #[command(name = "timetolive")]
     TimeToLive {
-        /// The lease.
+        /// Lease id, in hexadecimal.
         #[arg(value_parser = lease_id)]
         id: i64,
-        /// Also its keys.
+        /// Also list the attached keys.
         #[arg(long)]
         keys: bool,
     },
-    /// Keeps a lease alive until it is stopped.
+    /// Renew a lease periodically until the command is interrupted.
     KeepAlive {
-        /// The lease.
+        /// Lease id, in hexadecimal.
         #[arg(value_parser = lease_id)]
         id: i64,
-        /// Once, and exits.
+        /// Renew the lease once and exit.
         #[arg(long)]
         once: bool,
     },
-    /// Lists the leases.
+    /// List the leases.
     List,
 }
 
 impl Lease {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         let store = Store::connect(globals).await?;
         match self {
             Self::Grant { ttl } => grant(globals, &store, ttl).await,
@@ -73,7 +72,7 @@ impl Lease {
     }
 }
 
-async fn grant(globals: &Globals, store: &Store, ttl: i64) -> Done {
+async fn grant(globals: &Globals, store: &Store, ttl: i64) -> CommandResult {
     let reply = store.lease().lease_grant(pb::LeaseGrantRequest { ttl, id: 0 }).await;
     let reply = reply.map_err(|status| store.failure(&status, "lease list"))?.into_inner();
     if globals.json() {
@@ -85,7 +84,7 @@ async fn grant(globals: &Globals, store: &Store, ttl: i64) -> Done {
     Ok(OK)
 }
 
-async fn revoke(globals: &Globals, store: &Store, id: i64) -> Done {
+async fn revoke(globals: &Globals, store: &Store, id: i64) -> CommandResult {
     let reply = store.lease().lease_revoke(pb::LeaseRevokeRequest { id }).await;
     let reply =
         reply.map_err(|status| store.failure(&status, &format!("lease timetolive {id:x}")))?.into_inner();
@@ -97,7 +96,7 @@ async fn revoke(globals: &Globals, store: &Store, id: i64) -> Done {
     Ok(OK)
 }
 
-async fn time_to_live(globals: &Globals, store: &Store, id: i64, keys: bool) -> Done {
+async fn time_to_live(globals: &Globals, store: &Store, id: i64, keys: bool) -> CommandResult {
     let reply = store.lease().lease_time_to_live(pb::LeaseTimeToLiveRequest { id, keys }).await;
     let reply = reply.map_err(|status| store.failure(&status, ""))?.into_inner();
     if globals.json() {
@@ -112,44 +111,44 @@ async fn time_to_live(globals: &Globals, store: &Store, id: i64, keys: bool) -> 
         show::line(format_args!("lease {id:016x} already expired"))?;
         return Ok(OK);
     }
-    let mut said =
+    let mut message =
         format!("lease {id:016x} granted with TTL({}s), remaining({}s)", reply.granted_ttl, reply.ttl);
     if keys {
         let keys: Vec<_> = reply.keys.iter().map(|key| String::from_utf8_lossy(key)).collect();
-        said += &format!(", attached keys([{}])", keys.join(" "));
+        message += &format!(", attached keys([{}])", keys.join(" "));
     }
-    show::line(said)?;
+    show::line(message)?;
     Ok(OK)
 }
 
-async fn keep_alive(globals: &Globals, store: &Store, id: i64, once: bool) -> Done {
+async fn keep_alive(globals: &Globals, store: &Store, id: i64, once: bool) -> CommandResult {
     let (send, requests) = tokio::sync::mpsc::channel(1);
     let request = pb::LeaseKeepAliveRequest { id };
-    let sent = |_| Failure::unavailable("the stream of keep-alives ended");
+    let sent = |_| Failure::unavailable("the keep-alive stream ended");
     send.send(request).await.map_err(sent)?;
-    let answers = store.lease().lease_keep_alive(ReceiverStream::new(requests)).await;
-    let mut answers = answers.map_err(|status| store.failure(&status, ""))?.into_inner();
+    let responses = store.lease().lease_keep_alive(ReceiverStream::new(requests)).await;
+    let mut responses = responses.map_err(|status| store.failure(&status, ""))?.into_inner();
     loop {
-        let answer = answers.message().await.map_err(|status| store.failure(&status, ""))?;
-        let answer = answer.ok_or_else(|| Failure::unavailable("the stream of keep-alives ended"))?;
-        if answer.ttl <= 0 {
+        let response = responses.message().await.map_err(|status| store.failure(&status, ""))?;
+        let response = response.ok_or_else(|| Failure::unavailable("the keep-alive stream ended"))?;
+        if response.ttl <= 0 {
             return Err(Failure::new(NOT_FOUND, format!("lease {id:016x} expired or revoked")));
         }
         if globals.json() {
-            show::json_line(&json!({ "id": answer.id, "ttl": answer.ttl }))?;
+            show::json_line(&json!({ "id": response.id, "ttl": response.ttl }))?;
         } else {
-            show::line(format_args!("lease {id:016x} keepalived with TTL({})", answer.ttl))?;
+            show::line(format_args!("lease {id:016x} keepalived with TTL({})", response.ttl))?;
         }
         if once {
             return Ok(OK);
         }
-        let third = u64::try_from(answer.ttl).unwrap_or(1).saturating_mul(1000) / 3;
+        let third = u64::try_from(response.ttl).unwrap_or(1).saturating_mul(1000) / 3;
         tokio::time::sleep(Duration::from_millis(third)).await;
         send.send(request).await.map_err(sent)?;
     }
 }
 
-async fn list(globals: &Globals, store: &Store) -> Done {
+async fn list(globals: &Globals, store: &Store) -> CommandResult {
     let reply = store.lease().lease_leases(pb::LeaseLeasesRequest {}).await;
     let reply = reply.map_err(|status| store.failure(&status, ""))?.into_inner();
     if globals.json() {

@@ -1,5 +1,5 @@
-//! Output of jobs, for `metactl job logs` and `metactl run logs`: read piece by piece through a dispatcher, however long
-//! it is; with `-f` from attempt to attempt until the job has ended.
+//! Prints job output for `metactl job logs` and `metactl run logs`. The output is read in chunks through a dispatcher.
+//! With `-f`, it is followed across attempts until the job ends.
 
 use std::{io::Write as _, ops::ControlFlow, pin::pin, time::Duration};
 
@@ -13,48 +13,48 @@ use reqwest::{Method, Response};
 
 use super::job::find;
 use crate::{
-    changes::{Changes, load_patiently},
+    changes::{Changes, load_with_retry},
     cli::Globals,
-    exit::{Done, Failure, NOT_FOUND, OK, PIPE_CLOSED, UNAVAILABLE},
+    exit::{CommandResult, Failure, NOT_FOUND, OK, PIPE_CLOSED, UNAVAILABLE},
     rest::Dispatchers,
     view,
 };
 
-/// How often the node is asked for more output while the job runs: nothing tells when a program writes a line.
-const FOLLOW_EVERY: Duration = Duration::from_millis(300);
-/// Bytes that are asked for at once: each piece has the time of one command.
-const PIECE_BYTES: u64 = 4 << 20;
-/// How far the stream goes by now.
+/// Interval between polls for new output. There is no notification when a job writes.
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// Maximum size of one request's output. Each request has the whole `--command-timeout`.
+const CHUNK_BYTES: u64 = 4 << 20;
+/// Response header with the current length of the stream.
 const LOG_SIZE: &str = "x-log-size";
-/// Where the piece begins: behind what was asked for, if output was dropped there.
+/// Response header with the chunk's offset. It exceeds the requested offset if the node has dropped that output.
 const LOG_OFFSET: &str = "x-log-offset";
 
-/// Which attempt and stream.
+/// The flags that `job logs` and `run logs` share.
 #[derive(Debug, Args)]
-pub struct WhichLogs {
-    /// Number of the attempt; the last one if left out.
+pub struct LogOptions {
+    /// Attempt number [default: the latest attempt]
     #[arg(long)]
     attempt: Option<u32>,
-    /// Standard error instead of standard output.
+    /// Print standard error instead of standard output.
     #[arg(long)]
     stderr: bool,
-    /// Goes on with what is written, from attempt to attempt, until the job has ended.
+    /// Stream new output, across attempts, until the job ends.
     #[arg(short, long)]
     follow: bool,
 }
 
-/// Prints what a job wrote.
-pub async fn print(globals: &Globals, id: &JobId, which: &WhichLogs) -> Done {
-    if which.follow {
-        return follow(globals, id, which).await;
+/// Prints the output of one attempt or, with `--follow`, of all attempts from that one on.
+pub async fn print(globals: &Globals, id: &JobId, options: &LogOptions) -> CommandResult {
+    if options.follow {
+        return follow(globals, id, options).await;
     }
-    // One attempt for all pieces, even if the job moves meanwhile.
-    let number = match which.attempt {
+    // The attempt number is resolved once, so that all chunks come from one attempt even if the job restarts.
+    let number = match options.attempt {
         Some(number) => Some(number),
         None => find(&view::load(globals, scope(id)).await?, id)?.attempts.last().map(|last| last.number),
     };
     let attempt = number.map_or_else(|| "latest".to_owned(), |number| number.to_string());
-    Stream::new(globals, id, which, &attempt).print_present().await?;
+    Stream::new(globals, id, options, &attempt).print_available().await?;
     Ok(OK)
 }
 
@@ -62,37 +62,37 @@ fn scope(id: &JobId) -> Scope {
     Scope::default().and_key(&JobKey::new(id))
 }
 
-async fn follow(globals: &Globals, id: &JobId, which: &WhichLogs) -> Done {
+async fn follow(globals: &Globals, id: &JobId, options: &LogOptions) -> CommandResult {
     let (scope, changes) = (scope(id), Changes::new(globals)?);
     let mut view = view::load(globals, scope.clone()).await?;
-    let mut followed = Followed { globals, id, which, at: None };
+    let mut follower = Follower { globals, id, options, at: None };
     loop {
         let job = find(&view, id)?;
         let mut changed = pin!(changes.after(&scope, view.revision()));
         loop {
-            if followed.print_present(&job).await?.is_break() {
+            if follower.print_available(&job).await?.is_break() {
                 return Ok(OK);
             }
             tokio::select! {
                 () = &mut changed => break,
-                () = tokio::time::sleep(FOLLOW_EVERY), if followed.at.is_some() => {}
+                () = tokio::time::sleep(POLL_INTERVAL), if follower.at.is_some() => {}
             }
         }
-        view = load_patiently(globals, &scope).await?;
+        view = load_with_retry(globals, &scope).await?;
     }
 }
 
-/// Where a follower is: the attempt's number and its stream.
-struct Followed<'a> {
+/// The state of `--follow`: the current attempt's number and the position in its stream.
+struct Follower<'a> {
     globals: &'a Globals,
     id: &'a JobId,
-    which: &'a WhichLogs,
+    options: &'a LogOptions,
     at: Option<(u32, Stream<'a>)>,
 }
 
-impl Followed<'_> {
-    /// Prints what there is by now; breaks when no more will come.
-    async fn print_present(&mut self, job: &Job) -> Result<ControlFlow<()>, Failure> {
+impl Follower<'_> {
+    /// Prints the available output. Breaks when no more will come.
+    async fn print_available(&mut self, job: &Job) -> Result<ControlFlow<()>, Failure> {
         loop {
             let Some((number, stream)) = &mut self.at else {
                 match self.first(job)? {
@@ -102,41 +102,44 @@ impl Followed<'_> {
                 }
                 continue;
             };
-            let (number, read) = (*number, stream.print_present().await);
+            let (number, read) = (*number, stream.print_available().await);
             let newer = job.attempts.iter().find(|attempt| attempt.number > number);
             if newer.is_none() && !job.state.is_terminal() {
-                // Its first byte is not there yet, or its node is going: the job's record will tell.
+                // The attempt may have no output yet, or its node may be failing. The job's record will show which.
                 return match read {
                     Err(failure) if !matches!(failure.code, NOT_FOUND | UNAVAILABLE) => Err(failure),
                     _ => Ok(ControlFlow::Continue(())),
                 };
             }
-            let Some(newer) = newer.filter(|_| self.which.attempt.is_none()) else {
+            let Some(newer) = newer.filter(|_| self.options.attempt.is_none()) else {
                 return read.map(ControlFlow::Break);
             };
             if let Err(failure) = read {
                 if failure.code == PIPE_CLOSED {
                     return Err(failure);
                 }
-                eprintln!("metactl: the rest of attempt {number}: {failure}");
+                eprintln!("metactl: failed to read the rest of attempt {number}: {failure}");
             }
             eprintln!("metactl: attempt {} is on node {}", newer.number, newer.owner.node);
             self.open(newer);
         }
     }
 
-    /// The attempt to begin with; none if it has not been started yet.
+    /// Returns the attempt to start with, or `None` if it has not started yet.
     fn first<'j>(&self, job: &'j Job) -> Result<Option<&'j Attempt>, Failure> {
-        let Some(wanted) = self.which.attempt else { return Ok(job.attempts.last()) };
+        let Some(wanted) = self.options.attempt else { return Ok(job.attempts.last()) };
         let found = job.attempts.iter().find(|attempt| attempt.number == wanted);
         if found.is_none() && (job.state.is_terminal() || wanted <= job.attempt) {
-            return Err(Failure::not_found(format!("job {} has no attempt {wanted} (any more)", self.id)));
+            return Err(Failure::not_found(format!(
+                "job {} has no attempt {wanted}, or no longer retains it",
+                self.id
+            )));
         }
         Ok(found)
     }
 
     fn open(&mut self, attempt: &Attempt) {
-        let stream = Stream::new(self.globals, self.id, self.which, &attempt.number.to_string());
+        let stream = Stream::new(self.globals, self.id, self.options, &attempt.number.to_string());
         self.at = Some((attempt.number, stream));
     }
 }
@@ -149,25 +152,27 @@ struct Stream<'a> {
 }
 
 impl<'a> Stream<'a> {
-    fn new(globals: &'a Globals, id: &JobId, which: &WhichLogs, attempt: &str) -> Self {
-        let stream = if which.stderr { "stderr" } else { "stdout" };
+    fn new(globals: &'a Globals, id: &JobId, options: &LogOptions, attempt: &str) -> Self {
+        let stream = if options.stderr { "stderr" } else { "stdout" };
         Self { globals, path: format!("/jobs/{id}/attempts/{attempt}/{stream}"), at: 0 }
     }
 
-    /// Prints what is there now and was not printed yet. What is written meanwhile may be left for the next time.
-    async fn print_present(&mut self) -> Result<(), Failure> {
+    /// Prints the output from `at` to the stream's length at the first request. Later output may wait for the next call.
+    async fn print_available(&mut self) -> Result<(), Failure> {
         let dispatchers = Dispatchers::find(self.globals).await?;
         let mut end = None;
         loop {
-            let path = format!("{}?offset={}&limit={PIECE_BYTES}", self.path, self.at);
-            let piece = dispatchers.simple(Method::GET, &path, self.globals.command_timeout).await?;
-            let begins = number(&piece, LOG_OFFSET).unwrap_or(self.at);
-            let end = *end.get_or_insert(number(&piece, LOG_SIZE).unwrap_or(0));
+            let path = format!("{}?offset={}&limit={CHUNK_BYTES}", self.path, self.at);
+            let response = dispatchers.simple(Method::GET, &path, self.globals.command_timeout).await?;
+            let begins = number(&response, LOG_OFFSET).unwrap_or(self.at);
+            let end = *end.get_or_insert(number(&response, LOG_SIZE).unwrap_or(0));
             if begins > self.at {
                 let dropped = begins - self.at;
-                eprintln!("metactl: {dropped} bytes are not kept here (job.output.max-bytes of the node)");
+                eprintln!(
+                    "metactl: {dropped} bytes of output were dropped here (limit: the node's job.output.max-bytes)"
+                );
             }
-            let length = pass_on(piece).await?;
+            let length = copy_to_stdout(response).await?;
             self.at = begins + length;
             if length == 0 || self.at >= end {
                 return Ok(());
@@ -176,12 +181,13 @@ impl<'a> Stream<'a> {
     }
 }
 
-/// Prints an answer's body as it comes; its length.
-async fn pass_on(mut piece: Response) -> Result<u64, Failure> {
+/// Streams a response body to stdout and returns its length.
+async fn copy_to_stdout(mut response: Response) -> Result<u64, Failure> {
     let mut out = std::io::stdout();
-    let broken = |error: reqwest::Error| Failure::unavailable(format!("the output broke off: {error}"));
+    let broken =
+        |error: reqwest::Error| Failure::unavailable(format!("failed to read the job's output: {error}"));
     let mut length = 0;
-    while let Some(chunk) = piece.chunk().await.map_err(broken)? {
+    while let Some(chunk) = response.chunk().await.map_err(broken)? {
         out.write_all(&chunk)?;
         length += chunk.len() as u64;
     }
@@ -189,6 +195,6 @@ async fn pass_on(mut piece: Response) -> Result<u64, Failure> {
     Ok(length)
 }
 
-fn number(piece: &Response, header: &str) -> Option<u64> {
-    piece.headers().get(header)?.to_str().ok()?.parse().ok()
+fn number(response: &Response, header: &str) -> Option<u64> {
+    response.headers().get(header)?.to_str().ok()?.parse().ok()
 }

@@ -1,4 +1,4 @@
-//! `metactl member`.
+//! Implements `metactl member`: lists and changes the store's membership.
 
 use clap::{Args, Subcommand};
 use meta_api::pb::etcdserverpb as pb;
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::{
     cli::Globals,
     context::address::without_scheme,
-    exit::{Done, Failure, OK},
+    exit::{CommandResult, Failure, OK},
     show,
     store::Store,
 };
@@ -18,56 +18,55 @@ const EXAMPLES: &str = "Examples:
   metactl member add r4 --peer 10.0.0.4:2380     prints how to start it
   metactl member remove r2                       by name or id
 
-A new member is a learner until it has caught up, and then votes by itself.";
+A new member joins as a learner, and is promoted to a voter automatically once it has caught up.";
 
-/// The replicas of the store.
+/// Manage the members of the store.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub enum Member {
-    /// Lists the replicas.
+    /// List the members.
     List,
-    /// Makes a place for a new replica, and prints how to start it.
+    /// Add a member, and print the command that starts its replica.
     Add(Add),
-    /// Takes a replica out for good: its data directory is of no use afterwards.
+    /// Remove a member permanently. Its data directory cannot be used again.
     Remove {
-        /// Its name or id.
+        /// Member name or hexadecimal id.
         member: String,
     },
-    /// Notes where the others reach a replica from now on; then start it there.
+    /// Change a member's peer address. Then start the replica at that address.
     Update {
-        /// Its name or id.
+        /// Member name or hexadecimal id.
         member: String,
-        /// Its peer address.
+        /// New peer address.
         #[arg(long, value_name = "HOST:PORT")]
         peer: String,
     },
-    /// Makes a learner a voter.
+    /// Promote a learner to a voter.
     Promote {
-        /// Its name or id.
+        /// Member name or hexadecimal id.
         member: String,
     },
 }
 
-/// What a new replica is told.
+/// The flags of `member add`.
 #[derive(Debug, Args)]
 pub struct Add {
-    /// Its name.
+    /// Name of the new replica (its node.name).
     name: String,
-    /// Where the others will reach it.
+    /// Peer address at which the other replicas will reach it.
     #[arg(long, value_name = "HOST:PORT")]
     peer: String,
-    /// It stays a learner until `member promote`.
+    /// Keep the member a learner until `member promote`.
     #[arg(long)]
     learner: bool,
 }
 
 impl Member {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         let members = Members::load(globals).await?;
         let store = &members.store;
         let failure = |status: tonic::Status| store.failure(&status, "member list");
-        let (said, left) = match self {
+        let (message, left) = match self {
             Self::List => return members.print(globals),
             Self::Add(add) => return add.run(globals, &members).await,
             Self::Remove { member } => {
@@ -85,23 +84,26 @@ impl Member {
                 let member = members.find(&member)?;
                 let promoted =
                     store.cluster().member_promote(pb::MemberPromoteRequest { id: member.id }).await;
-                (format!("member {} votes", named(member)), promoted.map_err(failure)?.into_inner().members)
+                (
+                    format!("member {} promoted", named(member)),
+                    promoted.map_err(failure)?.into_inner().members,
+                )
             }
         };
         if globals.json() {
             show::json_line(&json!({ "members": left.iter().map(member_json).collect::<Vec<_>>() }))?;
         } else {
-            show::line(said)?;
+            show::line(message)?;
         }
         Ok(OK)
     }
 }
 
 impl Add {
-    async fn run(&self, globals: &Globals, members: &Members) -> Done {
+    async fn run(&self, globals: &Globals, members: &Members) -> CommandResult {
         if members.all.iter().any(|member| member.name == self.name) {
             return Err(Failure::usage(format!(
-                "a member is called {} already: take another name",
+                "a member named {} already exists: choose another name",
                 self.name
             )));
         }
@@ -115,12 +117,12 @@ impl Add {
             show::json_line(&json!({ "member": member_json(&member) }))?;
             return Ok(OK);
         }
-        show::line(format_args!("member {:x} has a place at {peer}", member.id))?;
+        show::line(format_args!("member {:x} added with peer address {peer}", member.id))?;
         let started = members.all.iter().filter(|member| !member.name.is_empty());
         let peers = started.filter_map(|member| Some(format!("{}={}", member.name, address(member)?)));
         let initial: Vec<_> = peers.chain([format!("{}={peer}", self.name)]).collect();
         eprintln!(
-            "start it with an empty data directory and the others' configuration, but for:\n  \
+            "start the replica with an empty data directory, the other replicas' configuration and these overrides:\n  \
              metastored replica --config replica.toml --set node.name={} --set advertise.peer={} \\\n    \
              --set 'cluster.initial={}'",
             self.name,
@@ -131,17 +133,17 @@ impl Add {
     }
 }
 
-/// The members, and the replica that told them.
+/// The member list, with the connection that it was read through.
 pub struct Members {
-    /// Who was asked.
+    /// The replica that served the list.
     pub store: Store,
-    /// All of them, by id.
+    /// The members, ordered by id.
     pub all: Vec<pb::Member>,
     header: Option<pb::ResponseHeader>,
 }
 
 impl Members {
-    /// Asks a replica.
+    /// Reads the member list linearizably, which needs a quorum.
     pub async fn load(globals: &Globals) -> Result<Self, Failure> {
         let store = Store::connect(globals).await?;
         let reply = store.cluster().member_list(pb::MemberListRequest { linearizable: true }).await;
@@ -150,18 +152,18 @@ impl Members {
         Ok(Self { store, all: members, header })
     }
 
-    /// The member of a name or an id in hexadecimal.
+    /// Finds a member by name or by hexadecimal id.
     pub fn find(&self, text: &str) -> Result<&pb::Member, Failure> {
         let by_name = self.all.iter().find(|member| member.name == text);
         let id = u64::from_str_radix(text.trim_start_matches("0x"), 16).ok();
         let found = by_name.or_else(|| self.all.iter().find(|member| Some(member.id) == id));
         found.ok_or_else(|| {
             let names: Vec<_> = self.all.iter().map(named).collect();
-            Failure::not_found(format!("there is no member {text}; there are {}", names.join(", ")))
+            Failure::not_found(format!("there is no member {text}; the members are {}", names.join(", ")))
         })
     }
 
-    fn print(&self, globals: &Globals) -> Done {
+    fn print(&self, globals: &Globals) -> CommandResult {
         if globals.json() {
             let members: Vec<_> = self.all.iter().map(member_json).collect();
             show::json_line(&json!({ "header": show::header(self.header.as_ref()), "members": members }))?;

@@ -1,4 +1,4 @@
-//! The commands, a file each: its flags with examples, and what it does.
+//! Dispatches to the commands. Each has a module with its flags, its examples and its implementation.
 
 pub mod alarm;
 pub mod auth;
@@ -30,12 +30,12 @@ pub mod watch;
 
 use crate::{
     cli::{Cli, Command, Globals},
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
     store,
 };
 
 /// Runs a command.
-pub async fn run(Cli { flags, command }: Cli) -> Done {
+pub async fn run(Cli { flags, command }: Cli) -> CommandResult {
     if !needs_cluster(&command) {
         return execute(command, &flags.offline()).await;
     }
@@ -76,7 +76,7 @@ fn works_without_store(command: &Command) -> bool {
     matches!(command, Command::Run(_) | Command::Job(_) | Command::Icp(_) | Command::Node(node::Node::List))
 }
 
-async fn execute(command: Command, globals: &Globals) -> Done {
+async fn execute(command: Command, globals: &Globals) -> CommandResult {
     match command {
         Command::Put(command) => command.run(globals).await,
         Command::Get(command) => command.run(globals).await,

@@ -1,4 +1,4 @@
-//! `metactl move-leader`.
+//! Implements `metactl move-leader`: transfers Raft leadership.
 
 use clap::Args;
 use meta_api::pb::etcdserverpb as pb;
@@ -7,38 +7,37 @@ use serde_json::json;
 use super::{member::Members, quorum::status_of};
 use crate::{
     cli::Globals,
-    exit::{Done, Failure, OK},
+    exit::{CommandResult, Failure, OK},
     show,
     store::Store,
 };
 
-/// Makes another replica the leader. The leader is found by itself.
+/// Transfer leadership to another member. The endpoints need not include the current leader.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  metactl move-leader r2")]
 pub struct MoveLeader {
-    /// Name or id of the replica that is to lead.
+    /// Name or hexadecimal id of the new leader.
     to: String,
 }
 
 impl MoveLeader {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         let members = Members::load(globals).await?;
         let to = members.find(&self.to)?;
-        let asked = status_of(globals, &members.store.endpoint).await?;
-        let leader = members.all.iter().find(|member| member.id == asked.leader);
+        let status_response = status_of(globals, &members.store.endpoint).await?;
+        let leader = members.all.iter().find(|member| member.id == status_response.leader);
         let Some(address) = leader.and_then(|leader| leader.client_ur_ls.first()) else {
             return Err(Failure::unavailable(
-                "no leader is known; metactl endpoint health --cluster tells more",
+                "no leader is known; check the cluster with metactl endpoint health --cluster",
             ));
         };
         let store = Store::connect_to(&globals.member_endpoint(address), globals).await?;
         let moved = store.maintenance().move_leader(pb::MoveLeaderRequest { target_id: to.id }).await;
         moved.map_err(|status| store.failure(&status, "endpoint status --cluster"))?;
         if globals.json() {
-            show::json_line(&json!({ "from": asked.leader, "to": to.id }))?;
+            show::json_line(&json!({ "from": status_response.leader, "to": to.id }))?;
         } else {
-            show::line(format_args!("leadership moved from {:x} to {:x}", asked.leader, to.id))?;
+            show::line(format_args!("leadership moved from {:x} to {:x}", status_response.leader, to.id))?;
         }
         Ok(OK)
     }

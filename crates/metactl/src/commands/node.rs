@@ -1,4 +1,4 @@
-//! `metactl node`.
+//! Implements `metactl node`: lists and drains nodes.
 
 use std::{
     ops::ControlFlow,
@@ -17,17 +17,17 @@ use serde_json::{Value, json};
 use crate::{
     changes,
     cli::{Globals, duration},
-    exit::{CONFLICT, Done, Failure, OK},
+    exit::{CONFLICT, CommandResult, Failure, OK},
     show, view,
 };
 
-/// Dispatchers and server nodes that are alive.
+/// List dispatchers and server nodes, and drain nodes.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub enum Node {
-    /// Lists them.
+    /// List the live dispatchers and server nodes.
     List,
-    /// Has a node take no new jobs, and waits until no job is left on it.
+    /// Stop placing jobs on a node, and wait until it has none left.
     Drain(Drain),
 }
 
@@ -36,33 +36,32 @@ const EXAMPLES: &str = "Examples:
   metactl node drain n1 --timeout 10m && ssh n1 systemctl stop metastore-jobmaster
   metactl node drain n1 --cancel
 
-A drain stays, whoever waits for it, until it is cancelled; the node's packages stay where they are.";
+A drain stays in effect until it is cancelled, even after this command exits. The node keeps its packages.";
 
-/// Which node, and how.
+/// The flags of `node drain`.
 #[derive(Debug, Args)]
 pub struct Drain {
-    /// The node.
+    /// Name of the server node.
     node: String,
-    /// How long to wait at most; the drain goes on after it.
+    /// Maximum time to wait. The drain continues after a timeout.
     #[arg(long, default_value = "5m", value_parser = duration)]
     timeout: Duration,
-    /// Takes the wish back: the node takes jobs again.
+    /// Cancel the drain, so that the node accepts jobs again.
     #[arg(long)]
     cancel: bool,
 }
 
 impl Node {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         match self {
             Self::List => list(globals).await,
-            Self::Drain(drain) if drain.cancel => drain.take_back(globals).await,
+            Self::Drain(drain) if drain.cancel => drain.cancel_drain(globals).await,
             Self::Drain(drain) => drain.run(globals).await,
         }
     }
 }
 
-async fn list(globals: &Globals) -> Done {
+async fn list(globals: &Globals) -> CommandResult {
     let view = view::load(globals, Scope::jobs()).await?;
     view::warn_unreadable(&view);
     let nodes = rows(&view)?;
@@ -115,7 +114,7 @@ fn roles(node: &NodeRecord) -> String {
     node.roles.iter().map(name).collect::<Vec<_>>().join(",")
 }
 
-/// Slots of a node that live jobs take.
+/// Counts the slots that unfinished jobs occupy on `node`.
 fn slots_used(view: &View, node: &str) -> Result<u32, Failure> {
     let mut used = 0;
     for (owner_key, owner) in view.all::<JobOwnerKey>()? {
@@ -132,7 +131,7 @@ fn slots_used(view: &View, node: &str) -> Result<u32, Failure> {
 }
 
 impl Drain {
-    async fn run(self, globals: &Globals) -> Done {
+    async fn run(self, globals: &Globals) -> CommandResult {
         let node = &self.node;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
@@ -140,8 +139,8 @@ impl Drain {
             if let Some(found) = view.get(&NodeKey::new(node))?
                 && !found.is_server()
             {
-                let why = format!("{node} is a dispatcher without JobMasters: no job runs there");
-                return Err(Refusal::new(Class::WrongState, why));
+                let reason = format!("{node} is a dispatcher without JobMasters, so it has no jobs to drain");
+                return Err(Refusal::new(Class::WrongState, reason));
             }
             nodes::drain(view, node, now_ms)
         })
@@ -150,8 +149,8 @@ impl Drain {
         let mut left = Vec::new();
         let ended = changes::until(globals, &scope, Some(self.timeout), |view| {
             if view.created_at(&NodeDrainKey::new(node))?.is_none() {
-                let why = format!("the drain of node {node} was cancelled");
-                return Ok(ControlFlow::Break(Err(Failure::new(CONFLICT, why))));
+                let reason = format!("the drain of node {node} was cancelled");
+                return Ok(ControlFlow::Break(Err(Failure::new(CONFLICT, reason))));
             }
             let now = jobs_on(view, node)?;
             if now.is_empty() {
@@ -167,7 +166,7 @@ impl Drain {
             Some(done) => done?,
             None => {
                 return Err(Failure::unavailable(format!(
-                    "time is up: {} on {node}: {}; the drain goes on: ask with metactl node list, take it back with \
+                    "timed out: {} on {node}: {}; the drain continues: check with metactl node list, or cancel it with \
                      metactl node drain {node} --cancel",
                     count(&left),
                     shown(&left)
@@ -177,13 +176,15 @@ impl Drain {
         self.done(globals, "DRAINED")
     }
 
-    async fn take_back(self, globals: &Globals) -> Done {
+    async fn cancel_drain(self, globals: &Globals) -> CommandResult {
         let node = &self.node;
         self.write(globals, |view| {
             let is_known = view.get(&NodeKey::new(node))?.is_some()
                 || view.created_at(&NodeDrainKey::new(node))?.is_some();
             if !is_known {
-                return Err(Refusal::not_found(format!("there is no node {node}, and no drain of it")));
+                return Err(Refusal::not_found(format!(
+                    "there is no node {node}, and no drain for that name"
+                )));
             }
             nodes::cancel_drain(view, node)
         })
@@ -196,21 +197,21 @@ impl Drain {
         globals: &Globals,
         planner: impl Fn(&View) -> Result<Plan<()>, Refusal> + Send + Sync,
     ) -> Result<(), Failure> {
-        let carried = carry_out(&changes::kv(globals)?, &Scope::nodes(), planner).await;
-        carried.map(|_| ()).map_err(|failure| Failure::of_plan(failure, "node list"))
+        let result = carry_out(&changes::kv(globals)?, &Scope::nodes(), planner).await;
+        result.map(|_| ()).map_err(|failure| Failure::of_plan(failure, "node list"))
     }
 
-    fn done(&self, globals: &Globals, how: &str) -> Done {
+    fn done(&self, globals: &Globals, state: &str) -> CommandResult {
         if globals.json() {
             show::json_line(&json!({ "node": self.node, "draining": !self.cancel, "jobs": [] }))?;
         } else {
-            show::line(format_args!("{} {how}", self.node))?;
+            show::line(format_args!("{} {state}", self.node))?;
         }
         Ok(OK)
     }
 }
 
-/// Jobs that a node owns.
+/// Returns the jobs that `node` owns.
 fn jobs_on(view: &View, node: &str) -> Result<Vec<JobId>, Failure> {
     let owners = view.all::<JobOwnerKey>()?.into_iter();
     Ok(owners.filter(|(_, owner)| owner.node == node).map(|(key, _)| key.job).collect())
@@ -220,7 +221,7 @@ fn count(jobs: &[JobId]) -> String {
     if jobs.len() == 1 { "1 job is left".to_owned() } else { format!("{} jobs are left", jobs.len()) }
 }
 
-/// Most jobs that are named.
+/// Maximum number of job ids in a progress line.
 const MAX_SHOWN: usize = 5;
 
 fn shown(jobs: &[JobId]) -> String {

@@ -1,4 +1,4 @@
-//! `metactl put`.
+//! Implements `metactl put`: writes one key.
 
 use std::io::Read as _;
 
@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::{
     cli::Globals,
-    exit::{Done, Failure, OK},
+    exit::{CommandResult, Failure, OK},
     show,
     store::Store,
     txn_text::lease_id,
@@ -20,32 +20,31 @@ const EXAMPLES: &str = "Examples:
   metactl put /app/color < file          the value is read from stdin
   metactl put /app/alive yes --lease 694d5765fc71500b";
 
-/// Puts a key.
+/// Write a key.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Put {
-    /// The key.
+    /// Key to write.
     key: String,
-    /// The value; read from stdin if left out.
+    /// Value to write [default: read from stdin]
     #[arg(allow_hyphen_values = true)]
     value: Option<String>,
-    /// Lease to hang the key on, hexadecimal.
+    /// Id of the lease to attach the key to, in hexadecimal; 0 means no lease.
     #[arg(long, default_value = "0", value_parser = lease_id)]
     lease: i64,
-    /// Prints what was there before.
+    /// Print the previous key and value.
     #[arg(long)]
     prev_kv: bool,
-    /// Keeps the value, changes only the lease.
+    /// Keep the key's current value and change only its lease.
     #[arg(long)]
     ignore_value: bool,
-    /// Keeps the lease.
+    /// Keep the key's current lease.
     #[arg(long)]
     ignore_lease: bool,
 }
 
 impl Put {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         let value = match self.value {
             Some(value) => value.into_bytes(),
             None if self.ignore_value => Vec::new(),
@@ -59,7 +58,7 @@ impl Put {
             ignore_value: self.ignore_value,
             ignore_lease: self.ignore_lease,
         };
-        let ask = format!("get {}", self.key);
+        let check_command = format!("get {}", self.key);
         let mut retries = globals.endpoints.len().saturating_sub(1);
         let reply = loop {
             let store = Store::connect(globals).await?;
@@ -68,7 +67,9 @@ impl Put {
                 Err(status) if retries > 0 && matches!(classify(&status), ErrorClass::NotSent(_)) => {
                     retries -= 1
                 }
-                result => break result.map_err(|status| store.failure(&status, &ask))?.into_inner(),
+                result => {
+                    break result.map_err(|status| store.failure(&status, &check_command))?.into_inner();
+                }
             }
         };
         if globals.json() {

@@ -1,4 +1,4 @@
-//! Judges whether the cluster has a quorum, for `endpoint health` and `cluster status`.
+//! Determines whether the cluster has a quorum, for `endpoint health` and `cluster status`.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -28,7 +28,7 @@ impl Census {
         let ask = async |member: pb::Member| {
             let status = match member.client_ur_ls.first() {
                 Some(url) => request_status(globals, &globals.member_endpoint(url)).await,
-                None => Err(Failure::unavailable("it has not started yet")),
+                None => Err(Failure::unavailable("the member has not started yet")),
             };
             (member, status)
         };
@@ -42,12 +42,12 @@ impl Census {
         Ok(census)
     }
 
-    /// The verdict, given whether a linearizable read succeeded.
+    /// Returns the cluster's health. `serves` is whether a linearizable read succeeded.
     pub fn verdict(&self, serves: bool) -> Verdict {
         let voters = self.members.iter().filter(|(member, _)| !member.is_learner);
         // A member that rejects the request, for example for lack of a login, is up.
         let is_up =
-            |status: &Result<_, Failure>| status.as_ref().err().is_none_or(|it| !it.is_of_one_server());
+            |status: &Result<_, Failure>| status.as_ref().err().is_none_or(|it| !it.is_server_specific());
         Verdict {
             serves,
             voters: voters.clone().count(),
@@ -56,7 +56,7 @@ impl Census {
     }
 }
 
-/// One replica's own state.
+/// Requests one replica's status, which needs no quorum.
 pub async fn status_of(globals: &Globals, endpoint: &str) -> Result<pb::StatusResponse, Failure> {
     request_status(globals, endpoint).await.map(Response::into_inner)
 }
@@ -77,7 +77,7 @@ fn security_of(response: &Response<pb::StatusResponse>) -> Option<SecurityStatus
     }
 }
 
-/// The members as one replica knows them, which may be stale.
+/// Returns one replica's local member list, which needs no quorum and may be stale.
 pub async fn local_members(globals: &Globals) -> Result<Vec<pb::Member>, Failure> {
     let store = Store::connect(globals).await?;
     let reply = store.cluster().member_list(pb::MemberListRequest { linearizable: false }).await;

@@ -1,4 +1,4 @@
-//! `metactl role`.
+//! Implements `metactl role`: manages the store's roles and their key permissions.
 
 use clap::{Args, Subcommand, ValueEnum};
 use meta_api::pb::{authpb, authpb::permission::Type, etcdserverpb as pb};
@@ -8,7 +8,7 @@ use serde_json::json;
 use super::keys::Keys;
 use crate::{
     cli::Globals,
-    exit::{Done, OK},
+    exit::{CommandResult, OK},
     show,
     store::Store,
 };
@@ -19,46 +19,46 @@ const EXAMPLES: &str = "Examples:
   metactl role get scheduler
   metactl role revoke-permission scheduler /app/ --prefix
 
-The role root is allowed everything; nobody has to make it.";
+The role root is built in and has full access.";
 
-/// Roles: which keys somebody may read and write.
+/// Manage the store's roles, which grant access to key ranges.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub enum Role {
-    /// Makes a role that allows nothing yet.
+    /// Create a role without permissions.
     Add {
-        /// The role.
+        /// Role name.
         name: String,
     },
-    /// Ends a role; users lose it.
+    /// Delete a role, and revoke it from all users.
     Delete {
-        /// The role.
+        /// Role name.
         name: String,
     },
-    /// Says what a role allows.
+    /// Show a role's permissions.
     Get {
-        /// The role.
+        /// Role name.
         name: String,
     },
-    /// Lists the roles.
+    /// List the roles.
     List,
-    /// Allows a role to read or write keys.
+    /// Grant a role access to a key or a range.
     GrantPermission(Grant),
-    /// Takes back what was allowed. The keys must be given as they were then.
+    /// Revoke a role's permission. The key or range must match the grant exactly.
     RevokePermission {
-        /// The role.
+        /// Role name.
         name: String,
         #[command(flatten)]
         keys: Keys,
     },
 }
 
-/// What a role is allowed.
+/// The flags of `role grant-permission`.
 #[derive(Debug, Args)]
 pub struct Grant {
-    /// The role.
+    /// Role name.
     name: String,
-    /// What it may do.
+    /// Type of access to grant.
     #[arg(value_enum)]
     access: Access,
     #[command(flatten)]
@@ -73,12 +73,11 @@ enum Access {
 }
 
 impl Role {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         let store = Store::connect(globals).await?;
         let mut auth = store.auth();
-        let failure = |ask: &str, status: &tonic::Status| store.failure(status, ask);
-        let said = match self {
+        let failure = |check_command: &str, status: &tonic::Status| store.failure(status, check_command);
+        let message = match self {
             Self::List => {
                 let reply = auth.role_list(pb::AuthRoleListRequest {}).await;
                 let roles = reply.map_err(|status| failure("", &status))?.into_inner().roles;
@@ -109,21 +108,21 @@ impl Role {
                 let request = pb::AuthRoleGrantPermissionRequest { name: name.clone(), perm };
                 let granted = auth.role_grant_permission(request).await;
                 granted.map_err(|status| failure(&format!("role get {name}"), &status))?;
-                format!("role {name} is allowed that")
+                format!("permission granted to role {name}")
             }
             Self::RevokePermission { name, keys } => {
                 let KeyRange { key, end: range_end } = keys.range();
                 let request = pb::AuthRoleRevokePermissionRequest { role: name.clone(), key, range_end };
                 let revoked = auth.role_revoke_permission(request).await;
                 revoked.map_err(|status| failure(&format!("role get {name}"), &status))?;
-                format!("role {name} is no longer allowed that")
+                format!("permission revoked from role {name}")
             }
         };
-        show::done(globals, said)
+        show::done(globals, message)
     }
 }
 
-fn print(globals: &Globals, permissions: &[authpb::Permission]) -> Done {
+fn print(globals: &Globals, permissions: &[authpb::Permission]) -> CommandResult {
     let access = |permission: &authpb::Permission| match permission.perm_type() {
         Type::Read => "read",
         Type::Write => "write",
@@ -146,7 +145,7 @@ fn print(globals: &Globals, permissions: &[authpb::Permission]) -> Done {
     Ok(OK)
 }
 
-/// A range as its flags say it.
+/// Formats a range as the arguments that would select it.
 fn keys(key: &[u8], end: &[u8]) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     match end {

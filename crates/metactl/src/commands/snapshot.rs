@@ -1,4 +1,4 @@
-//! `metactl snapshot`.
+//! Implements `metactl snapshot`: saves, verifies and restores snapshots of the store.
 
 use std::fs::File;
 use std::io::{IsTerminal as _, Write as _};
@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::{
     cli::Globals,
-    exit::{Done, Failure, OK},
+    exit::{CommandResult, Failure, OK},
     show,
     store::Store,
 };
@@ -22,48 +22,49 @@ const EXAMPLES: &str = "Examples:
   metactl snapshot save backup.snap
   metactl snapshot status backup.snap
   metactl snapshot restore backup.snap --config conf/replica.toml
-                                  on one replica's host; the others start with empty directories";
 
-/// A replica that sends nothing for this long is gone. Before the first part it measures the whole state.
-const SILENCE: Duration = Duration::from_secs(60);
+Restore on one replica's host, and start the other replicas with empty data directories.
+A snapshot contains no package files: back those up with metactl icp export.";
 
-/// Backups of the whole store.
+/// Maximum wait for the next chunk. It is long, because a replica measures its whole state before the first one.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Save, verify and restore snapshots of the store.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub enum Snapshot {
-    /// Writes the state of this moment to a file, while the store goes on.
+    /// Save a consistent snapshot to a file while the store keeps serving.
     Save {
-        /// Where to; it appears once it is whole.
+        /// File to write. It appears only once the snapshot is complete and verified.
         file: PathBuf,
     },
-    /// Checks that a file is whole, and says what is in it.
+    /// Verify a snapshot file, and show its revision, key count and origin.
     Status {
-        /// The file.
+        /// Snapshot file.
         file: PathBuf,
     },
-    /// Makes the data directory of a replica from a file: the beginning of a new cluster. Runs `metastored restore`.
+    /// Restore a snapshot into a replica's data directory, as a new cluster. Runs `metastored restore`.
     Restore(Restore),
 }
 
-/// What `metastored restore` is told.
+/// The flags of `snapshot restore`, which are passed to `metastored restore`.
 #[derive(Debug, Args)]
 pub struct Restore {
-    /// The file.
+    /// Snapshot file.
     file: PathBuf,
-    /// The replica's configuration file.
+    /// Config file of the replica.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Sets one key of the replica's configuration. May be repeated.
+    /// Override a key of the replica's config. May be repeated.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     sets: Vec<String>,
-    /// How far the new cluster's revisions lie above those of the snapshot.
+    /// Amount to add to the snapshot's revision, so that it exceeds any that clients have seen [default: 1000000000]
     #[arg(long, value_name = "REVISIONS")]
     bump_revision: Option<i64>,
 }
 
 impl Snapshot {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         match self {
             Self::Save { file } => save(globals, &file).await,
             Self::Status { file } => print(globals, &file, &read(&file)?),
@@ -72,7 +73,7 @@ impl Snapshot {
     }
 }
 
-async fn save(globals: &Globals, file: &Path) -> Done {
+async fn save(globals: &Globals, file: &Path) -> CommandResult {
     let store = Store::connect(globals).await?;
     let mut unfinished = file.as_os_str().to_owned();
     unfinished.push(".part");
@@ -81,7 +82,7 @@ async fn save(globals: &Globals, file: &Path) -> Done {
     let mut out = File::create(&unfinished).map_err(failed)?;
     let received = receive(&store, &mut out).await;
     if let Err(failure) = received.and_then(|()| out.sync_all().map_err(failed)) {
-        // Nothing half done stays; that this fails, too, is the smaller trouble.
+        // Remove the partial file. A failure to do so matters less than the original error.
         let _ = std::fs::remove_file(&unfinished);
         return Err(failure);
     }
@@ -90,15 +91,20 @@ async fn save(globals: &Globals, file: &Path) -> Done {
     print(globals, file, &summary)
 }
 
-/// Writes what comes, and how much of it on a terminal.
+/// Streams the snapshot into `out`, and shows the progress on a terminal.
 async fn receive(store: &Store, out: &mut File) -> Result<(), Failure> {
     let failure = |status: tonic::Status| store.failure(&status, "");
     let mut stream = store.snapshots().snapshot(pb::SnapshotRequest {}).await.map_err(failure)?.into_inner();
     let mut received = 0;
     loop {
-        let next = tokio::time::timeout(SILENCE, stream.message()).await;
-        let silent = |_| Failure::unavailable(format!("{}: nothing came for {SILENCE:?}", store.endpoint));
-        let Some(part) = next.map_err(silent)?.map_err(failure)? else { break };
+        let next = tokio::time::timeout(STALL_TIMEOUT, stream.message()).await;
+        let stalled = |_| {
+            Failure::unavailable(format!(
+                "{}: no snapshot data received for {STALL_TIMEOUT:?}",
+                store.endpoint
+            ))
+        };
+        let Some(part) = next.map_err(stalled)?.map_err(failure)? else { break };
         out.write_all(&part.blob)?;
         received += part.blob.len() as u64;
         if std::io::stderr().is_terminal() {
@@ -121,7 +127,7 @@ fn read(file: &Path) -> Result<Summary, Failure> {
     read().map_err(|error| Failure::failed(format!("{}: {error}", file.display())))
 }
 
-fn print(globals: &Globals, file: &Path, summary: &Summary) -> Done {
+fn print(globals: &Globals, file: &Path, summary: &Summary) -> CommandResult {
     let bytes = std::fs::metadata(file)?.len();
     if globals.json() {
         let mut object = json!(summary);
@@ -143,7 +149,7 @@ fn print(globals: &Globals, file: &Path, summary: &Summary) -> Done {
 }
 
 impl Restore {
-    fn run(&self) -> Done {
+    fn run(&self) -> CommandResult {
         let program = metastored();
         let mut command = Command::new(&program);
         command.arg("restore").arg(&self.file);
@@ -158,16 +164,16 @@ impl Restore {
         }
         let status = command.status().map_err(|error| {
             Failure::failed(format!(
-                "{} cannot be run: {error}; a snapshot is restored on the host of a replica, by the server's own program",
+                "failed to run {}: {error}; restore the snapshot on a replica's host, where metastored is installed",
                 program.display()
             ))
         })?;
-        // It has said what is wrong.
+        // `metastored` has already printed any error.
         Ok(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(crate::exit::FAILED))
     }
 }
 
-/// The server's program beside this one, else the one on the path.
+/// Returns the `metastored` next to this program, or else the one in `PATH`.
 fn metastored() -> PathBuf {
     let name = format!("metastored{}", std::env::consts::EXE_SUFFIX);
     let beside = std::env::current_exe().ok().map(|own| own.with_file_name(&name));

@@ -1,4 +1,4 @@
-//! `metactl token`: creates, lists and revokes the bearer tokens of the REST API.
+//! Implements `metactl token`: creates, lists and revokes the bearer tokens of the REST API.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use records::{View, carry_out};
 use serde_json::{Value, json};
 
 use crate::cli::{Globals, duration};
-use crate::exit::{Done, Failure, OK};
+use crate::exit::{CommandResult, Failure, OK};
 use crate::{changes, show, view};
 
 const EXAMPLES: &str = "Examples:
@@ -23,19 +23,19 @@ To rotate a token without an outage:
 
 NAME is the user. Runs, jobs and packages belong to the name, so a later token or certificate of that name owns them.";
 
-/// Bearer tokens of the REST API. These commands need an admin's access to the store.
+/// Manage the bearer tokens of the REST API. Requires admin access to the store.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub enum Token {
-    /// Creates a token and prints it. Only its hash is stored, so it cannot be shown again.
+    /// Create a token and print it. Only its hash is stored, so it cannot be shown again.
     Create(Create),
-    /// Lists the tokens, without their secrets.
+    /// List the tokens, without their secrets.
     List,
-    /// Revokes a user's tokens. Every dispatcher rejects them within a second.
+    /// Revoke a user's tokens. Every dispatcher rejects them within a second.
     Revoke {
-        /// The user.
+        /// User whose tokens to revoke.
         name: String,
-        /// Revokes only the token with this id, which `token list` shows.
+        /// Revoke only the token with this id, which `token list` shows.
         #[arg(long)]
         id: Option<String>,
     },
@@ -44,22 +44,21 @@ pub enum Token {
 /// The flags of `token create`.
 #[derive(Debug, Args)]
 pub struct Create {
-    /// The user.
+    /// User that the token authenticates.
     name: String,
-    /// viewer (reads), submitter (also submits, and changes their own objects) or admin.
+    /// Role that the token grants: viewer (read), submitter (also submit, and change the user's own objects) or admin.
     #[arg(long)]
     role: UserRole,
-    /// How long the token is valid, such as 12h or 90d. By default it does not expire.
+    /// Lifetime of the token, such as 12h or 90d [default: no expiry]
     #[arg(long, value_parser = duration)]
     ttl: Option<Duration>,
-    /// Adds a token for a user who already has one.
+    /// Create an additional token for a user who already has one.
     #[arg(long)]
     add: bool,
 }
 
 impl Token {
-    /// Runs the command.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         match self {
             Self::Create(create) => create.run(globals).await,
             Self::List => list(globals).await,
@@ -69,7 +68,7 @@ impl Token {
 }
 
 impl Create {
-    async fn run(self, globals: &Globals) -> Done {
+    async fn run(self, globals: &Globals) -> CommandResult {
         tokens::check_user_name(&self.name)?;
         if self.ttl.is_some_and(|ttl| ttl.is_zero()) {
             return Err(Failure::usage("--ttl must be above 0; omit it for a token that does not expire"));
@@ -102,7 +101,7 @@ fn creator(globals: &Globals) -> String {
     login.or_else(certified).or_else(|| std::env::var("USER").ok()).unwrap_or_default()
 }
 
-async fn list(globals: &Globals) -> Done {
+async fn list(globals: &Globals) -> CommandResult {
     let view = view::load(globals, tokens::scope()).await?;
     view::warn_unreadable(&view);
     let objects = describe(&view)?;
@@ -131,7 +130,7 @@ fn describe(view: &View) -> Result<Vec<Value>, Failure> {
     Ok(objects.collect())
 }
 
-async fn revoke(globals: &Globals, name: &str, id: Option<&str>) -> Done {
+async fn revoke(globals: &Globals, name: &str, id: Option<&str>) -> CommandResult {
     tokens::check_user_name(name)?;
     let kv = changes::kv(globals)?;
     let planner = |view: &View| tokens::revoke(view, name, id);

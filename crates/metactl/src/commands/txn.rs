@@ -1,4 +1,4 @@
-//! `metactl txn`.
+//! Implements `metactl txn`: runs a transaction in etcdctl's text format.
 
 use std::io::Read as _;
 
@@ -9,27 +9,26 @@ use serde_json::{Value, json};
 
 use crate::{
     cli::Globals,
-    exit::{Done, Failure, OK},
+    exit::{CommandResult, Failure, OK},
     show,
     store::Store,
     txn_text,
 };
 
 const EXAMPLES: &str =
-    "The transaction is read from stdin: compares, success requests, failure requests, a line each,
-the three parts parted by an empty line.
+    "The transaction has three sections: compares, success requests and failure requests. Write one item per line, and
+separate the sections with an empty line.
 
 Example:
   printf 'mod(\"a\") > \"0\"\\n\\nput a 2\\n\\nput a 1\\n\\n' | metactl txn";
 
-/// Runs a transaction.
+/// Run a transaction that is read from stdin.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct TxnCommand {}
 
 impl TxnCommand {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         let mut bytes = Vec::new();
         std::io::stdin().lock().read_to_end(&mut bytes)?;
         let text =
@@ -38,8 +37,9 @@ impl TxnCommand {
         let text = if text.contains('\n') { text } else { text.replace('\r', "\n").into() };
         let txn = txn_text::parse(&text).map_err(Failure::usage)?;
         let store = Store::connect(globals).await?;
-        let ask = if txn.is_read_only() { "" } else { "get KEY" };
-        let reply = store.kv().txn(txn_to_wire(txn)).await.map_err(|status| store.failure(&status, ask))?;
+        let check_command = if txn.is_read_only() { "" } else { "get KEY" };
+        let reply =
+            store.kv().txn(txn_to_wire(txn)).await.map_err(|status| store.failure(&status, check_command))?;
         print(globals, &reply.into_inner())?;
         Ok(OK)
     }

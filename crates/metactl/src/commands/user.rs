@@ -1,4 +1,4 @@
-//! `metactl user`.
+//! Implements `metactl user`: manages the store's users, their passwords and their roles.
 
 use std::io::{BufRead, IsTerminal as _, stdin};
 
@@ -8,72 +8,71 @@ use serde_json::json;
 
 use crate::{
     cli::Globals,
-    exit::{Done, Failure, OK},
+    exit::{CommandResult, Failure, OK},
     show,
     store::Store,
 };
 
 const EXAMPLES: &str = "Examples:
-  metactl user add jobs                          asks for the password
+  metactl user add jobs                          prompts for the password
   metactl user add jobs < password-file          the first line is the password
   metactl user grant-role jobs scheduler
   metactl user get jobs
 
-A password on the command line would be seen by everybody on the machine.";
+There is no flag for the new password, because other users of the host could see it in the process list.";
 
-/// Users: who may log in, and with which roles.
+/// Manage the store's users.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub enum User {
-    /// Makes a user.
+    /// Create a user. The password is read from a prompt or from stdin.
     Add(Add),
-    /// Ends a user; what is logged in as it is refused from now on.
+    /// Delete a user and invalidate its logins.
     Delete {
-        /// The user.
+        /// User name.
         name: String,
     },
-    /// Says which roles a user has.
+    /// Show a user's roles.
     Get {
-        /// The user.
+        /// User name.
         name: String,
     },
-    /// Lists the users.
+    /// List the users.
     List,
-    /// Sets a user's password; what is logged in with the old one has to log in again.
+    /// Change a user's password and invalidate its logins.
     Passwd {
-        /// The user.
+        /// User name.
         name: String,
     },
-    /// Gives a user a role.
+    /// Grant a role to a user.
     GrantRole {
-        /// The user.
+        /// User name.
         name: String,
-        /// The role.
+        /// Role to grant.
         role: String,
     },
-    /// Takes a role from a user.
+    /// Revoke a role from a user.
     RevokeRole {
-        /// The user.
+        /// User name.
         name: String,
-        /// The role.
+        /// Role to revoke.
         role: String,
     },
 }
 
-/// A new user.
+/// The flags of `user add`.
 #[derive(Debug, Args)]
 pub struct Add {
-    /// Its name.
+    /// User name.
     name: String,
-    /// Creates a user that can never log in with a password; `user passwd` does not change that.
+    /// Create a user that can never log in with a password; `user passwd` does not change that.
     #[arg(long)]
     no_password: bool,
 }
 
 impl User {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
-        let said = match self {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
+        let message = match self {
             Self::List => return list(globals).await,
             Self::Get { name } => return get(globals, name).await,
             Self::Add(add) => add.run(globals).await?,
@@ -90,17 +89,17 @@ impl User {
                 let request = pb::AuthUserGrantRoleRequest { user: name.clone(), role: role.clone() };
                 let granted = store.auth().user_grant_role(request).await;
                 granted.map_err(|status| store.failure(&status, &format!("user get {name}")))?;
-                format!("user {name} has the role {role}")
+                format!("role {role} granted to user {name}")
             }
             Self::RevokeRole { name, role } => {
                 let store = Store::connect(globals).await?;
                 let request = pb::AuthUserRevokeRoleRequest { name: name.clone(), role: role.clone() };
                 let revoked = store.auth().user_revoke_role(request).await;
                 revoked.map_err(|status| store.failure(&status, &format!("user get {name}")))?;
-                format!("user {name} no longer has the role {role}")
+                format!("role {role} revoked from user {name}")
             }
         };
-        show::done(globals, said)
+        show::done(globals, message)
     }
 }
 
@@ -123,15 +122,15 @@ async fn set_password(globals: &Globals, name: String) -> Result<String, Failure
     let request = pb::AuthUserChangePasswordRequest { name: name.clone(), password, ..Default::default() };
     let changed = store.auth().user_change_password(request).await;
     changed.map_err(|status| store.failure(&status, "auth status"))?;
-    Ok(format!("user {name} has a new password"))
+    Ok(format!("password of user {name} changed"))
 }
 
-/// From whoever types it, twice and unseen, or the first line of what is piped in.
+/// Prompts twice for a password without echoing it, or reads the first line of stdin if that is not a terminal.
 fn ask_password(name: &str) -> Result<String, Failure> {
     if !stdin().is_terminal() {
         let password = first_line(stdin().lock())?;
         if password.is_empty() {
-            return Err(Failure::usage("no password came: its first line is read from stdin"));
+            return Err(Failure::usage("the password is empty: write it as the first line of stdin"));
         }
         if password != password.trim() {
             eprintln!("warning: the password begins or ends with whitespace, which is stored as part of it");
@@ -139,9 +138,11 @@ fn ask_password(name: &str) -> Result<String, Failure> {
         return Ok(password);
     }
     let first = rpassword::prompt_password(format!("password of {name}: "))?;
-    let second = rpassword::prompt_password("the same again: ")?;
+    let second = rpassword::prompt_password("repeat the password: ")?;
     match first == second {
-        true if first.is_empty() => Err(Failure::usage("an empty password is none: --no-password says so")),
+        true if first.is_empty() => {
+            Err(Failure::usage("the password is empty: pass --no-password to create a user without one"))
+        }
         true => Ok(first),
         false => Err(Failure::usage("the two passwords differ; nothing was changed")),
     }
@@ -160,7 +161,7 @@ fn first_line(mut input: impl BufRead) -> Result<String, Failure> {
     Ok(text.lines().next().unwrap_or_default().trim_end_matches('\r').to_owned())
 }
 
-async fn get(globals: &Globals, name: String) -> Done {
+async fn get(globals: &Globals, name: String) -> CommandResult {
     let store = Store::connect(globals).await?;
     let reply = store.auth().user_get(pb::AuthUserGetRequest { name: name.clone() }).await;
     let roles = reply.map_err(|status| store.failure(&status, ""))?.into_inner().roles;
@@ -172,7 +173,7 @@ async fn get(globals: &Globals, name: String) -> Done {
     Ok(OK)
 }
 
-async fn list(globals: &Globals) -> Done {
+async fn list(globals: &Globals) -> CommandResult {
     let store = Store::connect(globals).await?;
     let reply = store.auth().user_list(pb::AuthUserListRequest {}).await;
     let users = reply.map_err(|status| store.failure(&status, ""))?.into_inner().users;

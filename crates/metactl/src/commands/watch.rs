@@ -1,4 +1,4 @@
-//! `metactl watch`.
+//! Implements `metactl watch`: streams the changes of a key or a range, with failover between replicas.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::keys::Keys;
 use crate::{
     cli::Globals,
-    exit::{Done, Failure, OK},
+    exit::{CommandResult, Failure, OK},
     show,
     store::Store,
 };
@@ -20,28 +20,28 @@ const EXAMPLES: &str = "Examples:
   metactl watch /app/ --prefix
   metactl watch /app/color --rev 1 --prev-kv -o json
 
-Runs until it is stopped, and prints each change as it comes.";
+Prints each change until the command is interrupted.";
 
 /// Delay before the watch reconnects. It does not grow, because each attempt can go to another replica.
 const RECONNECT: Policy = Policy::new(Duration::from_millis(200), Duration::from_millis(200));
 
-/// Watches a key or a range.
+/// Stream the changes of a key or a range of keys.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Watch {
     #[command(flatten)]
     keys: Keys,
-    /// First revision to deliver; 0 = from now on.
+    /// Revision to start at; 0 watches only future changes.
     #[arg(long, default_value_t = 0)]
     rev: i64,
-    /// Also prints what was there before each change.
+    /// Also print the previous value with each change.
     #[arg(long)]
     prev_kv: bool,
 }
 
 impl Watch {
-    /// Runs it: reconnects when a replica goes away and goes on behind the last change that was printed.
-    pub async fn run(self, globals: &Globals) -> Done {
+    /// Watches until it is interrupted. If the replica fails, it reconnects and resumes after the last printed change.
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         let mut from = self.rev;
         let mut backoff = RECONNECT.start();
         loop {
@@ -51,12 +51,12 @@ impl Watch {
             if failure.code != crate::exit::UNAVAILABLE {
                 return Err(failure);
             }
-            eprintln!("metactl: {failure}; going on with another replica");
+            eprintln!("metactl: {failure}; reconnecting");
             tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 
-    /// Prints changes until the stream ends. `None` = canceled by the server as asked.
+    /// Prints changes until the stream ends, and returns the status that ended it. Advances `from` as it prints.
     async fn follow(
         &self,
         globals: &Globals,
@@ -75,30 +75,30 @@ impl Watch {
             pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
         // The sender is kept: a closed request stream would end the watch.
         let (keep, requests) = tokio::sync::mpsc::channel(1);
-        keep.send(request).await.map_err(|_| Failure::failed("the watch ended before it began"))?;
-        let mut answers = match store.watch().watch(ReceiverStream::new(requests)).await {
-            Ok(answers) => answers.into_inner(),
+        keep.send(request).await.map_err(|_| Failure::failed("failed to send the watch request"))?;
+        let mut responses = match store.watch().watch(ReceiverStream::new(requests)).await {
+            Ok(responses) => responses.into_inner(),
             Err(status) => return Ok(Some(status)),
         };
         loop {
-            match answers.message().await {
-                Ok(Some(answer)) if answer.canceled => return Err(canceled(&answer)),
-                Ok(Some(answer)) => {
-                    let revision = answer.header.as_ref().map_or(0, |header| header.revision);
-                    // A created answer fixes where "from now on" begins, so that a reconnect leaves no gap.
-                    if *from == 0 || !answer.events.is_empty() {
+            match responses.message().await {
+                Ok(Some(response)) if response.canceled => return Err(canceled(&response)),
+                Ok(Some(response)) => {
+                    let revision = response.header.as_ref().map_or(0, |header| header.revision);
+                    // The first response pins the start revision of a watch without `--rev`, so a reconnect leaves no gap.
+                    if *from == 0 || !response.events.is_empty() {
                         *from = revision + 1;
                     }
-                    self.print(globals, &answer)?;
+                    self.print(globals, &response)?;
                 }
-                Ok(None) => return Ok(Some(tonic::Status::unavailable("the watch's stream ended"))),
+                Ok(None) => return Ok(Some(tonic::Status::unavailable("the watch stream ended"))),
                 Err(status) => return Ok(Some(status)),
             }
         }
     }
 
-    fn print(&self, globals: &Globals, answer: &pb::WatchResponse) -> std::io::Result<()> {
-        for event in &answer.events {
+    fn print(&self, globals: &Globals, response: &pb::WatchResponse) -> std::io::Result<()> {
+        for event in &response.events {
             let is_put = event.r#type == mvccpb::event::EventType::Put as i32;
             let name = if is_put { "PUT" } else { "DELETE" };
             let kv = event.kv.clone().unwrap_or_default();
@@ -120,12 +120,12 @@ impl Watch {
     }
 }
 
-fn canceled(answer: &pb::WatchResponse) -> Failure {
-    if answer.compact_revision > 0 {
+fn canceled(response: &pb::WatchResponse) -> Failure {
+    if response.compact_revision > 0 {
         return Failure::failed(format!(
-            "the revision asked for is compacted away: start at {} or later",
-            answer.compact_revision
+            "the requested revision has been compacted: start at {} or later",
+            response.compact_revision
         ));
     }
-    Failure::failed(format!("the watch was canceled: {}", answer.cancel_reason))
+    Failure::failed(format!("the watch was canceled: {}", response.cancel_reason))
 }

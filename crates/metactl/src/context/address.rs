@@ -21,7 +21,7 @@ pub fn store_endpoint(item: &str) -> Result<String, address::AddressError> {
     Ok(if item.contains("://") && !is_tls(item) { format!("http://{endpoint}") } else { endpoint })
 }
 
-/// Cleans an item of a list. A list in quotes has been split at its commas.
+/// Trims an item of a list. It may have one stray quote, because a quoted list is split at its commas first.
 pub fn list_item(item: &str) -> &str {
     text::trim(item).trim_matches(['"', '\''])
 }

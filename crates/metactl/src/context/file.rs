@@ -68,7 +68,7 @@ pub fn resolve(context: &Path, key: &str, value: Option<&String>) -> Result<Opti
     let Some(value) = value else { return Ok(None) };
     let path = match value.starts_with(['~', '$']) {
         true => expand_path(value)
-            .map_err(|why| Failure::usage(format!("{}: {key}: {why}", context.display())))?,
+            .map_err(|reason| Failure::usage(format!("{}: {key}: {reason}", context.display())))?,
         false => value.into(),
     };
     let beside = |file: &Path| file.parent().unwrap_or(file).join(&path);

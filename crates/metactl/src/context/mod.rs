@@ -32,7 +32,7 @@ pub enum Layer {
     Flag,
 }
 
-/// What flags and variables say about one cluster.
+/// The connection settings of one cluster, from flags and variables.
 #[derive(Default)]
 pub struct Settings {
     /// What follows `--` in the names of these flags: nothing, or `from-`.
@@ -51,7 +51,7 @@ pub struct Settings {
     pub ca_file: Option<PathBuf>,
     /// The client certificate.
     pub cert_file: Option<PathBuf>,
-    /// Its private key.
+    /// The private key of the client certificate.
     pub key_file: Option<PathBuf>,
     /// The token for dispatchers.
     pub token: Option<Secret>,
@@ -113,8 +113,9 @@ impl Settings {
         globals.endpoints = self.endpoints.iter().map(with_scheme).collect();
         let rest_tls = has_files || self.dispatchers.iter().any(|item| is_tls(item));
         for item in &self.dispatchers {
-            let url =
-                |tls| dispatcher_url(item, tls).map_err(|why| Failure::usage(format!("dispatcher: {why}")));
+            let url = |tls| {
+                dispatcher_url(item, tls).map_err(|reason| Failure::usage(format!("dispatcher: {reason}")))
+            };
             let needs_tls = globals.token.is_some() && !protects_token(&url(false)?);
             globals.dispatchers.push(url(rest_tls || needs_tls)?);
         }
@@ -152,12 +153,12 @@ impl Settings {
         self.endpoints.iter().all(lists_endpoint) && self.dispatchers.iter().all(lists_dispatcher)
     }
 
-    /// Takes from the context what no flag or variable has set.
+    /// Fills in from the context the settings that no flag or variable has set.
     fn fill_from(&mut self, path: &Path, context: Context) -> Result<(), Failure> {
         let resolve = |key, value: &Option<String>| file::resolve(path, key, value.as_ref());
         if self.endpoints.is_empty() {
             for item in context.endpoints.iter().flat_map(|item| item.split(',')) {
-                let bad = |why| Failure::usage(format!("{}: endpoints: {why}", path.display()));
+                let bad = |reason| Failure::usage(format!("{}: endpoints: {reason}", path.display()));
                 self.endpoints
                     .extend(Some(store_endpoint(item).map_err(bad)?).filter(|item| !item.is_empty()));
             }
@@ -165,7 +166,7 @@ impl Settings {
         if self.dispatchers.is_empty() {
             let items = context.dispatchers.iter().flat_map(|item| item.split(',')).map(list_item);
             for item in items.filter(|item| !item.is_empty()) {
-                let bad = |why| Failure::usage(format!("{}: dispatchers: {why}", path.display()));
+                let bad = |reason| Failure::usage(format!("{}: dispatchers: {reason}", path.display()));
                 dispatcher_url(item, false).map_err(bad)?;
                 self.dispatchers.push(item.to_owned());
             }

@@ -16,8 +16,8 @@ use crate::{
     view,
 };
 
-/// How long a connection to a dispatcher may take.
-const CONNECT: Duration = Duration::from_secs(2);
+/// Timeout for connecting to a dispatcher. It is doubled for TLS.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Dispatchers {
     /// Returns the configured dispatchers, or else the live ones.
@@ -72,7 +72,7 @@ impl Dispatchers {
     pub(super) fn new(globals: &Globals, urls: Vec<String>) -> Result<Self, Failure> {
         let uses_tls = urls.iter().any(|url| url.starts_with("https://"));
         let http = reqwest::Client::builder()
-            .connect_timeout(if uses_tls { 2 * CONNECT } else { CONNECT })
+            .connect_timeout(if uses_tls { 2 * CONNECT_TIMEOUT } else { CONNECT_TIMEOUT })
             .no_proxy()
             .redirect(proxy::redirects(globals.token.is_some()))
             .tls_backend_preconfigured(globals.tls.connector().config(&[]))

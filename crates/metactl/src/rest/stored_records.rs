@@ -10,7 +10,7 @@ use records::{
 };
 use reqwest::Method;
 
-use super::{Dispatchers, RECORDS, success, why};
+use super::{Dispatchers, RECORDS, root_cause, success};
 use crate::exit::{Failure, NOT_FOUND};
 
 /// How long one request waits for a change. It also bounds how long a frozen dispatcher delays a waiting command.
@@ -20,7 +20,7 @@ impl Dispatchers {
     /// Reads a scope, linearizably and at one revision.
     pub async fn read(&self, scope: &Scope, timeout: Duration) -> Result<View, Failure> {
         let path = format!("{RECORDS}?select={}", encode_value(&selection(scope)));
-        let response = self.answer(Method::GET, &path, true, async |it| Ok(it.timeout(timeout))).await?;
+        let response = self.send(Method::GET, &path, true, async |it| Ok(it.timeout(timeout))).await?;
         let url = response.url().to_string();
         let url = url.rsplit_once(RECORDS).map_or(url.as_str(), |(base, _)| base);
         let unsupported = || {
@@ -34,7 +34,7 @@ impl Dispatchers {
             response => response?,
         };
         let body = response.bytes().await;
-        let body = body.map_err(|error| Failure::unavailable(format!("{url}: {}", why(&error))))?;
+        let body = body.map_err(|error| Failure::unavailable(format!("{url}: {}", root_cause(&error))))?;
         let export: Export = serde_json::from_slice(&body).map_err(|_| unsupported())?;
         Ok(export.into_view(scope))
     }

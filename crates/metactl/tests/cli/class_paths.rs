@@ -65,8 +65,7 @@ async fn a_package_on_one_node_only_is_created_with_a_warning() {
     assert_eq!(create(&site, "two:1.0").await.err.matches("warning").count(), 0);
     let (_, end_of_n2) = nodes.remove(1);
     end_of_n2.finish(PATIENCE).await;
-    let warns =
-        "warning: only node n1 holds one:1.0: it is lost if that node is lost before others have it\n";
+    let warns = "warning: only node n1 holds one:1.0: the package is lost if that node fails before another has a copy\n";
     // Made now, and there already.
     for _ in 0..2 {
         let did = create(&site, "one:1.0").await;

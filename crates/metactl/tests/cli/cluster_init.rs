@@ -108,13 +108,13 @@ fn init_writes_private_files_and_a_certificate_with_a_role_for_each_process() {
     let config = home.read("processes/r3/config.toml");
     assert!(config.contains(r#"["replica-1=a.example:2380","replica-2=[fd00::2]:2380","r3=10.0.0.3:3001"]"#));
     assert!(config.contains("security.enable = true") && !config.contains("insecure"), "{config}");
-    home.fails("init --replicas b", 4, "holds a cluster already");
+    home.fails("init --replicas b", 4, "already contains a cluster");
 
     home.ok("cert issue alice --role submitter");
     let context = home.read("users/alice/context.toml");
     assert!(context.contains("https://a.example:8081") && !context.contains("endpoints"), "{context}");
-    home.fails("cert issue alice --role admin", 4, "exists already");
-    home.fails("cert issue replica-1 --role viewer", 4, "exists already");
+    home.fails("cert issue alice --role admin", 4, "already exists");
+    home.fails("cert issue replica-1 --role viewer", 4, "already exists");
     home.fails("cert issue ../ca --role viewer", 2, "is invalid");
     home.fails("cert issue root --role viewer", 2, "superuser");
 }
@@ -125,14 +125,14 @@ fn invalid_input_writes_nothing() {
     for (line, code, text) in [
         ("init", 2, "name the hosts with --hosts"),
         ("init --jobmasters a", 2, "needs a replica"),
-        ("init --hosts a:1", 2, "not a host alone"),
-        ("init --replicas a:2379,a:2380", 2, "replica-1 uses that port"),
+        ("init --hosts a:1", 2, "must be only a host"),
+        ("init --replicas a:2379,a:2380", 2, "replica-1 already uses that port"),
         ("init --replicas a:65535", 2, "65534"),
-        ("init --replicas 0.0.0.0", 2, "others reach the host"),
+        ("init --replicas 0.0.0.0", 2, "other hosts can connect to"),
         ("init --replicas fd00::1:2379", 2, "brackets"),
         ("init --replicas 10.0.0.300", 2, "10.0.0.300"),
-        ("init --replicas x=a,x=b", 4, "exists already"),
-        ("init --replicas admin=a", 4, "exists already"),
+        ("init --replicas x=a,x=b", 4, "already exists"),
+        ("init --replicas admin=a", 4, "already exists"),
         ("init --replicas a --valid-for 0", 2, "minimum"),
         ("cert renew", 5, "not a cluster directory"),
     ] {

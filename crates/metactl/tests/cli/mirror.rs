@@ -56,7 +56,7 @@ async fn a_store_in_use_moves_over() {
 
     put(&target, "app/5000", "not from there", 0).await;
     let (code, said) = stores.run(&["--once"]).await;
-    assert!(code == 4 && said.contains("1103 keys are there already"), "{said}");
+    assert!(code == 4 && said.contains("already has 1103 keys"), "{said}");
     let (code, said) = stores.run(&["--once", "--prefix", "app/", "--overwrite"]).await;
     assert!(code == 0 && said.contains("1100 keys"), "{said}");
 

@@ -138,7 +138,7 @@ async fn a_package_goes_into_a_file_and_comes_back() {
     let archive = site.dir.path().join("lib.tar").display().to_string();
     let said = site.ok(&format!("icp export lib:1.0 {archive}")).await;
     assert_eq!(said, format!("lib:1.0: 2 files, 6 bytes, in {archive}\n"));
-    site.fails(&format!("icp export lib:1.0 {archive}"), 2, "is there already").await;
+    site.fails(&format!("icp export lib:1.0 {archive}"), 2, "already exists").await;
     site.fails(&format!("icp export lib:9.0 {archive}-9"), 5, "there is no package lib:9.0").await;
     let second = site.json(&format!("icp export lib:1.0 {archive}-2")).await;
     assert_eq!((&second["digest"], &second["files"]), (&digest, &json!(2)));
@@ -165,7 +165,7 @@ async fn a_package_goes_into_a_file_and_comes_back() {
     for node in ["n1", "n2"] {
         flip(&site.file(node, "lib/b.jar"));
     }
-    site.fails(&format!("icp export lib:1.0 {archive}-3"), 1, "lib/b.jar came damaged").await;
+    site.fails(&format!("icp export lib:1.0 {archive}-3"), 1, "lib/b.jar failed its checksum").await;
     assert!(!std::path::Path::new(&format!("{archive}-3")).exists());
     assert!(!std::path::Path::new(&format!("{archive}-3.partial")).exists());
     end(site, nodes).await;

@@ -59,7 +59,7 @@ async fn each_reconciler_shows_when_it_ran_what_it_did_and_its_last_error() {
     let table = site.ok("cluster status").await;
     let at = table.find("NODE  RECONCILER").unwrap_or_else(|| panic!("{table}"));
     let head: Vec<&str> = table[at..].lines().next().unwrap().split_whitespace().collect();
-    assert_eq!(head, ["NODE", "RECONCILER", "LAST-RUN", "TOOK", "DID", "LAST-ERROR"]);
+    assert_eq!(head, ["NODE", "RECONCILER", "LAST-RUN", "TOOK", "ACTIONS", "LAST-ERROR"]);
     let mut names: Vec<Vec<&str>> =
         table[at..].lines().skip(1).map(|line| line.split_whitespace().take(2).collect()).collect();
     names.retain(|row| row.len() == 2 && ["d1", n1, n2].contains(&row[0]));
@@ -97,7 +97,7 @@ async fn a_process_that_gives_no_answer_is_named_and_the_page_stands() {
     let _silent = silent_node(&site).await;
     let page = site.json("cluster status").await;
     let warnings: Vec<&str> = page["warnings"].as_array().unwrap().iter().filter_map(Value::as_str).collect();
-    let named = "server silent: what its reconcilers did last is not known: ";
+    let named = "server silent: failed to get its reconciler status: ";
     assert!(warnings.iter().any(|text| text.starts_with(named)), "{page}");
     assert_eq!(page["reconcilers"].as_array().unwrap().len(), 3, "the others are there: {page}");
     end(site, Vec::new()).await;

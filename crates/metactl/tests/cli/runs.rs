@@ -161,7 +161,7 @@ fn waiting_ends_with_the_jobs_end(site: &Site) {
     site.ends(
         "run wait cancelled --timeout 200ms",
         3,
-        "has not ended yet: ask with metactl run status cancelled",
+        "has not ended yet: check with metactl run status cancelled",
     );
     site.ends(&format!("job status {job}"), 0, "node: jobmaster-");
     site.ends("job list", 0, &job);
@@ -236,7 +236,7 @@ fn a_file_for_the_class_path_is_deployed_first(site: &Site) {
     std::fs::write(&dep, "a JAR").unwrap();
     let dep = dep.display().to_string();
     let words = site.submit("dep", "class_path", &["-C", &dep, "--wait"], &[]);
-    ends("dep", &site.run(&words), 0, "Dep 1.jar is package cp-dep_1.jar:");
+    ends("dep", &site.run(&words), 0, "Dep 1.jar is deployed as package cp-dep_1.jar:");
     let packages = site.status("dep")["packages"].clone();
     let unit = packages[0].as_str().unwrap();
     let class_path = site.ctl.ok(&["run", "logs", "dep"]);
@@ -269,7 +269,7 @@ fn a_drained_node_is_left_by_its_jobs(site: &Site) {
     site.ends(
         &format!("{drain} --timeout 300ms"),
         3,
-        &format!("1 job is left on {node}: {job}; the drain goes on"),
+        &format!("1 job is left on {node}: {job}; the drain continues"),
     );
     assert_eq!(draining(site), [node.as_str()]);
     let waiting = site.spawn(&["node".into(), "drain".into(), node.clone()]);
@@ -299,7 +299,7 @@ fn a_drained_node_is_left_by_its_jobs(site: &Site) {
     site.ends("node drain nosuch", 5, "nosuch");
     site.ends("node drain nosuch --cancel", 5, "there is no node nosuch");
     site.ends("node drain dispatcher-1", 4, "a dispatcher without JobMasters");
-    site.ends("node drain n1 --timeout soon", 2, "no duration");
+    site.ends("node drain n1 --timeout soon", 2, "not a valid duration");
     site.ends("node drain", 2, "Usage");
 }
 

@@ -222,7 +222,9 @@ impl Secured {
         let status = self.admin("cluster status", "security: secured");
         assert!(status.contains("node n1 does not fully isolate jobs: job.sandbox.mode is off"), "{status}");
         assert!(
-            !status.contains("expire") && !status.contains("any client") && !status.contains("not known"),
+            !status.contains("expire")
+                && !status.contains("any client")
+                && !status.contains("reconciler status"),
             "{status}"
         );
         let processes = [("r1", Role::Replica), ("d1", Role::Dispatcher), ("n1", Role::Node)];

@@ -1,4 +1,4 @@
-//! `metactl cluster`.
+//! Implements `metactl cluster`: status, unfreezing after a restore, and the setup of a secured cluster.
 
 mod probe;
 mod security;
@@ -11,35 +11,35 @@ use clap::Subcommand;
 use self::probe::Probe;
 use self::setup::{AddHost, Cert, Init, RemoveHost, RotateCa};
 use self::unfreeze::Unfreeze;
-use crate::{cli::Globals, exit::Done};
+use crate::{cli::Globals, exit::CommandResult};
 
 const EXAMPLES: &str = "Examples:
-  metactl cluster init --hosts a,b,c           writes the certificates and configs of a secured cluster
+  metactl cluster init --hosts a,b,c           write the certificates and configs of a secured cluster
   metactl cluster status
-  metactl cluster unfreeze                     after a restore: shows what was under way
-  metactl cluster unfreeze --resume            lets it go on
-  metactl cluster unfreeze --fail-unfinished   or ends it";
+  metactl cluster unfreeze                     after a restore: list the unfinished runs and jobs
+  metactl cluster unfreeze --resume            continue them
+  metactl cluster unfreeze --fail-unfinished   or fail them";
 
-/// The whole installation.
+/// Inspect, set up and secure a cluster.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub enum Cluster {
-    /// Replicas, dispatchers, server nodes, packages, runs, jobs, and what the reconcilers did last, on one page.
+    /// Show the health of the replicas, dispatchers, nodes and reconcilers, and count packages, runs and jobs.
     Status,
-    /// Lets a cluster that was restored from a snapshot go on.
+    /// Resume a cluster that was restored from a snapshot.
     Unfreeze(Unfreeze),
-    /// Writes a CA, a certificate and a config for each process, and an administrator's context file.
+    /// Generate a CA, a certificate and a config for each process, and an administrator's context file.
     Init(Init),
-    /// Writes the certificates and configs of further processes.
+    /// Generate certificates and configs for additional processes.
     AddHost(AddHost),
-    /// Removes processes from the cluster directory and revokes their certificates.
+    /// Remove processes from the cluster directory and revoke their certificates.
     RemoveHost(RemoveHost),
-    /// Lists, issues, renews and revokes certificates.
+    /// List, issue, renew and revoke certificates.
     #[command(subcommand)]
     Cert(Cert),
-    /// Replaces the CA in three steps.
+    /// Replace the CA in three steps.
     RotateCa(RotateCa),
-    /// Requests an https:// URL, for the start scripts.
+    /// Request an https:// URL, for the start scripts.
     #[command(hide = true)]
     Probe(Probe),
 }
@@ -50,8 +50,7 @@ impl Cluster {
         matches!(self, Self::Status | Self::Unfreeze(_))
     }
 
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         match self {
             Self::Status => status::run(globals).await,
             Self::Unfreeze(unfreeze) => unfreeze.run(globals).await,

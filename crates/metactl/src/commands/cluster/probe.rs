@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::cli::Globals;
-use crate::exit::{Done, Failure, OK};
+use crate::exit::{CommandResult, Failure, OK};
 
 /// The longest response that is read.
 const MAX_BYTES: u64 = 16 << 10;
@@ -17,23 +17,23 @@ const MAX_BYTES: u64 = 16 << 10;
 /// The flags of `cluster probe`.
 #[derive(Debug, Args)]
 pub struct Probe {
-    /// https://HOST:PORT/PATH
+    /// URL to request, as https://HOST:PORT/PATH.
     url: String,
-    /// The CAs to trust [default: the system's]
+    /// CA bundle to trust [default: the system's CAs]
     #[arg(long, value_name = "FILE")]
     trust: Option<PathBuf>,
-    /// The name that the certificate must have [default: the URL's host]
+    /// Name that the server's certificate must have [default: the URL's host]
     #[arg(long, value_name = "NAME")]
     server_name: Option<String>,
 }
 
 impl Probe {
     /// Succeeds if the response has a 2xx status.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         let mut options = TlsOptions::default();
         options.ca = Setting::new("the CA file", self.trust.clone().unwrap_or_default());
         let tls = Tls::load(options).map_err(|error| Failure::usage(error.to_string()))?;
-        let why = match tokio::time::timeout(globals.command_timeout, self.get(&tls)).await {
+        let reason = match tokio::time::timeout(globals.command_timeout, self.get(&tls)).await {
             Ok(Ok(response)) => {
                 let status = response.split(' ').nth(1).unwrap_or_default();
                 if status.starts_with('2') {
@@ -42,9 +42,9 @@ impl Probe {
                 format!("status {status}: {}", response.split_once("\r\n\r\n").unwrap_or_default().1.trim())
             }
             Ok(Err(error)) => tls_kit::explain(&error).unwrap_or_else(|| error.to_string()),
-            Err(_) => "no response in time".to_owned(),
+            Err(_) => "timed out".to_owned(),
         };
-        Err(Failure::unavailable(format!("GET {}: {why}", self.url)))
+        Err(Failure::unavailable(format!("GET {}: {reason}", self.url)))
     }
 
     async fn get(&self, tls: &Tls) -> io::Result<String> {

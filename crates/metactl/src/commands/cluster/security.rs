@@ -35,7 +35,7 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Collects it from the replicas' responses and the node records.
+    /// Builds the summary from the replicas' responses and the node records.
     pub async fn collect(
         globals: &Globals,
         store: &Store,
@@ -63,7 +63,7 @@ impl Summary {
         }
         let store_auth = match store.auth().auth_status(pb::AuthStatusRequest {}).await {
             Ok(response) => response.get_ref().enabled,
-            // Only root may ask, once authentication is enabled.
+            // Once authentication is enabled, only root may read its status.
             Err(status) => status.code() == Code::PermissionDenied,
         };
         let client_expires =
@@ -79,7 +79,7 @@ impl Summary {
         !self.processes.is_empty() && self.processes.iter().all(|process| process.status.secured)
     }
 
-    /// The state in a few words.
+    /// Returns the text of the `security:` line.
     pub fn verdict(&self) -> String {
         let count =
             |has: fn(&SecurityStatus) -> bool| self.processes.iter().filter(|it| has(&it.status)).count();
@@ -92,7 +92,7 @@ impl Summary {
         }
     }
 
-    /// The state for programs.
+    /// Returns the `security` field of the JSON output.
     pub fn to_json(&self) -> Value {
         let process = |Process { role, name, status, .. }: &Process| {
             json!({
@@ -104,16 +104,16 @@ impl Summary {
         json!({ "secured": self.is_secured(), "store-auth": self.store_auth, "processes": processes })
     }
 
-    /// What needs attention at `now`, in seconds since 1970.
+    /// Returns the warnings that apply at `now`, in seconds since 1970.
     pub fn warnings(&self, now: i64) -> Vec<String> {
         let isolation = self.processes.iter().filter_map(|process| {
-            let why = show::one_line(process.isolation_warning.as_ref()?);
-            Some(format!("node {} does not fully isolate jobs: {why}", process.name))
+            let reason = show::one_line(process.isolation_warning.as_ref()?);
+            Some(format!("node {} does not fully isolate jobs: {reason}", process.name))
         });
         self.open_ports().into_iter().chain(self.expiries(now)).chain(isolation).collect()
     }
 
-    /// Ports that bypass the protection that an operator has turned on elsewhere.
+    /// Warns about ports that bypass the protection that an operator has enabled elsewhere.
     fn open_ports(&self) -> Vec<String> {
         let premise = match self.processes.iter().any(|process| process.status.secured) {
             true => "other processes are secured",

@@ -1,4 +1,4 @@
-//! `metactl cluster status`: the whole installation on one page.
+//! Implements `metactl cluster status`: a one-page summary of the cluster's health.
 
 use std::collections::BTreeSet;
 
@@ -19,13 +19,13 @@ use super::{
 };
 use crate::{
     cli::Globals,
-    exit::{Done, Failure, OK, UNAVAILABLE},
+    exit::{CommandResult, Failure, OK, UNAVAILABLE},
     rest::{self, Dispatchers},
     show, view,
 };
 
-/// Runs it.
-pub async fn run(globals: &Globals) -> Done {
+/// Prints the summary. Fails only if the cluster cannot serve reads; warnings do not change the exit code.
+pub async fn run(globals: &Globals) -> CommandResult {
     let members = match Members::load(globals).await {
         Err(failure) if failure.code == UNAVAILABLE => return without_quorum(globals, failure).await,
         members => members?,
@@ -37,7 +37,7 @@ pub async fn run(globals: &Globals) -> Done {
     let mut warnings = warnings(&view)?;
     warnings.extend((!verdict.is_healthy()).then(|| verdict.to_string()));
     warnings.extend(alarms(&members).await?);
-    warnings.extend(refuse_if_frozen(&view).err().map(|refusal| refusal.text));
+    warnings.extend(refuse_if_frozen(&view).err().map(|rejection| rejection.text));
     warnings.extend(tls_failures(&census));
     let security = Summary::collect(globals, &members.store, &census, &view).await?;
     warnings.extend(security.warnings((show::now_ms() / 1000).cast_signed()));
@@ -58,7 +58,7 @@ pub async fn run(globals: &Globals) -> Done {
     ))?;
     print_replicas(&replicas)?;
     if !reconcilers.is_empty() {
-        let columns = ["node", "reconciler", "last-run", "took", "did", "last-error"];
+        let columns = ["node", "reconciler", "last-run", "took", "actions", "last-error"];
         show::table(&columns, &reconcilers.iter().map(reconciler_row).collect::<Vec<_>>())?;
     }
     if !flink.is_empty() {
@@ -77,7 +77,7 @@ pub async fn run(globals: &Globals) -> Done {
 }
 
 /// Prints what the replicas report on their own, and fails with the verdict.
-async fn without_quorum(globals: &Globals, failure: Failure) -> Done {
+async fn without_quorum(globals: &Globals, failure: Failure) -> CommandResult {
     let Ok(census) = Census::take(globals).await else { return Err(failure) };
     let (replicas, verdict) = (replicas(&census), census.verdict(false));
     if globals.json() {
@@ -88,7 +88,7 @@ async fn without_quorum(globals: &Globals, failure: Failure) -> Done {
     Err(Failure::unavailable(verdict.to_string()))
 }
 
-/// Why replicas that are listed as unreachable cannot be reached over TLS, for example after a certificate expired.
+/// Explains the TLS failures of replicas that are listed as unreachable, such as an expired certificate.
 fn tls_failures(census: &Census) -> impl Iterator<Item = String> {
     census.members.iter().filter_map(|(member, status)| {
         let failure = status.as_ref().err().filter(|failure| failure.is_tls())?;
@@ -134,9 +134,9 @@ fn replica(member: &pb::Member, status: &Result<pb::StatusResponse, Failure>) ->
     }
 }
 
-/// What keeps the store from taking writes, and at which replica.
+/// Returns a warning for each active alarm, with the replica that raised it.
 async fn alarms(members: &Members) -> Result<Vec<String>, Failure> {
-    let raised = alarm::ask(&members.store, AlarmAction::Get, &pb::AlarmMember::default()).await?;
+    let raised = alarm::send(&members.store, AlarmAction::Get, &pb::AlarmMember::default()).await?;
     let warning = |alarm: &pb::AlarmMember| {
         let member = members.all.iter().find(|member| member.id == alarm.member_id);
         let name = member.map_or_else(|| format!("{:x}", alarm.member_id), |member| member.name.clone());
@@ -145,21 +145,21 @@ async fn alarms(members: &Members) -> Result<Vec<String>, Failure> {
     Ok(raised.iter().map(warning).collect())
 }
 
-/// What an alarm keeps from being done, why, and what helps.
+/// Describes an alarm's effect and its remedy.
 fn meaning(alarm: pb::AlarmType) -> &'static str {
     match alarm {
         pb::AlarmType::Nospace => {
-            "puts are refused: make room on its disk, or delete keys if the quota is reached"
+            "puts are rejected: free space on its disk, or delete keys if the quota is reached"
         }
         pb::AlarmType::Corrupt => {
-            "writes are refused: replicas differ, and no majority agrees: see metactl alarm --help"
+            "writes are rejected because the replicas' states differ and no majority agrees: see metactl alarm --help"
         }
-        pb::AlarmType::None => "it needs a newer metactl to be told",
+        pb::AlarmType::None => "unknown alarm type: upgrade metactl",
     }
 }
 
-/// What each reconciler of the cluster did last, by one dispatcher, which asks all. Who cannot be asked is a warning:
-/// the rest of the page stands.
+/// Returns the status of every reconciler, which one dispatcher collects from all processes. A process that cannot be
+/// reached adds a warning, so that the rest of the summary is still printed.
 async fn reconcilers(
     globals: &Globals,
     view: &View,
@@ -168,47 +168,47 @@ async fn reconcilers(
     if !view.all::<NodeKey>()?.iter().any(|(_, node)| node.is_dispatcher()) {
         return Ok(Vec::new());
     }
-    let asked = async {
+    let request = async {
         let dispatchers = Dispatchers::find(globals).await?;
         rest::json(dispatchers.simple(Method::GET, "/reconcilers", globals.command_timeout).await?).await
     };
-    let answer = match asked.await {
-        Ok(answer) => answer,
+    let response = match request.await {
+        Ok(response) => response,
         Err(failure) => {
-            warnings.push(format!("what the reconcilers did last is not known: {failure}"));
+            warnings.push(format!("failed to get the reconciler status: {failure}"));
             return Ok(Vec::new());
         }
     };
-    for silent in answer["unreachable"].as_array().into_iter().flatten() {
-        let text = |name: &str| silent[name].as_str().unwrap_or_default().to_owned();
+    for process in response["unreachable"].as_array().into_iter().flatten() {
+        let text = |name: &str| process[name].as_str().unwrap_or_default().to_owned();
         warnings.push(format!(
-            "{} {}: what its reconcilers did last is not known: {}",
+            "{} {}: failed to get its reconciler status: {}",
             text("role"),
             text("node"),
             text("error")
         ));
     }
-    let rows = answer["reconcilers"].as_array().cloned().unwrap_or_default();
-    let aside = rows.iter().filter_map(|row| row["left-aside"].as_object()).flatten();
-    // Every dispatcher names the same ones.
-    let aside: BTreeSet<(&String, &str)> =
-        aside.map(|(record, why)| (record, why.as_str().unwrap_or_default())).collect();
-    warnings.extend(aside.into_iter().map(|(record, why)| format!("{record} is left aside: {why}")));
+    let rows = response["reconcilers"].as_array().cloned().unwrap_or_default();
+    let skipped = rows.iter().filter_map(|row| row["left-aside"].as_object()).flatten();
+    // Every dispatcher reports the same skipped records, so they are deduplicated.
+    let skipped: BTreeSet<(&String, &str)> =
+        skipped.map(|(record, reason)| (record, reason.as_str().unwrap_or_default())).collect();
+    warnings.extend(skipped.into_iter().map(|(record, reason)| format!("{record} is skipped: {reason}")));
     Ok(rows)
 }
 
-/// What it did is since its process started, how long it took is the last round.
+/// Formats one row. The action counts are totals since the process started; the duration is that of the last pass.
 fn reconciler_row(result: &Value) -> Vec<String> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let last_run = result["last-run"].as_u64();
-    let did = result["did"].as_object().into_iter().flatten();
+    let actions = result["did"].as_object().into_iter().flatten();
     let error = &result["last-error"];
     vec![
         text(&result["node"]),
         text(&result["name"]),
         last_run.map(show::time).unwrap_or_default(),
         last_run.map(|_| format!("{}ms", result["took-ms"])).unwrap_or_default(),
-        did.map(|(kind, count)| format!("{kind}={count}")).collect::<Vec<_>>().join(","),
+        actions.map(|(kind, count)| format!("{kind}={count}")).collect::<Vec<_>>().join(","),
         error["at"]
             .as_u64()
             .map(|at| format!("{} {}", show::time(at), text(&error["text"])))
@@ -233,7 +233,7 @@ fn counts(view: &View) -> Result<Value, Failure> {
     }))
 }
 
-/// The nodes that submit jobs to a Flink cluster, and where main() runs then.
+/// Lists the nodes that submit jobs to a Flink cluster, and where each runs main().
 fn flink(view: &View) -> Result<Vec<Value>, Failure> {
     let nodes = view.all::<NodeKey>()?;
     let row = |(key, node): &(NodeKey, meta_client::Stored<records::record::Node>)| {
@@ -243,7 +243,7 @@ fn flink(view: &View) -> Result<Vec<Value>, Failure> {
     Ok(nodes.iter().filter_map(row).collect())
 }
 
-/// What an operator should know.
+/// Warns about inconsistent dispatcher modes and about a cluster without a server node.
 fn warnings(view: &View) -> Result<Vec<String>, Failure> {
     let nodes = view.all::<NodeKey>()?;
     let mut warnings = Vec::new();
@@ -251,13 +251,13 @@ fn warnings(view: &View) -> Result<Vec<String>, Failure> {
     if let Some((_, first)) = dispatchers.first()
         && dispatchers.iter().any(|(_, node)| node.single_enable != first.single_enable)
     {
-        let say = |(key, node): &&(NodeKey, _)| {
+        let describe = |(key, node): &&(NodeKey, _)| {
             let node: &meta_client::Stored<records::record::Node> = node;
             format!("{}={}", key.node, node.single_enable.unwrap_or_default())
         };
-        let values: Vec<_> = dispatchers.iter().map(say).collect();
+        let values: Vec<_> = dispatchers.iter().map(describe).collect();
         warnings.push(format!(
-            "jobmanager.jobmaster.single.enable differs among dispatchers ({}): set one value on all",
+            "jobmanager.jobmaster.single.enable differs among dispatchers ({}): set the same value on all",
             values.join(", ")
         ));
     }
@@ -288,7 +288,7 @@ mod tests {
 
     #[test]
     fn an_alarm_says_what_to_do() {
-        assert!(meaning(pb::AlarmType::Nospace).contains("make room on its disk, or delete keys"));
+        assert!(meaning(pb::AlarmType::Nospace).contains("free space on its disk, or delete keys"));
         assert!(meaning(pb::AlarmType::Corrupt).ends_with("see metactl alarm --help"));
     }
 
@@ -303,20 +303,20 @@ mod tests {
             Arc::new(KeyValue { key: key.into(), value: record.to_string().into(), ..KeyValue::default() })
         });
         let view = Snapshot::new(1, vec![KeyRange::prefix("/node")], kvs.to_vec()).into();
-        let said: Vec<_> = flink(&view).unwrap().iter().map(|node| node["main"].clone()).collect();
-        assert_eq!(said, ["/opt/flink", "in the JobManager"]);
+        let found: Vec<_> = flink(&view).unwrap().iter().map(|node| node["main"].clone()).collect();
+        assert_eq!(found, ["/opt/flink", "in the JobManager"]);
     }
 
     #[test]
     fn differing_modes_of_dispatchers_are_a_warning() {
-        let said = |nodes: &[_]| warnings(&view(nodes)).unwrap();
+        let found = |nodes: &[_]| warnings(&view(nodes)).unwrap();
         let differ =
             [("d1", "dispatcher", Some(true)), ("d2", "dispatcher", Some(false)), ("j1", "jobmaster", None)];
-        let said_of_two = said(&differ);
+        let said_of_two = found(&differ);
         assert_eq!(said_of_two.len(), 1, "{said_of_two:?}");
         assert!(said_of_two[0].contains("differs among dispatchers (d1=true, d2=false)"), "{said_of_two:?}");
-        assert!(said(&[differ[0], differ[2]]).is_empty());
-        assert!(said(&[differ[0]])[0].contains("no server node is alive"));
-        assert!(said(&[]).is_empty());
+        assert!(found(&[differ[0], differ[2]]).is_empty());
+        assert!(found(&[differ[0]])[0].contains("no server node is alive"));
+        assert!(found(&[]).is_empty());
     }
 }

@@ -1,5 +1,5 @@
-//! `metactl cluster unfreeze`: what was under way when the snapshot was made is shown first, and goes on or ends as the
-//! operator says.
+//! Implements `metactl cluster unfreeze`: lists the runs and jobs that were unfinished in a restored snapshot, and
+//! resumes or fails them as the operator chooses.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -16,29 +16,31 @@ use serde_json::{Value, json};
 use crate::{
     changes,
     cli::Globals,
-    exit::{CONFLICT, Done, Failure, OK},
+    exit::{CONFLICT, CommandResult, Failure, OK},
     show, view,
 };
 
-/// How long the records of jobs that are ended here are kept: as long as a dispatcher keeps those of others.
+/// How long the records of the jobs that this command fails are kept. It equals the default of `job.retention`.
 const JOB_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
-const ABOUT: &str = "A run that was accepted after the snapshot is not in it: whoever submits it again starts it again. One that is in it
-may have ended since: --resume starts its job again as after the loss of a node, by its own restart strategy.";
+const ABOUT: &str = "\
+A run that was accepted after the snapshot is unknown to the restored cluster, so submitting it again starts it again.
+A run in the snapshot may have ended since. --resume restarts its job as after a node failure, subject to its restart
+strategy.";
 
-/// What becomes of what was under way.
+/// The flags of `cluster unfreeze`.
 #[derive(Debug, Args)]
 #[command(after_help = ABOUT)]
 pub struct Unfreeze {
-    /// Unfinished runs and jobs go on: their jobs are placed and started again.
+    /// Continue the unfinished runs and jobs. The jobs are placed and started again.
     #[arg(long)]
     resume: bool,
-    /// Unfinished jobs are FAILED, and their runs with them.
+    /// Mark the unfinished jobs as FAILED, and fail their runs.
     #[arg(long, conflicts_with = "resume")]
     fail_unfinished: bool,
 }
 
-/// Something that was under way.
+/// A run, job or package operation that was in progress when the snapshot was taken.
 struct Unfinished {
     kind: &'static str,
     id: String,
@@ -47,21 +49,20 @@ struct Unfinished {
 }
 
 impl Unfreeze {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         let view = view::load(globals, Scope::everything().and_all::<FrozenKey>()).await?;
         let Some((_, frozen)) = frozen::frozen(&view)? else {
             return done(globals, &[], "the cluster is not frozen: nothing to do");
         };
         let found = unfinished(&view)?;
-        let under_way = found.iter().filter(|it| it.kind != "package").count();
-        if under_way > 0 && !self.resume && !self.fail_unfinished {
+        let in_flight = found.iter().filter(|it| it.kind != "package").count();
+        if in_flight > 0 && !self.resume && !self.fail_unfinished {
             print(globals, true, &found)?;
             return Err(Failure::new(
                 CONFLICT,
                 format!(
-                    "{under_way} runs and jobs were under way at revision {}, of which the snapshot is: say --resume to \
-                     let them go on, or --fail-unfinished to end them; nothing was changed",
+                    "{in_flight} runs and jobs were unfinished at the snapshot's revision {}: pass --resume to \
+                     continue them, or --fail-unfinished to fail them; nothing was changed",
                     frozen.snapshot_revision
                 ),
             ));
@@ -69,14 +70,14 @@ impl Unfreeze {
         let kv = changes::kv(globals)?;
         if self.fail_unfinished {
             let reason = format!(
-                "it was under way at revision {}, to which the store was restored",
+                "the job was unfinished at revision {}, to which the store was restored",
                 frozen.snapshot_revision
             );
             self.fail(&kv, &view, &reason).await?;
         }
         let written = carry_out(&kv, &Scope::default().and_all::<FrozenKey>(), frozen::unfreeze).await;
         written.map_err(|failure| Failure::of_plan(failure, "cluster status"))?;
-        done(globals, &found, "the cluster goes on: dispatchers and JobMaster processes can register")
+        done(globals, &found, "the cluster is unfrozen: dispatchers and JobMaster processes can register")
     }
 
     async fn fail(&self, kv: &meta_client::EtcdKv, view: &View, reason: &str) -> Result<(), Failure> {
@@ -85,22 +86,22 @@ impl Unfreeze {
         if jobs.peek().is_none() {
             return Ok(());
         }
-        let ask = "job list";
-        let of_store = |error| Failure::of_plan(records::Failure::Store(error), ask);
+        let check_command = "job list";
+        let of_store = |error| Failure::of_plan(records::Failure::Store(error), check_command);
         let retention = kv.lease_grant(0, JOB_RETENTION).await.map_err(of_store)?.id;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         for (JobKey { job }, _) in jobs {
             let scope = Scope::default().and_job(&job).and_nodes();
             let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
-            let wish = Cancel { job, reason: reason.to_owned(), retention, now_ms };
-            let ended = carry_out(kv, &scope, |view| frozen::give_up(view, &wish)).await;
-            ended.map_err(|failure| Failure::of_plan(failure, ask))?;
+            let request = Cancel { job, reason: reason.to_owned(), retention, now_ms };
+            let ended = carry_out(kv, &scope, |view| frozen::give_up(view, &request)).await;
+            ended.map_err(|failure| Failure::of_plan(failure, check_command))?;
         }
         Ok(())
     }
 }
 
-/// Runs and jobs that are not over, and packages that are being made or removed.
+/// Lists the runs and jobs that have not ended, and the packages that are being created or removed.
 fn unfinished(view: &View) -> Result<Vec<Unfinished>, Failure> {
     let mut found = Vec::new();
     for (key, run) in view.all::<RunKey>()?.into_iter().filter(|(_, run)| run.phase != Phase::Completed) {
@@ -132,7 +133,7 @@ fn print(globals: &Globals, frozen: bool, found: &[Unfinished]) -> Result<(), Fa
     Ok(())
 }
 
-fn done(globals: &Globals, found: &[Unfinished], text: &str) -> Done {
+fn done(globals: &Globals, found: &[Unfinished], text: &str) -> CommandResult {
     print(globals, false, found)?;
     eprintln!("{text}");
     Ok(OK)

@@ -1,5 +1,6 @@
-//! A package as one file: a tar archive. Its first entry, `package.json`, lists the files with sizes and BLAKE3
-//! hashes; they follow under `files/`. Whatever is not listed, or not as listed, is refused.
+//! Writes and reads package archives. An archive is a tar file whose first entry, `package.json`, lists each file with
+//! its size and BLAKE3 hash. The files follow under `files/`. An entry that is unlisted or differs from the list is
+//! rejected.
 
 use std::{
     collections::BTreeMap,
@@ -16,42 +17,42 @@ use crate::exit::Failure;
 
 /// Name of the first entry.
 const LIST: &str = "package.json";
-/// Where the files are in the archive.
+/// Path prefix of the package's files in the archive.
 const FILES: &str = "files/";
-/// Version of the format.
+/// Format version of an archive without executable files or empty directories.
 const FORMAT: u32 = 1;
 /// Version of an archive with executable files or empty directories, which an older metactl must not import.
 const FORMAT_WITH_MODES: u32 = 2;
-/// Longest list, in bytes.
+/// Maximum size of `package.json`.
 const MAX_LIST_BYTES: u64 = 64 << 20;
-/// Bytes read at a time.
+/// Size of the read buffer.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// What is in an archive.
+/// The content of `package.json`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct List {
-    /// Version of the format.
+    /// The format version.
     v: u32,
-    /// The package's name where it comes from.
+    /// The package's name in the cluster that exported it.
     pub name: String,
-    /// Its version.
+    /// The package's version.
     pub version: String,
-    /// Digest of its manifest.
+    /// The digest of the package's manifest.
     pub digest: String,
-    /// Its files and empty directories.
+    /// The package's files and empty directories.
     #[serde(flatten)]
     pub content: Content,
 }
 
 impl List {
-    /// Of a package.
+    /// Describes a package in the oldest format version that can represent it.
     pub fn new(name: &str, version: &str, digest: &str, content: Content) -> Self {
         let v = if content.has_modes() { FORMAT_WITH_MODES } else { FORMAT };
         Self { v, name: name.into(), version: version.into(), digest: digest.into(), content }
     }
 }
 
-/// An archive that is being written. It gets its name when it is whole; dropped before that, nothing is left of it.
+/// Writes an archive to a `.partial` file and renames it when it is complete. Dropping it earlier deletes the file.
 pub struct Writer {
     builder: Option<tar::Builder<File>>,
     partial: PathBuf,
@@ -59,17 +60,17 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Begins it beside `target`, which must not be there yet.
+    /// Starts the archive next to `target`, which must not exist.
     pub fn begin(target: &Path, list: &List) -> Result<Self, Failure> {
         if target.exists() {
-            return Err(Failure::usage(format!("{} is there already: give another name", target.display())));
+            return Err(Failure::usage(format!("{} already exists: choose another name", target.display())));
         }
         let mut name = target.as_os_str().to_owned();
         name.push(".partial");
         let partial = PathBuf::from(name);
-        let file = File::create(&partial).map_err(|error| of(&partial, &error))?;
+        let file = File::create(&partial).map_err(|error| io_failure(&partial, &error))?;
         let mut writer = Self { builder: Some(tar::Builder::new(file)), partial, target: target.to_owned() };
-        let text = serde_json::to_vec_pretty(list).expect("a list is JSON");
+        let text = serde_json::to_vec_pretty(list).expect("the file list serializes to JSON");
         writer.append(LIST, (EntryType::Regular, 0o644), text.len() as u64, text.as_slice())?;
         for directory in &list.content.directories {
             writer.append(
@@ -82,9 +83,9 @@ impl Writer {
         Ok(writer)
     }
 
-    /// Adds a file from this machine.
+    /// Appends a local file.
     pub fn add(&mut self, file: &ListedFile) -> Result<(), Failure> {
-        let bytes = File::open(&file.at).map_err(|error| of(&file.at, &error))?;
+        let bytes = File::open(&file.at).map_err(|error| io_failure(&file.at, &error))?;
         let mode = if file.executable == Some(true) { 0o755 } else { 0o644 };
         self.append(
             &format!("{FILES}{}", file.path),
@@ -94,10 +95,10 @@ impl Writer {
         )
     }
 
-    /// Makes it durable and gives it its name.
+    /// Syncs the archive and renames it to its target.
     pub fn finish(mut self) -> Result<(), Failure> {
-        let failed = |error: std::io::Error| of(&self.partial, &error);
-        let builder = self.builder.take().expect("it is finished once");
+        let failed = |error: std::io::Error| io_failure(&self.partial, &error);
+        let builder = self.builder.take().expect("an archive is finished only once");
         let mut file = builder.into_inner().map_err(failed)?;
         file.flush().and_then(|()| file.sync_all()).map_err(failed)?;
         std::fs::rename(&self.partial, &self.target).map_err(failed)
@@ -114,37 +115,37 @@ impl Writer {
         header.set_size(size);
         header.set_mode(mode);
         header.set_entry_type(kind);
-        let builder = self.builder.as_mut().expect("it is not finished yet");
-        // Sets the checksum, and takes names that are longer than a header has room for.
-        builder.append_data(&mut header, name, bytes).map_err(|error| of(&self.partial, &error))
+        let builder = self.builder.as_mut().expect("nothing is appended to a finished archive");
+        // `append_data` sets the checksum and supports names that do not fit in a tar header.
+        builder.append_data(&mut header, name, bytes).map_err(|error| io_failure(&self.partial, &error))
     }
 }
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        // After a finish it has another name.
+        // This fails harmlessly after `finish`, which has renamed the file.
         let _ = std::fs::remove_file(&self.partial);
     }
 }
 
-fn of(path: &Path, error: &std::io::Error) -> Failure {
+fn io_failure(path: &Path, error: &std::io::Error) -> Failure {
     Failure::failed(format!("{}: {error}", path.display()))
 }
 
-/// Reads an archive and puts its files into the directory `into`, under names of our own. Every byte is compared with
-/// the list.
+/// Extracts an archive into the directory `into`, and verifies each file's size and hash. Files are named by number,
+/// never by a path from the archive.
 pub fn unpack(archive: &Path, into: &Path) -> Result<List, Failure> {
-    let refuse = |why: String| Failure::usage(format!("{}: {why}", archive.display()));
-    let broken = |error: std::io::Error| refuse(format!("not a whole tar archive: {error}"));
-    let file = File::open(archive).map_err(|error| refuse(error.to_string()))?;
+    let reject = |reason: String| Failure::usage(format!("{}: {reason}", archive.display()));
+    let broken = |error: std::io::Error| reject(format!("not a complete tar archive: {error}"));
+    let file = File::open(archive).map_err(|error| reject(error.to_string()))?;
     let mut tar = tar::Archive::new(BufReader::new(file));
     let mut entries = tar.entries().map_err(broken)?;
-    let first = entries.next().ok_or_else(|| refuse("it is empty".into()))?.map_err(broken)?;
-    let mut list = read_list(first).map_err(refuse)?;
+    let first = entries.next().ok_or_else(|| reject("the archive is empty".into()))?.map_err(broken)?;
+    let mut list = read_list(first).map_err(reject)?;
     let mut left: BTreeMap<String, usize> = BTreeMap::new();
     for (number, file) in list.content.files.iter().enumerate() {
         if left.insert(file.path.clone(), number).is_some() {
-            return Err(refuse(format!("{LIST} has {} twice", file.path)));
+            return Err(reject(format!("{LIST} lists {} twice", file.path)));
         }
     }
     for entry in entries {
@@ -158,14 +159,16 @@ pub fn unpack(archive: &Path, into: &Path) -> Result<List, Failure> {
         }
         let number = name.strip_prefix(FILES).and_then(|path| left.remove(path));
         let Some(number) = number.filter(|_| entry.header().entry_type() == EntryType::Regular) else {
-            return Err(refuse(format!("{name} is not in its {LIST}, or a second time, or no file")));
+            return Err(reject(format!(
+                "{name} is not listed in {LIST}, is a duplicate, or is not a regular file"
+            )));
         };
         let listed = &mut list.content.files[number];
         listed.at = into.join(number.to_string());
-        take(&mut entry, listed).map_err(refuse)?;
+        extract(&mut entry, listed).map_err(reject)?;
     }
     match left.into_keys().next() {
-        Some(missing) => Err(refuse(format!("{missing} is missing: the archive is cut short"))),
+        Some(missing) => Err(reject(format!("{missing} is missing: the archive is truncated"))),
         None => Ok(list),
     }
 }
@@ -174,21 +177,19 @@ fn read_list(entry: impl Read) -> Result<List, String> {
     let mut text = Vec::new();
     entry.take(MAX_LIST_BYTES).read_to_end(&mut text).map_err(|error| error.to_string())?;
     let list: List = serde_json::from_slice(&text).map_err(|error| {
-        format!(
-            "it does not begin with the list of a package, so metactl icp export did not write it: {error}"
-        )
+        format!("not an archive from metactl icp export: its first entry is not a valid {LIST}: {error}")
     })?;
     if !(FORMAT..=FORMAT_WITH_MODES).contains(&list.v) {
         return Err(format!(
-            "format {} is not known to this metactl, which knows {FORMAT} and {FORMAT_WITH_MODES}",
+            "archive format {} is not supported; this metactl supports {FORMAT} and {FORMAT_WITH_MODES}",
             list.v
         ));
     }
     Ok(list)
 }
 
-/// Writes an entry to where its file is to be.
-fn take(entry: &mut impl Read, listed: &ListedFile) -> Result<(), String> {
+/// Writes an entry to the file's local path, and verifies its size and hash.
+fn extract(entry: &mut impl Read, listed: &ListedFile) -> Result<(), String> {
     let failed = |error: std::io::Error| format!("{}: {error}", listed.path);
     let mut file = File::create_new(&listed.at).map_err(failed)?;
     let (mut hasher, mut size, mut chunk) = (blake3::Hasher::new(), 0, vec![0; CHUNK_BYTES]);
@@ -202,7 +203,7 @@ fn take(entry: &mut impl Read, listed: &ListedFile) -> Result<(), String> {
         file.write_all(&chunk[..read]).map_err(failed)?;
     }
     if size != listed.size || hasher.finalize().to_hex().as_str() != listed.blake3 {
-        return Err(format!("{} is damaged: its bytes are not those that are listed", listed.path));
+        return Err(format!("{} is damaged: its size or hash differs from {LIST}", listed.path));
     }
     Ok(())
 }
@@ -274,14 +275,14 @@ mod tests {
             refused(&target)
         };
         assert!(case("cut", &list, &[]).contains("a.jar is missing"));
-        assert!(case("twice", &list, &[&a, &a]).contains("a second time"));
+        assert!(case("twice", &list, &[&a, &a]).contains("is a duplicate"));
         let renamed = ListedFile { path: "b.jar".into(), ..b.clone() };
-        assert!(case("more", &list, &[&a, &renamed]).contains("files/b.jar is not in its package.json"));
+        assert!(case("more", &list, &[&a, &renamed]).contains("files/b.jar is not listed in package.json"));
         let other = ListedFile { blake3: blake3::hash(b"other").to_hex().to_string(), ..a.clone() };
         let damaged = List { content: content(vec![other.clone()]), ..list.clone() };
         assert!(case("damaged", &damaged, &[&other]).contains("a.jar is damaged"));
         let double = List { content: content(vec![a.clone(), a.clone()]), ..list.clone() };
-        assert!(case("double", &double, &[&a]).contains("has a.jar twice"));
+        assert!(case("double", &double, &[&a]).contains("lists a.jar twice"));
         let newer = List { v: 3, ..list.clone() };
         assert!(case("newer", &newer, &[&a]).contains("format 3"));
         let no_tar = dir.path().join("no-tar");

@@ -1,4 +1,4 @@
-//! `metactl icp check`: every node that holds a package reads its copy again.
+//! Implements `metactl icp check`: verifies a package's checksums on every node, and optionally repairs the copies.
 
 use std::time::Duration;
 
@@ -15,43 +15,43 @@ use tokio::time::{Instant, sleep};
 use super::path_of;
 use crate::{
     cli::{Globals, duration},
-    exit::{Done, FAILED, Failure, OK},
-    rest::{Dispatchers, json as answer_json, success},
+    exit::{CommandResult, FAILED, Failure, OK},
+    rest::{Dispatchers, json as response_json, success},
     show, view,
 };
 
 const EXAMPLES: &str = "Examples:
-  metactl icp check lib:1.0                 one row a node if all is well, else a row for each damaged file
-  metactl icp check lib:1.0 --repair        replaces damaged copies, waits for that, and checks again
+  metactl icp check lib:1.0                 one row per intact node, and one per damaged file
+  metactl icp check lib:1.0 --repair        replace the damaged copies, then check again
   metactl icp check lib:1.0 -o json | jq '.rows[] | select(.state != \"OK\")'
 
-States: OK, MISSING, EXTRA, CORRUPT, UNREADABLE, UNREACHABLE (the node did not answer).
-Exits 0 if everything is OK (after the repair), 1 if something is not, 4 if the package is not READY or changed meanwhile.";
+States: OK, MISSING, EXTRA, CORRUPT, UNREADABLE, UNREACHABLE (the node did not respond).
+Exits 0 if all copies are OK (with --repair, after the repair), 1 if not, and 4 if the package is not READY or changed
+during the check.";
 
-/// Grace for the dispatcher to say that a node's time is up.
-const ANSWER: Duration = Duration::from_secs(5);
+/// Added to the request timeout, so that the dispatcher can report a node's timeout itself.
+const RESPONSE_GRACE: Duration = Duration::from_secs(5);
 
 /// Interval between two reads of the jobs that use a damaged copy.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What is checked.
+/// The flags of `icp check`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Check {
-    /// The package.
+    /// Package to verify.
     #[arg(value_name = "NAME:VERSION")]
     unit: UnitId,
-    /// Replaces damaged copies and waits for the result. A copy that jobs use is replaced when they have ended.
+    /// Replace damaged copies and wait for the result. A copy that jobs use is replaced after they end.
     #[arg(long)]
     repair: bool,
-    /// How long each node may take, including its repair.
+    /// Timeout for each node, including its repair.
     #[arg(long, default_value = "5m", value_parser = duration)]
     timeout: Duration,
 }
 
 impl Check {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         let dispatchers = Dispatchers::find(globals).await?;
         let deadline = Instant::now() + self.timeout;
         let mut report = self.check(&dispatchers, self.repair).await?;
@@ -79,9 +79,9 @@ impl Check {
     async fn check(&self, dispatchers: &Dispatchers, repair: bool) -> Result<Value, Failure> {
         let path =
             format!("{}/check?repair={repair}&timeout_ms={}", path_of(&self.unit), self.timeout.as_millis());
-        let limit = self.timeout + ANSWER;
-        // Asking twice does no harm.
-        answer_json(dispatchers.call(Method::POST, &path, true, async |it| Ok(it.timeout(limit))).await?)
+        let limit = self.timeout + RESPONSE_GRACE;
+        // The check is idempotent, so it can be retried on another dispatcher.
+        response_json(dispatchers.call(Method::POST, &path, true, async |it| Ok(it.timeout(limit))).await?)
             .await
     }
 
@@ -133,7 +133,7 @@ impl Check {
                     left.as_millis()
                 );
                 let pulled = dispatchers
-                    .answer(Method::POST, &path, true, async |it| Ok(it.timeout(left + ANSWER)))
+                    .send(Method::POST, &path, true, async |it| Ok(it.timeout(left + RESPONSE_GRACE)))
                     .await?;
                 // 503: a job that has just ended still holds the copy.
                 if pulled.status() != StatusCode::SERVICE_UNAVAILABLE {
@@ -160,8 +160,8 @@ fn items(array: &Value) -> impl Iterator<Item = &Value> {
     array.as_array().into_iter().flatten()
 }
 
-fn rows(answer: &Value) -> Vec<Vec<String>> {
-    let rows = answer["rows"].as_array().map(Vec::as_slice).unwrap_or_default();
+fn rows(response: &Value) -> Vec<Vec<String>> {
+    let rows = response["rows"].as_array().map(Vec::as_slice).unwrap_or_default();
     rows.iter().map(|row| ["node", "file", "state"].map(|name| text(&row[name])).to_vec()).collect()
 }
 

@@ -1,29 +1,33 @@
-//! `metactl run submit -C FILE.jar`: a file of this machine becomes a package before the run names it.
+//! Deploys a local file as a package, for `metactl run submit -C FILE.jar`.
 //!
-//! The package's name and version follow from the file's name and bytes. So the same command line names the same
-//! package, a repeat of the run is equal, and what is deployed already is not sent again.
+//! The package's name and version are derived from the file's name and content. Repeating the command therefore submits
+//! an identical run, and does not upload the file again.
 
 use std::path::Path;
 
 use records::{UnitId, packages::content_version};
 
 use super::{
-    deploy::{Deployment, How},
+    deploy::{DeployOptions, Deployment},
     files::{self, ListedFile},
 };
 use crate::{cli::Globals, exit::Failure};
 
-/// Longest part of the file's name in the package's.
+/// Maximum number of characters of the file name that the package name includes.
 const MAX_NAME_PART: usize = 100;
 
-/// Deploys it, unless it is there; the package.
+/// Deploys `file` unless its package already exists, and returns the package's id.
 pub async fn deploy_file(globals: &Globals, file: &Path) -> Result<UnitId, Failure> {
     // The JVM only reads the file, and its mode must not change the package.
     let content = files::read(&[file.to_owned()]).await?.without_modes();
     let unit = unit_of(&content.files[0])?;
-    let deployment = Deployment { unit, content, how: How::before_a_run() };
+    let deployment = Deployment { unit, content, options: DeployOptions::for_class_path() };
     deployment.deploy(globals).await?;
-    eprintln!("{} is package {}, for as long as a job needs it", file.display(), deployment.unit);
+    eprintln!(
+        "{} is deployed as package {}, which is removed when no job needs it",
+        file.display(),
+        deployment.unit
+    );
     Ok(deployment.unit)
 }
 
@@ -32,7 +36,7 @@ fn unit_of(file: &ListedFile) -> Result<UnitId, Failure> {
         |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c.to_ascii_lowercase() } else { '_' };
     let name: String = file.path.chars().take(MAX_NAME_PART).map(plain).collect();
     let version = &content_version(&file.path, &file.blake3);
-    // The prefix keeps it apart from packages that people name, and from names that are none.
+    // The prefix avoids collisions with user-chosen names, and makes reserved names such as `con.jar` valid.
     Ok(UnitId::new(&format!("cp-{name}"), version)?)
 }
 

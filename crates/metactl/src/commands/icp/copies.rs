@@ -20,7 +20,7 @@ use crate::{
     rest::{Dispatchers, json},
 };
 
-/// How long a node may take to report its disk. After that its records count.
+/// How long a node may take to report its disk. After that, its records are used instead.
 const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The copies of one package.
@@ -35,7 +35,7 @@ pub struct Copies {
     pub problems: Vec<String>,
 }
 
-/// Why a copy that is recorded as PRESENT is not, by node, package name and version.
+/// The copies that are recorded as PRESENT but are not on disk, by node, package name and version, with the reason.
 type Drift = BTreeMap<[String; 3], String>;
 
 /// Returns the copies of every readable package. Scope: [`records::Scope::packages`].
@@ -51,9 +51,10 @@ pub async fn check_disks(globals: &Globals, packages: &mut [PackageStatus]) {
     for package in packages {
         let mut has_drifted = false;
         for copy in package.nodes.iter_mut().filter(|copy| copy.status == "PRESENT") {
-            if let Some(why) = drift.remove(&[&copy.node, &package.name, &package.version].map(String::clone))
+            if let Some(reason) =
+                drift.remove(&[&copy.node, &package.name, &package.version].map(String::clone))
             {
-                (copy.status, copy.error, has_drifted) = ("CORRUPT", Some(why), true);
+                (copy.status, copy.error, has_drifted) = ("CORRUPT", Some(reason), true);
             }
         }
         if has_drifted && matches!(package.status, "READY" | "DEGRADED") {

@@ -1,4 +1,4 @@
-//! `metactl icp create`: files of this machine become a package on the nodes.
+//! Implements `metactl icp create`: creates a package from local files.
 
 use std::path::PathBuf;
 
@@ -6,28 +6,27 @@ use clap::Args;
 use records::UnitId;
 
 use super::{
-    deploy::{Deployment, How},
+    deploy::{DeployOptions, Deployment},
     files,
 };
-use crate::{cli::Globals, exit::Done};
+use crate::{cli::Globals, exit::CommandResult};
 
-/// What is deployed, and where.
+/// The flags of `icp create`.
 #[derive(Debug, Args)]
 pub struct Create {
-    /// The package.
+    /// Package to create.
     #[arg(value_name = "NAME:VERSION")]
     unit: UnitId,
-    /// Files, and directories that are taken with their tree.
+    /// Files and directories to include. A directory's content is added recursively, at the root of the package.
     #[arg(required = true)]
     paths: Vec<PathBuf>,
     #[command(flatten)]
-    how: How,
+    options: DeployOptions,
 }
 
 impl Create {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         let content = files::read(&self.paths).await?;
-        Deployment { unit: self.unit, content, how: self.how }.run(globals).await
+        Deployment { unit: self.unit, content, options: self.options }.run(globals).await
     }
 }

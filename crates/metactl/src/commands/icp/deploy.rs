@@ -1,7 +1,7 @@
-//! Files of this machine become a package on the nodes: `metactl icp create` and `import`.
+//! Deploys local files as a package, for `metactl icp create` and `import`.
 //!
-//! The package is reserved with the list of its files first; then only those are sent that no node has; then the
-//! nodes' rows are watched until the request has an outcome. Every step can be repeated under the request's id.
+//! The file list reserves the package. Only the files that no node has are then uploaded, and the records are polled
+//! until the request has an outcome. The request id makes every step idempotent.
 
 use std::time::Duration;
 
@@ -25,67 +25,67 @@ use super::{
 };
 use crate::{
     cli::{Globals, duration},
-    exit::{Done, Failure, OK},
+    exit::{CommandResult, Failure, OK},
     rest::{Dispatchers, of_body},
     show, view,
 };
 
-/// How often the records are looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// How long a run's class path may take to be deployed.
-const BEFORE_A_RUN: Duration = Duration::from_secs(300);
+/// Interval between reads of the deployment's records.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Timeout for deploying a file on a run's class path.
+const CLASS_PATH_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// How often the list is sent if nodes without support for file modes reject it. An older dispatcher picks the
 /// coordinator at random.
 const COORDINATOR_TRIES: usize = 50;
 
-/// How a package is deployed.
+/// The flags that `icp create` and `icp import` share.
 #[derive(Debug, Args)]
-pub struct How {
-    /// Which nodes must hold it: all, majority, or names parted by commas.
+pub struct DeployOptions {
+    /// Nodes that must store the package: all, majority, or a comma-separated list of names.
     #[arg(long, default_value = "all")]
     nodes: String,
-    /// Returns when the files are sent, before the nodes have them.
+    /// Return after the upload, without waiting for the nodes to fetch the package.
     #[arg(long)]
     no_wait: bool,
-    /// How long the deployment may take.
+    /// Timeout for the whole deployment.
     #[arg(long, default_value = "5m", value_parser = duration)]
     timeout: Duration,
-    /// Stores the files without their executable bits, and omits empty directories.
+    /// Store the files without their executable bits, and omit empty directories.
     #[arg(long)]
     ignore_modes: bool,
-    /// It goes when no job needs it any more.
+    /// Whether the package is removed once no job needs it.
     #[arg(skip)]
     private: bool,
 }
 
-impl How {
-    /// On all nodes, ready before a run needs it, and no longer there than jobs need it.
-    pub fn before_a_run() -> Self {
+impl DeployOptions {
+    /// Returns the options for a class path file: deploy to all nodes, wait, and keep it only while jobs need it.
+    pub fn for_class_path() -> Self {
         Self {
             nodes: "all".to_owned(),
             no_wait: false,
-            timeout: BEFORE_A_RUN,
+            timeout: CLASS_PATH_TIMEOUT,
             ignore_modes: false,
             private: true,
         }
     }
 }
 
-/// Files of this machine that become a package.
+/// A request to deploy local files as a package.
 pub struct Deployment {
-    /// The package.
+    /// The package to create.
     pub unit: UnitId,
-    /// Its files and empty directories.
+    /// The local files and empty directories.
     pub content: Content,
-    /// Where it goes.
-    pub how: How,
+    /// The target nodes and the timeout.
+    pub options: DeployOptions,
 }
 
 impl Deployment {
-    /// Carries it out and prints how the package stands.
-    pub async fn run(mut self, globals: &Globals) -> Done {
-        if self.how.ignore_modes {
+    /// Deploys the package and prints its status.
+    pub async fn run(mut self, globals: &Globals) -> CommandResult {
+        if self.options.ignore_modes {
             self.content = self.content.without_modes();
         }
         let status = self.deploy(globals).await?;
@@ -97,23 +97,23 @@ impl Deployment {
         Ok(OK)
     }
 
-    /// Carries it out; how the package stands.
+    /// Deploys the package and returns its status.
     pub async fn deploy(&self, globals: &Globals) -> Result<Value, Failure> {
         let files = &self.content.files;
         let dispatchers = Dispatchers::find(globals).await?;
-        let deadline = Instant::now() + self.how.timeout;
+        let deadline = Instant::now() + self.options.timeout;
         let request = format!("{:032x}", rand::random::<u128>());
-        let list = modes::file_list(globals, &self.unit, &self.content, &self.how.nodes).await?;
+        let list = modes::file_list(globals, &self.unit, &self.content, &self.options.nodes).await?;
         let query = format!(
             "nodes={}&timeout_ms={}&private={}",
-            encode_value(&self.how.nodes).replace("%2C", ","),
-            self.how.timeout.as_millis(),
-            self.how.private
+            encode_value(&self.options.nodes).replace("%2C", ","),
+            self.options.timeout.as_millis(),
+            self.options.private
         );
         let path = format!("{}?{query}&request={request}", path_of(&self.unit));
         let (code, begun) = self.send_list(&dispatchers, &path, &list).await?;
         if code != StatusCode::ACCEPTED {
-            let limit = self.how.timeout + globals.command_timeout;
+            let limit = self.options.timeout + globals.command_timeout;
             let status = if is_lost(&begun) {
                 restore(&dispatchers, &self.unit, files, &query, limit).await?
             } else {
@@ -126,15 +126,15 @@ impl Deployment {
         let upload = Upload::new(&dispatchers, &self.unit, &begun, files, deadline)?;
         if let Err(failure) = upload.run(&mut progress).await {
             progress.end();
-            return Err(self.give_up(&dispatchers, &begun, failure, globals.command_timeout).await);
+            return Err(self.roll_back(&dispatchers, &begun, failure, globals.command_timeout).await);
         }
-        if self.how.no_wait {
+        if self.options.no_wait {
             progress.end();
             return Ok(json!({ "status": "CREATING", "op": begun["op"] }));
         }
         let outcome = self.wait(globals, &request, deadline, &mut progress).await;
         progress.end();
-        Ok(serde_json::to_value(outcome?).expect("a status is JSON"))
+        Ok(serde_json::to_value(outcome?).expect("a package status serializes to JSON"))
     }
 
     /// Sends the file list. Returns the status and body of a success, or of the report that the package is lost.
@@ -146,12 +146,12 @@ impl Deployment {
     ) -> Result<(StatusCode, Value), Failure> {
         for _ in 0..COORDINATOR_TRIES {
             let response =
-                dispatchers.answer(Method::PUT, path, true, async |request| Ok(request.json(list))).await?;
+                dispatchers.send(Method::PUT, path, true, async |request| Ok(request.json(list))).await?;
             let status = response.status();
             let text = response
                 .text()
                 .await
-                .map_err(|error| Failure::unavailable(format!("{error}; {}", self.ask())))?;
+                .map_err(|error| Failure::unavailable(format!("{error}; {}", self.status_hint())))?;
             match serde_json::from_str(&text) {
                 Ok(body) if status.is_success() || is_lost(&body) => return Ok((status, body)),
                 _ if modes::is_from_older_node(&text) => {}
@@ -163,8 +163,8 @@ impl Deployment {
         Err(Failure::failed(text))
     }
 
-    /// What cannot be sent is not left behind half created.
-    async fn give_up(
+    /// Removes the partly created package after a failed upload, and adds the result to `failure`.
+    async fn roll_back(
         &self,
         dispatchers: &Dispatchers,
         begun: &Value,
@@ -173,14 +173,16 @@ impl Deployment {
     ) -> Failure {
         let op = begun["op"].as_str().unwrap_or_default();
         let path = format!("{}?mode=force&op={}", path_of(&self.unit), encode_value(op));
-        let undone = match dispatchers.simple(Method::DELETE, &path, timeout).await {
-            Ok(_) => "nothing of it is left".to_owned(),
-            Err(_) => format!("it is undone soon: ask with metactl icp status {}", self.unit),
+        let rollback = match dispatchers.simple(Method::DELETE, &path, timeout).await {
+            Ok(_) => "and its upload was rolled back".to_owned(),
+            Err(_) => {
+                format!("and its upload will be rolled back: check with metactl icp status {}", self.unit)
+            }
         };
-        Failure::new(failure.code, format!("{failure}; {} was not created, {undone}", self.unit))
+        Failure::new(failure.code, format!("{failure}; {} was not created, {rollback}", self.unit))
     }
 
-    /// Until the request has an outcome.
+    /// Polls the records until the request has an outcome or `deadline` has passed.
     async fn wait(
         &self,
         globals: &Globals,
@@ -191,30 +193,31 @@ impl Deployment {
         let scope = Scope::package(&self.unit).and_request(request);
         let unit = &self.unit;
         loop {
-            // A store that does not answer now does so later.
+            // An unavailable store is retried until the deadline.
             if let Some(view) = unless_unavailable(view::load(globals, scope.clone()).await)? {
                 match view.get(&ReqKey { request: request.to_owned() })?.map(|req| req.value.outcome) {
                     Some(ReqOutcome::Ok) => return self.ready(&view, progress),
-                    Some(ReqOutcome::Failed(why)) => {
-                        return Err(Failure::failed(format!("{unit} was not created: {why}")));
+                    Some(ReqOutcome::Failed(reason)) => {
+                        return Err(Failure::failed(format!("{unit} was not created: {reason}")));
                     }
                     Some(ReqOutcome::Running) => progress.nodes(&package_status(&view, unit)?),
-                    None => return Err(Failure::unavailable(format!("{unit}: {}", self.ask()))),
+                    None => return Err(Failure::unavailable(format!("{unit}: {}", self.status_hint()))),
                 }
             }
             if Instant::now() >= deadline {
-                let text = format!("{unit} is not READY after {:?}; {}", self.how.timeout, self.ask());
+                let text =
+                    format!("{unit} is not READY after {:?}; {}", self.options.timeout, self.status_hint());
                 return Err(Failure::unavailable(text));
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    fn ask(&self) -> String {
-        format!("it may go on: ask with metactl icp status {}", self.unit)
+    fn status_hint(&self) -> String {
+        format!("the deployment may still be in progress: check with metactl icp status {}", self.unit)
     }
 
-    /// It is READY: says which targets were dropped and which are still to come.
+    /// Returns the status of a READY package, and warns about targets that were dropped or are still fetching it.
     fn ready(&self, view: &View, progress: &mut Progress) -> Result<PackageStatus, Failure> {
         let status = package_status(view, &self.unit)?;
         progress.nodes(&status);
@@ -228,7 +231,7 @@ impl Deployment {
             }
             let mut present = status.nodes.iter().filter(|row| row.alive && row.status == "PRESENT");
             if let (Some(only), None) = (present.next(), present.next()) {
-                eprintln!("warning: only node {} holds {}: {LOST_WITH_IT}", only.node, self.unit);
+                eprintln!("warning: only node {} holds {}: {SINGLE_COPY}", only.node, self.unit);
             }
         }
         Ok(status)
@@ -244,11 +247,11 @@ fn warn_about_bad_copies(status: &Value) {
     }
 }
 
-const LOST_WITH_IT: &str = "it is lost if that node is lost before others have it";
-const STILL_FETCHING: &str = "does not have it yet; it goes on fetching in the background";
-const DROPPED: &str = "died meanwhile and was dropped; it fetches the package when it is back";
+const SINGLE_COPY: &str = "the package is lost if that node fails before another has a copy";
+const STILL_FETCHING: &str = "does not have the package yet and is fetching it in the background";
+const DROPPED: &str = "went down during the deployment; it will fetch the package when it returns";
 
-/// Targets that are not PRESENT.
+/// Returns the target nodes that are down or have no PRESENT copy.
 fn without_a_copy(status: &PackageStatus, found: &Unit) -> Vec<String> {
     let is_present = |node: &&String| {
         status.nodes.iter().any(|row| row.node == **node && row.alive && row.status == "PRESENT")
@@ -256,10 +259,10 @@ fn without_a_copy(status: &PackageStatus, found: &Unit) -> Vec<String> {
     found.targets.iter().filter(|node| !is_present(node)).cloned().collect()
 }
 
-/// None if nobody answered.
-fn unless_unavailable<T>(answer: Result<T, Failure>) -> Result<Option<T>, Failure> {
-    match answer {
-        Ok(answer) => Ok(Some(answer)),
+/// Maps an unavailable store or dispatcher to `None`.
+fn unless_unavailable<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
+    match result {
+        Ok(result) => Ok(Some(result)),
         Err(failure) if failure.code == crate::exit::UNAVAILABLE => Ok(None),
         Err(failure) => Err(failure),
     }

@@ -1,4 +1,4 @@
-//! `metactl icp export`: the bytes of a package as one file.
+//! Implements `metactl icp export`: downloads a package into a tar archive.
 
 use std::{
     path::{Path, PathBuf},
@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     cli::{Globals, duration},
-    exit::{Done, Failure, OK},
+    exit::{CommandResult, Failure, OK},
     rest::Dispatchers,
     show, view,
 };
@@ -32,43 +32,43 @@ use crate::{
 const EXAMPLES: &str = "Examples:
   metactl icp export lib:1.0 lib-1.0.tar
   metactl icp import lib-1.0.tar                    on another cluster
-  tar -tf lib-1.0.tar                               any tar reads it
+  tar -tf lib-1.0.tar                               it is a standard tar archive
 
-Each file is compared with its hash. Exits 4 if the package is not READY, 5 if there is none.";
+Each file is verified against its hash. Exits 4 if the package is not READY, and 5 if it does not exist.";
 
-/// How often a file whose connection breaks is asked for.
+/// Maximum number of attempts to download a file whose connection breaks.
 const TRIES: usize = 5;
 
-/// What is written where.
+/// The flags of `icp export`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Export {
-    /// The package.
+    /// Package to export.
     #[arg(value_name = "NAME:VERSION")]
     unit: UnitId,
-    /// The archive; it must not be there yet.
+    /// Archive to write. It must not exist.
     file: PathBuf,
-    /// How long it may take.
+    /// Timeout for the whole export.
     #[arg(long, default_value = "5m", value_parser = duration)]
     timeout: Duration,
 }
 
 impl Export {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         let dispatchers = Dispatchers::find(globals).await?;
         let view = view::load(globals, Scope::package(&self.unit)).await?;
         ready_package(&view, &self.unit)?;
         let found = view.get(&UnitKey::new(&self.unit))?;
-        let gone = || Failure::from(Refusal::not_found(format!("the files of {} are gone", self.unit)));
+        let gone =
+            || Failure::from(Refusal::not_found(format!("the manifest of {} no longer exists", self.unit)));
         let digest = found.and_then(|found| found.manifest.clone()).ok_or_else(gone)?;
         let key = ManifestKey { digest: digest.clone() };
         let manifests = view::load(globals, Scope::default().and_key(&key)).await?;
         let manifest = manifests.get(&key)?.ok_or_else(gone)?.value;
         let files = &manifest.files;
         let work = self.write(&dispatchers, &digest, &manifest);
-        let late = || Failure::unavailable(format!("not exported within {:?}", self.timeout));
-        tokio::time::timeout(self.timeout, work).await.map_err(|_| late())??;
+        let timed_out = || Failure::unavailable(format!("the export timed out after {:?}", self.timeout));
+        tokio::time::timeout(self.timeout, work).await.map_err(|_| timed_out())??;
         let bytes: u64 = files.iter().map(|file| file.size).sum();
         if globals.json() {
             let UnitId { name, version } = &self.unit;
@@ -117,29 +117,29 @@ fn listed(file: &ManifestFile, at: &Path) -> ListedFile {
     }
 }
 
-/// Brings a file here. A connection that breaks goes on where it was, with whichever node has the file.
+/// Downloads and verifies a file. After a broken connection it resumes at the last offset, from any node with a copy.
 async fn download(dispatchers: &Dispatchers, unit: &UnitId, file: &ListedFile) -> Result<(), Failure> {
     let path = format!("{}/files/{}", path_of(unit), file.blake3);
-    let mut here = tokio::fs::File::create(&file.at).await?;
-    let (mut hasher, mut got) = (blake3::Hasher::new(), 0u64);
+    let mut local = tokio::fs::File::create(&file.at).await?;
+    let (mut hasher, mut received) = (blake3::Hasher::new(), 0u64);
     for left in (0..TRIES).rev() {
-        let from = format!("bytes={got}-");
-        let answer = dispatchers.call(Method::GET, &path, true, async |asked| {
-            Ok(if got == 0 { asked } else { asked.header(header::RANGE, from.as_str()) })
+        let from = format!("bytes={received}-");
+        let response = dispatchers.call(Method::GET, &path, true, async |request| {
+            Ok(if received == 0 { request } else { request.header(header::RANGE, from.as_str()) })
         });
-        let answer = answer.await?;
-        if got > 0 && answer.status() != StatusCode::PARTIAL_CONTENT {
-            (hasher, got) = (blake3::Hasher::new(), 0);
-            here.set_len(0).await?;
-            here.rewind().await?;
+        let response = response.await?;
+        if received > 0 && response.status() != StatusCode::PARTIAL_CONTENT {
+            (hasher, received) = (blake3::Hasher::new(), 0);
+            local.set_len(0).await?;
+            local.rewind().await?;
         }
-        let mut chunks = answer.bytes_stream();
+        let mut chunks = response.bytes_stream();
         let ended = loop {
             match chunks.try_next().await {
                 Ok(Some(chunk)) => {
-                    got += chunk.len() as u64;
+                    received += chunk.len() as u64;
                     hasher.update(&chunk);
-                    here.write_all(&chunk).await?;
+                    local.write_all(&chunk).await?;
                 }
                 Ok(None) => break Ok(()),
                 Err(error) => break Err(error),
@@ -153,9 +153,12 @@ async fn download(dispatchers: &Dispatchers, unit: &UnitId, file: &ListedFile) -
             Err(_) => {}
         }
     }
-    here.flush().await?;
-    if got != file.size || hasher.finalize().to_hex().as_str() != file.blake3 {
-        let text = format!("{} came damaged: metactl icp check {unit} tells which node's copy is", file.path);
+    local.flush().await?;
+    if received != file.size || hasher.finalize().to_hex().as_str() != file.blake3 {
+        let text = format!(
+            "{} failed its checksum: run metactl icp check {unit} to find the damaged copy",
+            file.path
+        );
         return Err(Failure::failed(text));
     }
     Ok(())

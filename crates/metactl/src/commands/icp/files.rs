@@ -1,4 +1,4 @@
-//! The files of a package on this machine: their paths in the package, sizes and hashes.
+//! Lists and hashes the local files of a package.
 
 use std::{
     collections::BTreeMap,
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::exit::Failure;
 
-/// Bytes read at a time.
+/// Size of the read buffer.
 const CHUNK_BYTES: usize = 256 * 1024;
 
 /// The only permission bit that a package records.
@@ -21,9 +21,9 @@ const OWNER_EXECUTE: u32 = 0o100;
 /// The content of a package.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Content {
-    /// Its files.
+    /// The regular files.
     pub files: Vec<ListedFile>,
-    /// Its empty directories.
+    /// The paths of the empty directories.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub directories: Vec<String>,
 }
@@ -41,19 +41,19 @@ impl Content {
     }
 }
 
-/// A file as dispatchers and nodes know it.
+/// An entry of the file list that is sent to the dispatcher.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ListedFile {
-    /// Its path in the package.
+    /// The path inside the package.
     pub path: String,
-    /// Bytes.
+    /// The size in bytes.
     pub size: u64,
-    /// BLAKE3 of its bytes, hex.
+    /// The BLAKE3 hash of the content, in hexadecimal.
     pub blake3: String,
     /// Whether its owner may execute it; `None` if that is not recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub executable: Option<bool>,
-    /// Where it lies here.
+    /// The path on this machine.
     #[serde(skip)]
     pub at: PathBuf,
 }
@@ -67,7 +67,7 @@ pub async fn read(paths: &[PathBuf]) -> Result<Content, Failure> {
     Ok(Content { files: hashing.await.map_err(|error| Failure::failed(error.to_string()))??, directories })
 }
 
-/// Size and hash of one file. `after` is called when it is read, before it is looked at again.
+/// Hashes a file, and fails if it changes meanwhile. Tests use `after` to change it before the second `stat`.
 fn hash(path: &str, at: &Path, after: impl FnOnce()) -> Result<ListedFile, Failure> {
     let failed = |error: std::io::Error| Failure::failed(format!("{}: {error}", at.display()));
     let mut file = File::open(at).map_err(failed)?;
@@ -97,7 +97,7 @@ fn hash(path: &str, at: &Path, after: impl FnOnce()) -> Result<ListedFile, Failu
     })
 }
 
-/// Every file by its path in the package, and the empty directories. Two files of one path are an error.
+/// Returns the files by their path in the package, and the empty directories. A duplicate path is an error.
 fn collect(paths: &[PathBuf]) -> Result<(BTreeMap<String, PathBuf>, Vec<String>), Failure> {
     let (mut files, mut directories) = (BTreeMap::new(), Vec::new());
     for path in paths {
@@ -108,13 +108,13 @@ fn collect(paths: &[PathBuf]) -> Result<(BTreeMap<String, PathBuf>, Vec<String>)
             let inside = file.strip_prefix(base).unwrap_or(&file);
             let name = inside
                 .to_str()
-                .ok_or_else(|| Failure::usage(format!("{}: not UTF-8", file.display())))?
+                .ok_or_else(|| Failure::usage(format!("{}: the path is not valid UTF-8", file.display())))?
                 .to_owned();
             if file.is_dir() {
                 // An argument that is itself empty is the package's root.
                 directories.extend(Some(name).filter(|name| !name.is_empty()));
             } else if files.insert(name.clone(), file).is_some() {
-                return Err(Failure::usage(format!("two files would be {name} in the package")));
+                return Err(Failure::usage(format!("two files would have the path {name} in the package")));
             }
         }
     }

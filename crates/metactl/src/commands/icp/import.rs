@@ -1,4 +1,4 @@
-//! `metactl icp import`: a package from an archive that `export` wrote.
+//! Implements `metactl icp import`: creates or restores a package from an archive that `export` wrote.
 
 use std::path::PathBuf;
 
@@ -7,43 +7,46 @@ use records::UnitId;
 
 use super::{
     archive,
-    deploy::{Deployment, How},
+    deploy::{DeployOptions, Deployment},
 };
 use crate::{
     cli::Globals,
-    exit::{Done, Failure},
+    exit::{CommandResult, Failure},
 };
 
 const EXAMPLES: &str = "Examples:
-  metactl icp import lib-1.0.tar                    as the package that it was
+  metactl icp import lib-1.0.tar                    under its original name and version
   metactl icp import lib-1.0.tar --as lib:1.0-eu --nodes majority
 
-An archive that is damaged, cut short or not from metactl icp export is refused with exit code 2, and nothing happens.";
+Exits 2 and changes nothing if the archive is damaged, truncated or not from metactl icp export.";
 
-/// What becomes a package.
+/// The flags of `icp import`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Import {
-    /// The archive.
+    /// Archive that `icp export` wrote.
     file: PathBuf,
-    /// Under another name or version.
+    /// Import under this name and version [default: those in the archive]
     #[arg(long = "as", value_name = "NAME:VERSION")]
     unit: Option<UnitId>,
     #[command(flatten)]
-    how: How,
+    options: DeployOptions,
 }
 
 impl Import {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         let spool = tempfile::tempdir()?;
         let list = archive::unpack(&self.file, spool.path())?;
         let unit = match self.unit {
             Some(unit) => unit,
-            None => UnitId::new(&list.name, &list.version).map_err(|refusal| {
-                Failure::usage(format!("{}: {}; choose a name with --as", self.file.display(), refusal.text))
+            None => UnitId::new(&list.name, &list.version).map_err(|rejection| {
+                Failure::usage(format!(
+                    "{}: {}; choose a name with --as",
+                    self.file.display(),
+                    rejection.text
+                ))
             })?,
         };
-        Deployment { unit, content: list.content, how: self.how }.run(globals).await
+        Deployment { unit, content: list.content, options: self.options }.run(globals).await
     }
 }

@@ -1,4 +1,4 @@
-//! `metactl icp list`.
+//! Implements `metactl icp list`: one row per package, with its status and number of copies.
 
 use meta_client::TypedKey as _;
 use records::{
@@ -14,12 +14,12 @@ use super::{
 };
 use crate::{
     cli::Globals,
-    exit::{Done, OK},
+    exit::{CommandResult, OK},
     show, view,
 };
 
 /// Lists the packages. Only intact copies on live nodes count.
-pub async fn list(globals: &Globals) -> Done {
+pub async fn list(globals: &Globals) -> CommandResult {
     let view = view::load(globals, Scope::packages()).await?;
     view::warn_unreadable(&view);
     let packages = inspect(globals, &view).await?;

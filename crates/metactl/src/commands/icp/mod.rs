@@ -1,4 +1,4 @@
-//! `metactl icp`: code packages.
+//! Implements `metactl icp`: the commands that manage packages.
 
 mod archive;
 mod check;
@@ -33,54 +33,53 @@ pub use self::{
     class_path::deploy_file,
     copies::{Copies, inspect as inspect_copies},
 };
-use crate::{cli::Globals, exit::Done};
+use crate::{cli::Globals, exit::CommandResult};
 
 const EXAMPLES: &str = "Examples:
-  metactl icp create lib:1.0 target/lib.jar deps/      a directory is taken with its tree
+  metactl icp create lib:1.0 target/lib.jar deps/      directories are added recursively
   metactl icp create lib:1.1 lib.jar --nodes majority --timeout 2m
-  metactl icp register lib:1.0                         what lies in WORK-DIR/icp/lib/1.0 on every node, if equal
-  metactl icp register lib:1.0 --from /opt/lib         copied from there; icp.register-from must allow it
-  metactl icp wait lib:1.1 --nodes all                 READY and PRESENT there
+  metactl icp register lib:1.0                         use the files in WORK-DIR/icp/lib/1.0 on every node
+  metactl icp register lib:1.0 --from /opt/lib         copy from /opt/lib; icp.register-from must allow it
+  metactl icp wait lib:1.1 --nodes all                 wait until every target node has a copy
   metactl icp status lib:1.0
-  metactl icp status --node n1                         its records beside its disk
-  metactl icp check lib:1.0 --repair                   verifies every copy and repairs the damaged ones
-  metactl icp pull lib:1.0 --node n3                   brings it there before a job needs it
-  metactl icp refs lib:1.0                             every run, job and node that holds it
-  metactl icp export lib:1.0 lib-1.0.tar               its bytes as one file, for metactl icp import
-  metactl icp remove lib:1.0                           safe: waits in the background for running uses
-  metactl icp remove lib:1.0 --force                   at once, under running code";
+  metactl icp status --node n1                         compare a node's records with its disk
+  metactl icp check lib:1.0 --repair                   verify every copy and repair the damaged ones
+  metactl icp pull lib:1.0 --node n3                   prefetch it before a job needs it
+  metactl icp refs lib:1.0                             list the runs, jobs and nodes that use it
+  metactl icp export lib:1.0 lib-1.0.tar               write an archive for metactl icp import
+  metactl icp remove lib:1.0                           remove it once its jobs have ended
+  metactl icp remove lib:1.0 --force                   remove it now, ending the jobs that use it";
 
-/// Code packages: named, versioned, deployed to nodes.
+/// Manage packages: named, versioned sets of files that are deployed to nodes.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub enum Icp {
-    /// Makes a package of files and deploys it.
+    /// Create a package from local files and deploy it.
     Create(Create),
-    /// Makes a package of files that lie on the nodes already, if they are equal on all of them.
+    /// Create a package from files that are already on the nodes and identical on all of them.
     Register(Register),
-    /// Lists the packages.
+    /// List the packages.
     List,
-    /// Packages by name, on each node; or what one node has.
+    /// Show a package's status on each node, or the packages of one node.
     Status(Status),
-    /// Has every node that holds a package read its copy again.
+    /// Verify a package's checksums on every node.
     Check(Check),
-    /// Brings a package to a node.
+    /// Fetch a package to a node before a job needs it.
     Pull(Pull),
-    /// Lists every run, job and node that holds a package.
+    /// List the runs, jobs and nodes that reference a package.
     Refs(Refs),
-    /// Waits until a package is READY and on the nodes.
+    /// Wait until a package is READY and present on the given nodes.
     Wait(Wait),
-    /// Writes a package to a file.
+    /// Write a package to a tar archive.
     Export(Export),
-    /// Makes a package of a file that export wrote.
+    /// Create a package from an exported archive, or restore a LOST one.
     Import(Import),
-    /// Removes a package; prints who still holds it.
+    /// Remove a package, and list what still references it.
     Remove(Remove),
 }
 
 impl Icp {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         match self {
             Self::Create(create) => create.run(globals).await,
             Self::Register(register) => register.run(globals).await,
@@ -101,7 +100,7 @@ fn path_of(unit: &UnitId) -> String {
     format!("/icp/{}/{}", encode_segment(&unit.name), encode_segment(&unit.version))
 }
 
-/// The word that a state has in JSON.
+/// Returns the name that an enum value has in JSON.
 fn word(state: &impl serde::Serialize) -> String {
     serde_json::to_value(state).ok().and_then(|value| value.as_str().map(str::to_owned)).unwrap_or_default()
 }

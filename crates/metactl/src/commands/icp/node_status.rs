@@ -1,43 +1,43 @@
-//! `metactl icp status --node`: a node's packages, its records beside what any dispatcher finds on its disk.
+//! Implements `metactl icp status --node`: compares a node's package records with its disk.
 
 use records::keys::encode_segment;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use super::status::What;
+use super::status::PackageSelector;
 use crate::{
     cli::Globals,
-    exit::{Done, Failure, OK},
-    rest::{Dispatchers, json as answer_json},
+    exit::{CommandResult, Failure, OK},
+    rest::{Dispatchers, json as response_json},
     show,
 };
 
-/// Shows what a node has, or one name or package of it.
-pub async fn show(globals: &Globals, what: Option<&What>, node: &str) -> Done {
+/// Prints the packages of `node`, optionally only those that `selector` matches.
+pub async fn show(globals: &Globals, selector: Option<&PackageSelector>, node: &str) -> CommandResult {
     let dispatchers = Dispatchers::find(globals).await?;
     let path = format!("/nodes/{}/icp", encode_segment(node));
-    let answer = dispatchers.simple(Method::GET, &path, globals.command_timeout).await?;
-    let mut answer = answer_json(answer).await?;
+    let response = dispatchers.simple(Method::GET, &path, globals.command_timeout).await?;
+    let mut response = response_json(response).await?;
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    if let Some(what) = what {
-        let packages = answer["packages"].as_array().cloned().unwrap_or_default();
-        let meant = |row: &Value| what.means(&text(&row["name"]), &text(&row["version"]));
-        let left: Vec<Value> = packages.into_iter().filter(meant).collect();
+    if let Some(selector) = selector {
+        let packages = response["packages"].as_array().cloned().unwrap_or_default();
+        let is_selected = |row: &Value| selector.matches(&text(&row["name"]), &text(&row["version"]));
+        let left: Vec<Value> = packages.into_iter().filter(is_selected).collect();
         if left.is_empty() {
             return Err(Failure::not_found(format!(
-                "node {node} has no {what}, on its disk or in its records"
+                "node {node} has no {selector}, on its disk or in its records"
             )));
         }
-        answer["packages"] = json!(left);
+        response["packages"] = json!(left);
     }
     if globals.json() {
-        show::json_line(&answer)?;
+        show::json_line(&response)?;
         return Ok(OK);
     }
-    let why = answer["disk-error"].as_str().map(|why| format!(": {why}")).unwrap_or_default();
-    show::line(format_args!("{node} {}{why}", text(&answer["status"])))?;
+    let reason = response["disk-error"].as_str().map(|reason| format!(": {reason}")).unwrap_or_default();
+    show::line(format_args!("{node} {}{reason}", text(&response["status"])))?;
     let rows: Vec<_> =
-        answer["packages"].as_array().map(|rows| rows.iter().map(row).collect()).unwrap_or_default();
+        response["packages"].as_array().map(|rows| rows.iter().map(row).collect()).unwrap_or_default();
     show::table(&["package", "status", "disk", "op", "uses", "bytes", "drift", "error"], &rows)?;
     Ok(OK)
 }

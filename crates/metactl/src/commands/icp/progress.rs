@@ -1,5 +1,5 @@
-//! What `icp create` tells while it goes on, on standard error: one line that is written over on a terminal, else one
-//! JSON object a line with the proposal's event names.
+//! Reports a deployment's progress on stderr: as one updating line on a terminal, and otherwise as one JSON event per
+//! change of a node's status.
 
 use std::{
     collections::HashMap,
@@ -10,38 +10,38 @@ use std::{
 use records::{UnitId, packages::PackageStatus};
 use serde_json::json;
 
-/// How often the line is written over.
-const REDRAW_EVERY: Duration = Duration::from_millis(100);
+/// Minimum interval between updates of the progress line.
+const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What was told so far.
+/// The progress reporter of one deployment. It remembers each node's last reported status.
 pub struct Progress {
     unit: String,
     terminal: bool,
     drawn: Option<Instant>,
-    told: HashMap<String, &'static str>,
+    reported: HashMap<String, &'static str>,
 }
 
 impl Progress {
-    /// Nothing yet.
+    /// Creates a reporter that has printed nothing yet.
     pub fn new(unit: &UnitId) -> Self {
         let terminal = std::io::stderr().is_terminal();
-        Self { unit: unit.to_string(), terminal, drawn: None, told: HashMap::new() }
+        Self { unit: unit.to_string(), terminal, drawn: None, reported: HashMap::new() }
     }
 
-    /// So many bytes are sent.
+    /// Reports that `sent` of `total` bytes are uploaded.
     pub fn upload(&mut self, sent: u64, total: u64) {
         if self.terminal {
             self.draw(&format!("uploading {} of {}", size(sent), size(total)), sent >= total);
         }
     }
 
-    /// Something went wrong that is tried again.
+    /// Reports a failure that will be retried.
     pub fn note(&mut self, text: &str) {
         self.end();
-        eprintln!("{}: {text}; trying again", self.unit);
+        eprintln!("{}: {text}; retrying", self.unit);
     }
 
-    /// How far each node is.
+    /// Reports the status of each node's copy.
     pub fn nodes(&mut self, status: &PackageStatus) {
         if self.terminal {
             let nodes: Vec<_> =
@@ -49,7 +49,7 @@ impl Progress {
             return self.draw(&nodes.join(", "), false);
         }
         for row in &status.nodes {
-            if self.told.insert(row.node.clone(), row.status) != Some(row.status) {
+            if self.reported.insert(row.node.clone(), row.status) != Some(row.status) {
                 let event = match row.status {
                     "PRESENT" | "FAILED" => "UploadNewICPDone",
                     _ => "UploadNewICP",
@@ -64,15 +64,15 @@ impl Progress {
     }
 
     fn draw(&mut self, text: &str, last: bool) {
-        if !last && self.drawn.is_some_and(|at| at.elapsed() < REDRAW_EVERY) {
+        if !last && self.drawn.is_some_and(|at| at.elapsed() < REDRAW_INTERVAL) {
             return;
         }
         self.drawn = Some(Instant::now());
-        // Of no consequence if the terminal is gone.
+        // A closed terminal must not fail the deployment.
         let _ = write!(std::io::stderr().lock(), "\r\x1b[K{}: {text}", self.unit);
     }
 
-    /// Takes the line away.
+    /// Clears the progress line.
     pub fn end(&mut self) {
         if self.drawn.take().is_some() {
             let _ = write!(std::io::stderr().lock(), "\r\x1b[K");
@@ -80,7 +80,7 @@ impl Progress {
     }
 }
 
-/// Bytes for people.
+/// Formats a size with a binary unit, such as `1.5 KiB`.
 fn size(bytes: u64) -> String {
     const UNITS: [(&str, u64); 3] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
     match UNITS.iter().find(|(_, unit)| bytes >= *unit) {

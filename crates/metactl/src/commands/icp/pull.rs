@@ -1,4 +1,4 @@
-//! `metactl icp pull`: brings a package to a node before a job needs it there.
+//! Implements `metactl icp pull`: fetches a package to a node before a job needs it.
 
 use std::time::Duration;
 
@@ -9,43 +9,42 @@ use reqwest::Method;
 use super::path_of;
 use crate::{
     cli::{Globals, duration},
-    exit::{Done, OK},
-    rest::{Dispatchers, json as answer_json},
+    exit::{CommandResult, OK},
+    rest::{Dispatchers, json as response_json},
     show,
 };
 
 const EXAMPLES: &str = "Examples:
-  metactl icp pull lib:1.0 --node n3        answers when it is PRESENT there
+  metactl icp pull lib:1.0 --node n3        returns when the copy is PRESENT
   metactl icp pull lib:1.0 --node n3 --timeout 30m
 
-Exits 3 if no node has it or time is up, 4 if it is not READY, 5 if there is no such package or node.";
+Exits 3 if no node has a copy or on a timeout, 4 if the package is not READY, and 5 if the package or node is unknown.";
 
-/// Grace for the dispatcher to say that time is up.
-const ANSWER: Duration = Duration::from_secs(10);
+/// Added to the request timeout, so that the dispatcher can report the timeout itself.
+const RESPONSE_GRACE: Duration = Duration::from_secs(10);
 
-/// What is brought where.
+/// The flags of `icp pull`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Pull {
-    /// The package.
+    /// Package to fetch.
     #[arg(value_name = "NAME:VERSION")]
     unit: UnitId,
-    /// The server node.
+    /// Server node that fetches the package.
     #[arg(long, value_parser = node_name)]
     node: String,
-    /// How long it may take.
+    /// Timeout for the fetch.
     #[arg(long, default_value = "5m", value_parser = duration)]
     timeout: Duration,
 }
 
 /// Checks the name of a node.
 pub fn node_name(text: &str) -> Result<String, String> {
-    check_node(text).map(|()| text.to_owned()).map_err(|refusal| refusal.text)
+    check_node(text).map(|()| text.to_owned()).map_err(|rejection| rejection.text)
 }
 
 impl Pull {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         let dispatchers = Dispatchers::find(globals).await?;
         let path = format!(
             "{}/pull?node={}&timeout_ms={}",
@@ -53,17 +52,17 @@ impl Pull {
             encode_value(&self.node),
             self.timeout.as_millis()
         );
-        let limit = self.timeout + ANSWER;
-        // A second pull finds what the first one fetched.
-        let answer = dispatchers.call(Method::POST, &path, true, async |it| Ok(it.timeout(limit))).await?;
-        let answer = answer_json(answer).await?;
+        let limit = self.timeout + RESPONSE_GRACE;
+        // A pull is idempotent, so it can be retried on another dispatcher.
+        let response = dispatchers.call(Method::POST, &path, true, async |it| Ok(it.timeout(limit))).await?;
+        let response = response_json(response).await?;
         if globals.json() {
-            show::json_line(&answer)?;
+            show::json_line(&response)?;
         } else {
             show::line(format_args!(
                 "{} {} on {}",
                 self.unit,
-                answer["status"].as_str().unwrap_or("PRESENT"),
+                response["status"].as_str().unwrap_or("PRESENT"),
                 self.node
             ))?;
         }

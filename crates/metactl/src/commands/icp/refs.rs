@@ -1,16 +1,16 @@
-//! `metactl icp refs`: who holds a package. A removal that waits, or is refused, prints the same list.
+//! Implements `metactl icp refs`: lists the references to a package. `icp remove` prints the same list.
 
 use clap::Args;
 use records::{
     Scope, UnitId,
-    packages::{Refs as Held, refs},
+    packages::{Refs as PackageRefs, refs},
 };
 use serde_json::json;
 
 use super::word;
 use crate::{
     cli::Globals,
-    exit::{Done, Failure, OK},
+    exit::{CommandResult, Failure, OK},
     show, view,
 };
 
@@ -18,20 +18,19 @@ const EXAMPLES: &str = "Examples:
   metactl icp refs lib:1.0
   metactl icp refs lib:1.0 -o json | jq -r '.jobs[].run'
 
-A job holds a package from its admission until it is over, a use while an attempt runs, a node while it has a copy.";
+KIND is job (from the job's admission until it ends), use (while an attempt runs) or copy (while a node stores it).";
 
-/// What is looked up.
+/// The flags of `icp refs`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Refs {
-    /// The package.
+    /// Package whose references to list.
     #[arg(value_name = "NAME:VERSION")]
     unit: UnitId,
 }
 
 impl Refs {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         let view = view::load(globals, Scope::package(&self.unit)).await?;
         let held = refs(&view, &self.unit)?;
         if globals.json() {
@@ -43,8 +42,8 @@ impl Refs {
     }
 }
 
-/// Prints the list.
-pub fn print(held: &Held) -> std::io::Result<()> {
+/// Prints one table row per job, running attempt and copy.
+pub fn print(held: &PackageRefs) -> std::io::Result<()> {
     let jobs = held.jobs.iter().map(|hold| {
         vec!["job".to_owned(), hold.job.to_string(), hold.run.to_string(), String::new(), String::new()]
     });
@@ -60,12 +59,12 @@ pub fn print(held: &Held) -> std::io::Result<()> {
     show::table(&["kind", "job", "run", "node", "state"], &jobs.chain(uses).chain(nodes).collect::<Vec<_>>())
 }
 
-/// Who holds it now; none if it is gone.
-pub async fn find(globals: &Globals, unit: &UnitId) -> Result<Option<Held>, Failure> {
+/// Reads the current references to a package. Returns `None` if the package does not exist.
+pub async fn find(globals: &Globals, unit: &UnitId) -> Result<Option<PackageRefs>, Failure> {
     let view = view::load(globals, Scope::package(unit)).await?;
     match refs(&view, unit) {
         Ok(held) => Ok(Some(held)),
-        Err(refusal) if refusal.class == records::Class::NotFound => Ok(None),
-        Err(refusal) => Err(refusal.into()),
+        Err(rejection) if rejection.class == records::Class::NotFound => Ok(None),
+        Err(rejection) => Err(rejection.into()),
     }
 }

@@ -1,4 +1,4 @@
-//! `metactl icp register`: files that lie on the nodes already become a package, if they are equal everywhere.
+//! Implements `metactl icp register`: creates a package from files that are already on the nodes and identical on all.
 
 use std::time::Duration;
 
@@ -10,62 +10,60 @@ use serde_json::Value;
 use super::path_of;
 use crate::{
     cli::{Globals, duration},
-    exit::{Done, FAILED, Failure, OK},
+    exit::{CommandResult, FAILED, Failure, OK},
     rest::{Dispatchers, of_body},
     show,
 };
 
-/// How long the dispatcher may take beyond the register itself.
-const SLACK: Duration = Duration::from_secs(30);
+/// Added to the request timeout, so that the dispatcher can report the timeout itself.
+const RESPONSE_GRACE: Duration = Duration::from_secs(30);
 
-/// What is registered, and where it lies.
+/// The flags of `icp register`.
 #[derive(Debug, Args)]
 pub struct Register {
-    /// The package.
+    /// Package to create.
     #[arg(value_name = "NAME:VERSION")]
     unit: UnitId,
-    /// Directory on each node whose files are copied; without it they lie in WORK-DIR/icp/NAME/VERSION.
+    /// Directory on each node to copy the files from [default: use the files in WORK-DIR/icp/NAME/VERSION in place]
     #[arg(long, value_name = "DIR")]
     from: Option<String>,
-    /// Which nodes must have the files: all, or names parted by commas.
+    /// Nodes that must have the files: all, or a comma-separated list of names.
     #[arg(long, default_value = "all")]
     nodes: String,
-    /// What the files must be: the digest that another cluster shows for them.
+    /// Fail unless the files have this digest, as `icp status` shows it on another cluster.
     #[arg(long, value_name = "DIGEST")]
     expect: Option<String>,
-    /// How long it may take.
+    /// Timeout for the registration.
     #[arg(long, default_value = "5m", value_parser = duration)]
     timeout: Duration,
 }
 
 impl Register {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         let dispatchers = Dispatchers::find(globals).await?;
-        let (path, within) = (self.path(), self.timeout + SLACK);
-        let answer = dispatchers
-            .answer(Method::POST, &path, false, async |request| Ok(request.timeout(within)))
-            .await?;
-        let status = answer.status().as_u16();
-        let body = answer.text().await.map_err(|error| {
-            Failure::unavailable(format!("{error}; ask with metactl icp status {}", self.unit))
+        let (path, within) = (self.path(), self.timeout + RESPONSE_GRACE);
+        let response =
+            dispatchers.send(Method::POST, &path, false, async |request| Ok(request.timeout(within))).await?;
+        let status = response.status().as_u16();
+        let body = response.text().await.map_err(|error| {
+            Failure::unavailable(format!("{error}; check with metactl icp status {}", self.unit))
         })?;
-        let answer: Value = serde_json::from_str(&body).unwrap_or(Value::Null);
-        let rows = rows(&answer);
-        if globals.json() && !answer.is_null() {
-            show::json_line(&answer)?;
+        let response: Value = serde_json::from_str(&body).unwrap_or(Value::Null);
+        let rows = rows(&response);
+        if globals.json() && !response.is_null() {
+            show::json_line(&response)?;
         } else if let Some(rows) = &rows {
             show::table(&["node", "file", "state"], rows)?;
         }
         if status < 300 {
             return Ok(OK);
         }
-        let left_out = answer["rows-left-out"].as_u64().filter(|left_out| *left_out > 0);
+        let left_out = response["rows-left-out"].as_u64().filter(|left_out| *left_out > 0);
         if let Some(left_out) = left_out {
-            eprintln!("{left_out} more rows are left out");
+            eprintln!("{left_out} more rows are omitted");
         }
         let failure = of_body(status, &body);
-        // Files that differ are what the command was to find out: a plain no.
+        // Files that differ are a negative result of the comparison, so the exit code is 1 and not that of a conflict.
         if rows.is_some() && status == 409 {
             return Err(Failure::new(FAILED, failure.to_string()));
         }
@@ -85,9 +83,9 @@ impl Register {
     }
 }
 
-/// NODE, FILE and STATE of each row, if the answer has any.
-fn rows(answer: &Value) -> Option<Vec<Vec<String>>> {
-    let rows = answer.get("rows")?.as_array()?;
+/// Returns the NODE, FILE and STATE cells of each row, if the response has rows.
+fn rows(response: &Value) -> Option<Vec<Vec<String>>> {
+    let rows = response.get("rows")?.as_array()?;
     let cell = |row: &Value, name: &str| row[name].as_str().unwrap_or_default().to_owned();
     let lines = rows.iter().map(|row| ["node", "file", "state"].iter().map(|name| cell(row, name)).collect());
     Some(lines.collect())
@@ -114,8 +112,9 @@ mod tests {
 
     #[test]
     fn the_rows_are_cut_out_of_both_kinds_of_answer() {
-        let answer = json!({"errors": ["x"], "rows": [{"node": "a", "file": "d.jar", "state": "DIFFERENT"}]});
-        assert_eq!(rows(&answer).unwrap(), [["a", "d.jar", "DIFFERENT"]]);
+        let response =
+            json!({"errors": ["x"], "rows": [{"node": "a", "file": "d.jar", "state": "DIFFERENT"}]});
+        assert_eq!(rows(&response).unwrap(), [["a", "d.jar", "DIFFERENT"]]);
         assert_eq!(rows(&json!({"errors": ["x"]})), None);
     }
 }

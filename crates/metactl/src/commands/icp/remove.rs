@@ -1,4 +1,4 @@
-//! `metactl icp remove`.
+//! Implements `metactl icp remove`: removes a package, or previews the removal.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use clap::Args;
 use records::{
     Scope, UnitId,
     keys::UnitKey,
-    packages::{Preview, Remove as Wish, preview},
+    packages::{Preview, Remove as RemoveRequest, preview},
 };
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -14,79 +14,78 @@ use serde_json::{Value, json};
 use super::{path_of, refs, word};
 use crate::{
     cli::{Globals, duration},
-    exit::{CONFLICT, Done, Failure, OK},
+    exit::{CONFLICT, CommandResult, Failure, OK},
     rest::Dispatchers,
     show, view,
 };
 
 const EXAMPLES: &str = "Examples:
-  metactl icp remove lib:1.0 --dry-run      what would happen; changes nothing
-  metactl icp remove lib:1.0                safe: goes on in the background until nobody holds it
+  metactl icp remove lib:1.0 --dry-run      preview the removal
+  metactl icp remove lib:1.0                remove it in the background once no job uses it
   metactl icp remove lib:1.0 --wait --timeout 10m
-  metactl icp remove lib:1.0 --force        at once, under running code
+  metactl icp remove lib:1.0 --force        remove it now, ending the jobs that use it
 
-A removal that waits, and one that is refused, prints who holds the package, as metactl icp refs does.";
+If the removal has to wait or is rejected, the package's references are printed as by metactl icp refs.";
 
-/// How often a waiting command looks.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// Interval between reads of the package's record with `--wait`.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What is removed.
+/// The flags of `icp remove`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Remove {
-    /// The package.
+    /// Package to remove.
     #[arg(value_name = "NAME:VERSION")]
     unit: UnitId,
-    /// At once, under running code.
+    /// Remove the package immediately, and end the jobs that use it.
     #[arg(long)]
     force: bool,
-    /// Waits until it is gone everywhere.
+    /// Wait until the package is deleted from every node.
     #[arg(long)]
     wait: bool,
-    /// How long to wait at most.
+    /// Maximum time to wait with --wait.
     #[arg(long, default_value = "5m", value_parser = duration, requires = "wait")]
     timeout: Duration,
-    /// Says what would happen, and changes nothing.
+    /// Print what the removal would do, without changing anything.
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
 }
 
 impl Remove {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         if self.dry_run {
-            return self.say_what_would_happen(globals).await;
+            return self.print_preview(globals).await;
         }
         let dispatchers = Dispatchers::find(globals).await?;
         let mode = if self.force { "force" } else { "safe" };
         let path = format!("{}?mode={mode}", path_of(&self.unit));
-        let answer = match dispatchers.simple(Method::DELETE, &path, globals.command_timeout).await {
-            Ok(answer) => answer,
-            Err(failure) if failure.code == CONFLICT => return self.refused(globals, failure).await,
+        let response = match dispatchers.simple(Method::DELETE, &path, globals.command_timeout).await {
+            Ok(response) => response,
+            Err(failure) if failure.code == CONFLICT => return self.rejected(globals, failure).await,
             Err(failure) => return Err(failure),
         };
-        let answer: Value = answer.json().await.unwrap_or(Value::Null);
+        let response: Value = response.json().await.unwrap_or(Value::Null);
         if globals.json() {
-            show::json_line(&answer)?;
+            show::json_line(&response)?;
         } else {
-            show::line(format_args!("{} {}", self.unit, answer["status"].as_str().unwrap_or("REMOVING")))?;
+            show::line(format_args!("{} {}", self.unit, response["status"].as_str().unwrap_or("REMOVING")))?;
             self.print_holders(globals).await?;
         }
         if self.wait {
-            return self.wait_until_gone(globals, answer["op"].as_str()).await;
+            return self.wait_until_gone(globals, response["op"].as_str()).await;
         }
         Ok(OK)
     }
 
-    async fn say_what_would_happen(&self, globals: &Globals) -> Done {
+    async fn print_preview(&self, globals: &Globals) -> CommandResult {
         let view = view::load(globals, Scope::package(&self.unit)).await?;
-        let wish = Wish { unit: self.unit.clone(), op: None, reason: String::new() };
-        let found = match preview(&view, &wish, self.force) {
+        let request = RemoveRequest { unit: self.unit.clone(), op: None, reason: String::new() };
+        let found = match preview(&view, &request, self.force) {
             Ok(found) => found,
-            Err(refusal) => {
-                let failure = Failure::from(refusal);
+            Err(rejection) => {
+                let failure = Failure::from(rejection);
                 if failure.code == CONFLICT {
-                    return self.refused(globals, failure).await;
+                    return self.rejected(globals, failure).await;
                 }
                 return Err(failure);
             }
@@ -95,15 +94,15 @@ impl Remove {
             show::json_line(&json!(found))?;
             return Ok(OK);
         }
-        for line in in_words(&self.unit, &found) {
+        for line in describe_preview(&self.unit, &found) {
             show::line(line)?;
         }
         refs::print(&found.refs)?;
         Ok(OK)
     }
 
-    /// Who is in the way, and the error.
-    async fn refused(&self, globals: &Globals, failure: Failure) -> Done {
+    /// Prints the references that block the removal, and returns `failure`.
+    async fn rejected(&self, globals: &Globals, failure: Failure) -> CommandResult {
         if let Some(held) = refs::find(globals, &self.unit).await? {
             if globals.json() {
                 show::json_line(&json!({ "refused": failure.to_string(), "refs": held }))?;
@@ -114,23 +113,23 @@ impl Remove {
         Err(failure)
     }
 
-    /// Who still holds it, if anybody does.
+    /// Prints the remaining references, unless the package is already deleted.
     async fn print_holders(&self, globals: &Globals) -> Result<(), Failure> {
         let Some(held) = refs::find(globals, &self.unit).await? else { return Ok(()) };
         refs::print(&held)?;
         let holders = held.holders();
         if !holders.is_empty() && !self.force {
-            eprintln!("{} is removed when these are done: {}", self.unit, holders.join(", "));
+            eprintln!("{} will be removed when these have ended: {}", self.unit, holders.join(", "));
         }
         Ok(())
     }
 
-    async fn wait_until_gone(&self, globals: &Globals, op: Option<&str>) -> Done {
+    async fn wait_until_gone(&self, globals: &Globals, op: Option<&str>) -> CommandResult {
         let start = std::time::Instant::now();
         loop {
             let view = view::load(globals, Scope::package(&self.unit)).await?;
             let found = view.get(&UnitKey::new(&self.unit))?;
-            // Another operation under the name is another package: the one removed is gone.
+            // A different operation id means that the package was removed and then created again.
             if found.is_none_or(|found| op.is_some_and(|op| op != found.op)) {
                 return Ok(OK);
             }
@@ -140,18 +139,18 @@ impl Remove {
                     self.print_holders(globals).await?;
                 }
                 return Err(Failure::unavailable(format!(
-                    "{unit} is not gone yet: ask with metactl icp status {unit}"
+                    "timed out waiting for the removal of {unit}: check with metactl icp status {unit}"
                 )));
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-fn in_words(unit: &UnitId, found: &Preview) -> Vec<String> {
+fn describe_preview(unit: &UnitId, found: &Preview) -> Vec<String> {
     let (from, to) = (word(&found.from), word(&found.to));
     let mut lines = vec![if from == to {
-        format!("{unit} is {from} already")
+        format!("{unit} is already {from}")
     } else {
         format!("{unit} would go from {from} to {to}")
     }];

@@ -44,7 +44,7 @@ pub async fn restore(
     Ok(status)
 }
 
-/// Each file is opened when its turn comes, because a package may have more files than a process may open.
+/// Builds the upload form. Files are opened lazily, because a package may have more files than the open file limit.
 fn form(files: &[ListedFile]) -> Form {
     files.iter().fold(Form::new(), |form, file| {
         let chunks =

@@ -1,4 +1,4 @@
-//! `metactl icp status`: packages in the cluster, from the records and the nodes' disks.
+//! Implements `metactl icp status`: shows packages according to the records and the nodes' disks.
 
 use std::str::FromStr;
 
@@ -15,40 +15,40 @@ use serde_json::json;
 use super::{copies::check_disks, node_status, pull::node_name};
 use crate::{
     cli::Globals,
-    exit::{Done, OK},
+    exit::{CommandResult, OK},
     show, view,
 };
 
 const EXAMPLES: &str = "Examples:
   metactl icp status lib                    every version
   metactl icp status lib:1.0                one package, on each node
-  metactl icp status --node n1              a node: its records beside what is on its disk
-  metactl icp status lib:1.0 --node n1      the same of one package
+  metactl icp status --node n1              one node's records, compared with its disk
+  metactl icp status lib:1.0 --node n1      the same for one package
 
-A node that does not live shows OFFLINE, with its records only. DRIFT: record and disk disagree.";
+A node that is down is shown as OFFLINE, from its records only. DRIFT means that the record and the disk disagree.";
 
-/// What is shown.
+/// The flags of `icp status`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Status {
-    /// A package, or all versions of a name.
+    /// Package to show, or a name alone for all its versions.
     #[arg(value_name = "NAME[:VERSION]", required_unless_present = "node")]
-    what: Option<What>,
-    /// As this node has it.
+    selector: Option<PackageSelector>,
+    /// Show this node's copies, and compare its records with its disk.
     #[arg(long, value_parser = node_name)]
     node: Option<String>,
 }
 
-/// A name, or a name and a version.
+/// The `NAME[:VERSION]` argument.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum What {
-    /// All versions.
+pub enum PackageSelector {
+    /// All versions of a name.
     Name(String),
     /// One package.
     Unit(UnitId),
 }
 
-impl FromStr for What {
+impl FromStr for PackageSelector {
     type Err = Refusal;
 
     fn from_str(text: &str) -> Result<Self, Refusal> {
@@ -59,9 +59,9 @@ impl FromStr for What {
     }
 }
 
-impl What {
-    /// True if a package of this name and version is meant.
-    pub fn means(&self, name: &str, version: &str) -> bool {
+impl PackageSelector {
+    /// Whether the selector includes this package.
+    pub fn matches(&self, name: &str, version: &str) -> bool {
         match self {
             Self::Name(wanted) => wanted == name,
             Self::Unit(unit) => unit.name == name && unit.version == version,
@@ -69,7 +69,7 @@ impl What {
     }
 }
 
-impl std::fmt::Display for What {
+impl std::fmt::Display for PackageSelector {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Name(name) => f.write_str(name),
@@ -79,19 +79,18 @@ impl std::fmt::Display for What {
 }
 
 impl Status {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
-        match (self.what, self.node) {
-            (what, Some(node)) => node_status::show(globals, what.as_ref(), &node).await,
-            (Some(What::Unit(unit)), None) => one(globals, &unit).await,
-            (Some(What::Name(name)), None) => versions(globals, &name).await,
-            // Refused by clap.
+    pub async fn run(self, globals: &Globals) -> CommandResult {
+        match (self.selector, self.node) {
+            (selector, Some(node)) => node_status::show(globals, selector.as_ref(), &node).await,
+            (Some(PackageSelector::Unit(unit)), None) => one(globals, &unit).await,
+            (Some(PackageSelector::Name(name)), None) => versions(globals, &name).await,
+            // Unreachable: clap requires one of the two.
             (None, None) => Ok(OK),
         }
     }
 }
 
-async fn versions(globals: &Globals, name: &str) -> Done {
+async fn versions(globals: &Globals, name: &str) -> CommandResult {
     let view = view::load(globals, Scope::packages()).await?;
     view::warn_unreadable(&view);
     let mut found = versions_status(&view, name)?;
@@ -121,7 +120,7 @@ async fn versions(globals: &Globals, name: &str) -> Done {
     Ok(OK)
 }
 
-async fn one(globals: &Globals, id: &UnitId) -> Done {
+async fn one(globals: &Globals, id: &UnitId) -> CommandResult {
     let view = view::load(globals, Scope::package(id)).await?;
     let mut found: PackageStatus = package_status(&view, id)?;
     check_disks(globals, std::slice::from_mut(&mut found)).await;
@@ -138,7 +137,7 @@ async fn one(globals: &Globals, id: &UnitId) -> Done {
     show::line(format_args!(
         "{id} {}{}",
         found.status,
-        found.error.map(|why| format!(": {why}")).unwrap_or_default()
+        found.error.map(|reason| format!(": {reason}")).unwrap_or_default()
     ))?;
     if let Some(digest) = &found.digest {
         show::line(format_args!("digest {digest}, {} files, {} bytes", found.files, found.bytes))?;
@@ -165,12 +164,15 @@ mod tests {
 
     #[test]
     fn a_name_alone_means_all_its_versions() {
-        assert_eq!("lib".parse::<What>().unwrap(), What::Name("lib".into()));
-        assert_eq!("lib:1".parse::<What>().unwrap(), What::Unit(UnitId::new("lib", "1").unwrap()));
+        assert_eq!("lib".parse::<PackageSelector>().unwrap(), PackageSelector::Name("lib".into()));
+        assert_eq!(
+            "lib:1".parse::<PackageSelector>().unwrap(),
+            PackageSelector::Unit(UnitId::new("lib", "1").unwrap())
+        );
         for bad in ["", ":", "lib:", ":1", "lib:latest", "a:b:c", "con", "a/b"] {
-            assert!(bad.parse::<What>().is_err(), "{bad:?}");
+            assert!(bad.parse::<PackageSelector>().is_err(), "{bad:?}");
         }
-        assert!("lib".parse::<What>().unwrap().means("lib", "2"));
-        assert!(!"lib:1".parse::<What>().unwrap().means("lib", "2"));
+        assert!("lib".parse::<PackageSelector>().unwrap().matches("lib", "2"));
+        assert!(!"lib:1".parse::<PackageSelector>().unwrap().matches("lib", "2"));
     }
 }

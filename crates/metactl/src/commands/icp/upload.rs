@@ -1,4 +1,4 @@
-//! Sends the files that no node has, several at a time, each from where an earlier connection broke off.
+//! Uploads the files that no node has, several at a time, and resumes each after a broken connection.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -17,17 +17,17 @@ use tokio_util::io::ReaderStream;
 use super::{files::ListedFile, path_of, progress::Progress};
 use crate::{
     exit::{CONFLICT, Failure, NOT_FOUND, UNAVAILABLE},
-    rest::{Dispatchers, json as answer_json},
+    rest::{Dispatchers, json as response_json},
 };
 
-/// Files sent at a time.
-const AT_A_TIME: usize = 4;
-/// Bytes read from a file at a time.
+/// Maximum number of concurrent file uploads.
+const MAX_CONCURRENT_FILES: usize = 4;
+/// Size of the read buffer.
 const CHUNK_BYTES: usize = 64 * 1024;
-/// How long a small answer may take.
-const ANSWER: Duration = Duration::from_secs(30);
+/// Timeout for reading the list of missing files.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A file that is to be sent.
+/// A file that the coordinator lacks, with the number of bytes that it has received.
 #[derive(Debug, Clone, Deserialize)]
 struct Missing {
     blake3: String,
@@ -35,14 +35,14 @@ struct Missing {
     received: u64,
 }
 
-/// What is still to be sent.
+/// The coordinator's report of which files an operation still needs.
 #[derive(Debug, Deserialize)]
-struct Answer {
+struct UploadStatus {
     op: String,
     missing: Vec<Missing>,
 }
 
-/// The sending of one package's files.
+/// The upload of one package's files.
 pub struct Upload<'a> {
     dispatchers: &'a Dispatchers,
     path: String,
@@ -53,7 +53,7 @@ pub struct Upload<'a> {
 }
 
 impl<'a> Upload<'a> {
-    /// What `begun`, the answer to the reservation, asks for.
+    /// Prepares to upload the missing files that `begun`, the response to the reservation, lists.
     pub fn new(
         dispatchers: &'a Dispatchers,
         unit: &UnitId,
@@ -61,13 +61,20 @@ impl<'a> Upload<'a> {
         files: &'a [ListedFile],
         deadline: Instant,
     ) -> Result<Self, Failure> {
-        let answer = Answer::deserialize(begun)
-            .map_err(|error| Failure::failed(format!("the dispatcher's answer: {error}")))?;
+        let response = UploadStatus::deserialize(begun)
+            .map_err(|error| Failure::failed(format!("invalid response from the dispatcher: {error}")))?;
         let files = files.iter().map(|file| (file.blake3.as_str(), file)).collect();
-        Ok(Self { dispatchers, path: path_of(unit), op: answer.op, first: answer.missing, files, deadline })
+        Ok(Self {
+            dispatchers,
+            path: path_of(unit),
+            op: response.op,
+            first: response.missing,
+            files,
+            deadline,
+        })
     }
 
-    /// Sends until nothing is missing. What a broken connection left is sent again through whichever dispatcher.
+    /// Uploads until no file is missing. After a broken connection, the upload resumes through any dispatcher.
     pub async fn run(mut self, progress: &mut Progress) -> Result<(), Failure> {
         let mut missing = std::mem::take(&mut self.first);
         let mut backoff = Policy::UNAVAILABLE.start();
@@ -76,7 +83,7 @@ impl<'a> Upload<'a> {
             match &sent {
                 Err(failure) if failure.code != UNAVAILABLE && failure.code != CONFLICT => return sent,
                 Err(failure) if Instant::now() >= self.deadline => {
-                    return Err(Failure::new(failure.code, format!("the upload took too long: {failure}")));
+                    return Err(Failure::new(failure.code, format!("the upload timed out: {failure}")));
                 }
                 Err(failure) => {
                     progress.note(&failure.to_string());
@@ -85,10 +92,10 @@ impl<'a> Upload<'a> {
                 Ok(()) => backoff.reset(),
             }
             missing = match self.missing().await {
-                // Files that other nodes were to give may have become ours to send.
+                // The list can grow: a node that was to provide a file may have failed.
                 Ok(missing) if missing.is_empty() => return Ok(()),
                 Ok(missing) => missing,
-                // Over, for good or bad: its outcome tells.
+                // The operation has ended. The caller reads its outcome from the records.
                 Err(failure) if failure.code == NOT_FOUND || failure.code == CONFLICT => return Ok(()),
                 Err(failure) if Instant::now() >= self.deadline => return Err(failure),
                 Err(_) => Vec::new(),
@@ -98,9 +105,12 @@ impl<'a> Upload<'a> {
 
     async fn missing(&self) -> Result<Vec<Missing>, Failure> {
         let path = format!("{}/upload?op={}", self.path, encode_value(&self.op));
-        let answer = answer_json(self.dispatchers.simple(Method::GET, &path, ANSWER).await?).await?;
-        let answer = Answer::deserialize(&answer);
-        Ok(answer.map_err(|error| Failure::failed(format!("the dispatcher's answer: {error}")))?.missing)
+        let response =
+            response_json(self.dispatchers.simple(Method::GET, &path, STATUS_TIMEOUT).await?).await?;
+        let response = UploadStatus::deserialize(&response);
+        Ok(response
+            .map_err(|error| Failure::failed(format!("invalid response from the dispatcher: {error}")))?
+            .missing)
     }
 
     async fn send_all(&self, missing: &[Missing], progress: &mut Progress) -> Result<(), Failure> {
@@ -108,7 +118,7 @@ impl<'a> Upload<'a> {
         let mut sent: u64 = missing.iter().map(|file| file.received).sum();
         let (count, mut counted) = mpsc::unbounded_channel::<u64>();
         let sending = stream::iter(missing).map(|file| self.send(file, count.clone()));
-        let mut sending = std::pin::pin!(sending.buffer_unordered(AT_A_TIME));
+        let mut sending = std::pin::pin!(sending.buffer_unordered(MAX_CONCURRENT_FILES));
         loop {
             tokio::select! {
                 done = sending.next() => match done {
@@ -126,24 +136,24 @@ impl<'a> Upload<'a> {
     async fn send(&self, missing: &Missing, count: mpsc::UnboundedSender<u64>) -> Result<(), Failure> {
         let file = self.files.get(missing.blake3.as_str()).ok_or_else(|| {
             Failure::failed(format!(
-                "the cluster asks for {}, which is no file of the package",
+                "the dispatcher requested the hash {}, which matches no file of the package",
                 missing.blake3
             ))
         })?;
         let (op, offset) = (encode_value(&self.op), missing.received);
         let path = format!("{}/files/{}?op={op}&offset={offset}", self.path, missing.blake3);
-        let answer = self.dispatchers.call(Method::PUT, &path, false, async |request| {
+        let response = self.dispatchers.call(Method::PUT, &path, false, async |request| {
             let failed = |error: std::io::Error| Failure::failed(format!("{}: {error}", file.at.display()));
             let mut bytes = tokio::fs::File::open(&file.at).await.map_err(failed)?;
             bytes.seek(std::io::SeekFrom::Start(offset)).await.map_err(failed)?;
             let count = count.clone();
             let chunks = ReaderStream::with_capacity(bytes, CHUNK_BYTES).inspect_ok(move |chunk: &Bytes| {
-                // Nobody listens any more when the command ends.
+                // The receiver is dropped when the upload ends.
                 let _ = count.send(chunk.len() as u64);
             });
             Ok(request.body(reqwest::Body::wrap_stream(chunks)))
         });
-        answer
+        response
             .await
             .map(|_| ())
             .map_err(|failure| Failure::new(failure.code, format!("{}: {failure}", file.path)))

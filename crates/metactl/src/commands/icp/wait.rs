@@ -1,4 +1,4 @@
-//! `metactl icp wait`: until a package can be used on the nodes somebody cares for.
+//! Implements `metactl icp wait`: waits until a package is usable on the given nodes.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ use serde_json::json;
 use super::word;
 use crate::{
     cli::{Globals, duration},
-    exit::{Done, Failure, OK, UNAVAILABLE},
+    exit::{CommandResult, Failure, OK, UNAVAILABLE},
     show, view,
 };
 
@@ -21,38 +21,37 @@ const EXAMPLES: &str = "Examples:
   metactl icp create lib:1.0 lib.jar --nodes majority && metactl icp wait lib:1.0 --nodes all
   metactl icp wait lib:1.0 --nodes n1,n2 --timeout 30s
 
-all and majority are of the package's targets that live; names are waited for whether they are targets or not.
-Exits 0 when it is READY and PRESENT there, 3 at the end of the time (saying how it stands), 1 if it is being removed
-or its create failed meanwhile, 5 if there is no such package or node.";
+all and majority refer to the package's live target nodes. Named nodes are waited for even if they are not targets.
+Exits 0 when the package is READY and PRESENT on them, 1 if it is being removed or its creation failed, 3 on a timeout,
+and 5 if the package or a node is unknown.";
 
-/// How often it looks.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// Interval between reads of the package's records.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What is waited for.
+/// The flags of `icp wait`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Wait {
-    /// The package.
+    /// Package to wait for.
     #[arg(value_name = "NAME:VERSION")]
     unit: UnitId,
-    /// Where: all, majority, or names parted by commas.
+    /// Nodes that must have a copy: all, majority, or a comma-separated list of names.
     #[arg(long, default_value = "all")]
     nodes: Wanted,
-    /// How long at most.
+    /// Maximum time to wait.
     #[arg(long, default_value = "5m", value_parser = duration)]
     timeout: Duration,
 }
 
 impl Wait {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         let start = Instant::now();
         let first = view::load(globals, Scope::package(&self.unit)).await?;
         self.check_names(&first)?;
         let mut seen = None;
-        let mut stands = self.look(&first, &mut seen)?;
+        let mut status = self.evaluate(&first, &mut seen)?;
         loop {
-            if let Some(on) = stands.usable() {
+            if let Some(on) = status.usable() {
                 if globals.json() {
                     let UnitId { name, version } = &self.unit;
                     show::json_line(
@@ -65,13 +64,13 @@ impl Wait {
             }
             let left = self.timeout.saturating_sub(start.elapsed());
             if left.is_zero() {
-                return Err(Failure::unavailable(stands.to_string()));
+                return Err(Failure::unavailable(status.to_string()));
             }
-            tokio::time::sleep(LOOK_EVERY.min(left)).await;
-            stands = match view::load(globals, Scope::package(&self.unit)).await {
-                Ok(view) => self.look(&view, &mut seen)?,
-                // The store may come back while there is time.
-                Err(failure) if failure.code == UNAVAILABLE => Stands::Unknown(failure.to_string()),
+            tokio::time::sleep(POLL_INTERVAL.min(left)).await;
+            status = match view::load(globals, Scope::package(&self.unit)).await {
+                Ok(view) => self.evaluate(&view, &mut seen)?,
+                // The store may recover before the timeout.
+                Err(failure) if failure.code == UNAVAILABLE => WaitStatus::Unknown(failure.to_string()),
                 Err(failure) => return Err(failure),
             };
         }
@@ -91,26 +90,27 @@ impl Wait {
         }
     }
 
-    /// How it stands, if there is still something to wait for. `seen` is the operation that it was at first.
-    fn look(&self, view: &View, seen: &mut Option<String>) -> Result<Stands, Failure> {
+    /// Returns the package's status, or fails if it can never become usable. `seen` holds the operation id of the first
+    /// read, which detects a package that was removed and created again.
+    fn evaluate(&self, view: &View, seen: &mut Option<String>) -> Result<WaitStatus, Failure> {
         let unit = &self.unit;
         let op = view.get(&records::keys::UnitKey::new(unit))?.map(|found| found.op.clone());
         let was = seen.get_or_insert_with(|| op.clone().unwrap_or_default());
         match standing(view, unit, &self.nodes)? {
             Standing::Over { why } => Err(Failure::failed(why)),
-            Standing::Absent => {
-                Err(Failure::failed(format!("{unit} is gone: it was removed, or its create failed")))
-            }
-            _ if op.as_ref() != Some(was) => Err(Failure::failed(format!(
-                "{unit} is another package by now: the one waited for was removed"
+            Standing::Absent => Err(Failure::failed(format!(
+                "{unit} no longer exists: it was removed, or its creation failed"
             ))),
-            Standing::Usable { on } => Ok(Stands::Usable(on)),
+            _ if op.as_ref() != Some(was) => {
+                Err(Failure::failed(format!("{unit} was removed and created again during the wait")))
+            }
+            Standing::Usable { on } => Ok(WaitStatus::Usable(on)),
             Standing::Waiting { state, present, needed, missing, .. } => {
-                let missing: Vec<_> = missing.iter().map(|(node, how)| format!("{node} ({how})")).collect();
-                let on =
-                    if missing.is_empty() { "no target that lives".to_owned() } else { missing.join(", ") };
-                Ok(Stands::Waiting(format!(
-                    "{unit} is {}, on {present} of {needed} nodes; not on {on}; it goes on: metactl icp status {unit}",
+                let missing: Vec<_> =
+                    missing.iter().map(|(node, detail)| format!("{node} ({detail})")).collect();
+                let on = if missing.is_empty() { "any live target".to_owned() } else { missing.join(", ") };
+                Ok(WaitStatus::Waiting(format!(
+                    "{unit} is {}, on {present} of {needed} nodes; not on {on}; check its progress with metactl icp status {unit}",
                     word(&state)
                 )))
             }
@@ -118,14 +118,14 @@ impl Wait {
     }
 }
 
-/// What is known at one moment.
-enum Stands {
+/// The result of one poll: the nodes that have a copy, what is still missing, or why the read failed.
+enum WaitStatus {
     Usable(Vec<String>),
     Waiting(String),
     Unknown(String),
 }
 
-impl Stands {
+impl WaitStatus {
     fn usable(&self) -> Option<&[String]> {
         match self {
             Self::Usable(on) => Some(on),
@@ -134,12 +134,12 @@ impl Stands {
     }
 }
 
-impl std::fmt::Display for Stands {
+impl std::fmt::Display for WaitStatus {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Usable(on) => write!(f, "on {}", on.join(",")),
-            Self::Waiting(how) => write!(f, "time is up: {how}"),
-            Self::Unknown(why) => write!(f, "time is up, and the store does not answer: {why}"),
+            Self::Waiting(detail) => write!(f, "timed out: {detail}"),
+            Self::Unknown(reason) => write!(f, "timed out, and the store is unavailable: {reason}"),
         }
     }
 }

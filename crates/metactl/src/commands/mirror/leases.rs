@@ -1,7 +1,7 @@
-//! Leases of the other store, under the same ids here. They are renewed here as long as they live there; when one ends
-//! there, its keys are deleted there, and that is taken over like any other change.
+//! Recreates the source's leases in the target under the same ids, and renews them while they exist in the source. When
+//! one expires, the source deletes its keys, and those deletes are mirrored like any other change.
 //!
-//! Each is renewed by a task of its own: a long copy, or changes that never pause, must not hold up a short lease.
+//! Each lease has its own renewal task, so that a long copy or a steady stream of changes cannot let it expire.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -12,29 +12,29 @@ use tokio::{task::JoinSet, time::sleep};
 
 use crate::{cli::Globals, exit::Failure, store::Store};
 
-/// gRPC's code for a lease that is there already.
+/// The gRPC code (FAILED_PRECONDITION) for a lease that already exists.
 const EXISTS: i32 = 9;
-/// Leases live at least 2 s.
-const SHORTEST: Duration = Duration::from_secs(2);
+/// The minimum TTL of a lease.
+const MIN_TTL: Duration = Duration::from_secs(2);
 
-/// See the module.
+/// The leases that the mirror keeps alive in the target.
 pub struct Leases {
     globals: Globals,
     source: EtcdKv,
     target: EtcdKv,
-    /// Those that are renewed.
+    /// The leases that have a renewal task.
     known: BTreeSet<LeaseId>,
-    /// Each ends with its lease, and all of them with this value.
+    /// A task ends when its lease expires in the source. Dropping the set aborts all of them.
     renewals: JoinSet<LeaseId>,
 }
 
 impl Leases {
-    /// None yet. `globals` name the source, too.
+    /// Creates an empty set. `globals` are the connection settings of the source.
     pub fn new(globals: Globals, source: EtcdKv, target: EtcdKv) -> Self {
         Self { globals, source, target, known: BTreeSet::new(), renewals: JoinSet::new() }
     }
 
-    /// The lease to put a key on here: that id, or none if it has ended there.
+    /// Makes sure that lease `id` exists in the target and returns `id`. Returns 0 if it has expired in the source.
     pub async fn ensure(&mut self, id: LeaseId) -> Result<LeaseId, KvError> {
         while let Some(ended) = self.renewals.try_join_next() {
             if let Ok(ended) = ended {
@@ -47,7 +47,7 @@ impl Leases {
         let Some(ttl) = self.granted(id).await? else { return Ok(0) };
         match self.target.lease_grant(id, ttl).await {
             Ok(_) => {}
-            // Of an earlier mirror: it may be near its end.
+            // An earlier mirror created the lease, which may be about to expire.
             Err(KvError::Rejected { code: EXISTS, .. }) => {
                 self.target.lease_keep_alive(id).await?;
             }
@@ -58,23 +58,23 @@ impl Leases {
         Ok(id)
     }
 
-    /// The time to live that it was granted there; none if it has ended.
+    /// Returns the lease's granted TTL in the source, or `None` if it has expired.
     async fn granted(&self, id: LeaseId) -> Result<Option<Duration>, KvError> {
         let unavailable = |failure: Failure| KvError::NotSent(failure.to_string());
         let store = Store::connect(&self.globals).await.map_err(unavailable)?;
-        let asked = store.lease().lease_time_to_live(LeaseTimeToLiveRequest { id, keys: false }).await;
-        let answer = asked.map_err(|status| unavailable(store.failure(&status, "")))?.into_inner();
-        Ok(u64::try_from(answer.ttl).ok().map(|_| {
-            Duration::from_secs(u64::try_from(answer.granted_ttl).unwrap_or_default()).max(SHORTEST)
+        let result = store.lease().lease_time_to_live(LeaseTimeToLiveRequest { id, keys: false }).await;
+        let response = result.map_err(|status| unavailable(store.failure(&status, "")))?.into_inner();
+        Ok(u64::try_from(response.ttl).ok().map(|_| {
+            Duration::from_secs(u64::try_from(response.granted_ttl).unwrap_or_default()).max(MIN_TTL)
         }))
     }
 }
 
-/// Renews a lease until it has ended there. What fails is tried again in time.
+/// Renews a lease in the target until it expires in the source. A failed renewal is retried at the next interval.
 async fn renew(id: LeaseId, ttl: Duration, source: EtcdKv, target: EtcdKv) -> LeaseId {
     loop {
         sleep(ttl / 3).await;
-        // Renewed also while nobody knows whether it lives there: it must not end here by mistake.
+        // The lease is also renewed while the source is unavailable, so that it does not expire by mistake.
         if matches!(source.lease_time_to_live(id).await, Ok(None)) {
             return id;
         }

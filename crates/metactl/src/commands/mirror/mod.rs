@@ -1,4 +1,4 @@
-//! `metactl mirror`: keeps this store equal to another one, a real etcd for example, until users have moved over.
+//! Implements `metactl mirror`: copies keys from a source store, such as etcd, and replicates its changes.
 
 mod leases;
 mod pages;
@@ -19,44 +19,45 @@ use self::{leases::Leases, pages::Content, source::Source, writes::Writes};
 use crate::{
     changes,
     cli::Globals,
-    exit::{CONFLICT, Done, Failure, OK},
+    exit::{CONFLICT, CommandResult, Failure, OK},
     show,
 };
 
 const EXAMPLES: &str = "Examples:
-  metactl --endpoints r1:2379 mirror --from old-etcd:2379          copies, then follows until Ctrl-C
-  metactl --endpoints r1:2379 mirror --from old-etcd:2379 --once   copies what there is now
+  metactl --endpoints r1:2379 mirror --from old-etcd:2379          copy, then replicate until Ctrl-C
+  metactl --endpoints r1:2379 mirror --from old-etcd:2379 --once   copy the current keys and exit
   metactl --context admin.toml mirror --from https://old-etcd:2379 --from-cacert ca.crt --from-cert c.crt --from-key c.key
 
-Stop what writes to the old store, stop the mirror with Ctrl-C, start everything with the new endpoints. The mirror ends
-with exit code 0 only if both stores were equal. Revisions are the new store's own; leases keep their ids, and live on as
-long as they do in the old store.";
+The target is the store that --endpoints or the context selects. To migrate, stop the clients that write to the source,
+stop the mirror with Ctrl-C, and start the clients with the target's endpoints. The command exits 0 only if both stores
+have the same keys and values. Revisions are not preserved. Leases keep their ids, and the mirror renews them while they
+exist in the source.";
 
-/// Between two lines that say how far it is.
-const SAY_EVERY: Duration = Duration::from_secs(10);
+/// Interval between progress lines.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the source may make no progress while the last changes arrive.
 const CATCH_UP: Duration = Duration::from_secs(60);
-/// Before a store that is busy is asked again how far it is.
-const ASK_AGAIN: Duration = Duration::from_millis(200);
+/// How long to wait for a watch progress notification before requesting another.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// From where, and what.
+/// Copy keys from etcd or another Metastore into this store, and replicate their changes.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Mirror {
     #[command(flatten)]
     source: Source,
-    /// Only keys that start with this.
+    /// Mirror only the keys with this prefix.
     #[arg(long, default_value = "")]
     prefix: String,
-    /// The range may hold keys already: they are made equal, and what the other store does not have is deleted.
+    /// Allow a target that already has keys in the range. Overwrites them, and deletes those that the source lacks.
     #[arg(long)]
     overwrite: bool,
-    /// Ends when it has copied what there was when it began.
+    /// Exit after the initial copy instead of replicating changes.
     #[arg(long)]
     once: bool,
 }
 
-/// Both stores, and how far the copy is.
+/// A running mirror: the source, the writer for the target, and the number of changes so far.
 struct Copy {
     source: EtcdKv,
     range: KeyRange,
@@ -66,8 +67,7 @@ struct Copy {
 }
 
 impl Mirror {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         let from = self.source.connect(globals).await?;
         let source = changes::kv(&from)?;
         let range = if self.prefix.is_empty() {
@@ -78,28 +78,28 @@ impl Mirror {
         let target = changes::kv(globals)?;
         let held = pages::count(&target, &range).await?;
         if held > 0 && !self.overwrite {
-            let what =
-                format!("{held} keys are there already: --overwrite makes them equal to the other store's");
-            return Err(Failure::new(CONFLICT, what));
+            let message =
+                format!("the target already has {held} keys in the range: pass --overwrite to replace them");
+            return Err(Failure::new(CONFLICT, message));
         }
         let leases = Leases::new(from, source.clone(), target.clone());
         let mut copy = Copy { source, range, writes: Writes::new(target), leases, changes: 0 };
-        let mut seen = copy.all().await?;
+        let mut seen = copy.copy_all().await?;
         let stop = tokio::signal::ctrl_c();
         tokio::pin!(stop);
         let once = self.once;
         loop {
-            let until_told = async {
+            let until_interrupted = async {
                 if !once {
-                    // Without a handler there is no way to be told: it ends at once.
+                    // If the signal handler cannot be installed, the mirror could not be stopped cleanly, so it ends now.
                     let _ = stop.as_mut().await;
                 }
             };
-            match copy.follow(&mut seen, until_told).await {
+            match copy.follow(&mut seen, until_interrupted).await {
                 Ok(()) => break,
                 Err(KvError::Compacted { .. }) => {
-                    eprintln!("the other store has compacted what comes next: copying anew");
-                    seen = copy.all().await?;
+                    eprintln!("the source has compacted the next revision; copying all keys again");
+                    seen = copy.copy_all().await?;
                 }
                 Err(error) => return Err(of_source(&error)),
             }
@@ -109,12 +109,12 @@ impl Mirror {
 }
 
 fn of_source(error: &KvError) -> Failure {
-    Failure::unavailable(format!("the store that is copied: {error}"))
+    Failure::unavailable(format!("failed to copy from the source store: {error}"))
 }
 
 impl Copy {
-    /// Makes the range equal to the other store's as of one revision, which it answers.
-    async fn all(&mut self) -> Result<Revision, Failure> {
+    /// Makes the target's range equal to the source's at one revision, and returns that revision.
+    async fn copy_all(&mut self) -> Result<Revision, Failure> {
         let mut theirs = Content::new(self.source.clone(), self.range.clone());
         let mut ours = Content::new(self.writes.target().clone(), self.range.clone());
         let (mut their, mut our) = (theirs.next().await.map_err(|e| of_source(&e))?, ours.next().await?);
@@ -149,19 +149,19 @@ impl Copy {
         Ok(revision)
     }
 
-    /// Takes over every change after `seen` until `end`, and then what had come to the other store before it.
+    /// Replicates the changes after `seen` until `end` completes, then catches up to the source's current revision.
     async fn follow(&mut self, seen: &mut Revision, end: impl Future<Output = ()>) -> Result<(), KvError> {
         let request =
             WatchRequest { range: self.range.clone(), start_revision: *seen + 1, ..WatchRequest::default() };
         let mut watcher = self.source.watch(request).await?;
-        let mut say = interval(SAY_EVERY);
-        say.tick().await;
+        let mut report = interval(REPORT_INTERVAL);
+        report.tick().await;
         tokio::pin!(end);
         loop {
             tokio::select! {
                 () = &mut end => break,
-                batch = watcher.batches.next() => self.take(batch, seen).await?,
-                _ = say.tick() => eprintln!("follows at revision {seen}, {} changes so far", self.changes),
+                batch = watcher.batches.next() => self.apply(batch, seen).await?,
+                _ = report.tick() => eprintln!("replicated up to revision {seen} ({} changes)", self.changes),
             }
         }
         self.catch_up(&mut watcher, seen).await
@@ -172,22 +172,26 @@ impl Copy {
         let mut end = Instant::now() + CATCH_UP;
         while *seen < newest {
             watcher.progress.ask();
-            match timeout(ASK_AGAIN, watcher.batches.next()).await {
+            match timeout(RETRY_INTERVAL, watcher.batches.next()).await {
                 Ok(batch) => {
                     let before = *seen;
-                    self.take(batch, seen).await?;
+                    self.apply(batch, seen).await?;
                     if *seen > before {
                         end = Instant::now() + CATCH_UP;
                     }
                 }
                 Err(_) if Instant::now() < end => {}
-                Err(_) => return Err(KvError::NotSent(format!("it does not tell what came up to {newest}"))),
+                Err(_) => {
+                    return Err(KvError::NotSent(format!(
+                        "the watch did not reach revision {newest} in time"
+                    )));
+                }
             }
         }
         Ok(())
     }
 
-    async fn take(
+    async fn apply(
         &mut self,
         batch: Option<Result<meta_client::WatchBatch, KvError>>,
         seen: &mut Revision,
@@ -209,8 +213,8 @@ impl Copy {
         Ok(())
     }
 
-    /// Says whether both hold the same: keys and values, in one hash.
-    async fn compare(&self, globals: &Globals, seen: Revision) -> Done {
+    /// Compares a hash of all keys and values in both stores, and fails if they differ.
+    async fn compare(&self, globals: &Globals, seen: Revision) -> CommandResult {
         let theirs = pages::digest(Content::at(self.source.clone(), self.range.clone(), seen));
         let theirs = theirs.await.map_err(|error| of_source(&error))?;
         let ours = pages::digest(Content::new(self.writes.target().clone(), self.range.clone())).await?;
@@ -227,8 +231,8 @@ impl Copy {
             return Ok(OK);
         }
         Err(Failure::failed(format!(
-            "not equal as of revision {seen}: {} keys there, {} here; does somebody write here already? Run it again with \
-             --overwrite",
+            "not equal as of revision {seen}: {} keys in the source, {} in the target; stop all clients that write to \
+             the target, and run the mirror again with --overwrite",
             theirs.keys, ours.keys
         )))
     }
@@ -240,5 +244,5 @@ impl From<KvError> for Failure {
     }
 }
 
-/// A key of a store, as it is compared and copied.
+/// The raw bytes of a key.
 type Key = Bytes;

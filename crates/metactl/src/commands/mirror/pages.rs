@@ -1,4 +1,4 @@
-//! A store's keys in order, a page at a time, all of one revision.
+//! Reads a key range in order, one page at a time, at a single revision.
 
 use std::{sync::Arc, vec};
 
@@ -7,10 +7,10 @@ use meta_types::{KeyRange, KeyValue, RangeRequest, Revision};
 
 use super::Key;
 
-/// Keys read at a time.
+/// Maximum number of keys per range request.
 const PAGE: i64 = 1000;
 
-/// The keys of a range.
+/// A cursor over the keys of a range.
 pub struct Content {
     kv: EtcdKv,
     range: KeyRange,
@@ -21,22 +21,22 @@ pub struct Content {
 }
 
 impl Content {
-    /// As of the first read.
+    /// Reads at the revision that is current at the first request.
     pub fn new(kv: EtcdKv, range: KeyRange) -> Self {
         Self::at(kv, range, 0)
     }
 
-    /// As of a revision.
+    /// Reads at `revision`.
     pub fn at(kv: EtcdKv, range: KeyRange, revision: Revision) -> Self {
         Self { kv, range, revision, page: Vec::new().into_iter(), last: None, is_over: false }
     }
 
-    /// The revision all of it is of; 0 before the first read.
+    /// Returns the revision that is being read, or 0 if it is not known yet.
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// The next key.
+    /// Returns the next key, and fetches another page if needed.
     pub async fn next(&mut self) -> Result<Option<Arc<KeyValue>>, KvError> {
         loop {
             if let Some(kv) = self.page.next() {
@@ -48,7 +48,7 @@ impl Content {
             }
             let mut range = self.range.clone();
             if let Some(last) = &self.last {
-                // The smallest key behind it.
+                // The smallest key that sorts after `last`.
                 range.key = [last.as_ref(), b"\0"].concat().into();
             }
             let request =
@@ -63,16 +63,16 @@ impl Content {
     }
 }
 
-/// What a range holds, in short.
+/// A summary of a range, for comparing two stores.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Digest {
     /// Number of keys.
     pub keys: u64,
-    /// BLAKE3 of all keys and values with their lengths, hex.
+    /// The BLAKE3 hash of all length-prefixed keys and values, in hexadecimal.
     pub hash: String,
 }
 
-/// Reads all of it.
+/// Reads the whole range and hashes it.
 pub async fn digest(mut content: Content) -> Result<Digest, KvError> {
     let (mut keys, mut hash) = (0, blake3::Hasher::new());
     while let Some(kv) = content.next().await? {
@@ -84,13 +84,13 @@ pub async fn digest(mut content: Content) -> Result<Digest, KvError> {
     Ok(Digest { keys, hash: hash.finalize().to_hex().to_string() })
 }
 
-/// How many keys there are.
+/// Counts the keys in `range` without reading them.
 pub async fn count(kv: &EtcdKv, range: &KeyRange) -> Result<i64, KvError> {
     let request = RangeRequest { range: range.clone(), count_only: true, ..RangeRequest::default() };
     Ok(kv.range(request).await?.value.count)
 }
 
-/// The store's revision now.
+/// Returns the store's current revision.
 pub async fn revision(kv: &EtcdKv) -> Result<Revision, KvError> {
     let nothing = RangeRequest { count_only: true, ..RangeRequest::get("\0") };
     Ok(kv.range(nothing).await?.revision)

@@ -1,4 +1,4 @@
-//! Defines the flags of the store that is copied. It receives none of the target's credentials.
+//! Defines the connection flags of the source store, which receives none of the target's credentials.
 
 use std::path::PathBuf;
 
@@ -14,32 +14,32 @@ use crate::{
 /// The address of the source, and the credentials for it.
 #[derive(Debug, Args)]
 pub struct Source {
-    /// Endpoints of the store that is copied.
+    /// Comma-separated client endpoints of the source store.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = store_endpoint)]
     #[arg(required_unless_present = "from_context")]
     from: Vec<String>,
-    /// A context file for the source.
+    /// Context file for the source.
     #[arg(long, env = "METACTL_FROM_CONTEXT", value_name = "FILE", value_parser = path)]
     from_context: Option<PathBuf>,
-    /// The CAs that the source is verified with.
+    /// CA bundle for verifying the source.
     #[arg(long, env = "METACTL_FROM_CACERT", value_name = "FILE", value_parser = path)]
     from_cacert: Option<PathBuf>,
-    /// The client certificate for the source.
+    /// Client certificate file for the source.
     #[arg(long, env = "METACTL_FROM_CERT", value_name = "FILE", value_parser = path)]
     from_cert: Option<PathBuf>,
-    /// The private key of --from-cert.
+    /// Private key file of --from-cert.
     #[arg(long, env = "METACTL_FROM_KEY", value_name = "FILE", value_parser = path)]
     from_key: Option<PathBuf>,
-    /// The user in the source, as NAME or NAME:PASSWORD. METACTL_FROM_PASSWORD may hold the password.
+    /// User in the source, as NAME or NAME:PASSWORD. The password may also be in METACTL_FROM_PASSWORD.
     #[arg(long, env = "METACTL_FROM_USER", hide_env_values = true, value_name = "NAME")]
     from_user: Option<String>,
-    /// A file with the password of --from-user.
+    /// File with the password of --from-user.
     #[arg(long, value_name = "FILE", value_parser = path)]
     from_password_file: Option<PathBuf>,
 }
 
 impl Source {
-    /// Loads the source's settings, and fails if TLS does with either store.
+    /// Loads the source's settings. Fails if the TLS handshake with either store fails.
     pub async fn connect(self, target: &Globals) -> Result<Globals, Failure> {
         let mut settings = Settings {
             flag_prefix: "from-",

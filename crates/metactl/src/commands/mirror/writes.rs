@@ -1,5 +1,5 @@
-//! Changes of this store, several in a transaction. Each says what a key is from now on, and nobody else writes, so that
-//! what was not answered can be sent again.
+//! Batches writes to the target into transactions. The writes are unconditional and the mirror is the only writer, so a
+//! transaction whose outcome is unknown can be sent again.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -11,12 +11,12 @@ use tokio::time::{Instant, sleep};
 
 use super::Key;
 
-/// Bytes of a transaction, far below what a request may hold; one larger value goes alone.
+/// Size limit of a batch, well below the request limit. A larger value gets its own transaction.
 const MAX_BYTES: usize = 256 << 10;
-/// How long a store that does not answer is asked again.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// How long a batch is retried while the target is unavailable.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// See the module.
+/// The pending batch of writes to the target.
 pub struct Writes {
     target: EtcdKv,
     ops: Vec<Op>,
@@ -25,29 +25,29 @@ pub struct Writes {
 }
 
 impl Writes {
-    /// To this store.
+    /// Starts with an empty batch.
     pub fn new(target: EtcdKv) -> Self {
         Self { target, ops: Vec::new(), keys: BTreeSet::new(), bytes: 0 }
     }
 
-    /// The store.
+    /// Returns the target's client, for reads.
     pub fn target(&self) -> &EtcdKv {
         &self.target
     }
 
-    /// The key has this value and lease.
+    /// Adds a put to the batch. A full batch is flushed first.
     pub async fn put(&mut self, key: Key, value: Bytes, lease: LeaseId) -> Result<(), KvError> {
         let bytes = key.len() + value.len();
         self.add(key.clone(), Op::put_leased(key, value, lease), bytes).await
     }
 
-    /// The key is gone.
+    /// Adds a delete to the batch. A full batch is flushed first.
     pub async fn delete(&mut self, key: Key) -> Result<(), KvError> {
         self.add(key.clone(), Op::delete(key), 0).await
     }
 
     async fn add(&mut self, key: Key, op: Op, bytes: usize) -> Result<(), KvError> {
-        // A transaction writes a key once.
+        // A transaction may write each key only once.
         let is_full = self.ops.len() == MAX_TXN_OPS || self.bytes + bytes > MAX_BYTES;
         if is_full || self.keys.contains(&key) {
             self.flush().await?;
@@ -58,12 +58,12 @@ impl Writes {
         Ok(())
     }
 
-    /// Writes what has come together.
+    /// Writes the batch, and retries for up to [`RETRY_TIMEOUT`].
     pub async fn flush(&mut self) -> Result<(), KvError> {
         let txn = Txn { success: std::mem::take(&mut self.ops), ..Txn::default() };
         self.keys.clear();
         self.bytes = 0;
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + RETRY_TIMEOUT;
         let mut backoff = Policy::UNAVAILABLE.start();
         while !txn.success.is_empty() {
             match self.target.txn(txn.clone()).await {

@@ -1,4 +1,4 @@
-//! `metactl run`: asynchronous run operations.
+//! Implements `metactl run`: submits, inspects, waits for and deletes runs.
 
 mod progress;
 mod settings;
@@ -23,12 +23,12 @@ pub use self::settings::separate_program_arguments;
 use self::{progress::print_wait_reasons, submit::Submit};
 use super::{
     job::{exit_code, print_fields, wait_reason},
-    logs::{self, WhichLogs},
+    logs::{self, LogOptions},
 };
 use crate::{
     changes,
     cli::{Globals, duration},
-    exit::{Done, Failure, JOB_CANCELLED, JOB_FAILED, OK},
+    exit::{CommandResult, Failure, JOB_CANCELLED, JOB_FAILED, OK},
     rest::Dispatchers,
     show, view,
 };
@@ -40,69 +40,67 @@ const EXAMPLES: &str = "Examples:
   metactl run status nightly-7
   metactl run logs nightly-7 -f
 
-A run that is submitted again under its trigger id is not run again: the answer is the same.";
+The trigger id is an idempotency key: submitting the same run again returns the existing run and starts nothing.";
 
-/// Asynchronous runs of JARs.
+/// Submit and manage runs. A run is a request to start a JAR, and creates one job.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub enum Run {
-    /// Submits a run.
+    /// Submit a JAR and print the run's trigger id.
     Submit(Submit),
-    /// Lists the runs.
+    /// List the runs.
     List,
-    /// One run.
+    /// Show a run's phase, job and failure cause.
     Status {
-        /// The run.
+        /// Trigger id of the run.
         trigger: TriggerId,
     },
-    /// Waits until the run's job has ended.
+    /// Wait until the run's job ends. Exits 0 if it finished, 10 if it failed, and 11 if it was cancelled.
     Wait {
-        /// The run.
+        /// Trigger id of the run.
         trigger: TriggerId,
-        /// How long at most.
+        /// Maximum time to wait; exits 3 after that [default: no limit]
         #[arg(long, value_parser = duration)]
         timeout: Option<Duration>,
     },
-    /// Deletes a run; one that is in progress is cancelled, and its trigger id stays used.
+    /// Delete a run, and cancel it if it is in progress. Its trigger id cannot be reused.
     Delete {
-        /// The run.
+        /// Trigger id of the run.
         trigger: TriggerId,
     },
-    /// Prints the output of the run's job.
+    /// Print the output of the run's job.
     Logs {
-        /// The run.
+        /// Trigger id of the run.
         trigger: TriggerId,
-        /// Flags.
         #[command(flatten)]
-        which: WhichLogs,
+        options: LogOptions,
     },
 }
 
 impl Run {
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         match self {
             Self::Submit(submit) => submit.run(globals).await,
             Self::List => list(globals).await,
             Self::Status { trigger } => status(globals, &trigger).await,
             Self::Wait { trigger, timeout } => wait(globals, &trigger, timeout).await,
             Self::Delete { trigger } => delete(globals, &trigger).await,
-            Self::Logs { trigger, which } => {
+            Self::Logs { trigger, options } => {
                 let view = view::load(globals, Scope::run(&trigger)).await?;
-                let seen = Seen::find(&view, &trigger)?;
-                logs::print(globals, &seen.job(), &which).await
+                let entry = RunEntry::find(&view, &trigger)?;
+                logs::print(globals, &entry.job(), &options).await
             }
         }
     }
 }
 
-/// A run, or what is remembered of it.
-enum Seen {
+/// A run's record with its owner, or the token that remains after the record has expired or was deleted.
+enum RunEntry {
     Run(Box<RunRecord>, Option<String>),
     Token(Box<RunToken>),
 }
 
-impl Seen {
+impl RunEntry {
     fn find(view: &View, trigger: &TriggerId) -> Result<Self, Failure> {
         if let Some(run) = view.get(&RunKey::new(trigger))? {
             let owner = view.readable(&RunOwnerKey::new(trigger))?.map(|owner| owner.value.node);
@@ -135,8 +133,8 @@ impl Seen {
         matches!(self, Self::Token(token) if token.end == TokenEnd::Deleted)
     }
 
-    /// The exit code that a wait ends with, if it does: the job tells. A run that was deleted after it had made its job
-    /// leaves it running.
+    /// Returns the exit code of a wait, or `None` while the job has not ended. Deleting a run after its job was created
+    /// leaves the job running, so the wait continues.
     fn end(&self, job: Option<&JobView>) -> Result<Option<u8>, Failure> {
         // The job may never end, so the failure is reported at once.
         if job.is_some_and(|job| job.job.main_failure().is_some()) {
@@ -144,7 +142,7 @@ impl Seen {
         }
         let job = job.map(|job| job.job.state);
         if let Some(RunResult::FailureCause(cause)) = self.result() {
-            // What was cancelled before main() made its job is a failure to the run.
+            // A job that is cancelled before main() creates it is recorded as a failure of the run.
             let is_cancelled = job == Some(JobState::Canceled) || cause.class == "CANCELED";
             return Ok(Some(if is_cancelled { JOB_CANCELLED } else { JOB_FAILED }));
         }
@@ -153,7 +151,7 @@ impl Seen {
             (Some(_), _) | (None, Self::Run(..)) => Ok(None),
             (None, Self::Token(_)) if self.is_deleted() => Ok(Some(JOB_CANCELLED)),
             (None, Self::Token(token)) => Err(Failure::not_found(format!(
-                "how job {} ended is not remembered any more; its run ended at {}",
+                "the final state of job {} is no longer retained; its run ended at {}",
                 token.job,
                 show::time(token.ended_at_ms)
             ))),
@@ -196,7 +194,7 @@ impl Seen {
     }
 }
 
-/// What the run waits for; once it is completed, what its job waits for.
+/// Returns what the run's job waits for or, if it has no job record, what the run waits for.
 fn waiting(view: &View, run: &RunRecord, job: Option<&JobView>) -> Option<String> {
     job.map_or_else(|| run.waiting.clone(), |job| wait_reason(view, job))
 }
@@ -215,7 +213,7 @@ fn job_state(view: &View, id: &records::JobId, job: Option<&JobView>) -> Option<
     job.map(|job| job.state().as_str()).or(unreadable)
 }
 
-async fn list(globals: &Globals) -> Done {
+async fn list(globals: &Globals) -> CommandResult {
     let view = view::load(globals, Scope::jobs().and_all::<RunKey>()).await?;
     view::warn_unreadable(&view);
     let (mut rows, mut objects) = (Vec::new(), Vec::new());
@@ -230,7 +228,7 @@ async fn list(globals: &Globals) -> Done {
             job_state.unwrap_or_default().to_owned(),
             waiting(&view, &run, job.as_ref()).unwrap_or_default(),
         ]);
-        objects.push(Seen::Run(Box::new(run.value), None).object(&view, &key.trigger, job.as_ref()));
+        objects.push(RunEntry::Run(Box::new(run.value), None).object(&view, &key.trigger, job.as_ref()));
     }
     if globals.json() {
         show::json_line(&Value::Array(objects))?;
@@ -240,18 +238,18 @@ async fn list(globals: &Globals) -> Done {
     Ok(OK)
 }
 
-/// The run and its job; two reads, the job's id never changes once the run is admitted.
-async fn look(globals: &Globals, trigger: &TriggerId) -> Result<(Seen, View), Failure> {
-    let seen = Seen::find(&view::load(globals, Scope::run(trigger)).await?, trigger)?;
-    let jobs = view::load(globals, Scope::default().and_job(&seen.job()).and_nodes()).await?;
-    Ok((seen, jobs))
+/// Reads the run, then its job. Two reads are safe, because the job's id never changes after admission.
+async fn load_run(globals: &Globals, trigger: &TriggerId) -> Result<(RunEntry, View), Failure> {
+    let entry = RunEntry::find(&view::load(globals, Scope::run(trigger)).await?, trigger)?;
+    let jobs = view::load(globals, Scope::default().and_job(&entry.job()).and_nodes()).await?;
+    Ok((entry, jobs))
 }
 
-async fn status(globals: &Globals, trigger: &TriggerId) -> Done {
-    let (seen, jobs) = look(globals, trigger).await?;
-    let job = job_view(&jobs, &seen.job())?;
+async fn status(globals: &Globals, trigger: &TriggerId) -> CommandResult {
+    let (entry, jobs) = load_run(globals, trigger).await?;
+    let job = job_view(&jobs, &entry.job())?;
     view::warn_unreadable(&jobs);
-    let object = seen.object(&jobs, trigger, job.as_ref());
+    let object = entry.object(&jobs, trigger, job.as_ref());
     if globals.json() {
         show::json_line(&object)?;
     } else {
@@ -260,35 +258,35 @@ async fn status(globals: &Globals, trigger: &TriggerId) -> Done {
     Ok(OK)
 }
 
-async fn wait(globals: &Globals, trigger: &TriggerId, timeout: Option<Duration>) -> Done {
-    let (seen, _) = look(globals, trigger).await?;
-    let scope = Scope::run(trigger).and_job(&seen.job()).and_nodes();
+async fn wait(globals: &Globals, trigger: &TriggerId, timeout: Option<Duration>) -> CommandResult {
+    let (entry, _) = load_run(globals, trigger).await?;
+    let scope = Scope::run(trigger).and_job(&entry.job()).and_nodes();
     let (reason, reasons) = watch::channel(None);
     let ended = changes::until(globals, &scope, timeout, move |view| {
-        let seen = Seen::find(view, trigger)?;
-        let job = records::jobs::job(view, &seen.job())?;
+        let entry = RunEntry::find(view, trigger)?;
+        let job = records::jobs::job(view, &entry.job())?;
         let now = job.as_ref().and_then(|job| wait_reason(view, job));
         reason.send_if_modified(|before| std::mem::replace(before, now.clone()) != now);
-        Ok(seen.end(job.as_ref())?.map_or(ControlFlow::Continue(()), ControlFlow::Break))
+        Ok(entry.end(job.as_ref())?.map_or(ControlFlow::Continue(()), ControlFlow::Break))
     });
     let (ended, ()) = tokio::join!(ended, print_wait_reasons(reasons));
     let Some(code) = ended? else {
         return Err(Failure::unavailable(format!(
-            "run {trigger} has not ended yet: ask with metactl run status {trigger}"
+            "run {trigger} has not ended yet: check with metactl run status {trigger}"
         )));
     };
-    // A dispatcher writes what the job's end means to the run; the end itself is known without it.
+    // A dispatcher completes the run after its job ends. Wait briefly for that, but the exit code is already known.
     changes::until(globals, &Scope::run(trigger), Some(globals.command_timeout), |view| {
-        let completed = match Seen::find(view, trigger)? {
-            Seen::Run(run, _) => run.phase == Phase::Completed,
-            Seen::Token(_) => true,
+        let completed = match RunEntry::find(view, trigger)? {
+            RunEntry::Run(run, _) => run.phase == Phase::Completed,
+            RunEntry::Token(_) => true,
         };
         Ok(if completed { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })
     .await?;
     status(globals, trigger).await?;
     if code == JOB_FAILED {
-        print_job_failure(globals, &seen.job()).await;
+        print_job_failure(globals, &entry.job()).await;
     }
     Ok(code)
 }
@@ -303,13 +301,13 @@ async fn print_job_failure(globals: &Globals, id: &records::JobId) {
     }
 }
 
-async fn delete(globals: &Globals, trigger: &TriggerId) -> Done {
+async fn delete(globals: &Globals, trigger: &TriggerId) -> CommandResult {
     let dispatchers = Dispatchers::find(globals).await?;
-    // The dispatcher answers while somebody still listens.
+    // The dispatcher must respond before this client's request times out.
     let wait = globals.command_timeout.mul_f32(0.8).as_millis();
     let path = format!("/run-async/{}?timeout_ms={wait}", encode_segment(trigger.as_str()));
-    let answer = dispatchers.simple(Method::DELETE, &path, globals.command_timeout).await?;
-    let pending = answer.status().as_u16() == 202;
+    let response = dispatchers.simple(Method::DELETE, &path, globals.command_timeout).await?;
+    let pending = response.status().as_u16() == 202;
     if pending {
         eprintln!("run {trigger} is deleted; its job is still being cancelled");
     }

@@ -14,11 +14,11 @@ use crate::{
 /// The flags that configure a run.
 #[derive(Debug, Args)]
 pub struct Settings {
-    /// Sets a key of the run's configuration, as in `flink run`: -D env.java.opts.all=-Xmx1g sets JVM options. May be
-    /// repeated. Must come before the JAR.
+    /// Set a key of the run's configuration, as in `flink run`; for example, -D env.java.opts.all=-Xmx1g sets JVM options.
+    /// May be repeated. Must come before the JAR.
     #[arg(short = 'D', value_name = "KEY=VALUE")]
     define: Vec<String>,
-    /// Sets an environment variable for main(). NAME alone passes the value that it has here, which keeps a secret off
+    /// Set an environment variable for main(). NAME alone passes the variable's current value, which keeps a secret off
     /// the command line. May be repeated. Must come before the JAR.
     #[arg(long, value_name = "NAME[=VALUE]")]
     env: Vec<String>,

@@ -1,4 +1,4 @@
-//! `metactl run submit`.
+//! Implements `metactl run submit`: deploys local class path files and sends `POST /run-async`.
 
 use std::{
     path::{Path, PathBuf},
@@ -17,45 +17,45 @@ use tokio_util::io::ReaderStream;
 use super::{super::icp::deploy_file, EXAMPLES, settings::Settings, wait};
 use crate::{
     cli::Globals,
-    exit::{Done, Failure, OK},
+    exit::{CommandResult, Failure, OK},
     rest::{self, Dispatchers},
     show,
 };
 
-/// How long nothing may happen while a JAR is sent, and after it: the dispatcher gives it to a node first.
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+/// How long the upload may stall. It also bounds the wait for the response, while the dispatcher deploys the JAR.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What is to be run.
+/// The flags of `run submit`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Submit {
-    /// The JAR to send along, or the id of one that was uploaded.
+    /// Local JAR file to upload, or the id of an uploaded JAR.
     jar: String,
-    /// Arguments of the program.
+    /// Arguments to pass to main().
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     args: Vec<String>,
-    /// The class whose main() is run; the JAR's own if left out.
+    /// Class whose main() to run [default: from the JAR's manifest]
     #[arg(short, long = "class", value_name = "CLASS")]
     class: Option<String>,
-    /// A package for the class path; `NAME` or `NAME:latest` is its newest release now. A file is deployed as a
-    /// package first, which goes when no job needs it any more. May be repeated.
+    /// Add a package to the class path. `NAME` or `NAME:latest` selects its latest release at submission. A local file is
+    /// first deployed as a package, which is removed when no job needs it. May be repeated.
     #[arg(short = 'C', long = "classpath", value_name = "NAME:VERSION|FILE.jar")]
     class_path: Vec<String>,
-    /// Parallelism.
+    /// Parallelism of the job, which is also the number of slots that it occupies.
     #[arg(short, long)]
     parallelism: Option<u32>,
-    /// Savepoint to start from.
+    /// Savepoint to restore the job from.
     #[arg(short, long, value_name = "PATH")]
     savepoint: Option<String>,
-    /// Drops savepoint state that the job does not know.
+    /// Skip savepoint state that cannot be mapped to the job.
     #[arg(short = 'n', long)]
     allow_non_restored_state: bool,
     #[command(flatten)]
     settings: Settings,
-    /// Id of the run, for safe repeats; made up and printed if left out.
+    /// Idempotency key of the run; reuse it to retry safely [default: a random id]
     #[arg(long, value_name = "ID")]
     trigger_id: Option<TriggerId>,
-    /// Waits for the job's end: exit 0 finished, 10 failed, 11 cancelled.
+    /// Wait until the job ends. Exits 0 if it finished, 10 if it failed, and 11 if it was cancelled.
     #[arg(long)]
     wait: bool,
 }
@@ -65,8 +65,7 @@ impl Submit {
         !self.args.is_empty()
     }
 
-    /// Runs it.
-    pub async fn run(self, globals: &Globals) -> Done {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
         let trigger = self.trigger_id.clone().unwrap_or_else(|| TriggerId::from_random(rand::random()));
         let file = file_of(&self.jar)?;
         let configuration = self.settings.configuration()?;
@@ -82,33 +81,33 @@ impl Submit {
         if !configuration.is_empty() {
             body["flinkConfiguration"] = json!(configuration);
         }
-        // The trigger id makes a repeat through another dispatcher harmless.
-        let sending = Sending::default();
-        let sent = dispatchers.answer(Method::POST, "/run-async", true, async |request| match &file {
+        // The trigger id makes the request idempotent, so it can be retried on another dispatcher.
+        let activity = UploadActivity::default();
+        let sent = dispatchers.send(Method::POST, "/run-async", true, async |request| match &file {
             None => Ok(request.timeout(globals.command_timeout).json(&body)),
-            Some(path) => Ok(request.multipart(form(path, &body, &sending).await?)),
+            Some(path) => Ok(request.multipart(form(path, &body, &activity).await?)),
         });
         let sent = tokio::select! {
             sent = sent => sent,
-            () = sending.silent_for(ANSWER_WITHIN) => {
-                Err(Failure::unknown(format!("no answer for {} s", ANSWER_WITHIN.as_secs())))
+            () = activity.stalled_for(STALL_TIMEOUT) => {
+                Err(Failure::unknown(format!("no response for {} s", STALL_TIMEOUT.as_secs())))
             }
         };
-        let ask = |failure: Failure| failure.ask(&format!("run status {trigger}"));
-        let answer = rest::json(rest::success(sent.map_err(ask)?).await?).await?;
+        let with_hint = |failure: Failure| failure.with_check_command(&format!("run status {trigger}"));
+        let response = rest::json(rest::success(sent.map_err(with_hint)?).await?).await?;
         if !self.wait {
             if globals.json() {
-                show::json_line(&answer)?;
+                show::json_line(&response)?;
             } else {
                 show::line(trigger)?;
             }
             return Ok(OK);
         }
-        eprintln!("run {trigger} is accepted, waiting for its end");
+        eprintln!("run {trigger} is accepted; waiting for its job to end");
         wait(globals, &trigger, None).await
     }
 
-    /// The packages of the class path. All names are looked at before a file is deployed.
+    /// Returns the packages of the class path. All entries are checked before any file is deployed.
     async fn packages(&self, globals: &Globals) -> Result<Vec<String>, Failure> {
         let files: Vec<_> = self.class_path.iter().map(|text| file_of(text)).collect::<Result<_, _>>()?;
         let mut packages = Vec::new();
@@ -149,7 +148,7 @@ impl Submit {
     }
 }
 
-/// What the text names, if it is a file.
+/// Returns the path if `text` names a local file, or `None` if it is an id.
 fn file_of(text: &str) -> Result<Option<PathBuf>, Failure> {
     if Path::new(text).is_file() {
         return Ok(Some(text.into()));
@@ -161,33 +160,37 @@ fn file_of(text: &str) -> Result<Option<PathBuf>, Failure> {
     Ok(None)
 }
 
-async fn form(path: &Path, body: &Value, sending: &Sending) -> Result<reqwest::multipart::Form, Failure> {
+async fn form(
+    path: &Path,
+    body: &Value,
+    activity: &UploadActivity,
+) -> Result<reqwest::multipart::Form, Failure> {
     let name = path.file_name().map_or_else(|| "job.jar".into(), |name| name.to_string_lossy().into_owned());
     let request = reqwest::multipart::Part::text(body.to_string())
         .mime_str("application/json")
         .map_err(|error| Failure::failed(error.to_string()))?;
-    let jar = file_part(path, name, sending).await?;
+    let jar = file_part(path, name, activity).await?;
     Ok(reqwest::multipart::Form::new().part("request", request).part("jarfile", jar))
 }
 
-/// A file as a part of a form, streamed from disk, so that a large one is never in memory.
-async fn file_part(path: &Path, name: String, sending: &Sending) -> Result<Part, Failure> {
+/// Creates a form part that streams the file from disk, so that a large JAR is never held in memory.
+async fn file_part(path: &Path, name: String, activity: &UploadActivity) -> Result<Part, Failure> {
     let shown = path.display();
     let file =
         tokio::fs::File::open(path).await.map_err(|error| Failure::failed(format!("{shown}: {error}")))?;
     let length = file.metadata().await?.len();
-    let sent = sending.0.clone();
+    let sent = activity.0.clone();
     let chunks = ReaderStream::new(file).inspect(move |_| sent.notify_one());
     Ok(Part::stream_with_length(reqwest::Body::wrap_stream(chunks), length).file_name(name))
 }
 
-/// Told of each chunk that is sent.
+/// Detects a stalled upload. It is notified of each chunk that is sent.
 #[derive(Default)]
-struct Sending(Arc<Notify>);
+struct UploadActivity(Arc<Notify>);
 
-impl Sending {
-    /// Returns when nothing was sent for so long.
-    async fn silent_for(&self, limit: Duration) {
+impl UploadActivity {
+    /// Returns when no chunk has been sent for `limit`.
+    async fn stalled_for(&self, limit: Duration) {
         while timeout(limit, self.0.notified()).await.is_ok() {}
     }
 }

@@ -8,11 +8,11 @@ use super::directory::{Directory, Location};
 use super::issuer::{Issuer, Validity, unknown_name};
 use super::state::{Certificate, State, User, UserRole};
 use crate::cli::Globals;
-use crate::exit::{Done, Failure, OK};
+use crate::exit::{CommandResult, Failure, OK};
 use crate::show;
 
 const EXAMPLES: &str = "Examples:
-  metactl cluster cert issue alice --role submitter    writes users/alice/, which alice gets
+  metactl cluster cert issue alice --role submitter    write users/alice/, to hand to alice
   metactl cluster cert renew                           every process and user
   metactl cluster cert revoke alice
   metactl cluster cert revoke replica-2 --superseded   after its renewed certificate is in service";
@@ -21,16 +21,16 @@ const EXAMPLES: &str = "Examples:
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub enum Cert {
-    /// Lists the certificates of the trusted CAs.
+    /// List the certificates that the trusted CAs have issued.
     List {
         #[command(flatten)]
         location: Location,
     },
-    /// Issues a user's certificate, with a context file.
+    /// Issue a user's certificate, with a context file.
     Issue {
-        /// The user's name, which audit lines and the ownership of runs use.
+        /// User name, which appears in the audit log and as the owner of runs.
         name: String,
-        /// What the certificate allows.
+        /// Role that the certificate grants.
         #[arg(long, value_enum, ignore_case = true)]
         role: UserRole,
         #[command(flatten)]
@@ -38,11 +38,11 @@ pub enum Cert {
         #[command(flatten)]
         location: Location,
     },
-    /// Issues new keys and certificates. The previous ones stay valid until they expire or are revoked.
+    /// Issue new keys and certificates. The previous ones stay valid until they expire or are revoked.
     Renew {
-        /// Processes and users [default: all that are not revoked]
+        /// Processes and users to renew [default: all that are not revoked]
         names: Vec<String>,
-        /// Replaces the further names in the certificates of dispatchers; '' removes them.
+        /// Replace the additional DNS names and IP addresses in the dispatchers' certificates; '' removes them.
         #[arg(long, value_name = "NAME", value_delimiter = ',')]
         rest_names: Option<Vec<String>>,
         #[command(flatten)]
@@ -50,11 +50,11 @@ pub enum Cert {
         #[command(flatten)]
         location: Location,
     },
-    /// Adds the certificates of a process or a user to the CRL.
+    /// Add the certificates of a process or a user to the certificate revocation list.
     Revoke {
-        /// The process or user.
+        /// Name of the process or user.
         name: String,
-        /// Keeps the latest certificate valid.
+        /// Revoke only the older certificates, and keep the latest valid.
         #[arg(long)]
         superseded: bool,
         #[command(flatten)]
@@ -63,9 +63,8 @@ pub enum Cert {
 }
 
 impl Cert {
-    /// Runs the command.
-    pub fn run(self, globals: &Globals) -> Done {
-        let said = match self {
+    pub fn run(self, globals: &Globals) -> CommandResult {
+        let message = match self {
             Self::List { location } => return list(globals, &Directory::open(&location)?.1),
             Self::Issue { name, role, validity, location } => {
                 return issue(globals, &User { name, role }, validity, &location);
@@ -75,11 +74,11 @@ impl Cert {
             }
             Self::Revoke { name, superseded, location } => revoke(&name, superseded, &location)?,
         };
-        show::done(globals, format!("{said} {DISTRIBUTE}"))
+        show::done(globals, format!("{message} {DISTRIBUTE}"))
     }
 }
 
-fn list(globals: &Globals, state: &State) -> Done {
+fn list(globals: &Globals, state: &State) -> CommandResult {
     let now = show::now_ms() / 1000;
     let status = |certificate: &Certificate| match state.latest(&certificate.name) {
         _ if certificate.revoked => "revoked",
@@ -111,7 +110,7 @@ fn list(globals: &Globals, state: &State) -> Done {
     Ok(OK)
 }
 
-fn issue(globals: &Globals, user: &User, validity: Validity, location: &Location) -> Done {
+fn issue(globals: &Globals, user: &User, validity: Validity, location: &Location) -> CommandResult {
     // With store authentication, a common name is also the name of a store user.
     if user.name == "root" && matches!(user.role, UserRole::Viewer | UserRole::Submitter) {
         return Err(Failure::usage(

@@ -1,7 +1,7 @@
-//! Locks the cluster directory and changes its files all together or not at all.
+//! Locks the cluster directory and changes its files atomically.
 //!
-//! A change is written to `.staging` and synced. Renaming that to `.commit` decides it, and its files are then moved into
-//! place. Opening the directory discards a leftover `.staging` and completes a leftover `.commit`.
+//! A change is written to `.staging` and synced. Renaming that to `.commit` commits it, and its files are then moved
+//! into place. Opening the directory discards a leftover `.staging` and completes a leftover `.commit`.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -20,7 +20,7 @@ const COMMIT: &str = ".commit";
 /// The flag that names the cluster directory.
 #[derive(Debug, Args)]
 pub struct Location {
-    /// The cluster directory. It holds the CA's key: keep it off the servers [default: secure/ in the unpacked archive]
+    /// Cluster directory. It holds the CA's key, so keep it off the servers [default: secure/ in the unpacked archive]
     #[arg(long, env = "METASTORE_SECURE_DIR", value_parser = expand_path)]
     dir: Option<PathBuf>,
 }
@@ -32,7 +32,7 @@ impl Location {
     }
 }
 
-/// The unpacked archive: `METASTORE_HOME`, or the one that this program is in, or else the working directory.
+/// Returns the unpacked archive: `METASTORE_HOME`, the archive that contains this program, or the working directory.
 pub fn home() -> PathBuf {
     let own = || Some(std::env::current_exe().ok()?.parent()?.parent()?.to_owned());
     let named = std::env::var_os("METASTORE_HOME").filter(|home| !home.is_empty());
@@ -64,13 +64,13 @@ impl Directory {
         if fs::read_dir(&path).map_err(|error| failed(&path, &error))?.next().is_none() {
             return Ok(directory);
         }
-        let why = match path.join(state::FILE).exists() {
+        let reason = match path.join(state::FILE).exists() {
             true => {
-                "holds a cluster already: use 'cluster add-host' or 'cluster cert', or name another --dir"
+                "already contains a cluster: use 'cluster add-host' or 'cluster cert', or name another --dir"
             }
             false => "is not empty: name a new directory with --dir",
         };
-        Err(Failure::new(CONFLICT, format!("{} {why}", path.display())))
+        Err(Failure::new(CONFLICT, format!("{} {reason}", path.display())))
     }
 
     /// Opens an existing cluster directory.
@@ -85,7 +85,7 @@ impl Directory {
             )),
             _ => failed(&path, &error),
         })?;
-        let state = State::parse(&bytes).map_err(|why| failed(&path.join(state::FILE), &why))?;
+        let state = State::parse(&bytes).map_err(|reason| failed(&path.join(state::FILE), &reason))?;
         Ok((directory, state))
     }
 
@@ -170,8 +170,8 @@ fn merge(from: &Path, to: &Path) -> io::Result<()> {
     fs::remove_dir(from)
 }
 
-fn failed(path: &Path, why: &dyn std::fmt::Display) -> Failure {
-    Failure::failed(format!("{}: {why}", path.display()))
+fn failed(path: &Path, reason: &dyn std::fmt::Display) -> Failure {
+    Failure::failed(format!("{}: {reason}", path.display()))
 }
 
 #[cfg(test)]

@@ -18,16 +18,16 @@ pub const SEPARATE_JOBMASTERS: &str = "jobmanager.jobmaster.single.enable";
 /// The processes to add. Each list is separated by commas.
 #[derive(Debug, Default, Args)]
 pub struct Hosts {
-    /// Hosts that each get a replica, a dispatcher and a JobMaster process.
+    /// Comma-separated hosts that each run a replica, a dispatcher and a JobMaster process.
     #[arg(long = "hosts", value_name = "HOST", value_delimiter = ',')]
     complete: Vec<String>,
-    /// Replicas. The default port is 2379, and the peer port is the next one.
+    /// Comma-separated replicas. The default client port is 2379; the peer port is the client port + 1.
     #[arg(long, value_name = "[NAME=]HOST[:PORT]", value_delimiter = ',')]
     replicas: Vec<String>,
-    /// Dispatchers. The default port is 8081. They run the jobs if there is no JobMaster process.
+    /// Comma-separated dispatchers. The default port is 8081. They run the jobs if there is no JobMaster process.
     #[arg(long, value_name = "[NAME=]HOST[:PORT]", value_delimiter = ',')]
     dispatchers: Vec<String>,
-    /// JobMaster processes. The default port is 8092.
+    /// Comma-separated JobMaster processes. The default port is 8092.
     #[arg(long, value_name = "[NAME=]HOST[:PORT]", value_delimiter = ',')]
     jobmasters: Vec<String>,
 }
@@ -71,7 +71,7 @@ impl Hosts {
     pub fn add_to(&self, state: &mut State) -> Result<Vec<Process>, Failure> {
         if let Some(host) = self.complete.iter().find(|host| !matches!(parse(host), Ok((None, _, None)))) {
             let text = format!(
-                "--hosts {host:?} is not a host alone: give names and ports with --replicas and the like"
+                "--hosts {host:?} must be only a host: set names and ports with --replicas, --dispatchers or --jobmasters"
             );
             return Err(Failure::usage(text));
         }
@@ -105,8 +105,9 @@ impl Hosts {
 pub fn parse(entry: &str) -> Result<(Option<&str>, String, Option<u16>), Failure> {
     let (name, rest) =
         entry.split_once('=').map_or((None, entry), |(name, rest)| (Some(text::trim(name)), rest));
-    let invalid =
-        |why: &dyn std::fmt::Display| Failure::usage(format!("{entry:?} is not HOST or HOST:PORT: {why}"));
+    let invalid = |reason: &dyn std::fmt::Display| {
+        Failure::usage(format!("{entry:?} is not HOST or HOST:PORT: {reason}"))
+    };
     let rest = text::trim(rest).trim_start_matches("https://");
     let has_port = address::host_port(rest, None).is_ok();
     let address = address::host_port(rest, Some(1)).map_err(|error| invalid(&error))?.to_lowercase();
@@ -114,7 +115,7 @@ pub fn parse(entry: &str) -> Result<(Option<&str>, String, Option<u16>), Failure
     let port = port.parse().ok().filter(|port| (1..u16::MAX).contains(port));
     let port = port.ok_or_else(|| invalid(&"the port must be from 1 to 65534"))?;
     let host = match host {
-        "0.0.0.0" | "[::]" => return Err(invalid(&"name the address under which others reach the host")),
+        "0.0.0.0" | "[::]" => return Err(invalid(&"use an address that other hosts can connect to")),
         "localhost" => "127.0.0.1",
         other => other,
     };
@@ -142,7 +143,7 @@ fn new_process(state: &State, kind: Kind, entry: &str) -> Result<Process, Failur
         }
     };
     if let Some(other) = user_of_ports(state, &host, port, count) {
-        return Err(Failure::usage(format!("{entry}: {other} uses that port already; choose another")));
+        return Err(Failure::usage(format!("{entry}: {other} already uses that port; choose another")));
     }
     Ok(Process { name, kind, host, port, second_port: (kind == Kind::Replica).then_some(port + 1) })
 }

@@ -12,13 +12,13 @@ use super::hosts::{self, Hosts};
 use super::issuer::{Issuer, Validity};
 use super::state::{Kind, Process, State, User, UserRole};
 use crate::cli::Globals;
-use crate::exit::{CONFLICT, Done, Failure, OK};
+use crate::exit::{CONFLICT, CommandResult, Failure, OK};
 use crate::show;
 
 const EXAMPLES: &str = "Examples:
   metactl cluster init --hosts 10.0.0.1,10.0.0.2,10.0.0.3
   metactl cluster init --replicas a,b,c --dispatchers a,b --jobmasters d,e --rest-names jobs.example.com
-  metactl cluster init          takes the hosts from conf/REPLICAS, DISPATCHERS and JOB_MASTERS
+  metactl cluster init          read the hosts from conf/REPLICAS, DISPATCHERS and JOB_MASTERS
 
 Then run start-cluster.sh.";
 
@@ -28,17 +28,17 @@ Then run start-cluster.sh.";
 pub struct Init {
     #[command(flatten)]
     hosts: Hosts,
-    /// The directory of the host lists, if no flag names a host [default: conf/ in the unpacked archive]
+    /// Directory of the host lists, used if no flag names a host [default: conf/ in the unpacked archive]
     #[arg(long, value_name = "DIR", value_parser = expand_path,
         conflicts_with_all = ["complete", "replicas", "dispatchers", "jobmasters"])]
     conf: Option<PathBuf>,
-    /// Further DNS names or IP addresses for the dispatchers' certificates, such as that of a load balancer.
+    /// Additional DNS names or IP addresses for the dispatchers' certificates, such as that of a load balancer.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     rest_names: Vec<String>,
-    /// Where the generated configs expect the directory of each process. start-cluster.sh uses its own secrets/.
+    /// Directory on the hosts where the generated configs expect TLS files. start-cluster.sh uses its own secrets/.
     #[arg(long, value_name = "DIR", default_value = "/etc/metastore/secrets", value_parser = host_path)]
     secrets_dir: PathBuf,
-    /// Where the generated configs put the data of each process. start-cluster.sh uses its own data/.
+    /// Directory on the hosts where the generated configs store data. start-cluster.sh uses its own data/.
     #[arg(long, value_name = "DIR", default_value = "/var/lib/metastore", value_parser = host_path)]
     data_dir: PathBuf,
     #[command(flatten)]
@@ -52,8 +52,7 @@ fn host_path(text: &str) -> Result<PathBuf, &'static str> {
 }
 
 impl Init {
-    /// Runs the command.
-    pub fn run(self, globals: &Globals) -> Done {
+    pub fn run(self, globals: &Globals) -> CommandResult {
         let hosts = match self.hosts.is_empty() {
             true => Hosts::from_lists(&self.conf.unwrap_or_else(|| home().join("conf")))?,
             false => self.hosts,
@@ -107,8 +106,7 @@ pub struct AddHost {
 }
 
 impl AddHost {
-    /// Runs the command.
-    pub fn run(self, globals: &Globals) -> Done {
+    pub fn run(self, globals: &Globals) -> CommandResult {
         if self.hosts.is_empty() {
             return Err(Failure::usage(
                 "name the host with --hosts, --replicas, --dispatchers or --jobmasters",
@@ -134,7 +132,8 @@ impl AddHost {
 /// The flags of `cluster remove-host`.
 #[derive(Debug, Args)]
 pub struct RemoveHost {
-    /// A host with all its processes, or the name of one process. Stop them first, and remove a replica's member.
+    /// Host whose processes to remove, or the name of one process. First stop them, and run `member remove` for a
+    /// replica.
     #[arg(value_name = "HOST|NAME")]
     target: String,
     #[command(flatten)]
@@ -142,8 +141,7 @@ pub struct RemoveHost {
 }
 
 impl RemoveHost {
-    /// Runs the command.
-    pub fn run(self, globals: &Globals) -> Done {
+    pub fn run(self, globals: &Globals) -> CommandResult {
         let (directory, mut issuer) = Issuer::open(&self.location)?;
         let state = &mut issuer.state;
         let address = hosts::parse(&self.target).ok();

@@ -18,7 +18,7 @@ const CA_VALIDITY: Duration = Duration::from_secs(3650 * 86_400);
 /// The flag for the lifetime of new certificates.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct Validity {
-    /// Lifetime of the new certificates. None outlives its CA, which is valid for ten years.
+    /// Lifetime of the new certificates. It is capped by the expiry of the CA, which is valid for ten years.
     #[arg(long, value_name = "TIME", default_value = "365d", value_parser = lifetime)]
     valid_for: Duration,
 }

@@ -1,6 +1,7 @@
 //! Creates and maintains a cluster directory: the CA, and the certificates and configs of processes and users.
 //!
-//! These commands work on local files and contact no cluster. `start-cluster.sh` or the operator distributes the result.
+//! These commands work on local files and contact no cluster. `start-cluster.sh` or the operator distributes
+//! the result.
 
 mod cert;
 mod directory;

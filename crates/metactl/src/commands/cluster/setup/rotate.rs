@@ -1,4 +1,4 @@
-//! Implements `metactl cluster rotate-ca`: replaces the CA in three steps, so that every process always trusts the others.
+//! Implements `metactl cluster rotate-ca`: replaces the CA in three steps, so that processes always trust each other.
 
 use clap::{Args, ValueEnum};
 
@@ -6,14 +6,14 @@ use super::DISTRIBUTE;
 use super::directory::Location;
 use super::issuer::{Issuer, Validity};
 use crate::cli::Globals;
-use crate::exit::{CONFLICT, Done, Failure};
+use crate::exit::{CONFLICT, CommandResult, Failure};
 use crate::show;
 
 /// The flags of `cluster rotate-ca`.
 #[derive(Debug, Args)]
-#[command(after_help = "Every host and every user needs the files of a step before you run the next one.")]
+#[command(after_help = "Distribute each step's files to every host and user before you run the next step.")]
 pub struct RotateCa {
-    /// The step to run.
+    /// Step of the rotation to run.
     #[arg(value_enum)]
     step: Step,
     #[command(flatten)]
@@ -24,17 +24,16 @@ pub struct RotateCa {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Step {
-    /// Generates a CA and adds it to every CA bundle.
+    /// Generate a new CA and add it to every CA bundle.
     Start,
-    /// Issues every certificate again, from the new CA.
+    /// Reissue every certificate from the new CA.
     Reissue,
-    /// Removes the old CA from every CA bundle.
+    /// Remove the old CA from every CA bundle.
     Finish,
 }
 
 impl RotateCa {
-    /// Runs the command.
-    pub fn run(self, globals: &Globals) -> Done {
+    pub fn run(self, globals: &Globals) -> CommandResult {
         let (directory, mut issuer) = Issuer::open(&self.location)?;
         let newest = issuer.state.trusted.last().copied().unwrap_or(issuer.state.signer);
         let (next, name) = match issuer.state.trusted.len() {
@@ -45,7 +44,7 @@ impl RotateCa {
         if self.step != next {
             return Err(Failure::new(CONFLICT, format!("the next step is 'cluster rotate-ca {name}'")));
         }
-        let said = match self.step {
+        let message = match self.step {
             Step::Start => {
                 issuer.add_authority()?;
                 "Added a new CA to every ca.crt; users need theirs before 'rotate-ca reissue'.".to_owned()
@@ -63,6 +62,6 @@ impl RotateCa {
             }
         };
         issuer.save(&directory)?;
-        show::done(globals, format!("{said} {DISTRIBUTE}"))
+        show::done(globals, format!("{message} {DISTRIBUTE}"))
     }
 }

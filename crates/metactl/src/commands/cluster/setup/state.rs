@@ -12,7 +12,7 @@ use crate::exit::Failure;
 pub const FILE: &str = "cluster.json";
 const VERSION: u32 = 1;
 /// The limit of a common name in X.509.
-const LONGEST_NAME: usize = 64;
+const MAX_NAME_LENGTH: usize = 64;
 
 /// The content of `cluster.json`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -23,7 +23,7 @@ pub struct State {
     pub secrets_dir: PathBuf,
     /// Where the hosts keep the data of their processes.
     pub data_dir: PathBuf,
-    /// Further names in the certificates of dispatchers.
+    /// Additional DNS names and IP addresses in the dispatchers' certificates.
     pub rest_names: Vec<String>,
     /// The numbers of the trusted CAs, oldest first. There are two during a rotation.
     pub trusted: Vec<u32>,
@@ -90,13 +90,13 @@ impl Process {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum UserRole {
-    /// Reads through the REST API.
+    /// Read through the REST API.
     Viewer,
-    /// Also submits, and changes its own runs, jobs and packages.
+    /// Also submit runs, and change the user's own runs, jobs and packages.
     Submitter,
-    /// Does everything, in the store and through the REST API.
+    /// Full access to the store and the REST API.
     Admin,
-    /// Acts as the store user of the same name, and has no access to the REST API.
+    /// Act as the store user of the same name, without access to the REST API.
     StoreUser,
 }
 
@@ -179,18 +179,18 @@ impl State {
 
     /// Fails unless `name` is unused, and valid as a common name and as a directory name.
     pub fn check_new_name(&self, name: &str) -> Result<(), Failure> {
-        let is_valid = name.len() <= LONGEST_NAME
+        let is_valid = name.len() <= MAX_NAME_LENGTH
             && name.starts_with(|first: char| first.is_ascii_alphanumeric())
             && name.chars().all(|char| char.is_ascii_alphanumeric() || "._-@".contains(char));
         if !is_valid {
             return Err(Failure::usage(format!(
-                "the name {name:?} is invalid: use up to {LONGEST_NAME} letters, digits and . _ - @, and start \
+                "the name {name:?} is invalid: use up to {MAX_NAME_LENGTH} letters, digits and . _ - @, and start \
                  with a letter or a digit"
             )));
         }
         if self.holders().any(|holder| holder == name) {
             let text =
-                format!("{name} exists already: choose another name, or run 'cluster cert renew {name}'");
+                format!("{name} already exists: choose another name, or run 'cluster cert renew {name}'");
             return Err(Failure::new(crate::exit::CONFLICT, text));
         }
         Ok(())
