@@ -9,7 +9,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 const MAX_RAISED: u64 = 1 << 20;
 /// The smallest reserve, unless that is more than half of the limit.
 const MIN_RESERVE: usize = 128;
-/// Connections to a peer port. Each peer needs about three.
+/// Maximum number of connections to a peer port. Each peer needs about three.
 const MAX_PEER_CONNECTIONS: usize = 256;
 
 static INHERITED: OnceLock<u64> = OnceLock::new();

@@ -32,7 +32,7 @@ impl Limiter {
         Self { kind, pool }
     }
 
-    /// A limiter with its own budget of `descriptors`, whatever the process's limit is.
+    /// A limiter with its own budget of `descriptors`, independent of the process's limit.
     pub fn with_capacity(kind: ListenerKind, descriptors: usize) -> Self {
         Self { kind, pool: Arc::new(Pool::new(descriptors)) }
     }

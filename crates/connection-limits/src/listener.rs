@@ -34,7 +34,7 @@ impl ListenerKind {
         }
     }
 
-    /// Descriptors that one connection is charged.
+    /// Returns the number of descriptors that one connection counts as.
     pub(crate) fn cost(self) -> usize {
         match self {
             Self::Client | Self::Metrics | Self::Peer => 1,
@@ -75,7 +75,7 @@ impl Counters {
 pub struct Stats {
     /// The kind of listener.
     pub kind: ListenerKind,
-    /// Connections that it accepts if the other listeners have none.
+    /// Maximum number of connections, if the listeners that share its limit have none.
     pub limit: u64,
     /// Connections that are open.
     pub open: u64,

@@ -67,7 +67,7 @@ pub struct Activity(Arc<Tracked>);
 struct Tracked {
     pool: Arc<Pool>,
     id: u64,
-    /// Keeps the requests of an established connection away from the pool's lock.
+    /// Lets the requests of an established connection skip the pool's lock.
     is_established: AtomicBool,
 }
 

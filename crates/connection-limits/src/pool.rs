@@ -40,7 +40,7 @@ pub(crate) enum Admission {
 pub(crate) enum Phase {
     Handshake,
     Idle,
-    /// This many requests are in flight.
+    /// Holds the number of requests in flight.
     Busy(usize),
     Established,
 }
@@ -100,7 +100,7 @@ impl Pool {
         Self { capacity, state: Mutex::default(), released: Notify::new() }
     }
 
-    /// Connections of this kind that fit into the empty pool.
+    /// Returns the number of connections of this kind that fit into the empty pool.
     pub(crate) fn limit(&self, kind: ListenerKind) -> usize {
         (self.capacity / kind.cost()).max(GUARANTEED_CONNECTIONS)
     }
