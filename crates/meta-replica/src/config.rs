@@ -21,62 +21,71 @@ use crate::auth::policy::Policy;
 use crate::error::StartError;
 
 process_kit::config! {
-    /// Keys of a replica.
+    /// Configuration of a replica.
     pub struct ReplicaOptions {
         include { log: LogConfig, security: SecurityOptions, tls: PortTlsOptions, auth: AuthOptions }
-        /// The log says when calls took longer than this, once for many of them; 0 is off.
+        /// Requests slower than this are reported in one log line every 10 s. 0 disables the report.
         "log.slow-calls" => slow_calls: Duration = Duration::from_millis(300),
-        /// Where clients reach this replica: etcd's gRPC, and HTTP for probes and curl, on one port.
+        /// Address of the client port, which serves etcd's gRPC API, the HTTP endpoints and metrics.
         "listen.client" => listen_client: SocketAddr = SocketAddr::from(([127, 0, 0, 1], 2379)),
-        /// More addresses where clients reach it.
+        /// Additional addresses of the client port.
         "listen.client-also" => listen_client_also: Vec<SocketAddr> = vec![],
-        /// Where the other replicas reach this one.
+        /// Address of the peer port, which carries Raft traffic between replicas.
         "listen.peer" => listen_peer: SocketAddr = SocketAddr::from(([127, 0, 0, 1], 2380)),
-        /// More addresses where the other replicas reach it.
+        /// Additional addresses of the peer port.
         "listen.peer-also" => listen_peer_also: Vec<SocketAddr> = vec![],
-        /// Addresses that answer `/metrics` and probes only, for those who shall see no keys.
+        /// Addresses that serve only `/metrics` and the health probes, for monitoring systems that must not access
+        /// keys.
         "listen.metrics" => listen_metrics: Vec<SocketAddr> = vec![],
-        /// The host:port that clients are told, several with commas; the address it listens on if empty. An https://
-        /// prefix overrides tls.mode, also in advertise.peer and cluster.initial.
+        /// Comma-separated HOST:PORT addresses that the member list shows to clients. Empty = listen.client, which must
+        /// then not be a wildcard address. An `https://` prefix overrides tls.mode, also in advertise.peer and
+        /// cluster.initial.
         "advertise.client" => advertise_client: String = String::new(),
-        /// The host:port that the other replicas are told; the address it listens on if empty.
+        /// The HOST:PORT at which other replicas connect to this one. Empty = listen.peer, which must then not be a
+        /// wildcard address.
         "advertise.peer" => advertise_peer: String = String::new(),
-        /// Write advertise.peer to the membership at each start, if it differs. If false, it counts only at the first
-        /// start, and only `member update` changes a peer address.
+        /// Write advertise.peer to the membership at each start, if it differs. If false, the key applies only at the
+        /// first start, and only `member update` changes a peer address.
         "advertise.update-peer" => update_peer: bool = true,
-        /// Directory of the log, the checkpoints and the identity. One replica at a time.
+        /// Directory for the write-ahead log, the store checkpoints and the member's identity. Only one replica can use
+        /// it at a time. Every write waits for a sync of the log, so use a disk with low latency.
         "data-dir" => data_dir: PathBuf = "data/replica".into(),
-        /// The cluster's name: replicas of another cluster are refused.
+        /// Name of the cluster. Use the same value on all replicas: a peer with another cluster name is rejected.
         "cluster.name" => cluster_name: String = "metastore".to_owned(),
-        /// This replica's name, unique in its cluster.
+        /// Name of this replica. It must be unique in the cluster.
         "node.name" => node_name: String = "r1".to_owned(),
-        /// Who forms the cluster, as name=host:port of each replica's peer port. Empty: a cluster of one.
-        /// Read only while the data directory is empty.
+        /// The initial members, including this one, as NAME=HOST:PORT with each replica's peer address. Empty = a
+        /// single-member cluster. Used only while the data directory is empty.
         "cluster.initial" => initial: Vec<String> = vec![],
         /// Form the cluster once a majority of cluster.initial is present; the others join later. The risk: a wiped
         /// replica and one that never started can form a second cluster while the others are unreachable.
         "cluster.form-by-majority" => form_by_majority: bool = false,
-        /// Go on as the only member of a new cluster, with what this data directory has: for when the majority is lost
-        /// for good. What only the others had is lost. To be taken out again after the start.
+        /// Start a new single-member cluster from this data directory, to recover from a permanent loss of quorum.
+        /// Writes that only the other members had are lost. Remove the key after the start.
         "force-new-cluster" => force_new_cluster: bool = false,
-        /// Members that may be learners until an operator promotes them. New voters are learners for a while, too, and do
-        /// not count.
+        /// Maximum number of members that were added as learners and wait for `member promote`. A new voter is a
+        /// learner until it has caught up, but does not count towards this limit.
         "cluster.max-learners" => max_learners: usize = 1,
-        /// Bytes of keys and values of the current versions; above it puts are refused, deletes are not.
+        /// Maximum size of the current keys and values, which every replica holds in memory. Above it, puts and lease
+        /// grants are rejected until deletes bring the size down to 90% of the quota.
         "quota" => quota: ByteSize = ByteSize(2 << 30),
-        /// Bytes of older versions; above it the oldest revisions are compacted away. 0: never, and then the
-        /// quota counts them too.
+        /// Maximum size of the history (older versions of keys). Above it, the leader compacts the oldest revisions. A
+        /// larger history uses more memory, but lets watches resume from older revisions. 0 = no limit; the history
+        /// then counts towards the quota.
         "history.max-bytes" => history_max_bytes: ByteSize = ByteSize(256 << 20),
-        /// Compact what is older than this, again and again; 0 is off.
+        /// Retention time of the history: the leader compacts older revisions, at intervals of a tenth of this time.
+        /// 0 disables periodic compaction.
         "auto-compaction.periodic" => compact_periodic: Duration = Duration::ZERO,
-        /// Compact all but so many revisions, every five minutes; 0 is off.
+        /// Number of revisions to retain: the leader compacts older ones every five minutes. 0 disables compaction by
+        /// revision count.
         "auto-compaction.revisions" => compact_revisions: u64 = 0,
-        /// Bytes of the largest request; at most 10MiB.
+        /// Maximum size of a write request or transaction, up to 10MiB. Large requests delay the writes behind them.
         "limits.request-bytes" => request_bytes: ByteSize = ByteSize(MAX_REQUEST_BYTES as u64),
-        /// Compares, or operations of a branch, in one transaction. Dispatchers and server nodes need 128.
+        /// Maximum number of compares, or of operations in one branch, of a transaction. Dispatchers and server nodes
+        /// need at least 128.
         "limits.txn-ops" => txn_ops: usize = MAX_TXN_OPS,
-        /// Memory for long answers (above 1 MiB) that clients have not taken yet; who finds no room in time is told
-        /// "too many requests".
+        /// Memory budget for large responses (1 MiB or more) that clients are still reading. A request that gets no
+        /// share before its deadline fails with "too many requests". A response larger than the budget is sent alone.
         "limits.answer-bytes" => answer_bytes: ByteSize = ByteSize(256 << 20),
         /// Between two heartbeats of the leader.
         "raft.heartbeat" => heartbeat: Duration = Timing::default().heartbeat,
@@ -84,15 +93,19 @@ process_kit::config! {
         "raft.election.min" => election_min: Duration = Timing::default().election_min,
         /// Longest such time.
         "raft.election.max" => election_max: Duration = Timing::default().election_max,
-        /// Bytes of log after which a checkpoint is taken (or the size of the last checkpoint, if larger).
+        /// Log growth that triggers a store checkpoint. If the last checkpoint is larger, its size applies instead. A
+        /// higher value means fewer checkpoints, but more disk space and a longer log replay at startup.
         "checkpoint.min-log-bytes" => checkpoint_min_log: ByteSize = ByteSize(64 << 20),
-        /// How often a quiet watch that asked for it is told how far it is.
+        /// Interval between progress notifications to idle watches that set `progress_notify`.
         "watch.progress-interval" => progress_interval: Duration = Duration::from_secs(600),
-        /// What a password costs whoever tries one, as a power of two: at 10 about 50 ms of a processor.
+        /// bcrypt cost factor for new password hashes, from 4 to 31. 10 takes about 50 ms of CPU per hash. Each step
+        /// doubles the cost of a login and of a guess.
         "auth.bcrypt-cost" => bcrypt_cost: u32 = 10,
-        /// With store authentication, takes the common name of a client's certificate as its user.
+        /// With store authentication, treat the common name of a client's certificate as its user name.
+        /// security.enable implies this.
         "auth.client-cert-auth" => client_cert_auth: bool = false,
-        /// Allows ports on other addresses than loopback without security.enable. Any host that reaches them has full access.
+        /// Allow listening on non-loopback addresses without security.enable. Any host that reaches the ports has full
+        /// access.
         "security.insecure" => insecure: bool = false,
     }
 }
@@ -103,7 +116,8 @@ impl ReplicaOptions {
         self.limits()?;
         self.policy()?;
         if !COSTS.contains(&self.bcrypt_cost) {
-            let why = format!("wants {} to {}, not {}", COSTS.start(), COSTS.end(), self.bcrypt_cost);
+            let why =
+                format!("must be between {} and {}, not {}", COSTS.start(), COSTS.end(), self.bcrypt_cost);
             return Err(StartError::Config { key: "auth.bcrypt-cost", why });
         }
         if !self.security.enable {
@@ -114,22 +128,22 @@ impl ReplicaOptions {
         Ok(raft)
     }
 
-    /// Which credentials the client port accepts.
+    /// Builds the policy that decides which credentials the client port accepts.
     pub(crate) fn policy(&self) -> Result<Policy, StartError> {
         let tokens = self.auth.tokens()?;
         Ok(Policy { secured: self.security.enable, certificate_users: self.client_cert_auth, tokens })
     }
 
-    /// What one request may hold.
+    /// Validates and returns the limits on the size of one request.
     pub(crate) fn limits(&self) -> Result<RequestLimits, StartError> {
         let bytes = usize::try_from(self.request_bytes.0).unwrap_or(usize::MAX);
         if !(1..=MOST_REQUEST_BYTES).contains(&bytes) {
-            let most = ByteSize(MOST_REQUEST_BYTES as u64);
-            let why = format!("wants 1B to {most}, not {}", self.request_bytes);
+            let max = ByteSize(MOST_REQUEST_BYTES as u64);
+            let why = format!("must be between 1B and {max}, not {}", self.request_bytes);
             return Err(StartError::Config { key: "limits.request-bytes", why });
         }
         if self.txn_ops == 0 {
-            let why = "wants at least 1, or nothing could be written".to_owned();
+            let why = "must be at least 1; 0 would reject every transaction".to_owned();
             return Err(StartError::Config { key: "limits.txn-ops", why });
         }
         Ok(RequestLimits { bytes, txn_ops: self.txn_ops })
@@ -170,12 +184,12 @@ impl ReplicaOptions {
         join
     }
 
-    /// What consensus is told. `client` and `peer` are the ports that were bound.
+    /// Builds the options for consensus. `client` and `peer` are the addresses that were bound.
     pub fn raft(&self, client: SocketAddr, peer: SocketAddr) -> Result<RaftOptions, StartError> {
         // Where only the scheme selects TLS, a default address needs the scheme of its listener.
         let advertised = |key, set: &str, bound, is_tls: bool| {
             let scheme = if set.is_empty() && is_tls && self.tls.etcd_compatible { HTTPS } else { "" };
-            told(key, set, bound).map(|addresses| format!("{scheme}{addresses}"))
+            advertised_addresses(key, set, bound).map(|addresses| format!("{scheme}{addresses}"))
         };
         let peer_addr = advertised("advertise.peer", &self.advertise_peer, peer, self.serves_tls_to_peers())?;
         let stored = self.stored_names();
@@ -225,8 +239,8 @@ fn as_stored(configured: &str, stored: Option<String>) -> String {
         .unwrap_or_else(|| configured.to_owned())
 }
 
-/// Returns `HOST:PORT`, after the scheme if that is https. Peers read the last group of an IPv6 address without brackets
-/// as the port, so it is kept.
+/// Returns `HOST:PORT`, after the scheme if that is https. An IPv6 address without brackets is kept as it is, because
+/// peers read its last group as the port.
 fn host_port(text: &str, default_port: Option<u16>) -> Result<String, AddressError> {
     if let Some(rest) = address::strip_https(text) {
         return Ok(format!("{HTTPS}{}", address::host_port(rest, default_port)?));
@@ -237,8 +251,8 @@ fn host_port(text: &str, default_port: Option<u16>) -> Result<String, AddressErr
     }
 }
 
-/// The address others are told: what is set, else the one that was bound, if others can use that.
-fn told(key: &'static str, set: &str, bound: SocketAddr) -> Result<String, StartError> {
+/// Returns the addresses to advertise: the configured ones (`set`), or else the bound one, unless it is a wildcard.
+fn advertised_addresses(key: &'static str, set: &str, bound: SocketAddr) -> Result<String, StartError> {
     if !set.is_empty() {
         let addresses = set.split(',').filter(|address| !address.trim().is_empty());
         let addresses: Result<Vec<_>, _> =
@@ -248,7 +262,7 @@ fn told(key: &'static str, set: &str, bound: SocketAddr) -> Result<String, Start
     }
     if bound.ip().is_unspecified() {
         let why = format!(
-            "must be set to a host:port that others reach, for {bound} means every address of this host"
+            "must be set to a HOST:PORT that other hosts can reach, because {bound} is a wildcard address"
         );
         return Err(StartError::Config { key, why });
     }
@@ -256,13 +270,13 @@ fn told(key: &'static str, set: &str, bound: SocketAddr) -> Result<String, Start
 }
 
 fn initial_member(text: &str) -> Result<InitialMember, StartError> {
-    let wrong = |why: String| StartError::Config {
+    let invalid = |why: String| StartError::Config {
         key: "cluster.initial",
         why: format!("{text:?} is not name=host:port, such as r1=10.0.0.1:2380: {why}"),
     };
     let named = text.split_once('=').filter(|(name, _)| !name.trim().is_empty());
-    let (name, addr) = named.ok_or_else(|| wrong("the name is missing".to_owned()))?;
-    let peer_addr = host_port(addr, None).map_err(|error| wrong(error.to_string()))?;
+    let (name, addr) = named.ok_or_else(|| invalid("the name is missing".to_owned()))?;
+    let peer_addr = host_port(addr, None).map_err(|error| invalid(error.to_string()))?;
     Ok(InitialMember { name: name.trim().to_owned(), peer_addr })
 }
 
@@ -272,15 +286,15 @@ pub(crate) fn listen_addresses(options: &ReplicaOptions) -> [Vec<Listen>; 5] {
         let each = addresses.iter().map(|&addr| Listen { addr, key, exposes, insecure: options.insecure });
         each.collect::<Vec<_>>()
     };
-    let keys = "whoever reaches it reads and writes every key";
-    let log = "whoever reaches it can put anything into the log";
-    let figures = "whoever reaches it sees how the store is used";
+    let keys = "any client that connects can read and write every key";
+    let log = "any client that connects can write to the Raft log";
+    let metrics = "any client that connects can read the store's metrics";
     [
         listen(&[options.listen_client], "listen.client", keys),
         listen(&[options.listen_peer], "listen.peer", log),
         listen(&options.listen_client_also, "listen.client-also", keys),
         listen(&options.listen_peer_also, "listen.peer-also", log),
-        listen(&options.listen_metrics, "listen.metrics", figures),
+        listen(&options.listen_metrics, "listen.metrics", metrics),
     ]
 }
 
@@ -301,8 +315,8 @@ mod tests {
     #[test]
     fn advertised_addresses_may_be_urls_or_lack_the_port() {
         let bound = SocketAddr::from(([127, 0, 0, 1], 99));
-        assert_eq!(told("key", "http://a:1/, b, ::1:7", bound).unwrap(), "a:1,b:99,::1:7");
-        assert_eq!(told("key", "HTTPS://a/", bound).unwrap(), "https://a:99");
+        assert_eq!(advertised_addresses("key", "http://a:1/, b, ::1:7", bound).unwrap(), "a:1,b:99,::1:7");
+        assert_eq!(advertised_addresses("key", "HTTPS://a/", bound).unwrap(), "https://a:99");
         assert_eq!(initial_member("r1 = http://a:1").unwrap().peer_addr, "a:1");
     }
 

@@ -3,27 +3,27 @@
 use process_kit::net::BindError;
 use thiserror::Error;
 
-/// Why a replica does not start.
+/// The reason why a replica failed to start.
 #[derive(Debug, Error)]
 pub enum StartError {
-    /// A port.
+    /// A listen address could not be bound, or is not allowed.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// A port that was bound has no address.
-    #[error("the port's address cannot be read: {0}")]
+    /// The local address of a bound port could not be read.
+    #[error("failed to read the local address of a port: {0}")]
     Address(#[source] std::io::Error),
-    /// A key that cannot work.
+    /// A config key has an invalid value.
     #[error("{key}: {why}")]
     Config {
-        /// The key.
+        /// The name of the config key.
         key: &'static str,
-        /// What is wrong.
+        /// What is wrong with the value, and how to correct it.
         why: String,
     },
-    /// Consensus or its disk.
+    /// Consensus failed to start, for example because the data directory is unusable.
     #[error(transparent)]
     Raft(#[from] meta_raft::StartError),
-    /// The shutdown came first.
-    #[error("stopped before the cluster was formed")]
+    /// Shutdown began before the replica had joined a cluster.
+    #[error("shut down before the cluster was formed")]
     Stopped,
 }

@@ -45,7 +45,7 @@ pub use error::StartError;
 pub use node::Replica;
 pub use server::ports::Ports;
 
-/// The version of etcd's API that is spoken here; clients parse it.
+/// The version of etcd's API that a replica implements and reports. Clients parse it.
 pub const ETCD_VERSION: &str = "3.7.0";
-/// The same, as the cluster's.
+/// The etcd version that a replica reports for the cluster as a whole.
 pub const CLUSTER_VERSION: &str = "3.7.0";

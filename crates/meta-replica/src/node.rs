@@ -40,8 +40,8 @@ use crate::tasks::{compaction, disk_alarm, leader_probe, lease_expiry, open_peer
 use crate::watch::{Dispatcher, Feed, FeedItem, Headers, Hub};
 use crate::{grpc, http, server};
 
-/// How long a leader that stops waits for each possible successor.
-const HAND_OVER: Duration = Duration::from_millis(750);
+/// Time that a stopping leader waits for each candidate to take over.
+const TRANSFER_TIMEOUT: Duration = Duration::from_millis(750);
 
 /// A running replica.
 pub struct Replica {
@@ -52,15 +52,15 @@ pub struct Replica {
     raft: RaftHandle,
     context: Arc<Context>,
     metrics: Metrics,
-    /// The ports.
+    /// The tasks that serve the client and metrics ports.
     servers: JoinSet<()>,
     tasks: Vec<JoinHandle<()>>,
 }
 
 impl Replica {
-    /// Binds the ports, forms or joins the cluster, and serves. Returns once this replica is a member; until
-    /// then the client port answers that it waits. `shutdown` begun ends the wait; after this returns,
-    /// [`Replica::shutdown`] is the way to stop.
+    /// Binds the ports, forms or joins the cluster, and starts serving. Returns once this replica is a member; until
+    /// then the client port responds with "unavailable". Beginning `shutdown` aborts the wait. Once this has returned,
+    /// stop the replica with [`Replica::shutdown`].
     pub async fn start(options: ReplicaOptions, shutdown: &Shutdown) -> Result<Self, StartError> {
         let ports = Ports::bind(&options).await?;
         let address = |port: &dyn Listener| port.local_addr().map_err(StartError::Address);
@@ -78,8 +78,9 @@ impl Replica {
         Ok(replica)
     }
 
-    /// The same in a world that is given: `raft_options` are those of [`ReplicaOptions::raft`], as they are or with
-    /// smaller limits. `joined` is called once this replica is a member: from then on it votes.
+    /// Like [`Replica::start`], but with the caller's seams and ports, as in the simulator. `raft_options` come from
+    /// [`ReplicaOptions::raft`], optionally with smaller limits. `joined` is called once this replica is a member and
+    /// can vote.
     pub async fn start_with(
         options: ReplicaOptions,
         raft_options: RaftOptions,
@@ -101,8 +102,8 @@ impl Replica {
         let (counters, traffic) = (Arc::new(Counters::default()), Arc::new(Traffic::default()));
         let hook = Arc::new(FeedHook { feed: feed.clone(), counters: counters.clone() });
         let (formed, end) = (CancellationToken::new(), CancellationToken::new());
-        // Ends what is served on every way out of here that is an error.
-        let over = end.clone().drop_guard();
+        // Stops the servers on every early return.
+        let stop_servers = end.clone().drop_guard();
         let mut servers = JoinSet::new();
         let mut open = |kind, listener, port: &Arc<HttpPort>| {
             let routes = Routes::new(server::waiting_routes(&formed));
@@ -118,7 +119,7 @@ impl Replica {
         };
         let client = open(ListenerKind::Client, client, &security.client_port);
         let metrics_port = metrics_port.map(|port| open(ListenerKind::Metrics, port, &security.metrics_port));
-        // In a box: it holds options and disk by value, and whoever waits for a replica would carry them along.
+        // Boxed, because the future holds the options and the disk by value and would enlarge every caller's future.
         let raft = Box::pin(meta_raft::start_with(raft_options, options.join(), seams.clone(), peer, hook));
         let raft = tokio::select! {
             raft = raft => raft.map_err(StartError::from),
@@ -129,8 +130,8 @@ impl Replica {
         let raft = match raft {
             Ok(raft) => raft,
             Err(error) => {
-                // Before the error is told: whoever starts again finds the port free.
-                drop(over);
+                // Close the ports before returning, so that the caller can bind them again.
+                drop(stop_servers);
                 servers.join_all().await;
                 return Err(error);
             }
@@ -141,8 +142,8 @@ impl Replica {
             &raft,
             &seams,
             (limits, security, policy),
-            Counted { metrics: &metrics, counters, traffic },
-            over.disarm(),
+            Instruments { metrics: &metrics, counters, traffic },
+            stop_servers.disarm(),
         );
         let history = Arc::new(CoreHistory(context.core.clone()));
         let dispatcher = Dispatcher::new(context.hub.clone(), history, feed.clone(), items);
@@ -163,27 +164,27 @@ impl Replica {
         Ok(Self { client_addr, peer_addr, advertised, raft, context, metrics, servers, tasks })
     }
 
-    /// Where clients reach it: the port that was bound.
+    /// Returns the bound address of the client port.
     pub fn client_addr(&self) -> SocketAddr {
         self.client_addr
     }
 
-    /// Where peers reach it: the port that was bound.
+    /// Returns the bound address of the peer port.
     pub fn peer_addr(&self) -> SocketAddr {
         self.peer_addr
     }
 
-    /// Its part in the consensus.
+    /// Returns the handle to this replica's Raft node.
     pub fn raft(&self) -> &RaftHandle {
         &self.raft
     }
 
-    /// What it knows of its cluster.
+    /// Subscribes to this replica's view of the cluster: term, leader, members and log positions.
     pub fn status(&self) -> watch::Receiver<RaftStatus> {
         self.context.status.clone()
     }
 
-    /// Its figures.
+    /// Returns the registry that `/metrics` exports.
     pub fn metrics(&self) -> &Metrics {
         &self.metrics
     }
@@ -203,7 +204,7 @@ impl Replica {
         }
     }
 
-    /// Returns with the reason if consensus stops for good, such as a failed disk.
+    /// Waits until consensus stops permanently, for example after a disk failure, and returns the reason.
     pub async fn failed(&self) -> String {
         let mut status = self.context.status.clone();
         let failed = status.wait_for(|status| status.failed.is_some()).await;
@@ -213,12 +214,12 @@ impl Replica {
         }
     }
 
-    /// Stops: hands leadership over, ends the streams, lets calls under way finish, closes the log.
+    /// Stops gracefully: transfers leadership, ends the streams, drains the calls in flight and closes the log.
     pub async fn shutdown(mut self) {
-        self.hand_over().await;
+        self.transfer_leadership().await;
         self.context.shutdown.cancel();
         for task in self.tasks {
-            // A task that panicked has been reported by the panic.
+            // The panic hook has already reported a task that panicked.
             let _ = task.await;
         }
         while self.servers.join_next().await.is_some() {}
@@ -226,7 +227,7 @@ impl Replica {
         tracing::info!("replica stopped");
     }
 
-    /// Ends at once, as if the process was killed: no hand-over, no drain. For tests.
+    /// Stops immediately, without a leadership transfer or a drain. Tests use it to simulate a killed process.
     pub async fn abandon(mut self) {
         for task in &self.tasks {
             task.abort();
@@ -236,8 +237,8 @@ impl Replica {
         self.raft.shutdown().await;
     }
 
-    /// Offers the leadership to one voter after the other until one has it.
-    async fn hand_over(&self) {
+    /// Tries to transfer leadership to each other voter in turn, until a transfer succeeds.
+    async fn transfer_leadership(&self) {
         let mut status = self.context.status.clone();
         let now = status.borrow_and_update().clone();
         let others = now
@@ -250,29 +251,29 @@ impl Replica {
             }
             self.raft.transfer_leader(successor.id).await;
             let led_by_other = |status: &RaftStatus| status.leader.is_some() && !status.is_leader();
-            if tokio::time::timeout(HAND_OVER, status.wait_for(led_by_other)).await.is_ok() {
-                tracing::info!(successor = successor.member.name, "leadership handed over");
+            if tokio::time::timeout(TRANSFER_TIMEOUT, status.wait_for(led_by_other)).await.is_ok() {
+                tracing::info!(successor = successor.member.name, "transferred leadership");
                 return;
             }
-            tracing::warn!(successor = successor.member.name, "did not take over in time");
+            tracing::warn!(successor = successor.member.name, "leadership transfer timed out");
         }
     }
 }
 
-/// Where a replica counts.
-struct Counted<'a> {
+/// The metrics registry and the counters, which exist before the [`Context`] does.
+struct Instruments<'a> {
     metrics: &'a Metrics,
     counters: Arc<Counters>,
     traffic: Arc<Traffic>,
 }
 
-/// What the services share, and the tasks beside them.
+/// Builds the [`Context`] that the services share, and spawns the background tasks.
 fn build(
     options: &ReplicaOptions,
     raft: &RaftHandle,
     seams: &Seams,
     (limits, security, policy): (RequestLimits, Arc<ReplicaSecurity>, Policy),
-    Counted { metrics, counters, traffic }: Counted<'_>,
+    Instruments { metrics, counters, traffic }: Instruments<'_>,
     shutdown: CancellationToken,
 ) -> (Arc<Context>, Vec<JoinHandle<()>>) {
     let mut status = raft.status();
@@ -311,7 +312,7 @@ fn build(
         security,
         policy,
         login_limit: Arc::new(LoginLimit::new(options.auth.failed_logins, seams.clock.clone())),
-        leader_patience: options.election_max,
+        leader_grace: options.election_max,
         progress_interval: options.progress_interval,
         shutdown,
     });
@@ -339,7 +340,7 @@ fn spawn_task(context: &Context, work: impl Future<Output = ()> + Send + 'static
     })
 }
 
-/// Puts what is applied into the watch feed.
+/// Counts applied writes and passes them to the watch feed.
 struct FeedHook {
     feed: Arc<Feed>,
     counters: Arc<Counters>,

@@ -1,4 +1,4 @@
-//! A snapshot becomes the data directory of a replica, and with it the beginning of a new cluster.
+//! Restores a snapshot into a replica's data directory, as the initial state of a new cluster.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -14,40 +14,41 @@ use thiserror::Error;
 use crate::config::ReplicaOptions;
 use crate::error::StartError;
 
-/// How far the new cluster's revisions lie above those of the snapshot, unless said otherwise.
+/// The default amount that a restore adds to the snapshot's revision, so that clients never see the revision decrease.
 pub const DEFAULT_BUMP: Revision = REVISION_BUMP;
 
-/// Why nothing was restored.
+/// The reason why a restore failed.
 #[derive(Debug, Error)]
 pub enum RestoreError {
-    /// The file.
+    /// The snapshot file is unreadable or invalid.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// The configuration, or the data directory.
+    /// The configuration is invalid, or the data directory is unusable.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// The replica is not among those that are to form the cluster.
+    /// `cluster.initial` does not list this replica's name.
     #[error("cluster.initial does not name this replica, {0:?}")]
     NotNamed(String),
 }
 
-/// What was restored.
+/// The result of a successful restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restored {
-    /// What was in the snapshot.
+    /// The snapshot's own description: its revision, size and origin.
     pub summary: Summary,
     /// The id of the new cluster.
     pub cluster_id: u64,
-    /// The revision it begins at.
+    /// The revision at which the new cluster starts.
     pub revision: Revision,
-    /// The replicas that get the state from this one: they are started with empty directories.
+    /// The names of the other initial members. Start them with empty data directories; this replica sends them the
+    /// state.
     pub others: Vec<String>,
 }
 
-/// The new cluster before its first write.
+/// A read-only view of the restored state, before the new cluster's first write.
 pub struct Beginning<'a> {
     core: &'a Core,
-    /// Its id.
+    /// The id of the new cluster.
     pub cluster_id: u64,
     /// The revision of the snapshot.
     pub snapshot_revision: Revision,
@@ -60,7 +61,7 @@ impl Beginning<'_> {
         self.core.range(&count).is_ok_and(|reply| reply.count > 0)
     }
 
-    /// The leases that keys with this prefix hang on, each once.
+    /// Returns the leases to which keys with this prefix are attached.
     pub fn leases_of(&self, prefix: &str) -> BTreeSet<LeaseId> {
         let all = RangeRequest { keys_only: true, ..RangeRequest::prefix(prefix.to_owned()) };
         let kvs = self.core.range(&all).map(|reply| reply.kvs).unwrap_or_default();
@@ -68,8 +69,8 @@ impl Beginning<'_> {
     }
 }
 
-/// Restores a file into the data directory of a replica's configuration. `first` gives the commands that the new cluster
-/// begins with. Blocks.
+/// Restores the snapshot `file` into the data directory of `options`. `first` returns the commands to apply before the
+/// new cluster starts. Blocks the calling thread.
 pub fn restore(
     options: &ReplicaOptions,
     file: &Path,
@@ -91,7 +92,7 @@ pub fn restore(
         revision_bump,
     };
     let mut reader = open(file)?;
-    // What fails now is the disk, and then the state is not whole.
+    // The file was verified above, so an error here is an I/O error. It leaves the state incomplete.
     let records = std::iter::from_fn(move || reader.record().ok().flatten());
     let restored = restore.run(&SystemRng, records, |core, cluster_id| {
         first(&Beginning { core, cluster_id, snapshot_revision: summary.revision })

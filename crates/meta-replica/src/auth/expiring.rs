@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::hash::Hash;
 
-/// Entries of one map. The largest kind takes about 100 bytes.
+/// Maximum number of entries in one map. The largest entry type takes about 100 bytes.
 pub(super) const CAPACITY: usize = 65_536;
 /// Interval between two scans for expired entries, in milliseconds.
 const SWEEP_INTERVAL_MS: u64 = 1_000;

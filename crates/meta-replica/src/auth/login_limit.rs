@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use super::expiring::ExpiringMap;
 
 const WINDOW_MS: u64 = 60_000;
-/// An address may fail this many times more often than one user at it.
+/// The limit for an address, as a multiple of the limit for one user at that address.
 const ADDRESS_FACTOR: u64 = 10;
 
 /// Identifies the buckets that a login counts against.

@@ -16,6 +16,6 @@ use meta_types::{AuthRefusal, Refusal};
 use tonic::Status;
 
 /// Returns etcd's status for an authentication or authorization error.
-pub(crate) fn refused(refusal: AuthRefusal) -> Status {
-    refusal_to_status(&Refusal::Auth(refusal))
+pub(crate) fn auth_error(rejection: AuthRefusal) -> Status {
+    refusal_to_status(&Refusal::Auth(rejection))
 }

@@ -1,4 +1,4 @@
-//! Describes the permissions that a request needs, as a list of key ranges where it has any.
+//! Describes the permissions that a request needs, and lists the key ranges that it accesses.
 
 use std::ops::ControlFlow;
 
@@ -29,7 +29,7 @@ pub(crate) enum Need<'a> {
 type Flow = ControlFlow<KeyRange>;
 
 impl Need<'_> {
-    /// True for the calls that are reserved for administrators. So is any command that is not listed here.
+    /// True for the calls that are reserved for administrators, which includes every command that is not listed here.
     pub(crate) fn is_administrative(&self) -> bool {
         match self {
             Self::Admin => true,

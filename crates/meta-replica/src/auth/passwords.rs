@@ -9,19 +9,19 @@ use meta_types::seams::Rng;
 use tokio::sync::Semaphore;
 use tonic::Status;
 
-/// What bcrypt takes: the cost as a power of two.
+/// The cost factors that bcrypt accepts. Each step doubles the work.
 pub(crate) const COSTS: std::ops::RangeInclusive<u32> = 4..=31;
-/// Bytes of a password; bcrypt would leave out the rest.
-const LONGEST: usize = 72;
-/// Hashes that are made at once: those who try passwords must not take all processors.
-const AT_ONCE: usize = 2;
+/// Maximum password length in bytes. bcrypt would ignore the rest.
+const MAX_PASSWORD_BYTES: usize = 72;
+/// Maximum number of concurrent hashes, so that password guessing cannot occupy all CPUs.
+const MAX_CONCURRENT_HASHES: usize = 2;
 /// Highest cost of a hash supplied by a client, unless `auth.bcrypt-cost` is higher. Cost 16 takes about 4 s of CPU,
 /// so a login with a higher one would time out while it blocks other logins.
 const MAX_SUPPLIED_COST: u32 = 16;
 /// The stored hash of a user whose password was cleared. No password matches it.
 pub(crate) const CLEARED: &str = "";
 
-/// Makes and checks hashes.
+/// Runs bcrypt with the configured cost and a shared concurrency limit.
 pub(crate) struct Passwords {
     cost: u32,
     permits: Arc<Semaphore>,
@@ -31,25 +31,25 @@ pub(crate) struct Passwords {
 
 impl Passwords {
     pub(crate) fn new(cost: u32, rng: Arc<dyn Rng>, workers: Arc<dyn Workers>) -> Self {
-        Self { cost, permits: Arc::new(Semaphore::new(AT_ONCE)), rng, workers }
+        Self { cost, permits: Arc::new(Semaphore::new(MAX_CONCURRENT_HASHES)), rng, workers }
     }
 
-    /// Random bytes, for salts and keys.
+    /// Returns random bytes for a salt or a key.
     pub(crate) fn random<const N: usize>(&self) -> [u8; N] {
         std::array::from_fn(|_| self.rng.next_u64() as u8)
     }
 
-    /// What is kept of a password.
+    /// Returns a salted bcrypt hash to store. Rejects a password that bcrypt would truncate.
     pub(crate) async fn hash(&self, password: String) -> Result<String, Status> {
-        if password.len() > LONGEST {
+        if password.len() > MAX_PASSWORD_BYTES {
             return Err(Status::invalid_argument(format!(
-                "metastore: a password has at most {LONGEST} bytes, and this one {}",
+                "metastore: the password has {} bytes; use at most {MAX_PASSWORD_BYTES}",
                 password.len()
             )));
         }
         let (cost, salt) = (self.cost, self.random());
         let hashed = self.run(move || bcrypt::hash_with_salt(password, cost, salt)).await?;
-        Ok(hashed.map_err(unhashed)?.format_for_version(bcrypt::Version::TwoB))
+        Ok(hashed.map_err(hash_error)?.format_for_version(bcrypt::Version::TwoB))
     }
 
     /// Returns the hash to store for a request's `password` and `hashedPassword`, or `None` if both are empty.
@@ -64,18 +64,18 @@ impl Passwords {
         }
     }
 
-    /// Runs `work` on a blocking thread, once fewer than [`AT_ONCE`] others are running.
+    /// Runs `work` on a blocking thread, once fewer than [`MAX_CONCURRENT_HASHES`] others are running.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
-        // The semaphore lives as long as `self`. Work goes on when its caller has left, and keeps its place.
+        // The semaphore is never closed. The work holds the permit, because it continues if the caller is cancelled.
         let permit = self.permits.clone().acquire_owned().await;
         let work = move || {
             let _permit = permit;
             work()
         };
-        blocking(&*self.workers, work).await.map_err(|_| Status::internal("the password was not looked at"))
+        blocking(&*self.workers, work).await.map_err(|_| Status::internal("the password hashing task failed"))
     }
 }
 
@@ -113,6 +113,6 @@ fn cost_of(hash: &str) -> Option<u32> {
     cost.parse().ok().filter(|cost| well_formed && COSTS.contains(cost))
 }
 
-fn unhashed(error: bcrypt::BcryptError) -> Status {
-    Status::internal(format!("metastore: the password cannot be hashed: {error}"))
+fn hash_error(error: bcrypt::BcryptError) -> Status {
+    Status::internal(format!("metastore: failed to hash the password: {error}"))
 }

@@ -6,9 +6,9 @@ use meta_types::{AuthRefusal, Identity, KeyRange};
 use tls_kit::Role;
 use tonic::{Code, Status};
 
+use super::auth_error;
 use super::caller::Caller;
 use super::need::Need;
-use super::refused;
 use super::roles::{DISPATCHER, NODE, Profile};
 use super::tokens::Tokens;
 
@@ -47,9 +47,9 @@ pub(crate) fn is_denial(status: &Status) -> bool {
 
 /// Decides which credentials a replica accepts.
 pub(crate) struct Policy {
-    /// `security.enable`.
+    /// The value of `security.enable`: every request needs a credential.
     pub(crate) secured: bool,
-    /// `auth.client-cert-auth`.
+    /// The value of `auth.client-cert-auth`: a certificate's common name identifies a store user.
     pub(crate) certificate_users: bool,
     pub(crate) tokens: Tokens,
 }
@@ -63,7 +63,7 @@ impl Policy {
             && let Some(token) = &caller.token
         {
             let user = self.tokens.verify(core, token, caller.ignores_expiry);
-            return user.map(Principal::User).ok_or_else(|| refused(AuthRefusal::InvalidToken));
+            return user.map(Principal::User).ok_or_else(|| auth_error(AuthRefusal::InvalidToken));
         }
         let certificate = caller.certificate.as_deref().filter(|_| self.secured || self.certificate_users);
         match certificate.filter(|_| self.secured).and_then(|certificate| certificate.role) {
@@ -75,13 +75,13 @@ impl Policy {
         if !auth.is_enabled() {
             return match (self.secured, certificate) {
                 (false, _) => Ok(Principal::Anonymous),
-                (true, Some(_)) => Err(refused(AuthRefusal::Denied)),
+                (true, Some(_)) => Err(auth_error(AuthRefusal::Denied)),
                 (true, None) => Err(Status::unauthenticated(NO_CREDENTIAL)),
             };
         }
         let holder = certificate.filter(|holder| !holder.common_name.is_empty());
-        let holder = holder.ok_or_else(|| refused(AuthRefusal::NoUser))?;
-        certificate_user(auth, holder).map(Principal::User).ok_or_else(|| refused(AuthRefusal::Denied))
+        let holder = holder.ok_or_else(|| auth_error(AuthRefusal::NoUser))?;
+        certificate_user(auth, holder).map(Principal::User).ok_or_else(|| auth_error(AuthRefusal::Denied))
     }
 
     /// Authenticates a caller and checks its permissions against `core`.
@@ -93,14 +93,14 @@ impl Policy {
             // because the state machine allows everything if authentication is disabled in between.
             (Principal::User(_), Need::Command(_)) if !self.secured => return Ok(principal),
             (Principal::User(user), _) => {
-                let rights = core.auth().rights(Some(user)).map_err(refused)?;
+                let rights = core.auth().rights(Some(user)).map_err(auth_error)?;
                 if rights.are_all() {
                     return Ok(principal);
                 }
                 need.find(core, false, &|range, access| rights.range(range, access).is_err())
             }
             (Principal::Service(_), Need::User | Need::AllLeases) => {
-                return Err(refused(AuthRefusal::Denied).into());
+                return Err(auth_error(AuthRefusal::Denied).into());
             }
             (Principal::Service(profile), Need::FilteredWatch(range)) => {
                 (!profile.allows_filtered_watch(range)).then(|| range.clone())
@@ -112,7 +112,7 @@ impl Policy {
             }
         };
         if forbidden.is_some() || need.is_administrative() {
-            return Err(Denial { status: refused(AuthRefusal::Denied), range: forbidden });
+            return Err(Denial { status: auth_error(AuthRefusal::Denied), range: forbidden });
         }
         Ok(principal)
     }

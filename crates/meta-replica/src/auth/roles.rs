@@ -40,7 +40,7 @@ pub(crate) static NODE: Profile = Profile {
 };
 
 impl Profile {
-    /// True if the range lies within one prefix that allows `access`.
+    /// True if the range is contained in one prefix that allows `access`.
     pub(crate) fn allows(&self, range: &KeyRange, access: Access) -> bool {
         let covers = |prefix: &&str| {
             range.key.starts_with(prefix.as_bytes()) && (range.is_single() || ends_within(range, prefix))

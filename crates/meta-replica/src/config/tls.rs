@@ -6,7 +6,7 @@ use std::path::PathBuf;
 process_kit::config! {
     /// TLS settings of a replica's individual ports.
     pub struct PortTlsOptions {
-        /// Configures the ports independently, as `metastored etcd` does: only https:// member addresses use TLS, and
+        /// Configures the ports independently, as `metastored etcd` does: only `https://` member addresses use TLS, and
         /// the tls.peer.* files do not default to the tls.* files.
         "tls.etcd-compatible" => etcd_compatible: bool = false,
         /// Validity in years of the certificates that tls.client.auto and tls.peer.auto generate.
@@ -50,8 +50,8 @@ process_kit::config! {
         /// Requires that a peer connects from an address in its certificate, or from one to which a name in it
         /// resolves. Fails behind NAT.
         "tls.peer.verify-address" => verify_peer_address: bool = false,
-        /// With security.enable: names of replicas to accept although this replica cannot confirm that they are members.
-        /// Only for a replica that missed their addition and reaches none of the members that it knows.
+        /// With security.enable: names of replicas to accept although this replica cannot confirm that they are
+        /// members. Only for a replica that missed their addition and reaches none of the members that it knows.
         "security.trusted-peers" => trusted_peers: Vec<String> = vec![],
     }
 }

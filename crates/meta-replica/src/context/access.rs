@@ -16,7 +16,7 @@ use crate::rpc::deadline::Deadline;
 
 type Applied = Result<(Revision, Response), Status>;
 
-/// How often a command is proposed again because the identity of its caller changed while it was in flight.
+/// Maximum number of times that a command is proposed again because its caller's identity changed in flight.
 const IDENTITY_RETRIES: usize = 2;
 
 impl Context {
@@ -67,7 +67,8 @@ impl Context {
         Ok(caller)
     }
 
-    /// As [`Self::admit_admin`], once this replica has caught up: authentication may have been enabled while it was down.
+    /// Like [`Self::admit_admin`], but waits until this replica has caught up: authentication may have been enabled
+    /// while it was down.
     pub(crate) async fn admit_admin_when_serving<T: Sync>(
         &self,
         request: &Request<T>,
@@ -111,7 +112,7 @@ impl Context {
 
     async fn propose_checked(&self, caller: Caller, command: Command, deadline: Deadline) -> Applied {
         let action = action_of(&command);
-        // A role's revocation is checked only here, so this replica must know the lease's keys.
+        // For a certificate role, only this replica authorizes a lease revocation, so it must know the lease's keys.
         if self.policy.secured && matches!(command, Command::LeaseRevoke { .. }) {
             Box::pin(self.read_index(&deadline)).await?;
         }

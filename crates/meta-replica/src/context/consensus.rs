@@ -13,35 +13,35 @@ use meta_types::{Command, Outcome};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-/// Puts commands into the log and reads behind it.
+/// Replicated writes, linearizable reads and membership changes, as the request handlers use them.
 pub trait Consensus: Send + Sync + 'static {
-    /// Proposes a command and answers from this replica's own apply of it. Begins when it is first polled.
+    /// Proposes a command, and returns its outcome once this replica has applied it. Starts when first polled.
     fn propose<'a>(
         &'a self,
         command: &Command,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Outcome, ProposeError>>;
-    /// Returns once the state here shows everything that was committed when this was called.
+    /// Waits until the local state includes everything that was committed before this call.
     fn read_index(&self, timeout: Duration) -> BoxFuture<'_, Result<(), ReadError>>;
-    /// Changes the membership.
+    /// Adds, promotes, updates or removes a member, and waits for the change to commit.
     fn change_members(
         &self,
         change: MemberChange,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<(), ChangeError>>;
-    /// The members as the state here has them.
+    /// Returns the members according to the local state, which may be stale.
     fn members(&self) -> Vec<MemberStatus>;
-    /// Asks the leader, if it is this replica, to hand over to a member.
+    /// Starts a leadership transfer to member `to`, if this replica is the leader.
     fn transfer_leader(&self, to: u64) -> BoxFuture<'_, ()>;
-    /// Bytes written to the log since the start.
+    /// Returns the number of bytes written to the log since startup.
     fn log_bytes(&self) -> u64;
-    /// The room on this replica's disk.
+    /// Measures the free space on this replica's disk. Returns `None` if that fails.
     fn disk_room(&self) -> BoxFuture<'_, Option<DiskSpace>>;
-    /// The state.
+    /// Returns the replicated state machine.
     fn core(&self) -> Arc<RwLock<Core>>;
-    /// What is known of the cluster.
+    /// Subscribes to this replica's view of the cluster: term, leader, members and log positions.
     fn status(&self) -> watch::Receiver<RaftStatus>;
-    /// How long the log's syncs took.
+    /// Returns the latency histogram of the log's syncs.
     fn flush_report(&self) -> FlushReport;
 }
 

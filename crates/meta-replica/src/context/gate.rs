@@ -27,7 +27,7 @@ impl Context {
         if path == "/metrics" && role.is_some() {
             return Ok(());
         }
-        // Handlers name a gRPC call by its method, too.
+        // The audit log names a gRPC call by its method, as the handlers do.
         let method = path.rsplit('/').next().filter(|_| is_grpc(request));
         self.authorize(&caller, method.unwrap_or(path), need).map(drop)
     }
@@ -39,7 +39,7 @@ pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {
     kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// Returns the least that a path needs, or `None` for probes and the login.
+/// Returns the minimum permission for a path, or `None` for probes and the login.
 fn need_of(path: &str) -> Option<Need<'static>> {
     let path = path.strip_prefix('/').unwrap_or(path);
     Some(match path.split_once('/').unwrap_or((path, "")) {

@@ -7,10 +7,10 @@ use tonic::{Code, Status};
 
 use super::Context;
 use crate::auth::audit::Entry;
+use crate::auth::auth_error;
 use crate::auth::caller::Caller;
 use crate::auth::login_limit::Source;
 use crate::auth::passwords;
-use crate::auth::refused;
 use crate::auth::tokens::Grant;
 use crate::rpc::deadline::Deadline;
 
@@ -48,11 +48,11 @@ impl Context {
         let (grant, hash) = {
             let core = self.core.read();
             if !core.auth().is_enabled() {
-                return Err(refused(AuthRefusal::NotEnabled));
+                return Err(auth_error(AuthRefusal::NotEnabled));
             }
-            let failed = |refusal| {
+            let failed = |rejection| {
                 self.login_limit.record(source, false);
-                refused(refusal)
+                auth_error(rejection)
             };
             let user = core.auth().users().get(name).ok_or_else(|| failed(AuthRefusal::Failed))?;
             let hash = user.password.clone().ok_or_else(|| failed(AuthRefusal::NoPassword))?;
@@ -66,7 +66,7 @@ impl Context {
             limit.check(&source).map_err(rate_limited)?;
             let matches = passwords::matches(&password, &hash);
             limit.record(source, matches);
-            if matches { Ok(()) } else { Err(refused(AuthRefusal::Failed)) }
+            if matches { Ok(()) } else { Err(auth_error(AuthRefusal::Failed)) }
         });
         tokio::time::timeout(deadline.timeout, verify).await.map_err(|_| deadline.expired())???;
         self.policy.tokens.issue(&grant)
@@ -82,6 +82,6 @@ fn rate_limited(wait: Duration) -> Status {
 
 /// True if a login failed because of its credentials or the rate limit, not because the cluster is unavailable.
 fn is_rejection(status: &Status) -> bool {
-    let is = |refusal: AuthRefusal| status.message() == refusal.to_string();
+    let is = |rejection: AuthRefusal| status.message() == rejection.to_string();
     is(AuthRefusal::Failed) || is(AuthRefusal::NoPassword) || status.code() == Code::ResourceExhausted
 }

@@ -37,15 +37,15 @@ use crate::auth::passwords::Passwords;
 use crate::auth::policy::Policy;
 use crate::metrics::counters::{Counters, count};
 use crate::metrics::traffic::Traffic;
-use crate::metrics::{Measured, ReplicaMetrics, Rpc};
-use crate::rpc::deadline::{Deadline, requires_leader, unanswered};
+use crate::metrics::{CallTimer, ReplicaMetrics, Rpc};
+use crate::rpc::deadline::{Deadline, outcome_unknown, requires_leader};
 use crate::rpc::leader_loss::{ResponseStream, end_without_leader};
 use crate::rpc::response_budget::ResponseBudget;
 use crate::security::ReplicaSecurity;
 use crate::watch::{Headers, History, Hub, KeyFilter, Responses, StreamEnv, serve_filtered};
 
-/// Between two looks whether a cluster that is being formed has its description.
-const FORMING: Duration = Duration::from_millis(10);
+/// Interval between polls for the feature level while the cluster is being formed.
+const FORMATION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The state and limits that all handlers and tasks of a replica share.
 pub(crate) struct Context {
@@ -69,7 +69,7 @@ pub(crate) struct Context {
     pub(crate) security: Arc<ReplicaSecurity>,
     pub(crate) policy: Policy,
     pub(crate) login_limit: Arc<LoginLimit>,
-    pub(crate) leader_patience: Duration,
+    pub(crate) leader_grace: Duration,
     pub(crate) progress_interval: Duration,
     pub(crate) shutdown: CancellationToken,
 }
@@ -79,18 +79,18 @@ impl Context {
         Some(self.headers.header(revision))
     }
 
-    /// Measures a call from now on.
-    pub(crate) fn begin(&self, rpc: Rpc) -> Measured<'_> {
+    /// Starts timing a call.
+    pub(crate) fn begin(&self, rpc: Rpc) -> CallTimer<'_> {
         self.metrics.begin(&*self.clock, rpc)
     }
 
-    /// The store's revision here and now.
+    /// Returns the latest revision that this replica has applied.
     pub(crate) fn revision(&self) -> Revision {
         self.core.read().revision()
     }
 
-    /// Admits a call that needs the cluster: refused at once on a learner, or without a leader if the client
-    /// insists on one.
+    /// Admits a call that needs consensus. Rejects it on a learner, or if the client requires a leader and there is
+    /// none.
     pub(crate) fn admit<T>(&self, request: &Request<T>) -> Result<Deadline, Status> {
         let deadline = self.admit_local(request)?;
         if self.is_learner() {
@@ -99,7 +99,7 @@ impl Context {
         Ok(deadline)
     }
 
-    /// Admits a call that this replica answers from what it has.
+    /// Admits a call that this replica serves from its local state.
     pub(crate) fn admit_local<T>(&self, request: &Request<T>) -> Result<Deadline, Status> {
         if requires_leader(request.metadata()) && !*self.has_leader.borrow() {
             return Err(Status::unavailable(NO_LEADER));
@@ -116,14 +116,14 @@ impl Context {
         if !required {
             return responses;
         }
-        end_without_leader(responses, self.has_leader.clone(), self.leader_patience)
+        end_without_leader(responses, self.has_leader.clone(), self.leader_grace)
     }
 
     pub(crate) fn is_learner(&self) -> bool {
         self.status.borrow().is_learner()
     }
 
-    /// Waits until the state here shows everything committed before this call.
+    /// Waits until the local state includes everything that was committed before this call.
     pub(crate) async fn read_index(&self, deadline: &Deadline) -> Result<(), Status> {
         self.consensus.read_index(deadline.timeout).await.map_err(|error| {
             count(&self.counters.reads_failed);
@@ -131,7 +131,7 @@ impl Context {
         })
     }
 
-    /// Waits until this replica may show its state: after a start it may be behind what it showed before.
+    /// Waits until this replica may serve reads. After a restart, its state may be older than what it served before.
     pub(crate) async fn serving(&self, deadline: &Deadline) -> Result<(), Status> {
         if self.status.borrow().serving {
             return Ok(());
@@ -144,8 +144,8 @@ impl Context {
         }
     }
 
-    /// True while an alarm says that space is short. An error while one says that the replicas' states differ.
-    pub(crate) fn alarmed(&self) -> Result<bool, Status> {
+    /// Returns true during a NOSPACE alarm, and fails during a CORRUPT alarm.
+    pub(crate) fn check_alarms(&self) -> Result<bool, Status> {
         let core = self.core.read();
         let kinds = || core.alarms().iter().map(|alarm| alarm.kind);
         if kinds().any(|kind| kind == AlarmKind::Corrupt) {
@@ -154,7 +154,7 @@ impl Context {
         Ok(kinds().any(|kind| matches!(kind, AlarmKind::NoSpace | AlarmKind::DiskFull)))
     }
 
-    /// Refuses a request above the limit, by its size on the wire as etcd does.
+    /// Rejects a request that exceeds `limits.request-bytes`. As in etcd, the encoded size counts.
     pub(crate) fn check_size(&self, request: &impl Message) -> Result<(), Status> {
         if request.encoded_len() > self.limits.bytes {
             return Err(refusal_to_status(&Refusal::RequestTooLarge));
@@ -162,21 +162,21 @@ impl Context {
         Ok(())
     }
 
-    /// Proposes a command; answers with the store's revision after it.
+    /// Proposes a command, and returns its response with the store's revision after it.
     pub(crate) fn propose<'a>(
         &'a self,
         command: &Command,
         deadline: Deadline,
     ) -> BoxFuture<'a, Result<(Revision, Response), Status>> {
-        // What is known at once is looked at at once: the call carries no command while it waits.
-        if let Err(refused) = self.admits(command) {
-            return Box::pin(ready(Err(refused)));
+        // Validate before creating the future, so that it need not hold the command while it waits.
+        if let Err(status) = self.validate(command) {
+            return Box::pin(ready(Err(status)));
         }
         let (level, growth) = (command.feature_level(), growth(command));
         let proposed = self.consensus.propose(command, deadline.timeout);
         Box::pin(async move {
             if level > 1 {
-                Box::pin(self.all_know(level, &deadline)).await?;
+                Box::pin(self.require_feature_level(level, &deadline)).await?;
             }
             let mut permit = if growth > 0 { self.try_admit_growth(growth)? } else { None };
             let pending = self.counters.pending();
@@ -195,33 +195,35 @@ impl Context {
             })?;
             match outcome.result {
                 Ok(response) => Ok((outcome.revision, response)),
-                // The command's number was given up: whether it took effect before is not known.
-                Err(Refusal::OriginRetired | Refusal::BelowLowWater) => Err(unanswered()),
-                Err(refusal) => Err(refusal_to_status(&refusal)),
+                // Deduplication no longer tracks this sequence number, so an earlier copy may have been applied.
+                Err(Refusal::OriginRetired | Refusal::BelowLowWater) => Err(outcome_unknown()),
+                Err(rejection) => Err(refusal_to_status(&rejection)),
             }
         })
     }
 
     /// Rejects a command that breaks a request limit, and every command during a CORRUPT alarm.
-    fn admits(&self, command: &Command) -> Result<(), Status> {
-        Core::validate_within(command, &self.limits).map_err(|refusal| refusal_to_status(&refusal))?;
-        self.alarmed().map(drop)
+    fn validate(&self, command: &Command) -> Result<(), Status> {
+        Core::validate_within(command, &self.limits).map_err(|rejection| refusal_to_status(&rejection))?;
+        self.check_alarms().map(drop)
     }
 
-    /// Refuses what a member of an older version could not read. Waits while the cluster is being formed.
-    pub(crate) async fn all_know(&self, needed: u32, deadline: &Deadline) -> Result<(), Status> {
+    /// Fails unless the cluster has feature level `needed`, because an older member could not read the command. Waits
+    /// while the cluster is being formed.
+    pub(crate) async fn require_feature_level(&self, needed: u32, deadline: &Deadline) -> Result<(), Status> {
         let described = async {
             loop {
                 if let Some(cluster) = self.core.read().cluster() {
                     return cluster.feature_level;
                 }
-                tokio::time::sleep(FORMING).await;
+                tokio::time::sleep(FORMATION_POLL_INTERVAL).await;
             }
         };
         match tokio::time::timeout(deadline.timeout, described).await {
             Ok(level) if level >= needed => Ok(()),
             Ok(level) => Err(Status::unimplemented(format!(
-                "metastore: this needs feature level {needed} and the cluster has {level}: upgrade all members first"
+                "metastore: this request needs feature level {needed}, but the cluster is at level {level}: upgrade all \
+                 members first"
             ))),
             Err(_) => Err(Status::unavailable(NOT_SERVING)),
         }
@@ -245,7 +247,7 @@ impl Context {
             history: Arc::new(CoreHistory(self.core.clone())),
             headers: self.headers.clone(),
             has_leader: self.has_leader.clone(),
-            leader_patience: self.leader_patience,
+            leader_patience: self.leader_grace,
             progress_interval: self.progress_interval,
             shutdown: self.shutdown.clone(),
         };
@@ -254,7 +256,7 @@ impl Context {
     }
 }
 
-/// The state as the place where watches read what they missed.
+/// Lets lagging watches read missed events from the state machine's history.
 pub(crate) struct CoreHistory(pub(crate) Arc<RwLock<Core>>);
 
 impl History for CoreHistory {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use meta_core::Core;
 use parking_lot::RwLock;
 
-/// Compares the state's size with the quota. Once exceeded, it stays so until the size falls to nine tenths of it.
+/// Compares the state's size with the quota. Once exceeded, the quota stays exceeded until the size falls to 90% of it.
 ///
 /// Every query reads the state, so callers must not hold its lock.
 pub(crate) struct Quota {

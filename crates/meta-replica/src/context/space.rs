@@ -20,7 +20,7 @@ use tonic::Status;
 use super::Context;
 use crate::rpc::deadline::Deadline;
 
-/// Bytes that a put or a lease takes in the log and the history, beside key and value.
+/// Bytes that a put or a lease takes in the log and the history, in addition to its key and value.
 const WRITE_OVERHEAD: u64 = 256;
 /// Bytes of writes that may wait for admission; the proposer allows as many in flight.
 const MAX_WAITING_BYTES: u64 = 64 << 20;
@@ -31,7 +31,7 @@ pub(crate) enum DiskBudget {
     /// Writes wait: the disk is not measured yet, or its alarm is being raised.
     #[default]
     Pending,
-    /// Writes are admitted until the log has written this many bytes since the start.
+    /// Writes are admitted until the bytes written to the log since startup reach this total.
     UntilLogBytes(u64),
     /// Writes are rejected.
     Exhausted,
@@ -91,7 +91,7 @@ impl Context {
         let no_space = || refusal_to_status(&Refusal::NoSpace);
         // Locked before the state is read: a write leaves `in_flight` only after it is applied.
         let mut accounts = self.space.accounts.lock();
-        if self.alarmed()? {
+        if self.check_alarms()? {
             return Err(no_space());
         }
         let quota = self.quota.remaining().ok_or_else(no_space)?;
@@ -118,7 +118,7 @@ impl Context {
         end: Instant,
         deadline: &Deadline,
     ) -> Result<Permit<'_>, Status> {
-        let not_sent = |why| deadline.propose_error(&ProposeError::NotSent(why));
+        let not_sent = |reason| deadline.propose_error(&ProposeError::NotSent(reason));
         let gate = &self.space;
         let ahead = gate.waiting.fetch_add(bytes, Ordering::Relaxed);
         let _waiting = Waiting(gate, bytes);

@@ -11,17 +11,17 @@ use meta_types::auth::ROOT;
 use meta_types::{Access, AuthChange, AuthRefusal, Command, KeyRange, Permission};
 use tonic::{Request, Response, Status};
 
+use crate::auth::auth_error;
 use crate::auth::caller::Caller;
 use crate::auth::need::Need;
 use crate::auth::passwords::CLEARED;
 use crate::auth::policy::Principal;
-use crate::auth::refused;
 use crate::context::Context;
 
 /// etcd's error for a permission with an empty key or a range that contains no key.
 const INVALID_PERMISSION_RANGE: &str = "etcdserver: invalid auth management";
 
-/// The Auth service.
+/// Handles `etcdserverpb.Auth`.
 #[derive(Clone)]
 pub(crate) struct AuthService(pub(crate) Arc<Context>);
 
@@ -29,7 +29,7 @@ type RpcResult<T> = Result<Response<T>, Status>;
 type Header = Option<pb::ResponseHeader>;
 
 impl AuthService {
-    /// Makes a change in the name of the caller.
+    /// Proposes a change on behalf of the caller.
     async fn change<T>(&self, request: &Request<T>, change: AuthChange) -> Result<Header, Status> {
         let context = &self.0;
         let deadline = context.admit(request)?;
@@ -64,19 +64,21 @@ impl AuthService {
             if is_own { Need::User } else { Need::Admin }
         };
         let core = context.authorize(&caller, action, need)?;
-        Ok((context.header(core.revision()), show(core.auth()).map_err(refused)?))
+        Ok((context.header(core.revision()), show(core.auth()).map_err(auth_error)?))
     }
 }
 
 /// Validates a permission that is to be granted.
 fn permission(sent: Option<authpb::Permission>) -> Result<Permission, Status> {
-    let sent = sent.ok_or_else(|| refused(AuthRefusal::PermissionNotGiven))?;
+    let sent = sent.ok_or_else(|| auth_error(AuthRefusal::PermissionNotGiven))?;
     let access = match Type::try_from(sent.perm_type) {
         Ok(Type::Read) => Access::Read,
         Ok(Type::Write) => Access::Write,
         Ok(Type::Readwrite) => Access::ReadWrite,
         Err(_) => {
-            return Err(Status::invalid_argument("metastore: a permission is READ, WRITE or READWRITE"));
+            return Err(Status::invalid_argument(
+                "metastore: invalid permission type: use READ, WRITE or READWRITE",
+            ));
         }
     };
     let range = KeyRange { key: sent.key, end: sent.range_end };
@@ -97,7 +99,7 @@ fn to_wire(permission: &Permission) -> authpb::Permission {
     authpb::Permission { perm_type: kind.into(), key, range_end: end }
 }
 
-/// What a role allows; the root role everything.
+/// Returns a role's permissions. The root role is shown with read and write access to all keys.
 fn permissions(users: &Users, role: &str) -> Result<Vec<authpb::Permission>, AuthRefusal> {
     let granted = users.roles().get(role).ok_or(AuthRefusal::RoleNotFound)?;
     if role == ROOT {
@@ -126,7 +128,8 @@ impl Auth for AuthService {
         Ok(Response::new(pb::AuthDisableResponse { header }))
     }
 
-    /// Needs no token unless the cluster is secured, so that a client can find out whether it must log in. An invalid token is rejected.
+    /// Needs no token unless the cluster is secured, so that a client can find out whether it must log in. An invalid
+    /// token is rejected.
     async fn auth_status(
         &self,
         request: Request<pb::AuthStatusRequest>,

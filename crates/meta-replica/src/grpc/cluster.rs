@@ -15,19 +15,19 @@ use tonic::{Request, Response, Status};
 use crate::auth::caller::Caller;
 use crate::context::Context;
 use crate::metrics::Rpc;
-use crate::rpc::deadline::{Deadline, unanswered};
+use crate::rpc::deadline::{Deadline, outcome_unknown};
 use crate::security::ReplicaSecurity;
 
 const BAD_URLS: &str = "etcdserver: given member URLs are invalid";
 
-/// The Cluster service.
+/// Handles `etcdserverpb.Cluster`.
 #[derive(Clone)]
 pub(crate) struct ClusterService(pub(crate) Arc<Context>);
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
 impl ClusterService {
-    /// Makes a change; the members after it.
+    /// Applies and audits a membership change, and returns the resulting members.
     async fn change(
         &self,
         caller: &Caller,
@@ -36,11 +36,11 @@ impl ClusterService {
     ) -> Result<Vec<pb::Member>, Status> {
         let (action, target) = describe(&change);
         let audit = self.0.audit(caller, action, target);
-        let made = self.0.consensus.change_members(change, deadline.timeout).await;
-        let made = made.map_err(|error| change_error(&error));
-        audit.finish(&made);
-        made?;
-        // A replica that was removed itself is told nothing any more; it knows enough.
+        let result = self.0.consensus.change_members(change, deadline.timeout).await;
+        let result = result.map_err(|error| change_error(&error));
+        audit.finish(&result);
+        result?;
+        // The read index fails on a replica that has just removed itself. Its local member list is good enough.
         let _ = self.0.read_index(deadline).await;
         Ok(self.members())
     }
@@ -93,18 +93,20 @@ fn peer_addr(urls: &[String], security: &ReplicaSecurity) -> Result<String, Stat
     match addrs.len() {
         0 => Err(bad()),
         1 => Ok(addrs.remove(0)),
-        _ => Err(Status::invalid_argument("metastore: a member has one peer URL")),
+        _ => {
+            Err(Status::invalid_argument("metastore: multiple peer URLs are not supported: pass exactly one"))
+        }
     }
 }
 
-/// etcd's code and text for why a change was not made, or may not have been.
+/// Returns etcd's status for a membership change that was rejected or whose outcome is unknown.
 fn change_error(error: &ChangeError) -> Status {
-    let refusal = match error {
-        ChangeError::Refused(refusal) => refusal,
+    let rejection = match error {
+        ChangeError::Refused(rejection) => rejection,
         ChangeError::NoLeader => return Status::unavailable(NO_LEADER),
-        ChangeError::Unknown => return unanswered(),
+        ChangeError::Unknown => return outcome_unknown(),
     };
-    match refusal {
+    match rejection {
         ChangeRefusal::NotFound => Status::not_found("etcdserver: member not found"),
         ChangeRefusal::AddressTaken => Status::failed_precondition("etcdserver: Peer URLs already exists"),
         ChangeRefusal::NotLearner => {
@@ -120,7 +122,7 @@ fn change_error(error: &ChangeError) -> Status {
             "etcdserver: re-configuration failed due to not enough started members",
         ),
         ChangeRefusal::TooManyMembers | ChangeRefusal::OldMember => {
-            Status::failed_precondition(format!("metastore: {refusal}"))
+            Status::failed_precondition(format!("metastore: {rejection}"))
         }
     }
 }
@@ -133,28 +135,28 @@ impl Cluster for ClusterService {
     ) -> RpcResult<pb::MemberListResponse> {
         let context = &self.0;
         let call = context.begin(Rpc::MemberList);
-        let answer = async {
+        let result = async {
             let deadline = context.admit_local(&request)?;
-            // Any user: clients find the other replicas by it.
+            // Any user may list the members, because clients use the list to discover endpoints.
             context.admit_user(&request, "MemberList")?;
             if request.get_ref().linearizable && !active(Control::MembersWithoutReadIndex) {
                 context.read_index(&deadline).await?;
             }
-            // Header revision 0, as etcd: members are not keys.
+            // As in etcd, the header's revision is 0: members are not part of the keyspace.
             Ok(Response::new(pb::MemberListResponse { header: context.header(0), members: self.members() }))
         }
         .await;
-        call.ended(answer)
+        call.ended(result)
     }
 
     async fn member_add(&self, request: Request<pb::MemberAddRequest>) -> RpcResult<pb::MemberAddResponse> {
         let context = &self.0;
         let call = context.begin(Rpc::MemberAdd);
-        let answer = async {
+        let result = async {
             let deadline = context.admit(&request)?;
             let caller = context.admit_admin_when_serving(&request, "MemberAdd", &deadline).await?;
             let pb::MemberAddRequest { peer_ur_ls, is_learner } = request.into_inner();
-            // Other systems' ids are signed, and 0 is nobody.
+            // The id must fit into the signed integers of other systems, and 0 means "no member".
             let id = (context.rng.next_u64() >> 1).max(1);
             let change = MemberChange::Add {
                 id,
@@ -166,7 +168,7 @@ impl Cluster for ClusterService {
             Ok(Response::new(pb::MemberAddResponse { header: context.header(0), member, members }))
         }
         .await;
-        call.ended(answer)
+        call.ended(result)
     }
 
     async fn member_remove(
@@ -175,7 +177,7 @@ impl Cluster for ClusterService {
     ) -> RpcResult<pb::MemberRemoveResponse> {
         let context = &self.0;
         let call = context.begin(Rpc::MemberRemove);
-        let answer = async {
+        let result = async {
             let deadline = context.admit(&request)?;
             let caller = context.admit_admin_when_serving(&request, "MemberRemove", &deadline).await?;
             let id = request.into_inner().id;
@@ -184,7 +186,7 @@ impl Cluster for ClusterService {
             Ok(Response::new(pb::MemberRemoveResponse { header: context.header(0), members }))
         }
         .await;
-        call.ended(answer)
+        call.ended(result)
     }
 
     async fn member_update(
@@ -193,11 +195,11 @@ impl Cluster for ClusterService {
     ) -> RpcResult<pb::MemberUpdateResponse> {
         let context = &self.0;
         let call = context.begin(Rpc::MemberUpdate);
-        let answer = async {
+        let result = async {
             let deadline = context.admit(&request)?;
             let caller = context.admit_admin_when_serving(&request, "MemberUpdate", &deadline).await?;
             let pb::MemberUpdateRequest { id, peer_ur_ls } = request.into_inner();
-            // As etcd: who is not there is told so first, whatever its URLs.
+            // As in etcd, "member not found" takes precedence over invalid URLs.
             context.read_index(&deadline).await?;
             if !context.consensus.members().iter().any(|member| member.id == id) {
                 return Err(change_error(&ChangeError::Refused(ChangeRefusal::NotFound)));
@@ -207,7 +209,7 @@ impl Cluster for ClusterService {
             Ok(Response::new(pb::MemberUpdateResponse { header: context.header(0), members }))
         }
         .await;
-        call.ended(answer)
+        call.ended(result)
     }
 
     async fn member_promote(
@@ -216,7 +218,7 @@ impl Cluster for ClusterService {
     ) -> RpcResult<pb::MemberPromoteResponse> {
         let context = &self.0;
         let call = context.begin(Rpc::MemberPromote);
-        let answer = async {
+        let result = async {
             let deadline = context.admit(&request)?;
             let caller = context.admit_admin_when_serving(&request, "MemberPromote", &deadline).await?;
             let change = MemberChange::Promote { id: request.into_inner().id };
@@ -224,6 +226,6 @@ impl Cluster for ClusterService {
             Ok(Response::new(pb::MemberPromoteResponse { header: context.header(0), members }))
         }
         .await;
-        call.ended(answer)
+        call.ended(result)
     }
 }

@@ -17,7 +17,7 @@ use crate::context::Context;
 use crate::rpc::deadline::requires_leader;
 use crate::rpc::leader_loss::ResponseStream;
 
-/// The health service.
+/// Handles `grpc.health.v1.Health`.
 #[derive(Clone)]
 pub(crate) struct HealthService(pub(crate) Arc<Context>);
 
@@ -25,7 +25,7 @@ fn is_serving(status: &RaftStatus) -> bool {
     status.serving && !status.is_joining()
 }
 
-fn answer(serving: bool) -> HealthCheckResponse {
+fn health_response(serving: bool) -> HealthCheckResponse {
     let status = if serving { ServingStatus::Serving } else { ServingStatus::NotServing };
     HealthCheckResponse { status: status.into() }
 }
@@ -42,7 +42,7 @@ impl Health for HealthService {
         if !request.get_ref().service.is_empty() {
             return Err(Status::not_found("unknown service"));
         }
-        Ok(Response::new(answer(is_serving(&self.0.status.borrow()))))
+        Ok(Response::new(health_response(is_serving(&self.0.status.borrow()))))
     }
 
     async fn watch(
@@ -69,7 +69,7 @@ impl HealthService {
         let changes = WatchStream::new(self.0.status.clone()).filter_map(move |status| {
             let serving = is_serving(&status);
             let changed = last.replace(serving) != Some(serving);
-            std::future::ready(changed.then(|| Ok(answer(serving))))
+            std::future::ready(changed.then(|| Ok(health_response(serving))))
         });
         changes.boxed()
     }

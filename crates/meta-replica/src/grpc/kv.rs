@@ -14,7 +14,7 @@ use meta_api::pb::etcdserverpb::kv_server::Kv;
 use meta_api::status::{SERVER_STOPPED, refusal_to_status};
 use meta_core::Found;
 use meta_raft::blocking;
-use meta_types::{Command, Op, RangeRequest, Response as Answer, SortOrder, SortTarget, Txn};
+use meta_types::{Command, Op, RangeRequest, Response as Applied, SortOrder, SortTarget, Txn};
 use prost::Message;
 use tonic::{Request, Response, Status};
 
@@ -25,8 +25,8 @@ use crate::auth::caller::Caller;
 use crate::auth::need::Need;
 use crate::context::Context;
 use crate::metrics::Rpc;
-use crate::rpc::deadline::{Deadline, requires_leader, unanswered};
-use crate::rpc::response_budget::{LONG_BYTES, with_permit};
+use crate::rpc::deadline::{Deadline, outcome_unknown, requires_leader};
+use crate::rpc::response_budget::{LARGE_RESPONSE_BYTES, with_permit};
 
 /// A read that visits more keys than this is done on a thread that may block.
 const INLINE_KEYS: usize = 2_000;
@@ -35,18 +35,18 @@ const CHUNK_BYTES: usize = 512 * 1024;
 /// Interval at which a physical compaction checks whether the compacted history has been freed.
 const SWEEP_POLL: Duration = Duration::from_millis(10);
 
-/// The KV service.
+/// Handles `etcdserverpb.KV`.
 #[derive(Clone)]
 pub(crate) struct KvService(pub(crate) Arc<Context>);
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
-/// A read that was admitted.
+/// A range request that passed admission. It is not authorized yet.
 struct AdmittedRead {
     range: RangeRequest,
     caller: Caller,
     deadline: Deadline,
-    /// It may be answered from the state here, however old.
+    /// True for a serializable read, which the local state may serve even if it is stale.
     is_local: bool,
 }
 
@@ -56,11 +56,11 @@ impl Kv for KvService {
 
     async fn range(&self, request: Request<pb::RangeRequest>) -> RpcResult<pb::RangeResponse> {
         let (slot, chunking) = BodySlot::of(&request);
-        let answer = self.answer_range(request).await?;
-        if chunking == Chunking::IfLarge && answer.get_ref().bytes() >= LONG_BYTES {
-            return Ok(answer.map(|chunks| slot.put(chunks)));
+        let response = self.range_response(request).await?;
+        if chunking == Chunking::IfLarge && response.get_ref().bytes() >= LARGE_RESPONSE_BYTES {
+            return Ok(response.map(|chunks| slot.put(chunks)));
         }
-        self.visit(answer.get_ref().keys(), move || answer.map(LazyRangeResponse::into_message)).await
+        self.visit(response.get_ref().keys(), move || response.map(LazyRangeResponse::into_message)).await
     }
 
     async fn range_stream(&self, request: Request<pb::RangeRequest>) -> RpcResult<Self::RangeStreamStream> {
@@ -77,13 +77,13 @@ impl Kv for KvService {
             context.propose_for(caller, command, deadline)
         });
         let call = context.begin(Rpc::Put);
-        let answer = async {
-            let (revision, answer) = proposed?.await?;
-            let Answer::Put(reply) = answer else { return Err(wrong_answer()) };
+        let response = async {
+            let (revision, applied) = proposed?.await?;
+            let Applied::Put(reply) = applied else { return Err(unexpected_response()) };
             Ok(Response::new(put_reply_to_wire(&reply, context.header(revision))))
         }
         .await;
-        call.ended(answer)
+        call.ended(response)
     }
 
     async fn delete_range(
@@ -106,7 +106,7 @@ impl Kv for KvService {
             .admit(&request)
             .map(|(caller, deadline)| context.propose_for(caller, Command::Compact(revision), deadline));
         let call = context.begin(Rpc::Compact);
-        let answer = async {
+        let response = async {
             let (revision, _) = proposed?.await?;
             if physical {
                 self.swept().await?;
@@ -114,25 +114,25 @@ impl Kv for KvService {
             Ok(Response::new(pb::CompactionResponse { header: context.header(revision) }))
         }
         .await;
-        call.ended(answer)
+        call.ended(response)
     }
 }
 
 impl KvService {
-    /// A range, before anything is made of what it found.
-    pub(super) async fn answer_range(
+    /// Runs a range request, and returns its result without encoding it.
+    pub(super) async fn range_response(
         &self,
         request: Request<pb::RangeRequest>,
     ) -> RpcResult<LazyRangeResponse> {
         let call = self.0.begin(Rpc::Range);
-        let answer = match self.asked(request) {
-            Ok(asked) => self.read(asked).await,
-            Err(refused) => Err(refused),
+        let response = match self.admit_read(request) {
+            Ok(admitted) => self.read(admitted).await,
+            Err(status) => Err(status),
         };
-        call.ended(answer)
+        call.ended(response)
     }
 
-    /// Deletes a range.
+    /// Deletes a range through the log. The response is chunked if it is large and `chunking` allows it.
     pub(super) async fn delete_response(
         &self,
         request: Request<pb::DeleteRangeRequest>,
@@ -147,7 +147,7 @@ impl KvService {
         let response = async {
             let (proposed, deadline) = proposed?;
             let (revision, applied) = proposed.await?;
-            let Answer::DeleteRange(reply) = applied else { return Err(wrong_answer()) };
+            let Applied::DeleteRange(reply) = applied else { return Err(unexpected_response()) };
             let (keys, header) = (reply.prev_kvs.len(), context.header(revision));
             self.after_write(keys, &deadline, move || chunked::delete_response(reply, header, chunking)).await
         }
@@ -173,7 +173,7 @@ impl KvService {
                 return self.charge(response, &deadline).await;
             }
             let (revision, applied) = context.propose_for(caller, Command::Txn(txn), deadline).await?;
-            let Answer::Txn(reply) = applied else { return Err(wrong_answer()) };
+            let Applied::Txn(reply) = applied else { return Err(unexpected_response()) };
             let (keys, header) = (chunked::txn_keys(&reply), context.header(revision));
             self.after_write(keys, &deadline, move || {
                 chunked::txn_response(reply, revision, header, chunking)
@@ -192,8 +192,8 @@ impl KvService {
         deadline: &Deadline,
         build: impl FnOnce() -> Encoded<M> + Send + 'static,
     ) -> RpcResult<Encoded<M>> {
-        let response = self.visit(keys, build).await.map_err(|_| unanswered())?;
-        self.charge(response, deadline).await.map_err(|_| unanswered())
+        let response = self.visit(keys, build).await.map_err(|_| outcome_unknown())?;
+        self.charge(response, deadline).await.map_err(|_| outcome_unknown())
     }
 
     /// Waits for the response's share of the response budget.
@@ -202,7 +202,8 @@ impl KvService {
         Ok(with_permit(response, permit))
     }
 
-    /// Does work that visits so many keys; off the threads that serve others, if it would hold them up.
+    /// Runs `work`, which visits `keys` keys. Large work moves to a blocking thread, so that it delays no other
+    /// request.
     async fn visit<T: Send + 'static>(
         &self,
         keys: usize,
@@ -211,7 +212,7 @@ impl KvService {
         if keys <= INLINE_KEYS {
             return Ok(work());
         }
-        blocking(&*self.0.workers, work).await.map_err(|_| Status::internal("the read did not end"))
+        blocking(&*self.0.workers, work).await.map_err(|_| Status::internal("the read task failed"))
     }
 
     /// Waits until the compaction task has freed this replica's compacted history. That takes time in proportion to
@@ -228,54 +229,54 @@ impl KvService {
         Ok(())
     }
 
-    /// Admits a write, and says who makes it.
+    /// Admits a write or a transaction, checks its size, and returns its caller and deadline.
     fn admit(&self, request: &Request<impl Message>) -> Result<(Caller, Deadline), Status> {
         let deadline = self.0.admit(request)?;
         self.0.check_size(request.get_ref())?;
         Ok((Caller::of(request), deadline))
     }
 
-    /// Admits a read.
-    fn asked(&self, request: Request<pb::RangeRequest>) -> Result<AdmittedRead, Status> {
+    /// Admits a range request. A learner serves only serializable ones.
+    fn admit_read(&self, request: Request<pb::RangeRequest>) -> Result<AdmittedRead, Status> {
         let is_local = request.get_ref().serializable;
         let deadline = if is_local { self.0.admit_local(&request)? } else { self.0.admit(&request)? };
         let caller = Caller::of(&request);
         Ok(AdmittedRead { range: range_request_from_wire(request.into_inner())?, caller, deadline, is_local })
     }
 
-    async fn read(&self, asked: AdmittedRead) -> RpcResult<LazyRangeResponse> {
-        self.confirm(&asked).await?;
-        let AdmittedRead { range: request, caller, deadline, .. } = asked;
-        let answer = if request.range.is_single() {
+    async fn read(&self, admitted: AdmittedRead) -> RpcResult<LazyRangeResponse> {
+        self.confirm(&admitted).await?;
+        let AdmittedRead { range: request, caller, deadline, .. } = admitted;
+        let response = if request.range.is_single() {
             let (revision, found) = {
                 let core = self.0.authorize(&caller, "Range", Need::Read(&request.range))?;
-                (core.revision(), core.find(&request).map_err(|refusal| refusal_to_status(&refusal))?)
+                (core.revision(), core.find(&request).map_err(|rejection| refusal_to_status(&rejection))?)
             };
             LazyRangeResponse::new(self.0.header(revision), found)
         } else {
             Box::pin(self.read_many(&caller, request)).await?
         };
-        // Whoever waits for room holds only pointers into the state.
-        let permit = self.0.response_budget.take(answer.bytes(), &deadline).await?;
-        Ok(with_permit(answer, permit))
+        // A request that waits for the budget holds only pointers into the state, not a copy.
+        let permit = self.0.response_budget.take(response.bytes(), &deadline).await?;
+        Ok(with_permit(response, permit))
     }
 
-    /// Waits until the read may be answered from the state here.
-    async fn confirm(&self, asked: &AdmittedRead) -> Result<(), Status> {
-        if asked.is_local {
-            self.0.serving(&asked.deadline).await?;
+    /// Waits until the local state is recent enough for the read. Fails during a CORRUPT alarm.
+    async fn confirm(&self, admitted: &AdmittedRead) -> Result<(), Status> {
+        if admitted.is_local {
+            self.0.serving(&admitted.deadline).await?;
         } else {
-            self.0.read_index(&asked.deadline).await?;
+            self.0.read_index(&admitted.deadline).await?;
         }
-        self.0.alarmed().map(drop)
+        self.0.check_alarms().map(drop)
     }
 
-    /// Reads a range from a snapshot, which costs writers nothing.
+    /// Reads a range from a snapshot, so that the read does not block writes.
     async fn read_many(&self, caller: &Caller, request: RangeRequest) -> Result<LazyRangeResponse, Status> {
         let snapshot = self.0.authorize(caller, "Range", Need::Read(&request.range))?.snapshot();
         let (header, keys) = (self.0.header(snapshot.revision()), snapshot.keys_to_visit(&request));
         let read = move || snapshot.find(&request).map(|found| LazyRangeResponse::new(header, found));
-        self.visit(keys, read).await?.map_err(|refusal| refusal_to_status(&refusal))
+        self.visit(keys, read).await?.map_err(|rejection| refusal_to_status(&rejection))
     }
 
     async fn read_stream(
@@ -298,9 +299,9 @@ impl KvService {
         if bounds.iter().any(|bound| *bound != 0) {
             return Err(Status::unimplemented("RangeStream does not support revision filters"));
         }
-        let asked = self.asked(request)?;
-        self.confirm(&asked).await?;
-        let (last, found) = self.read_many(&asked.caller, asked.range).await?.into_parts();
+        let admitted = self.admit_read(request)?;
+        self.confirm(&admitted).await?;
+        let (last, found) = self.read_many(&admitted.caller, admitted.range).await?.into_parts();
         Ok(Response::new(chunks(found, last).boxed()))
     }
 
@@ -316,7 +317,7 @@ impl KvService {
         } else {
             self.0.read_index(deadline).await?;
         }
-        self.0.alarmed()?;
+        self.0.check_alarms()?;
         let snapshot = self.0.authorize(caller, "Txn", Need::Txn(&txn))?.snapshot();
         let keys = |op: &Op| if let Op::Range(range) = op { snapshot.keys_to_visit(range) } else { 0 };
         let (revision, keys, limits) = (snapshot.revision(), txn.ops().map(keys).sum(), self.0.limits);
@@ -330,13 +331,13 @@ impl KvService {
     }
 }
 
-/// True if every range of a transaction allows an answer from the replica's own state.
+/// True if a transaction consists only of serializable ranges.
 fn is_local(txn: &Txn) -> bool {
     let mut ops = txn.ops().peekable();
     ops.peek().is_some() && ops.all(|op| matches!(op, Op::Range(range) if range.serializable))
 }
 
-/// The keys in chunks, made as they are read; the last one carries what is said once.
+/// Splits the keys into chunks as the client reads them. The last chunk carries the header, `more` and `count`.
 fn chunks(
     found: Found,
     last: pb::RangeResponse,
@@ -359,8 +360,7 @@ fn chunks(
     }))
 }
 
-/// The state answered a command with another command's answer: cannot happen, and is no reason to stop
-/// serving.
-fn wrong_answer() -> Status {
-    Status::internal("the answer does not fit the request")
+/// The error for a response whose type does not match its command. That would be a bug, but is no reason to panic.
+fn unexpected_response() -> Status {
+    Status::internal("the state machine returned an unexpected response type")
 }

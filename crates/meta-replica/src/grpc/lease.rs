@@ -1,4 +1,4 @@
-//! Implements the Lease service. Keep-alives from all streams are batched, and acknowledged once their entry is applied.
+//! Implements the Lease service. Keep-alives from all streams are batched, and acknowledged once they are applied.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::lease_server::Lease;
 use meta_api::status::{NO_LEADER, SERVER_STOPPED, refusal_to_status};
 use meta_types::limits::{MAX_LEASE_TTL_S, MIN_LEASE_TTL_S};
-use meta_types::{Access, Command, LeaseId, Refusal, Response as Answer, Revision};
+use meta_types::{Access, Command, LeaseId, Refusal, Response as Applied, Revision};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -20,39 +20,39 @@ use crate::metrics::Rpc;
 use crate::rpc::deadline::{Deadline, requires_leader};
 use crate::rpc::size_limit::too_large_in_stream;
 
-/// Renewals that may wait for the next entry.
-const RENEWALS_WAITING: usize = 16_384;
-/// Renewals in one entry.
+/// Capacity of the queue of renewals that wait for the next log entry.
+const RENEWAL_QUEUE: usize = 16_384;
+/// Maximum number of renewals in one log entry.
 const RENEWALS_PER_ENTRY: usize = 1_024;
-/// Answers a keep-alive stream may be ahead of its client.
-const ANSWERS_AHEAD: usize = 16;
+/// Responses that a keep-alive stream buffers for a client that reads slowly.
+const RESPONSE_BUFFER: usize = 16;
 
-/// The Lease service.
+/// Handles `etcdserverpb.Lease`.
 #[derive(Clone)]
 pub(crate) struct LeaseService {
     context: Arc<Context>,
     renewals: mpsc::Sender<Renewal>,
 }
 
-/// A renewal and where its answer goes: the revision and the TTL, 0 for an unknown lease.
+/// A queued renewal. Its result is the revision and the TTL, which is 0 for an unknown lease.
 struct Renewal {
     id: LeaseId,
-    answer: oneshot::Sender<Result<(Revision, i64), Status>>,
+    reply: oneshot::Sender<Result<(Revision, i64), Status>>,
 }
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
 impl LeaseService {
-    /// The service; its renewals run until the context's shutdown.
+    /// Creates the service and spawns the task that batches renewals until shutdown.
     pub(crate) fn new(context: Arc<Context>) -> Self {
-        let (renewals, waiting) = mpsc::channel(RENEWALS_WAITING);
+        let (renewals, waiting) = mpsc::channel(RENEWAL_QUEUE);
         tokio::spawn(renew_all(context.clone(), waiting));
         Self { context, renewals }
     }
 
-    fn lease_id(&self, asked: LeaseId) -> LeaseId {
-        if asked != 0 {
-            return asked;
+    fn lease_id(&self, requested: LeaseId) -> LeaseId {
+        if requested != 0 {
+            return requested;
         }
         loop {
             let id = (self.context.rng.next_u64() >> 1) as LeaseId;
@@ -74,7 +74,7 @@ impl Lease for LeaseService {
     ) -> RpcResult<pb::LeaseGrantResponse> {
         let context = &self.context;
         let call = context.begin(Rpc::LeaseGrant);
-        let answer = async {
+        let response = async {
             let deadline = context.admit(&request)?;
             let caller = Caller::of(&request);
             let pb::LeaseGrantRequest { ttl, id } = request.into_inner();
@@ -82,15 +82,15 @@ impl Lease for LeaseService {
                 return Err(refusal_to_status(&Refusal::LeaseTtlTooLarge));
             }
             let command = Command::LeaseGrant { id: self.lease_id(id), ttl: ttl.max(MIN_LEASE_TTL_S) };
-            let (revision, answer) = context.propose_for(caller, command, deadline).await?;
-            let Answer::LeaseGrant { id, ttl } = answer else {
-                return Err(Status::internal("the answer does not fit the request"));
+            let (revision, applied) = context.propose_for(caller, command, deadline).await?;
+            let Applied::LeaseGrant { id, ttl } = applied else {
+                return Err(Status::internal("the state machine returned an unexpected response type"));
             };
             let header = context.header(revision);
             Ok(Response::new(pb::LeaseGrantResponse { header, id, ttl, error: String::new() }))
         }
         .await;
-        call.ended(answer)
+        call.ended(response)
     }
 
     async fn lease_revoke(
@@ -99,7 +99,7 @@ impl Lease for LeaseService {
     ) -> RpcResult<pb::LeaseRevokeResponse> {
         let context = &self.context;
         let call = context.begin(Rpc::LeaseRevoke);
-        let answer = async {
+        let response = async {
             let deadline = context.admit(&request)?;
             let caller = Caller::of(&request);
             let command = Command::LeaseRevoke { id: request.into_inner().id };
@@ -107,7 +107,7 @@ impl Lease for LeaseService {
             Ok(Response::new(pb::LeaseRevokeResponse { header: context.header(revision) }))
         }
         .await;
-        call.ended(answer)
+        call.ended(response)
     }
 
     async fn lease_keep_alive(
@@ -118,8 +118,8 @@ impl Lease for LeaseService {
         // A lease with a long TTL is renewed less often than a token expires.
         let caller = self.context.long_running_caller(&request);
         let required = requires_leader(request.metadata());
-        let (answers, out) = mpsc::channel(ANSWERS_AHEAD);
-        tokio::spawn(keep_alive(self.clone(), caller, request.into_inner(), answers));
+        let (responses, out) = mpsc::channel(RESPONSE_BUFFER);
+        tokio::spawn(keep_alive(self.clone(), caller, request.into_inner(), responses));
         Ok(Response::new(self.context.while_leader_is_known(required, ReceiverStream::new(out).boxed())))
     }
 
@@ -129,7 +129,7 @@ impl Lease for LeaseService {
     ) -> RpcResult<pb::LeaseTimeToLiveResponse> {
         let context = &self.context;
         let call = context.begin(Rpc::LeaseTimeToLive);
-        let answer = async {
+        let response = async {
             let deadline = context.admit(&request)?;
             let caller = Caller::of(&request);
             let pb::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
@@ -137,7 +137,7 @@ impl Lease for LeaseService {
             let need = if keys { Need::Lease(id, Access::Read) } else { Need::Authenticated };
             let core = context.authorize(&caller, "LeaseTimeToLive", need)?;
             let header = context.header(core.revision());
-            let answer = match core.lease(id) {
+            let response = match core.lease(id) {
                 Some(lease) => pb::LeaseTimeToLiveResponse {
                     header,
                     id,
@@ -147,10 +147,10 @@ impl Lease for LeaseService {
                 },
                 None => pb::LeaseTimeToLiveResponse { header, id, ttl: -1, granted_ttl: 0, keys: Vec::new() },
             };
-            Ok(Response::new(answer))
+            Ok(Response::new(response))
         }
         .await;
-        call.ended(answer)
+        call.ended(response)
     }
 
     async fn lease_leases(
@@ -159,7 +159,7 @@ impl Lease for LeaseService {
     ) -> RpcResult<pb::LeaseLeasesResponse> {
         let context = &self.context;
         let call = context.begin(Rpc::LeaseLeases);
-        let answer = async {
+        let response = async {
             let deadline = context.admit(&request)?;
             context.read_index(&deadline).await?;
             let core = context.authorize(&Caller::of(&request), "LeaseLeases", Need::AllLeases)?;
@@ -167,33 +167,33 @@ impl Lease for LeaseService {
             Ok(Response::new(pb::LeaseLeasesResponse { header: context.header(core.revision()), leases }))
         }
         .await;
-        call.ended(answer)
+        call.ended(response)
     }
 }
 
-/// One keep-alive stream: each request is answered in order, after its renewal is applied.
+/// Serves one keep-alive stream. Responds to each request in order, after its renewal is applied.
 async fn keep_alive(
     service: LeaseService,
     caller: Caller,
     mut requests: Streaming<pb::LeaseKeepAliveRequest>,
-    answers: mpsc::Sender<Result<pb::LeaseKeepAliveResponse, Status>>,
+    responses: mpsc::Sender<Result<pb::LeaseKeepAliveResponse, Status>>,
 ) {
     let context = &service.context;
     loop {
         let request = tokio::select! {
             () = context.shutdown.cancelled() => {
-                // No room means the client does not read; it finds the stream closed.
-                let _ = answers.try_send(Err(Status::unavailable(SERVER_STOPPED)));
+                // A full buffer means that the client is not reading. It will find the stream closed.
+                let _ = responses.try_send(Err(Status::unavailable(SERVER_STOPPED)));
                 return;
             }
-            () = answers.closed() => return,
+            () = responses.closed() => return,
             request = requests.next() => request,
         };
         let pb::LeaseKeepAliveRequest { id } = match request {
             Some(Ok(request)) => request,
             Some(Err(status)) => {
                 // Sending fails only if the client has disconnected.
-                let _ = answers.send(Err(too_large_in_stream(status))).await;
+                let _ = responses.send(Err(too_large_in_stream(status))).await;
                 return;
             }
             None => return,
@@ -201,29 +201,29 @@ async fn keep_alive(
         let call = context.begin(Rpc::LeaseKeepAlive);
         let renewed = call.ended(service.renew(&caller, id).await);
         let ends = renewed.is_err();
-        let answer = renewed.map(|(revision, ttl)| pb::LeaseKeepAliveResponse {
+        let response = renewed.map(|(revision, ttl)| pb::LeaseKeepAliveResponse {
             header: context.header(revision),
             id,
             ttl,
         });
-        if answers.send(answer).await.is_err() || ends {
+        if responses.send(response).await.is_err() || ends {
             return;
         }
     }
 }
 
 impl LeaseService {
-    /// Renewals of many callers share a command, so each caller's rights are looked at before.
+    /// Authorizes and queues a renewal. The state machine cannot authorize it, because many callers share a command.
     async fn renew(&self, caller: &Caller, id: LeaseId) -> Result<(Revision, i64), Status> {
         self.context.authorize(caller, "LeaseKeepAlive", Need::Lease(id, Access::Write)).map(drop)?;
-        let (answer, renewed) = oneshot::channel();
+        let (reply, renewed) = oneshot::channel();
         let stopped = || Status::unavailable(SERVER_STOPPED);
-        self.renewals.send(Renewal { id, answer }).await.map_err(|_| stopped())?;
+        self.renewals.send(Renewal { id, reply }).await.map_err(|_| stopped())?;
         renewed.await.map_err(|_| stopped())?
     }
 }
 
-/// Takes all renewals that wait into one entry, and the next ones while that is under way into the next.
+/// Proposes the queued renewals as one command. Those that arrive while it is in flight form the next batch.
 async fn renew_all(context: Arc<Context>, mut waiting: mpsc::Receiver<Renewal>) {
     let mut batch = Vec::new();
     loop {
@@ -234,16 +234,16 @@ async fn renew_all(context: Arc<Context>, mut waiting: mpsc::Receiver<Renewal>) 
         let ids: Vec<_> = batch.iter().map(|renewal| renewal.id).collect();
         let renewed = context.propose(&Command::LeaseKeepAlive { ids }, Deadline::SERVER).await;
         let (revision, ttls) = match renewed {
-            Ok((revision, Answer::LeaseKeepAlive { ttls })) if ttls.len() == batch.len() => (revision, ttls),
+            Ok((revision, Applied::LeaseKeepAlive { ttls })) if ttls.len() == batch.len() => (revision, ttls),
             other => {
                 let status = other.err().unwrap_or_else(|| Status::unavailable(NO_LEADER));
-                batch.drain(..).for_each(|renewal| drop(renewal.answer.send(Err(status.clone()))));
+                batch.drain(..).for_each(|renewal| drop(renewal.reply.send(Err(status.clone()))));
                 continue;
             }
         };
         for (renewal, ttl) in batch.drain(..).zip(ttls) {
-            // A client that left needs no answer.
-            let _ = renewal.answer.send(Ok((revision, ttl)));
+            // Sending fails only if the stream has ended.
+            let _ = renewal.reply.send(Ok((revision, ttl)));
         }
     }
 }

@@ -21,17 +21,17 @@ use crate::context::Context;
 use crate::metrics::Rpc;
 use crate::rpc::deadline::{Deadline, requires_leader};
 
-/// How long another replica may take to lead.
-const MOVE_LEADER: Duration = Duration::from_secs(5);
+/// Time that `MoveLeader` waits for the target to become the leader.
+const MOVE_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The Maintenance service.
+/// Handles `etcdserverpb.Maintenance`.
 #[derive(Clone)]
 pub(crate) struct MaintenanceService(pub(crate) Arc<Context>);
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
 impl MaintenanceService {
-    /// Every alarm there is: those of the state, and this replica's own of its quota, which lifts itself.
+    /// Returns the replicated alarms, plus a NOSPACE alarm for this replica while its quota is exceeded.
     fn alarms(&self) -> Vec<pb::AlarmMember> {
         let raised = self.0.core.read().alarms().iter().copied().map(to_wire).collect::<Vec<_>>();
         let quota = to_wire(Alarm { member: self.0.headers.member_id, kind: AlarmKind::NoSpace });
@@ -50,7 +50,9 @@ impl MaintenanceService {
             Ok(pb::AlarmType::Nospace) => AlarmKind::NoSpace,
             Ok(pb::AlarmType::Corrupt) => AlarmKind::Corrupt,
             Ok(pb::AlarmType::None) | Err(_) => {
-                return Err(Status::invalid_argument("metastore: name an alarm: NOSPACE or CORRUPT"));
+                return Err(Status::invalid_argument(
+                    "metastore: invalid alarm type: use NOSPACE or CORRUPT",
+                ));
             }
         };
         let alarm = Alarm { member: request.member_id, kind };
@@ -58,12 +60,12 @@ impl MaintenanceService {
         let known = context.core.read().alarms().contains(&alarm);
         let active = self.alarms();
         if !raised && !known && !active.is_empty() {
-            return Err(not_raised(&to_wire(alarm), &active));
+            return Err(cannot_clear(&to_wire(alarm), &active));
         }
         if raised != known {
-            // Not by the way of other commands: an alarm must not keep its own end from being written.
+            // Bypasses `Context::propose`, where a CORRUPT alarm would reject the command that clears it.
             let command = Command::SetAlarm { alarm, raised };
-            context.all_know(command.feature_level(), deadline).await?;
+            context.require_feature_level(command.feature_level(), deadline).await?;
             let changed = context.consensus.propose(&command, deadline.timeout).await;
             changed.map_err(|error| deadline.propose_error(&error))?;
         }
@@ -83,7 +85,7 @@ impl MaintenanceService {
     }
 }
 
-/// 64 bits as the 32 that the protocol has room for.
+/// Folds a 64-bit hash into the protocol's 32-bit field.
 fn fold(hash: u64) -> u32 {
     (hash ^ (hash >> 32)) as u32
 }
@@ -96,20 +98,20 @@ fn to_wire(alarm: Alarm) -> pb::AlarmMember {
     pb::AlarmMember { member_id: alarm.member, alarm: kind.into() }
 }
 
-/// Why an alarm that was not raised by hand cannot be lifted by hand.
-fn not_raised(asked: &pb::AlarmMember, active: &[pb::AlarmMember]) -> Status {
-    if active.contains(asked) {
+/// Returns the error for a request to clear an alarm that is not active or that was raised automatically.
+fn cannot_clear(requested: &pb::AlarmMember, active: &[pb::AlarmMember]) -> Status {
+    if active.contains(requested) {
         return Status::failed_precondition(
-            "metastore: the alarm lifts itself: under nine tenths of the quota (delete keys), and once the member's disk \
-             has room again",
+            "metastore: this alarm clears automatically once usage is below 90% of the quota and the member's disk has \
+             enough free space: delete keys or free disk space",
         );
     }
-    let names: Vec<_> = active.iter().map(named).collect();
-    Status::failed_precondition(format!("metastore: no such alarm; there are: {}", names.join(", ")))
+    let names: Vec<_> = active.iter().map(format_alarm).collect();
+    Status::failed_precondition(format!("metastore: no such alarm; active alarms: {}", names.join(", ")))
 }
 
-/// As the status tells an alarm.
-fn named(alarm: &pb::AlarmMember) -> String {
+/// Formats an alarm as etcd does in the `errors` of a status response.
+fn format_alarm(alarm: &pb::AlarmMember) -> String {
     format!("memberID:{} alarm:{}", alarm.member_id, alarm.alarm().as_str_name())
 }
 
@@ -120,7 +122,7 @@ impl Maintenance for MaintenanceService {
     async fn alarm(&self, request: Request<pb::AlarmRequest>) -> RpcResult<pb::AlarmResponse> {
         let context = &self.0;
         let call = context.begin(Rpc::Alarm);
-        let answer = async {
+        let response = async {
             let deadline = context.admit(&request)?;
             if request.get_ref().action == i32::from(AlarmAction::Get) {
                 context.admit_user(&request, "Alarm")?;
@@ -141,25 +143,28 @@ impl Maintenance for MaintenanceService {
                 }
                 Ok(action @ (AlarmAction::Activate | AlarmAction::Deactivate)) => {
                     let alarm = pb::AlarmMember { member_id: request.member_id, alarm: request.alarm };
-                    let audit = context.audit(&caller, "Alarm", format!("{action:?} {}", named(&alarm)));
+                    let audit =
+                        context.audit(&caller, "Alarm", format!("{action:?} {}", format_alarm(&alarm)));
                     let changed = self.change_alarm(request, &deadline).await;
                     audit.finish(&changed);
                     changed
                 }
-                Err(_) => Err(Status::invalid_argument("metastore: an alarm is asked for, raised or lifted")),
+                Err(_) => Err(Status::invalid_argument(
+                    "metastore: invalid alarm action: use GET, ACTIVATE or DEACTIVATE",
+                )),
             }
         }
         .await;
-        call.ended(answer)
+        call.ended(response)
     }
 
     async fn status(&self, request: Request<pb::StatusRequest>) -> RpcResult<pb::StatusResponse> {
         let context = &self.0;
         let call = context.begin(Rpc::Status);
-        let answer = async {
+        let response = async {
             context.admit_local(&request)?;
             context.admit_user(&request, "Status")?;
-            // Of one moment, and no older than what this replica has answered before.
+            // Read under one lock, so that the values are consistent and no older than any earlier response.
             let (revision, applied, live, history, feature_level) = {
                 let core = context.core.read();
                 let level = core.cluster().map_or(0, |cluster| cluster.feature_level);
@@ -175,13 +180,13 @@ impl Maintenance for MaintenanceService {
                 // Never 0, even in an empty store: `etcdctl endpoint status` divides by it.
                 db_size: (live + history).max(1),
                 leader: status.leader.unwrap_or(0),
-                // The two figures are read one after the other.
+                // The commit index comes from the Raft status, which can lag behind the state.
                 raft_index: status.committed.max(applied),
                 raft_term: status.term,
                 raft_applied_index: applied,
                 errors: no_leader
                     .into_iter()
-                    .chain(alarms.iter().map(named))
+                    .chain(alarms.iter().map(format_alarm))
                     .chain(status.failed.clone())
                     .collect(),
                 db_size_in_use: live.max(1),
@@ -198,10 +203,10 @@ impl Maintenance for MaintenanceService {
             Ok(response)
         }
         .await;
-        call.ended(answer)
+        call.ended(response)
     }
 
-    /// Space comes back by itself, so this has nothing to do.
+    /// Does nothing, because compacted space is reclaimed automatically.
     async fn defragment(&self, request: Request<pb::DefragmentRequest>) -> RpcResult<pb::DefragmentResponse> {
         self.0.admit_local(&request)?;
         self.admit_audited(&request, "Defragment")?;
@@ -218,29 +223,29 @@ impl Maintenance for MaintenanceService {
     async fn hash_kv(&self, request: Request<pb::HashKvRequest>) -> RpcResult<pb::HashKvResponse> {
         let context = &self.0;
         let call = context.begin(Rpc::HashKv);
-        let answer = async {
-            let asked = request.get_ref().revision;
+        let response = async {
+            let requested = request.get_ref().revision;
             context.admit_local(&request)?;
             self.admit_audited(&request, "HashKV")?;
             let snapshot = context.core.read().snapshot();
             let revision = snapshot.revision();
-            let hash_revision = if asked > 0 { asked } else { revision };
+            let hash_revision = if requested > 0 { requested } else { revision };
             let compact_revision = snapshot.compact_revision();
             let of = if active(Control::HashKvOfNewest) { revision } else { hash_revision };
             let hash = blocking(&*context.workers, move || snapshot.hash_at(of)).await;
-            let hash = hash.map_err(|_| Status::internal("the hash was not finished"))?;
-            let hash = fold(hash.map_err(|refusal| refusal_to_status(&refusal))?);
+            let hash = hash.map_err(|_| Status::internal("the hashing task failed"))?;
+            let hash = fold(hash.map_err(|rejection| refusal_to_status(&rejection))?);
             let header = context.header(revision);
             Ok(Response::new(pb::HashKvResponse { header, hash, compact_revision, hash_revision }))
         }
         .await;
-        call.ended(answer)
+        call.ended(response)
     }
 
     async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> RpcResult<Self::SnapshotStream> {
         let context = &self.0;
         let call = context.begin(Rpc::Snapshot);
-        let answer = async {
+        let response = async {
             let deadline = context.admit_local(&request)?;
             context.serving(&deadline).await?;
             self.admit_audited(&request, "Snapshot")?;
@@ -248,7 +253,7 @@ impl Maintenance for MaintenanceService {
             Ok(Response::new(context.while_leader_is_known(requires_leader(request.metadata()), chunks)))
         }
         .await;
-        call.ended(answer)
+        call.ended(response)
     }
 
     async fn move_leader(
@@ -257,7 +262,7 @@ impl Maintenance for MaintenanceService {
     ) -> RpcResult<pb::MoveLeaderResponse> {
         let context = &self.0;
         let call = context.begin(Rpc::MoveLeader);
-        let answer = async {
+        let response = async {
             let deadline = context.admit(&request)?;
             let caller = context.admit_admin(&request, "MoveLeader")?;
             let target = request.into_inner().target_id;
@@ -270,7 +275,7 @@ impl Maintenance for MaintenanceService {
             if !now.member(target).is_some_and(|member| member.voter) {
                 return Err(Status::failed_precondition("etcdserver: bad leader transferee"));
             }
-            // A leader that hands over to itself would step down, and alone nobody would follow.
+            // A transfer to itself would make the leader step down, and a single member would have no successor.
             if now.leader != Some(target) {
                 context.consensus.transfer_leader(target).await;
             }
@@ -278,7 +283,8 @@ impl Maintenance for MaintenanceService {
                 let seen = |now: &RaftStatus| now.leader == Some(target) || active(Control::MoveLeaderUnseen);
                 status.wait_for(seen).await.map(|now| now.term)
             };
-            let raft_term = match tokio::time::timeout(deadline.timeout.min(MOVE_LEADER), leads).await {
+            let raft_term = match tokio::time::timeout(deadline.timeout.min(MOVE_LEADER_TIMEOUT), leads).await
+            {
                 Ok(Ok(term)) => term,
                 Ok(Err(_)) => return Err(Status::unavailable(SERVER_STOPPED)),
                 Err(_) => {
@@ -287,13 +293,13 @@ impl Maintenance for MaintenanceService {
                     ));
                 }
             };
-            // The term in which it leads: what other answers say may be a moment behind.
+            // Report the new leader's term. The term in the shared header can lag briefly.
             let header =
                 context.header(context.revision()).map(|header| pb::ResponseHeader { raft_term, ..header });
             Ok(Response::new(pb::MoveLeaderResponse { header }))
         }
         .await;
-        call.ended(answer)
+        call.ended(response)
     }
 
     async fn downgrade(&self, request: Request<pb::DowngradeRequest>) -> RpcResult<pb::DowngradeResponse> {

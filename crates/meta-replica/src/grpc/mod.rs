@@ -40,7 +40,7 @@ use crate::context::Context;
 
 pub(crate) use kv::KvService;
 
-/// What stands before a method of the service that most calls are for.
+/// The path prefix of the KV service, which receives most calls.
 pub(crate) const KV_PATH: &str = "/etcdserverpb.KV/";
 
 /// Makes a generated server accept gzip, and limits its request messages before and after decompression. A macro,
@@ -58,8 +58,8 @@ fn kv(service: KvService) -> KvServer<KvService> {
     configured!(KvServer::new(service), max_bytes)
 }
 
-/// Answers a call of that service.
-pub(crate) fn answer_kv<B: RequestBody>(
+/// Serves a call to the KV service, on the fast path where possible and otherwise through tonic.
+pub(crate) fn serve_kv<B: RequestBody>(
     service: KvService,
     request: http::Request<B>,
 ) -> BoxFuture<http::Response<Body>, Infallible> {
@@ -67,44 +67,44 @@ pub(crate) fn answer_kv<B: RequestBody>(
         return Box::pin(std::future::ready(Ok(denied.into_http())));
     }
     match request.uri().path().strip_prefix(KV_PATH) {
-        Some("Put") => answer_unary(service, request, |service, asked| service.put(asked)),
+        Some("Put") => serve_unary(service, request, |service, request| service.put(request)),
         Some("Range") => {
-            answer_unary(service, request, |service, asked| Box::pin(service.answer_range(asked)))
+            serve_unary(service, request, |service, request| Box::pin(service.range_response(request)))
         }
-        Some("Txn") => answer_unary(service, request, |service, asked| {
-            Box::pin(service.txn_response(asked, Chunking::IfLarge))
+        Some("Txn") => serve_unary(service, request, |service, request| {
+            Box::pin(service.txn_response(request, Chunking::IfLarge))
         }),
-        Some("DeleteRange") => answer_unary(service, request, |service, asked| {
-            Box::pin(service.delete_response(asked, Chunking::IfLarge))
+        Some("DeleteRange") => serve_unary(service, request, |service, request| {
+            Box::pin(service.delete_response(request, Chunking::IfLarge))
         }),
         _ => kv(service).call(request),
     }
 }
 
-/// A method of the service.
-type Method<Q, A> = for<'s> fn(&'s KvService, Request<Q>) -> Answer<'s, A>;
-type Answer<'s, A> = Pin<Box<dyn Future<Output = Result<Response<A>, Status>> + Send + 's>>;
+/// A handler of one KV method.
+type Method<Q, A> = for<'s> fn(&'s KvService, Request<Q>) -> ResponseFuture<'s, A>;
+type ResponseFuture<'s, A> = Pin<Box<dyn Future<Output = Result<Response<A>, Status>> + Send + 's>>;
 
-fn answer_unary<B: RequestBody, Q: Message + Default + 'static, A: Chunks>(
+fn serve_unary<B: RequestBody, Q: Message + Default + 'static, A: Chunks>(
     service: KvService,
     request: http::Request<B>,
     method: Method<Q, A>,
 ) -> BoxFuture<http::Response<Body>, Infallible> {
     Box::pin(async move {
-        let most_bytes = service.0.limits.message_bytes();
-        let call = |asked| method(&service, asked);
-        match unary::answer(request, most_bytes, call).await {
-            Ok(answer) => Ok(answer),
-            Err(mut not_plain) => {
+        let max_bytes = service.0.limits.message_bytes();
+        let call = |request| method(&service, request);
+        match unary::serve(request, max_bytes, call).await {
+            Ok(response) => Ok(response),
+            Err(mut unhandled) => {
                 let slot = BodySlot::default();
-                not_plain.extensions_mut().insert(slot.clone());
-                Ok(slot.apply(kv(service).call(not_plain).await?))
+                unhandled.extensions_mut().insert(slot.clone());
+                Ok(slot.apply(kv(service).call(unhandled).await?))
             }
         }
     })
 }
 
-/// All services as routes.
+/// Builds the routes of all gRPC services.
 pub(crate) fn routes(context: &Arc<Context>) -> Routes {
     let queues = wait_queue::WaitQueues {
         context: context.clone(),

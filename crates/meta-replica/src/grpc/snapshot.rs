@@ -17,10 +17,11 @@ use tonic::Status;
 use crate::ETCD_VERSION;
 use crate::context::Context;
 
-/// Bytes of one message.
+/// Approximate size of the data in one response.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// The state as it is now, chunk by chunk. Measuring it takes a while for a large one, and is part of the stream.
+/// Pins the current state and streams it in chunks. Computing the size is slow for a large state, so it happens when
+/// the stream is first polled.
 pub(crate) fn stream(context: &Context) -> impl Stream<Item = Result<pb::SnapshotResponse, Status>> + use<> {
     let member = format!("{:x}", context.headers.member_id);
     let (summary, measured, frozen) = {
@@ -65,7 +66,7 @@ fn summary(core: &Core, member: String) -> Summary {
     }
 }
 
-/// Bytes of all records.
+/// Returns the encoded size of all records.
 fn length(mut frozen: Frozen) -> u64 {
     let mut length = 0;
     while let Some(chunk) = records(&mut frozen) {
@@ -74,7 +75,7 @@ fn length(mut frozen: Frozen) -> u64 {
     length
 }
 
-/// The next records, framed; none at the end.
+/// Encodes the next chunk of records, or returns `None` at the end.
 fn records(frozen: &mut Frozen) -> Option<Vec<u8>> {
     let records = frozen.step(CHUNK_BYTES);
     let mut chunk = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 4);
@@ -82,18 +83,18 @@ fn records(frozen: &mut Frozen) -> Option<Vec<u8>> {
     (!chunk.is_empty()).then_some(chunk)
 }
 
-/// A snapshot that is under way.
+/// A snapshot that is being sent.
 struct Sending {
     workers: Arc<dyn Workers>,
     frozen: Frozen,
     checksum: Checksum,
-    /// Bytes after the chunks that are out.
+    /// Bytes that remain to be sent, including `next`.
     remaining: u64,
     next: Vec<u8>,
 }
 
 impl Sending {
-    /// Every chunk, with the number of bytes after it.
+    /// Streams each chunk with the number of bytes that follow it.
     fn chunks(self) -> impl Stream<Item = Result<(Bytes, u64), Status>> {
         stream::try_unfold(Some(self), |sending| async {
             let Some(mut sending) = sending else { return Ok(None) };
@@ -105,20 +106,20 @@ impl Sending {
         })
     }
 
-    /// Prepares what follows a chunk.
+    /// Adds `chunk` to the checksum and encodes the next chunk. The checksum itself is the last one.
     async fn after(self, chunk: Bytes) -> Result<Self, Status> {
         let Self { workers, mut frozen, mut checksum, remaining, .. } = self;
         let (frozen, checksum, next) = blocking(&*workers, move || {
-            // Not where clients are served: a processor without instructions for SHA-256 takes longer than for all the rest.
+            // Hash on the blocking thread: without SHA-256 instructions, it takes longer than all other work.
             checksum.add(&chunk);
             let next = records(&mut frozen);
             (frozen, checksum, next)
         })
         .await
-        .map_err(|_| Status::internal("the snapshot was not finished"))?;
+        .map_err(|_| Status::internal("failed to encode the snapshot"))?;
         if next.is_none() && frozen.is_sound() == Some(false) {
             return Err(Status::data_loss(
-                "metastore: the state does not fit its hash: take it from another replica",
+                "metastore: this replica's state does not match its hash: take the snapshot from another replica",
             ));
         }
         let next = next.unwrap_or_else(|| checksum.clone().end().to_vec());

@@ -11,15 +11,15 @@ use crate::auth::caller::Caller;
 use crate::context::Context;
 use crate::rpc::deadline::requires_leader;
 use crate::rpc::size_limit::too_large_in_stream;
-use crate::watch::{Nothing, answer};
+use crate::watch::{EmptyStream, stream_response};
 
-/// The Watch service.
+/// Handles `etcdserverpb.Watch`.
 #[derive(Clone)]
 pub(crate) struct WatchService(pub(crate) Arc<Context>);
 
 #[tonic::async_trait]
 impl Watch for WatchService {
-    type WatchStream = Nothing;
+    type WatchStream = EmptyStream;
 
     async fn watch(
         &self,
@@ -30,6 +30,6 @@ impl Watch for WatchService {
         let required = requires_leader(request.metadata());
         let caller = Caller::of(&request);
         let requests = request.into_inner().map_err(too_large_in_stream);
-        Ok(answer(self.0.serve_watches(caller, requests, required)))
+        Ok(stream_response(self.0.serve_watches(caller, requests, required)))
     }
 }

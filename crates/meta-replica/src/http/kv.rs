@@ -1,4 +1,4 @@
-//! `GET /kv/KEY`: plain read-only JSON, for curl.
+//! Serves `GET /kv/KEY`, a read-only JSON view of the keys for clients such as curl.
 
 use std::convert::Infallible;
 use std::iter::once;
@@ -25,10 +25,10 @@ use crate::auth::need::Need;
 use crate::context::Context;
 use crate::rpc::deadline::Deadline;
 
-/// Keys of one page, unless asked for fewer.
+/// Default and maximum number of keys in a response.
 const PAGE_KEYS: i64 = 1_000;
 
-/// What may be asked.
+/// The query parameters of a read.
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct ReadQuery {
     prefix: Option<String>,
@@ -40,7 +40,7 @@ fn is_set(flag: &Option<String>) -> bool {
     flag.as_deref().is_some_and(|value| !matches!(value, "0" | "false"))
 }
 
-/// Answers a key, or with `?prefix=1` all that begin so.
+/// Returns one key, or with `?prefix=1` the keys that start with it.
 pub(super) async fn read(
     State(context): State<Arc<Context>>,
     Query(query): Query<ReadQuery>,
@@ -71,8 +71,10 @@ pub(super) async fn read(
     };
     let found = match snapshot.find(&request) {
         Ok(found) => found,
-        Err(refusal @ Refusal::EmptyKey) => return problem(StatusCode::BAD_REQUEST, &refusal.to_string()),
-        Err(refusal) => return problem(StatusCode::INTERNAL_SERVER_ERROR, &refusal.to_string()),
+        Err(rejection @ Refusal::EmptyKey) => {
+            return problem(StatusCode::BAD_REQUEST, &rejection.to_string());
+        }
+        Err(rejection) => return problem(StatusCode::INTERNAL_SERVER_ERROR, &rejection.to_string()),
     };
     let revision = snapshot.revision();
     drop(snapshot);
@@ -114,7 +116,9 @@ async fn caller(context: &Context, headers: &HeaderMap, extensions: &Extensions)
     };
     let text = BASE64.decode(basic).ok().and_then(|bytes| String::from_utf8(bytes).ok());
     let Some((name, password)) = text.as_deref().and_then(|text| text.split_once(':')) else {
-        let malformed = Status::unauthenticated("metastore: the Authorization header is no user:password");
+        let malformed = Status::unauthenticated(
+            "metastore: invalid Authorization header: Basic requires USER:PASSWORD in base64",
+        );
         return Err(context.deny(&caller, "Authenticate", malformed.into()));
     };
     let token = context.log_in(&caller, name, password.to_owned(), &Deadline::SERVER).await?;
@@ -128,8 +132,8 @@ pub(super) fn denied(status: &Status) -> Response {
         Code::ResourceExhausted => problem(StatusCode::TOO_MANY_REQUESTS, status.message()),
         Code::Unavailable => problem(StatusCode::SERVICE_UNAVAILABLE, status.message()),
         _ => {
-            let ask = [(header::WWW_AUTHENTICATE, "Basic realm=\"metastore\"")];
-            (ask, problem(StatusCode::UNAUTHORIZED, status.message())).into_response()
+            let challenge = [(header::WWW_AUTHENTICATE, "Basic realm=\"metastore\"")];
+            (challenge, problem(StatusCode::UNAUTHORIZED, status.message())).into_response()
         }
     }
 }
@@ -139,7 +143,7 @@ fn problem(code: StatusCode, text: &str) -> Response {
         .into_response()
 }
 
-/// A key as JSON. What is not UTF-8 stands under `key_base64` or `value_base64` instead.
+/// Converts a key to JSON. A key or value that is not UTF-8 is returned as `key_base64` or `value_base64`.
 fn describe(kv: &KeyValue) -> Map<String, Value> {
     let mut fields = Map::new();
     for (name, bytes) in [("key", &kv.key), ("value", &kv.value)] {

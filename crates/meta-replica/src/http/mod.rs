@@ -21,7 +21,7 @@ use crate::{CLUSTER_VERSION, ETCD_VERSION};
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
-/// The routes of the client port.
+/// Builds the HTTP routes of the client port.
 pub(crate) fn routes(context: Arc<Context>, metrics: Metrics) -> Router {
     Router::new()
         .route("/version", any(version))
@@ -43,12 +43,12 @@ async fn gate(State(context): State<Arc<Context>>, request: Request, next: Next)
     }
 }
 
-/// Figures and probes, which say nothing of keys.
+/// Builds the routes for metrics and probes, which reveal no keys. The metrics port serves only these.
 pub(crate) fn ops_routes(context: Arc<Context>, metrics: Metrics) -> Router {
     Router::new().merge(metrics.route()).merge(probes::routes(context))
 }
 
-/// In the order of etcd's answer: scripts cut it with sed.
+/// The body of `/version`. The fields are in etcd's order, because scripts parse the body with sed.
 #[derive(Serialize)]
 struct Versions {
     etcdserver: &'static str,
@@ -65,7 +65,7 @@ async fn version(method: Method) -> Response {
     axum::Json(versions).into_response()
 }
 
-/// What etcd answers to any other method.
+/// Returns etcd's response to a method other than GET.
 fn only_get() -> Response {
     let headers = [(header::ALLOW, "GET"), (header::CONTENT_TYPE, TEXT)];
     (StatusCode::METHOD_NOT_ALLOWED, headers, "Method Not Allowed\n").into_response()

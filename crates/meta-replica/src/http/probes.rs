@@ -1,8 +1,8 @@
-//! Probes: `/livez` and `/readyz`, each a list of checks, and `/health`, which is older. Paths, checks, texts and codes
-//! are etcd's.
+//! Serves the health probes: `/livez` and `/readyz`, which each run a list of checks, and the older `/health`. Paths,
+//! check names, texts and status codes are etcd's.
 //!
-//! Liveness is not readiness: a replica that waits for its majority must not be restarted for that. So what etcd calls
-//! `serializable_read` fails a liveness probe only when consensus has stopped for good.
+//! A replica that waits for a quorum is not ready, but must not be restarted. The `serializable_read` check of `/livez`
+//! therefore fails only when consensus has stopped permanently.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,46 +18,46 @@ use super::{TEXT, only_get};
 use crate::context::Context;
 use crate::rpc::deadline::Deadline;
 
-/// How long a probe waits for the cluster.
-const PROBE: Deadline = Deadline { timeout: Duration::from_secs(3), clients: false };
+/// The deadline of a check that waits for the cluster.
+const PROBE: Deadline = Deadline { timeout: Duration::from_secs(3), is_from_client: false };
 
-/// What was asked behind the path.
-type Asked = Query<Vec<(String, String)>>;
+/// The query parameters of a probe. A name may repeat.
+type Params = Query<Vec<(String, String)>>;
 
-/// Something that must hold.
+/// A condition that a probe tests.
 #[derive(Debug, Clone, Copy)]
 enum Check {
-    /// Consensus has not stopped, as it does when the disk fails.
+    /// Consensus is running. It stops after a disk failure.
     Running,
-    /// No alarm says that the replicas' states differ.
+    /// There is no CORRUPT alarm.
     Intact,
-    /// This replica may show its state.
+    /// This replica has caught up since its start and may serve reads.
     Serving,
-    /// A leader with a majority answers.
-    Majority,
-    /// It is no learner.
+    /// A leader with a quorum confirms a read index.
+    Quorum,
+    /// This replica is not a learner.
     Voter,
 }
 
-/// Names and checks of a probe.
+/// The checks of a probe, each with etcd's name for it.
 type Checks = &'static [(&'static str, Check)];
 
 const LIVEZ: Checks = &[("serializable_read", Check::Running)];
 const READYZ: Checks = &[
     ("data_corruption", Check::Intact),
     ("serializable_read", Check::Serving),
-    ("linearizable_read", Check::Majority),
+    ("linearizable_read", Check::Quorum),
     ("non_learner", Check::Voter),
 ];
 
-/// The routes: each probe, and each of its checks alone.
+/// Builds a route for each probe and for each of its checks.
 pub(super) fn routes(context: Arc<Context>) -> Router {
     let mut router = Router::new().route("/health", any(health));
     for (path, checks) in [("/livez", LIVEZ), ("/readyz", READYZ)] {
-        router = router.route(path, any(move |state, method, asked| probe(state, method, asked, checks)));
+        router = router.route(path, any(move |state, method, params| probe(state, method, params, checks)));
         for check in checks {
             let alone = std::slice::from_ref(check);
-            let one = any(move |state, method, asked| probe(state, method, asked, alone));
+            let one = any(move |state, method, params| probe(state, method, params, alone));
             router = router.route(&format!("{path}/{}", check.0), one);
         }
     }
@@ -69,10 +69,12 @@ impl Check {
         let message = |status: tonic::Status| status.message().to_owned();
         match self {
             Self::Running => context.status.borrow().failed.clone().map_or(Ok(()), Err),
-            Self::Intact => context.alarmed().map(drop).map_err(|_| "alarm activated: CORRUPT".to_owned()),
+            Self::Intact => {
+                context.check_alarms().map(drop).map_err(|_| "alarm activated: CORRUPT".to_owned())
+            }
             Self::Serving => context.serving(&PROBE).await.map_err(message),
-            Self::Majority if !*context.has_leader.borrow() => Err(REQUEST_TIMED_OUT.to_owned()),
-            Self::Majority => context.read_index(&PROBE).await.map_err(message),
+            Self::Quorum if !*context.has_leader.borrow() => Err(REQUEST_TIMED_OUT.to_owned()),
+            Self::Quorum => context.read_index(&PROBE).await.map_err(message),
             Self::Voter if context.is_learner() => Err("not supported for learner".to_owned()),
             Self::Voter => Ok(()),
         }
@@ -82,20 +84,20 @@ impl Check {
 async fn probe(
     State(context): State<Arc<Context>>,
     method: Method,
-    Query(asked): Asked,
+    Query(params): Params,
     checks: Checks,
 ) -> Response {
     if method != Method::GET {
         return only_get();
     }
-    let excluded = |name: &str| asked.iter().any(|(key, value)| key == "exclude" && value == name);
+    let excluded = |name: &str| params.iter().any(|(key, value)| key == "exclude" && value == name);
     let (mut report, mut failed) = (String::new(), false);
     for (name, check) in checks.iter().filter(|(name, _)| !excluded(name)) {
         match check.run(&context).await {
             Ok(()) => report += &format!("[+]{name} ok\n"),
-            Err(why) => {
+            Err(reason) => {
                 failed = true;
-                report += &format!("[-]{name} failed: {why}\n");
+                report += &format!("[-]{name} failed: {reason}\n");
             }
         }
     }
@@ -103,45 +105,45 @@ async fn probe(
         return (StatusCode::SERVICE_UNAVAILABLE, [(header::CONTENT_TYPE, TEXT)], report + "\n")
             .into_response();
     }
-    if !asked.iter().any(|(key, _)| key == "verbose") {
+    if !params.iter().any(|(key, _)| key == "verbose") {
         report.clear();
     }
     ([(header::CONTENT_TYPE, TEXT)], report + "ok\n").into_response()
 }
 
-/// Why the replica is not healthy, in etcd's words; `None` if it is.
-async fn ailment(context: &Context, asked: &[(String, String)]) -> Option<String> {
-    let asks = |key: &str, value: &str| asked.iter().any(|(k, v)| k == key && v == value);
-    let alarmed = context.alarmed();
-    if alarmed.is_err() && !asks("exclude", "CORRUPT") {
+/// Returns the `reason` of a failed `/health` probe in etcd's wording, or `None` if the replica is healthy.
+async fn unhealthy_reason(context: &Context, params: &[(String, String)]) -> Option<String> {
+    let has_param = |key: &str, value: &str| params.iter().any(|(k, v)| k == key && v == value);
+    let alarms = context.check_alarms();
+    if alarms.is_err() && !has_param("exclude", "CORRUPT") {
         return Some("ALARM CORRUPT".to_owned());
     }
-    if (context.quota.is_exceeded() || alarmed.unwrap_or(false)) && !asks("exclude", "NOSPACE") {
+    if (context.quota.is_exceeded() || alarms.unwrap_or(false)) && !has_param("exclude", "NOSPACE") {
         return Some("ALARM NOSPACE".to_owned());
     }
-    // This is what asks whether the process lives.
-    let check = if asks("serializable", "true") { Check::Running } else { Check::Majority };
-    if matches!(check, Check::Majority) && !*context.has_leader.borrow() {
+    // Liveness probes use `serializable=true`, so it must not depend on a quorum.
+    let check = if has_param("serializable", "true") { Check::Running } else { Check::Quorum };
+    if matches!(check, Check::Quorum) && !*context.has_leader.borrow() {
         return Some("RAFT NO LEADER".to_owned());
     }
     let mut result = check.run(context).await;
     // A new voter rejects client requests until it is promoted.
-    if matches!(check, Check::Majority) && context.status.borrow().is_joining() {
+    if matches!(check, Check::Quorum) && context.status.borrow().is_joining() {
         result = result.and(Err(NOT_FOR_LEARNER.to_owned()));
     }
-    result.err().map(|why| format!("RANGE ERROR:{why}"))
+    result.err().map(|reason| format!("RANGE ERROR:{reason}"))
 }
 
-async fn health(State(context): State<Arc<Context>>, method: Method, Query(asked): Asked) -> Response {
+async fn health(State(context): State<Arc<Context>>, method: Method, Query(params): Params) -> Response {
     if method != Method::GET {
         return only_get();
     }
     let text = [(header::CONTENT_TYPE, TEXT)];
-    match ailment(&context, &asked).await {
+    match unhealthy_reason(&context, &params).await {
         None => (text, r#"{"health":"true","reason":""}"#).into_response(),
-        Some(why) => {
-            let why = serde_json::Value::from(why);
-            let body = format!("{{\"health\":\"false\",\"reason\":{why}}}\n");
+        Some(reason) => {
+            let reason = serde_json::Value::from(reason);
+            let body = format!("{{\"health\":\"false\",\"reason\":{reason}}}\n");
             (StatusCode::SERVICE_UNAVAILABLE, text, body).into_response()
         }
     }

@@ -8,29 +8,29 @@ use meta_types::EventKind;
 /// Counters since startup. They are read independently of each other.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
-    /// Versions that were put, here or through other replicas.
+    /// Puts applied, whichever replica received the request.
     pub(crate) puts: AtomicU64,
-    /// Their keys and values.
+    /// Bytes of keys and values in those puts.
     pub(crate) put_bytes: AtomicU64,
-    /// Keys that were deleted.
+    /// Keys deleted. A range delete counts each key.
     pub(crate) deletes: AtomicU64,
-    /// Times that another leader became known.
+    /// Times that this replica learned of a new leader.
     pub(crate) leader_changes: AtomicU64,
-    /// Commands that wait for their outcome now.
+    /// Proposals in flight.
     pub(crate) pending: AtomicU64,
-    /// Commands without an outcome.
+    /// Proposals that were not sent or whose outcome is unknown.
     pub(crate) failed: AtomicU64,
-    /// Linearizable reads that were not confirmed.
+    /// Read index requests that failed.
     pub(crate) reads_failed: AtomicU64,
 }
 
-/// One more.
+/// Increments a counter.
 pub(crate) fn count(of: &AtomicU64) {
     of.fetch_add(1, Ordering::Relaxed);
 }
 
 impl Counters {
-    /// Counts what was applied.
+    /// Counts the puts and deletes of applied log entries.
     pub(crate) fn applied(&self, written: &[Written]) {
         let (mut puts, mut bytes, mut deletes) = (0, 0, 0);
         for (kind, size) in written.iter().flat_map(Written::changes) {
@@ -47,14 +47,14 @@ impl Counters {
         self.deletes.fetch_add(deletes, Ordering::Relaxed);
     }
 
-    /// Counts a command as pending while the guard lives.
+    /// Counts a proposal as in flight until the returned guard is dropped.
     pub(crate) fn pending(&self) -> Pending<'_> {
         count(&self.pending);
         Pending(self)
     }
 }
 
-/// See [`Counters::pending`].
+/// Decrements the number of proposals in flight when it is dropped.
 pub(crate) struct Pending<'a>(&'a Counters);
 
 impl Drop for Pending<'_> {

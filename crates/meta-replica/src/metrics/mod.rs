@@ -86,7 +86,7 @@ impl EncodeLabelValue for MethodName {
     }
 }
 
-/// Handles of what is counted as it happens. Clones count together.
+/// The metrics that handlers and tasks update directly. Clones share their values.
 #[derive(Debug, Clone)]
 pub(crate) struct ReplicaMetrics {
     calls: Arc<[Call]>,
@@ -102,9 +102,9 @@ struct Call {
 }
 
 impl ReplicaMetrics {
-    /// Calls that take longer than `slow` are logged.
+    /// Registers the metrics. Calls that take longer than `slow` are logged.
     pub(crate) fn new(metrics: &Metrics, slow: Duration) -> Self {
-        // 50 us to 3.3 s, by factors of two and a half.
+        // Buckets from 50 us to 3 s, each 2.5 times the previous one.
         let family = || Histogram::new(exponential_buckets(0.000_05, 2.5, 13));
         let seconds = Family::<Method, Histogram, fn() -> Histogram>::new_with_constructor(family);
         let failed = Family::<Method, Counter>::default();
@@ -120,54 +120,54 @@ impl ReplicaMetrics {
             slow: Arc::new(SlowCalls::new(slow)),
         };
         metrics.with(|registry| {
-            registry.register("metastore_rpc_seconds", "Time of calls answered without an error", seconds);
-            registry.register("metastore_rpc_failed", "Calls answered with an error", failed);
+            registry.register("metastore_rpc_seconds", "Latency of successful client requests", seconds);
+            registry.register("metastore_rpc_failed", "Client requests that returned an error", failed);
             let expired = this.leases_expired.clone();
             registry.register(
                 "metastore_leases_expired",
-                "Leases this replica, leading, proposed to revoke",
+                "Leases that this replica expired as the leader",
                 expired,
             );
             let compactions = this.compactions.clone();
             registry.register(
                 "metastore_auto_compactions",
-                "Compactions this replica, leading, proposed",
+                "Automatic compactions that this replica committed as the leader",
                 compactions,
             );
         });
         this
     }
 
-    /// Measures a call from now on.
-    pub(crate) fn begin<'a>(&'a self, clock: &'a dyn Clock, rpc: Rpc) -> Measured<'a> {
-        Measured { metrics: self, clock, rpc, start: clock.now() }
+    /// Starts timing a call.
+    pub(crate) fn begin<'a>(&'a self, clock: &'a dyn Clock, rpc: Rpc) -> CallTimer<'a> {
+        CallTimer { metrics: self, clock, rpc, start: clock.now() }
     }
 
-    /// Times of the calls of a method, if they are measured.
+    /// Returns the latency histogram of a gRPC method, if it has one.
     pub(crate) fn seconds_of(&self, method: &str) -> Option<&Histogram> {
-        let place = Rpc::ALL.iter().position(|rpc| format!("{rpc:?}").eq_ignore_ascii_case(method))?;
-        Some(&self.calls[place].seconds)
+        let index = Rpc::ALL.iter().position(|rpc| format!("{rpc:?}").eq_ignore_ascii_case(method))?;
+        Some(&self.calls[index].seconds)
     }
 }
 
-/// A call under way. One that its client gives up counts for nothing.
-pub(crate) struct Measured<'a> {
+/// A call that is being timed. If the client cancels the call, nothing is recorded.
+pub(crate) struct CallTimer<'a> {
     metrics: &'a ReplicaMetrics,
     clock: &'a dyn Clock,
     rpc: Rpc,
     start: Duration,
 }
 
-impl Measured<'_> {
-    /// Counts it.
-    pub(crate) fn ended<T>(self, answer: Result<T, Status>) -> Result<T, Status> {
+impl CallTimer<'_> {
+    /// Records the call's latency or failure, and passes its result through.
+    pub(crate) fn ended<T>(self, result: Result<T, Status>) -> Result<T, Status> {
         let took = self.clock.now().saturating_sub(self.start);
         self.metrics.slow.ended(self.rpc, took);
         let counted = &self.metrics.calls[self.rpc as usize];
-        match &answer {
+        match &result {
             Ok(_) => counted.seconds.observe(took.as_secs_f64()),
             Err(_) => drop(counted.failed.inc()),
         }
-        answer
+        result
     }
 }

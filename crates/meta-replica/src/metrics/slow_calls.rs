@@ -6,17 +6,17 @@ use parking_lot::Mutex;
 
 use super::Rpc;
 
-/// Calls that took long since the last line.
+/// The slow calls since the last summary was logged.
 #[derive(Debug)]
 pub(crate) struct SlowCalls {
-    /// What takes longer is slow; zero is off.
+    /// The latency above which a call is slow. Zero disables the report.
     limit: Duration,
-    since: Mutex<Option<Slow>>,
+    since: Mutex<Option<SlowSummary>>,
 }
 
-/// What is said of them.
+/// The number of slow calls in an interval, with the latency and the method of the slowest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Slow {
+pub(crate) struct SlowSummary {
     pub(crate) calls: u64,
     pub(crate) longest: Duration,
     pub(crate) method: Rpc,
@@ -33,11 +33,11 @@ impl SlowCalls {
     }
 
     /// Returns the summary of the current interval and starts the next one.
-    pub(crate) fn take(&self) -> Option<Slow> {
+    pub(crate) fn take(&self) -> Option<SlowSummary> {
         self.since.lock().take()
     }
 
-    /// A call ended, well or not.
+    /// Records a completed call if it was slow, whether or not it succeeded.
     pub(crate) fn ended(&self, method: Rpc, took: Duration) {
         if self.limit.is_zero() || took <= self.limit {
             return;
@@ -45,8 +45,8 @@ impl SlowCalls {
         let mut since = self.since.lock();
         let calls = since.map_or(0, |slow| slow.calls) + 1;
         let longest =
-            since.filter(|slow| slow.longest >= took).unwrap_or(Slow { calls, longest: took, method });
-        *since = Some(Slow { calls, ..longest });
+            since.filter(|slow| slow.longest >= took).unwrap_or(SlowSummary { calls, longest: took, method });
+        *since = Some(SlowSummary { calls, ..longest });
     }
 }
 
@@ -78,7 +78,7 @@ mod tests {
         let clock: Arc<dyn Clock> = Arc::new(Seconds::default());
         metrics.begin(&*clock, Rpc::Put).ended(Ok(())).unwrap();
         metrics.begin(&*clock, Rpc::Put).ended::<()>(Err(Status::deadline_exceeded(""))).unwrap_err();
-        let slow = Slow { calls: 2, longest: Duration::from_secs(1), method: Rpc::Put };
+        let slow = SlowSummary { calls: 2, longest: Duration::from_secs(1), method: Rpc::Put };
         assert_eq!(*metrics.slow.since.lock(), Some(slow));
     }
 
@@ -91,7 +91,10 @@ mod tests {
         for (method, took) in [(Rpc::Put, 301), (Rpc::Txn, 900), (Rpc::Range, 400)] {
             calls.ended(method, ms(took));
         }
-        assert_eq!(calls.since.lock().take(), Some(Slow { calls: 3, longest: ms(900), method: Rpc::Txn }));
+        assert_eq!(
+            calls.since.lock().take(),
+            Some(SlowSummary { calls: 3, longest: ms(900), method: Rpc::Txn })
+        );
         let off = SlowCalls::new(Duration::ZERO);
         off.ended(Rpc::Put, ms(1_000_000));
         assert_eq!(*off.since.lock(), None);

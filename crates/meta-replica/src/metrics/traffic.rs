@@ -14,9 +14,9 @@ use tonic::{Code, Status};
 use crate::rpc::framing::GRPC_STATUS;
 use crate::rpc::response_budget::BudgetPermit;
 
-/// gRPC's codes.
+/// The number of gRPC status codes.
 const CODES: usize = 17;
-/// How many methods there are.
+/// The number of methods that are counted.
 const METHODS: usize = METHOD_NAMES.len();
 const UNARY: &str = "unary";
 const SERVER_STREAM: &str = "server_stream";
@@ -77,7 +77,7 @@ const METHOD_NAMES: &[(&str, &str, &str)] = &[
     ("grpc.health.v1.Health", "Watch", SERVER_STREAM),
 ];
 
-/// The counts of a replica.
+/// A replica's gRPC byte and call counters since startup.
 #[derive(Debug)]
 pub(crate) struct Traffic {
     received: AtomicU64,
@@ -98,16 +98,16 @@ struct Method {
     ended: [AtomicU64; CODES],
 }
 
-/// What became of the calls of a method.
+/// The call counts of one method, for a scrape.
 pub(crate) struct Calls {
-    /// Service, method and type, as the labels of etcd's metrics.
+    /// Type, service and method, under the label names of etcd's metrics.
     pub(crate) labels: [(&'static str, &'static str); 3],
     pub(crate) started: u64,
-    /// How many ended with each code: OK always, the others if there were any.
+    /// Completed calls by status code. Codes other than OK are omitted while their count is 0.
     pub(crate) ended: Vec<(&'static str, u64)>,
 }
 
-/// The labels of a method.
+/// Converts a row of [`METHOD_NAMES`] to metric labels.
 fn labels(
     &(service, method, kind): &(&'static str, &'static str, &'static str),
 ) -> [(&'static str, &'static str); 3] {
@@ -115,18 +115,18 @@ fn labels(
 }
 
 impl Traffic {
-    /// Bytes of messages received and sent, with the five that stand before each.
+    /// Returns the bytes received and sent, including each message's 5-byte prefix.
     pub(crate) fn bytes(&self) -> (u64, u64) {
         (self.received.load(Ordering::Relaxed), self.sent.load(Ordering::Relaxed))
     }
 
-    /// Calls of a KV method that were answered without an error.
-    pub(crate) fn answered(&self, method: &str) -> u64 {
-        let place = METHOD_NAMES.iter().position(|names| names.1 == method);
-        place.map_or(0, |place| self.methods[place].ended[Code::Ok as usize].load(Ordering::Relaxed))
+    /// Returns the number of successful calls of a KV method.
+    pub(crate) fn succeeded(&self, method: &str) -> u64 {
+        let index = METHOD_NAMES.iter().position(|names| names.1 == method);
+        index.map_or(0, |index| self.methods[index].ended[Code::Ok as usize].load(Ordering::Relaxed))
     }
 
-    /// The calls of every method.
+    /// Returns the current counts of every method.
     pub(crate) fn calls(&self) -> impl Iterator<Item = Calls> {
         METHOD_NAMES.iter().zip(&self.methods).map(|(names, method)| {
             let ended = method.ended.iter().map(|count| count.load(Ordering::Relaxed)).enumerate();
@@ -139,7 +139,7 @@ impl Traffic {
         })
     }
 
-    /// Counts a call that begins; `None` if it is none of ours.
+    /// Counts the start of a call. Returns `None` if the path is not a known gRPC method.
     pub(crate) fn begin<B>(self: &Arc<Self>, request: &Request<B>) -> Option<Call> {
         let (service, method) = request.uri().path().strip_prefix('/')?.split_once('/')?;
         let method = METHOD_NAMES.iter().position(|known| known.1 == method && known.0 == service)?;
@@ -148,7 +148,7 @@ impl Traffic {
     }
 }
 
-/// The name that Go's gRPC gives a code.
+/// Returns Go's name for a status code, which etcd uses as the label value.
 fn name_of(code: Code) -> &'static str {
     match code {
         Code::Ok => "OK",
@@ -171,7 +171,7 @@ fn name_of(code: Code) -> &'static str {
     }
 }
 
-/// A call under way. Whoever drops it before it ended gave it up.
+/// A call in flight. If it is dropped before it has a status, it counts as canceled.
 #[derive(Debug)]
 pub(crate) struct Call {
     traffic: Arc<Traffic>,
@@ -186,7 +186,8 @@ impl Call {
         }
     }
 
-    /// The code stands in the headers of an answer without content, else behind the content.
+    /// Ends the call if `headers` has a status. That is in the trailers, or in the headers of a response without a
+    /// body.
     fn end_by(&mut self, headers: &HeaderMap) {
         if let Some(code) = headers.get(&GRPC_STATUS) {
             self.end(Code::from_bytes(code.as_bytes()));
@@ -206,36 +207,36 @@ pub(crate) struct CountedRequest<B> {
     traffic: Option<Arc<Traffic>>,
 }
 
-/// Counts what comes with a call.
+/// Wraps a request's body to count the bytes received.
 pub(crate) fn count_request<B>(request: Request<B>, call: Option<&Call>) -> Request<CountedRequest<B>> {
     let traffic = call.map(|call| call.traffic.clone());
     request.map(|body| CountedRequest { body, traffic })
 }
 
-/// Of a long message so much is handed on at a time: the rest waits here until the client has taken that.
+/// Maximum size of a frame that is passed to hyper. The rest of a large message waits until the client has read it.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// A response body that counts the bytes sent and holds the response's budget permit.
 pub(crate) struct CountedResponse {
-    /// What was made of it before anybody asked.
-    begun: Option<Frame<Bytes>>,
+    /// The first frame, if it was encoded in advance.
+    first: Option<Frame<Bytes>>,
     body: Body,
     rest: Bytes,
     call: Option<Call>,
     _permit: Option<BudgetPermit>,
 }
 
-/// Counts what goes out for a call, and how it ends. `begun` is the first frame, if it was taken from the body already.
+/// Wraps a response's body to count the bytes sent and the status. `first` is its first frame, if already read.
 pub(crate) fn count_response(
     mut response: Response<Body>,
-    begun: Option<Frame<Bytes>>,
+    first: Option<Frame<Bytes>>,
     mut call: Option<Call>,
 ) -> Response<CountedResponse> {
     if let Some(call) = &mut call {
         call.end_by(response.headers());
     }
     let permit = response.extensions_mut().remove();
-    response.map(|body| CountedResponse { begun, body, rest: Bytes::new(), call, _permit: permit })
+    response.map(|body| CountedResponse { first, body, rest: Bytes::new(), call, _permit: permit })
 }
 
 impl<B: hyper::body::Body<Data = Bytes> + Unpin> hyper::body::Body for CountedRequest<B> {
@@ -264,13 +265,13 @@ impl<B: hyper::body::Body<Data = Bytes> + Unpin> hyper::body::Body for CountedRe
 }
 
 impl CountedResponse {
-    /// The next piece of the message under way.
-    fn piece(&mut self) -> Frame<Bytes> {
-        let piece = self.rest.split_to(self.rest.len().min(CHUNK_BYTES));
+    /// Takes and counts the next chunk of the current message.
+    fn next_chunk(&mut self) -> Frame<Bytes> {
+        let chunk = self.rest.split_to(self.rest.len().min(CHUNK_BYTES));
         if let Some(call) = &self.call {
-            call.traffic.sent.fetch_add(piece.len() as u64, Ordering::Relaxed);
+            call.traffic.sent.fetch_add(chunk.len() as u64, Ordering::Relaxed);
         }
-        Frame::data(piece)
+        Frame::data(chunk)
     }
 }
 
@@ -283,17 +284,17 @@ impl hyper::body::Body for CountedResponse {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         if !self.rest.is_empty() {
-            return Poll::Ready(Some(Ok(self.piece())));
+            return Poll::Ready(Some(Ok(self.next_chunk())));
         }
-        let frame = match self.begun.take() {
-            Some(begun) => Some(begun),
+        let frame = match self.first.take() {
+            Some(first) => Some(first),
             None => ready!(Pin::new(&mut self.body).poll_frame(context)?),
         };
         let Some(frame) = frame else { return Poll::Ready(None) };
         let frame = match frame.into_data() {
             Ok(data) => {
                 self.rest = data;
-                self.piece()
+                self.next_chunk()
             }
             Err(frame) => {
                 if let (Some(call), Some(trailers)) = (&mut self.call, frame.trailers_ref()) {
@@ -306,12 +307,12 @@ impl hyper::body::Body for CountedResponse {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.begun.is_none() && self.rest.is_empty() && self.body.is_end_stream()
+        self.first.is_none() && self.rest.is_empty() && self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        let begun = self.begun.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len);
-        let (mut hint, rest) = (self.body.size_hint(), (begun + self.rest.len()) as u64);
+        let first = self.first.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len);
+        let (mut hint, rest) = (self.body.size_hint(), (first + self.rest.len()) as u64);
         hint.set_lower(hint.lower() + rest);
         if let Some(upper) = hint.upper() {
             hint.set_upper(upper + rest);

@@ -11,38 +11,38 @@ use meta_types::Refusal;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-// Known once: a name that comes as text is read anew each time.
+// Static, because a header name that is given as a string is parsed on every lookup.
 static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 static HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 
-/// The longest a call may take, whatever the client says: etcd's 5 s and two election timeouts.
+/// The upper limit on a call's deadline. It matches etcd's default: 5 s plus two election timeouts.
 pub const SERVER_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// The time limit of a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Deadline {
-    /// What is left of it when the call arrives.
+    /// The time that remains when the call arrives.
     pub timeout: Duration,
-    /// The client set it; else it is the server's own.
-    pub clients: bool,
+    /// True if the client set the limit, false if it is the server's.
+    pub is_from_client: bool,
 }
 
 impl Deadline {
-    /// The server's own.
-    pub const SERVER: Self = Self { timeout: SERVER_TIMEOUT, clients: false };
+    /// The deadline of a call whose client sets none.
+    pub const SERVER: Self = Self { timeout: SERVER_TIMEOUT, is_from_client: false };
 
-    /// From `grpc-timeout`, if that is shorter than the server's. A value that cannot be read is ignored.
+    /// Uses `grpc-timeout` if it is shorter than the server's timeout. Ignores a malformed value.
     pub fn of(metadata: &MetadataMap) -> Self {
-        match clients_timeout(metadata) {
-            Some(timeout) if timeout < SERVER_TIMEOUT => Self { timeout, clients: true },
+        match client_timeout(metadata) {
+            Some(timeout) if timeout < SERVER_TIMEOUT => Self { timeout, is_from_client: true },
             _ => Self::SERVER,
         }
     }
 
-    /// The status of a proposal without an outcome.
+    /// Returns the status of a proposal that was not sent or whose outcome is unknown.
     pub fn propose_error(&self, error: &ProposeError) -> Status {
         match error {
-            ProposeError::Unknown => unanswered(),
+            ProposeError::Unknown => outcome_unknown(),
             ProposeError::NotSent(NotSent::NoLeader) => Status::unavailable(NO_LEADER),
             ProposeError::NotSent(NotSent::Overloaded) => Status::resource_exhausted(TOO_MANY_REQUESTS),
             ProposeError::NotSent(NotSent::TooLarge) => refusal_to_status(&Refusal::RequestTooLarge),
@@ -50,7 +50,7 @@ impl Deadline {
         }
     }
 
-    /// The status of a linearizable read that was not confirmed.
+    /// Returns the status of a linearizable read whose read index failed.
     pub fn read_error(&self, error: ReadError) -> Status {
         match error {
             ReadError::Timeout => self.expired(),
@@ -58,9 +58,9 @@ impl Deadline {
         }
     }
 
-    /// The status of a read that ran out of time.
+    /// Returns the status of a request that timed out without having any effect.
     pub fn expired(&self) -> Status {
-        if self.clients {
+        if self.is_from_client {
             Status::deadline_exceeded(DEADLINE_EXCEEDED)
         } else {
             Status::unavailable(REQUEST_TIMED_OUT)
@@ -68,24 +68,23 @@ impl Deadline {
     }
 }
 
-/// The status of a write whose outcome is not known. Never `DEADLINE_EXCEEDED` or `CANCELLED`, whatever the deadline:
-/// while a call has time left etcd's Go client takes either for its own and sends the write again, which may then take
-/// effect twice.
-pub fn unanswered() -> Status {
+/// Returns the status of a write whose outcome is unknown. It is never `DEADLINE_EXCEEDED` or `CANCELLED`: while a call
+/// has time left, etcd's Go client treats both as its own errors and retries, which could apply the write twice.
+pub fn outcome_unknown() -> Status {
     Status::unavailable(REQUEST_TIMED_OUT)
 }
 
-/// How long the client waits, if it says so.
-pub fn clients_timeout(metadata: &MetadataMap) -> Option<Duration> {
+/// Returns the client's `grpc-timeout`, without the server's upper limit.
+pub fn client_timeout(metadata: &MetadataMap) -> Option<Duration> {
     metadata.as_ref().get(&TIMEOUT).and_then(|value| parse_timeout(value.to_str().ok()?))
 }
 
-/// True if the client wants an error at once while no leader is known.
+/// True if the client sent `hasleader: true`, which asks for an immediate error while there is no leader.
 pub fn requires_leader(metadata: &MetadataMap) -> bool {
     metadata.as_ref().get(&HAS_LEADER).is_some_and(|value| value == "true")
 }
 
-/// gRPC's format: at most eight digits and a unit.
+/// Parses a `grpc-timeout` value: at most eight digits and a unit.
 fn parse_timeout(text: &str) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     if digits.is_empty() || digits.len() > 8 {
@@ -130,10 +129,14 @@ mod tests {
         use meta_api::status::{ErrorClass, classify};
         let unknown = |status: Status| matches!(classify(&status), ErrorClass::Unknown(_));
         let not_sent = |status: Status| matches!(classify(&status), ErrorClass::NotSent(_));
-        for deadline in [Deadline::SERVER, Deadline { clients: true, ..Deadline::SERVER }] {
-            let unanswered = deadline.propose_error(&ProposeError::Unknown);
-            assert_eq!(unanswered.code(), tonic::Code::Unavailable, "etcd's Go client sends no other again");
-            assert!(unknown(unanswered));
+        for deadline in [Deadline::SERVER, Deadline { is_from_client: true, ..Deadline::SERVER }] {
+            let outcome_unknown = deadline.propose_error(&ProposeError::Unknown);
+            assert_eq!(
+                outcome_unknown.code(),
+                tonic::Code::Unavailable,
+                "etcd's Go client sends no other again"
+            );
+            assert!(unknown(outcome_unknown));
             assert!(unknown(deadline.propose_error(&ProposeError::Stopped)));
             assert!(not_sent(deadline.propose_error(&ProposeError::NotSent(NotSent::NoLeader))));
             assert!(not_sent(deadline.propose_error(&ProposeError::NotSent(NotSent::Overloaded))));
@@ -151,7 +154,7 @@ mod tests {
         assert_eq!(Deadline::of(&metadata), Deadline::SERVER);
         metadata.insert("grpc-timeout", "100m".parse().unwrap());
         let deadline = Deadline::of(&metadata);
-        assert_eq!(deadline, Deadline { timeout: Duration::from_millis(100), clients: true });
+        assert_eq!(deadline, Deadline { timeout: Duration::from_millis(100), is_from_client: true });
         assert_eq!(deadline.expired().code(), tonic::Code::DeadlineExceeded);
         metadata.insert("grpc-timeout", "1H".parse().unwrap());
         assert_eq!(Deadline::of(&metadata), Deadline::SERVER);

@@ -20,9 +20,9 @@ use tonic::{Response, Status};
 
 use super::deadline::Deadline;
 
-/// Answers below this are not counted: there are at most as many as requests.
-pub(crate) const LONG_BYTES: usize = 1 << 20;
-/// What is counted in one.
+/// The size from which a response counts as large. Smaller ones are bounded only by the number of requests in flight.
+pub(crate) const LARGE_RESPONSE_BYTES: usize = 1 << 20;
+/// Bytes that one semaphore permit stands for.
 const UNIT_BYTES: usize = 1 << 10;
 
 /// The memory budget that all large responses of a replica share.
@@ -35,7 +35,7 @@ pub(crate) struct ResponseBudget {
 /// A response's share of the budget. It is released when the response is dropped.
 #[derive(Clone)]
 pub(crate) struct BudgetPermit {
-    /// Held, not read.
+    /// Held only to be released on drop.
     _units: Arc<OwnedSemaphorePermit>,
     workers: Arc<dyn Workers>,
 }
@@ -43,21 +43,21 @@ pub(crate) struct BudgetPermit {
 impl ResponseBudget {
     pub(crate) fn new(bytes: u64, workers: Arc<dyn Workers>) -> Self {
         let units = u32::try_from(bytes / UNIT_BYTES as u64).unwrap_or(u32::MAX).max(1);
-        let most = units.min(u32::try_from(Semaphore::MAX_PERMITS).unwrap_or(u32::MAX));
-        Self { units: most, free: Arc::new(Semaphore::new(most as usize)), workers }
+        let permits = units.min(u32::try_from(Semaphore::MAX_PERMITS).unwrap_or(u32::MAX));
+        Self { units: permits, free: Arc::new(Semaphore::new(permits as usize)), workers }
     }
 
-    /// Waits until an answer of so many bytes has room. One that is larger than all of it goes alone.
+    /// Waits for `bytes` of the budget. A response that exceeds the whole budget takes all of it.
     pub(crate) async fn take(
         &self,
         bytes: usize,
         deadline: &Deadline,
     ) -> Result<Option<BudgetPermit>, Status> {
-        if bytes < LONG_BYTES {
+        if bytes < LARGE_RESPONSE_BYTES {
             return Ok(None);
         }
         let units = u32::try_from(bytes / UNIT_BYTES).unwrap_or(u32::MAX).min(self.units);
-        // Who asked is still there to be told.
+        // Give up before the client's deadline, so that it receives the error.
         let timeout = deadline.timeout.mul_f32(0.9);
         let permit = tokio::time::timeout(timeout, self.free.clone().acquire_many_owned(units));
         match Box::pin(permit).await {
@@ -70,8 +70,8 @@ impl ResponseBudget {
 }
 
 /// Wraps a message in a response that holds its permit.
-pub(crate) fn with_permit<T>(answer: T, permit: Option<BudgetPermit>) -> Response<T> {
-    let mut response = Response::new(answer);
+pub(crate) fn with_permit<T>(message: T, permit: Option<BudgetPermit>) -> Response<T> {
+    let mut response = Response::new(message);
     if let Some(permit) = permit {
         response.extensions_mut().insert(permit);
     }
@@ -83,15 +83,15 @@ pub(crate) fn permit_of(response: &http::Response<Body>) -> Option<BudgetPermit>
     response.extensions().get().cloned()
 }
 
-/// The first frame of a long answer, made off the threads that serve others.
+/// Encodes the first frame of a large response on a blocking thread, so that it delays no other request.
 pub(crate) async fn first_frame(
     mut response: http::Response<Body>,
     permit: BudgetPermit,
 ) -> (http::Response<Body>, Option<Frame<Bytes>>) {
     let mut body = std::mem::take(response.body_mut());
-    let made = blocking(&*permit.workers, move || (body.frame().now_or_never(), body)).await;
-    let Ok((frame, rest)) = made else {
-        return (Status::internal("the answer was not made").into_http(), None);
+    let encoded = blocking(&*permit.workers, move || (body.frame().now_or_never(), body)).await;
+    let Ok((frame, rest)) = encoded else {
+        return (Status::internal("failed to encode the response").into_http(), None);
     };
     match frame {
         Some(Some(Err(error))) => (Status::internal(error.to_string()).into_http(), None),
@@ -116,7 +116,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn who_finds_no_room_in_time_is_told_so() {
         let budget = ResponseBudget::new(4 << 20, Arc::new(Threads));
-        let deadline = Deadline { timeout: Duration::from_secs(1), clients: true };
+        let deadline = Deadline { timeout: Duration::from_secs(1), is_from_client: true };
         let first = budget.take(3 << 20, &deadline).await.unwrap();
         assert!(budget.take(1000, &deadline).await.unwrap().is_none(), "a short one needs none");
         let refused = budget.take(2 << 20, &deadline).await.err().unwrap();
@@ -150,14 +150,14 @@ mod tests {
     #[tokio::test]
     async fn a_long_answer_is_made_off_the_thread_that_serves() {
         let budget = ResponseBudget::new(4 << 20, Arc::new(Threads));
-        let deadline = Deadline { timeout: Duration::from_secs(1), clients: true };
+        let deadline = Deadline { timeout: Duration::from_secs(1), is_from_client: true };
         for bytes in [1000, 1 << 20] {
             let (asked, by) = tokio::sync::oneshot::channel();
             let mut response = http::Response::new(Body::new(Asked(Some(asked))));
             if let Some(permit) = budget.take(bytes, &deadline).await.unwrap() {
                 response.extensions_mut().insert(permit);
             }
-            let is_long = bytes >= LONG_BYTES;
+            let is_long = bytes >= LARGE_RESPONSE_BYTES;
             let (rest, first) = match permit_of(&response) {
                 Some(permit) => first_frame(response, permit).await,
                 None => (response, None),

@@ -108,7 +108,7 @@ fn peer_options(options: &ReplicaOptions) -> Result<TlsOptions, ConfigError> {
     Ok(tls)
 }
 
-/// Rejects what would leave a port of a secured cluster open, or would make the peers reject this replica.
+/// Rejects settings that would leave a port of a secured cluster open, or would make the peers reject this replica.
 fn check_secured(options: &ReplicaOptions, node_name: &str, peer: &Tls) -> Result<(), ConfigError> {
     options.security.load(Role::Replica)?;
     let keys = &options.tls;
@@ -126,11 +126,12 @@ fn check_secured(options: &ReplicaOptions, node_name: &str, peer: &Tls) -> Resul
         }
     }
     let TlsOptions { cert, client_cert, .. } = peer.options();
-    let invalid =
-        |file: &Setting, why| ConfigError::invalid("TLS", format!("{} {:?}: {why}", file.name, file.path));
+    let invalid = |file: &Setting, reason| {
+        ConfigError::invalid("TLS", format!("{} {:?}: {reason}", file.name, file.path))
+    };
     let served = peer.identity();
-    if let Some(Err(why)) = served.as_ref().map(|identity| identity.require_role(&[Role::Replica])) {
-        return Err(invalid(cert, format!("{why}; issue it with OU=metastore:replica")));
+    if let Some(Err(reason)) = served.as_ref().map(|identity| identity.require_role(&[Role::Replica])) {
+        return Err(invalid(cert, format!("{reason}; issue it with OU=metastore:replica")));
     }
     let (file, presented) = if client_cert.is_set() {
         let bundle =

@@ -35,7 +35,7 @@ use self::rule::Rule;
 use crate::config::ReplicaOptions;
 use crate::error::StartError;
 
-/// The security of one replica's ports.
+/// The TLS settings and access rules of one replica's ports.
 pub(crate) struct ReplicaSecurity {
     pub(crate) client_port: Arc<HttpPort>,
     pub(crate) metrics_port: Arc<HttpPort>,

@@ -13,7 +13,7 @@ use tokio::io::BufReader;
 /// rustls reads 4 KiB at a time, which would take several system calls for one batch.
 const READ_BUFFER_BYTES: usize = 32 * 1024;
 
-/// The stream to put under TLS.
+/// Adds a read buffer to a stream that will carry TLS.
 pub(super) fn buffered(stream: Box<dyn Connection>) -> impl Connection {
     BufReader::with_capacity(READ_BUFFER_BYTES, stream)
 }

@@ -59,7 +59,7 @@ impl PeerHandshake {
         let Accepted { stream, identity, .. } = self.acceptor.accept(buffered(stream), remote).await?;
         if let Some(identity) = identity.as_ref().filter(|_| self.verifies_address) {
             let verified = source_address::verify(identity, remote?.ip(), peers).await;
-            verified.inspect_err(|why| log_rejection(LISTENER, remote, why)).ok()?;
+            verified.inspect_err(|reason| log_rejection(LISTENER, remote, reason)).ok()?;
         }
         let Some(trusted) = &self.trusted else { return Some(Secured::new(Box::new(stream), None)) };
         let identity = identity?;
@@ -96,8 +96,8 @@ impl MemberCertificate for Certificate {
         self.is_trusted
     }
 
-    fn log_rejection(&self, why: &str) {
-        log_rejection(LISTENER, self.remote, why);
+    fn log_rejection(&self, reason: &str) {
+        log_rejection(LISTENER, self.remote, reason);
     }
 }
 

@@ -14,7 +14,7 @@ pub(super) struct Rule {
 }
 
 impl Rule {
-    /// For clients. Their roles are checked for each request.
+    /// Builds the rule for clients. It requires no role, because roles are checked for each request.
     pub(super) fn for_clients(options: &ReplicaOptions) -> Result<Self, ConfigError> {
         let rule = Self {
             role: None,
@@ -24,7 +24,7 @@ impl Rule {
         rule.with_one_list("tls.client.allowed-cns", "tls.client.allowed-hosts")
     }
 
-    /// For peers, in both directions.
+    /// Builds the rule for incoming and outgoing peer connections.
     pub(super) fn for_peers(options: &ReplicaOptions) -> Result<Self, ConfigError> {
         let role = options.security.enable.then_some(Role::Replica);
         let rule =

@@ -11,7 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use process_kit::browser::host_of;
 use tls_kit::Identity;
 
-/// Names that are resolved for one connection.
+/// Maximum number of DNS lookups for one connection.
 const MAX_LOOKUPS: usize = 32;
 
 /// `peers` are the members' peer addresses. As in etcd, a certificate without any name or address passes.

@@ -27,61 +27,61 @@ use tonic::body::Body;
 use tonic::codegen::BoxFuture;
 use tower::{Service, ServiceExt as _};
 
-use crate::grpc::{KV_PATH, KvService, answer_kv};
+use crate::grpc::{KV_PATH, KvService, serve_kv};
 use crate::metrics::traffic::{self, CountedRequest, CountedResponse, Traffic};
 use crate::rpc::response_budget::{first_frame, permit_of};
 use crate::rpc::size_limit::too_large_as_etcd;
 use crate::security::http_port::HttpPort;
 use crate::watch::with_frames;
 
-/// How long a replica that cannot serve yet keeps a client from asking again; others are tried meanwhile.
-const REFUSE_AFTER: Duration = Duration::from_millis(200);
-/// How long calls under way may go on once the replica ends.
+/// Time that a replica which has not joined its cluster delays a rejection, to slow down a client's retries.
+const REJECTION_DELAY: Duration = Duration::from_millis(200);
+/// Time that calls in flight have to finish during shutdown.
 const DRAIN: Duration = Duration::from_secs(2);
-/// Silence after which a client is asked whether it is still there, as etcd.
+/// Idle time before an HTTP/2 keep-alive ping. This is etcd's default.
 const KEEP_ALIVE: Duration = Duration::from_secs(2 * 3600);
-/// How long its answer may take.
+/// Time that a client has to acknowledge a ping.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time from an HTTP/1 response to the end of the next request head.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time from an HTTP/1 request head to the response head. Every handler has a shorter deadline, so this only ends
 /// requests whose body stalls.
 const HTTP1_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// Bytes of one stream's requests that may be under way.
+/// HTTP/2 flow-control window of one stream, in bytes.
 const STREAM_WINDOW: u32 = 2 * 1024 * 1024;
-/// Calls given up by the client before they were looked at, above which its connection is closed as hostile.
-/// A client whose deadlines pass while this replica is slow gives up many at once.
+/// Streams that a client may reset before they are accepted. Above this, its connection is closed as abusive. The
+/// limit is high because a client cancels many calls at once when their deadlines pass while this replica is slow.
 const RESET_STREAMS: usize = 16_384;
-/// Bytes of a connection's requests that may be under way.
+/// HTTP/2 flow-control window of one connection, in bytes.
 const CONNECTION_WINDOW: u32 = 8 * 1024 * 1024;
 
-/// What a port answers with. It changes once the replica has found its cluster, and the connections stay.
+/// The routes of a port. They are replaced once the replica has joined its cluster, without closing connections.
 #[derive(Clone)]
 pub(crate) struct Routes(Arc<RwLock<Served>>);
 
 struct Served {
     router: Router,
-    /// Asked without a look at the routes: most calls are for it, and finding it costs a tenth of a small read.
+    /// Bypasses the router: most calls are KV calls, and routing would cost a tenth of a small read.
     kv: Option<KvService>,
 }
 
 impl Routes {
-    /// These from now on.
+    /// Starts with `router` alone, without the KV fast path.
     pub(crate) fn new(router: Router) -> Self {
         Self(Arc::new(RwLock::new(Served { router, kv: None })))
     }
 
-    /// Others from now on.
+    /// Replaces the routes for all later requests.
     pub(crate) fn change(&self, router: Router, kv: Option<KvService>) {
         *self.0.write() = Served { router, kv };
     }
 
-    fn answer(&self, request: Request<CountedRequest<Incoming>>) -> BoxFuture<Response<Body>, Infallible> {
+    fn route(&self, request: Request<CountedRequest<Incoming>>) -> BoxFuture<Response<Body>, Infallible> {
         let served = self.0.read();
         if let Some(kv) = &served.kv
             && request.uri().path().starts_with(KV_PATH)
         {
-            return answer_kv(kv.clone(), request);
+            return serve_kv(kv.clone(), request);
         }
         let router = served.router.clone();
         let request = request.map(axum::body::Body::new);
@@ -89,7 +89,7 @@ impl Routes {
     }
 }
 
-/// Serves until the shutdown, then closes the port before it drains: a client that comes later goes to another replica.
+/// Serves a port until shutdown. Closes the listener before draining, so that new clients go to another replica.
 pub(crate) async fn serve(
     kind: ListenerKind,
     listener: Box<dyn Listener>,
@@ -131,13 +131,13 @@ fn builder() -> auto::Builder<TokioExecutor> {
         .initial_connection_window_size(CONNECTION_WINDOW)
         .keep_alive_interval(KEEP_ALIVE)
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
-        // As etcd, and most servers of gRPC.
+        // Like etcd and most gRPC servers, send no `Date` header.
         .auto_date_header(false);
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     builder
 }
 
-/// The other side of one connection.
+/// The client of one connection, and the browser guard that applies to it.
 struct Caller {
     listener: &'static str,
     guard: Arc<BrowserGuard>,
@@ -154,13 +154,13 @@ impl Caller {
         request.extensions_mut().insert(self.peer.clone());
         let verdict = self.guard.check(&request);
         if verdict == Verdict::Allow {
-            return routes.answer(request);
+            return routes.route(request);
         }
-        let forbidden = |why| (StatusCode::FORBIDDEN, format!("{why}\n")).into_response();
+        let forbidden = |reason| (StatusCode::FORBIDDEN, format!("{reason}\n")).into_response();
         if let Some(response) = verdict.response(&request, self.listener, forbidden) {
             return Box::pin(std::future::ready(Ok(response.map(Body::new))));
         }
-        let response = routes.answer(request);
+        let response = routes.route(request);
         Box::pin(async move {
             let mut response = response.await?;
             verdict.set_headers(response.headers_mut());
@@ -169,7 +169,7 @@ impl Caller {
     }
 }
 
-/// The services of one connection, with their calls counted.
+/// Builds the service of one connection, which routes and counts its calls.
 fn counted(
     caller: Arc<Caller>,
     routes: Routes,
@@ -179,15 +179,15 @@ fn counted(
     tower::service_fn(move |request: Request<Incoming>| {
         let call = traffic.begin(&request);
         let is_http1 = request.version() < Version::HTTP_2;
-        let answer = caller.respond(&routes, traffic::count_request(request, call.as_ref()));
-        let answer = if is_http1 { with_request_timeout(answer) } else { answer };
+        let response = caller.respond(&routes, traffic::count_request(request, call.as_ref()));
+        let response = if is_http1 { with_request_timeout(response) } else { response };
         async move {
-            let response = with_frames(too_large_as_etcd(answer.await?));
-            let (response, begun) = match permit_of(&response) {
-                Some(taken) => Box::pin(first_frame(response, taken)).await,
+            let response = with_frames(too_large_as_etcd(response.await?));
+            let (response, first) = match permit_of(&response) {
+                Some(permit) => Box::pin(first_frame(response, permit)).await,
                 None => (response, None),
             };
-            Ok::<_, Infallible>(traffic::count_response(response, begun, call))
+            Ok::<_, Infallible>(traffic::count_response(response, first, call))
         }
     })
 }
@@ -201,7 +201,7 @@ fn with_request_timeout(
     }))
 }
 
-/// What a path gets that nobody serves.
+/// Responds to an unknown path: `UNIMPLEMENTED` for gRPC, otherwise 404.
 pub(crate) async fn not_found(request: Request<axum::body::Body>) -> Response<axum::body::Body> {
     let service = request.uri().path().trim_start_matches('/').split('/').next().unwrap_or_default();
     if is_grpc(request.headers()) {
@@ -213,21 +213,21 @@ pub(crate) async fn not_found(request: Request<axum::body::Body>) -> Response<ax
 /// The routes of a replica that has not joined its cluster yet: live, but not ready.
 pub(crate) fn waiting_routes(formed: &CancellationToken) -> Router {
     let formed = formed.clone();
-    let not_yet = move |request: Request<axum::body::Body>| not_yet(formed.clone(), request);
-    Router::new().route("/livez", get(|| async { "ok\n" })).fallback(not_yet)
+    let fallback = move |request: Request<axum::body::Body>| reject_until_joined(formed.clone(), request);
+    Router::new().route("/livez", get(|| async { "ok\n" })).fallback(fallback)
 }
 
-/// What every call gets while the replica starts or waits for its cluster.
-async fn not_yet(
+/// Rejects a request that arrives before the replica has joined its cluster.
+async fn reject_until_joined(
     formed: CancellationToken,
     request: Request<axum::body::Body>,
 ) -> Response<axum::body::Body> {
     if is_grpc(request.headers()) {
-        // A client that knows no other replica asks again as soon as it is answered.
-        let _ = tokio::time::timeout(REFUSE_AFTER, formed.cancelled()).await;
+        // Delay the rejection, because a client with no other endpoint retries immediately.
+        let _ = tokio::time::timeout(REJECTION_DELAY, formed.cancelled()).await;
         return Status::unavailable(meta_api::status::NO_LEADER).into_http();
     }
-    (StatusCode::SERVICE_UNAVAILABLE, "the replica waits for its cluster\n").into_response()
+    (StatusCode::SERVICE_UNAVAILABLE, "the replica is waiting to join its cluster\n").into_response()
 }
 
 fn is_grpc(headers: &HeaderMap) -> bool {

@@ -10,27 +10,28 @@ use process_kit::security::TlsMode;
 
 use crate::config::{ReplicaOptions, listen_addresses};
 
-/// The ports, open.
+/// The bound listeners of a replica.
 pub struct Ports {
-    /// Where clients come.
+    /// Accepts gRPC and HTTP clients.
     pub client: Box<dyn Listener>,
-    /// Where peers come.
+    /// Accepts the other replicas.
     pub peer: Box<dyn Listener>,
-    /// Where only figures and probes are answered, if anywhere.
+    /// Serves only metrics and probes. `None` if `listen.metrics` is empty.
     pub metrics: Option<Box<dyn Listener>>,
 }
 
 impl Ports {
-    /// Binds everything that the options name.
+    /// Binds all configured listen addresses.
     pub(crate) async fn bind(options: &ReplicaOptions) -> Result<Self, BindError> {
         let [client, peer, client_also, peer_also, metrics] = listen_addresses(options);
         let tls = &options.tls;
         let open_to_clients = [&tls.client_plaintext[..], &tls.client_mixed].concat();
         let has_peer_ca = !tls.peer_ca_file.as_os_str().is_empty();
         let client = [client, client_also].concat();
-        let mut client = all(options, client, tls.require_client_cert, &open_to_clients).await?;
-        let mut peer = all(options, [peer, peer_also].concat(), has_peer_ca, &tls.peer_plaintext).await?;
-        let mut metrics = all(options, metrics, tls.require_client_cert, &tls.metrics_plaintext).await?;
+        let mut client = bind_all(options, client, tls.require_client_cert, &open_to_clients).await?;
+        let mut peer =
+            bind_all(options, [peer, peer_also].concat(), has_peer_ca, &tls.peer_plaintext).await?;
+        let mut metrics = bind_all(options, metrics, tls.require_client_cert, &tls.metrics_plaintext).await?;
         Ok(Self {
             client: joined(client.remove(0), client),
             peer: joined(peer.remove(0), peer),
@@ -40,7 +41,7 @@ impl Ports {
 }
 
 /// Binds a port's addresses. If it `requires_cert`, only its `plaintext` addresses are reported as open.
-async fn all(
+async fn bind_all(
     options: &ReplicaOptions,
     wanted: Vec<Listen>,
     requires_cert: bool,
@@ -56,16 +57,16 @@ async fn all(
 }
 
 fn joined(first: Box<dyn Listener>, also: Vec<Box<dyn Listener>>) -> Box<dyn Listener> {
-    if also.is_empty() { first } else { Box::new(Several { first, also }) }
+    if also.is_empty() { first } else { Box::new(MultiListener { first, also }) }
 }
 
-/// Several addresses as one port; it goes by the first.
-struct Several {
+/// Combines several listeners into one port, which reports the address of the first.
+struct MultiListener {
     first: Box<dyn Listener>,
     also: Vec<Box<dyn Listener>>,
 }
 
-impl Listener for Several {
+impl Listener for MultiListener {
     fn accept(&self) -> BoxFuture<'_, io::Result<Box<dyn Connection>>> {
         Box::pin(async move { Ok(self.accept_incoming().await?.stream) })
     }

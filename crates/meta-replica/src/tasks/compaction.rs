@@ -8,33 +8,33 @@ use meta_types::{Command, Revision};
 
 use crate::context::Context;
 
-/// How often it looks.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// How often it sweeps until all is swept, while nobody writes: a million versions are gone in some ten seconds.
-const SWEEP_EVERY: Duration = Duration::from_millis(2);
-/// Events swept at once: half a millisecond in which nobody reads or writes.
+/// Interval between checks of the quota and the compaction rules.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Pause between sweep steps while compacted versions remain. An idle store frees a million versions in about 10 s.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(2);
+/// Events freed in one sweep step. A step blocks reads and writes for about 0.5 ms.
 const SWEEP_EVENTS: usize = 250;
-/// Parts of the retention time at which the revision is noted: etcd's resolution.
-const MARKS: u32 = 10;
-/// How often all but the newest revisions are compacted, as etcd.
-const BY_COUNT_EVERY: Duration = Duration::from_secs(300);
-/// How long a compaction may take before it is tried again.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// Number of times that the revision is sampled within one retention period, as in etcd.
+const SAMPLES: u32 = 10;
+/// Interval between compactions by revision count, as in etcd.
+const BY_COUNT_INTERVAL: Duration = Duration::from_secs(300);
+/// Timeout of a compaction proposal.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// When history is compacted.
+/// The limits above which the leader compacts the history.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CompactionRules {
-    /// Bytes of history; 0 is no bound.
+    /// Maximum size of the history. 0 = no limit.
     pub(crate) history_max_bytes: u64,
-    /// Age of history; zero is no bound.
+    /// Maximum age of the history. Zero = no limit.
     pub(crate) periodic: Duration,
-    /// Revisions of history; 0 is no bound.
+    /// Maximum number of revisions in the history. 0 = no limit.
     pub(crate) revisions: u64,
 }
 
-/// Runs until the shutdown.
+/// Sweeps on every replica and applies `rules` on the leader, until shutdown.
 pub(crate) async fn run(context: Arc<Context>, rules: CompactionRules) {
-    let mut pause = LOOK_EVERY;
+    let mut pause = POLL_INTERVAL;
     let mut by_age = ByAge::new(rules.periodic);
     let mut last_by_count = context.clock.now();
     loop {
@@ -42,7 +42,7 @@ pub(crate) async fn run(context: Arc<Context>, rules: CompactionRules) {
             () = context.shutdown.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
         }
-        pause = if look(&context) { LOOK_EVERY } else { SWEEP_EVERY };
+        pause = if sweep_step(&context) { POLL_INTERVAL } else { SWEEP_INTERVAL };
         let now = context.clock.now();
         let head = context.revision();
         let aged = by_age.due(now, head);
@@ -52,7 +52,7 @@ pub(crate) async fn run(context: Arc<Context>, rules: CompactionRules) {
         if let Some(revision) = aged {
             compact(&context, revision, "auto-compaction.periodic").await;
         }
-        if rules.revisions > 0 && now.saturating_sub(last_by_count) >= BY_COUNT_EVERY {
+        if rules.revisions > 0 && now.saturating_sub(last_by_count) >= BY_COUNT_INTERVAL {
             last_by_count = now;
             let keep = Revision::try_from(rules.revisions).unwrap_or(Revision::MAX);
             compact(&context, head.saturating_sub(keep), "auto-compaction.revisions").await;
@@ -66,8 +66,8 @@ pub(crate) async fn run(context: Arc<Context>, rules: CompactionRules) {
     }
 }
 
-/// True if nothing is left to sweep.
-fn look(context: &Context) -> bool {
+/// Checks the quota and runs one sweep step. Returns true if nothing is left to sweep.
+fn sweep_step(context: &Context) -> bool {
     // Logs a change of the quota's state even if no client writes.
     context.quota.remaining();
     context.core.write().sweep(SWEEP_EVENTS)
@@ -77,42 +77,44 @@ async fn compact(context: &Context, revision: Revision, rule: &'static str) {
     if revision <= context.core.read().compact_revision() || revision <= 1 {
         return;
     }
-    match context.consensus.propose(&Command::Compact(revision), PATIENCE).await {
+    match context.consensus.propose(&Command::Compact(revision), PROPOSE_TIMEOUT).await {
         Ok(outcome) if outcome.result.is_ok() => {
             context.metrics.compactions.inc();
-            tracing::info!(revision, rule, "compacted");
+            tracing::info!(revision, rule, "compacted the history");
         }
-        // Somebody else was quicker.
+        // Another compaction has already passed this revision.
         Ok(_) => {}
-        Err(error) => tracing::warn!(revision, rule, %error, "compaction not done, will be tried again"),
+        Err(error) => {
+            tracing::warn!(revision, rule, %error, "failed to compact the history; retrying at the next interval")
+        }
     }
 }
 
-/// Remembers which revision was the newest when, as a leader to be: every replica does.
+/// Samples the revision over time for periodic compaction. Every replica does so, because any may become the leader.
 struct ByAge {
     retention: Duration,
-    marks: VecDeque<(Duration, Revision)>,
+    samples: VecDeque<(Duration, Revision)>,
 }
 
 impl ByAge {
     fn new(retention: Duration) -> Self {
-        Self { retention, marks: VecDeque::new() }
+        Self { retention, samples: VecDeque::new() }
     }
 
-    /// The revision that was the newest one retention time ago, once for each mark.
+    /// Returns the oldest sampled revision once it is older than the retention time. Each sample is returned once.
     fn due(&mut self, now: Duration, head: Revision) -> Option<Revision> {
         if self.retention.is_zero() {
             return None;
         }
-        let step = self.retention / MARKS;
-        if self.marks.back().is_none_or(|(at, _)| now.saturating_sub(*at) >= step) {
-            self.marks.push_back((now, head));
+        let step = self.retention / SAMPLES;
+        if self.samples.back().is_none_or(|(at, _)| now.saturating_sub(*at) >= step) {
+            self.samples.push_back((now, head));
         }
-        let (at, revision) = *self.marks.front()?;
+        let (at, revision) = *self.samples.front()?;
         if now.saturating_sub(at) < self.retention {
             return None;
         }
-        self.marks.pop_front();
+        self.samples.pop_front();
         Some(revision)
     }
 }

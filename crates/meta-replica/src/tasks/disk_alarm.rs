@@ -16,29 +16,29 @@ use meta_types::{Alarm, AlarmKind, Command};
 use crate::context::Context;
 use crate::context::space::DiskBudget;
 
-/// How often the disk is looked at, at least,
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// and how often whether the log has grown so much meanwhile that it cannot wait.
-const STEP: Duration = Duration::from_millis(100);
-/// Part of the room to spare that the log may take between two looks.
-const SPARE_PART: u64 = 8;
-/// So much more no log takes between two looks.
-const MOST_BYTES: u64 = 4 << 30;
-/// How long the alarm may take to change before it is tried again.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// Longest interval between two measurements of the free disk space.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between checks whether the log has grown enough to need an earlier measurement.
+const GROWTH_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Between two measurements, the log may use at most 1/N of the spare disk space.
+const SPARE_DIVISOR: u64 = 8;
+/// The log cannot grow by this much between two measurements, so a larger budget needs no checks in between.
+const MAX_GROWTH_BYTES: u64 = 4 << 30;
+/// Timeout of a proposal that raises or clears the alarm.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs until the shutdown.
+/// Measures the disk and updates the write budget and the alarm, until shutdown.
 pub(crate) async fn run(context: Arc<Context>) {
     loop {
         let logged = context.consensus.log_bytes();
         let Some(space) = context.consensus.disk_room().await else {
             // Writes go on without a measurement: some file systems never report their free space.
             context.space.set_disk_budget(DiskBudget::UntilLogBytes(u64::MAX));
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         };
-        let spare = space.free.checked_sub(space.needed).map(|spare| spare / SPARE_PART);
-        // A short disk rejects writes only after the attempt to raise the alarm, so that clients find the reason listed.
+        let spare = space.free.checked_sub(space.needed).map(|spare| spare / SPARE_DIVISOR);
+        // Reject writes only after the attempt to raise the alarm, so that a rejected client finds the alarm listed.
         let budget = spare.map(|spare| DiskBudget::UntilLogBytes(logged.saturating_add(spare)));
         context.space.set_disk_budget(budget.unwrap_or(DiskBudget::Pending));
         let alarm = Alarm { member: context.headers.member_id, kind: AlarmKind::DiskFull };
@@ -47,7 +47,7 @@ pub(crate) async fn run(context: Arc<Context>) {
             set(&context, alarm, raised, space).await;
         }
         context.space.set_disk_budget(budget.unwrap_or(DiskBudget::Exhausted));
-        lift_orphans(&context).await;
+        clear_orphans(&context).await;
         tokio::select! {
             () = context.shutdown.cancelled() => return,
             () = context.space.measure_disk.notified() => {}
@@ -58,18 +58,18 @@ pub(crate) async fn run(context: Arc<Context>) {
 
 /// Returns after the poll interval, or earlier once the log has grown by more than `spare` bytes since `before`.
 async fn until_next_poll(context: &Context, before: u64, spare: u64) {
-    if spare > MOST_BYTES {
-        return tokio::time::sleep(LOOK_EVERY).await;
+    if spare > MAX_GROWTH_BYTES {
+        return tokio::time::sleep(POLL_INTERVAL).await;
     }
-    for _ in 0..LOOK_EVERY.as_millis() / STEP.as_millis() {
-        tokio::time::sleep(STEP).await;
+    for _ in 0..POLL_INTERVAL.as_millis() / GROWTH_CHECK_INTERVAL.as_millis() {
+        tokio::time::sleep(GROWTH_CHECK_INTERVAL).await;
         if context.consensus.log_bytes() - before > spare {
             return;
         }
     }
 }
 
-/// What the alarm should be, if it should change. It is lifted only when there is clearly room again.
+/// Returns the alarm's new state, if it should change. Clearing needs a margin of 10%, so that the alarm does not flap.
 fn change(DiskSpace { free, needed }: DiskSpace, raised: bool) -> Option<bool> {
     match raised {
         false if free < needed => Some(true),
@@ -85,27 +85,29 @@ async fn set(context: &Context, alarm: Alarm, raised: bool, space: DiskSpace) {
         return;
     }
     let DiskSpace { free, needed } = space;
-    match context.consensus.propose(&command, PATIENCE).await {
+    match context.consensus.propose(&command, PROPOSE_TIMEOUT).await {
         Ok(_) if raised => {
             tracing::warn!(free, needed, "disk space is low; raised the NOSPACE alarm and rejecting puts");
         }
         Ok(_) => tracing::info!(free, needed, "disk space is sufficient again; cleared the NOSPACE alarm"),
-        Err(error) => tracing::debug!(%error, "the alarm about the disk is not changed yet"),
+        Err(error) => tracing::debug!(%error, "failed to update the NOSPACE alarm; retrying"),
     }
 }
 
-async fn lift_orphans(context: &Context) {
+async fn clear_orphans(context: &Context) {
     let status = context.status.borrow().clone();
     let orphans = orphans(context.core.read().alarms(), &status);
     for alarm in orphans {
-        match context.consensus.propose(&Command::SetAlarm { alarm, raised: false }, PATIENCE).await {
+        match context.consensus.propose(&Command::SetAlarm { alarm, raised: false }, PROPOSE_TIMEOUT).await {
             Ok(_) => tracing::info!(member = alarm.member, "cleared the NOSPACE alarm of a removed member"),
-            Err(error) => tracing::debug!(%error, "the alarm of a member that is gone is not lifted yet"),
+            Err(error) => {
+                tracing::debug!(%error, "failed to clear the NOSPACE alarm of a removed member; retrying")
+            }
         }
     }
 }
 
-/// Alarms about disks of no member, which a leader lifts. Nobody else would.
+/// On the leader, returns the disk alarms of former members, which can no longer clear them.
 fn orphans(alarms: &BTreeSet<Alarm>, status: &RaftStatus) -> Vec<Alarm> {
     let is_orphan =
         |alarm: &&Alarm| alarm.kind == AlarmKind::DiskFull && status.member(alarm.member).is_none();

@@ -14,10 +14,10 @@ use tokio_util::sync::CancellationToken;
 use crate::context::consensus::Consensus;
 use crate::metrics::counters::{Counters, count};
 
-/// Election timeouts after which a leader that does not answer counts as lost, as etcd.
-const PATIENCE: u32 = 3;
+/// Election timeouts without a response after which the leader counts as lost, as in etcd.
+const PROBE_ELECTION_TIMEOUTS: u32 = 3;
 
-/// Keeps the term of answers up to date and logs who leads.
+/// Keeps the term in response headers up to date, and logs and counts leader changes.
 pub(crate) async fn follow(
     mut status: watch::Receiver<RaftStatus>,
     term: Arc<AtomicU64>,
@@ -33,9 +33,9 @@ pub(crate) async fn follow(
             match now.leader {
                 Some(leader) => {
                     count(&counters.leader_changes);
-                    tracing::info!(term = now.term, leader, me = now.is_leader(), "leader known");
+                    tracing::info!(term = now.term, leader, is_leader = now.is_leader(), "leader elected");
                 }
-                None => tracing::warn!(term = now.term, "no leader known"),
+                None => tracing::warn!(term = now.term, "lost the leader"),
             }
         }
         tokio::select! {
@@ -45,7 +45,7 @@ pub(crate) async fn follow(
     }
 }
 
-/// Keeps the flag "a leader with a majority answers". `election` is the longest election timeout.
+/// Keeps `known` true while a leader with a quorum responds. `election` is the maximum election timeout.
 pub(crate) async fn probe(
     consensus: Arc<dyn Consensus>,
     known: watch::Sender<bool>,
@@ -53,18 +53,18 @@ pub(crate) async fn probe(
     shutdown: CancellationToken,
 ) {
     loop {
-        let answered = tokio::select! {
+        let has_quorum = tokio::select! {
             () = shutdown.cancelled() => return,
-            answer = consensus.read_index(election * PATIENCE) => answer.is_ok(),
+            result = consensus.read_index(election * PROBE_ELECTION_TIMEOUTS) => result.is_ok(),
         };
-        let changed = known.send_if_modified(|known| std::mem::replace(known, answered) != answered);
-        match (changed, answered) {
-            (true, true) => tracing::info!("a majority answers"),
-            (true, false) => tracing::warn!("no majority answers: only stale reads are served"),
+        let changed = known.send_if_modified(|known| std::mem::replace(known, has_quorum) != has_quorum);
+        match (changed, has_quorum) {
+            (true, true) => tracing::info!("quorum is available"),
+            (true, false) => tracing::warn!("quorum is unavailable; serving only serializable reads"),
             (false, _) => {}
         }
-        // Without a quorum a probe is almost always in flight, so that its return is noticed at once.
-        let pause = if answered { election } else { election / 16 };
+        // Without a quorum, keep a probe in flight almost all the time, so that recovery is noticed immediately.
+        let pause = if has_quorum { election } else { election / 16 };
         tokio::select! {
             () = shutdown.cancelled() => return,
             () = tokio::time::sleep(pause) => {}

@@ -11,16 +11,16 @@ use tokio::time::MissedTickBehavior;
 
 use crate::context::Context;
 
-/// How often the leader looks. Twice the rate that lease time must keep (500 ms).
-const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// Leases revoked by one entry.
+/// Interval between passes. It is half of the 500 ms within which lease time must advance.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum number of leases that one log entry revokes.
 const LEASES_PER_ENTRY: usize = 1_024;
-/// How long one proposal may take before the leader looks again.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// Timeout of one proposal. The next pass retries it.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs until the shutdown; does nothing on a replica that does not lead.
+/// Expires leases while this replica is the leader, until shutdown.
 pub(crate) async fn run(context: Arc<Context>) {
-    let mut every = tokio::time::interval(LOOK_EVERY);
+    let mut every = tokio::time::interval(POLL_INTERVAL);
     every.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut seen_time = 0;
     loop {
@@ -46,7 +46,7 @@ pub(crate) async fn run(context: Arc<Context>) {
     }
 }
 
-/// Revokes the leases longest due; true if there may be more.
+/// Revokes one batch of expired leases, oldest first. Returns true if more may remain.
 async fn expire_some(context: &Context) -> bool {
     let ids: Vec<LeaseId> = context.core.read().due_leases(LEASES_PER_ENTRY);
     let (leads, term) = {
@@ -60,16 +60,16 @@ async fn expire_some(context: &Context) -> bool {
     let done = propose(context, Command::LeaseExpire { term, ids }).await;
     if done {
         context.metrics.leases_expired.inc_by(count as u64);
-        tracing::debug!(count, "leases expired");
+        tracing::debug!(count, "revoked expired leases");
     }
     done && count == LEASES_PER_ENTRY
 }
 
 async fn propose(context: &Context, command: Command) -> bool {
-    match context.consensus.propose(&command, PATIENCE).await {
+    match context.consensus.propose(&command, PROPOSE_TIMEOUT).await {
         Ok(outcome) => outcome.result.is_ok(),
         Err(error) => {
-            tracing::debug!(%error, "lease duty not done, will look again");
+            tracing::debug!(%error, "failed to propose a lease tick or expiry; retrying");
             false
         }
     }

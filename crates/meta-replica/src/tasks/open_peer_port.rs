@@ -8,7 +8,7 @@ use crate::context::Context;
 /// Shortest interval between two checks.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Warns once, or runs until the shutdown.
+/// Waits until store authentication is enabled, then warns once. Returns immediately if the peer port is protected.
 pub(crate) async fn run(context: Arc<Context>) {
     let Some(cause) = context.security.peer_exposure else { return };
     let mut status = context.status.clone();

@@ -4,27 +4,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::context::Context;
-use crate::metrics::slow_calls::Slow;
+use crate::metrics::slow_calls::SlowSummary;
 
 /// Interval between summaries.
-const EVERY: Duration = Duration::from_secs(10);
+const INTERVAL: Duration = Duration::from_secs(10);
 
-/// Runs until the shutdown.
+/// Logs a summary after each interval that had a slow request. Never returns.
 pub(crate) async fn run(context: Arc<Context>) {
     let mut syncs = context.consensus.flush_report();
     loop {
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(INTERVAL).await;
         let before = std::mem::replace(&mut syncs, context.consensus.flush_report());
         let calls = &context.metrics.slow;
-        let Some(Slow { calls: count, longest, method }) = calls.take() else { continue };
+        let Some(SlowSummary { calls: count, longest, method }) = calls.take() else { continue };
         let sync = syncs.longest_since(&before);
         tracing::warn!(
             calls = count,
             longest = ?longest,
             method = ?method,
-            log_sync = %sync.map_or_else(|| "none ended".into(), |most| format!("up to {most:?}")),
-            "calls took longer than {:?}; log_sync is the slowest sync of this replica's log that ended meanwhile",
-            calls.limit(),
+            log_sync = %sync.map_or_else(|| "none completed".into(), |most| format!("up to {most:?}")),
+            threshold = ?calls.limit(),
+            "requests took too long; log_sync is this replica's slowest log sync in the same interval",
         );
     }
 }

@@ -1,5 +1,4 @@
-//! From the apply path to the hub: a bounded feed, and the task that reads it in order and closes gaps from
-//! history.
+//! Carries applied writes to the hub: a bounded feed, and a task that reads it in order and fills gaps from history.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -12,23 +11,23 @@ use tokio_util::sync::CancellationToken;
 
 use super::hub::{History, Hub};
 
-/// Batches that may wait for the dispatcher; more are read again from history.
+/// Capacity of the feed in batches. Further batches are dropped and later read from history.
 const FEED_BATCHES: usize = 1024;
-/// Batches taken in one go, so that a busy store makes fewer and larger responses.
+/// Maximum number of batches that are dispatched together, so that a busy store sends fewer, larger responses.
 const ROUND_BATCHES: usize = 64;
 /// Revisions read from history in one step.
 pub(crate) const HISTORY_STEP: usize = 256;
 
-/// What the apply path puts in.
+/// A notification from the apply path to the watch dispatcher.
 #[derive(Debug)]
 pub enum FeedItem {
-    /// What applied entries wrote.
+    /// The writes of applied log entries, in revision order.
     Applied(Vec<Written>),
-    /// The state was replaced: revisions are missing from the feed.
+    /// A peer's checkpoint replaced the state, so the feed skips revisions.
     Jumped,
 }
 
-/// The apply path's end. Never waits.
+/// The sending end of the feed. It never blocks the apply path.
 #[derive(Debug)]
 pub struct Feed {
     items: mpsc::Sender<FeedItem>,
@@ -38,28 +37,28 @@ pub struct Feed {
 }
 
 impl Feed {
-    /// A feed and its reading end.
+    /// Creates a feed, and the receiver to pass to [`Dispatcher::new`].
     pub fn new() -> (Arc<Self>, mpsc::Receiver<FeedItem>) {
         let (items, rest) = mpsc::channel(FEED_BATCHES);
         (Arc::new(Self { items, newest: AtomicI64::new(0), dropped: AtomicU64::new(0) }), rest)
     }
 
-    /// Reports changes, or a jump, after which the store stands at `revision`.
+    /// Queues `item`, after which the store is at `revision`. Drops the item if the feed is full.
     pub fn report(&self, revision: Revision, item: FeedItem) {
-        // Before the item: a dispatcher that has read the last item sees that there is more.
+        // Update this first, so that a dispatcher that has drained the feed notices a dropped item.
         self.newest.fetch_max(revision, Ordering::SeqCst);
         if self.items.try_send(item).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// Batches that found the feed full.
+    /// Returns the number of batches that were dropped because the feed was full.
     pub fn dropped(&self) -> u64 {
         self.dropped.load(Ordering::Relaxed)
     }
 }
 
-/// Reads the feed into the hub.
+/// The task that offers the feed's revisions to the hub, in order and without gaps.
 pub struct Dispatcher {
     hub: Arc<Hub>,
     history: Arc<dyn History>,
@@ -68,7 +67,7 @@ pub struct Dispatcher {
 }
 
 impl Dispatcher {
-    /// A dispatcher for `hub`, whose head must be the revision the state had before the first report.
+    /// Creates the dispatcher for `hub`, whose head must be the store's revision before the first report.
     pub fn new(
         hub: Arc<Hub>,
         history: Arc<dyn History>,
@@ -78,7 +77,7 @@ impl Dispatcher {
         Self { hub, history, feed, items }
     }
 
-    /// Runs until the shutdown.
+    /// Dispatches the feed's items until `shutdown` is cancelled.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let mut round = Vec::with_capacity(ROUND_BATCHES);
         loop {
@@ -86,10 +85,10 @@ impl Dispatcher {
                 () = shutdown.cancelled() => return,
                 taken = self.items.recv_many(&mut round, ROUND_BATCHES) => if taken == 0 { return },
             }
-            // Whoever wrote is answered first: thousands may watch, and a small machine does one thing after the other.
+            // Let the writer's response go first. With few CPUs, it would otherwise wait behind thousands of watches.
             tokio::task::yield_now().await;
             self.dispatch(round.drain(..));
-            // Batches that found the feed full left no trace but their revision.
+            // Only `newest` reveals batches that were dropped at the end of the feed.
             if self.items.is_empty() && self.feed.newest.load(Ordering::SeqCst) > self.hub.head() {
                 self.fill(Revision::MAX);
             }
@@ -112,7 +111,7 @@ impl Dispatcher {
                 FeedItem::Jumped => {
                     self.hub.offer(&run);
                     run.clear();
-                    // Positive control: the watches go on from the new state, what lies between is nobody's.
+                    // Injected bug: watches continue from the new state and miss the revisions in between.
                     if active(Control::WatchSkipsAtJump) {
                         self.hub.skip_to(self.history.revision());
                     } else {
@@ -131,14 +130,14 @@ impl Dispatcher {
             run.clear();
             self.fill(revision.revision);
         }
-        // What history already gave is not offered twice.
+        // Skip a revision that was already offered from history.
         let next = run.last().map_or_else(|| self.hub.head(), |last| last.revision) + 1;
         if revision.revision == next {
             run.push(revision);
         }
     }
 
-    /// Offers from history what lies between the head and `before`.
+    /// Reads the revisions between the hub's head and `before` from history, and offers them.
     fn fill(&self, before: Revision) {
         if self.hub.pass(self.history.revision().min(before - 1)) {
             return;
@@ -155,12 +154,12 @@ impl Dispatcher {
                     tracing::warn!(
                         from,
                         compact_revision,
-                        "watch history compacted away before it was delivered"
+                        "history was compacted before its events were delivered; canceling the affected watches"
                     );
                     self.hub.lost(compact_revision);
                 }
-                Err(refusal) => {
-                    tracing::error!(from, %refusal, "watch history cannot be read");
+                Err(rejection) => {
+                    tracing::error!(from, error = %rejection, "failed to read the history for watches");
                     return;
                 }
             }

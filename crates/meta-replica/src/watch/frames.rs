@@ -1,5 +1,7 @@
-//! A watch stream as it goes over the wire. Thousands may hear of one change, and what the first of them is sent goes to the
-//! others as the same bytes; tonic would have each stream make its own.
+//! Writes a watch stream's responses as HTTP body frames, bypassing tonic's codec.
+//!
+//! Thousands of watches may receive one change. They share one encoded response, whereas tonic would encode it again
+//! for each stream.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -16,25 +18,25 @@ use tonic::{Response, Status};
 
 use super::outbox::Responses;
 
-/// What tonic is given to send.
-pub(crate) type Nothing = Empty<Result<WatchResponse, Status>>;
+/// The empty stream that tonic gets in place of the responses.
+pub(crate) type EmptyStream = Empty<Result<WatchResponse, Status>>;
 
-/// The content of an answer on its way past tonic. The first who asks for it has it.
+/// A response extension that carries the real body past tonic. The body can be taken only once.
 #[derive(Clone)]
-struct Passing(Arc<Mutex<Option<Frames>>>);
+struct FramesSlot(Arc<Mutex<Option<Frames>>>);
 
-/// The answer to a call that opens a stream; [`with_frames`] gives it its content.
-pub(crate) fn answer(responses: Responses) -> Response<Nothing> {
+/// Builds the response that opens a watch stream. [`with_frames`] installs its body afterwards.
+pub(crate) fn stream_response(responses: Responses) -> Response<EmptyStream> {
     let mut response = Response::new(empty());
     let frames = Frames { responses, has_ended: false };
-    response.extensions_mut().insert(Passing(Arc::new(Mutex::new(Some(frames)))));
+    response.extensions_mut().insert(FramesSlot(Arc::new(Mutex::new(Some(frames)))));
     response
 }
 
-/// Puts the content of a watch stream in the place of tonic's. Other answers stay as they are.
+/// Replaces tonic's empty body with the watch stream's frames. Other responses are unchanged.
 pub(crate) fn with_frames(mut response: http::Response<Body>) -> http::Response<Body> {
-    let passing = response.extensions_mut().remove::<Passing>();
-    match passing.and_then(|passing| passing.0.lock().take()) {
+    let slot = response.extensions_mut().remove::<FramesSlot>();
+    match slot.and_then(|slot| slot.0.lock().take()) {
         Some(frames) => response.map(|_| Body::new(frames)),
         None => response,
     }

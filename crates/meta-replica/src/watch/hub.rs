@@ -1,4 +1,4 @@
-//! The hub: who watches what, and where each watch stands. Everything here happens under one short lock.
+//! Tracks all watches and their positions, and routes events to their streams. One briefly held lock guards it all.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,27 +10,27 @@ use tokio::sync::{Notify, watch};
 use super::index::{GroupId, Index};
 use super::outbox::{Delivery, Matched, Out, Outbox, Slot, WatchSpec};
 
-/// Names a watch across all streams.
+/// Identifies a watch across all streams, unlike the id that its client sees.
 pub(crate) type WatchKey = u64;
-/// Names a stream.
+/// Identifies a stream within the hub.
 pub(crate) type StreamKey = u64;
 
-/// Where missed events are read again: the store's history.
+/// The store's history, from which watches read the events that they missed.
 pub trait History: Send + Sync + 'static {
-    /// The store's revision.
+    /// Returns the latest applied revision.
     fn revision(&self) -> Revision;
-    /// At most `max` whole revisions from `from` on; refused if `from` is below the compact revision.
+    /// Returns the events of up to `max` complete revisions, starting at `from`. Fails if `from` is compacted.
     fn history(&self, from: Revision, max: usize) -> Result<Vec<RevisionEvents>, Refusal>;
 }
 
-/// How many streams and watches there are.
+/// The current numbers of streams and watches.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Open streams.
     pub streams: usize,
-    /// Watches on them.
+    /// Watches on all streams.
     pub watches: usize,
-    /// Watches that are being brought back from history.
+    /// Watches that are catching up from history.
     pub lagging: usize,
 }
 
@@ -38,17 +38,17 @@ pub struct Counts {
 struct Watch {
     stream: StreamKey,
     spec: Arc<WatchSpec>,
-    /// Next revision it has not been offered: earlier ones are delivered or were not asked for.
+    /// The first revision that this watch may still need. Earlier ones were delivered or not requested.
     next: Revision,
     synced: bool,
-    /// Nothing was delivered since the last progress notice.
+    /// True if no event was delivered since the last progress interval.
     quiet: bool,
 }
 
 impl Watch {
-    /// True if it may be told that everything up to `head` was delivered. Not before it begins: clients take progress
-    /// as the place to go on from after a break, and would go back to it.
-    fn has_come_to(&self, head: Revision) -> bool {
+    /// True if the watch may get a progress notification for `head`. A watch that starts at a future revision may not:
+    /// after a reconnect, its client would resume from the notified revision, which is before the requested start.
+    fn has_reached(&self, head: Revision) -> bool {
         self.synced && self.next <= head + 1
     }
 }
@@ -58,13 +58,13 @@ struct StreamEntry {
     outbox: Outbox,
     wake: Arc<Notify>,
     watches: Vec<WatchKey>,
-    /// Fell behind and not yet taken over by the stream's control task.
-    fallen: Vec<WatchKey>,
+    /// Watches that fell behind and that the stream's control task has not picked up yet.
+    lagging: Vec<WatchKey>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// Every event up to it was offered to every synced watch.
+    /// Every event up to this revision was offered to every synced watch.
     head: Revision,
     index: Index,
     watches: HashMap<WatchKey, Watch>,
@@ -74,7 +74,7 @@ struct State {
     ended_compacted: u64,
 }
 
-/// Shared by the dispatcher and every stream.
+/// The registry of a replica's watches, shared by the watch dispatcher and every stream.
 #[derive(Debug)]
 pub struct Hub {
     state: Mutex<State>,
@@ -82,24 +82,24 @@ pub struct Hub {
 }
 
 impl Hub {
-    /// A hub that has offered everything up to `head`.
+    /// Creates a hub without watches, for a store that is at revision `head`.
     pub fn new(head: Revision) -> Self {
         Self { state: Mutex::new(State { head, ..State::default() }), head: watch::Sender::new(head) }
     }
 
-    /// Everything up to this revision was offered to the watches.
+    /// Returns the revision up to which all events were offered to the watches.
     pub fn head(&self) -> Revision {
         self.state.lock().head
     }
 
-    /// Numbers for the metrics.
+    /// Counts the streams and watches for the metrics. Visits every watch.
     pub fn counts(&self) -> Counts {
         let state = self.state.lock();
         let lagging = state.watches.values().filter(|watch| !watch.synced).count();
         Counts { streams: state.streams.len(), watches: state.watches.len(), lagging }
     }
 
-    /// Events handed to streams, and watches ended because their history is gone, since the start.
+    /// Returns two totals since startup: events queued for streams, and watches canceled by a compaction.
     pub fn totals(&self) -> (u64, u64) {
         let state = self.state.lock();
         (state.delivered, state.ended_compacted)
@@ -114,7 +114,7 @@ impl Hub {
     pub(crate) fn open(&self, outbox: Outbox, wake: Arc<Notify>) -> StreamKey {
         let mut state = self.state.lock();
         let key = state.new_key();
-        state.streams.insert(key, StreamEntry { outbox, wake, watches: Vec::new(), fallen: Vec::new() });
+        state.streams.insert(key, StreamEntry { outbox, wake, watches: Vec::new(), lagging: Vec::new() });
         key
     }
 
@@ -126,7 +126,7 @@ impl Hub {
         }
     }
 
-    /// Adds a watch and says so in the place given. `start` 0 is from now on.
+    /// Adds a watch and puts its `created` response into `slot`. A `start` of 0 means the revision after the head.
     pub(crate) fn create(
         &self,
         stream: StreamKey,
@@ -147,19 +147,19 @@ impl Hub {
         if let Some(entry) = state.streams.get_mut(&stream) {
             entry.watches.push(key);
             if !synced {
-                entry.fallen.push(key);
+                entry.lagging.push(key);
                 entry.wake.notify_one();
             }
         }
         key
     }
 
-    /// Ends a watch; nothing of it follows what is put in the place.
+    /// Removes a watch and puts its `canceled` response into `slot`. No event of the watch follows that response.
     pub(crate) fn cancel(&self, key: WatchKey, compact_revision: Option<Revision>, slot: Slot<'_>) {
         let mut state = self.state.lock();
         let head = state.head;
         let Some(watch) = state.remove(key) else { return };
-        // As etcd does: the answer to a compacted watch carries no revision.
+        // As in etcd, the response to a compacted watch carries no revision.
         let revision = if compact_revision.is_some() { 0 } else { head };
         slot.put(Out::Canceled {
             id: watch.spec.id,
@@ -169,42 +169,42 @@ impl Hub {
         state.ended_compacted += u64::from(compact_revision.is_some());
     }
 
-    /// Says how far all watches of the stream are. Not answered if one lags or is to begin later, or there is none, as
-    /// etcd 3.7.
+    /// Responds to a progress request for the whole stream. As in etcd 3.7, there is no response if the stream has no
+    /// watches, or if one of them lags or starts at a future revision.
     pub(crate) fn progress(&self, stream: StreamKey, slot: Slot<'_>) {
         let state = self.state.lock();
         let Some(entry) = state.streams.get(&stream) else { return };
-        let is_there =
-            |key| state.watches.get(key).is_some_and(|watch: &Watch| watch.has_come_to(state.head));
-        if !entry.watches.is_empty() && entry.watches.iter().all(is_there) {
+        let has_reached =
+            |key| state.watches.get(key).is_some_and(|watch: &Watch| watch.has_reached(state.head));
+        if !entry.watches.is_empty() && entry.watches.iter().all(has_reached) {
             slot.put(Out::Progress { id: -1, revision: state.head });
         }
     }
 
-    /// Tells each quiet watch of the stream that asked for it how far it is.
+    /// Sends a progress notification to each idle watch of the stream that set `progress_notify`.
     pub(crate) fn notify_progress(&self, stream: StreamKey) {
         let state = &mut *self.state.lock();
         let Some(entry) = state.streams.get(&stream) else { return };
         for key in &entry.watches {
             let Some(watch) = state.watches.get_mut(key) else { continue };
-            if watch.quiet && watch.has_come_to(state.head) && watch.spec.progress_notify {
+            if watch.quiet && watch.has_reached(state.head) && watch.spec.progress_notify {
                 entry.outbox.try_put(Out::Progress { id: watch.spec.id, revision: state.head });
             }
             watch.quiet = true;
         }
     }
 
-    /// The watches of the stream that fell behind since last asked, with the revision each goes on from.
-    pub(crate) fn take_fallen(&self, stream: StreamKey) -> Vec<(WatchKey, Revision, Arc<WatchSpec>)> {
+    /// Returns the stream's watches that fell behind since the last call, each with the revision to resume from.
+    pub(crate) fn take_lagging(&self, stream: StreamKey) -> Vec<(WatchKey, Revision, Arc<WatchSpec>)> {
         let state = &mut *self.state.lock();
         let Some(entry) = state.streams.get_mut(&stream) else { return Vec::new() };
-        let fallen = std::mem::take(&mut entry.fallen);
+        let lagging = std::mem::take(&mut entry.lagging);
         let found = |key| state.watches.get(&key).map(|watch| (key, watch.next, watch.spec.clone()));
-        fallen.into_iter().filter_map(found).collect()
+        lagging.into_iter().filter_map(found).collect()
     }
 
-    /// The watch was brought up to `next`. True if that is all there is (or the watch is gone): the
-    /// dispatcher has it again.
+    /// Records that a lagging watch has read the history before `next`. If it has caught up, returns it to the index.
+    /// Returns true if it has caught up or no longer exists.
     pub(crate) fn rejoin(&self, key: WatchKey, next: Revision) -> bool {
         let state = &mut *self.state.lock();
         let Some(watch) = state.watches.get_mut(&key) else { return true };
@@ -222,7 +222,7 @@ impl Hub {
         self.state.lock().delivered += events as u64;
     }
 
-    /// Offers revisions to the synced watches. They follow the head without a gap.
+    /// Offers revisions to the synced watches. The revisions must follow the head without a gap.
     pub(crate) fn offer(&self, revisions: &[RevisionEvents]) {
         let Some(last) = revisions.last().map(|r| r.revision) else { return };
         let mut state = self.state.lock();
@@ -238,7 +238,7 @@ impl Hub {
         self.head.send_replace(last);
     }
 
-    /// Goes on to `revision` if there is no watch, for whom events would have to be made. False if there is one.
+    /// Advances the head to `revision` if there are no watches, which saves building events. Otherwise returns false.
     pub(crate) fn pass(&self, revision: Revision) -> bool {
         let mut state = self.state.lock();
         if !state.watches.is_empty() {
@@ -251,13 +251,13 @@ impl Hub {
         true
     }
 
-    /// Positive control: goes on from `revision`, and nobody hears of what was before.
+    /// Injected bug: advances the head to `revision` without offering the events in between.
     pub(crate) fn skip_to(&self, revision: Revision) {
         self.state.lock().head = revision;
         self.head.send_replace(revision);
     }
 
-    /// Revisions after the head and below `compact_revision` are lost: watches that wanted them end.
+    /// Skips the revisions between the head and `compact_revision`, and has the watches that needed them canceled.
     pub(crate) fn lost(&self, compact_revision: Revision) {
         let mut state = self.state.lock();
         let after_head = state.head + 1;
@@ -269,7 +269,7 @@ impl Hub {
         };
         let ending: Vec<_> = state.watches.iter_mut().filter_map(wanted).collect();
         for key in ending {
-            // Its control task ends it when it finds the history gone: there may be no room in the queue now.
+            // The stream's queue may be full now. Its control task cancels the watch when it fails to read the history.
             state.fall_behind(key);
         }
         state.head = state.head.max(compact_revision - 1);
@@ -285,7 +285,7 @@ impl State {
         self.last_key
     }
 
-    /// Forgets a watch whose stream is gone.
+    /// Removes a watch from the map and the index, but not from its stream's list.
     fn forget(&mut self, key: WatchKey) -> Option<Watch> {
         let watch = self.watches.remove(&key)?;
         if watch.synced {
@@ -326,8 +326,7 @@ impl State {
             watch.quiet = false;
             self.delivered += count as u64;
         } else {
-            // Everything before this round was offered: it goes on from the first event of the round it
-            // wants.
+            // All earlier rounds were offered, so the watch resumes at the first event that it wants in this round.
             let first = events.events.iter().find(wanted).map_or(from, |event| event.kv.mod_revision);
             watch.next = first;
             self.fall_behind(key);
@@ -339,7 +338,7 @@ impl State {
         watch.synced = false;
         self.index.remove(&watch.spec.range, key);
         if let Some(entry) = self.streams.get_mut(&watch.stream) {
-            entry.fallen.push(key);
+            entry.lagging.push(key);
             entry.wake.notify_one();
         }
     }

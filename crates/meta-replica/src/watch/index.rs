@@ -1,5 +1,5 @@
-//! Which ranges an event touches. Watches of the same range are one group; a group is found by key for single
-//! keys, by length for prefixes, by a walk for the rest.
+//! Finds the watches that match an event's key. Watches of the same range form a group. Groups of single keys take one
+//! lookup, prefixes take one lookup for each distinct prefix length, and other ranges are scanned.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -15,17 +15,17 @@ pub(crate) struct Group {
     pub(crate) members: Vec<WatchKey>,
 }
 
-/// A group's place: stable until the group is empty.
+/// A group's index in `Index::groups`. It is reused once the group is empty.
 pub(crate) type GroupId = usize;
 
-/// Groups by range.
+/// The synced watches, grouped by their range.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     groups: Vec<Option<Group>>,
     free: Vec<GroupId>,
     singles: HashMap<Bytes, GroupId>,
     prefixes: HashMap<Bytes, GroupId>,
-    /// Lengths of the prefixes there are, with how many of each.
+    /// The number of watched prefixes of each length.
     lengths: BTreeMap<usize, usize>,
     ranges: Vec<(KeyRange, GroupId)>,
 }

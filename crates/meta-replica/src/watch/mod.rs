@@ -28,7 +28,7 @@ mod stream;
 mod tests;
 
 pub use dispatch::{Dispatcher, Feed, FeedItem};
-pub(crate) use frames::{Nothing, answer, with_frames};
+pub(crate) use frames::{EmptyStream, stream_response, with_frames};
 pub use hub::{History, Hub};
 pub(crate) use outbox::KeyFilter;
 pub use outbox::{Outbox, Responses};

@@ -1,5 +1,4 @@
-//! The one queue of a watch stream: bounded by entries and bytes, turned into messages as the client takes
-//! them.
+//! Queues a watch stream's responses, bounded by entries and by bytes, and encodes them as the client reads.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -22,9 +21,9 @@ use tonic::Status;
 use super::stream::Headers;
 use crate::rpc::framing::encode;
 
-/// Entries of a stream's queue. A client that lets more gather is served from history.
+/// Capacity of a stream's queue in entries. If a client falls further behind, its watches catch up from history.
 pub(crate) const QUEUE_ENTRIES: usize = 1024;
-/// Bytes of keys and values in a stream's queue, as a bound on what a client that does not read keeps alive.
+/// Capacity of a stream's queue in bytes of keys and values. It bounds the memory that a stalled client pins.
 pub(crate) const QUEUE_BYTES: usize = 4 * 1024 * 1024;
 /// Size limit of the events in a response of several revisions. gRPC clients accept 4 MiB by default.
 const RESPONSE_BYTES: usize = 3 * 1024 * 1024;
@@ -43,7 +42,7 @@ impl std::fmt::Debug for KeyFilter {
     }
 }
 
-/// What a client asked to watch.
+/// The parameters of a watch, from its create request.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct WatchSpec {
     pub(crate) id: i64,
@@ -67,18 +66,18 @@ impl WatchSpec {
     }
 }
 
-/// One entry of the queue.
+/// A response in a stream's queue, before it is encoded.
 #[derive(Debug)]
 pub(crate) enum Out {
-    /// The watch exists.
+    /// The watch was created.
     Created { id: i64, revision: Revision },
-    /// The watch was refused.
-    Refused { revision: Revision, reason: Cow<'static, str> },
-    /// The watch ended; with a compact revision its history is gone.
+    /// The create request was rejected.
+    Rejected { revision: Revision, reason: Cow<'static, str> },
+    /// The watch was canceled: by the client, or by a compaction if `compact_revision` is not 0.
     Canceled { id: i64, revision: Revision, compact_revision: Revision },
-    /// Everything up to `revision` was delivered, to watch `id` or (-1) to all of the stream.
+    /// All events up to `revision` were delivered to watch `id`, or to all of the stream's watches if `id` is -1.
     Progress { id: i64, revision: Revision },
-    /// Events of whole revisions.
+    /// The events of one or more complete revisions.
     Events(Delivery),
 }
 
@@ -86,16 +85,15 @@ pub(crate) enum Out {
 #[derive(Debug)]
 pub(crate) struct Delivery {
     pub(crate) spec: Arc<WatchSpec>,
-    /// Events below it are not this watch's.
+    /// The watch skips the events below this revision.
     pub(crate) from: Revision,
-    /// Everything up to it is delivered with this entry.
+    /// This entry completes the delivery up to this revision.
     pub(crate) revision: Revision,
     pub(crate) events: Arc<Matched>,
 }
 
-/// What may make two messages with the same events differ: the revision, the watch's id, whether it wants the versions
-/// before, and whether it takes parts.
-type Alike = (Revision, i64, bool, bool);
+/// The inputs, other than the events, that determine a response's bytes: revision, watch id, `prev_kv` and `fragment`.
+type EncodingKey = (Revision, i64, bool, bool);
 
 impl Delivery {
     /// True if the watch wants all of the events.
@@ -104,21 +102,21 @@ impl Delivery {
         self.from <= self.events.first() && !spec.no_put && !spec.no_delete && spec.filter.is_none()
     }
 
-    fn alike(&self) -> Alike {
+    fn encoding_key(&self) -> EncodingKey {
         (self.revision, self.spec.id, self.spec.prev_kv, self.spec.fragment)
     }
 
-    /// What another watch was sent, if this one is to be sent the same.
+    /// Returns the response that was encoded for another watch, if this watch needs the same bytes.
     fn sent(&self) -> Option<Bytes> {
-        let (alike, bytes) = self.events.sent.get()?;
-        (self.is_whole() && *alike == self.alike()).then(|| bytes.clone())
+        let (encoding_key, bytes) = self.events.sent.get()?;
+        (self.is_whole() && *encoding_key == self.encoding_key()).then(|| bytes.clone())
     }
 
-    /// All there is to it was sent as `bytes`.
-    fn was_sent_as(&self, bytes: &Bytes) {
+    /// Offers `bytes`, which encode this whole delivery, for reuse by the other watches of the range.
+    fn cache_encoding(&self, bytes: &Bytes) {
         if self.is_whole() {
-            // The first is as good as any.
-            let _ = self.events.sent.set((self.alike(), bytes.clone()));
+            // Only the first encoding is kept.
+            let _ = self.events.sent.set((self.encoding_key(), bytes.clone()));
         }
     }
 }
@@ -128,8 +126,8 @@ impl Delivery {
 pub(crate) struct Matched {
     pub(crate) events: Vec<Event>,
     pub(crate) bytes: usize,
-    /// The message that the first watch was sent.
-    sent: OnceLock<(Alike, Bytes)>,
+    /// The encoded response of the first watch that received all of these events.
+    sent: OnceLock<(EncodingKey, Bytes)>,
 }
 
 impl Matched {
@@ -145,7 +143,7 @@ impl Matched {
     }
 }
 
-/// The producers' side; clones feed the same queue.
+/// The sending end of a stream's queue. Clones share the queue.
 #[derive(Debug, Clone)]
 pub struct Outbox {
     entries: mpsc::Sender<Out>,
@@ -175,12 +173,12 @@ impl Slot<'_> {
 fn weight(out: &Out) -> usize {
     match out {
         Out::Events(delivery) => delivery.events.bytes,
-        Out::Created { .. } | Out::Refused { .. } | Out::Canceled { .. } | Out::Progress { .. } => 0,
+        Out::Created { .. } | Out::Rejected { .. } | Out::Canceled { .. } | Out::Progress { .. } => 0,
     }
 }
 
 impl Outbox {
-    /// A queue and its reading end.
+    /// Creates a queue, and the stream of responses that drains it.
     pub fn new(headers: Headers) -> (Self, Responses) {
         let (entries, rest) = mpsc::channel(QUEUE_ENTRIES);
         let shared = Arc::new(Shared::default());
@@ -189,13 +187,13 @@ impl Outbox {
         (Self { entries, shared }, responses)
     }
 
-    /// Puts an entry in if there is room for it. Never waits.
+    /// Queues an entry without waiting. Returns false if the queue is full or closed.
     pub(crate) fn try_put(&self, out: Out) -> bool {
         let (held, more) = (self.shared.bytes.load(Ordering::Relaxed), weight(&out));
         if held > 0 && held + more > QUEUE_BYTES {
             return false;
         }
-        // Counted first: the reader may take the entry before this returns.
+        // Count the bytes first, because the reader may take the entry before this returns.
         self.shared.bytes.fetch_add(more, Ordering::Relaxed);
         let sent = self.entries.try_send(out).is_ok();
         if !sent {
@@ -204,7 +202,7 @@ impl Outbox {
         sent
     }
 
-    /// Waits for a place and for fewer bytes than the bound; `None` when the client is gone.
+    /// Waits until the queue is below both of its limits, and reserves an entry. Returns `None` if the client is gone.
     pub(crate) async fn reserve(&self) -> Option<Slot<'_>> {
         while self.shared.bytes.load(Ordering::Relaxed) >= QUEUE_BYTES {
             tokio::select! {
@@ -216,24 +214,24 @@ impl Outbox {
         Some(Slot { permit, shared: &self.shared })
     }
 
-    /// Returns when the client is gone.
+    /// Waits until the client has disconnected.
     pub(crate) async fn closed(&self) {
         self.entries.closed().await;
     }
 
-    /// What the stream ends with once every producer is gone and the queue is empty.
+    /// Sets the error that ends the stream once all senders are dropped and the queue is empty.
     pub(crate) fn end_with(&self, status: Status) {
         *self.shared.ending.lock() = Some(status);
     }
 }
 
-/// The reading end: what the client is sent.
+/// The responses of a watch stream, built from its queue as the client reads them.
 #[derive(Debug)]
 pub struct Responses {
     rest: mpsc::Receiver<Out>,
     shared: Arc<Shared>,
     headers: Headers,
-    /// Parts of an entry that takes more than one message.
+    /// Responses that are built but not yet sent. One entry can yield several.
     ready: VecDeque<WatchResponse>,
     done: bool,
 }
@@ -255,14 +253,14 @@ impl Stream for Responses {
 }
 
 impl Responses {
-    /// The next message in bytes, as it goes over the wire.
+    /// Polls for the next response as an encoded gRPC message, and reuses another watch's encoding where possible.
     pub(crate) fn poll_bytes(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
         let mut first = None;
         loop {
             if let Some(response) = self.ready.pop_front() {
                 let bytes = encode(&response)?;
                 if let Some(delivery) = first.filter(|_| self.ready.is_empty()) {
-                    Delivery::was_sent_as(&delivery, &bytes);
+                    Delivery::cache_encoding(&delivery, &bytes);
                 }
                 return Poll::Ready(Some(Ok(bytes)));
             }
@@ -281,7 +279,7 @@ impl Responses {
         }
     }
 
-    /// The next entry of the queue.
+    /// Takes the next entry from the queue and releases its bytes.
     fn poll_out(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Out, Status>>> {
         if self.done {
             return Poll::Ready(None);
@@ -303,15 +301,15 @@ impl Responses {
             Out::Created { id, revision } => {
                 (revision, WatchResponse { watch_id: id, created: true, ..WatchResponse::default() })
             }
-            Out::Refused { revision, reason } => {
-                let refused = WatchResponse {
+            Out::Rejected { revision, reason } => {
+                let rejected = WatchResponse {
                     watch_id: -1,
                     created: true,
                     canceled: true,
                     cancel_reason: reason.into_owned(),
                     ..WatchResponse::default()
                 };
-                (revision, refused)
+                (revision, rejected)
             }
             Out::Canceled { id, revision, compact_revision } => {
                 let canceled =
@@ -327,7 +325,7 @@ impl Responses {
     }
 
     /// Splits the events into responses: between revisions, or between any two events if the client asked for
-    /// fragments. A revision is measured whole before it is added, so only a response of one revision exceeds the limit.
+    /// fragments. A revision is measured before it is added, so only a response of one revision can exceed the limit.
     fn take_events(&mut self, delivery: &Delivery) {
         let spec = &delivery.spec;
         let limit = if spec.fragment { MAX_GRPC_MESSAGE_BYTES } else { RESPONSE_BYTES };

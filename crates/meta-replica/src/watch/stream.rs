@@ -1,4 +1,4 @@
-//! One watch stream: the control task that creates, cancels and brings back its watches.
+//! Runs a watch stream's control task, which creates and cancels watches and replays history to those that lag.
 
 use std::borrow::Cow;
 use std::collections::{HashMap, VecDeque};
@@ -27,7 +27,7 @@ const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 const NEGATIVE_START: &str = "etcdserver: mvcc: required revision has been compacted";
 
-/// What every answer's header says besides the revision.
+/// The fields of a response header other than the revision.
 #[derive(Debug, Clone)]
 pub struct Headers {
     /// The cluster's id.
@@ -39,7 +39,7 @@ pub struct Headers {
 }
 
 impl Headers {
-    /// The header of an answer at `revision`.
+    /// Builds the header of a response at `revision`.
     pub fn header(&self, revision: Revision) -> pb::ResponseHeader {
         pb::ResponseHeader {
             cluster_id: self.cluster_id,
@@ -50,32 +50,32 @@ impl Headers {
     }
 }
 
-/// Whether the stream's caller may see what happens to keys.
+/// Checks that the stream's caller may watch a key range.
 pub type MayWatch = dyn Fn(&KeyRange) -> Result<(), Status> + Send + Sync;
 
-/// What a stream needs of its replica.
+/// The parts of a replica that a watch stream uses.
 #[derive(Clone)]
 pub struct StreamEnv {
-    /// The hub.
+    /// The hub with which the stream registers its watches.
     pub hub: Arc<Hub>,
-    /// Where missed events are read.
+    /// The source of the events that a lagging watch missed.
     pub history: Arc<dyn History>,
-    /// What the caller may watch.
+    /// Authorizes each create request.
     pub may_watch: Arc<MayWatch>,
-    /// Answer headers.
+    /// Builds the response headers.
     pub headers: Headers,
-    /// True while a leader is known.
+    /// True while a leader with a quorum responds.
     pub has_leader: watch::Receiver<bool>,
-    /// How long a stream that requires a leader outlives its loss.
+    /// Time without a leader after which a stream that requires one is ended.
     pub leader_patience: Duration,
-    /// How often quiet watches hear of progress.
+    /// Interval between progress notifications to idle watches.
     pub progress_interval: Duration,
-    /// The end of the replica.
+    /// Cancelled when the replica shuts down, which ends the stream.
     pub shutdown: CancellationToken,
 }
 
-/// Serves one stream; the answers are what is returned, the rest runs in a task of its own until the client
-/// leaves.
+/// Spawns the control task of one stream and returns the stream's responses. The task runs until the client
+/// disconnects or the stream ends with an error.
 pub fn serve(
     env: StreamEnv,
     requests: impl Stream<Item = Result<pb::WatchRequest, Status>> + Send + Unpin + 'static,
@@ -115,11 +115,11 @@ struct Control {
     outbox: Outbox,
     wake: Arc<Notify>,
     stream: StreamKey,
-    /// Watches by the id the client knows.
+    /// Maps the client's watch ids to the hub's keys.
     ids: HashMap<i64, WatchKey>,
-    /// The last id chosen here.
+    /// The last watch id that the server assigned.
     last_id: i64,
-    /// Watches to be brought back, each with the next revision to read.
+    /// Lagging watches, each with the next revision to read from history.
     behind: VecDeque<(WatchKey, Revision, Arc<WatchSpec>)>,
     require_leader: bool,
 }
@@ -130,8 +130,8 @@ impl Drop for Control {
     }
 }
 
-/// The client is gone or the replica ends.
-struct Gone;
+/// The client has disconnected, or its request stream has failed.
+struct Disconnected;
 
 impl Control {
     async fn run(mut self, mut requests: impl Stream<Item = Result<pb::WatchRequest, Status>> + Unpin) {
@@ -147,80 +147,80 @@ impl Control {
     async fn serve(
         &mut self,
         requests: &mut (impl Stream<Item = Result<pb::WatchRequest, Status>> + Unpin),
-    ) -> Result<(), Gone> {
+    ) -> Result<(), Disconnected> {
         let outbox = self.outbox.clone();
         let wake = self.wake.clone();
         // Awaiting an immediate first tick would delay the first request by the timer's resolution.
         let period = self.env.progress_interval.min(MAX_PROGRESS_INTERVAL);
         let mut progress = tokio::time::interval_at(tokio::time::Instant::now() + period, period);
-        // A client that has nothing more to ask for still gets its events.
-        let mut asking = true;
+        // A client that has closed its request stream still receives events.
+        let mut has_requests = true;
         loop {
             tokio::select! {
                 biased;
-                () = outbox.closed() => return Err(Gone),
-                request = requests.next(), if asking => match request {
-                    Some(Ok(request)) => self.answer(request).await?,
+                () = outbox.closed() => return Err(Disconnected),
+                request = requests.next(), if has_requests => match request {
+                    Some(Ok(request)) => self.handle(request).await?,
                     Some(Err(status)) => {
                         outbox.end_with(status);
-                        return Err(Gone);
+                        return Err(Disconnected);
                     }
-                    None => asking = false,
+                    None => has_requests = false,
                 },
                 () = wake.notified() => {
-                    let fallen = self.env.hub.take_fallen(self.stream);
-                    self.behind.extend(fallen);
+                    let lagging = self.env.hub.take_lagging(self.stream);
+                    self.behind.extend(lagging);
                 }
                 _ = progress.tick() => self.env.hub.notify_progress(self.stream),
-                slot = outbox.reserve(), if !self.behind.is_empty() => self.catch_up(slot.ok_or(Gone)?),
+                slot = outbox.reserve(), if !self.behind.is_empty() => self.catch_up(slot.ok_or(Disconnected)?),
             }
         }
     }
 
-    async fn answer(&mut self, request: pb::WatchRequest) -> Result<(), Gone> {
+    async fn handle(&mut self, request: pb::WatchRequest) -> Result<(), Disconnected> {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(create).await,
             Some(RequestUnion::CancelRequest(cancel)) => {
                 if let Some(key) = self.ids.remove(&cancel.watch_id) {
                     self.behind.retain(|(other, ..)| *other != key);
                     let outbox = self.outbox.clone();
-                    self.env.hub.cancel(key, None, outbox.reserve().await.ok_or(Gone)?);
+                    self.env.hub.cancel(key, None, outbox.reserve().await.ok_or(Disconnected)?);
                 }
                 Ok(())
             }
             Some(RequestUnion::ProgressRequest(_)) => {
-                // What was acknowledged here before the request counts as progress.
+                // The progress must cover every write that this replica acknowledged before the request.
                 self.env.hub.reached(self.env.history.revision()).await;
-                let fallen = self.env.hub.take_fallen(self.stream);
-                self.behind.extend(fallen);
+                let lagging = self.env.hub.take_lagging(self.stream);
+                self.behind.extend(lagging);
                 let outbox = self.outbox.clone();
-                self.env.hub.progress(self.stream, outbox.reserve().await.ok_or(Gone)?);
+                self.env.hub.progress(self.stream, outbox.reserve().await.ok_or(Disconnected)?);
                 Ok(())
             }
             None => Ok(()),
         }
     }
 
-    async fn create(&mut self, request: pb::WatchCreateRequest) -> Result<(), Gone> {
-        // A watch "from now on" must not deliver what was acknowledged before it was asked for.
+    async fn create(&mut self, request: pb::WatchCreateRequest) -> Result<(), Disconnected> {
+        // A watch without a start revision must not deliver writes that were acknowledged before its request.
         self.env.hub.reached(self.env.history.revision()).await;
         let outbox = self.outbox.clone();
-        let slot = outbox.reserve().await.ok_or(Gone)?;
+        let slot = outbox.reserve().await.ok_or(Disconnected)?;
         let start = request.start_revision;
         let chosen = request.watch_id;
         let spec = spec(request, self.filter.clone());
         let reversed =
             !spec.range.is_single() && !spec.range.is_from_key() && spec.range.key >= spec.range.end;
         if start < 0 {
-            self.refuse(slot, NEGATIVE_START.into());
+            self.reject(slot, NEGATIVE_START.into());
         } else if let Err(status) = (self.env.may_watch)(&spec.range) {
-            // As Go prints it: there is no other place for the code.
+            // The response has no field for a status code, so the reason includes it in Go's format.
             let reason = format!("rpc error: code = {:?} desc = {}", status.code(), status.message());
-            self.refuse(slot, reason.into());
+            self.reject(slot, reason.into());
         } else if reversed {
-            self.refuse(slot, EMPTY_RANGE.into());
+            self.reject(slot, EMPTY_RANGE.into());
         } else if chosen != 0 && self.ids.contains_key(&chosen) {
-            self.refuse(slot, DUPLICATE_ID.into());
+            self.reject(slot, DUPLICATE_ID.into());
         } else {
             let id = if chosen == 0 { self.free_id() } else { chosen };
             let key = self.env.hub.create(self.stream, WatchSpec { id, ..spec }, start, slot);
@@ -229,8 +229,8 @@ impl Control {
         Ok(())
     }
 
-    fn refuse(&self, slot: Slot<'_>, reason: Cow<'static, str>) {
-        slot.put(Out::Refused { revision: self.env.hub.head(), reason });
+    fn reject(&self, slot: Slot<'_>, reason: Cow<'static, str>) {
+        slot.put(Out::Rejected { revision: self.env.hub.head(), reason });
     }
 
     fn free_id(&mut self) -> i64 {
@@ -242,17 +242,18 @@ impl Control {
         }
     }
 
-    /// Delivers one step of history to the watch that waits longest.
+    /// Delivers one step of history to the lagging watch that has waited longest.
     fn catch_up(&mut self, slot: Slot<'_>) {
         let Some((key, next, spec)) = self.behind.pop_front() else { return };
-        // Read before the history, which is then complete up to it: revision 1 of an empty store has no events.
+        // Read this first, so that the history is complete up to it. An empty store is at revision 1 without events.
         let reached = self.env.history.revision();
         let revisions = match self.env.history.history(next, HISTORY_STEP) {
             Ok(revisions) => revisions,
-            Err(refusal) => {
-                let compact_revision = match refusal {
+            Err(rejection) => {
+                let compact_revision = match rejection {
                     Refusal::Compacted { compact_revision } => compact_revision,
-                    // Nothing else is refused; an end without a reason is still an end.
+                    // `history` returns no other error. If it did, the watch would still be canceled rather than skip
+                    // events.
                     _ => 0,
                 };
                 self.ids.remove(&spec.id);

@@ -56,7 +56,7 @@ async fn a_replica_that_waits_for_its_cluster_says_so_and_can_be_stopped() {
     };
     within("the client port", answered).await;
     assert_eq!(http(port, "/livez").await.0, 200);
-    assert_eq!(http(port, "/readyz").await, (503, "the replica waits for its cluster\n".to_owned()));
+    assert_eq!(http(port, "/readyz").await, (503, "the replica is waiting to join its cluster\n".to_owned()));
     let mut kv = KvClient::new(channel(port).await);
     let asked = std::time::Instant::now();
     refused(kv.range(range("k", "")).await, Code::Unavailable, "etcdserver: no leader");

@@ -24,7 +24,7 @@ fn log_of(mut command: Command, dir: &Path, until: &str) -> String {
 fn replica(dir: &Path, set: &str) -> String {
     let command =
         metastored(&[&["replica", "--set", "data-dir=~/data", "--set", set][..], &FREE_PORTS].concat());
-    log_of(command, dir, "leader known")
+    log_of(command, dir, "leader elected")
 }
 
 #[test]

@@ -21,7 +21,7 @@ pub(crate) enum Tokens {
     Jwt(Box<Jwt>),
 }
 
-/// What a token is made from. It is copied from the state, so that signing holds no lock.
+/// The inputs of a token. They are copied from the state, so that signing holds no lock.
 pub(crate) struct Grant {
     user: Identity,
     key: [u8; 32],

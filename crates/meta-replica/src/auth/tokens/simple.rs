@@ -4,8 +4,8 @@
 //! user's password. Every replica accepts it for one TTL after it was issued. As in etcd, each use extends that on the
 //! replica that served the request.
 //!
-//! Below feature level 5 a member may not know the field `issued`. Tokens then omit it and do not expire. Once the level
-//! rises, such a token stays valid only on the replicas where it is in use.
+//! Below feature level 5 a member may not know the field `issued`. Tokens then omit it and do not expire. Once the
+//! level rises, such a token stays valid only on the replicas where it is in use.
 
 use std::time::Duration;
 

@@ -24,21 +24,21 @@ use crate::rpc::deadline::requires_leader;
 const NOT_LEADER: &str = "election: not leader";
 const NO_LEADER: &str = "election: no leader";
 const NO_KEY: &str = "\"leader\" field must be provided";
-/// Announcements an observer may be behind.
-const AHEAD: usize = 16;
+/// Responses that are buffered for an observer that reads slowly.
+const OBSERVE_BUFFER: usize = 16;
 
-/// The Election service.
+/// Handles `v3electionpb.Election`.
 #[derive(Clone)]
 pub(crate) struct ElectionService(pub(crate) WaitQueues);
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
 impl ElectionService {
-    async fn stand(&self, request: Request<CampaignRequest>) -> Result<CampaignResponse, Status> {
+    async fn run_campaign(&self, request: Request<CampaignRequest>) -> Result<CampaignResponse, Status> {
         let (call, CampaignRequest { name, lease, value }) = self.0.begin(request);
         let waiter = self.0.join(&call, &name, lease, value.clone()).await?;
         if waiter.value != value {
-            self.say(&call, (waiter.key.clone(), waiter.revision), waiter.lease, value).await?;
+            self.set_value(&call, (waiter.key.clone(), waiter.revision), waiter.lease, value).await?;
         }
         if !self.0.wait(&call, &waiter).await? {
             return Err(Status::unknown(NOT_LEADER));
@@ -48,7 +48,7 @@ impl ElectionService {
     }
 
     /// Replaces a candidate's value and attaches its key to `lease`. With lease 0 the key keeps its lease.
-    async fn say(
+    async fn set_value(
         &self,
         call: &Call,
         waiter: (Bytes, i64),
@@ -62,21 +62,21 @@ impl ElectionService {
             ignore_lease: lease == 0,
             ..PutRequest::default()
         };
-        let answer = self.0.change(call, waiter, Op::Put(put)).await?;
-        if answer.succeeded { Ok(answer.header) } else { Err(Status::unknown(NOT_LEADER)) }
+        let response = self.0.change(call, waiter, Op::Put(put)).await?;
+        if response.succeeded { Ok(response.header) } else { Err(Status::unknown(NOT_LEADER)) }
     }
 }
 
-/// Tells what leaders say, until nobody listens.
+/// Sends each leader's key and proclaimed values to `out`, until the client disconnects or a request fails.
 async fn observe(
     queues: &WaitQueues,
     call: &Call,
     name: &Bytes,
     out: &mpsc::Sender<Result<LeaderResponse, Status>>,
 ) -> Result<Infallible, Status> {
-    let tell = async |header, kv| {
-        let told = out.send(Ok(LeaderResponse { header, kv: Some(kv) })).await;
-        told.map_err(|_| Status::cancelled("nobody listens"))
+    let send = async |header, kv| {
+        let sent = out.send(Ok(LeaderResponse { header, kv: Some(kv) })).await;
+        sent.map_err(|_| Status::cancelled("the observer disconnected"))
     };
     loop {
         let (header, leader) = queues.first(call, name).await?;
@@ -89,19 +89,19 @@ async fn observe(
                 (all, end)
             }
         };
-        let is_led = leader.is_some();
+        let has_leader = leader.is_some();
         if let Some(leader) = leader {
-            tell(header, leader).await?;
+            send(header, leader).await?;
         }
         let create = pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
-        let mut answers = queues.watch(call, create);
-        'led: while let Some(answer) = answers.next().await {
-            let answer = answer?;
-            let header = answer.header;
-            for event in changes(answer)? {
-                let said = event.kv.filter(|_| is_led && event.r#type == i32::from(EventType::Put));
-                let Some(said) = said else { break 'led };
-                tell(header, said).await?;
+        let mut responses = queues.watch(call, create);
+        'led: while let Some(response) = responses.next().await {
+            let response = response?;
+            let header = response.header;
+            for event in changes(response)? {
+                let proclaimed = event.kv.filter(|_| has_leader && event.r#type == i32::from(EventType::Put));
+                let Some(proclaimed) = proclaimed else { break 'led };
+                send(header, proclaimed).await?;
             }
         }
     }
@@ -112,13 +112,14 @@ impl Election for ElectionService {
     type ObserveStream = Pin<Box<dyn Stream<Item = Result<LeaderResponse, Status>> + Send>>;
 
     async fn campaign(&self, request: Request<CampaignRequest>) -> RpcResult<CampaignResponse> {
-        self.stand(request).await.map(Response::new).map_err(as_etcd)
+        self.run_campaign(request).await.map(Response::new).map_err(as_etcd)
     }
 
     async fn proclaim(&self, request: Request<ProclaimRequest>) -> RpcResult<ProclaimResponse> {
         let (call, ProclaimRequest { leader, value }) = self.0.begin(request);
         let leader = leader.ok_or_else(|| Status::unknown(NO_KEY))?;
-        let header = self.say(&call, (leader.key, leader.rev), leader.lease, value).await.map_err(as_etcd)?;
+        let header =
+            self.set_value(&call, (leader.key, leader.rev), leader.lease, value).await.map_err(as_etcd)?;
         Ok(Response::new(ProclaimResponse { header }))
     }
 
@@ -134,24 +135,24 @@ impl Election for ElectionService {
         context.admit(&request).map_err(as_etcd)?;
         let required = requires_leader(request.metadata());
         let (call, LeaderRequest { name }) = self.0.begin(request);
-        let (out, answers) = mpsc::channel(AHEAD);
+        let (out, responses) = mpsc::channel(OBSERVE_BUFFER);
         let queues = self.0.clone();
         tokio::spawn(async move {
             let Err(status) = tokio::select! {
                 ended = observe(&queues, &call, &name, &out) => ended,
                 () = out.closed() => return,
             };
-            // Who has left needs no reason.
+            // Sending fails only if the client has disconnected.
             let _ = out.send(Err(as_etcd(status))).await;
         });
-        Ok(Response::new(context.while_leader_is_known(required, ReceiverStream::new(answers).boxed())))
+        Ok(Response::new(context.while_leader_is_known(required, ReceiverStream::new(responses).boxed())))
     }
 
     async fn resign(&self, request: Request<ResignRequest>) -> RpcResult<ResignResponse> {
         let (call, ResignRequest { leader }) = self.0.begin(request);
         let LeaderKey { key, rev, .. } = leader.ok_or_else(|| Status::unknown(NO_KEY))?;
         let delete = Op::delete(key.clone());
-        let answer = self.0.change(&call, (key, rev), delete).await.map_err(as_etcd)?;
-        Ok(Response::new(ResignResponse { header: answer.header }))
+        let response = self.0.change(&call, (key, rev), delete).await.map_err(as_etcd)?;
+        Ok(Response::new(ResignResponse { header: response.header }))
     }
 }

@@ -9,12 +9,12 @@ use tonic::{Request, Response, Status};
 
 use super::wait_queue::{WaitQueues, as_etcd};
 
-/// The Lock service.
+/// Handles `v3lockpb.Lock`.
 #[derive(Clone)]
 pub(crate) struct LockService(pub(crate) WaitQueues);
 
 impl LockService {
-    async fn take(&self, request: Request<LockRequest>) -> Result<LockResponse, Status> {
+    async fn acquire(&self, request: Request<LockRequest>) -> Result<LockResponse, Status> {
         let (call, LockRequest { name, lease }) = self.0.begin(request);
         let waiter = self.0.join(&call, &name, lease, Bytes::new()).await?;
         if !self.0.wait(&call, &waiter).await? {
@@ -27,13 +27,13 @@ impl LockService {
 #[tonic::async_trait]
 impl Lock for LockService {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
-        self.take(request).await.map(Response::new).map_err(as_etcd)
+        self.acquire(request).await.map(Response::new).map_err(as_etcd)
     }
 
     async fn unlock(&self, request: Request<UnlockRequest>) -> Result<Response<UnlockResponse>, Status> {
         let delete =
             request.map(|UnlockRequest { key }| pb::DeleteRangeRequest { key, ..Default::default() });
-        let answer = self.0.kv.delete_range(delete).await.map_err(as_etcd)?.into_inner();
-        Ok(Response::new(UnlockResponse { header: answer.header }))
+        let response = self.0.kv.delete_range(delete).await.map_err(as_etcd)?.into_inner();
+        Ok(Response::new(UnlockResponse { header: response.header }))
     }
 }

@@ -29,11 +29,11 @@ use crate::auth::caller::Caller;
 use crate::context::Context;
 use crate::grpc::kv::KvService;
 use crate::grpc::lease::LeaseService;
-use crate::rpc::deadline::clients_timeout;
+use crate::rpc::deadline::client_timeout;
 use crate::watch::Responses;
 
-/// Seconds of the lease that a caller without one gets.
-const LEASE_S: i64 = 60;
+/// TTL in seconds of the lease that is granted to a caller that passes none.
+const DEFAULT_LEASE_TTL_S: i64 = 60;
 
 /// Operations on the wait queues of locks and elections.
 #[derive(Clone)]
@@ -53,17 +53,17 @@ pub(crate) struct Call {
 /// A caller's entry in a wait queue.
 #[derive(Debug, Clone)]
 pub(crate) struct Waiter {
-    /// Exists for as long as the place is kept.
+    /// The key that represents the waiter. Deleting it removes the waiter from the queue.
     pub(crate) key: Bytes,
     pub(crate) lease: LeaseId,
-    /// The revision that created the key: who has a lower one comes first.
+    /// The key's create revision, which orders the queue: the lowest is first.
     pub(crate) revision: Revision,
-    /// What the key says.
+    /// The key's value when the waiter joined.
     pub(crate) value: Bytes,
-    /// Of the answer that gave the place.
+    /// The header of the transaction that created or found the key.
     pub(crate) header: Option<pb::ResponseHeader>,
     prefix: Bytes,
-    /// This call took it; else another call with the same lease did.
+    /// True if this call created the key, false if another call with the same lease did.
     is_new: bool,
     is_first: bool,
 }
@@ -76,7 +76,7 @@ impl WaitQueues {
         (Call { metadata, caller }, message)
     }
 
-    /// Takes a place in the line of that name, or finds the one that the lease has in it.
+    /// Joins the queue `name`, or returns the waiter that the lease already has in it.
     pub(crate) async fn join(
         &self,
         call: &Call,
@@ -97,81 +97,81 @@ impl WaitQueues {
         let oldest = pb::RequestOp { request: Some(oldest) };
         request.success.push(oldest.clone());
         request.failure.push(oldest);
-        let answer = self.kv.txn(with(call, request)).await?.into_inner();
-        let is_new = answer.succeeded;
-        let mut ranges = answer.responses.into_iter().filter_map(|reply| match reply.response {
+        let response = self.kv.txn(request_for(call, request)).await?.into_inner();
+        let is_new = response.succeeded;
+        let mut ranges = response.responses.into_iter().filter_map(|reply| match reply.response {
             Some(Reply::ResponseRange(range)) => Some(range.kvs.into_iter().next()),
             _ => None,
         });
         let known = if is_new { None } else { ranges.next().flatten() };
         let (revision, value) = match known {
             Some(known) => (known.create_revision, known.value),
-            None => (answer.header.map_or(0, |header| header.revision), value),
+            None => (response.header.map_or(0, |header| header.revision), value),
         };
         let is_first = ranges.next().flatten().is_none_or(|oldest| oldest.create_revision >= revision);
-        Ok(Waiter { key, lease, revision, value, header: answer.header, prefix, is_new, is_first })
+        Ok(Waiter { key, lease, revision, value, header: response.header, prefix, is_new, is_first })
     }
 
     async fn grant(&self, call: &Call) -> Result<LeaseId, Status> {
-        let request = pb::LeaseGrantRequest { ttl: LEASE_S, id: 0 };
-        Ok(self.lease.lease_grant(with(call, request)).await?.into_inner().id)
+        let request = pb::LeaseGrantRequest { ttl: DEFAULT_LEASE_TTL_S, id: 0 };
+        Ok(self.lease.lease_grant(request_for(call, request)).await?.into_inner().id)
     }
 
-    /// Waits until everybody before the place has left; false if the place was lost meanwhile. Who stops waiting loses
-    /// its place at once.
+    /// Waits until all earlier waiters have left the queue. Returns false if this waiter's key was deleted meanwhile.
+    /// If the wait is cancelled or fails, a key that this call created is deleted.
     pub(crate) async fn wait(&self, call: &Call, waiter: &Waiter) -> Result<bool, Status> {
-        // Positive control: whoever asks has it.
+        // Injected bug: every caller gets the lock immediately.
         if waiter.is_first || active(Control::LockOutOfTurn) {
             return Ok(true);
         }
-        let mut waiting = Waiting {
+        let mut waiting = LeaveOnDrop {
             queues: self,
             call,
             waiter: waiter.is_new.then(|| (waiter.key.clone(), waiter.revision)),
         };
-        let limit = clients_timeout(&call.metadata).unwrap_or(Duration::MAX);
-        let turn = tokio::time::timeout(limit, self.turn(call, waiter)).await;
-        let kept = turn.map_err(|_| Status::deadline_exceeded(DEADLINE_EXCEEDED))??;
+        let limit = client_timeout(&call.metadata).unwrap_or(Duration::MAX);
+        let waited = tokio::time::timeout(limit, self.wait_for_turn(call, waiter)).await;
+        let kept = waited.map_err(|_| Status::deadline_exceeded(DEADLINE_EXCEEDED))??;
         waiting.waiter = None;
         Ok(kept)
     }
 
-    async fn turn(&self, call: &Call, waiter: &Waiter) -> Result<bool, Status> {
+    async fn wait_for_turn(&self, call: &Call, waiter: &Waiter) -> Result<bool, Status> {
         loop {
             let request = pb::RangeRequest {
                 max_create_revision: waiter.revision - 1,
                 sort_order: SortOrder::Descend.into(),
                 ..oldest(&waiter.prefix)
             };
-            let (header, before) = self.one(call, request).await?;
+            let (header, before) = self.range_first(call, request).await?;
             let Some(before) = before else { break };
-            self.gone(call, before.key, header.map_or(0, |header| header.revision)).await?;
+            self.wait_for_delete(call, before.key, header.map_or(0, |header| header.revision)).await?;
         }
         let request = pb::RangeRequest { key: waiter.key.clone(), ..pb::RangeRequest::default() };
-        let (_, own) = self.one(call, request).await?;
+        let (_, own) = self.range_first(call, request).await?;
         Ok(own.is_some_and(|own| own.create_revision == waiter.revision))
     }
 
-    /// The oldest key of a line.
+    /// Returns the oldest key of the queue `name`, which is the lock holder or the leader.
     pub(crate) async fn first(
         &self,
         call: &Call,
         name: &Bytes,
     ) -> Result<(Option<pb::ResponseHeader>, Option<KeyValue>), Status> {
-        self.one(call, oldest(&prefix(name))).await
+        self.range_first(call, oldest(&prefix(name))).await
     }
 
-    async fn one(
+    async fn range_first(
         &self,
         call: &Call,
         request: pb::RangeRequest,
     ) -> Result<(Option<pb::ResponseHeader>, Option<KeyValue>), Status> {
-        let answer = self.kv.range(with(call, request)).await?.into_inner();
-        Ok((answer.header, answer.kvs.into_iter().next()))
+        let response = self.kv.range(request_for(call, request)).await?.into_inner();
+        Ok((response.header, response.kvs.into_iter().next()))
     }
 
-    /// Returns when a key that was there at a revision is deleted, or may have been.
-    async fn gone(&self, call: &Call, key: Bytes, revision: Revision) -> Result<(), Status> {
+    /// Waits until `key`, which existed at `revision`, is deleted.
+    async fn wait_for_delete(&self, call: &Call, key: Bytes, revision: Revision) -> Result<(), Status> {
         let no_puts = pb::watch_create_request::FilterType::Noput.into();
         let create = pb::WatchCreateRequest {
             key,
@@ -179,24 +179,24 @@ impl WaitQueues {
             filters: vec![no_puts],
             ..pb::WatchCreateRequest::default()
         };
-        let mut answers = self.watch(call, create);
-        while let Some(answer) = answers.next().await {
-            if !changes(answer?)?.is_empty() {
+        let mut responses = self.watch(call, create);
+        while let Some(response) = responses.next().await {
+            if !changes(response?)?.is_empty() {
                 return Ok(());
             }
         }
         Err(Status::unavailable(SERVER_STOPPED))
     }
 
-    /// What happens to keys from now on.
+    /// Opens an in-process watch with the caller's permissions.
     pub(crate) fn watch(&self, call: &Call, create: pb::WatchCreateRequest) -> Responses {
         let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        // The watch lasts as long as somebody reads the answers.
+        // The request stream stays open, so the watch lasts until the responses are dropped.
         let requests = stream::iter([Ok(create)]).chain(stream::pending());
         self.context.serve_watches(call.caller.clone(), requests.boxed(), false)
     }
 
-    /// Does something to a place if it is still that of this revision.
+    /// Applies `change` in a transaction whose precondition is that `key` still has the create revision `revision`.
     pub(crate) async fn change(
         &self,
         call: &Call,
@@ -208,46 +208,46 @@ impl WaitQueues {
             success: vec![change],
             ..Txn::default()
         };
-        Ok(self.kv.txn(with(call, txn_to_wire(txn))).await?.into_inner())
+        Ok(self.kv.txn(request_for(call, txn_to_wire(txn))).await?.into_inner())
     }
 }
 
-/// Gives a place up unless its turn came: whoever took it has left, or had no more time.
-struct Waiting<'a> {
+/// Deletes a waiter's key when dropped, unless the wait completed. This covers a client that disconnects or times out.
+struct LeaveOnDrop<'a> {
     queues: &'a WaitQueues,
     call: &'a Call,
     waiter: Option<(Bytes, Revision)>,
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for LeaveOnDrop<'_> {
     fn drop(&mut self) {
         let Some(waiter) = self.waiter.take() else { return };
         let (queues, mut call) = (self.queues.clone(), self.call.clone());
-        // The caller's time is over, and this needs some.
+        // The caller's deadline may have passed, so the delete uses the server's timeout.
         call.metadata.remove("grpc-timeout");
         tokio::spawn(async move {
             let delete = Op::delete(waiter.0.clone());
             if let Err(status) = queues.change(&call, waiter, delete).await {
-                tracing::debug!(%status, "a place in a line was not given up; it goes with its lease");
+                tracing::debug!(%status, "failed to delete the key of a cancelled waiter; it expires with its lease");
             }
         });
     }
 }
 
-/// The events of an answer to a watch that is there.
-pub(crate) fn changes(answer: pb::WatchResponse) -> Result<Vec<meta_api::pb::mvccpb::Event>, Status> {
-    match answer {
+/// Returns the events of a watch response, or an error if the watch was rejected or its history was compacted.
+pub(crate) fn changes(response: pb::WatchResponse) -> Result<Vec<meta_api::pb::mvccpb::Event>, Status> {
+    match response {
         pb::WatchResponse { canceled: true, created: true, cancel_reason, .. } => {
             Err(Status::permission_denied(cancel_reason))
         }
-        pb::WatchResponse { canceled: true, .. } => {
-            Err(Status::unavailable("metastore: too much was written meanwhile; ask again"))
-        }
+        pb::WatchResponse { canceled: true, .. } => Err(Status::unavailable(
+            "metastore: the history was compacted during the wait; retry the request",
+        )),
         pb::WatchResponse { events, .. } => Ok(events),
     }
 }
 
-/// What all keys of a line begin with.
+/// Returns the key prefix of the queue `name`.
 pub(crate) fn prefix(name: &Bytes) -> Bytes {
     [&name[..], b"/"].concat().into()
 }
@@ -263,13 +263,13 @@ fn oldest(prefix: &Bytes) -> pb::RangeRequest {
     }
 }
 
-fn with<T>(call: &Call, message: T) -> Request<T> {
+fn request_for<T>(call: &Call, message: T) -> Request<T> {
     let mut extensions = Extensions::default();
     extensions.insert(call.caller.clone());
     Request::from_parts(call.metadata.clone(), extensions, message)
 }
 
-/// etcd has no codes for what these services refuse. What may be tried again keeps its own.
+/// Maps rejections to `UNKNOWN`, as etcd's Lock and Election services do. Retryable errors keep their code.
 pub(crate) fn as_etcd(status: Status) -> Status {
     match status.code() {
         Code::InvalidArgument

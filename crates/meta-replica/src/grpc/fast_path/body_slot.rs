@@ -40,6 +40,6 @@ impl BodySlot {
 
     /// Replaces tonic's body, if the handler stored one.
     pub(in crate::grpc) fn apply(self, response: http::Response<Body>) -> http::Response<Body> {
-        response.map(|tonics| self.0.lock().take().unwrap_or(tonics))
+        response.map(|tonic_body| self.0.lock().take().unwrap_or(tonic_body))
     }
 }

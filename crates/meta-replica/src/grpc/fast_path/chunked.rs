@@ -1,7 +1,7 @@
 //! Encodes a large transaction or delete response in chunks, as the client reads it.
 //!
 //! Encoding it at once would copy every key and value. Instead, the response is built without its key lists and laid
-//! out as a sequence of parts: small encoded pieces, and between them the lists, which still point into the state.
+//! out as a sequence of parts: short runs of encoded fields, and between them the lists, which point into the state.
 
 use std::collections::VecDeque;
 use std::mem::take;
@@ -20,7 +20,7 @@ use tonic::Status;
 use super::range::{CHUNK_BYTES, KVS, begin_field, encode_keys, keys_len};
 use super::unary::Chunks;
 use crate::rpc::framing::{begin_message, encode};
-use crate::rpc::response_budget::LONG_BYTES;
+use crate::rpc::response_budget::LARGE_RESPONSE_BYTES;
 
 // Field numbers in `rpc.proto`.
 const TXN_RESPONSES: u32 = 3;
@@ -34,7 +34,7 @@ const DELETE_PREV_KVS: u32 = 3;
 /// Approximate size of a key's revisions, lease and length prefixes on the wire.
 const FIELDS_BYTES: usize = 32;
 
-/// A response of type `M`.
+/// A response of type `M`: either the message itself, or a layout that is encoded in chunks.
 pub(in crate::grpc) enum Encoded<M> {
     Whole(M),
     Chunked(ChunkedMessage),
@@ -49,7 +49,7 @@ pub(in crate::grpc) enum Chunking {
 
 impl Chunking {
     fn applies(self, bytes: usize) -> bool {
-        self == Self::IfLarge && bytes >= LONG_BYTES
+        self == Self::IfLarge && bytes >= LARGE_RESPONSE_BYTES
     }
 }
 
@@ -74,7 +74,7 @@ impl<M: Message + Unpin + 'static> Chunks for Encoded<M> {
     }
 }
 
-/// The response to a read-only transaction, from what each of its ranges found.
+/// Builds the response to a read-only transaction from the results of its ranges.
 pub(in crate::grpc) fn read_txn_response(
     succeeded: bool,
     found: Vec<Found>,
@@ -91,7 +91,7 @@ pub(in crate::grpc) fn read_txn_response(
     Encoded::Chunked(lay_out_txn(skeleton, &mut found.into_iter().map(Part::Found)))
 }
 
-/// The response to a transaction that went through the log.
+/// Builds the response to a transaction that went through the log.
 pub(in crate::grpc) fn txn_response(
     mut reply: TxnReply,
     revision: Revision,
@@ -106,7 +106,7 @@ pub(in crate::grpc) fn txn_response(
     Encoded::Chunked(lay_out_txn(txn_reply_to_wire(&reply, revision, header), &mut lists.into_iter()))
 }
 
-/// The response to a delete, which is large if it returns the deleted keys.
+/// Builds the response to a delete, which can be large if it returns the deleted keys.
 pub(in crate::grpc) fn delete_response(
     mut reply: DeleteRangeReply,
     header: Option<ResponseHeader>,
@@ -242,7 +242,7 @@ impl ChunkedMessage {
         self.parts.append(&mut other.parts);
     }
 
-    /// The message as a field of another.
+    /// Wraps the message as field number `field` of an enclosing message.
     fn into_field(mut self, field: u32) -> Self {
         let mut prefix = Vec::new();
         begin_field(field, self.bytes, &mut prefix);

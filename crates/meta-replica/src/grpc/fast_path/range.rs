@@ -14,10 +14,10 @@ use tonic::Status;
 use super::unary::Chunks;
 use crate::rpc::framing::begin_message;
 
-/// Bytes of a piece, unless one key has more: made in some tens of microseconds.
+/// Maximum size of a chunk, unless a single key is larger. Encoding one takes tens of microseconds.
 pub(super) const CHUNK_BYTES: usize = 32 * 1024;
 
-// Numbers of fields: of `RangeResponse` in `rpc.proto`, and of `KeyValue` in `kv.proto`.
+// Field numbers of `RangeResponse` in `rpc.proto` and of `KeyValue` in `kv.proto`.
 const HEADER: u32 = 1;
 pub(super) const KVS: u32 = 2;
 const KEY: u32 = 1;
@@ -37,28 +37,28 @@ pub(in crate::grpc) struct LazyRangeResponse {
 }
 
 impl LazyRangeResponse {
-    /// Looks at every key.
+    /// Computes the encoded size, which visits every key.
     pub(in crate::grpc) fn new(header: Option<ResponseHeader>, found: Found) -> Self {
-        let bytes = keys_len(&found) + RangeResponse { header, ..ending(&found) }.encoded_len();
+        let bytes = keys_len(&found) + RangeResponse { header, ..trailing_fields(&found) }.encoded_len();
         Self { header, found, bytes, has_begun: false }
     }
 
-    /// Bytes of the whole message.
+    /// Returns the encoded size of the whole message.
     pub(in crate::grpc) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Keys that are not sent yet.
+    /// Returns the number of keys that are not sent yet.
     pub(in crate::grpc) fn keys(&self) -> usize {
         self.found.contents().len()
     }
 
-    /// The message without its keys, and the keys.
+    /// Splits the response into the message without its keys, and the keys.
     pub(in crate::grpc) fn into_parts(self) -> (RangeResponse, Found) {
-        (RangeResponse { header: self.header, ..ending(&self.found) }, self.found)
+        (RangeResponse { header: self.header, ..trailing_fields(&self.found) }, self.found)
     }
 
-    /// All at once.
+    /// Builds the complete message in memory, for tonic or an in-process caller.
     pub(in crate::grpc) fn into_message(self) -> RangeResponse {
         let (rest, found) = self.into_parts();
         RangeResponse { kvs: found.key_values().map(key_value_into_wire).collect(), ..rest }
@@ -68,18 +68,18 @@ impl LazyRangeResponse {
 impl Chunks for LazyRangeResponse {
     fn next_chunk(mut self) -> Result<(Bytes, Option<Self>), Status> {
         let capacity = self.bytes.min(CHUNK_BYTES);
-        let mut piece =
+        let mut chunk =
             if self.has_begun { Vec::with_capacity(capacity) } else { begin_message(self.bytes, capacity)? };
         self.has_begun = true;
         if let Some(header) = self.header.take() {
-            message::encode(HEADER, &header, &mut piece);
+            message::encode(HEADER, &header, &mut chunk);
         }
-        encode_keys(&mut self.found, &mut piece);
+        encode_keys(&mut self.found, &mut chunk);
         if self.keys() > 0 {
-            return Ok((piece.into(), Some(self)));
+            return Ok((chunk.into(), Some(self)));
         }
-        ending(&self.found).encode_raw(&mut piece);
-        Ok((piece.into(), None))
+        trailing_fields(&self.found).encode_raw(&mut chunk);
+        Ok((chunk.into(), None))
     }
 }
 
@@ -104,12 +104,12 @@ pub(super) fn encode_keys(found: &mut Found, chunk: &mut Vec<u8>) {
     found.advance(taken);
 }
 
-/// What stands behind the keys.
-fn ending(found: &Found) -> RangeResponse {
+/// Returns the fields that follow the keys on the wire: `more` and `count`.
+fn trailing_fields(found: &Found) -> RangeResponse {
     RangeResponse { header: None, kvs: Vec::new(), more: found.more, count: found.count }
 }
 
-/// Of a field that holds so many bytes.
+/// Returns the encoded size of a length-delimited field with `len` bytes of content.
 fn field_len(field: u32, len: usize) -> usize {
     key_len(field) + length_delimiter_len(len) + len
 }
@@ -119,7 +119,7 @@ pub(super) fn begin_field(field: u32, len: usize, to: &mut Vec<u8>) {
     encode_varint(len as u64, to);
 }
 
-/// What [`put_key_value`] writes.
+/// Returns the number of bytes that [`put_key_value`] writes.
 fn key_value_len(content: &Content<'_>) -> usize {
     let bytes = |field, bytes: &[u8]| if bytes.is_empty() { 0 } else { field_len(field, bytes.len()) };
     let number = |field, number: i64| if number == 0 { 0 } else { int64::encoded_len(field, &number) };
@@ -131,7 +131,7 @@ fn key_value_len(content: &Content<'_>) -> usize {
         + number(LEASE, content.lease)
 }
 
-/// As proto3 has it: what is empty or zero is left out.
+/// Encodes the fields of a `KeyValue`. As in proto3, empty and zero fields are omitted.
 fn put_key_value(content: &Content<'_>, to: &mut Vec<u8>) {
     let bytes = |field, bytes: &[u8], to: &mut Vec<u8>| {
         if !bytes.is_empty() {

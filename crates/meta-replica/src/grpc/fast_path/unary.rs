@@ -19,7 +19,7 @@ use tonic::body::Body;
 use tonic::codegen::StdError as BoxError;
 use tonic::metadata::MetadataMap;
 
-use crate::rpc::framing::{GRPC_STATUS, HEAD_BYTES, encode};
+use crate::rpc::framing::{GRPC_STATUS, PREFIX_BYTES, encode};
 
 static GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
@@ -36,7 +36,7 @@ impl<B: HttpBody<Data = Bytes, Error: Into<BoxError> + Unpin + Send> + Unpin + S
 
 /// A response that is encoded on demand, one chunk at a time.
 pub(crate) trait Chunks: Sized + Unpin + Send + 'static {
-    /// The next bytes as they go over the wire, and what is left of it then.
+    /// Returns the next bytes to send, and the remainder of the response if there is one.
     fn next_chunk(self) -> Result<(Bytes, Option<Self>), Status>;
 }
 
@@ -46,10 +46,11 @@ impl<M: Message + Unpin + 'static> Chunks for M {
     }
 }
 
-/// Has `call` answer a request of one plain message of at most so many bytes. Any other request comes back.
-pub(crate) async fn answer<B: RequestBody, Q: Message + Default, A: Chunks, C>(
+/// Passes a request to `call` if it is one uncompressed message of at most `max_bytes`. Returns any other request as
+/// the error, for tonic to handle.
+pub(crate) async fn serve<B: RequestBody, Q: Message + Default, A: Chunks, C>(
     request: Request<B>,
-    most_bytes: usize,
+    max_bytes: usize,
     call: impl FnOnce(tonic::Request<Q>) -> C,
 ) -> Result<Response<Body>, Request<PeekedBody<B>>>
 where
@@ -61,15 +62,15 @@ where
     if parts.headers.get(&GRPC_ENCODING).is_some_and(|encoding| encoding != "identity") {
         return Err(Request::from_parts(parts, body));
     }
-    let Some(message) = body.only_message(most_bytes).await else {
+    let Some(message) = body.only_message(max_bytes).await else {
         return Err(Request::from_parts(parts, body));
     };
     drop(body);
     let metadata = MetadataMap::from_headers(parts.headers);
     Ok(match call(tonic::Request::from_parts(metadata, parts.extensions, message)).await {
-        Ok(answer) => {
-            let (metadata, answer, extensions) = answer.into_parts();
-            let mut response = Response::new(body_of(answer));
+        Ok(reply) => {
+            let (metadata, message, extensions) = reply.into_parts();
+            let mut response = Response::new(body_of(message));
             *response.headers_mut() = metadata.into_headers();
             response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
             *response.extensions_mut() = extensions;
@@ -81,7 +82,7 @@ where
 
 /// The body of a successful response.
 pub(super) fn body_of(message: impl Chunks) -> Body {
-    Body::new(Answer::Message(message))
+    Body::new(UnaryBody::Message(message))
 }
 
 /// A request body whose first frames have already been read.
@@ -91,16 +92,16 @@ pub(crate) struct PeekedBody<B: HttpBody> {
 }
 
 impl<B: HttpBody<Data = Bytes> + Unpin> PeekedBody<B> {
-    /// The message, if it is all there is. Otherwise every frame that was read is kept.
-    async fn only_message<Q: Message + Default>(&mut self, most_bytes: usize) -> Option<Q> {
+    /// Decodes the body if it is exactly one message in one frame. Otherwise keeps every frame that was read.
+    async fn only_message<Q: Message + Default>(&mut self, max_bytes: usize) -> Option<Q> {
         let first = self.rest.frame().await?;
-        let message = first.as_ref().ok().and_then(Frame::data_ref).and_then(whole);
-        let message = message.filter(|message| message.len() <= most_bytes);
+        let message = first.as_ref().ok().and_then(Frame::data_ref).and_then(single_message);
+        let message = message.filter(|message| message.len() <= max_bytes);
         let Some(message) = message.and_then(|message| Q::decode(message).ok()) else {
             self.frames.push_back(first);
             return None;
         };
-        // Some clients say only afterwards that this was all.
+        // Some clients end the stream with a separate, empty frame.
         while !self.rest.is_end_stream()
             && let Some(next) = self.rest.frame().await
         {
@@ -113,11 +114,11 @@ impl<B: HttpBody<Data = Bytes> + Unpin> PeekedBody<B> {
     }
 }
 
-/// What follows the head, if that is one message and not compressed.
-fn whole(data: &Bytes) -> Option<Bytes> {
-    let mut head = data.get(..HEAD_BYTES)?;
+/// Returns the bytes after the gRPC prefix, if `data` is exactly one uncompressed message.
+fn single_message(data: &Bytes) -> Option<Bytes> {
+    let mut head = data.get(..PREFIX_BYTES)?;
     let (is_compressed, length) = (head.get_u8(), head.get_u32());
-    let message = data.slice(HEAD_BYTES..);
+    let message = data.slice(PREFIX_BYTES..);
     (is_compressed == 0 && message.len() == length as usize).then_some(message)
 }
 
@@ -140,14 +141,14 @@ impl<B: HttpBody<Data = Bytes, Error: Unpin> + Unpin> HttpBody for PeekedBody<B>
     }
 }
 
-/// The content of an answer: the message, and then that all went well.
-enum Answer<A> {
+/// The body of a successful response: the message's chunks, then trailers with the OK status.
+enum UnaryBody<A> {
     Message(A),
     Status,
     End,
 }
 
-impl<A: Chunks> HttpBody for Answer<A> {
+impl<A: Chunks> HttpBody for UnaryBody<A> {
     type Data = Bytes;
     type Error = Status;
 
@@ -157,9 +158,9 @@ impl<A: Chunks> HttpBody for Answer<A> {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let frame = match std::mem::replace(&mut *self, Self::End) {
             Self::Message(message) => {
-                let (piece, rest) = message.next_chunk()?;
+                let (chunk, rest) = message.next_chunk()?;
                 *self = rest.map_or(Self::Status, Self::Message);
-                Frame::data(piece)
+                Frame::data(chunk)
             }
             Self::Status => {
                 let ok = HeaderMap::from_iter([(GRPC_STATUS.clone(), HeaderValue::from_static("0"))]);
@@ -198,7 +199,7 @@ mod tests {
             assert_eq!((&asked.get_ref().key[..], &asked.get_ref().value[..]), (&b"k"[..], &b"v"[..]));
             Ok(tonic::Response::new(PutResponse::default()))
         };
-        match answer(request, 100, call).await {
+        match serve(request, 100, call).await {
             Ok(response) => Ok(response),
             Err(back) => Err(back.into_body().collect().await.unwrap().to_bytes()),
         }
@@ -211,22 +212,22 @@ mod tests {
             assert_eq!(response.headers()["content-type"], "application/grpc");
             let content = response.into_body().collect().await.unwrap();
             assert_eq!(content.trailers().unwrap()["grpc-status"], "0");
-            assert_eq!(content.to_bytes(), [0; HEAD_BYTES].as_slice());
+            assert_eq!(content.to_bytes(), [0; PREFIX_BYTES].as_slice());
         }
     }
 
     #[tokio::test]
     async fn what_is_not_plain_comes_back_as_it_was_sent() {
-        let whole = put();
-        let (long, mut compressed) = ([&[0, 0, 0, 0, 200][..], &[0; 200]].concat(), whole.to_vec());
+        let single_message = put();
+        let (long, mut compressed) = ([&[0, 0, 0, 0, 200][..], &[0; 200]].concat(), single_message.to_vec());
         compressed[0] = 1;
         let not_a_put = [0, 0, 0, 0, 1, 0xff];
         let sent: [&[&[u8]]; 8] = [
             &[],
-            &[&whole[..3], &whole[3..]],
-            &[&whole[..7]],
-            &[&whole, b"more"],
-            &[&whole, b"", &whole],
+            &[&single_message[..3], &single_message[3..]],
+            &[&single_message[..7]],
+            &[&single_message, b"more"],
+            &[&single_message, b"", &single_message],
             &[&compressed],
             &[&long],
             &[&not_a_put],

@@ -13,10 +13,10 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use crate::context::Context;
 use crate::{CLUSTER_VERSION, ETCD_VERSION};
 
-/// A name without the `_total` that counters get, what it says, and its value.
+/// A metric's name, help text and value. The encoder appends `_total` to a counter's name.
 type Metric = (&'static str, &'static str, u64);
 
-/// Writes all of them.
+/// Encodes all metrics that have etcd's names.
 pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, context: &Context) -> fmt::Result {
     for (name, help, value) in gauges(context) {
         let gauge = ConstGauge::new(value as i64);
@@ -42,26 +42,38 @@ fn gauges(context: &Context) -> Vec<Metric> {
     };
     let pending = context.counters.pending.load(Ordering::Relaxed);
     vec![
-        ("etcd_server_has_leader", "1 while a leader with a majority answers", has_leader(context)),
-        ("etcd_server_is_leader", "1 on the leader", status.is_leader().into()),
-        ("etcd_server_is_learner", "1 on a member without a vote", status.is_learner().into()),
-        ("etcd_server_proposals_committed_total", "Last log entry known to be committed", status.committed),
-        ("etcd_server_proposals_applied_total", "Last log entry in the state", status.applied),
-        ("etcd_server_proposals_pending", "Commands of this member's clients under way", pending),
-        ("etcd_server_quota_backend_bytes", "Bytes above which puts are refused", context.quota.limit()),
-        ("etcd_mvcc_db_total_size_in_bytes", "Bytes of all versions", live + history),
-        ("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of current versions", live),
-        ("etcd_debugging_mvcc_current_revision", "The store's revision", revision as u64),
-        ("etcd_debugging_mvcc_compact_revision", "History below it is gone", compacted as u64),
-        ("etcd_debugging_mvcc_keys_total", "Keys there are", keys as u64),
+        ("etcd_server_has_leader", "1 if a leader with a quorum is reachable", has_leader(context)),
+        ("etcd_server_is_leader", "1 if this member is the leader", status.is_leader().into()),
+        ("etcd_server_is_learner", "1 if this member is a learner", status.is_learner().into()),
+        ("etcd_server_proposals_committed_total", "Index of the last committed log entry", status.committed),
+        ("etcd_server_proposals_applied_total", "Index of the last applied log entry", status.applied),
+        ("etcd_server_proposals_pending", "Proposals in flight for this member's clients", pending),
+        (
+            "etcd_server_quota_backend_bytes",
+            "Storage quota, above which puts are rejected",
+            context.quota.limit(),
+        ),
+        (
+            "etcd_mvcc_db_total_size_in_bytes",
+            "Size of the current keys and values and the history",
+            live + history,
+        ),
+        ("etcd_mvcc_db_total_size_in_use_in_bytes", "Size of the current keys and values", live),
+        ("etcd_debugging_mvcc_current_revision", "Latest revision applied by this member", revision as u64),
+        ("etcd_debugging_mvcc_compact_revision", "Revision of the last compaction", compacted as u64),
+        ("etcd_debugging_mvcc_keys_total", "Number of keys", keys as u64),
         (
             "etcd_debugging_mvcc_total_put_size_in_bytes",
-            "Keys and values put",
+            "Size of the keys and values put since startup",
             read(&context.counters.put_bytes),
         ),
         ("etcd_debugging_mvcc_watch_stream_total", "Open watch streams", watches.streams as u64),
-        ("etcd_debugging_mvcc_watcher_total", "Watches on them", watches.watches as u64),
-        ("etcd_debugging_mvcc_slow_watcher_total", "Watches that read history", watches.lagging as u64),
+        ("etcd_debugging_mvcc_watcher_total", "Active watches", watches.watches as u64),
+        (
+            "etcd_debugging_mvcc_slow_watcher_total",
+            "Watches catching up from history",
+            watches.lagging as u64,
+        ),
     ]
 }
 
@@ -76,34 +88,42 @@ fn read(count: &AtomicU64) -> u64 {
 fn counters(context: &Context) -> Vec<Metric> {
     let counters = &context.counters;
     let (received, sent) = context.traffic.bytes();
-    let ranges = context.traffic.answered("Range") + context.traffic.answered("RangeStream");
+    let ranges = context.traffic.succeeded("Range") + context.traffic.succeeded("RangeStream");
     vec![
         (
             "etcd_server_leader_changes_seen",
-            "Times another leader became known",
+            "Leader changes seen by this member",
             read(&counters.leader_changes),
         ),
-        ("etcd_server_proposals_failed", "Commands without an outcome", read(&counters.failed)),
-        ("etcd_server_read_indexes_failed", "Reads that were not confirmed", read(&counters.reads_failed)),
-        ("etcd_mvcc_put", "Versions put", read(&counters.puts)),
+        (
+            "etcd_server_proposals_failed",
+            "Proposals that were not sent or whose outcome is unknown",
+            read(&counters.failed),
+        ),
+        ("etcd_server_read_indexes_failed", "Read index requests that failed", read(&counters.reads_failed)),
+        ("etcd_mvcc_put", "Puts applied", read(&counters.puts)),
         ("etcd_mvcc_delete", "Keys deleted", read(&counters.deletes)),
-        ("etcd_mvcc_range", "Ranges answered here", ranges),
+        ("etcd_mvcc_range", "Range requests served by this member", ranges),
         ("etcd_debugging_mvcc_events", "Events sent to watches", context.hub.totals().0),
-        ("etcd_debugging_server_lease_expired", "Leases expired", context.metrics.leases_expired.get()),
-        ("etcd_network_client_grpc_received_bytes", "Bytes of requests", received),
-        ("etcd_network_client_grpc_sent_bytes", "Bytes of answers", sent),
+        (
+            "etcd_debugging_server_lease_expired",
+            "Leases that this member expired as the leader",
+            context.metrics.leases_expired.get(),
+        ),
+        ("etcd_network_client_grpc_received_bytes", "Bytes received from gRPC clients", received),
+        ("etcd_network_client_grpc_sent_bytes", "Bytes sent to gRPC clients", sent),
     ]
 }
 
-/// Those whose value is a label.
+/// Encodes the gauges that are always 1 and carry their information in a label.
 fn labels(encoder: &mut DescriptorEncoder<'_>, context: &Context) -> fmt::Result {
     let id = format!("{:x}", context.headers.member_id);
-    // As etcd: major and minor.
+    // As in etcd, the cluster version has only a major and a minor number.
     let cluster = CLUSTER_VERSION.rsplit_once('.').map_or(CLUSTER_VERSION, |(version, _)| version);
     for (name, help, label) in [
-        ("etcd_server_version", "Version of the API", ("server_version", ETCD_VERSION)),
-        ("etcd_cluster_version", "Version that all members speak", ("cluster_version", cluster)),
-        ("etcd_server_id", "This member", ("server_id", id.as_str())),
+        ("etcd_server_version", "etcd API version of this member", ("server_version", ETCD_VERSION)),
+        ("etcd_cluster_version", "etcd API version of the cluster", ("cluster_version", cluster)),
+        ("etcd_server_id", "ID of this member in hexadecimal", ("server_id", id.as_str())),
     ] {
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
         family.encode_family(&[label])?.encode_gauge(&1_i64)?;
@@ -120,7 +140,7 @@ fn labels(encoder: &mut DescriptorEncoder<'_>, context: &Context) -> fmt::Result
 
 fn syncs(encoder: &mut DescriptorEncoder<'_>, context: &Context) -> fmt::Result {
     let report = context.consensus.flush_report();
-    let (name, help) = ("etcd_disk_wal_fsync_duration_seconds", "Time of the log's syncs");
+    let (name, help) = ("etcd_disk_wal_fsync_duration_seconds", "Latency of write-ahead log syncs");
     let mut histogram = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
     histogram.encode_histogram::<NoLabelSet>(
         report.total.as_secs_f64(),
@@ -130,22 +150,26 @@ fn syncs(encoder: &mut DescriptorEncoder<'_>, context: &Context) -> fmt::Result 
     )
 }
 
-/// What interceptors of gRPC count in Go.
+/// Encodes the `grpc_server_*` metrics, which etcd gets from Go's gRPC interceptors.
 fn calls(encoder: &mut DescriptorEncoder<'_>, context: &Context) -> fmt::Result {
     let mut family =
-        encoder.encode_descriptor("grpc_server_started", "Calls begun", None, MetricType::Counter)?;
+        encoder.encode_descriptor("grpc_server_started", "gRPC calls started", None, MetricType::Counter)?;
     for calls in context.traffic.calls() {
         count(&mut family.encode_family(&calls.labels)?, calls.started)?;
     }
-    let mut family =
-        encoder.encode_descriptor("grpc_server_handled", "Calls ended", None, MetricType::Counter)?;
+    let mut family = encoder.encode_descriptor(
+        "grpc_server_handled",
+        "gRPC calls completed, by status code",
+        None,
+        MetricType::Counter,
+    )?;
     for calls in context.traffic.calls() {
         let [kind, service, method] = calls.labels;
         for (code, ended) in calls.ended {
             count(&mut family.encode_family(&[("grpc_code", code), kind, service, method])?, ended)?;
         }
     }
-    let (name, help) = ("grpc_server_handling_seconds", "Time of calls answered without an error");
+    let (name, help) = ("grpc_server_handling_seconds", "Latency of successful unary gRPC calls");
     let mut family = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
     for calls in context.traffic.calls() {
         let [(_, kind), _, (_, method)] = calls.labels;

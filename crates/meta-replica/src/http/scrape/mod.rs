@@ -41,11 +41,11 @@ impl Collector for StateCollector {
         }
         let (delivered, ended) = context.hub.totals();
         for (name, help, value) in [
-            ("metastore_watch_events", "Events handed to watch streams", delivered),
-            ("metastore_watch_compacted", "Watches ended because their history was compacted", ended),
+            ("metastore_watch_events", "Events queued for watch streams", delivered),
+            ("metastore_watch_compacted", "Watches canceled because their history was compacted", ended),
             (
                 "metastore_watch_feed_dropped",
-                "Batches the watch dispatcher read again from history",
+                "Event batches dropped by the full watch feed and recovered from history",
                 self.feed.dropped(),
             ),
         ] {
@@ -66,31 +66,43 @@ fn gauges(context: &Context) -> Vec<(&'static str, &'static str, i64)> {
     let status = context.status.borrow().clone();
     let flag = i64::from;
     vec![
-        ("metastore_revision", "Revision of the last effective write applied here", revision),
-        ("metastore_compact_revision", "History below this revision is gone", compacted),
-        ("metastore_live_bytes", "Bytes of keys and values of current versions", live as i64),
-        ("metastore_history_bytes", "Bytes of older versions, tombstones and events", history as i64),
-        ("metastore_quota_bytes", "Live bytes above which puts are refused", context.quota.limit() as i64),
-        ("metastore_quota_exceeded", "1 while puts are refused", flag(context.quota.is_exceeded())),
-        ("metastore_leases", "Leases there are", leases as i64),
+        ("metastore_revision", "Latest revision applied by this replica", revision),
+        ("metastore_compact_revision", "Revision of the last compaction", compacted),
+        ("metastore_live_bytes", "Size of the current keys and values", live as i64),
+        ("metastore_history_bytes", "Size of older versions, tombstones and events", history as i64),
+        (
+            "metastore_quota_bytes",
+            "Storage quota, above which puts are rejected",
+            context.quota.limit() as i64,
+        ),
+        (
+            "metastore_quota_exceeded",
+            "1 if the quota is exceeded and puts are rejected",
+            flag(context.quota.is_exceeded()),
+        ),
+        ("metastore_leases", "Number of leases", leases as i64),
         ("metastore_watch_streams", "Open watch streams", watches.streams as i64),
-        ("metastore_watches", "Watches on them", watches.watches as i64),
-        ("metastore_watches_lagging", "Watches being brought back from history", watches.lagging as i64),
-        ("metastore_raft_term", "Current term", status.term as i64),
+        ("metastore_watches", "Active watches", watches.watches as i64),
+        ("metastore_watches_lagging", "Watches catching up from history", watches.lagging as i64),
+        ("metastore_raft_term", "Current Raft term", status.term as i64),
         (
             "metastore_raft_committed_index",
-            "Index of the last committed entry known here",
+            "Index of the last log entry that this replica knows to be committed",
             status.committed as i64,
         ),
-        ("metastore_raft_applied_index", "Index of the last entry in the state", status.applied as i64),
+        ("metastore_raft_applied_index", "Index of the last applied log entry", status.applied as i64),
         ("metastore_raft_log_index", "Index of the last entry in the log", status.last_log as i64),
-        ("metastore_raft_is_leader", "1 on the leader", flag(status.is_leader())),
+        ("metastore_raft_is_leader", "1 if this replica is the leader", flag(status.is_leader())),
         (
             "metastore_raft_has_leader",
-            "1 while a leader with a majority answers",
+            "1 if a leader with a quorum is reachable",
             flag(*context.has_leader.borrow()),
         ),
-        ("metastore_raft_members", "Members of the cluster", status.members.len() as i64),
-        ("metastore_serving", "1 once a leader confirmed this replica's log", flag(status.serving)),
+        ("metastore_raft_members", "Number of members, including learners", status.members.len() as i64),
+        (
+            "metastore_serving",
+            "1 once this replica has caught up after its start and serves reads",
+            flag(status.serving),
+        ),
     ]
 }

@@ -29,15 +29,15 @@ const INTENDED: &[(&str, &str)] = &[
     ("MemberAdd: http://:1", BAD_URL),
     ("MemberAdd: http://127.0.0.1:", BAD_URL),
     ("MemberAdd: http://127.0.0.1:65536", BAD_URL),
-    ("Alarm: action -1", "InvalidArgument: metastore: an alarm is asked for, raised or lifted"),
-    ("Alarm: action 3", "InvalidArgument: metastore: an alarm is asked for, raised or lifted"),
+    ("Alarm: action -1", "InvalidArgument: metastore: invalid alarm action: use GET, ACTIVATE or DEACTIVATE"),
+    ("Alarm: action 3", "InvalidArgument: metastore: invalid alarm action: use GET, ACTIVATE or DEACTIVATE"),
     ("Alarm: raise none", NO_ALARM),
     ("Alarm: raise 3", NO_ALARM),
     ("Alarm: lift none", NO_ALARM),
     ("Alarm: lift 3", NO_ALARM),
 ];
 const BAD_URL: &str = "InvalidArgument: etcdserver: given member URLs are invalid";
-const NO_ALARM: &str = "InvalidArgument: metastore: name an alarm: NOSPACE or CORRUPT";
+const NO_ALARM: &str = "InvalidArgument: metastore: invalid alarm type: use NOSPACE or CORRUPT";
 
 /// What was answered, case by case.
 pub struct Answers {

@@ -75,7 +75,7 @@ fn three_members_form_a_cluster_and_the_last_one_goes_on_alone() {
     let leader = wait_for_leader(members.keys());
     let mut left = members.remove(&leader).unwrap();
     assert!(left.stop().success());
-    assert!(left.log.iter().any(|line| line["msg"] == "leadership handed over"), "{:#?}", left.log);
+    assert!(left.log.iter().any(|line| line["msg"] == "transferred leadership"), "{:#?}", left.log);
     put("second", *members.keys().next().unwrap());
     let (_, mut other) = members.pop_first().unwrap();
     other.kill();
