@@ -35,7 +35,7 @@ fn what_has_etcds_name_is_what_etcd_has_and_the_page_tells_the_rest() {
         assert_eq!(theirs.get(name), Some(kind), "{name} is not what etcd has");
     }
     let section = PAGE.split("\n## Metrics\n").nth(1).unwrap();
-    let (same, missing) = section.split_once("\nWhat is not there").unwrap();
+    let (same, missing) = section.split_once("\n### Metrics that are not exported").unwrap();
     let (same, missing) = (listed(same), listed(missing));
     for name in theirs.keys() {
         assert_eq!(is_in(&same, name), ours.contains_key(name), "{name} in the page's first table");
