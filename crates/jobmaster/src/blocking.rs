@@ -1,6 +1,6 @@
 //! Runs blocking work off the async threads.
 
-/// Runs something that blocks, off the async threads.
+/// Runs `work` on the blocking thread pool. A panic in it propagates to the caller.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,

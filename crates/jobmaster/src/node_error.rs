@@ -6,41 +6,41 @@ use std::path::PathBuf;
 use process_kit::{BindError, ConfigError};
 use thiserror::Error;
 
-/// Why a server node does not start.
+/// Why a server node failed to start.
 #[derive(Debug, Error)]
 pub enum NodeError {
-    /// The configuration.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The port.
+    /// The node port could not be bound.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// The package directory.
+    /// The package store could not be opened.
     #[error(transparent)]
     Store(#[from] icp_store::StoreError),
-    /// The work directory has an owner.
+    /// Another process holds the lock on the work directory.
     #[error("work-dir {}: another process{holder} uses it; each node needs a work-dir of its own", path.display())]
     InUse {
-        /// The directory.
+        /// The work directory.
         path: PathBuf,
         /// ` (pid N)`, if known.
         holder: String,
     },
-    /// Something an earlier process left cannot be killed.
+    /// A process of an earlier run cannot be killed.
     #[error(
-        "{}: a process of this attempt is still alive and cannot be killed; the node does not start beside it",
+        "{}: failed to kill a process of an earlier attempt; the node cannot start until that process has exited",
         path.display()
     )]
     Leftover {
         /// The attempt's directory.
         path: PathBuf,
     },
-    /// The disk.
+    /// An I/O operation failed.
     #[error("{}: {source}", path.display())]
     Io {
-        /// Where.
+        /// The file or directory.
         path: PathBuf,
-        /// The system's words.
+        /// The operating system's error.
         source: io::Error,
     },
 }

@@ -72,7 +72,7 @@ impl From<NodeError> for RestError {
 #[derive(Debug, Error)]
 pub enum ForwardError {
     /// The caller's own connection.
-    #[error("the upload broke off: {0}")]
+    #[error("the upload was interrupted: {0}")]
     Body(String),
     /// The node.
     #[error(transparent)]

@@ -24,15 +24,15 @@ pub(crate) async fn authorize(request: Request, next: Next) -> Response {
     let peer = request.extensions().get::<Peer>().cloned().unwrap_or_default();
     let audit = Audit::new(LISTENER, peer.address, request.method().as_str(), request.uri().path());
     let Some(identity) = &peer.identity else {
-        let why = "the node port requires a client certificate; users call a dispatcher's REST API";
-        audit.denied(why);
-        return ApiError::new(StatusCode::UNAUTHORIZED, "UNAUTHENTICATED", why).into_response();
+        let reason = "the node port requires a client certificate; users call a dispatcher's REST API";
+        audit.denied(reason);
+        return ApiError::new(StatusCode::UNAUTHORIZED, "UNAUTHENTICATED", reason).into_response();
     };
     match identity.require_role(roles) {
         Ok(()) => next.run(request).await,
-        Err(why) => {
-            audit.by(&identity.common_name, identity.role.map_or("", Role::name)).denied(&why);
-            forbidden(why)
+        Err(reason) => {
+            audit.by(&identity.common_name, identity.role.map_or("", Role::name)).denied(&reason);
+            forbidden(reason)
         }
     }
 }

@@ -19,17 +19,17 @@ use crate::state::Host;
 
 /// Bytes read from a file at a time.
 const CHUNK_BYTES: usize = 64 * 1024;
-/// Smaller files are given to everybody.
-const SPREAD_FROM: u64 = 1 << 20;
+/// Files smaller than this are served to every node, without fan-out.
+const FAN_OUT_MIN_BYTES: u64 = 1 << 20;
 fn busy(holders: &[String]) -> Response {
-    let text = format!("the file is being given to {}: ask there", holders.join(", "));
+    let text = format!("the file is being served to {}: fetch it from there", holders.join(", "));
     let headers = [(HOLDERS_HEADER, holders.join(",")), (header::RETRY_AFTER.as_str(), "1".to_owned())];
     let body = axum::Json(json!({ "errors": [text], "reason": "BUSY" }));
     (StatusCode::SERVICE_UNAVAILABLE, headers, body).into_response()
 }
 
-/// `GET /blobs/{hash}`, whole or from a byte on. To many nodes at once each node gives a file only twice: the others
-/// are sent to those that have it by now, so that a package spreads as a tree.
+/// Handles `GET /blobs/{hash}`, with an optional range. A large file is served to only two nodes at a time. Further
+/// nodes are redirected to those two, so that a package spreads as a tree.
 pub async fn blob(
     State(host): State<Arc<Host>>,
     Path(digest): Path<String>,
@@ -40,7 +40,7 @@ pub async fn blob(
     let path = path.ok_or_else(|| not_found(format!("no file with hash {digest} is on this node")))?;
     let mut file = tokio::fs::File::open(path).await.map_err(disk_failed)?;
     let size = file.metadata().await.map_err(disk_failed)?.len();
-    if size >= SPREAD_FROM
+    if size >= FAN_OUT_MIN_BYTES
         && let Some(holders) = host.given.others(digest, &headers)
     {
         return Ok(busy(&holders));
@@ -68,7 +68,7 @@ pub async fn blob(
     })
 }
 
-/// `bytes=N-`, the only form that a resumed fetch needs.
+/// Parses `bytes=N-`, the only form that a resumed fetch needs.
 fn range_start(range: &str, size: u64) -> Result<u64, ApiError> {
     let start = range.strip_prefix("bytes=").and_then(|r| r.strip_suffix('-')).and_then(|n| n.parse().ok());
     match start {
@@ -76,8 +76,8 @@ fn range_start(range: &str, size: u64) -> Result<u64, ApiError> {
         Some(_) => Err(ApiError::new(
             StatusCode::RANGE_NOT_SATISFIABLE,
             "RANGE",
-            format!("the file has {size} bytes"),
+            format!("the range starts after the end of the file, which has {size} bytes"),
         )),
-        None => Err(bad_request(format!("range {range:?}: wants bytes=N-"))),
+        None => Err(bad_request(format!("invalid range {range:?}: expected bytes=N-"))),
     }
 }

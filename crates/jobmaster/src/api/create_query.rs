@@ -13,7 +13,7 @@ use crate::api::error::{ApiError, bad_request};
 use crate::config::limits::{CREATE_DEADLINE, CREATE_DEADLINE_MAX, MAX_REQUEST_ID};
 use crate::packages::deploy::Create;
 
-/// How a package is to be created.
+/// The query parameters of a create: origin, target nodes, timeout, request id and user.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PutQuery {
@@ -38,10 +38,12 @@ impl PutQuery {
             None | Some("icp") => UnitOrigin::Icp,
             Some("jar") => UnitOrigin::Jar,
             Some("private") => UnitOrigin::Private,
-            Some(other) => return Err(bad_request(format!("origin={other}: wants icp, jar or private"))),
+            Some(other) => {
+                return Err(bad_request(format!("invalid origin={other}: expected icp, jar or private")));
+            }
         };
         let (targets, policy) = match (self.copies, self.nodes.as_deref()) {
-            (Some(_), Some(_)) => return Err(bad_request("copies and nodes exclude each other")),
+            (Some(_), Some(_)) => return Err(bad_request("copies and nodes are mutually exclusive")),
             (Some(copies), None) => (Targets::Some(copies), Policy::Copies(copies)),
             (None, None | Some("all")) => (Targets::Live, Policy::All),
             (None, Some("majority")) => (Targets::Live, Policy::Majority),
@@ -58,13 +60,13 @@ impl PutQuery {
     }
 }
 
-/// A client's name for a request becomes a key of the store.
+/// Validates a client's request id, which becomes part of a key in the store.
 fn check_request(request: &str) -> Result<(), ApiError> {
     let fits = (1..=MAX_REQUEST_ID).contains(&request.len());
     if fits && request.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)) {
         return Ok(());
     }
     Err(bad_request(format!(
-        "request={request:?}: wants 1 to {MAX_REQUEST_ID} letters, digits, dots, dashes or underscores"
+        "invalid request={request:?}: expected 1 to {MAX_REQUEST_ID} letters, digits, dots, dashes or underscores"
     )))
 }

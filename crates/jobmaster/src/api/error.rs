@@ -11,10 +11,10 @@ use crate::transfer::error::{CreateError, reason_of};
 use crate::transfer::multipart::ReceiveError;
 use crate::transfer::upload::UploadError;
 
-/// Bytes of a refusal's text.
-const MAX_REFUSAL_BYTES: usize = 64 * 1024;
+/// Maximum size of a plain-text rejection that is converted to JSON.
+const MAX_REJECTION_BYTES: usize = 64 * 1024;
 
-/// What a path or a body is refused with before its handler sees it, in the form of every other refusal.
+/// Converts the plain-text rejections of axum's extractors to the node API's JSON error format.
 pub(super) async fn rejection_as_json(response: Response) -> Response {
     let content_type = response.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
     if !response.status().is_client_error()
@@ -23,15 +23,15 @@ pub(super) async fn rejection_as_json(response: Response) -> Response {
         return response;
     }
     let (head, body) = response.into_parts();
-    let text = axum::body::to_bytes(body, MAX_REFUSAL_BYTES).await.unwrap_or_default();
+    let text = axum::body::to_bytes(body, MAX_REJECTION_BYTES).await.unwrap_or_default();
     ApiError(head.status, "BAD_REQUEST", String::from_utf8_lossy(&text).into_owned()).into_response()
 }
 
-/// A failure as its status and one sentence.
+/// An error response: the HTTP status, the error code and the message.
 pub struct ApiError(StatusCode, &'static str, String);
 
 impl ApiError {
-    /// With its status, its code and its sentence.
+    /// Creates an error whose `code` becomes the `reason` field of the response.
     pub fn new(status: StatusCode, code: &'static str, text: impl Into<String>) -> Self {
         Self(status, code, text.into())
     }
@@ -44,10 +44,10 @@ impl IntoResponse for ApiError {
 }
 
 impl From<Refusal> for ApiError {
-    fn from(refusal: Refusal) -> Self {
+    fn from(rejection: Refusal) -> Self {
         let status =
-            StatusCode::from_u16(refusal.class.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        Self(status, refusal.class.code(), refusal.text)
+            StatusCode::from_u16(rejection.class.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        Self(status, rejection.class.code(), rejection.text)
     }
 }
 
@@ -55,7 +55,7 @@ impl From<CreateError> for ApiError {
     fn from(error: CreateError) -> Self {
         let text = reason_of(&error);
         match error {
-            CreateError::Refused(refusal) => refusal.into(),
+            CreateError::Refused(rejection) => rejection.into(),
             CreateError::Received(ReceiveError::Store(error)) => match error.code() {
                 "BAD_PATH" | "LIMIT" => Self(StatusCode::BAD_REQUEST, "BAD_REQUEST", text),
                 "ENOSPC" => Self(StatusCode::INSUFFICIENT_STORAGE, "ENOSPC", text),
@@ -75,17 +75,17 @@ impl From<CreateError> for ApiError {
     }
 }
 
-/// 400.
+/// Returns a 400 with the code BAD_REQUEST.
 pub fn bad_request(text: impl Into<String>) -> ApiError {
     ApiError(StatusCode::BAD_REQUEST, "BAD_REQUEST", text.into())
 }
 
-/// 404.
+/// Returns a 404 with the code NOT_FOUND.
 pub fn not_found(text: impl Into<String>) -> ApiError {
     ApiError(StatusCode::NOT_FOUND, "NOT_FOUND", text.into())
 }
 
-/// 500: the disk.
+/// Returns a 500 with the code EIO, for a disk error.
 pub fn disk_failed(error: impl std::fmt::Display) -> ApiError {
     ApiError(StatusCode::INTERNAL_SERVER_ERROR, "EIO", error.to_string())
 }
@@ -93,21 +93,21 @@ pub fn disk_failed(error: impl std::fmt::Display) -> ApiError {
 impl From<EnsureError> for ApiError {
     fn from(error: EnsureError) -> Self {
         match error {
-            EnsureError::Refused(refusal) => refusal.into(),
-            EnsureError::Failed(trouble) => trouble.into(),
+            EnsureError::Refused(rejection) => rejection.into(),
+            EnsureError::Failed(error) => error.into(),
         }
     }
 }
 
 impl From<CopyError> for ApiError {
-    fn from(trouble: CopyError) -> Self {
-        let status = match trouble.code {
+    fn from(error: CopyError) -> Self {
+        let status = match error.code {
             "ENOSPC" => StatusCode::INSUFFICIENT_STORAGE,
             "NO_SOURCE" => StatusCode::BAD_GATEWAY,
             "OCCUPIED" => StatusCode::CONFLICT,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
-        Self::new(status, trouble.code, trouble.why)
+        Self::new(status, error.code, error.why)
     }
 }
 

@@ -32,23 +32,25 @@ pub(super) async fn output(
         .map_err(|e| bad_request(format!("{}; offset and limit are numbers of bytes", e.body_text())))?;
     let job: JobId = job.parse().map_err(ApiError::from)?;
     if stream != "stdout" && stream != "stderr" {
-        return Err(not_found(format!("there is no output {stream}: ask for stdout or stderr")));
+        return Err(not_found(format!("unknown output stream {stream}: expected stdout or stderr")));
     }
     let dir = host.jobs_dir.join(job.as_str()).join(attempt.to_string());
     let limit = query.limit.unwrap_or(LOG_RESPONSE_BYTES).min(LOG_RESPONSE_BYTES);
     let offset = query.offset.unwrap_or(0);
-    let piece = blocking(move || logs::read(&dir, &stream, offset, limit)).await;
-    let piece = match piece {
-        Ok(piece) => piece,
+    let chunk = blocking(move || logs::read(&dir, &stream, offset, limit)).await;
+    let chunk = match chunk {
+        Ok(chunk) => chunk,
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
-            return Err(not_found(format!("attempt {attempt} of job {job} is not on this node (any more)")));
+            return Err(not_found(format!(
+                "attempt {attempt} of job {job} is not on this node: it ran elsewhere, or its output was deleted"
+            )));
         }
         Err(e) => return Err(disk_failed(e)),
     };
     let headers = [
         (header::CONTENT_TYPE.as_str(), "text/plain; charset=utf-8".to_owned()),
-        (LOG_SIZE, piece.end.to_string()),
-        (LOG_OFFSET, piece.offset.to_string()),
+        (LOG_SIZE, chunk.end.to_string()),
+        (LOG_OFFSET, chunk.offset.to_string()),
     ];
-    Ok((headers, piece.bytes).into_response())
+    Ok((headers, chunk.bytes).into_response())
 }

@@ -1,7 +1,8 @@
 //! Handles operator requests to verify this node's copy of a package, or to pull one.
 //!
-//! A verification writes nothing, unless it is asked to repair: then a damaged copy's row becomes CORRUPT, and the
-//! package agent replaces it (`packages::repair`). A pull is what a job's start does, without the job.
+//! A verification writes nothing unless it is asked to repair. Then the record of a damaged copy becomes CORRUPT, and
+//! the package agent replaces the copy (`packages::repair`). A pull fetches a package in the same way as a starting
+//! job.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,17 +44,17 @@ pub struct PullQuery {
     timeout_ms: Option<u64>,
 }
 
-/// The session of this boot, as far as a request needs it: it ends with the registration.
+/// Returns a session for one request. It is lost when the node's registration ends.
 fn session_of(host: &Host) -> Result<ActiveSession, ApiError> {
     request_session(host).ok_or_else(not_registered)
 }
 
 fn not_registered() -> ApiError {
-    let text = "this node is not registered in the metastore now; try again";
+    let text = "this node is not registered in the store; try again";
     ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "NOT_REGISTERED", text)
 }
 
-/// `POST /packages/{name}/{version}/verify?op=OP[&repair=true]`.
+/// Handles `POST /packages/{name}/{version}/verify?op=OP[&repair=true]`: hashes this node's copy.
 pub async fn verify(
     State(host): State<Arc<Host>>,
     Path((name, version)): Path<(String, String)>,
@@ -62,14 +63,14 @@ pub async fn verify(
     let unit = UnitId::new(&name, &version)?;
     let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
     let op = query.op.filter(|op| !op.is_empty());
-    let op = op.ok_or_else(|| bad_request("op is missing: the operation whose copy is to be read"))?;
+    let op = op.ok_or_else(|| bad_request("op is missing: pass the operation id of the copy to verify"))?;
     let package = PackageRef { unit, op };
     let session = session_of(&host)?;
     let _done = session.lost.clone().drop_guard();
-    let found = recorded(&host, &session, &package).await?;
-    let (files, checked) = read_again(&host, &session, &package, &found).await?;
-    let mut answer = Verified { op: package.op.clone(), files, rows: vec![], left_off: 0, repair: None };
-    let damage = add_damage(&mut answer, checked);
+    let found = load_record(&host, &session, &package).await?;
+    let (files, checked) = verify_copy(&host, &session, &package, &found).await?;
+    let mut response = Verified { op: package.op.clone(), files, rows: vec![], left_off: 0, repair: None };
+    let damage = add_damage(&mut response, checked);
     if let Some(damage) = damage.filter(|_| query.repair == Some(true)) {
         let is_corrupt = mark_corrupt(&host, &session, &package, &damage).await?;
         let uses = host.gates.running(&package.op);
@@ -78,28 +79,28 @@ pub async fn verify(
             (true, 0) => "BEGUN",
             (true, _) => "WAITING",
         };
-        answer.repair = Some(Repair { state: state.into(), uses });
+        response.repair = Some(Repair { state: state.into(), uses });
     }
-    Ok(axum::Json(answer).into_response())
+    Ok(axum::Json(response).into_response())
 }
 
-/// The package's record, if it is still of this operation.
-async fn recorded(host: &Host, session: &ActiveSession, package: &PackageRef) -> Result<Unit, ApiError> {
+/// Loads the package's record. Fails if the package has another operation id by now.
+async fn load_record(host: &Host, session: &ActiveSession, package: &PackageRef) -> Result<Unit, ApiError> {
     let view = load(host, session, Scope::package(&package.unit)).await?;
     let found = view.get(&UnitKey::new(&package.unit))?.map(|found| found.value);
     match found {
         Some(found) if found.op == package.op => Ok(found),
         Some(found) => {
-            let text = format!("{} is now operation {}, not {}", package.unit, found.op, package.op);
+            let text = format!("{} now has operation id {}, not {}", package.unit, found.op, package.op);
             Err(Refusal::fenced(text).into())
         }
         None => Err(Refusal::not_found(format!("there is no package {}", package.unit)).into()),
     }
 }
 
-/// Compares the copy with the manifest that the cluster recorded. One at a time a package: a second one waits, even if
-/// the caller of the first is gone.
-async fn read_again(
+/// Compares the copy with the manifest in the store. Verifications of one package run one at a time, even if the caller
+/// of the first has disconnected.
+async fn verify_copy(
     host: &Host,
     session: &ActiveSession,
     package: &PackageRef,
@@ -107,10 +108,10 @@ async fn read_again(
 ) -> Result<(usize, Result<Option<VerifyReport>, StoreError>), ApiError> {
     let manifest = manifest_of(host, session, found).await?;
     let files = manifest.files().len();
-    let alone = host.verifications.of(&package.op).lock_owned().await;
+    let lock = host.verifications.of(&package.op).lock_owned().await;
     let (store, package) = (host.store.clone(), package.clone());
     let checked = blocking(move || {
-        let _alone = alone;
+        let _lock = lock;
         let UnitId { name, version } = &package.unit;
         store.verify_against(name, version, &package.op, &manifest)
     });
@@ -130,7 +131,7 @@ fn add_damage(response: &mut Verified, checked: Result<Option<VerifyReport>, Sto
             describe_damage(&report)
         }
         Ok(None) => {
-            let text = "nothing that this operation published is on the disk";
+            let text = "this node has no copy with this operation id on disk";
             response.rows = vec![whole(FileState::Missing, text.into())];
             Some(text.into())
         }
@@ -141,7 +142,7 @@ fn add_damage(response: &mut Verified, checked: Result<Option<VerifyReport>, Sto
     }
 }
 
-/// `POST /packages/{name}/{version}/pull[?timeout_ms=N]`: answers when the package is PRESENT here.
+/// Handles `POST /packages/{name}/{version}/pull[?timeout_ms=N]`: responds when the package is PRESENT here.
 pub async fn pull(
     State(host): State<Arc<Host>>,
     Path((name, version)): Path<(String, String)>,
@@ -151,12 +152,12 @@ pub async fn pull(
     let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
     let limit = query.timeout_ms.map_or(PULL_DEADLINE, Duration::from_millis).min(CREATE_DEADLINE_MAX);
     if limit.is_zero() {
-        return Err(bad_request("timeout_ms=0: wants a number of milliseconds above 0"));
+        return Err(bad_request("invalid timeout_ms=0: expected a positive number of milliseconds"));
     }
     let pulled = tokio::time::timeout(limit, pull_now(&host, &unit)).await;
     let found = pulled.unwrap_or_else(|_| {
         let node = &host.options.name;
-        let text = format!("{unit} is not on node {node} after {limit:?}; the node goes on by itself");
+        let text = format!("{unit} is not on node {node} after {limit:?}; the node keeps fetching it");
         Err(ApiError::new(StatusCode::GATEWAY_TIMEOUT, "TIMEOUT", text))
     })?;
     Ok(axum::Json(json!({
@@ -170,22 +171,22 @@ async fn pull_now(host: &Arc<Host>, unit: &UnitId) -> Result<Unit, ApiError> {
     let session = session_of(host)?;
     let view = load(host, &session, Scope::package(unit)).await?;
     let package = ready_package(&view, unit)?;
-    let found = recorded(host, &session, &package).await?;
-    // A task of its own: a caller that hangs up does not stop it half way, it only does not hear of the end.
-    let (told, outcome) = oneshot::channel();
+    let found = load_record(host, &session, &package).await?;
+    // A separate task, so that the fetch continues if the caller disconnects.
+    let (sender, outcome) = oneshot::channel();
     let host = host.clone();
     tokio::spawn(async move {
         let done = tokio::select! {
             done = ensure(&host, &session, &package, Requester::Node) => done,
-            () = session.lost.cancelled() => Err(Refusal::fenced("the registration of this node is gone").into()),
+            () = session.lost.cancelled() => Err(Refusal::fenced("this node lost its registration").into()),
         };
         session.lost.cancel();
-        let _ = told.send(done);
+        let _ = sender.send(done);
     });
     match outcome.await {
         Ok(Ok(())) => Ok(found),
         Ok(Err(error)) => Err(error.into()),
-        Err(_) => Err(ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "PANICKED", "the pull broke off")),
+        Err(_) => Err(ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "PANICKED", "the pull task panicked")),
     }
 }
 
@@ -201,17 +202,17 @@ mod tests {
     fn an_answer_names_what_is_wrong_and_no_more_than_so_much() {
         let mut clean = VerifyReport::default();
         clean.files.insert("good".into(), FileState::Ok);
-        let mut answer = fresh();
-        assert_eq!(add_damage(&mut answer, Ok(Some(clean.clone()))), None);
-        assert!(answer.rows.is_empty());
+        let mut response = fresh();
+        assert_eq!(add_damage(&mut response, Ok(Some(clean.clone()))), None);
+        assert!(response.rows.is_empty());
         let mut damaged = clean;
         damaged.files.extend((0..VERIFY_ROWS + 3).map(|n| (format!("f{n:05}"), FileState::Corrupt)));
-        let mut answer = fresh();
-        let words = add_damage(&mut answer, Ok(Some(damaged))).unwrap();
+        let mut response = fresh();
+        let words = add_damage(&mut response, Ok(Some(damaged))).unwrap();
         assert_eq!(words, "f00000 CORRUPT, f00001 CORRUPT, f00002 CORRUPT and 1000 more");
-        assert_eq!((answer.rows.len(), answer.left_off), (VERIFY_ROWS, 3));
-        let mut answer = fresh();
-        assert!(add_damage(&mut answer, Ok(None)).is_some());
-        assert_eq!((answer.rows[0].file.as_str(), answer.rows[0].state), (WHOLE, FileState::Missing));
+        assert_eq!((response.rows.len(), response.left_off), (VERIFY_ROWS, 3));
+        let mut response = fresh();
+        assert!(add_damage(&mut response, Ok(None)).is_some());
+        assert_eq!((response.rows[0].file.as_str(), response.rows[0].state), (WHOLE, FileState::Missing));
     }
 }

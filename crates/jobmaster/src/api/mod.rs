@@ -24,7 +24,7 @@ use serde_json::json;
 use crate::api::error::ApiError;
 use crate::state::Host;
 
-/// The routes, without those of health and figures.
+/// Returns the node API's routes, without the probes and `/metrics`.
 pub fn routes(host: Arc<Host>) -> Router {
     let file_list = || (middleware::from_fn(check_list_length), DefaultBodyLimit::max(MAX_FILE_LIST_BYTES));
     Router::new()

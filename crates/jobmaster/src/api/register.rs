@@ -22,7 +22,7 @@ use crate::packages::register::coordinator::{Register, RegisterError, register_a
 use crate::packages::register::report::{Blame, Report};
 use crate::state::Host;
 
-/// Bytes of a directory's path.
+/// Maximum length of the `from` path.
 const MAX_FROM_BYTES: usize = 4096;
 
 #[derive(Debug, Default, Deserialize)]
@@ -41,14 +41,14 @@ impl RegisterQuery {
         let targets = match self.nodes.as_deref() {
             None | Some("all") => Targets::Live,
             Some("majority") => {
-                let text =
-                    "nodes=majority: a register needs each of its nodes to be equal; name those that are";
+                let text = "nodes=majority is not supported: every node of a registration must have the same \
+                            files; name the nodes that do";
                 return Err(bad_request(text));
             }
             Some(names) => Targets::Named(names.split(',').map(|name| name.trim().to_owned()).collect()),
         };
         let expect =
-            self.expect.map(|text| text.parse().map_err(|why| bad_request(format!("expect: {why}"))));
+            self.expect.map(|text| text.parse().map_err(|reason| bad_request(format!("expect: {reason}"))));
         if let Some(from) = &self.from {
             check_from(from)?;
         }
@@ -58,18 +58,18 @@ impl RegisterQuery {
 }
 
 fn check_from(from: &str) -> Result<(), ApiError> {
-    let why = if !Path::new(from).is_absolute() {
-        "it is not absolute: the nodes have no directory in common that it could be below"
+    let reason = if !Path::new(from).is_absolute() {
+        "the path is not absolute"
     } else if Path::new(from).components().any(|part| matches!(part, Component::ParentDir)) {
-        "it has a part `..`: name the directory itself"
+        "the path contains `..`; name the directory directly"
     } else if from.len() > MAX_FROM_BYTES {
-        "it is longer than 4096 bytes"
+        "the path is longer than 4096 bytes"
     } else if from.chars().any(char::is_control) {
-        "it has a control character"
+        "the path contains a control character"
     } else {
         return Ok(());
     };
-    Err(bad_request(format!("from={from:?}: {why}")))
+    Err(bad_request(format!("from={from:?}: {reason}")))
 }
 
 pub(crate) async fn post(
@@ -83,26 +83,26 @@ pub(crate) async fn post(
     let params = query.register(unit)?;
     match register_as(host, params, actor).await {
         Ok(done) => {
-            let mut answer = json!(done.status);
-            answer["rows"] = json!(done.rows);
-            Ok(Json(answer).into_response())
+            let mut body = json!(done.status);
+            body["rows"] = json!(done.rows);
+            Ok(Json(body).into_response())
         }
         Err(RegisterError::Create(error)) => Err(error.into()),
-        Err(RegisterError::Files(report)) => Ok(of_report(&report)),
+        Err(RegisterError::Files(report)) => Ok(report_response(&report)),
     }
 }
 
-fn of_report(report: &Report) -> Response {
+fn report_response(report: &Report) -> Response {
     let (status, reason) = match report.blame {
         Blame::NothingThere => (StatusCode::NOT_FOUND, "CONTENT_MISSING"),
         Blame::NotAllowed => (StatusCode::BAD_REQUEST, "NOT_ALLOWED"),
         Blame::Unusable => (StatusCode::CONFLICT, "UNUSABLE"),
         Blame::NotEqual => (StatusCode::CONFLICT, "NOT_EQUAL"),
     };
-    let answer = json!({
+    let body = json!({
         "errors": [report.text], "reason": reason, "rows": report.rows, "rows-left-out": report.left_out,
     });
-    (status, Json(answer)).into_response()
+    (status, Json(body)).into_response()
 }
 
 #[derive(Debug, Deserialize)]
@@ -119,6 +119,6 @@ pub(crate) async fn inspection(
     UnitId::new(&name, &version)?;
     let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
     let found = host.inspections.finding(&query.op);
-    let missing = || not_found(format!("operation {} inspected nothing here", query.op));
+    let missing = || not_found(format!("this node has no inspection result for operation {}", query.op));
     found.map(Json).ok_or_else(missing)
 }

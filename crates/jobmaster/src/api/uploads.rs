@@ -50,7 +50,7 @@ impl FileList {
     }
 }
 
-/// `POST /packages/{name}/{version}`: reserves the package and says which files are to be sent.
+/// Handles `POST /packages/{name}/{version}`: reserves the package and lists the files that the client must send.
 pub async fn begin(
     State(host): State<Arc<Host>>,
     Path((name, version)): Path<(String, String)>,
@@ -59,7 +59,7 @@ pub async fn begin(
 ) -> Result<Response, ApiError> {
     let unit = UnitId::new(&name, &version)?;
     let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
-    let Json(list) = list.map_err(|e| bad_request(format!("the list of files: {}", e.body_text())))?;
+    let Json(list) = list.map_err(|e| bad_request(format!("invalid file list: {}", e.body_text())))?;
     let records_modes = list.records_modes();
     let manifest = list.into_manifest().map_err(|e| bad_request(e.to_string()))?;
     let digest = manifest.digest();
@@ -78,7 +78,7 @@ pub async fn begin(
     })
 }
 
-/// Which upload, and where in a file.
+/// Identifies an upload, and the offset in a file at which to continue.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UploadQuery {
@@ -88,10 +88,12 @@ pub struct UploadQuery {
 }
 
 fn upload_of(host: &Host, op: &str) -> Result<Arc<Upload>, ApiError> {
-    host.uploads.get(op).ok_or_else(|| not_found(format!("no upload of operation {op} goes on here")))
+    host.uploads
+        .get(op)
+        .ok_or_else(|| not_found(format!("no upload of operation {op} is in progress on this node")))
 }
 
-/// `GET /packages/{name}/{version}/upload?op=`: what is still to be sent.
+/// Handles `GET /packages/{name}/{version}/upload?op=`: lists the files that are still missing.
 pub async fn missing(
     State(host): State<Arc<Host>>,
     query: Result<Query<UploadQuery>, QueryRejection>,
@@ -101,7 +103,7 @@ pub async fn missing(
     Ok(Json(json!({ "op": query.op, "missing": upload.missing() })).into_response())
 }
 
-/// `PUT /packages/{name}/{version}/files/{digest}?op=&offset=`: the bytes of one file from `offset` on.
+/// Handles `PUT /packages/{name}/{version}/files/{digest}?op=&offset=`: receives one file, starting at `offset`.
 pub async fn put_file(
     State(host): State<Arc<Host>>,
     Path((_, _, digest)): Path<(String, String, String)>,
@@ -117,7 +119,7 @@ pub async fn put_file(
     Ok(Json(json!({ "blake3": digest, "received": received })).into_response())
 }
 
-/// `POST /blobs/have`: which of these files are here.
+/// Handles `POST /blobs/have`: returns those of the given hashes that this node stores.
 pub async fn have(
     State(host): State<Arc<Host>>,
     digests: Result<Json<Vec<Digest>>, JsonRejection>,

@@ -36,16 +36,16 @@ impl FlinkTlsOptions {
             return Ok(None);
         }
         if options.key.is_set() && options.key.path == own.key.path {
-            let why = "is also tls.key-file, and jobs can read it; issue a certificate for Flink only";
-            return Err(ConfigError::invalid(KEY_FILE, why));
+            let reason = "is also tls.key-file, and jobs can read it; issue a certificate for Flink only";
+            return Err(ConfigError::invalid(KEY_FILE, reason));
         }
         let tls = Tls::load(options)?;
         if let Some(role) = tls.identity().and_then(|identity| identity.role) {
-            let why = format!(
+            let reason = format!(
                 "{:?} has the role {role} in this cluster, and jobs can read its key; issue a certificate for Flink only",
                 self.cert_file
             );
-            return Err(ConfigError::invalid(CERT_FILE, why));
+            return Err(ConfigError::invalid(CERT_FILE, reason));
         }
         Ok(Some(tls))
     }
@@ -58,7 +58,7 @@ impl HostConfig {
             return Ok(None);
         }
         let cluster = Cluster::with_tls(&self.flink_rest, self.flink_tls.load(self.security.tls_options()?)?);
-        cluster.map(Some).map_err(|why| ConfigError::invalid("engine.flink.rest", why))
+        cluster.map(Some).map_err(|reason| ConfigError::invalid("engine.flink.rest", reason))
     }
 }
 
@@ -75,8 +75,8 @@ impl FlinkSettings {
         let resubmits = resubmits(&config.flink_on_unknown)?;
         let Some(cluster) = config.flink_cluster()? else { return Ok(None) };
         if config.flink_submissions == 0 {
-            let why = "0: no job could be submitted";
-            return Err(ConfigError::invalid("engine.flink.submissions", why.to_owned()));
+            let reason = "must be at least 1, or no job could be submitted";
+            return Err(ConfigError::invalid("engine.flink.submissions", reason.to_owned()));
         }
         check_path_prefix(config)?;
         Ok(Some(Self { cluster, resubmits }))
@@ -95,12 +95,12 @@ fn check_path_prefix(config: &HostConfig) -> Result<(), ConfigError> {
     if !libraries.any(|library| library.file_name().to_string_lossy().starts_with("flink-dist-1.18")) {
         return Ok(());
     }
-    let why = format!(
+    let reason = format!(
         "the URL has a path prefix, which the CLI of Flink 1.18 in {} does not support; use the JobManager's own \
          address or a newer Flink, or unset engine.flink.home",
         home.display()
     );
-    Err(ConfigError::invalid("engine.flink.rest", why))
+    Err(ConfigError::invalid("engine.flink.rest", reason))
 }
 
 /// Parses `engine.flink.on-unknown`.
@@ -109,8 +109,8 @@ fn resubmits(text: &str) -> Result<bool, ConfigError> {
         "fail" => Ok(false),
         "resubmit" => Ok(true),
         other => {
-            let why = format!("\"{other}\": wants fail or resubmit");
-            Err(ConfigError::invalid("engine.flink.on-unknown", why))
+            let reason = format!("expected fail or resubmit, found \"{other}\"");
+            Err(ConfigError::invalid("engine.flink.on-unknown", reason))
         }
     }
 }

@@ -4,65 +4,66 @@ use std::time::Duration;
 
 use retry_policy::Policy;
 
-/// Attempts of a job whose output is kept on a node: older ones are deleted when a new one starts.
+/// Number of attempts per job whose output a node keeps. Older ones are deleted when a new one starts.
 pub const ATTEMPTS_KEPT: usize = 5;
-/// Lines of stderr in a failure-cause.
+/// Maximum lines of stderr in a failure cause.
 pub const CAUSE_LINES: usize = 20;
-/// Bytes of a failure-cause: the store's values are small.
+/// Maximum size of a failure cause, which is stored in the job's record.
 pub const CAUSE_BYTES: usize = 8 * 1024;
-/// Bytes of output in one answer.
+/// Maximum bytes of job output in one response.
 pub const LOG_RESPONSE_BYTES: usize = 4 * 1024 * 1024;
-/// How long a start waits for the guards of a dead predecessor to let go before it kills them itself.
+/// How long a starting node waits for the job guards of a dead predecessor to exit before it kills them.
 pub const TAKE_OVER_GRACE: Duration = Duration::from_secs(3);
 /// How long a starting node waits for a job guard that tests the sandbox.
 pub(crate) const SANDBOX_PROBE: Duration = Duration::from_secs(60);
-/// `created = started`: alive so long, and main() has made it a job.
+/// With `engine.process.created = started`, a job counts as created once its process has run this long.
 pub const ALIVE_AFTER: Duration = Duration::from_secs(1);
-/// How often the created file is looked for with `created = signal`, at first: the pause grows with the time that
-/// was waited, of which it stays a twentieth.
+/// Initial interval between checks for the created file, with `engine.process.created = signal`. It grows to a
+/// twentieth of the time waited.
 pub const CREATED_POLL: Duration = Duration::from_millis(50);
-/// The longest such pause.
+/// Maximum interval between checks for the created file.
 pub const CREATED_POLL_MAX: Duration = Duration::from_secs(1);
-/// What a successor of a lost owner waits before it starts: the difference of clock rates over a lease, with room to
-/// spare. After an owner that gave the job back it starts at once.
+/// How long a new owner waits before it starts a job whose previous owner was lost. This covers clock drift over one
+/// lease, with a margin. There is no wait if the previous owner released the job.
 pub const SUCCESSOR_PAUSE: Duration = Duration::from_secs(1);
 /// How long a cancellation waits for the CANCELLING state to be written before it signals the job.
 pub const CANCELLING_WRITE: Duration = Duration::from_millis(300);
-/// Pause before a job is placed again whose package could not be had or whose guard did not start, and before one is given
-/// back whose guard died at once.
+/// Delay before a job is placed again if its package could not be fetched or its job guard did not start. Also the
+/// delay before a job is released whose guard died right after it started.
 pub const RELEASE_PAUSE: Duration = Duration::from_secs(2);
-/// The delay before the package agent retries a failed task. It does not grow: a fetch is expensive from the first retry.
+/// The delay before the package agent retries a failed task. It does not grow: a fetch is expensive from the first
+/// retry.
 pub const FETCH_BACKOFF: Policy = Policy::new(Duration::from_secs(10), Duration::from_secs(10));
-/// Files named in the answer to a verification, those that are fine aside: "N more" says how many others there are.
+/// Maximum damaged files listed in the response to a verification. The rest are only counted.
 pub const VERIFY_ROWS: usize = 1000;
 /// Default deadline of a pull.
 pub const PULL_DEADLINE: Duration = Duration::from_secs(300);
-/// How often a node compares disk and store though nothing changed.
+/// Interval at which a node compares its disk with the records, even if nothing changed.
 pub const RESCAN_EVERY: Duration = Duration::from_secs(30);
-/// How often a node looks for what nobody needs any more on its disk though nothing woke it.
+/// Maximum interval between garbage collections of the package directory.
 pub const LEFTOVERS_EVERY: Duration = Duration::from_secs(60);
-/// Pause between two such looks: each walks the blobs.
+/// Minimum interval between garbage collections, because each one scans all blobs.
 pub const LEFTOVERS_PAUSE: Duration = Duration::from_secs(2);
 /// Default deadline of a create.
 pub const CREATE_DEADLINE: Duration = Duration::from_secs(300);
-/// Longest deadline a client may ask for.
+/// Maximum deadline that a client may request.
 pub const CREATE_DEADLINE_MAX: Duration = Duration::from_secs(3600);
-/// How long a coordinator that gave up waits for the undoing before it answers.
+/// How long a coordinator waits for a rollback to finish before it responds.
 pub const UNDO_WAIT: Duration = Duration::from_secs(5);
-/// How long the last writes of a stopping node may take.
+/// How long the final writes of a stopping node may take.
 pub const LAST_WRITES: Duration = Duration::from_secs(3);
-/// How long a stopping node tries to say so before it lets go of its jobs.
+/// How long a stopping node tries to mark its registration as stopping before it releases its jobs.
 pub const SAY_STOPPING: Duration = Duration::from_secs(1);
-/// Starts of a job in a row that came to nothing, on whichever nodes, before it fails with `CANNOT_START`.
+/// Consecutive failed starts, on any nodes, after which a job fails with the last start's error.
 pub const MAX_FALSE_STARTS: usize = 5;
-/// Changes of the records within so long make one view.
+/// The watch cache merges the changes within this time into one view.
 pub const COALESCE: Duration = Duration::from_millis(5);
-/// How long a client may send nothing of an upload that is not whole before the create is undone.
+/// How long an incomplete upload may be idle before the create is rolled back.
 pub const UPLOAD_ABANDONED: Duration = Duration::from_secs(60);
-/// How long the outcome of a request about a package is kept.
+/// How long the store keeps the outcome of a create that has a request id.
 pub const REQUEST_KEPT: Duration = Duration::from_secs(24 * 3600);
-/// Bytes of a client's name for a request.
+/// Maximum length of a client's request id, in bytes.
 pub const MAX_REQUEST_ID: usize = 128;
 
-/// Pause before the next look whether the lease was renewed, of an attempt that may not start before that.
+/// Interval at which an attempt that is waiting to start checks whether the lease has been renewed.
 pub const RENEWAL_POLL: Duration = Duration::from_millis(20);

@@ -26,42 +26,46 @@ use crate::guard::spec::{Isolation, Limits};
 const AUTO_ISOLATION: &str = "auto";
 
 process_kit::config! {
-    /// What every process that hosts JobMasters can be told, whatever else it is.
+    /// Configuration that JobMaster processes share with dispatchers that host JobMasters.
     pub struct HostConfig {
         include { security: process_kit::security::SecurityOptions, sandbox: SandboxConfig, flink_tls: FlinkTlsOptions }
-        /// Directory of this node's packages, jobs and output. One process at a time.
+        /// Directory for this node's packages, job attempts and job output. Each process needs its own. The path must
+        /// not contain a colon.
         "work-dir" => work_dir: PathBuf = PathBuf::from("work"),
-        /// Where the node API listens: packages between nodes, output of jobs. Not set: the first free port of
-        /// 127.0.0.1 from 8092 to 8099, and 8092 alone if advertise.node is set.
+        /// Address of the node API, which serves packages and job output to dispatchers and other nodes. If unset: the
+        /// first free port from 8092 to 8099 on 127.0.0.1, or only 8092 if advertise.node is set.
         "listen.node" => listen_node: Option<SocketAddr> = None,
-        /// HOST:PORT under which others reach the node API; empty = what it listens on.
+        /// HOST:PORT at which other processes reach the node API. Empty = the address that it listens on.
         "advertise.node" => advertise_node: String = String::new(),
-        /// Program that runs a JAR. "java" is looked for in JAVA_HOME, then on PATH.
+        /// The Java executable that runs jobs. "java" is taken from JAVA_HOME if that is set, and otherwise from PATH.
         "engine.process.java" => java: String = "java".to_owned(),
-        /// When a job counts as created: "started" (alive after 1 s, or exit 0 before) or "signal" (the program
-        /// creates the file JOB_CREATED_FILE).
+        /// When a job counts as created: "started" (its process has run for 1 s, or exited with 0) or "signal" (the
+        /// program has created the file JOB_CREATED_FILE). A run can override this key.
         "engine.process.created" => created: String = "started".to_owned(),
         /// How a job's processes are contained: "namespace" (a PID namespace; needs root), "user-namespace",
         /// "subreaper" (needs no privilege), or "auto" for the first of these that works. Only "auto" falls back.
         "engine.process.isolation" => isolation: String = AUTO_ISOLATION.to_owned(),
-        /// Memory of all processes of a job together; a job that exceeds it is killed. A control group enforces it where
-        /// the node can create one. Otherwise usage is sampled every 100 ms. The JVM's default heap is a quarter of it.
+        /// Memory of all processes of a job together; a job that exceeds it is killed. A control group enforces it
+        /// where the node can create one. Otherwise usage is sampled every 100 ms. The JVM's default heap is a quarter
+        /// of it.
         "engine.process.limits.memory" => limit_memory: Option<ByteSize> = None,
-        /// Processes and threads of a job in a control group where one can be made, else of the user that runs jobs.
+        /// Maximum processes and threads of a job. Where the node cannot create a control group, it is an rlimit that
+        /// counts all processes of the job's user and does not apply to root.
         "engine.process.limits.processes" => limit_processes: Option<u64> = None,
-        /// Open files of each process of a job.
+        /// Maximum open files of each process of a job. If unset, jobs get the limit that the node was started with.
         "engine.process.limits.open-files" => limit_open_files: Option<u64> = None,
-        /// Total size of the JARs under lib/ of a job's JAR. They are extracted into the work directory while an attempt
-        /// runs; a job whose JARs exceed this fails.
+        /// Total size of the JARs under lib/ of a job's JAR. They are extracted into the work directory while an
+        /// attempt runs; a job whose JARs exceed this fails.
         "engine.process.nested-jars.max-bytes" => nested_jars_max_bytes: ByteSize = ByteSize(2 << 30),
-        /// Where the JobManagers of a Flink cluster serve REST, each as HOST:PORT or an http or https URL; empty = no jobs of
-        /// engine flink here.
+        /// REST addresses of a Flink cluster's JobManagers, each HOST:PORT or an http or https URL. Empty = this node
+        /// runs no jobs of engine flink.
         "engine.flink.rest" => flink_rest: Vec<String> = Vec::new(),
-        /// A Flink installation of the cluster's version: its bin/flink submits the jobs, in a JVM that ends with that.
-        /// Without one JobManagers run main(): what hangs there cannot be ended, and System.exit ends them.
+        /// Directory of a Flink installation of the cluster's version. Its bin/flink runs each job's main() in a
+        /// separate JVM. If empty, a JobManager runs main(): a main() that hangs cannot be stopped, and System.exit
+        /// terminates the JobManager.
         "engine.flink.home" => flink_home: PathBuf = PathBuf::new(),
-        /// Concurrent submissions to Flink; each needs a JVM of about 140 MiB. A main() that continues after Flink lists
-        /// its job keeps its JVM, but no longer counts.
+        /// Maximum concurrent submissions to Flink, at least 1; each needs a JVM of about 140 MiB. A main() that
+        /// continues after Flink lists its job keeps its JVM, but no longer counts.
         "engine.flink.submissions" => flink_submissions: u32 = 4,
         /// How long a run waits for main() to end once Flink lists its job. A failure within this time is the run's
         /// result; a later one is reported in the run's status. Delays only runs whose main() waits for the job.
@@ -69,34 +73,37 @@ process_kit::config! {
         /// How long a reachable Flink cluster may lack a job before the job fails with ENGINE_FORGOT. Keep it above the
         /// time that a new JobManager needs to recover its jobs.
         "engine.flink.forgotten-after" => flink_forgotten_after: Duration = Duration::from_secs(30),
-        /// Whoever submitted a job died meanwhile, and the Flink cluster cannot tell whether it has run: "fail" (with
-        /// OUTCOME_UNKNOWN) or "resubmit" (it may run twice).
+        /// What to do if a node failed while it submitted a job, and the Flink cluster cannot tell whether the job ran:
+        /// "fail" (with OUTCOME_UNKNOWN) or "resubmit" (the job may run twice).
         "engine.flink.on-unknown" => flink_on_unknown: String = "fail".to_owned(),
-        /// Bytes kept of each output stream of an attempt, half of it the beginning, half the end.
+        /// Maximum size kept of an attempt's stdout, and of its stderr. The first half holds the beginning of the
+        /// stream, and the rest its most recent output.
         "job.output.max-bytes" => output_max_bytes: ByteSize = ByteSize(STREAM_LIMIT_BYTES),
-        /// How long a cancelled job may take to end by itself after SIGTERM.
+        /// Time between SIGTERM and SIGKILL when a job is cancelled.
         "job.cancel.grace" => cancel_grace: Duration = Duration::from_secs(10),
-        /// How long a job may take to end by itself after SIGTERM when this process stops or is drained; then it is
-        /// killed, and goes on elsewhere.
+        /// Time between SIGTERM and SIGKILL for the jobs of a node that stops or is drained. They then restart on
+        /// another node. A longer time delays shutdown.
         "jobmaster.stop-timeout" => stop_timeout: Duration = Duration::from_secs(10),
-        /// Renewal of the lease. A job dies if the lease was not renewed for node.lease less node.lease.margin.
+        /// Interval between renewals of the node's lease. Jobs are killed if no renewal succeeds for node.lease minus
+        /// node.lease.margin.
         "node.keep-alive" => keep_alive: Duration = Duration::from_secs(3),
-        /// How long before the end of the lease everything of this node's jobs is killed.
+        /// How long before the node's lease expires its jobs are killed, so that they are dead before another node
+        /// starts them. It covers clock drift, and must be at least 2% of node.lease.
         "node.lease.margin" => lease_margin: Duration = Duration::from_secs(3),
-        /// A package is refused if less than this would be left free on the disk.
+        /// Disk space to keep free in work-dir. A package is rejected if storing it would leave less.
         "icp.min-free" => min_free: ByteSize = ByteSize(256 << 20),
-        /// Absolute directories from whose trees packages may be registered by copying (icp register --from DIR);
-        /// empty = from none. What lies in a package's own place needs no entry.
+        /// Absolute directories below which `metactl icp register --from DIR` may copy files. Empty = --from is
+        /// rejected. Files that are already in the package's own directory need no entry.
         "icp.register-from" => register_from: Vec<String> = Vec::new(),
     }
 }
 
-/// Ports of the node API that nobody chose.
+/// Ports that the node API tries if `listen.node` is not set.
 const NODE_PORTS: RangeInclusive<u16> = 8092..=8099;
 
 impl HostConfig {
-    /// Where the node API listens, and the last port that will do instead. A port that was chosen, or that others were
-    /// told, is that port or none.
+    /// Returns the node API's address, and the last port to try if that one is in use. A port that is configured or
+    /// advertised has no fallback.
     pub fn node_ports(&self) -> (SocketAddr, u16) {
         let default = SocketAddr::from((Ipv4Addr::LOCALHOST, *NODE_PORTS.start()));
         match self.listen_node {
@@ -106,7 +113,7 @@ impl HostConfig {
         }
     }
 
-    /// How long the whole process may take to stop: its jobs, and what is to be said to the store before and after.
+    /// Returns how long the process may take to stop: the time for its jobs, plus the store writes before and after.
     pub fn stop_grace(&self) -> Duration {
         self.stop_timeout + SAY_STOPPING + LAST_WRITES * 2
     }
@@ -118,19 +125,21 @@ process_kit::config! {
         include { host: HostConfig }
         /// Name of this node, unique among dispatchers and JobMaster processes.
         "node.name" => node_name: String = "jobmaster-1".to_owned(),
-        /// How much parallelism this node takes; 0 = the cores.
+        /// Total parallelism of the jobs that this node runs at once. 0 = the number of CPU cores.
         "node.slots" => slots: u32 = 0,
-        /// Lease of this node: its jobs move to another node after so long without a renewal.
+        /// TTL of this node's lease. Its jobs move to other nodes after this time without a renewal. A longer lease
+        /// tolerates longer store outages, but delays failover. It must exceed 2 x node.keep-alive + node.lease.margin.
         "node.lease" => lease: Duration = Duration::from_secs(15),
-        /// How long a finished job can be asked for.
+        /// How long the record and the output of a job are kept after it has ended.
         "job.retention" => job_retention: Duration = Duration::from_secs(7 * 24 * 3600),
-        /// true: the node API may listen on other addresses than loopback, without TLS or authentication.
+        /// Allows the node API to listen on a non-loopback address without TLS or authentication. Any client that
+        /// reaches it can then deploy code.
         "security.insecure" => insecure: bool = false,
     }
 }
 
 impl JobmasterConfig {
-    /// As options of a node.
+    /// Converts the configuration to the options of [`Node::start`](crate::Node::start).
     pub fn node_options(&self) -> NodeOptions {
         NodeOptions {
             name: self.node_name.clone(),
@@ -144,33 +153,33 @@ impl JobmasterConfig {
     }
 }
 
-/// A server node: what its process is told, and what it is besides.
+/// The options of a server node: its configuration, plus what the hosting process decides.
 #[derive(Debug, Clone)]
 pub struct NodeOptions {
-    /// Name in the cluster.
+    /// The node's name, unique in the cluster.
     pub name: String,
-    /// How much parallelism it takes; 0 = the cores.
+    /// Total parallelism of its jobs; 0 = the number of CPU cores.
     pub slots: u32,
-    /// Time to live of its lease.
+    /// TTL of the node's lease.
     pub lease: Duration,
-    /// How long a finished job can be asked for.
+    /// How long the record of an ended job is kept.
     pub job_retention: Duration,
-    /// Whether other addresses than loopback are meant.
+    /// Whether the node API may listen on a non-loopback address without security.
     pub insecure: bool,
     /// The rest of the configuration.
     pub host: HostConfig,
-    /// What it is; a dispatcher that hosts JobMasters is both.
+    /// The roles to register. A dispatcher that hosts JobMasters has both.
     pub roles: Vec<Role>,
     /// `[http[s]://]HOST:PORT[/PREFIX]` of the REST API, for a dispatcher.
     pub rest_address: Option<String>,
     /// `jobmanager.jobmaster.single.enable`, for a dispatcher.
     pub single_enable: Option<bool>,
-    /// The guard and its first arguments; empty = this very program with `guard`.
+    /// The job guard's program and leading arguments; empty = this executable with the argument `guard`.
     pub guard: Vec<OsString>,
     /// The strongest isolation to try.
     pub isolation: Isolation,
-    /// Cancelled once a stopping process has answered what came before: until then it keeps its registration, for a
-    /// bounded time. A node alone answers nobody under its registration.
+    /// Cancelled once a stopping process has finished its requests in flight. Until then, for a bounded time, the node
+    /// keeps its registration. The default is already cancelled, because a JobMaster process has no such requests.
     pub drained: CancellationToken,
     /// Filled in by [`Node::start`](crate::Node::start); leave it at its default.
     pub sandbox: SandboxState,
@@ -190,20 +199,20 @@ impl Default for NodeOptions {
             single_enable: None,
             guard: Vec::new(),
             isolation: Isolation::default(),
-            drained: answered(),
+            drained: cancelled_token(),
             sandbox: SandboxState::default(),
         }
     }
 }
 
-fn answered() -> CancellationToken {
+fn cancelled_token() -> CancellationToken {
     let token = CancellationToken::new();
     token.cancel();
     token
 }
 
 impl NodeOptions {
-    /// `HOST:PORT` under which others reach the node API that listens on `address`.
+    /// Returns the `HOST:PORT` to advertise for a node API that listens on `address`.
     pub fn advertised(&self, address: SocketAddr) -> String {
         match self.host.advertise_node.as_str() {
             "" => address.to_string(),
@@ -213,7 +222,7 @@ impl NodeOptions {
         }
     }
 
-    /// Slots, with the default filled in.
+    /// Returns the number of slots, with 0 resolved to the number of CPU cores.
     pub fn slots(&self) -> u32 {
         match self.slots {
             0 => std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32),
@@ -221,9 +230,12 @@ impl NodeOptions {
         }
     }
 
-    /// When a process counts as created.
+    /// Parses `engine.process.created`.
     pub fn created_by(&self) -> Result<CreatedBy, ConfigError> {
-        self.host.created.parse().map_err(|why: String| ConfigError::invalid("engine.process.created", why))
+        self.host
+            .created
+            .parse()
+            .map_err(|reason: String| ConfigError::invalid("engine.process.created", reason))
     }
 
     /// Returns the isolation that `engine.process.isolation` requires, or `None` for "auto".
@@ -237,7 +249,7 @@ impl NodeOptions {
         Ok(found)
     }
 
-    /// Limits of a job's processes.
+    /// Returns the resource limits of `engine.process.limits.*`.
     pub fn limits(&self) -> Limits {
         Limits {
             memory_bytes: self.host.limit_memory.map(|bytes| bytes.0),
@@ -246,10 +258,10 @@ impl NodeOptions {
         }
     }
 
-    /// Refuses what does not go together.
+    /// Rejects invalid values and inconsistent combinations.
     pub fn check(&self) -> Result<(), ConfigError> {
         records::names::check_node(&self.name)
-            .map_err(|refusal| ConfigError::invalid("node.name", refusal.text))?;
+            .map_err(|rejection| ConfigError::invalid("node.name", rejection.text))?;
         let advertised = &self.host.advertise_node;
         if !advertised.is_empty() {
             host_port(advertised, Some(self.host.node_ports().1)).map_err(|error| {
@@ -260,7 +272,7 @@ impl NodeOptions {
         self.required_isolation()?;
         self.host.sandbox.check()?;
         FlinkSettings::of(&self.host)?;
-        // One renewal may be lost without killing every job; the margin must cover the error of the clocks.
+        // One lost renewal must not kill every job, and the margin must cover clock drift.
         let needed = self.host.keep_alive * 2 + self.host.lease_margin;
         if self.lease <= needed {
             return Err(ConfigError::invalid(
@@ -274,14 +286,17 @@ impl NodeOptions {
         if self.host.lease_margin < self.lease / 50 {
             return Err(ConfigError::invalid(
                 "node.lease.margin",
-                format!("clocks may differ by 1 %: it must be at least {:?}", self.lease / 50),
+                format!("must be at least {:?} (2% of node.lease) to cover clock drift", self.lease / 50),
             ));
         }
         if self.host.work_dir.to_string_lossy().contains(':') {
-            return Err(ConfigError::invalid("work-dir", "a class path cannot hold a `:`"));
+            return Err(ConfigError::invalid(
+                "work-dir",
+                "must not contain `:`, which separates class path entries",
+            ));
         }
         if let Some(relative) = self.host.register_from.iter().find(|dir| !dir.starts_with('/')) {
-            let text = format!("{relative:?} is not absolute: name each directory from the root on");
+            let text = format!("{relative:?} is not an absolute path");
             return Err(ConfigError::invalid("icp.register-from", text));
         }
         Ok(())

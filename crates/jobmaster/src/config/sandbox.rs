@@ -1,4 +1,4 @@
-//! Defines the `job.sandbox.*` keys, and the sandbox that a node settles on at start.
+//! Defines the `job.sandbox.*` keys, and the sandbox that a node selects at startup.
 
 use std::path::Path;
 

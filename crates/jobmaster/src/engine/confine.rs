@@ -37,9 +37,9 @@ impl Start<'_> {
     pub(super) fn confine(&self, spec: &mut Spec) -> Result<(), LaunchError> {
         let Some(level) = &self.options.sandbox.level else { return Ok(()) };
         let is_client = spec.submits;
-        let failed = |why: String| {
+        let failed = |reason: String| {
             self.dir.remove_launch_files();
-            let text = format!("node {} failed to prepare the job's sandbox: {why}", self.options.name);
+            let text = format!("node {} failed to prepare the job's sandbox: {reason}", self.options.name);
             let exit = failure("CANNOT_START", text);
             if is_client { LaunchError::Flink(exit) } else { LaunchError::Java(exit) }
         };

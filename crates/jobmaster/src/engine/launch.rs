@@ -44,21 +44,21 @@ impl Start<'_> {
     pub(super) fn add_environment(&self, spec: &mut Spec) -> Result<(), LaunchError> {
         let settings = self.launch_settings()?;
         spec.env.extend(settings.environment);
-        let Err(why) = locale::ensure_utf8(&mut spec.env) else { return Ok(()) };
+        let Err(reason) = locale::ensure_utf8(&mut spec.env) else { return Ok(()) };
         let mut texts = spec.args.iter().chain(spec.env.values()).chain(&settings.jvm_options);
         if texts.all(|text| text.is_ascii()) {
             return Ok(());
         }
         let node = &self.options.name;
         let text =
-            format!("node {node} cannot pass non-ASCII arguments, paths or variables to the JVM: {why}");
+            format!("node {node} cannot pass non-ASCII arguments, paths or variables to the JVM: {reason}");
         Err(failure("NO_UTF8_LOCALE", text).into())
     }
 
     /// Fails only for a run that a dispatcher of an earlier release admitted without validating it.
     fn launch_settings(&self) -> Result<LaunchSettings, Exit> {
         LaunchSettings::of(&self.job.spec.configuration, self.job.spec.engine)
-            .map_err(|refusal| failure("BAD_CONFIGURATION", refusal.text))
+            .map_err(|rejection| failure("BAD_CONFIGURATION", rejection.text))
     }
 
     /// Returns the run's options as arguments of `java`. An option goes into an argument file if it `needs_file`, or if

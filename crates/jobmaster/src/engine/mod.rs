@@ -1,4 +1,4 @@
-//! Engines: what executes a job. An engine turns a job into a program to start; the guard runs it.
+//! Turns a job into a program for the job guard to start, according to the job's engine.
 
 pub(crate) mod confine;
 pub mod flink;
@@ -9,7 +9,7 @@ pub mod process;
 
 use records::record::Exit;
 
-/// A job that cannot be started, or ended badly: as its record will say it.
+/// Builds the `Exit` that a job's record stores for a failure without an exit code.
 pub fn failure(class: &str, text: impl Into<String>) -> Exit {
     Exit { code: None, signal: None, class: Some(class.into()), text: text.into() }
 }

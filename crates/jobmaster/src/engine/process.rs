@@ -19,37 +19,37 @@ use crate::guard::logs;
 use crate::guard::spec::{ATTEMPT_VERSION, AttemptDir, Cause, ExitRecord, Limits, Spec};
 use crate::guard::tree::{JOB_MARK, MARK};
 
-/// Key of a job's own configuration that overrides the node's.
+/// The key with which a run overrides the node's setting.
 const CREATED_KEY: &str = "engine.process.created";
 
-/// A job to be started here.
+/// The inputs for starting one attempt of a job on this node.
 pub struct Start<'a> {
     /// Options of this node.
     pub options: &'a NodeOptions,
-    /// Its packages.
+    /// This node's package store.
     pub store: &'a PackageStore,
-    /// The job.
+    /// The job's id.
     pub id: &'a JobId,
-    /// Its record.
+    /// The job's record.
     pub job: &'a Job,
     /// Number of the attempt.
     pub attempt: u32,
     /// The owner's epoch.
     pub epoch: i64,
-    /// Where the attempt is.
+    /// The attempt's directory.
     pub dir: &'a AttemptDir,
 }
 
-/// Why main() cannot be started, and whose fault that is.
+/// Why main() cannot be started. The variant determines whether another node may try.
 #[derive(Debug)]
 pub enum LaunchError {
-    /// The job's: no node can start it.
+    /// The job is invalid: no node can start it.
     Job(Exit),
-    /// This node's: it has no Java, or cannot write the files that the JVM needs.
+    /// This node has no Java, or cannot write the files that the JVM needs.
     Java(Exit),
-    /// This node's: it has no Flink to submit with.
+    /// This node cannot run Flink's CLI.
     Flink(Exit),
-    /// This node's: its copy of a package is not whole.
+    /// This node's copy of a package is damaged.
     Package(Box<PackageRef>, Exit),
 }
 
@@ -60,10 +60,10 @@ impl From<Exit> for LaunchError {
 }
 
 impl Start<'_> {
-    /// What the guard is to start. Reads the disk.
+    /// Returns the job guard's spec for the job's JVM. Reads and writes the disk.
     pub fn spec(&self) -> Result<Spec, LaunchError> {
         let program = find_program(&self.options.host.java)
-            .map_err(|why| LaunchError::Java(failure("NO_JAVA", self.no_java(&why))))?;
+            .map_err(|reason| LaunchError::Java(failure("NO_JAVA", self.no_java(&reason))))?;
         let created_file = match self.created_by()? {
             CreatedBy::Signal => Some(self.created_file()),
             CreatedBy::Started => None,
@@ -76,7 +76,7 @@ impl Start<'_> {
         Ok(spec)
     }
 
-    /// A program of this attempt, without limits.
+    /// Returns a spec that runs `program` for this attempt, without resource limits.
     pub(super) fn program(&self, program: &Path, args: Vec<String>) -> Spec {
         Spec {
             v: ATTEMPT_VERSION,
@@ -95,9 +95,9 @@ impl Start<'_> {
         }
     }
 
-    fn no_java(&self, why: &str) -> String {
+    fn no_java(&self, reason: &str) -> String {
         format!(
-            "no Java on node {}: {why}. Set JAVA_HOME or engine.process.java there, or install a runtime (Debian: \
+            "no Java on node {}: {reason}. Set JAVA_HOME or engine.process.java there, or install a runtime (Debian: \
              apt-get install default-jre-headless)",
             self.options.name
         )
@@ -105,7 +105,7 @@ impl Start<'_> {
 
     fn created_by(&self) -> Result<CreatedBy, Exit> {
         let text = self.job.spec.configuration.get(CREATED_KEY).unwrap_or(&self.options.host.created);
-        text.parse().map_err(|why: String| failure("BAD_CONFIGURATION", why))
+        text.parse().map_err(|reason: String| failure("BAD_CONFIGURATION", reason))
     }
 
     fn created_file(&self) -> PathBuf {
@@ -131,7 +131,7 @@ impl Start<'_> {
         if jar.is_file() {
             return Ok(jar);
         }
-        Err(self.damaged(program, &format!("{} is not there", self.job.spec.jar_file)))
+        Err(self.damaged(program, &format!("{} is missing", self.job.spec.jar_file)))
     }
 
     /// The arguments of `java`, starting with these JVM options.
@@ -162,7 +162,7 @@ impl Start<'_> {
         let mut files = files.map_err(|e| self.damaged(package, &e.to_string()))?;
         if let Some(gone) = files.iter().find(|file| !file.exists()) {
             let file = gone.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            return Err(self.damaged(package, &format!("{file} is not there")));
+            return Err(self.damaged(package, &format!("{file} is missing")));
         }
         files.retain(|path| path.extension().is_some_and(|e| e.eq_ignore_ascii_case("jar")));
         Ok(files)
@@ -177,7 +177,8 @@ impl Start<'_> {
         });
         let all = [
             (MARK, Some(self.dir.mark())),
-            // The operation is drawn at random: another cluster on this host may have a job of the same id.
+            // The operation id is random, which tells this job from one with the same id in another cluster on this
+            // host.
             (JOB_MARK, Some(format!("{}/{}/", self.id, spec.program.op))),
             ("JOB_ID", Some(self.id.to_string())),
             ("JOB_EPOCH", Some(self.epoch.to_string())),
@@ -192,16 +193,16 @@ impl Start<'_> {
     }
 }
 
-/// Finds a program: a path as it is, `java` in JAVA_HOME, anything else on PATH.
+/// Finds an executable: a path as given, `java` in JAVA_HOME if that is set, and any other name on PATH.
 pub fn find_program(program: &str) -> Result<PathBuf, String> {
     if program.contains('/') {
         return executable(process_kit::config::expand_path(program)?)
-            .ok_or_else(|| format!("{program} is not there"));
+            .ok_or_else(|| format!("{program} is missing or not executable"));
     }
     let java_home = std::env::var_os("JAVA_HOME").filter(|home| program == "java" && !home.is_empty());
     if let Some(home) = java_home {
         let inside = Path::new(&home).join("bin/java");
-        let missing = format!("JAVA_HOME is set, but {} is not there", inside.display());
+        let missing = format!("JAVA_HOME is set, but {} is missing or not executable", inside.display());
         return executable(inside).ok_or(missing);
     }
     let path = std::env::var_os("PATH").unwrap_or_default();
@@ -214,7 +215,7 @@ fn executable(path: PathBuf) -> Option<PathBuf> {
     path.metadata().is_ok_and(|m| m.is_file() && m.permissions().mode() & 0o111 != 0).then_some(path)
 }
 
-/// Pause before the next look for the created file, of a main() that has not made it for so long.
+/// Returns the delay before the next check for the created file, given the time waited so far.
 pub fn poll_interval(waited: Duration) -> Duration {
     (waited / 20).clamp(CREATED_POLL, CREATED_POLL_MAX)
 }
@@ -225,7 +226,7 @@ pub(crate) fn is_present(created_file: &Path) -> bool {
     created_file.symlink_metadata().is_ok()
 }
 
-/// True if main() had made it a job when it ended: what a node that comes back has to go by.
+/// Returns true if the job counted as created when it ended. Used for attempts that ended while no JobMaster watched.
 pub fn was_created(spec: &Spec, exit: &ExitRecord) -> bool {
     match &spec.created_file {
         Some(file) => is_present(file),
@@ -236,7 +237,7 @@ pub fn was_created(spec: &Spec, exit: &ExitRecord) -> bool {
     }
 }
 
-/// A finished process as its job's record says it. `Ok` is the end of a job that ended well.
+/// Converts the end of a process to the `Exit` for the job's record: `Ok` if the job finished, `Err` if it failed.
 pub fn judge(dir: &AttemptDir, spec: &Spec, exit: &ExitRecord, created: bool) -> Result<Exit, Exit> {
     let mut end = Exit { code: exit.code, signal: exit.signal, class: None, text: String::new() };
     if let Some(error) = &exit.error {
@@ -272,7 +273,7 @@ fn memory_hint(dir: &AttemptDir, spec: &Spec, stderr: &str) -> Option<String> {
     })
 }
 
-/// The last lines of stderr, after a hint where we know one.
+/// Returns the last lines of stderr, preceded by a hint if the failure is a known one.
 fn cause_text(dir: &AttemptDir) -> String {
     let lines = logs::last_lines(dir.path(), "stderr", CAUSE_LINES);
     let cut = lines.len().saturating_sub(CAUSE_BYTES);
@@ -282,7 +283,7 @@ fn cause_text(dir: &AttemptDir) -> String {
         ["NoClassDefFoundError: org/apache/flink", "ClassNotFoundException: org.apache.flink"];
     if flink_is_missing.iter().any(|sign| lines.contains(sign)) {
         return format!(
-            "this JAR needs a Flink cluster: Flink's classes are missing, jobs are processes here\n{lines}"
+            "this JAR needs a Flink cluster: Flink's classes are missing; submit it with engine=flink\n{lines}"
         );
     }
     let class_is_missing =
@@ -293,7 +294,8 @@ fn cause_text(dir: &AttemptDir) -> String {
     }
 }
 
-/// True for an end that says nothing about the program: the node lost its right to run it.
+/// Returns true if the attempt ended through no fault of the program: the node lost its lease or died, or the job guard
+/// left no record.
 pub fn lost_its_container(exit: Option<&ExitRecord>) -> bool {
     exit.is_none_or(|exit| matches!(exit.cause, Cause::Deadline | Cause::ParentGone))
 }

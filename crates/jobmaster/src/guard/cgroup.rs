@@ -1,9 +1,9 @@
-//! Control groups: limits that count all processes of an attempt together, and one word that kills them all. Used where
-//! the kernel lets this user make groups; elsewhere an rlimit bounds the processes, and the guard samples the memory.
+//! Manages an attempt's control groups, which limit all of its processes together and can kill them in one step. Where
+//! this user cannot create groups, an rlimit bounds the processes and the guard samples the memory.
 //!
-//! Version 1 and version 2 of the kernel's interface, also both at once. A group is made below the one that the
-//! JobMaster process is in; in version 2 beside it if that is called `metastore`, for a group with processes may
-//! not limit groups below it (systemd: `Delegate=yes`, `DelegateSubgroup=metastore`).
+//! Supports cgroup v1 and v2, also on the same host. A group is created below that of the JobMaster process. In v2 it
+//! is created next to it if that group is named `metastore`, because a group that has processes cannot limit its
+//! children (systemd: `Delegate=yes`, `DelegateSubgroup=metastore`).
 
 use std::fs;
 use std::io;
@@ -13,18 +13,18 @@ use std::time::{Duration, Instant};
 
 use super::spec::Limits;
 
-/// What the unit files call the subgroup that the process itself is in.
+/// The subgroup in which the systemd units run the process itself.
 const OWN_SUBGROUP: &str = "metastore";
-/// Names of groups that we made start so.
+/// Name prefix of the groups that guards create.
 const PREFIX: &str = "metastore-job-";
-/// A group whose last process was killed is busy for a moment.
+/// How long removal is retried: a group stays busy for a moment after its last process is killed.
 const REMOVE_WITHIN: Duration = Duration::from_secs(1);
-/// Younger than this a group may be one that is about to be used.
-const YOUNG: Duration = Duration::from_secs(60);
-/// Pause between two tries.
+/// A group younger than this may be about to be used, and is not swept.
+const MIN_SWEEP_AGE: Duration = Duration::from_secs(60);
+/// Delay between two attempts to remove a group.
 const REMOVE_PAUSE: Duration = Duration::from_millis(5);
 
-/// One tree of groups, and where in it this process may make groups.
+/// A cgroup hierarchy, and the directory in it where this process may create groups.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Hierarchy {
     version: Version,
@@ -33,11 +33,11 @@ struct Hierarchy {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Version {
-    /// Version 1, of the controller that counts memory.
+    /// The v1 memory controller.
     Memory1,
-    /// Version 1, of the controller that counts processes.
+    /// The v1 pids controller.
     Pids1,
-    /// Version 2: whatever is delegated, and the killing of a whole group.
+    /// The v2 hierarchy, with the delegated controllers and `cgroup.kill`.
     Two,
 }
 
@@ -58,17 +58,17 @@ impl Version {
     }
 }
 
-/// The groups of one attempt; none where none can be made.
+/// The control groups of one attempt. Empty if none can be created.
 #[derive(Debug, Default)]
 pub struct Group {
     directories: Vec<PathBuf>,
-    /// Of them the one that a process can be started in.
-    second: Option<PathBuf>,
-    /// What is limited by them.
+    /// The v2 group, which a process can be cloned into.
+    unified: Option<PathBuf>,
+    /// The limits that these groups enforce.
     limited: Limited,
 }
 
-/// What a group limits, so that no rlimit need.
+/// The limits that a control group enforces, and that therefore need no rlimit or sampling.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Limited {
     /// Memory of all processes together.
@@ -78,7 +78,8 @@ pub struct Limited {
 }
 
 impl Group {
-    /// Makes the groups that limit what is to be limited, and one that can be killed where there is such.
+    /// Creates the groups that `limits` needs. The v2 group is created even without limits, because it can be killed in
+    /// one step.
     pub fn make(name: &str, limits: Limits) -> Self {
         Self::make_in(&own_hierarchies(), name, limits)
     }
@@ -90,7 +91,7 @@ impl Group {
             if fs::create_dir(&directory).is_err() {
                 continue;
             }
-            // Init, which is in the group, is no process of the program's.
+            // One more for init, which is in the group but is not part of the program.
             let processes = limits.processes.map(|processes| processes.saturating_add(1));
             let set = |file: Option<&str>, limit: Option<u64>| match (file, limit) {
                 (Some(file), Some(limit)) => fs::write(directory.join(file), limit.to_string()).is_ok(),
@@ -105,25 +106,25 @@ impl Group {
             group.limited.memory |= memory;
             group.limited.processes |= processes;
             if *version == Version::Two {
-                group.second = Some(directory.clone());
+                group.unified = Some(directory.clone());
             }
             group.directories.push(directory);
         }
         group
     }
 
-    /// What a process is started in the group of version 2 by, if there is one.
+    /// Opens the v2 group, if there is one, for use with `CLONE_INTO_CGROUP`.
     pub fn door(&self) -> Option<OwnedFd> {
-        self.second.as_ref().and_then(|directory| fs::File::open(directory).ok()).map(OwnedFd::from)
+        self.unified.as_ref().and_then(|directory| fs::File::open(directory).ok()).map(OwnedFd::from)
     }
 
-    /// The calling process becomes a member, and with it all that it starts. `is_inside`: it came through the door.
-    /// What limits nothing then is told.
+    /// Moves the calling process, and so its future children, into the groups. `is_inside` means that it was cloned
+    /// into the v2 group. Returns the limits that the groups enforce.
     ///
     /// # Errors
-    /// What the kernel says; the process may be a member of some of them.
+    /// Returns the kernel's error. The process may have joined some of the groups.
     pub fn join(&self, is_inside: bool) -> io::Result<Limited> {
-        let is_outside = |directory: &&PathBuf| !is_inside || self.second.as_ref() != Some(*directory);
+        let is_outside = |directory: &&PathBuf| !is_inside || self.unified.as_ref() != Some(*directory);
         let mut outside = self.directories.iter().filter(is_outside);
         outside.try_for_each(|directory| fs::write(directory.join("cgroup.procs"), "0"))?;
         Ok(self.limited)
@@ -137,7 +138,7 @@ impl Group {
         files.filter_map(|file| fs::read_to_string(file).ok()).any(|text| text.lines().any(is_kill))
     }
 
-    /// Kills every member at once, also one that was started this moment. Does nothing where the kernel cannot.
+    /// Kills all members atomically, including those being forked. Does nothing if the kernel lacks `cgroup.kill`.
     pub fn kill(&self) {
         for directory in &self.directories {
             let _ = fs::write(directory.join("cgroup.kill"), "1");
@@ -145,7 +146,7 @@ impl Group {
     }
 }
 
-/// They are given back, once no process is in them.
+/// Removes the groups, waiting briefly for them to become empty.
 impl Drop for Group {
     fn drop(&mut self) {
         let until = Instant::now() + REMOVE_WITHIN;
@@ -157,12 +158,12 @@ impl Drop for Group {
     }
 }
 
-/// Removes groups that guards left which were killed. One with a process in it stays: the kernel refuses. So does a young
-/// one: the guard of another JobMaster process of this host may have made it, and not started anything in it yet.
+/// Removes the groups that killed guards left behind. The kernel rejects the removal of a group that has processes. A
+/// young group is skipped: the guard of another JobMaster process on this host may be about to use it.
 pub fn sweep() {
     let is_young = |entry: &fs::DirEntry| {
         let made = entry.metadata().and_then(|data| data.modified());
-        made.is_ok_and(|made| made.elapsed().unwrap_or_default() < YOUNG)
+        made.is_ok_and(|made| made.elapsed().unwrap_or_default() < MIN_SWEEP_AGE)
     };
     for Hierarchy { directory, .. } in own_hierarchies() {
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
@@ -173,13 +174,13 @@ pub fn sweep() {
     }
 }
 
-/// Where this process may make groups.
+/// Returns the hierarchies in which this process may create groups.
 fn own_hierarchies() -> Vec<Hierarchy> {
     let read = |file| fs::read_to_string(file).unwrap_or_default();
     hierarchies(&read("/proc/self/mountinfo"), &read("/proc/self/cgroup"))
 }
 
-/// Where groups may be made, from `/proc/self/mountinfo` and `/proc/self/cgroup`.
+/// Parses the contents of `/proc/self/mountinfo` and `/proc/self/cgroup`.
 fn hierarchies(mounts: &str, own: &str) -> Vec<Hierarchy> {
     let own_path = |wanted: &str| {
         own.lines().find_map(|line| {
@@ -202,7 +203,7 @@ fn hierarchies(mounts: &str, own: &str) -> Vec<Hierarchy> {
             Some(&"cgroup") if has("pids") => (Version::Pids1, own_path("pids")),
             _ => continue,
         };
-        // A part of the tree that is mounted alone, as in containers, starts at its root.
+        // A container mounts only a subtree, so the path is relative to the mount's root.
         let Some(below) = own.and_then(|own| Path::new(own).strip_prefix(root).ok()) else { continue };
         let mut directory = Path::new(point).join(below);
         if version == Version::Two && directory.file_name().is_some_and(|name| name == OWN_SUBGROUP) {

@@ -1,4 +1,4 @@
-//! What a JobMaster process tells a guard: one short line each, over the guard's stdin.
+//! Defines the commands that a JobMaster process sends to a job guard: one short line each, on the guard's stdin.
 
 use std::time::Duration;
 
@@ -9,49 +9,49 @@ use rustix::time::{ClockId, clock_gettime};
 pub struct Boottime(u64);
 
 impl Boottime {
-    /// No deadline at all, for jobs that are kept when the store is lost.
+    /// No deadline, for jobs with `on-lost-store: keep`.
     pub const NEVER: Self = Self(u64::MAX);
 
-    /// Now.
+    /// Reads the clock.
     pub fn now() -> Self {
         let now = clock_gettime(ClockId::Boottime);
         Self(now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64)
     }
 
-    /// From nanoseconds.
+    /// Creates a point from nanoseconds since boot.
     pub fn from_ns(ns: u64) -> Self {
         Self(ns)
     }
 
-    /// In nanoseconds.
+    /// Returns the nanoseconds since boot.
     pub fn as_ns(self) -> u64 {
         self.0
     }
 
-    /// So much later.
+    /// Adds a duration, saturating at [`Self::NEVER`].
     pub fn plus(self, duration: Duration) -> Self {
         Self(self.0.saturating_add(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)))
     }
 
-    /// How long until then; zero if it is past.
+    /// Returns the time until this point, or zero if it has passed.
     pub fn left(self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(Self::now().0))
     }
 }
 
-/// An order to a guard.
+/// A command to a job guard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Order {
-    /// The attempt may run until then.
+    /// The attempt may run until this time.
     Deadline(Boottime),
-    /// SIGTERM to the program.
+    /// Send SIGTERM to the program.
     Terminate,
     /// Kill everything now.
     Kill,
 }
 
 impl Order {
-    /// The line, with its end. Short enough for a pipe to take whole or not at all.
+    /// Encodes the command as a line with its newline. It is shorter than `PIPE_BUF`, so a write is atomic.
     pub fn line(self) -> String {
         match self {
             Self::Deadline(at) => format!("D {}\n", at.as_ns()),
@@ -60,7 +60,7 @@ impl Order {
         }
     }
 
-    /// Reads a line without its end.
+    /// Parses a line without its newline. Returns `None` for an unknown command.
     pub fn parse(line: &str) -> Option<Self> {
         match line {
             "T" => Some(Self::Terminate),

@@ -1,5 +1,5 @@
-//! What wakes a guard: an order or the end of its parent, the end of init, the deadline. Between them it sleeps; the
-//! timer counts the time that the host is suspended, and what came due while the guard was stopped wakes it at once.
+//! Waits for the job guard's next event: a command, the exit of its parent or of init, or the deadline. The timer also
+//! counts while the host is suspended, and a deadline that passed while the guard was stopped fires at once.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,20 +14,20 @@ use rustix::time::{
 use super::control::{Boottime, Order};
 use super::sys;
 
-/// Something happened.
+/// An event that wakes the guard.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Happened {
-    /// The parent ordered something.
+pub enum Event {
+    /// The parent sent a command.
     Ordered(Order),
     /// The deadline is reached.
     DeadlineReached,
-    /// The parent died or let go.
+    /// The parent died or closed the pipe.
     ParentGone,
     /// Init has exited, and is not reaped yet.
     InitExited,
 }
 
-/// Everything that can happen to an attempt.
+/// The event sources of one attempt.
 pub struct Events {
     init: OwnedFd,
     timer: OwnedFd,
@@ -36,7 +36,7 @@ pub struct Events {
 }
 
 impl Events {
-    /// Of the attempt whose init that is. Orders come in on stdin.
+    /// Watches `init` and the deadline, and reads commands from stdin.
     pub fn new(init: Pid, deadline: Boottime) -> io::Result<Self> {
         let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC)?;
         let init = pidfd_open(init, PidfdFlags::empty())?;
@@ -45,59 +45,59 @@ impl Events {
         Ok(events)
     }
 
-    /// From now on this is the deadline.
+    /// Replaces the deadline and rearms the timer.
     pub fn set_deadline(&mut self, deadline: Boottime) {
         self.deadline = deadline;
         let at = Duration::from_nanos(deadline.as_ns());
         let zero = Timespec { tv_sec: 0, tv_nsec: 0 };
         let value = Timespec { tv_sec: at.as_secs() as i64, tv_nsec: i64::from(at.subsec_nanos()) };
         let value = Itimerspec { it_interval: zero, it_value: value };
-        // A valid time on a timer of ours: it cannot be refused.
+        // This cannot fail: both the timer and the time are valid.
         let _ = timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &value);
     }
 
-    /// Waits for what happens next. A program that ended by itself did so, however late the guard comes to see it;
-    /// an order that comes after the deadline is not followed.
-    pub fn next(&mut self) -> Happened {
+    /// Waits for the next event. Init's exit has priority, so a program that exited by itself is recorded as such,
+    /// however late the guard notices. The deadline has priority over commands, so a late renewal is ignored.
+    pub fn next(&mut self) -> Event {
         loop {
             let stdin = io::stdin();
             let wait = self.orders.is_empty() && !self.deadline.left().is_zero();
             let of = [self.init.as_fd(), self.timer.as_fd(), stdin.as_fd()];
             let [exited, _, can_read] = sys::readable(of, wait);
             if exited {
-                return Happened::InitExited;
+                return Event::InitExited;
             }
             if self.deadline.left().is_zero() {
-                return Happened::DeadlineReached;
+                return Event::DeadlineReached;
             }
             if let Some(order) = self.orders.next() {
-                return Happened::Ordered(order);
+                return Event::Ordered(order);
             }
             if can_read && !self.orders.read(stdin.as_fd()) {
-                return Happened::ParentGone;
+                return Event::ParentGone;
             }
         }
     }
 }
 
-/// Orders that were read and not followed yet.
+/// Commands that have been read but not yet executed.
 #[derive(Default)]
 struct Orders {
-    whole: VecDeque<Order>,
-    /// A line without its end.
+    complete: VecDeque<Order>,
+    /// An incomplete line.
     rest: Vec<u8>,
 }
 
 impl Orders {
     fn is_empty(&self) -> bool {
-        self.whole.is_empty()
+        self.complete.is_empty()
     }
 
     fn next(&mut self) -> Option<Order> {
-        self.whole.pop_front()
+        self.complete.pop_front()
     }
 
-    /// Reads what is there. False if there is nobody any more who writes.
+    /// Reads the available input. Returns false if the pipe has no writer.
     fn read(&mut self, from: impl AsFd) -> bool {
         let mut buffer = [0; 4096];
         let read = match rustix::io::read(from, &mut buffer) {
@@ -108,10 +108,10 @@ impl Orders {
         };
         for byte in read {
             match byte {
-                // An order of a newer parent is passed over: the deadline alone keeps us safe.
+                // Unknown commands of a newer parent are skipped: the deadline alone guarantees safety.
                 b'\n' => {
                     let line = std::mem::take(&mut self.rest);
-                    self.whole.extend(std::str::from_utf8(&line).ok().and_then(Order::parse));
+                    self.complete.extend(std::str::from_utf8(&line).ok().and_then(Order::parse));
                 }
                 byte => self.rest.push(*byte),
             }

@@ -1,5 +1,5 @@
-//! Init: the process between guard and program. PID 1 of a namespace of its own where the kernel allows, else a
-//! subreaper: nothing the program starts can leave its tree.
+//! Runs init, the process between the job guard and the program. Init is PID 1 of a new namespace where the kernel
+//! allows that, and otherwise a subreaper, so that no descendant of the program can leave its process tree.
 
 use std::fs;
 use std::io::{self, Read};
@@ -29,7 +29,7 @@ pub struct Ends {
     pub alive: OwnedFd,
 }
 
-/// What init tells the guard, as one line of JSON.
+/// Init's report to the guard, sent as one line of JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum InitReport {
     /// The program could not be started, and why.
@@ -43,7 +43,7 @@ pub enum InitReport {
 impl InitReport {
     pub(super) fn read(from: OwnedFd) -> Self {
         let mut line = String::new();
-        // Init is gone: what it wrote is in the pipe, then the pipe ends.
+        // Init has exited, so this read reaches the end of the pipe without blocking.
         let _ = fs::File::from(from).read_to_string(&mut line);
         serde_json::from_str(&line).unwrap_or(Self::Killed)
     }
@@ -83,7 +83,7 @@ pub(super) fn start(
                 sys::block_term_and_child(false).map_err(|e| e.to_string())?;
                 return Ok(Started { pid, isolation, limited, failed });
             }
-            Err(why) => failed.push(format!("{}: {why}", isolation.as_str())),
+            Err(reason) => failed.push(format!("{}: {reason}", isolation.as_str())),
         }
     }
     if failed.is_empty() {
@@ -104,14 +104,15 @@ fn start_with(
     let outside = Outside::of_this_process();
     let pipe = || pipe_with(PipeFlags::CLOEXEC).map_err(|e| format!("failed to create a pipe: {e}"));
     let ((from_init, to_guard), (from_guard, to_init)) = (pipe()?, pipe()?);
-    let door = group.door();
-    let fork = |door: Option<&OwnedFd>| {
+    let cgroup_fd = group.door();
+    let fork = |cgroup_fd: Option<&OwnedFd>| {
         // SAFETY: the caller has checked that this process has a single thread.
-        let forked = unsafe { sys::fork_into(isolation.clone_flags(), door.map(AsFd::as_fd)) };
-        forked.map(|side| (side, door.is_some()))
+        let forked = unsafe { sys::fork_into(isolation.clone_flags(), cgroup_fd.map(AsFd::as_fd)) };
+        forked.map(|side| (side, cgroup_fd.is_some()))
     };
     // Older kernels and some seccomp filters cannot clone into a control group: then init joins it by itself.
-    let forked = if door.is_some() { fork(door.as_ref()).or_else(|_| fork(None)) } else { fork(None) };
+    let forked =
+        if cgroup_fd.is_some() { fork(cgroup_fd.as_ref()).or_else(|_| fork(None)) } else { fork(None) };
     match forked.map_err(|e| format!("failed to clone: {e}"))? {
         (Forked::Child, is_inside) => {
             drop((from_init, to_init));
@@ -149,11 +150,11 @@ fn start_with(
 fn init(spec: &Spec, sandbox: Option<&Plan>, ends: &Ends, isolation: Isolation, limited: Limited) -> ! {
     let status = match sandbox {
         Some(sandbox) if sandbox.is_probe => sandbox.probe(spec).map(|()| 0),
-        _ => spawn(spec, sandbox, ends, limited).map(|child| attend(&child)),
+        _ => spawn(spec, sandbox, ends, limited).map(|child| wait_for_program(&child)),
     };
     let report = status.map_or_else(InitReport::NotStarted, InitReport::Ended);
     if isolation == Isolation::Subreaper {
-        kill_what_is_left();
+        kill_descendants();
     }
     let line = serde_json::to_vec(&report).unwrap_or_default();
     let _ = rustix::io::write(&ends.report, &line);
@@ -163,7 +164,7 @@ fn init(spec: &Spec, sandbox: Option<&Plan>, ends: &Ends, isolation: Isolation, 
 fn prepare(ends: &Ends, isolation: Isolation, outside: Outside) -> Result<(), String> {
     set_parent_process_death_signal(Some(Signal::KILL))
         .map_err(|e| format!("failed to set the parent-death signal: {e}"))?;
-    // From here on the guard's death is ours. Had it died before, this pipe's other end would be closed.
+    // From here on, init dies with the guard. If the guard died earlier, the other end of this pipe is closed.
     if sys::is_hung_up(ends.alive.as_fd()) {
         sys::exit_now(1);
     }
@@ -177,7 +178,7 @@ fn spawn(spec: &Spec, sandbox: Option<&Plan>, ends: &Ends, limited: Limited) -> 
     command.args(&spec.args).current_dir(&spec.current_dir);
     command.env_remove(SOFT_OPEN_FILES_ENV).env_remove(ISOLATION_ENV).env_remove(SANDBOX_ENV).envs(&spec.env);
     command.stdin(Stdio::null()).stdout(copy(&ends.stdout)?).stderr(copy(&ends.stderr)?);
-    let (parent, limits) = (getpid(), spec.limits.beside(limited));
+    let (parent, limits) = (getpid(), spec.limits.not_enforced_by(limited));
     let soft_open_files = std::env::var(SOFT_OPEN_FILES_ENV).ok().and_then(|limit| limit.parse().ok());
     let open_files =
         soft_open_files.map(|soft| Rlimit { current: Some(soft), ..getrlimit(Resource::Nofile) });
@@ -213,8 +214,8 @@ fn set_limits(limits: Limits) -> io::Result<()> {
     Ok(())
 }
 
-/// Reaps everything and passes SIGTERM on, until the program has ended. Its raw wait status.
-fn attend(child: &Child) -> i32 {
+/// Reaps children and forwards SIGTERM until the program exits. Returns its raw wait status.
+fn wait_for_program(child: &Child) -> i32 {
     let program = Pid::from_raw(child.id() as i32);
     loop {
         match sys::next_signal() {
@@ -224,7 +225,7 @@ fn attend(child: &Child) -> i32 {
                 }
             }
             libc::SIGCHLD => {
-                // One signal may stand for many children.
+                // One SIGCHLD can stand for several children.
                 while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
                     if Some(pid) == program {
                         return status.as_raw();
@@ -236,8 +237,8 @@ fn attend(child: &Child) -> i32 {
     }
 }
 
-/// Without a namespace: what the program left behind ends with it.
-fn kill_what_is_left() {
+/// Kills the program's remaining descendants. With a PID namespace, the kernel does that.
+fn kill_descendants() {
     loop {
         for pid in tree::descendants(getpid()) {
             let _ = kill_process(pid, Signal::KILL);
@@ -248,7 +249,7 @@ fn kill_what_is_left() {
     }
 }
 
-/// Exit code and signal of a raw wait status.
+/// Splits a raw wait status into the exit code and the signal.
 pub fn code_and_signal(raw: i32) -> (Option<i32>, Option<i32>) {
     let status = ExitStatus::from_raw(raw);
     (status.code(), status.signal())

@@ -1,7 +1,7 @@
 //! Sets up the isolation of an attempt in its init process, and reports the outcome to the guard.
 //!
 //! A kernel can allow the `clone` and deny a later step. With AppArmor's restriction of user namespaces, as on Ubuntu
-//! 24.04, it denies the write to `setgroups`. So the guard waits for init's report before it settles on an isolation.
+//! 24.04, it denies the write to `setgroups`. So the guard waits for init's report before it selects an isolation.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
@@ -82,7 +82,7 @@ fn write_own(file: &str, content: &str) -> Result<(), String> {
     fs::write(&path, content).map_err(|e| format!("failed to write {path}: {e}"))
 }
 
-/// Sends init's report. It is shorter than `PIPE_BUF`, so it arrives in one piece.
+/// Sends init's report. It is shorter than `PIPE_BUF`, so the write is atomic.
 pub(super) fn send_report(to: &OwnedFd, outcome: &Result<Limited, String>) -> io::Result<()> {
     let report: Report = outcome.clone().map(|limited| (limited.memory, limited.processes));
     rustix::io::write(to, &serde_json::to_vec(&report)?)?;

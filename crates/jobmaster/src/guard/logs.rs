@@ -1,8 +1,8 @@
-//! Captured output: the head and the tail of a stream in a bounded number of bytes.
+//! Captures a job's output, keeping the head and the tail of each stream within a size limit.
 //!
-//! A stream's first half of the limit lies in `<name>`, what comes later in segments `<name>.<offset>` of a quarter
-//! each, of which the last two are kept. Offsets are of the stream as it was written, so a reader can follow it;
-//! what was dropped in the middle is skipped, and the reader is told where it is.
+//! The head, half of the limit, is stored in `<name>`. Later output goes to segments `<name>.<offset>` of a quarter of
+//! the limit each, of which the last two are kept. Offsets refer to the stream as it was written, so a reader can
+//! follow it. A read skips the dropped middle part and returns the offset at which its data starts.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -13,17 +13,17 @@ pub const STREAM_LIMIT_BYTES: u64 = 64 * 1024 * 1024;
 /// Segments of the tail that are kept.
 const TAIL_SEGMENTS: usize = 2;
 
-/// Writes a stream. Errors of the disk lose output and are counted, never passed on.
+/// Writes one stream. Output that the disk rejects is dropped and counted; the error is not returned.
 #[derive(Debug)]
 pub struct LogWriter {
     dir: PathBuf,
     name: String,
     limit: u64,
-    /// The open segment and the bytes it may still take.
+    /// The open segment and its remaining capacity.
     open: Option<(File, u64)>,
     /// Offset of the next byte.
     offset: u64,
-    /// Bytes that the disk did not take.
+    /// Bytes dropped because of disk errors.
     lost: u64,
 }
 
@@ -34,43 +34,43 @@ impl LogWriter {
         Self { dir: dir.into(), name: name.into(), limit, open: None, offset: 0, lost: 0 }
     }
 
-    /// Appends.
+    /// Appends to the stream, starting new segments as needed.
     pub fn write(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            let take = self.room().min(bytes.len() as u64) as usize;
+            let take = self.capacity().min(bytes.len() as u64) as usize;
             let (now, later) = bytes.split_at(take);
             let written = self.open.as_mut().map(|(file, _)| file.write_all(now));
             if !matches!(written, Some(Ok(()))) {
                 self.lost += now.len() as u64;
             }
-            if let Some((_, room)) = &mut self.open {
-                *room -= take as u64;
+            if let Some((_, capacity)) = &mut self.open {
+                *capacity -= take as u64;
             }
             self.offset += take as u64;
             bytes = later;
         }
     }
 
-    /// Bytes that the disk did not take.
+    /// Returns the number of bytes dropped because of disk errors.
     pub fn lost(&self) -> u64 {
         self.lost
     }
 
-    /// Bytes the open segment takes; opens the next if it is full. Never 0.
-    fn room(&mut self) -> u64 {
-        if let Some((_, room)) = &self.open
-            && *room > 0
+    /// Returns the open segment's remaining capacity, which is never 0: a full segment is replaced by a new one.
+    fn capacity(&mut self) -> u64 {
+        if let Some((_, capacity)) = &self.open
+            && *capacity > 0
         {
-            return *room;
+            return *capacity;
         }
-        let (path, room) = if self.offset == 0 {
+        let (path, capacity) = if self.offset == 0 {
             (self.dir.join(&self.name), self.limit / 2)
         } else {
             (self.dir.join(format!("{}.{}", self.name, self.offset)), self.limit / 4)
         };
-        self.open = File::create(path).ok().map(|file| (file, room));
+        self.open = File::create(path).ok().map(|file| (file, capacity));
         self.drop_old_segments();
-        room
+        capacity
     }
 
     fn drop_old_segments(&self) {
@@ -99,14 +99,14 @@ fn segments(dir: &Path, name: &str) -> io::Result<Vec<(u64, PathBuf)>> {
     Ok(found)
 }
 
-/// A piece of a stream.
+/// A contiguous chunk of a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogPiece {
-    /// Where it begins: later than asked for if bytes were dropped there.
+    /// The offset of the first byte. It is greater than the requested one if that part was dropped.
     pub offset: u64,
-    /// Its bytes.
+    /// The captured bytes.
     pub bytes: Vec<u8>,
-    /// Where the stream ends now.
+    /// The current length of the stream.
     pub end: u64,
 }
 
@@ -116,51 +116,51 @@ pub fn read(dir: &Path, name: &str, offset: i64, limit: usize) -> io::Result<Log
     let segments = segments(dir, name)?;
     let mut sized = Vec::new();
     for (start, path) in segments {
-        // A segment may be dropped while we look.
+        // The writer may delete a segment concurrently.
         if let Ok(meta) = fs::metadata(&path) {
             sized.push((start, start + meta.len(), path));
         }
     }
     let end = sized.last().map_or(0, |(_, end, _)| *end);
     let mut at = if offset < 0 { end.saturating_sub(offset.unsigned_abs()) } else { offset as u64 };
-    let mut piece = LogPiece { offset: at.min(end), bytes: Vec::new(), end };
+    let mut chunk = LogPiece { offset: at.min(end), bytes: Vec::new(), end };
     for (start, stop, path) in sized {
         if stop <= at {
             continue;
         }
         if start > at {
-            // A gap: begin behind it, or end before it.
-            if !piece.bytes.is_empty() {
+            // A gap: start after it, or stop before it.
+            if !chunk.bytes.is_empty() {
                 break;
             }
             at = start;
         }
-        if piece.bytes.is_empty() {
-            piece.offset = at;
+        if chunk.bytes.is_empty() {
+            chunk.offset = at;
         }
-        let want = ((stop - at) as usize).min(limit - piece.bytes.len());
+        let want = ((stop - at) as usize).min(limit - chunk.bytes.len());
         let mut file = OpenOptions::new().read(true).open(path)?;
         file.seek(SeekFrom::Start(at - start))?;
-        file.take(want as u64).read_to_end(&mut piece.bytes)?;
-        at = piece.offset + piece.bytes.len() as u64;
-        if piece.bytes.len() >= limit || at < stop {
+        file.take(want as u64).read_to_end(&mut chunk.bytes)?;
+        at = chunk.offset + chunk.bytes.len() as u64;
+        if chunk.bytes.len() >= limit || at < stop {
             break;
         }
     }
-    Ok(piece)
+    Ok(chunk)
 }
 
 /// The last lines of a stream, as text.
 pub fn last_lines(dir: &Path, name: &str, lines: usize) -> String {
     const LOOK_BACK: usize = 32 * 1024;
     let (mut seen, mut at) = (Vec::new(), -(LOOK_BACK as i64));
-    // A gap of a long stream may lie within the last bytes: read on behind it.
-    while let Ok(piece) = read(dir, name, at, LOOK_BACK)
-        && !piece.bytes.is_empty()
+    // The last bytes of a long stream may contain a gap, so continue reading after it.
+    while let Ok(chunk) = read(dir, name, at, LOOK_BACK)
+        && !chunk.bytes.is_empty()
         && seen.len() < LOOK_BACK
     {
-        at = piece.offset as i64 + piece.bytes.len() as i64;
-        seen.extend(piece.bytes);
+        at = chunk.offset as i64 + chunk.bytes.len() as i64;
+        seen.extend(chunk.bytes);
     }
     let text = String::from_utf8_lossy(&seen);
     let all: Vec<_> = text.trim_end().lines().collect();
@@ -188,10 +188,10 @@ mod tests {
     #[test]
     fn a_short_stream_is_whole() {
         let (dir, all) = written(1_000_000);
-        let piece = read(dir.path(), "stdout", 0, usize::MAX).unwrap();
-        assert_eq!(piece, LogPiece { offset: 0, bytes: all.clone(), end: 8000 });
-        let piece = read(dir.path(), "stdout", 100, 50).unwrap();
-        assert_eq!((piece.offset, &piece.bytes[..]), (100, &all[100..150]));
+        let chunk = read(dir.path(), "stdout", 0, usize::MAX).unwrap();
+        assert_eq!(chunk, LogPiece { offset: 0, bytes: all.clone(), end: 8000 });
+        let chunk = read(dir.path(), "stdout", 100, 50).unwrap();
+        assert_eq!((chunk.offset, &chunk.bytes[..]), (100, &all[100..150]));
         assert_eq!(read(dir.path(), "stdout", 9000, 10).unwrap().bytes, b"");
         assert_eq!(read(dir.path(), "stderr", 0, 10).unwrap().end, 0);
     }
@@ -217,9 +217,9 @@ mod tests {
         let (mut seen, mut at) = (Vec::new(), 0);
         for i in 0..300 {
             log.write(format!("{i:07}\n").as_bytes());
-            let piece = read(dir.path(), "stdout", at, 5).unwrap();
-            at = (piece.offset + piece.bytes.len() as u64) as i64;
-            seen.extend(piece.bytes);
+            let chunk = read(dir.path(), "stdout", at, 5).unwrap();
+            at = (chunk.offset + chunk.bytes.len() as u64) as i64;
+            seen.extend(chunk.bytes);
         }
         let expected: Vec<u8> = (0..300).flat_map(|i| format!("{i:07}\n").into_bytes()).collect();
         assert_eq!(seen, expected[..seen.len()]);

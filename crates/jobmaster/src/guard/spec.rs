@@ -1,13 +1,13 @@
-//! An attempt's directory: what to start, who holds it, how it ended.
+//! Defines an attempt's directory, through which the node and the job guard exchange the spec and the exit record.
 //!
 //! ```text
 //! <work-dir>/jobs/<job>/<attempt>/
 //!   spec.json      what the guard starts
-//!   lock           held (flock) while anything of the attempt may live; holds the guard's process id
+//!   lock           held (flock) while any process of the attempt may be alive; contains the guard's PID
 //!   guard.json     its isolation, and why stronger ones failed
 //!   out-of-memory  exists if it was killed for exceeding its memory limit
-//!   exit.json.tmp  room for exit.json, taken before the start
-//!   exit.json      how it ended, written durably by the guard before it lets go of the lock
+//!   exit.json.tmp  disk space for exit.json, reserved before the start
+//!   exit.json      how it ended, written durably by the guard before it releases the lock
 //!   stdout, stdout.<offset>, stderr, ...   captured output, head and tail
 //!   launch/        extracted and generated JARs, deleted when the attempt ends
 //!   cwd/           the program's working directory
@@ -34,13 +34,13 @@ use super::sandbox::Plan;
 
 /// Version of the files' format.
 pub const ATTEMPT_VERSION: u32 = 1;
-/// Room taken for `exit.json`: it is a few hundred bytes, an error's text aside.
-const EXIT_ROOM: usize = 8 * 1024;
+/// Disk space reserved for `exit.json`, which has a few hundred bytes plus any error message.
+const EXIT_RESERVED_BYTES: usize = 8 * 1024;
 /// The empty file that records a kill for exceeding the memory limit.
 const OUT_OF_MEMORY: &str = "out-of-memory";
 const SANDBOX: &str = "sandbox.json";
 
-/// How a tree of processes is kept together, strongest first.
+/// How an attempt's process tree is contained, strongest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Isolation {
@@ -59,21 +59,21 @@ pub(crate) const SOFT_OPEN_FILES_ENV: &str = "JOB_GUARD_SOFT_OPEN_FILES";
 /// Environment variable that names the only isolation that the guard may use.
 pub(crate) const ISOLATION_ENV: &str = "JOB_GUARD_ISOLATION";
 
-/// Limits of an attempt; none = as the JobMaster process was started with. Of all its processes together where the kernel lets a
-/// control group be made, else of each.
+/// Resource limits of an attempt. `None` keeps the limit that the JobMaster process was started with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Limits {
-    /// Memory, always of all processes together.
+    /// Memory of all processes together.
     pub memory_bytes: Option<u64>,
-    /// Processes and threads; of each process: those of its user, and of root any number.
+    /// Processes and threads. Without a control group this is an rlimit, which counts all processes of the user and
+    /// does not apply to root.
     pub processes: Option<u64>,
-    /// Open files.
+    /// Open files of each process.
     pub open_files: Option<u64>,
 }
 
 impl Limits {
-    /// Those that a control group does not see to.
-    pub(super) fn beside(self, limited: Limited) -> Self {
+    /// Returns the limits that no control group enforces.
+    pub(super) fn not_enforced_by(self, limited: Limited) -> Self {
         Self {
             memory_bytes: self.memory_bytes.filter(|_| !limited.memory),
             processes: self.processes.filter(|_| !limited.processes),
@@ -82,14 +82,14 @@ impl Limits {
     }
 }
 
-/// What a guard starts.
+/// The content of `spec.json`: the program that a guard starts, and how.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spec {
     /// Format version.
     pub v: u32,
-    /// The job.
+    /// The job's id.
     pub job: String,
-    /// The attempt.
+    /// The attempt's number, from 1.
     pub attempt: u32,
     /// The owner's epoch.
     pub epoch: i64,
@@ -103,65 +103,65 @@ pub struct Spec {
     pub current_dir: PathBuf,
     /// Bytes kept of each output stream.
     pub stream_limit_bytes: u64,
-    /// Limits.
+    /// The attempt's resource limits.
     pub limits: Limits,
     /// The strongest isolation to try.
     pub isolation: Isolation,
-    /// The file whose appearance makes it a job; none = being alive does. Not the guard's business, but a node that
-    /// comes back must know.
+    /// The file whose creation marks the job as created; `None` if staying alive does. The guard ignores it, but a
+    /// restarted node needs it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_file: Option<PathBuf>,
-    /// True if it only submits the job to a Flink cluster: that it ended is not the job's end.
+    /// True if the program only submits the job to a Flink cluster, so that its exit is not the end of the job.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub submits: bool,
 }
 
-/// Why an attempt is over.
+/// Why an attempt ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Cause {
-    /// The program ended by itself.
+    /// The program exited without being asked to.
     Exited,
-    /// It never ran.
+    /// The program could not be started.
     NotStarted,
-    /// It was told to stop.
+    /// The node sent a command to terminate or kill it.
     Cancelled,
-    /// The lease ran out.
+    /// The lease deadline passed.
     Deadline,
-    /// The JobMaster process died or let go.
+    /// The JobMaster process died or closed the pipe.
     ParentGone,
 }
 
-/// `exit.json`.
+/// The content of `exit.json`: how an attempt ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExitRecord {
     /// Format version.
     pub v: u32,
-    /// The job.
+    /// The job's id.
     pub job: String,
-    /// The attempt.
+    /// The attempt's number, from 1.
     pub attempt: u32,
-    /// The owner's epoch: only under it may the end be reported.
+    /// The owner's epoch. The outcome may be reported only while this epoch is current.
     pub epoch: i64,
-    /// Why.
+    /// Why the attempt ended.
     pub cause: Cause,
     /// Exit code, if the program exited.
     pub code: Option<i32>,
     /// Signal, if one killed it.
     pub signal: Option<i32>,
-    /// What went wrong at the start.
+    /// Why the program could not be started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// Wall clock, for people.
+    /// Start time in Unix milliseconds, by the wall clock.
     pub started_at_ms: u64,
-    /// Wall clock, for people.
+    /// End time in Unix milliseconds, by the wall clock.
     pub ended_at_ms: u64,
 }
 
 impl ExitRecord {
     pub(super) fn new(spec: &Spec, cause: Cause, report: &InitReport, started_at_ms: u64) -> Self {
         let (cause, (code, signal), error) = match report {
-            InitReport::NotStarted(why) => (Cause::NotStarted, (None, None), Some(why.clone())),
+            InitReport::NotStarted(reason) => (Cause::NotStarted, (None, None), Some(reason.clone())),
             InitReport::Ended(raw) => (cause, code_and_signal(*raw), None),
             InitReport::Killed => (cause, (None, Some(libc::SIGKILL)), None),
         };
@@ -200,12 +200,12 @@ pub struct AttemptDir {
 }
 
 impl AttemptDir {
-    /// The directory at `path`.
+    /// Refers to the directory at `path`, without creating it.
     pub fn at(path: impl Into<PathBuf>) -> Self {
         Self { path: path.into() }
     }
 
-    /// Its path.
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -241,35 +241,35 @@ impl AttemptDir {
         let _ = remove_tree(&self.tmp_dir());
     }
 
-    /// The mark of its processes' environment. No attempt's mark is the beginning of another's.
+    /// Returns the marker in the environment of the attempt's processes. No attempt's marker is a prefix of another's.
     pub fn mark(&self) -> String {
         format!("{}/", self.path.display())
     }
 
-    /// Creates the directory. What a job is given is nobody else's business.
+    /// Creates the directory with mode 0700, because it holds the job's arguments and secrets.
     pub fn create(&self) -> io::Result<()> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(self.current_dir())
     }
 
-    /// Creates the directory, writes the spec and takes room for what the guard writes last.
+    /// Creates the directory, writes the spec and reserves disk space for the exit record.
     pub fn prepare(&self, spec: &Spec) -> io::Result<()> {
         self.create()?;
         self.write_atomically("spec.json", spec)?;
         self.reserve_exit()
     }
 
-    /// A main() that ended with 0 would run again if a full disk did not take how it ended. So nothing starts
-    /// without the room for that.
+    /// Reserves disk space for the exit record. If a full disk lost that record, a main() that exited with 0 would run
+    /// again, so no attempt starts without it.
     fn reserve_exit(&self) -> io::Result<()> {
         let mut file = open_to_write(&self.temporary("exit.json"))?;
-        match fallocate(&file, FallocateFlags::KEEP_SIZE, 0, EXIT_ROOM as u64) {
-            // This file system takes no room ahead: written bytes hold it, unless it never writes in place.
-            Err(Errno::OPNOTSUPP | Errno::NOSYS) => file.write_all(&[0; EXIT_ROOM]),
+        match fallocate(&file, FallocateFlags::KEEP_SIZE, 0, EXIT_RESERVED_BYTES as u64) {
+            // Without fallocate, writing zeros reserves the space, except on a copy-on-write file system.
+            Err(Errno::OPNOTSUPP | Errno::NOSYS) => file.write_all(&[0; EXIT_RESERVED_BYTES]),
             taken => taken.map_err(Into::into),
         }
     }
 
-    /// Takes the lock, or fails at once with `WouldBlock`. It ends with the file.
+    /// Takes the lock, or fails at once with `WouldBlock`. Closing the file releases it.
     pub fn lock(&self) -> io::Result<File> {
         let path = self.path.join("lock");
         let mut file = OpenOptions::new().create(true).truncate(false).write(true).open(path)?;
@@ -298,7 +298,7 @@ impl AttemptDir {
         self.read(SANDBOX)?.ok_or_else(|| format!("{} has no {SANDBOX}", self.path.display()))
     }
 
-    /// How it ended; `None` while it has not, or if the guard was killed.
+    /// Reads the exit record. Returns `None` while the attempt runs, or if the guard was killed.
     pub fn read_exit(&self) -> Result<Option<ExitRecord>, String> {
         self.read("exit.json")
     }
@@ -349,7 +349,7 @@ impl AttemptDir {
     }
 }
 
-/// Not emptied: that would give back the room it has.
+/// Does not truncate the file, which would release its reserved space.
 fn open_to_write(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).truncate(false).write(true).open(path)
 }

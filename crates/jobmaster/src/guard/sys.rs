@@ -1,4 +1,4 @@
-//! The unsafe part of the guard: the calls that have no safe wrapper. Each says why it is sound.
+//! Wraps the system calls of the job guard that have no safe wrapper in `rustix`.
 
 use std::ffi::{CStr, CString};
 use std::io;
@@ -18,7 +18,8 @@ pub fn ignore_ordinary_signals() -> io::Result<()> {
     ORDINARY.iter().try_for_each(|signal| set_handler(*signal, libc::SIG_IGN))
 }
 
-/// Back to the defaults, for the program. Only async-signal-safe calls: it runs between fork and exec.
+/// Restores the default signal handling for the program. It runs between fork and exec, so it makes only
+/// async-signal-safe calls.
 pub fn reset_signals() -> io::Result<()> {
     ORDINARY.iter().try_for_each(|signal| set_handler(*signal, libc::SIG_DFL))?;
     // SAFETY: the set is initialised by sigemptyset before it is used.
@@ -73,7 +74,7 @@ pub fn next_signal() -> libc::c_int {
 
 /// Which side of a fork this is.
 pub enum Forked {
-    /// The parent, with the child's number.
+    /// The parent, with the child's PID.
     Parent(Pid),
     /// The child.
     Child,
@@ -82,9 +83,9 @@ pub enum Forked {
 /// `CLONE_INTO_CGROUP` of linux/sched.h; the constant of libc is too narrow for it.
 const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
 
-/// Forks with namespace flags, the child in a control group of version 2 from the start if one is given (kernels
-/// since 5.7). To move a process that lives takes the kernel 15 ms and more. The raw call, because a process that entered a new PID namespace by `unshare` could
-/// start no thread any more.
+/// Forks with namespace flags. If `group` is given, the child starts in that v2 control group (Linux 5.7 and later),
+/// which saves the 15 ms or more that moving a running process takes. This uses the raw system call, because a process
+/// that creates a PID namespace with `unshare` can no longer start threads.
 ///
 /// # Safety
 /// The process must have a single thread: the child gets only the calling one, and locks held by others would
@@ -102,7 +103,7 @@ pub unsafe fn fork_into(flags: libc::c_int, group: Option<BorrowedFd<'_>>) -> io
             libc::syscall(libc::SYS_clone3, &raw const args, size_of::<libc::clone_args>())
         },
     };
-    // A refusal is no number of a process: there is none to be made of it.
+    // A failed call returns -1, which must not be converted to a `Pid`.
     match i32::try_from(pid) {
         Ok(0) => Ok(Forked::Child),
         Ok(pid) if pid > 0 => Pid::from_raw(pid).map(Forked::Parent).ok_or_else(io::Error::last_os_error),
@@ -116,8 +117,8 @@ pub fn exit_now(code: i32) -> ! {
     unsafe { libc::_exit(code) }
 }
 
-/// Waits until one of them can be read, or has nobody any more who writes; without `wait` it only looks. Says which.
-/// An interrupted wait says none.
+/// Returns which descriptors are readable or have no writer. With `wait`, blocks until one of them is. An interrupted
+/// call reports none.
 pub fn readable<const N: usize>(of: [BorrowedFd<'_>; N], wait: bool) -> [bool; N] {
     let mut polls = of.map(|fd| libc::pollfd { fd: fd.as_raw_fd(), events: libc::POLLIN, revents: 0 });
     // SAFETY: N valid entries.

@@ -1,4 +1,4 @@
-//! Finding and killing processes: by descent, and by the mark of an attempt in their environment.
+//! Finds and kills processes, by ancestry or by the marker of an attempt in their environment.
 
 use std::collections::HashMap;
 use std::fs;
@@ -27,7 +27,8 @@ fn all_pids() -> impl Iterator<Item = Pid> {
     entries.filter_map(|e| e.file_name().to_str()?.parse().ok()).filter_map(Pid::from_raw)
 }
 
-/// Parent of a process: the second field after the command, which stands in parentheses and may hold anything.
+/// Returns the parent of a process: the second field after the command, which is in parentheses and can contain
+/// anything.
 fn parent(pid: Pid) -> Option<Pid> {
     let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero())).ok()?;
     Pid::from_raw(stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()?)
@@ -38,11 +39,11 @@ pub fn children(of: Pid) -> Vec<Pid> {
     all_pids().filter(|pid| parent(*pid) == Some(of)).collect()
 }
 
-/// Every descendant of `root`, in no order. Numbers are of the /proc that is mounted here.
+/// Returns every descendant of `root`, in no order. The PIDs are those of the mounted `/proc`.
 pub fn descendants(root: Pid) -> Vec<Pid> {
     let parents: HashMap<Pid, Pid> = all_pids().filter_map(|pid| Some((pid, parent(pid)?))).collect();
     let is_below = |mut pid: Pid| {
-        // A process tree is not deeper than it is large; numbers may be reused while we look.
+        // The loop is bounded, because PIDs that were reused during the scan can form a cycle.
         for _ in 0..parents.len() {
             match parents.get(&pid) {
                 Some(up) if *up == root => return true,
@@ -55,13 +56,13 @@ pub fn descendants(root: Pid) -> Vec<Pid> {
     parents.keys().copied().filter(|pid| is_below(*pid)).collect()
 }
 
-/// Whether a process has a mark, as far as can be seen.
+/// Whether the environment of a process contains a marker.
 #[derive(PartialEq, Eq)]
 enum Mark {
     Found,
     None,
-    /// It shows no environment at all: it was started without one, or it is in the middle of `exec`, which takes the
-    /// old one away before the new one can be read.
+    /// The environment is empty: the process was started without one, or is in the middle of `exec`, which discards the
+    /// old environment before the new one is readable.
     Hidden,
 }
 
@@ -80,18 +81,18 @@ fn read_mark(process: &str, entry: &[u8]) -> Mark {
     if environ.split(|b| *b == 0).any(|variable| variable.starts_with(entry)) {
         return Mark::Found;
     }
-    // What is over, and threads of the kernel, have no program.
+    // Zombies and kernel threads have no executable.
     let is_hidden = environ.is_empty() && fs::read_link(format!("{process}/exe")).is_ok();
     if is_hidden { Mark::Hidden } else { Mark::None }
 }
 
-/// Kills every process whose mark starts with `mark`, again and again until there is none or time is up. True if
-/// none is left.
+/// Repeatedly kills every process whose marker starts with `mark`, until none is left or `within` has passed. Returns
+/// true if none is left.
 pub fn kill_marked(mark: &str, within: Duration) -> bool {
     kill_all(&format!("{MARK}={mark}"), within)
 }
 
-/// The same for whatever an attempt of the job left on this host.
+/// Like [`kill_marked`], for the processes of all attempts of one job on this host.
 pub fn kill_of_job(mark: &str, within: Duration) -> bool {
     kill_all(&format!("{JOB_MARK}={mark}"), within)
 }
@@ -99,36 +100,36 @@ pub fn kill_of_job(mark: &str, within: Duration) -> bool {
 fn kill_all(entry: &str, within: Duration) -> bool {
     let entry = entry.as_bytes();
     let give_up = Instant::now() + within;
-    let mut looked_again = false;
+    let mut has_rescanned = false;
     loop {
         let (mut left, mut hidden) = (false, false);
         for pid in all_pids().filter(|pid| *pid != getpid()) {
             match mark_of(pid, entry) {
                 Mark::Found if kill_if_marked(pid, entry) => left = true,
-                // It ended, or hid itself in between.
+                // It has exited or called `exec` in the meantime.
                 Mark::Found | Mark::Hidden => hidden = true,
                 Mark::None => {}
             }
         }
-        if !left && (!hidden || looked_again) {
+        if !left && (!hidden || has_rescanned) {
             return true;
         }
         if left && Instant::now() > give_up {
             return false;
         }
-        looked_again = !left;
+        has_rescanned = !left;
         std::thread::sleep(PAUSE);
     }
 }
 
-/// Through a pidfd, so that a number that was reused in between is not hit.
+/// Kills through a pidfd, so that a reused PID is never signalled.
 fn kill_if_marked(pid: Pid, entry: &[u8]) -> bool {
     let Ok(fd) = pidfd_open(pid, PidfdFlags::empty()) else { return false };
     if mark_of(pid, entry) != Mark::Found {
         return false;
     }
     let _ = pidfd_send_signal(&fd, Signal::KILL);
-    // It may have been adopted by this process; somebody else's child is left to them.
+    // Reap it if this process has adopted it. Otherwise its own parent does.
     let _ = waitpid(Some(pid), WaitOptions::NOHANG);
     true
 }

@@ -28,42 +28,42 @@ use crate::state::kept::RunningAttempt;
 pub struct Claims<'a> {
     host: &'a Arc<Host>,
     session: &'a ActiveSession,
-    /// Tasks by their id: the job and its epoch.
+    /// The job and epoch of each running task.
     running: HashMap<tokio::task::Id, (JobId, Revision)>,
-    /// Each tells whether it ended its epoch.
+    /// The JobMasters. Each returns whether it ended its epoch.
     masters: JoinSet<bool>,
-    /// Tells them to let go.
+    /// Tells the JobMasters to release their jobs.
     stop: CancellationToken,
     local: LocalJobs,
 }
 
-/// Which jobs concern this node, kept up to date with what changed alone: very many others may wait.
+/// The jobs that concern this node. It is updated incrementally, because the cluster may have many waiting jobs.
 #[derive(Default)]
 struct LocalJobs {
     jobs: Changes<JobKey>,
     owners: Changes<JobOwnerKey>,
-    /// Placed here and not over, oldest first.
+    /// Jobs that are placed on this node and have not ended, oldest first.
     placed: BTreeSet<(Revision, JobId)>,
     age: HashMap<JobId, Revision>,
-    /// Epochs of the jobs that this boot owns.
+    /// Epochs of the jobs that this incarnation owns.
     owned: HashMap<JobId, Revision>,
-    /// Epochs that their JobMasters ended: the owner keys show until the watch cache has caught up.
+    /// Epochs that their JobMasters have ended. The owner keys stay visible until the watch cache catches up.
     done: HashMap<JobId, Revision>,
-    /// Epochs of the jobs that an earlier boot on this work directory kept.
+    /// Epochs of the kept jobs (`on-lost-store: keep`) of an earlier incarnation on this work directory.
     left: HashMap<JobId, Revision>,
-    /// Jobs that somebody owns.
+    /// Jobs that have an owner, on any node.
     taken: HashSet<JobId>,
-    /// Jobs whose claim was refused, until they change or slots become free.
-    refused: HashSet<JobId>,
+    /// Jobs whose claim was rejected. They are skipped until they change or slots become free.
+    rejected: HashSet<JobId>,
 }
 
 impl LocalJobs {
-    /// Takes over what changed since the last view; answers how many records that was.
+    /// Applies the changes since the last view, and returns the number of changed records.
     fn update(&mut self, view: &View, me: &NodeRef, work_dir: &str) -> usize {
-        let mut looked_at = 0;
+        let mut examined = 0;
         for (JobKey { job }, record) in self.jobs.since(view) {
-            looked_at += 1;
-            self.refused.remove(&job);
+            examined += 1;
+            self.rejected.remove(&job);
             if let Some(age) = self.age.remove(&job) {
                 self.placed.remove(&(age, job.clone()));
             }
@@ -74,15 +74,15 @@ impl LocalJobs {
             }
         }
         for (JobOwnerKey { job }, owner) in self.owners.since(view) {
-            looked_at += 1;
+            examined += 1;
             if self.owned.remove(&job).or(self.left.remove(&job)).is_some() {
-                self.refused.clear();
+                self.rejected.clear();
             }
             if matches!(owner, Ok(None)) {
                 self.taken.remove(&job);
                 continue;
             }
-            // One that cannot be read is an owner too, whoever that is.
+            // An unreadable owner record still counts as an owner.
             if let Ok(Some(owner)) = owner.map(|owner| owner.filter(|owner| owner.node == me.node)) {
                 if owner.incarnation == me.incarnation {
                     self.owned.insert(job.clone(), owner.create_revision);
@@ -93,55 +93,57 @@ impl LocalJobs {
             self.taken.insert(job);
         }
         self.done.retain(|job, epoch| self.owned.get(job) == Some(epoch));
-        looked_at
+        examined
     }
 
-    /// Owned by this boot and not done: a claim whose answer was lost, unless its JobMaster runs.
+    /// Returns the jobs that this incarnation owns and has not ended. One without a JobMaster is a claim whose response
+    /// was lost.
     fn owned_and_open(&self) -> impl Iterator<Item = (&JobId, &Revision)> {
         self.owned.iter().filter(|(job, epoch)| self.done.get(*job) != Some(*epoch))
     }
 
-    /// Placed here, owned by nobody, not refused as it is, oldest first.
+    /// Returns the jobs that are placed here, have no owner and were not rejected, oldest first.
     fn claimable(&self) -> Vec<JobId> {
-        let open = |job: &JobId| !self.taken.contains(job) && !self.refused.contains(job);
+        let open = |job: &JobId| !self.taken.contains(job) && !self.rejected.contains(job);
         self.placed.iter().filter(|(_, job)| open(job)).map(|(_, job)| job.clone()).collect()
     }
 }
 
 impl<'a> Claims<'a> {
-    /// Nothing is claimed yet.
+    /// Creates the claim loop of one session.
     pub fn new(host: &'a Arc<Host>, session: &'a ActiveSession) -> Self {
         let (running, masters) = (HashMap::new(), JoinSet::new());
         Self { host, session, running, masters, stop: CancellationToken::new(), local: LocalJobs::default() }
     }
 
-    /// Returns when the last JobMaster let go of its job, after the session was lost or the process stops.
+    /// Claims jobs until the session is lost or the process stops, then waits for all JobMasters to finish.
     pub async fn run(mut self) {
-        self.claim_until_the_end().await;
-        self.say_stopping().await;
+        self.claim_until_stopped().await;
+        self.mark_stopping().await;
         self.stop.cancel();
-        tracing::info!(jobs = self.running.len(), "letting go of jobs");
+        tracing::info!(jobs = self.running.len(), "releasing all jobs");
         while self.masters.join_next().await.is_some() {}
     }
 
-    /// Before any job is given back: its place is then on another node. A store that does not answer is not waited for.
-    async fn say_stopping(&self) {
+    /// Marks the registration as stopping before any job is released, so that the jobs are placed on other nodes. Gives
+    /// up after `SAY_STOPPING`.
+    async fn mark_stopping(&self) {
         if self.session.lost.is_cancelled() {
             return;
         }
         let me = &self.session.me;
         let scope = Scope::default().and_key(&NodeKey::new(&me.node));
-        let said = self.host.commit(self.session, &scope, |view| say_stopping(view, me));
-        match timeout(SAY_STOPPING, said).await {
+        let write = self.host.commit(self.session, &scope, |view| say_stopping(view, me));
+        match timeout(SAY_STOPPING, write).await {
             Ok(Ok(())) => {}
-            Ok(Err(refusal)) => {
-                tracing::warn!(%refusal, "the registration does not say that this node stops")
+            Ok(Err(rejection)) => {
+                tracing::warn!(%rejection, "failed to mark the node as stopping")
             }
-            Err(_) => tracing::warn!("the store does not answer: not said that this node stops"),
+            Err(_) => tracing::warn!("timed out marking the node as stopping"),
         }
     }
 
-    async fn claim_until_the_end(&mut self) {
+    async fn claim_until_stopped(&mut self) {
         let mut views = self.host.views.clone();
         let end = self.host.shutdown.token();
         let mut again = false;
@@ -152,9 +154,9 @@ impl<'a> Claims<'a> {
             if view.revision() >= self.session.me.incarnation {
                 again = tokio::select! {
                     biased;
-                    // A claim on its way ends with the lease if it took place.
+                    // If a claim in flight was applied, it expires with the lease.
                     () = end.cancelled() => return,
-                    again = self.look(&view) => again,
+                    again = self.reconcile(&view) => again,
                 };
                 if pruned_at.elapsed() > RESCAN_EVERY {
                     pruned_at = Instant::now();
@@ -182,9 +184,9 @@ impl<'a> Claims<'a> {
                             self.running.remove(&error.id());
                         }
                     }
-                    self.local.refused.clear();
+                    self.local.rejected.clear();
                 }
-                () = sleep(pause) => self.local.refused.clear(),
+                () = sleep(pause) => self.local.rejected.clear(),
             }
         }
     }
@@ -193,11 +195,11 @@ impl<'a> Claims<'a> {
         self.running.values().any(|(running, _)| running == job)
     }
 
-    /// True if something is to be tried again soon.
-    async fn look(&mut self, view: &View) -> bool {
+    /// Starts a JobMaster for each job that needs one. Returns true if a claim should be retried soon.
+    async fn reconcile(&mut self, view: &View) -> bool {
         let me = &self.session.me;
         self.local.update(view, me, &self.host.work_dir_id);
-        // What the last lease left goes on, if the records still say so: that is looked at by who takes it.
+        // Resume the attempts that the previous session kept. Each JobMaster checks that its epoch is still current.
         for (job, running) in self.host.kept.take() {
             self.start(job, running.epoch, Some(running));
         }
@@ -205,14 +207,14 @@ impl<'a> Claims<'a> {
         let left: Vec<(JobId, Revision)> = left.map(|(job, epoch)| (job.clone(), *epoch)).collect();
         for (job, epoch) in left {
             let (host, session, id) = (self.host.clone(), self.session.clone(), job.clone());
-            let answer = async move {
+            let report = async move {
                 report_kept_attempt(&host, &session, &id, epoch).await;
                 false
             };
-            let task = self.masters.spawn(answer);
+            let task = self.masters.spawn(report);
             self.running.insert(task.id(), (job, epoch));
         }
-        // A claim whose answer was lost: the epoch is known from the record.
+        // If the response to a claim was lost, the owner record has the epoch.
         let lost = self.local.owned_and_open().filter(|(job, _)| !self.is_running(job));
         let lost: Vec<(JobId, Revision)> = lost.map(|(job, epoch)| (job.clone(), *epoch)).collect();
         for (job, epoch) in lost {
@@ -227,17 +229,17 @@ impl<'a> Claims<'a> {
             let claimed = carry_out(&*self.host.kv, &scope, |view| claim(view, &job, me, lease)).await;
             match claimed {
                 Ok(done) => self.start(job, done.answer, None),
-                Err(Failure::Refused(refusal)) => {
-                    tracing::debug!(%job, %refusal, "not claimed");
-                    self.local.refused.insert(job);
+                Err(Failure::Refused(rejection)) => {
+                    tracing::debug!(%job, %rejection, "job claim rejected");
+                    self.local.rejected.insert(job);
                 }
                 Err(Failure::Store(error @ KvError::Rejected { .. })) => {
-                    tracing::warn!(%job, %error, "the store does not take its claim; going on with the others");
-                    self.local.refused.insert(job);
+                    tracing::warn!(%job, %error, "the store rejected the job claim; continuing with other jobs");
+                    self.local.rejected.insert(job);
                 }
                 Err(error) => {
-                    tracing::warn!(%job, %error, "not claimed; trying again");
-                    // It may be owned already and take slots: no other before this is known.
+                    tracing::warn!(%job, %error, "failed to claim the job; retrying");
+                    // The claim may have been applied and use slots, so claim no other job until its outcome is known.
                     return true;
                 }
             }
@@ -252,7 +254,7 @@ impl<'a> Claims<'a> {
         self.running.insert(task.id(), (id, epoch));
     }
 
-    /// Output of jobs whose records are gone goes too.
+    /// Deletes the output of jobs whose records have expired.
     async fn prune(&self, view: &View) {
         let jobs = self.host.jobs_dir.clone();
         let view = view.clone();
@@ -266,7 +268,7 @@ impl<'a> Claims<'a> {
                     continue;
                 }
                 if let Err(error) = remove_tree(&entry.path()) {
-                    tracing::warn!(%job, %error, "output of a forgotten job cannot be deleted");
+                    tracing::warn!(%job, %error, "failed to delete the output of an expired job");
                 }
             }
         })
@@ -366,7 +368,7 @@ mod tests {
         assert_eq!(local.update(&snapshot.clone().into(), &me(), "w"), 1);
         assert_eq!(local.claimable(), [id(3)]);
         // Refused: not tried again until something changes.
-        local.refused.insert(id(3));
+        local.rejected.insert(id(3));
         assert!(local.claimable().is_empty());
         snapshot.advance(revision + 1, &[put(&JobKey::new(&id(3)), job(true), revision + 1)]);
         local.update(&snapshot.clone().into(), &me(), "w");
@@ -390,11 +392,11 @@ mod tests {
         local.done.insert(id(3), revision + 1);
         assert_eq!(local.owned_and_open().count(), 1);
         assert!(local.claimable().is_empty());
-        local.refused.insert(id(9));
+        local.rejected.insert(id(9));
         let gone = KeyValue { mod_revision: revision + 3, ..(*owned.kv).clone() };
         snapshot.advance(revision + 3, &[Event { kind: EventKind::Delete, kv: Arc::new(gone), prev: None }]);
         local.update(&snapshot.into(), &me(), "w");
-        assert!(local.refused.is_empty() && local.owned.is_empty());
+        assert!(local.rejected.is_empty() && local.owned.is_empty());
     }
 
     /// What a change costs beside thousands of jobs that wait: as many records are looked at as changed.

@@ -17,8 +17,8 @@ use crate::job::master::{JobMaster, JobProgress};
 use crate::job::stop_reason::StopReason;
 
 impl JobMaster {
-    /// Ends the uses and writes the end. A stopping process does not wait for ever for the store: the next owner finds
-    /// out. True if it was written, so that this epoch is over for certain.
+    /// Ends the package uses and writes the final record. A stopping process gives up after `LAST_WRITES`, and leaves
+    /// the job to its next owner. Returns true if the record was written, which means that this epoch has ended.
     pub(crate) async fn settle(&self, halt: StopReason, progress: JobProgress) -> bool {
         let writes = async {
             for package in &progress.in_use {
@@ -27,8 +27,8 @@ impl JobMaster {
             let is_ours = !matches!(halt, StopReason::Fenced(_));
             match self.write_end(halt, &progress).await {
                 Ok(()) => is_ours,
-                Err(refusal) => {
-                    tracing::info!(%refusal, "the end was not ours to write");
+                Err(rejection) => {
+                    tracing::info!(%rejection, "the job's final record was rejected");
                     false
                 }
             }
@@ -41,7 +41,7 @@ impl JobMaster {
         tokio::select! {
             is_written = writes => is_written,
             () = too_late => {
-                tracing::warn!("the end was not written in time; the next owner finds out");
+                tracing::warn!("timed out writing the job's final record; leaving it to the next owner");
                 false
             }
         }
@@ -50,20 +50,22 @@ impl JobMaster {
     async fn write_end(&self, halt: StopReason, progress: &JobProgress) -> Result<(), Refusal> {
         let (id, epoch) = (&self.id, self.epoch);
         match halt {
-            StopReason::Fenced(why) => {
-                tracing::warn!(why, "no longer the owner: nothing to write");
+            StopReason::Fenced(reason) => {
+                tracing::warn!(reason, "lost ownership of the job; not writing its final record");
                 Ok(())
             }
-            StopReason::Released(why) if progress.main_started => {
-                self.write_last(|view| release(view, id, epoch, &why)).await
+            StopReason::Released(reason) if progress.main_started => {
+                self.write_last(|view| release(view, id, epoch, &reason)).await
             }
-            StopReason::Released(why) => {
-                // A node that stops is no reason to wait: the next one may do.
+            StopReason::Released(reason) => {
+                // If this node is stopping, the next node may well be able to start the job, so there is no delay.
                 let pauses = progress.cannot_start && !self.stop.is_cancelled();
                 let pause_ms = pauses.then_some(RELEASE_PAUSE.as_millis() as u64);
-                self.write_last(|view| release_unstarted(view, id, epoch, &why, pause_ms)).await
+                self.write_last(|view| release_unstarted(view, id, epoch, &reason, pause_ms)).await
             }
-            StopReason::Cancelled(why) => self.end(JobState::Canceled, failure("CANCELED", why), false).await,
+            StopReason::Cancelled(reason) => {
+                self.end(JobState::Canceled, failure("CANCELED", reason), false).await
+            }
             StopReason::Over { state, exit, created } => self.end(state, exit, created).await,
             StopReason::MainFailed { exit, created, ran } => self.main_failed(exit, created, ran).await,
         }
@@ -74,14 +76,14 @@ impl JobMaster {
         let ending = Ending { state, exit, created, retention, now_ms: now_ms() };
         let written = self.write_last(|view| ended(view, &self.id, self.epoch, &ending)).await;
         if written.is_err() {
-            self.give_up_retention(retention).await;
+            self.revoke_retention(retention).await;
         }
         let state = written?;
-        tracing::info!(state = state.as_str(), "the job is over");
+        tracing::info!(state = state.as_str(), "job ended");
         Ok(())
     }
 
-    /// The job starts again or is over, as its strategy says.
+    /// Records a failure of main(). The job's restart strategy decides whether it restarts or fails.
     async fn main_failed(&self, exit: Exit, created: bool, ran: Duration) -> Result<(), Refusal> {
         let retention = self.retention().await;
         let ending = Ending { state: JobState::Failed, exit, created, retention, now_ms: now_ms() };
@@ -89,34 +91,34 @@ impl JobMaster {
         let params = MainFailed { ending, ran_ms, dice: rand::random() };
         let written = self.write_last(|view| main_failed(view, &self.id, self.epoch, &params)).await;
         match &written {
-            Ok(AfterFailure::Over(state)) => tracing::info!(state = state.as_str(), "the job is over"),
+            Ok(AfterFailure::Over(state)) => tracing::info!(state = state.as_str(), "job ended"),
             Ok(AfterFailure::Restarts { pause_ms }) => {
-                tracing::info!(pause_ms, "main() failed; it starts again after a pause");
-                self.give_up_retention(retention).await;
+                tracing::info!(pause_ms, "main() failed; restarting the job after a delay");
+                self.revoke_retention(retention).await;
             }
-            Err(_) => self.give_up_retention(retention).await,
+            Err(_) => self.revoke_retention(retention).await,
         }
         written.map(drop)
     }
 
-    /// Insists. If the record cannot be read it is waited for: without its end the job would be started again once
-    /// somebody has mended it.
+    /// Retries until the write is committed or rejected. It also waits for an unreadable record to be repaired: without
+    /// its final record, the job would then start again.
     async fn write_last<T: Send>(
         &self,
         planner: impl Fn(&View) -> Result<Plan<T>, Refusal> + Send + Sync,
     ) -> Result<T, Refusal> {
-        let mut is_named = false;
+        let mut is_logged = false;
         let mut backoff = Policy::BACKGROUND.start();
         loop {
-            let refusal = match self.host.commit(&self.session, &self.scope(), &planner).await {
-                Err(refusal) if refusal.class == Class::Unreadable => refusal,
+            let rejection = match self.host.commit(&self.session, &self.scope(), &planner).await {
+                Err(rejection) if rejection.class == Class::Unreadable => rejection,
                 done => return done,
             };
-            if !std::mem::replace(&mut is_named, true) {
-                tracing::error!(%refusal, "the job's end is written when its record can be read");
+            if !std::mem::replace(&mut is_logged, true) {
+                tracing::error!(%rejection, "the job's record is unreadable; writing its outcome once it is repaired");
             }
             tokio::select! {
-                () = self.session.lost.cancelled() => return Err(refusal),
+                () = self.session.lost.cancelled() => return Err(rejection),
                 () = sleep(backoff.next_delay()) => {}
             }
         }
@@ -127,7 +129,7 @@ impl JobMaster {
         loop {
             match self.host.kv.lease_grant(0, self.host.options.job_retention).await {
                 Ok(granted) => return granted.id,
-                Err(error) => tracing::warn!(%error, "no lease for the record; trying again"),
+                Err(error) => tracing::warn!(%error, "failed to grant the job's retention lease; retrying"),
             }
             if self.session.lost.is_cancelled() {
                 return 0;
@@ -136,26 +138,30 @@ impl JobMaster {
         }
     }
 
-    /// No record hangs on it.
-    async fn give_up_retention(&self, lease: LeaseId) {
+    /// Revokes a retention lease that no record is attached to.
+    async fn revoke_retention(&self, lease: LeaseId) {
         if lease != 0 {
-            // If this fails it runs out by itself.
+            // If this fails, the lease expires by itself.
             let _ = self.host.kv.lease_revoke(lease).await;
         }
     }
 
-    /// If it cannot be written the key ends with the lease.
+    /// Deletes the job's use of a package. If that fails, the key expires with the node's lease.
     async fn end_use(&self, package: &PackageRef) {
         let (scope, me) = (Scope::package(&package.unit), &self.session.me);
         let holder = self.id.as_str();
         let ended = self.host.commit(&self.session, &scope, |view| end_use(view, &package.unit, me, holder));
-        if let Err(refusal) = ended.await {
-            tracing::debug!(package = %package.unit, %refusal, "the use is over anyhow");
+        if let Err(rejection) = ended.await {
+            tracing::debug!(
+                package = %package.unit,
+                %rejection,
+                "failed to end the package use; it expires with the node lease"
+            );
         }
     }
 
-    /// CANCELLING is for people to see: the kill does not wait long for it.
-    pub(crate) async fn say_cancelling(&self) {
+    /// Writes the CANCELLING state. It is only informational, so the write does not delay the signal for long.
+    pub(crate) async fn write_cancelling(&self) {
         let scope = self.scope();
         let write = self
             .host

@@ -1,11 +1,11 @@
-//! A JobMaster: supervises one job from the claim to its end.
+//! Implements the JobMaster, which supervises one job from its claim to its final record.
 //!
 //! ```text
 //! claimed -> packages PRESENT and in use -> attempt counted -> guard started -> created -> ended
 //! ```
-//! Everything it writes is fenced by its epoch. It stops early when somebody wants the job gone, when the epoch or
-//! the registration is over, when a package is removed by force, or when the node is drained or stops; whatever the
-//! reason, nothing of the attempt runs any more when it returns. A guard that is being started is waited for first.
+//! Every write is fenced by the epoch. A JobMaster stops early if the job is cancelled, the epoch or the registration
+//! ends, a package is removed by force, or the node is drained or stops. When it returns, the attempt has no live
+//! processes, unless it is kept (`resume`). It always waits for a job guard that is starting.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,56 +43,56 @@ use crate::state::metrics::End;
 use crate::state::usage::UsageGuard;
 use crate::supervisor::attempt::Attempt;
 
-/// How an attempt ended whose guard could not say it.
+/// The metric label of an attempt that ended because the lease, the node or the job guard was lost.
 const LOST: &str = "lost";
 
 /// Supervises one claimed job.
 pub struct JobMaster {
-    /// The node.
+    /// The node's shared state.
     pub host: Arc<Host>,
-    /// Its right to run anything.
+    /// The session under which the job was claimed.
     pub session: ActiveSession,
-    /// The job.
+    /// The job's id.
     pub id: JobId,
     /// The epoch of the claim.
     pub epoch: Revision,
-    /// Cancelled when the node lets go of all its jobs.
+    /// Cancelled when the node releases all of its jobs.
     pub stop: CancellationToken,
 }
 
-/// What a JobMaster has done so far that its last writes depend on.
+/// The state of a JobMaster that its final writes depend on.
 #[derive(Default)]
 pub(crate) struct JobProgress {
-    /// Packages that a use was begun of, or may have been.
+    /// Packages for which a use was recorded, or may have been.
     pub in_use: Vec<PackageRef>,
     /// Whether main() was started, or may have been.
     pub main_started: bool,
-    /// Whether the job cannot start here: a package cannot be had, or the guard does not start.
+    /// Whether the job cannot start here, because a package could not be fetched or the job guard did not start.
     pub cannot_start: bool,
 }
 
 impl JobMaster {
-    /// Runs until nothing is left to do for the job here, going on with an attempt that an earlier JobMaster left if
-    /// there is one. True if it ended the epoch. Every line it logs carries job, trigger and node.
+    /// Supervises the job until it ends or leaves this node. `left` is a kept attempt of an earlier JobMaster to
+    /// resume. Returns true if the epoch has ended. Every log line has the job, the trigger id and the node.
     pub async fn run(self, left: Option<RunningAttempt>) -> bool {
         let node = self.host.options.name.as_str();
         let span = tracing::info_span!("job", job = %self.id, trigger = Empty, node, epoch = self.epoch);
-        Box::pin(self.run_to_the_end(left)).instrument(span).await
+        Box::pin(self.supervise_and_finish(left)).instrument(span).await
     }
 
-    async fn run_to_the_end(&self, left: Option<RunningAttempt>) -> bool {
+    async fn supervise_and_finish(&self, left: Option<RunningAttempt>) -> bool {
         let mut progress = JobProgress::default();
         let halt = match left {
             None => {
-                tracing::info!("claimed");
+                tracing::info!("claimed the job");
                 self.supervise(&mut progress).await
             }
             Some(running) => {
-                tracing::info!(attempt = running.spec.attempt, "going on with what was kept");
-                self.go_on(running, &mut progress).await
+                tracing::info!(attempt = running.spec.attempt, "resuming a kept attempt");
+                self.resume_attempt(running, &mut progress).await
             }
         };
-        tracing::info!(?halt, "left");
+        tracing::info!(reason = ?halt, "stopped supervising the job");
         self.settle(halt, progress).await
     }
 
@@ -105,18 +105,18 @@ impl JobMaster {
             Ok(job) => job,
             Err(halt) => return halt,
         };
-        // Held by this process before the store knows, and until nothing runs any more.
+        // The local usage counts are taken before the store records the uses, and held until no process is left.
         let ops: BTreeSet<&str> = job.packages().map(|package| package.op.as_str()).collect();
         let holds: Vec<UsageGuard> = ops.into_iter().map(|op| self.host.gates.hold(op)).collect();
         if job.spec.engine == Engine::Flink {
             return self.supervise_on_flink(&job, progress).await;
         }
         let prepared = tokio::select! {
-            halt = self.unwanted(&job, false) => return halt,
+            halt = self.until_stop_reason(&job, false) => return halt,
             prepared = self.prepare(&job, progress) => prepared,
         };
         let launched = match prepared {
-            // From here on a guard may be on its way: it is waited for, whoever wants the job gone.
+            // Not cancellable: a job guard that is starting must be waited for.
             Ok(number) => self.launch(&job, number).await,
             Err(halt) => Err(halt),
         };
@@ -130,10 +130,10 @@ impl JobMaster {
         let (epoch, started_at) = (self.epoch, Instant::now());
         let (is_created, is_left) = (false, false);
         let running = RunningAttempt { job, epoch, attempt, spec, started_at, is_created, is_left, holds };
-        self.see_to_the_end(running, progress).await
+        self.supervise_attempt(running, progress).await
     }
 
-    pub(crate) async fn see_to_the_end(
+    pub(crate) async fn supervise_attempt(
         &self,
         running: RunningAttempt,
         progress: &mut JobProgress,
@@ -141,7 +141,7 @@ impl JobMaster {
         progress.main_started = true;
         self.host.metrics.running.inc();
         let (started_at, may_move) = (running.started_at, running.job.spec.may_move());
-        let (halt, end) = self.attend(running, progress).await;
+        let (halt, end) = self.watch_attempt(running, progress).await;
         self.host.metrics.running.dec();
         if may_move && end == Some(LOST) && started_at.elapsed() < ALIVE_AFTER {
             self.pause_before_release().await;
@@ -152,19 +152,19 @@ impl JobMaster {
         halt
     }
 
-    /// What was lost at once is not given back at once: the next placement may be here again.
+    /// Delays the release of an attempt that was lost right after it started, because the job may be placed here again.
     async fn pause_before_release(&self) {
         let _ = timeout(RELEASE_PAUSE, self.stop.cancelled()).await;
     }
 
-    /// Packages, and the attempt is counted.
+    /// Fetches the job's packages and records the attempt. Returns the attempt's number.
     async fn prepare(&self, job: &Job, progress: &mut JobProgress) -> Result<u32, StopReason> {
         self.use_packages(job, job.attempt + 1, progress).await?;
         self.until_may_start(job).await;
         self.count(job, |view| start_attempt(view, &self.id, self.epoch, now_ms())).await
     }
 
-    /// The attempt is in the record from then on.
+    /// Records a new attempt with `planner`, and returns its number.
     pub(crate) async fn count(
         &self,
         job: &Job,
@@ -174,17 +174,17 @@ impl JobMaster {
         let scope = Scope::start(&self.id, &packages, &self.session.me.node);
         match self.host.commit(&self.session, &scope, planner).await {
             Ok(number) => Ok(number),
-            Err(refusal) => Err(self.or_cancelled(refusal).await),
+            Err(rejection) => Err(self.or_cancelled(rejection).await),
         }
     }
 
-    /// Returns when nothing of an earlier attempt runs any more, and this node may start one.
+    /// Waits until no earlier attempt can still be running, and this node's lease allows a start.
     pub(crate) async fn until_may_start(&self, job: &Job) {
         if !job.ended_cleanly() {
-            // Whatever ran before counted its deadline by another clock.
+            // The previous owner measured its deadline on another clock.
             sleep(SUCCESSOR_PAUSE).await;
         }
-        // The right to run may be over until the next renewal: what started now would be killed at once.
+        // The deadline may have passed since the last renewal, in which case a new attempt would be killed at once.
         while self.host.pipes.deadline().left().is_zero() {
             sleep(RENEWAL_POLL).await;
         }
@@ -207,33 +207,33 @@ impl JobMaster {
         Ok(())
     }
 
-    /// The guard, which starts main(). On an error nothing was started.
+    /// Starts the job guard, which starts main(). After an error, nothing is running.
     pub(crate) async fn launch(&self, job: &Job, number: u32) -> Result<(Attempt, Spec), StopReason> {
         let spec = match self.spec(job, number).await {
             Ok(spec) => spec,
-            Err(obstacle) => return Err(self.blocked(job, obstacle).await),
+            Err(launch_error) => return Err(self.blocked(job, launch_error).await),
         };
-        let (host, at, what) = (self.host.clone(), self.attempt_dir(number), spec.clone());
+        let (host, at, guard_spec) = (self.host.clone(), self.attempt_dir(number), spec.clone());
         let right = right_to_run(job);
         let runtime = tokio::runtime::Handle::current();
         let started = blocking(move || {
             // The guard's exit is watched by this runtime.
             let _entered = runtime.enter();
-            Attempt::start(&host.options, &host.pipes, at.clone(), &what, right)
+            Attempt::start(&host.options, &host.pipes, at.clone(), &guard_spec, right)
                 .inspect_err(|_| at.remove_launch_files())
         })
         .await;
         let attempt = started.map_err(|error| {
-            let text = format!("node {} cannot start the guard: {error}", self.host.options.name);
+            let text = format!("node {} failed to start the job guard: {error}", self.host.options.name);
             not_started(job, failure("CANNOT_START", text))
         })?;
-        tracing::info!(attempt = number, program = spec.program, "started");
+        tracing::info!(attempt = number, program = spec.program, "started an attempt");
         Ok((attempt, spec))
     }
 
-    /// main() cannot be started here. Another node may be able to, and a copy that is not whole is replaced.
-    pub(crate) async fn blocked(&self, job: &Job, obstacle: LaunchError) -> StopReason {
-        match obstacle {
+    /// Decides whether a launch error fails the job or releases it to another node. Marks a damaged package for repair.
+    pub(crate) async fn blocked(&self, job: &Job, launch_error: LaunchError) -> StopReason {
+        match launch_error {
             LaunchError::Job(exit) => StopReason::failed(exit, false),
             LaunchError::Flink(exit) => not_started(job, exit),
             LaunchError::Java(exit) if self.others_have_java() => not_started(job, exit),
@@ -241,7 +241,7 @@ impl JobMaster {
             LaunchError::Package(package, exit) => {
                 match mark_corrupt(&self.host, &self.session, &package, &exit.text).await {
                     Ok(_) => not_started(job, exit),
-                    Err(refusal) => refusal.into(),
+                    Err(rejection) => rejection.into(),
                 }
             }
         }
@@ -261,7 +261,7 @@ impl JobMaster {
         .await
     }
 
-    /// Makes ready what an attempt wants, off the runtime.
+    /// Runs `make`, which prepares an attempt on disk, on the blocking thread pool.
     pub(crate) async fn make_ready<T: Send + 'static>(
         &self,
         job: &Job,
@@ -291,10 +291,13 @@ impl JobMaster {
     async fn ensure(&self, package: &PackageRef) -> Result<(), StopReason> {
         match ensure(&self.host, &self.session, package, Requester::Start(&self.id)).await {
             Ok(()) => Ok(()),
-            Err(EnsureError::Refused(refusal)) => Err(refusal.into()),
-            Err(EnsureError::Failed(why)) => {
+            Err(EnsureError::Refused(rejection)) => Err(rejection.into()),
+            Err(EnsureError::Failed(reason)) => {
                 let node = &self.host.options.name;
-                Err(StopReason::Released(format!("node {node} cannot get package {}: {why}", package.unit)))
+                Err(StopReason::Released(format!(
+                    "node {node} failed to fetch package {}: {reason}",
+                    package.unit
+                )))
             }
         }
     }
@@ -315,8 +318,9 @@ impl JobMaster {
         Ok(self.host.commit(&self.session, &scope, |view| begin_use(view, &params)).await?)
     }
 
-    /// Watches a running attempt to its end. Also answers the end in one word, for the figures; none if it goes on.
-    async fn attend(
+    /// Supervises a running attempt. Also returns the metric label for its end, or `None` if it is kept or never
+    /// started.
+    async fn watch_attempt(
         &self,
         mut running: RunningAttempt,
         progress: &mut JobProgress,
@@ -324,14 +328,14 @@ impl JobMaster {
         let RunningAttempt { job, attempt, spec, is_created, is_left, .. } = &mut running;
         let stop = tokio::select! {
             exit = attempt.exited() => Ok(exit),
-            halt = self.unwanted(job, true) => Err(halt),
-            halt = self.see_it_created(spec, is_created) => Err(halt),
+            halt = self.until_stop_reason(job, true) => Err(halt),
+            halt = self.record_created(spec, is_created) => Err(halt),
             halt = self.take(job, spec.attempt, progress), if *is_left => Err(halt),
         };
         match stop {
-            Ok(Some(ExitRecord { error: Some(why), .. })) => {
+            Ok(Some(ExitRecord { error: Some(reason), .. })) => {
                 (progress.main_started, progress.cannot_start) = (false, true);
-                let text = format!("node {}: {why}", self.host.options.name);
+                let text = format!("node {}: {reason}", self.host.options.name);
                 (not_started(job, failure("CANNOT_START", text)), None)
             }
             Ok(exit) => {
@@ -349,11 +353,12 @@ impl JobMaster {
     ) -> (StopReason, &'static str) {
         let RunningAttempt { attempt, spec, is_created, is_left, started_at, .. } = running;
         let Some(exit) = exit.filter(|exit| !lost_its_container(Some(exit))) else {
-            let why =
-                format!("node {} lost the right to run it, or its guard was killed", self.host.options.name);
-            return (StopReason::Released(why), LOST);
+            let reason =
+                format!("node {} lost its lease, or the job guard was killed", self.host.options.name);
+            return (StopReason::Released(reason), LOST);
         };
-        // The file may have appeared in the last moment, and anything while nobody watched.
+        // The file may have appeared just before the exit, and a kept attempt may have been created while it had no
+        // JobMaster.
         let is_created = *is_created
             || spec.created_file.as_ref().is_some_and(|file| is_present(file))
             || (*is_left && was_created(spec, &exit));
@@ -366,8 +371,8 @@ impl JobMaster {
         }
     }
 
-    /// Waits for the moment that makes it a job and writes it down. Returns only if that is refused.
-    async fn see_it_created(&self, spec: &Spec, is_created: &mut bool) -> StopReason {
+    /// Waits until the job counts as created, and records that. Returns only if the write is rejected.
+    async fn record_created(&self, spec: &Spec, is_created: &mut bool) -> StopReason {
         match &spec.created_file {
             None => sleep(ALIVE_AFTER).await,
             Some(file) => {
@@ -384,26 +389,29 @@ impl JobMaster {
             .await;
         match written {
             Ok(()) => {
-                tracing::info!("created: RUNNING");
+                tracing::info!("job is running");
                 std::future::pending().await
             }
-            Err(refusal) => self.or_cancelled(refusal).await,
+            Err(rejection) => self.or_cancelled(rejection).await,
         }
     }
 
-    /// A refusal of the owner's step: if somebody wants the job gone, that is why.
-    pub(crate) async fn or_cancelled(&self, refusal: Refusal) -> StopReason {
+    /// Converts a rejected write to a stop reason. A pending cancellation is the reason if the job was in the wrong
+    /// state.
+    pub(crate) async fn or_cancelled(&self, rejection: Refusal) -> StopReason {
         let intent = match View::load(&*self.host.kv, self.scope()).await {
             Ok(view) => view.get(&JobCancelKey::new(&self.id)).ok().flatten(),
             Err(_) => None,
         };
         match intent {
-            Some(intent) if refusal.class == Class::WrongState => StopReason::Cancelled(intent.value.reason),
-            _ => refusal.into(),
+            Some(intent) if rejection.class == Class::WrongState => {
+                StopReason::Cancelled(intent.value.reason)
+            }
+            _ => rejection.into(),
         }
     }
 
-    /// Ends a running attempt, and returns when nothing of it runs.
+    /// Stops a running attempt, and returns when it has no live processes.
     pub(crate) async fn stop(&self, attempt: &mut Attempt, halt: &StopReason) -> Option<ExitRecord> {
         let options = &self.host.options.host;
         let grace = match halt {
@@ -414,27 +422,27 @@ impl JobMaster {
             }
         };
         if let StopReason::Cancelled(_) = halt {
-            self.say_cancelling().await;
+            self.write_cancelling().await;
         }
         if !grace.is_zero() {
             attempt.tell(Order::Terminate);
             if let Ok(exit) = timeout(grace, attempt.exited()).await {
                 return exit;
             }
-            tracing::info!(?grace, "did not end by itself; killing it");
+            tracing::info!(?grace, "the job did not exit within the grace period; killing it");
         }
         attempt.tell(Order::Kill);
         attempt.exited().await
     }
 }
 
-/// main() was not started here, which says nothing about the job: another node, or this one a little later, tries again,
-/// but not for ever.
+/// Handles a main() that this node could not start, through no fault of the job. The job is released for another try,
+/// here or elsewhere, and fails after `MAX_FALSE_STARTS` in a row.
 pub(crate) fn not_started(job: &Job, mut exit: Exit) -> StopReason {
-    tracing::warn!(why = exit.text, "main() was not started");
+    tracing::warn!(reason = exit.text, "failed to start main()");
     if job.false_starts() + 1 < MAX_FALSE_STARTS {
         return StopReason::Released(exit.text);
     }
-    exit.text = format!("{}; that was start {MAX_FALSE_STARTS} in a row that came to nothing", exit.text);
+    exit.text = format!("{}; giving up after {MAX_FALSE_STARTS} failed starts in a row", exit.text);
     StopReason::failed(exit, false)
 }

@@ -20,7 +20,7 @@ use crate::node_error::NodeError;
 use crate::state::Host;
 use crate::supervisor::work_dir::{Leftover, attempts_of, kill_left};
 
-/// Ends that an earlier process saw but could not report. The epoch decides whether they still count.
+/// Reports the attempts that exited under an earlier process without being reported, if their epoch is still current.
 pub async fn report(host: &Host, leftovers: Vec<Leftover>) {
     for leftover in leftovers {
         let ended = leftover.exit.as_ref().filter(|exit| exit.cause == Cause::Exited);
@@ -30,31 +30,35 @@ pub async fn report(host: &Host, leftovers: Vec<Leftover>) {
     }
 }
 
-/// Says what became of an attempt that the records name as kept here, and that nobody here watches: how it ended, or
-/// that it is gone, so that the job goes on elsewhere or here.
+/// Resolves a kept attempt that the records assign to this node but that has no JobMaster. Reports its exit if there is
+/// one, and otherwise releases the job so that it is placed again.
 pub async fn report_kept_attempt(host: &Host, session: &ActiveSession, job: &JobId, epoch: Revision) {
     let job_dir = host.jobs_dir.join(job.as_str());
-    match blocking(move || settle(&job_dir, epoch)).await {
+    match blocking(move || kill_and_read_exit(&job_dir, epoch)).await {
         Ok(Some((dir, spec, exit))) if exit.cause == Cause::Exited => {
             return report_end(host, job, &dir, &spec, &exit).await;
         }
         Ok(_) => {}
         Err(error) => {
-            tracing::error!(%job, epoch, %error, "a process of a lost attempt lives on; trying again");
+            tracing::error!(%job, epoch, %error, "failed to kill the processes of a kept attempt; retrying");
             return sleep(Policy::UNAVAILABLE.start().next_delay()).await;
         }
     }
-    let why = format!("node {} is back, and nothing of the job runs there any more", host.options.name);
+    let reason =
+        format!("node {} registered again, and the job has no live processes there", host.options.name);
     let scope = Scope::default().and_job(job);
-    match host.commit(session, &scope, |view| release(view, job, epoch, &why)).await {
-        Ok(()) => tracing::info!(%job, epoch, "of an attempt that was kept nothing is left; given back"),
-        Err(refusal) => tracing::info!(%job, epoch, %refusal, "a lost attempt is not ours to give back"),
+    match host.commit(session, &scope, |view| release(view, job, epoch, &reason)).await {
+        Ok(()) => tracing::info!(%job, epoch, "kept attempt has no live processes; released the job"),
+        Err(rejection) => tracing::info!(%job, epoch, %rejection, "release of a kept attempt was rejected"),
     }
 }
 
-/// Ends what is left of the attempt of this epoch; answers how it ended, if that was written down. An attempt of which
-/// nobody can tell whose it is ends with it.
-fn settle(job_dir: &Path, epoch: Revision) -> Result<Option<(AttemptDir, Spec, ExitRecord)>, NodeError> {
+/// Kills the remaining processes of this epoch's attempt, and returns its exit record if there is one. Attempts with an
+/// unreadable spec, whose epoch is unknown, are killed too.
+fn kill_and_read_exit(
+    job_dir: &Path,
+    epoch: Revision,
+) -> Result<Option<(AttemptDir, Spec, ExitRecord)>, NodeError> {
     let mut found = None;
     for (_, dir) in attempts_of(job_dir) {
         let spec = dir.read_spec();
@@ -88,27 +92,32 @@ async fn report_end(host: &Host, job: &JobId, dir: &AttemptDir, spec: &Spec, exi
             let retention = host.kv.lease_grant(0, host.options.job_retention).await?.id;
             let ending = Ending { state, exit: end.clone(), created, retention, now_ms: now_ms() };
             if state == JobState::Failed {
-                // How long it ran nobody knows by one clock: not long enough to forget its failures.
+                // No monotonic clock measured the run time, so assume 0, which does not reset the job's failure count.
                 let params = MainFailed { ending, ran_ms: 0, dice: rand::random() };
                 let planner = |view: &View| main_failed(view, job, epoch, &params);
                 let after = carry_out(&*host.kv, &scope, planner).await?.answer;
                 if matches!(after, AfterFailure::Restarts { .. }) {
-                    // No record hangs on it; if this fails it runs out by itself.
+                    // No record is attached to the lease. If this fails, it expires by itself.
                     let _ = host.kv.lease_revoke(retention).await;
                 }
             } else {
                 carry_out(&*host.kv, &scope, |view| ended(view, job, epoch, &ending)).await?;
             }
-            tracing::info!(%job, epoch, state = state.as_str(), "reported how it ended before the restart");
+            tracing::info!(
+                %job,
+                epoch,
+                state = state.as_str(),
+                "recorded the outcome of an attempt that ended without a JobMaster"
+            );
             Ok::<_, Failure>(())
         };
         match outcome.await {
             Ok(()) => return,
-            Err(Failure::Refused(refusal)) => {
-                tracing::info!(%job, epoch, %refusal, "its end is not ours to report any more");
+            Err(Failure::Refused(rejection)) => {
+                tracing::info!(%job, epoch, %rejection, "the recovered outcome of an attempt was rejected");
                 return;
             }
-            Err(error) => tracing::warn!(%error, "not reported; trying again"),
+            Err(error) => tracing::warn!(%error, "failed to record the outcome of an attempt; retrying"),
         }
         sleep(backoff.next_delay()).await;
     }
@@ -139,7 +148,7 @@ mod tests {
         std::fs::create_dir_all(dir.path()).unwrap();
         std::fs::write(dir.path().join("spec.json"), "{\"attempt\":").unwrap();
         let mut child = child_of(&dir);
-        assert!(settle(jobs.path(), 7).unwrap().is_none());
+        assert!(kill_and_read_exit(jobs.path(), 7).unwrap().is_none());
         // Whoever kills may also have waited for it.
         assert!(
             child.wait().is_ok_and(|status| status.signal() == Some(libc::SIGKILL)) || is_gone(child.id())

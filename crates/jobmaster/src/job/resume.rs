@@ -11,17 +11,21 @@ use crate::state::kept::RunningAttempt;
 use crate::supervisor::pipes::RightToRun;
 
 impl JobMaster {
-    /// An attempt that an earlier JobMaster of this process left, if it is still the job's.
-    pub(crate) async fn go_on(&self, mut running: RunningAttempt, progress: &mut JobProgress) -> StopReason {
+    /// Resumes an attempt that an earlier JobMaster of this process kept, or stops it if its epoch has ended.
+    pub(crate) async fn resume_attempt(
+        &self,
+        mut running: RunningAttempt,
+        progress: &mut JobProgress,
+    ) -> StopReason {
         running.is_left = true;
         match self.read().await {
-            Ok(_) => self.see_to_the_end(running, progress).await,
+            Ok(_) => self.supervise_attempt(running, progress).await,
             Err(halt) => self.leave(running, halt, progress).await.0,
         }
     }
 
-    /// Takes over an earlier JobMaster's attempt by rewriting its package uses and its owner. Returns only if that write
-    /// is rejected.
+    /// Takes over an earlier JobMaster's attempt by rewriting its package uses and its owner. Returns only if that
+    /// write is rejected.
     pub(crate) async fn take(&self, job: &Job, attempt: u32, progress: &mut JobProgress) -> StopReason {
         let taken = async {
             self.use_packages(job, attempt, progress).await?;
@@ -31,17 +35,18 @@ impl JobMaster {
                 self.host.commit(&self.session, &scope, |view| resume(view, &self.id, self.epoch, me));
             match resumed.await {
                 Ok(()) => Ok(()),
-                Err(refusal) => Err(self.or_cancelled(refusal).await),
+                Err(rejection) => Err(self.or_cancelled(rejection).await),
             }
         };
         match taken.await {
-            Ok(()) => tracing::info!(attempt, "goes on"),
+            Ok(()) => tracing::info!(attempt, "resumed the kept attempt"),
             Err(halt) => return halt,
         }
         std::future::pending().await
     }
 
-    /// Ends a running attempt, or leaves it running if its job is kept and nothing but this node's registration is over.
+    /// Stops a running attempt. If the job has `on-lost-store: keep` and only the lease was lost, keeps it running
+    /// instead.
     pub(crate) async fn leave(
         &self,
         mut running: RunningAttempt,
@@ -50,14 +55,17 @@ impl JobMaster {
     ) -> (StopReason, Option<&'static str>) {
         let is_lost = matches!(halt, StopReason::Fenced(_)) && self.session.lost.is_cancelled();
         if is_lost && right_to_run(&running.job) == RightToRun::Kept {
-            tracing::warn!(attempt = running.spec.attempt, "the lease is gone; main() runs on");
-            // They went with the lease.
+            tracing::warn!(
+                attempt = running.spec.attempt,
+                "lost the node lease; keeping main() running (on-lost-store: keep)"
+            );
+            // The use keys expired with the lease.
             progress.in_use.clear();
             self.host.kept.leave(self.id.clone(), running);
             return (halt, None);
         }
         match self.stop(&mut running.attempt, &halt).await {
-            // It was over before it was told to leave: it does not run again.
+            // It exited before it was signalled, so record that outcome instead of running it again.
             Some(exit) if exit.cause == Cause::Exited && matches!(halt, StopReason::Released(_)) => {
                 let (halt, end) = self.ended_by_itself(&running, Some(exit));
                 (halt, Some(end))
@@ -67,7 +75,7 @@ impl JobMaster {
     }
 }
 
-/// Until when an attempt of the job may run.
+/// Returns whether the job's attempts are bound to the node's lease.
 pub fn right_to_run(job: &Job) -> RightToRun {
     match job.spec.on_lost_store {
         OnLostStore::Kill => RightToRun::Leased,

@@ -13,44 +13,44 @@ use tokio::time::sleep;
 use crate::engine::failure;
 use crate::job::master::JobMaster;
 
-/// Why a job is not supervised any further.
+/// Why a JobMaster stops supervising its job.
 #[derive(Debug)]
 pub enum StopReason {
-    /// The right to write is gone: another owner, or none, decides.
+    /// This JobMaster is no longer the owner, and must not write.
     Fenced(String),
-    /// Somebody wants it gone.
+    /// The job was cancelled, for this reason.
     Cancelled(String),
-    /// It is over.
+    /// The job has ended.
     Over {
-        /// How.
+        /// The terminal state.
         state: JobState,
-        /// In detail.
+        /// The exit code or the cause of the failure.
         exit: Exit,
-        /// Whether main() had made it a job.
+        /// Whether the job counted as created.
         created: bool,
     },
-    /// main() failed; its strategy says whether it starts again.
+    /// main() failed. The restart strategy decides whether the job restarts.
     MainFailed {
-        /// In detail.
+        /// The exit code and the cause of the failure.
         exit: Exit,
-        /// Whether main() had made it a job.
+        /// Whether the job counted as created.
         created: bool,
         /// How long the attempt ran.
         ran: Duration,
     },
-    /// It goes on elsewhere.
+    /// The job is released, to be placed again.
     Released(String),
 }
 
 impl StopReason {
-    /// The job failed.
+    /// Ends the job as FAILED, without a restart.
     pub fn failed(exit: Exit, created: bool) -> Self {
         Self::Over { state: JobState::Failed, exit, created }
     }
 }
 
 impl StopReason {
-    /// The same, of a job that main() had made one by then.
+    /// Marks an ended job as created if `is_created`.
     pub fn with_created(self, is_created: bool) -> Self {
         match self {
             Self::Over { state, exit, created } => Self::Over { state, exit, created: created || is_created },
@@ -60,21 +60,21 @@ impl StopReason {
 }
 
 impl From<Refusal> for StopReason {
-    fn from(refusal: Refusal) -> Self {
-        match refusal.class {
-            Class::Fenced | Class::NotFound => Self::Fenced(refusal.text),
-            Class::UnitNotReady => Self::failed(failure("UNIT_NOT_READY", refusal.text), false),
-            // A wish to cancel (told by the record, see `or_cancelled`), a second start that the strategy forbids, a
-            // record of a newer version: without an owner, others decide.
-            _ => Self::Released(refusal.text),
+    fn from(rejection: Refusal) -> Self {
+        match rejection.class {
+            Class::Fenced | Class::NotFound => Self::Fenced(rejection.text),
+            Class::UnitNotReady => Self::failed(failure("UNIT_NOT_READY", rejection.text), false),
+            // A pending cancellation (see `or_cancelled`), a second start that the restart strategy forbids, or a
+            // record of a newer version. Release the job, so that a dispatcher decides.
+            _ => Self::Released(rejection.text),
         }
     }
 }
 
-/// Why the records say that this owner is to stop, if they do. `may_move`: main() was not started yet, or may start
+/// Returns the reason to stop that the records show, if any. `may_move` means that main() has not started, or may start
 /// again.
-fn look(view: &View, id: &JobId, epoch: Revision, job: &Job, may_move: bool) -> Option<StopReason> {
-    // A view from before the claim says nothing about it.
+fn reason_in(view: &View, id: &JobId, epoch: Revision, job: &Job, may_move: bool) -> Option<StopReason> {
+    // A view that predates the claim does not show the owner yet.
     if view.revision() < epoch {
         return None;
     }
@@ -99,10 +99,11 @@ fn look(view: &View, id: &JobId, epoch: Revision, job: &Job, may_move: bool) -> 
 }
 
 impl JobMaster {
-    /// The job, if this is its owner. The watch cache that led here may be behind: a job that is over, or has moved, is not
-    /// started again. One that cannot be read is waited for: nobody else may take it, nor end it.
+    /// Reads the job's record from the store and checks the epoch. The watch cache may be stale, and a job that has
+    /// ended or moved must not start again. Waits for an unreadable record to be repaired, because no other process can
+    /// claim or end the job meanwhile.
     pub(crate) async fn read(&self) -> Result<Job, StopReason> {
-        let mut is_named = false;
+        let mut is_logged = false;
         let mut backoff = Policy::BACKGROUND.start();
         loop {
             match self.read_once().await {
@@ -110,21 +111,21 @@ impl JobMaster {
                     tracing::Span::current().record("trigger", job.trigger.as_str());
                     return Ok(job);
                 }
-                Ok(Err(refusal)) if !std::mem::replace(&mut is_named, true) => {
-                    tracing::error!(%refusal, "waiting until its record can be read");
+                Ok(Err(rejection)) if !std::mem::replace(&mut is_logged, true) => {
+                    tracing::error!(%rejection, "the job's record is unreadable; waiting for it to be repaired");
                 }
                 Ok(Err(_)) => {}
                 Err(halt) => return Err(halt),
             }
             tokio::select! {
                 () = self.session.lost.cancelled() => return Err(StopReason::Fenced("registration lost".into())),
-                () = self.stop.cancelled() => return Err(StopReason::Fenced("its record cannot be read".into())),
+                () = self.stop.cancelled() => return Err(StopReason::Fenced("the job's record is unreadable".into())),
                 () = sleep(backoff.next_delay()) => {}
             }
         }
     }
 
-    /// The refusal says why it cannot be read.
+    /// The inner error means that the record is unreadable.
     async fn read_once(&self) -> Result<Result<Job, Refusal>, StopReason> {
         let mut backoff = Policy::UNAVAILABLE.start();
         let view = loop {
@@ -141,25 +142,25 @@ impl JobMaster {
         }
         match view.get(&JobKey::new(&self.id)) {
             Ok(Some(job)) => Ok(Ok(job.value)),
-            Ok(None) => Err(StopReason::Fenced("the record is gone".into())),
-            Err(refusal) => Ok(Err(refusal)),
+            Ok(None) => Err(StopReason::Fenced("the job's record was deleted".into())),
+            Err(rejection) => Ok(Err(rejection)),
         }
     }
 
-    /// Returns when the job is not to run here any more, and why.
-    pub(crate) async fn unwanted(&self, job: &Job, main_started: bool) -> StopReason {
+    /// Waits until the job must stop running on this node, and returns the reason.
+    pub(crate) async fn until_stop_reason(&self, job: &Job, main_started: bool) -> StopReason {
         let mut views = self.host.views.clone();
         let lost = &self.session.lost;
         let may_move = !main_started || job.spec.may_move();
         loop {
             let view = views.borrow_and_update().clone();
-            if let Some(halt) = look(&view, &self.id, self.epoch, job, may_move) {
+            if let Some(halt) = reason_in(&view, &self.id, self.epoch, job, may_move) {
                 return halt;
             }
             tokio::select! {
                 biased;
-                // First: with the lease the node lets go of all its jobs, and that is no wish to stop them.
-                () = lost.cancelled() => return StopReason::Fenced("the registration of this node is gone".into()),
+                // First, because losing the lease also cancels `stop`, and must not be mistaken for a graceful stop.
+                () = lost.cancelled() => return StopReason::Fenced("this node lost its registration".into()),
                 () = self.stop.cancelled() => {
                     return StopReason::Released(format!("node {} is stopping", self.host.options.name));
                 }

@@ -61,13 +61,13 @@ pub struct Node {
 }
 
 impl Node {
-    /// Refuses options that no start could work with.
+    /// Validates the options and loads the TLS files, without starting a node.
     pub fn check(options: &NodeOptions) -> Result<(), NodeError> {
         prepare(options).map(drop)
     }
 
-    /// Starts a node: binds its port, kills what an earlier process left, and from then on works in tasks of its own
-    /// until the end. It need not reach the store now; `/readyz` says what it waits for.
+    /// Starts a node: binds its port, kills the processes of an earlier run, and continues in background tasks until
+    /// the shutdown. The store need not be reachable yet; `/readyz` reports what the node is waiting for.
     pub async fn start(kv: Arc<dyn Kv>, options: NodeOptions, shutdown: Shutdown) -> Result<Self, NodeError> {
         let port = prepare(&options)?;
         let flink = Flink::of(&options.host)?;
@@ -124,22 +124,22 @@ impl Node {
         Ok(Self { host, address, readiness, metrics })
     }
 
-    /// Where its API listens.
+    /// Returns the address that the node API listens on.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Who it is in the store now; none while it is not registered.
+    /// Watches the node's current session, which is `None` while it is not registered.
     pub fn session(&self) -> watch::Receiver<Option<Session>> {
         self.host.session.clone()
     }
 
-    /// What it waits for.
+    /// Returns the conditions that `/readyz` reports.
     pub fn readiness(&self) -> &Readiness {
         &self.readiness
     }
 
-    /// Its figures.
+    /// Returns the registry that `/metrics` serves.
     pub fn metrics(&self) -> &Metrics {
         &self.metrics
     }
@@ -197,7 +197,7 @@ impl Runner {
             let session = tokio::select! {
                 () = end.cancelled() => return,
                 never = self.host.kept.mind(self.host.views.clone()) => match never {},
-                session = registrar.register(|why| self.readiness.waiting("registration", why)) => session,
+                session = registrar.register(|reason| self.readiness.waiting("registration", reason)) => session,
             };
             self.work_dir.forget_predecessors();
             self.readiness.ready("registration");
@@ -260,20 +260,20 @@ impl Runner {
         }
     }
 
-    /// Until the session is lost or the process stops, and nothing of its jobs runs any more.
+    /// Returns when the session is lost or the process stops, and all JobMasters have finished.
     async fn serve_session(&self, session: &ActiveSession) {
         let agent = tokio::spawn(PackageAgent::new(self.host.clone(), session.clone()).run());
         let collector = tokio::spawn(gc::run(self.host.clone(), session.clone()));
         Claims::new(&self.host, session).run().await;
         for task in [agent, collector] {
             task.abort();
-            // Aborted, or panicked, which was logged: either way it is over.
+            // The task was aborted, or its panic has already been logged.
             let _ = task.await;
         }
     }
 
-    /// Puts the disk in order. What is still being created may go on. The records of a frozen cluster are too old to say
-    /// what that is.
+    /// Deletes what interrupted operations left on disk, except for packages that are being created or are READY. Waits
+    /// while the cluster is frozen, because its records are too old to decide that.
     async fn sweep(&self) {
         let scope = Scope::packages().and_all::<FrozenKey>();
         let mut backoff = Policy::UNAVAILABLE.start();
@@ -281,26 +281,29 @@ impl Runner {
             let view = View::load(&*self.host.kv, scope.clone()).await;
             match view.map(|view| refuse_if_frozen(&view).and_then(|()| view.all::<UnitKey>())) {
                 Ok(Ok(units)) => break units,
-                Ok(Err(refusal)) if refusal.class == Class::Frozen => {
-                    self.readiness.waiting("registration", refusal.text);
+                Ok(Err(rejection)) if rejection.class == Class::Frozen => {
+                    self.readiness.waiting("registration", rejection.text);
                 }
-                Ok(Err(refusal)) => {
-                    tracing::error!(%refusal, "the packages cannot be read; the disk is not swept");
+                Ok(Err(rejection)) => {
+                    tracing::error!(
+                        %rejection,
+                        "the package records are unreadable; skipping the cleanup of the package directory"
+                    );
                     return;
                 }
-                Err(error) => tracing::warn!(%error, "the packages cannot be read; trying again"),
+                Err(error) => tracing::warn!(%error, "failed to read the package records; retrying"),
             }
             sleep(backoff.next_delay()).await;
         };
-        let going: Vec<String> = live
+        let live_ops: Vec<String> = live
             .into_iter()
             .filter(|(_, unit)| unit.state < UnitState::Removing)
             .map(|(_, unit)| unit.value.op)
             .collect();
-        let report = self.host.on_disk(move |store| store.sweep(|op| going.iter().any(|o| o == op))).await;
+        let report = self.host.on_disk(move |store| store.sweep(|op| live_ops.iter().any(|o| o == op))).await;
         match report {
-            Ok(report) => tracing::info!(?report, "swept"),
-            Err(error) => tracing::error!(%error, "the disk cannot be swept"),
+            Ok(report) => tracing::info!(?report, "cleaned up the package directory"),
+            Err(error) => tracing::error!(%error, "failed to clean up the package directory"),
         }
     }
 }

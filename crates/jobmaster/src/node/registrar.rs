@@ -1,4 +1,4 @@
-//! Registers a server node and ties its jobs' right to run to the lease.
+//! Registers a server node, and ties the deadline of its job guards to the lease.
 //!
 //! A dedicated OS thread renews the lease, so that a busy runtime cannot delay it. Each acknowledged renewal moves the
 //! deadline of every guard to **send time + TTL - margin**, on CLOCK_BOOTTIME. The store counts from receipt, which is
@@ -31,7 +31,7 @@ pub struct LeaseTiming {
 
 /// Opens the sessions of a server node.
 pub struct Registrar {
-    /// The store.
+    /// The client of the store.
     pub kv: Arc<dyn Kv>,
     /// The node's name.
     pub name: String,
@@ -87,12 +87,12 @@ impl LeaseRenewer {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             match runtime {
                 Ok(runtime) => runtime.block_on(self.renew()),
-                Err(error) => tracing::error!(%error, "no runtime for the lease"),
+                Err(error) => tracing::error!(%error, "failed to create the runtime for lease renewal"),
             }
             self.lost.cancel();
         });
         if let Err(error) = started {
-            tracing::error!(%error, "no thread for the lease");
+            tracing::error!(%error, "failed to start the lease renewal thread");
             lost.cancel();
         }
     }
@@ -111,7 +111,7 @@ impl LeaseRenewer {
         let renewing = keep_alive.run(&*kv, self.lease, Boottime::now, |sent_at| self.acknowledged(sent_at));
         tokio::select! {
             () = self.lost.cancelled() => {}
-            () = renewing => tracing::warn!(lease = self.lease, "the lease is gone"),
+            () = renewing => tracing::warn!(lease = self.lease, "the node lease has expired"),
         }
     }
 }

@@ -33,9 +33,9 @@ pub(super) fn check(options: &NodeOptions) -> Result<(), ConfigError> {
     if geteuid().is_root() {
         account::configured(&options.host.sandbox.user)?;
         if options.required_isolation()? == Some(Isolation::UserNamespace) {
-            let why =
+            let reason =
                 "user-namespace would run sandboxed jobs as root; use auto, or run the node as another user";
-            return Err(ConfigError::invalid("engine.process.isolation", why));
+            return Err(ConfigError::invalid("engine.process.isolation", reason));
         }
     }
     sandbox::check(&options.host, &all_tools(&options.host))
@@ -74,8 +74,8 @@ async fn strongest(options: &NodeOptions, jobs: &Path) -> Result<SandboxState, N
                 let warning = format!("{} ({})", exposure(&level), failures.join("; "));
                 return Ok(SandboxState { level: Some(level), warning: Some(warning) });
             }
-            Err(why) if failures.contains(&why) => {}
-            Err(why) => failures.push(why),
+            Err(reason) if failures.contains(&reason) => {}
+            Err(reason) => failures.push(reason),
         }
         if options.host.sandbox.mode()? == Mode::Required {
             break;

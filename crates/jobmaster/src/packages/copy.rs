@@ -22,29 +22,29 @@ use crate::state::Host;
 use crate::state::locks::OperationLock;
 use crate::state::metrics::End;
 
-/// Why a package is not here.
+/// Why this node's copy of a package could not be fetched or changed.
 #[derive(Debug)]
 pub enum EnsureError {
-    /// It may not be here, or no longer.
+    /// The records do not allow it.
     Refused(Refusal),
-    /// It cannot be had: disk or sources.
+    /// The disk or the sources failed.
     Failed(CopyError),
 }
 
-/// What is wrong with the disk or the sources.
+/// A failure of the disk or of the nodes to fetch from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CopyError {
-    /// In one word for programs: `ENOSPC`, `EIO`, `NO_SOURCE`, ...
+    /// The error code: `ENOSPC`, `EIO`, `NO_SOURCE`, ...
     pub code: &'static str,
-    /// In words.
+    /// The error message.
     pub why: String,
 }
 
 impl CopyError {
-    /// What the node says about its copy.
+    /// Plans the write that marks this node's copy as FAILED with this error.
     pub fn plan(&self, view: &View, report: &CopyReport) -> Result<Plan<()>, Refusal> {
-        let says = if self.code == "ENOSPC" { disk_full } else { failed };
-        says(view, report, &self.why)
+        let planner = if self.code == "ENOSPC" { disk_full } else { failed };
+        planner(view, report, &self.why)
     }
 }
 
@@ -67,35 +67,35 @@ impl From<FetchError> for CopyError {
 }
 
 impl From<Refusal> for CopyError {
-    fn from(refusal: Refusal) -> Self {
-        Self { code: refusal.class.code(), why: refusal.text }
+    fn from(rejection: Refusal) -> Self {
+        Self { code: rejection.class.code(), why: rejection.text }
     }
 }
 
 impl From<CopyError> for EnsureError {
-    fn from(trouble: CopyError) -> Self {
-        Self::Failed(trouble)
+    fn from(error: CopyError) -> Self {
+        Self::Failed(error)
     }
 }
 
-/// For whom a copy is made sure of.
+/// Who needs a copy. A job may still use a package that is being removed.
 #[derive(Debug, Clone, Copy)]
 pub enum Requester<'a> {
-    /// The node.
+    /// The node itself: its package agent or a pull.
     Node,
-    /// A job that may still start here, later.
+    /// A job that has pinned the package and may start here later.
     Pin(&'a JobId),
-    /// A job that is about to start and holds the gate.
+    /// A job that is about to start, and already holds a usage count.
     Start(&'a JobId),
 }
 
 impl From<Refusal> for EnsureError {
-    fn from(refusal: Refusal) -> Self {
-        Self::Refused(refusal)
+    fn from(rejection: Refusal) -> Self {
+        Self::Refused(rejection)
     }
 }
 
-/// A manifest as the records have it.
+/// Converts a manifest on disk to its record in the store.
 pub fn to_record(manifest: &DiskManifest) -> Manifest {
     let files = manifest.files().iter().map(|file| ManifestFile {
         path: file.path.clone(),
@@ -107,7 +107,7 @@ pub fn to_record(manifest: &DiskManifest) -> Manifest {
         .with_directories(manifest.modes().directories.iter().cloned().collect())
 }
 
-/// A manifest as the disk has it, if it is the one with this digest.
+/// Converts a manifest record to its form on disk, and checks its digest.
 fn from_record(record: &Manifest, digest: &str) -> Result<DiskManifest, String> {
     let files: Result<Vec<FileEntry>, String> = record
         .files
@@ -127,33 +127,33 @@ fn from_record(record: &Manifest, digest: &str) -> Result<DiskManifest, String> 
     Ok(manifest)
 }
 
-/// Makes sure that the package is PRESENT here under `package.op`. Calls for one package wait for each other: the
-/// first fetches, the others find it here.
+/// Makes the package PRESENT on this node under `package.op`. Calls for one package are serialized: the first one
+/// fetches it, and the others find it on disk.
 pub async fn ensure(
     host: &Host,
     session: &ActiveSession,
     package: &PackageRef,
-    whom: Requester<'_>,
+    requester: Requester<'_>,
 ) -> Result<(), EnsureError> {
-    let (for_job, waiting) = match whom {
+    let (for_job, waiting) = match requester {
         Requester::Node => (None, None),
         Requester::Pin(job) => (Some(job), None),
         Requester::Start(job) => (Some(job), Some(host.gates.wait(&package.op))),
     };
-    let turn: OperationLock = Arc::new(host.turns.of(&package.op).lock_owned().await);
-    let done = ensure_alone(host, session, package, for_job, &turn).await;
-    // Before the turn: see `UsageCounts::wait`.
+    let lock: OperationLock = Arc::new(host.turns.of(&package.op).lock_owned().await);
+    let done = ensure_locked(host, session, package, for_job, &lock).await;
+    // Drop this before the lock: see `UsageCounts::wait`.
     drop(waiting);
     done
 }
 
-/// [`ensure`], with the turn held.
-async fn ensure_alone(
+/// The body of [`ensure`], which runs with the operation's lock held.
+async fn ensure_locked(
     host: &Host,
     session: &ActiveSession,
     package: &PackageRef,
     for_job: Option<&JobId>,
-    turn: &OperationLock,
+    lock: &OperationLock,
 ) -> Result<(), EnsureError> {
     let unit = &package.unit;
     let report = CopyReport {
@@ -170,7 +170,7 @@ async fn ensure_alone(
         view = load(host, session, scope.clone()).await?;
     }
     let Some(found) = view.get(&UnitKey::new(unit))?.filter(|found| found.op == package.op) else {
-        return Err(Refusal::new(Class::UnitNotReady, format!("package {unit} is gone")).into());
+        return Err(Refusal::new(Class::UnitNotReady, format!("package {unit} was removed")).into());
     };
     let on_disk = match installed(host, unit).await {
         Ok(on_disk) => on_disk,
@@ -196,29 +196,29 @@ async fn ensure_alone(
                     }
                 }
             }
-            let (view, found, report, turn) = (&view, &found.value, &report, turn.clone());
+            let (view, found, report, turn) = (&view, &found.value, &report, lock.clone());
             return UnverifiedCopy { host, session, view, found, report, turn }.settle().await;
         }
-        // What the records do not know any more makes room.
+        // The copy on disk belongs to an operation that the records no longer have.
         delete(host, unit, &op).await.map_err(CopyError::from)?;
     }
     host.commit(session, &scope, |view| fetching(view, &report, 0)).await?;
     match fetch(host, session, &view, unit, &found).await {
         Ok(bytes) => {
             host.metrics.fetches.get_or_create(&End { end: "ok" }).inc();
-            tracing::info!(package = %unit, bytes, "fetched");
+            tracing::info!(package = %unit, bytes, "fetched a package");
             Ok(host.commit(session, &scope, |view| present(view, &report, bytes)).await?)
         }
-        Err(trouble) => {
+        Err(error) => {
             host.metrics.fetches.get_or_create(&End { end: "failed" }).inc();
-            tracing::warn!(package = %unit, why = trouble.why, "not fetched");
-            host.commit(session, &scope, |view| trouble.plan(view, &report)).await?;
-            Err(trouble.into())
+            tracing::warn!(package = %unit, error = error.why, "failed to fetch a package");
+            host.commit(session, &scope, |view| error.plan(view, &report)).await?;
+            Err(error.into())
         }
     }
 }
 
-/// A row of this boot that lets a use begin.
+/// Returns true if this incarnation wrote the copy's record, and its state allows a new use.
 fn is_usable(row: &Copy, report: &CopyReport) -> bool {
     let state = match row.state {
         CopyState::Present => true,
@@ -228,30 +228,30 @@ fn is_usable(row: &Copy, report: &CopyReport) -> bool {
     state && row.op == report.op && row.incarnation == report.me.incarnation
 }
 
-/// Reads a scope, however long the store stays away, as long as this boot has the right to write.
+/// Reads a scope from the store, retrying until that succeeds or the session is lost.
 pub async fn load(host: &Host, session: &ActiveSession, scope: Scope) -> Result<View, Refusal> {
     let mut backoff = Policy::UNAVAILABLE.start();
     loop {
         match View::load(&*host.kv, scope.clone()).await {
             Ok(view) => return Ok(view),
-            Err(error) => tracing::warn!(%error, "not read; trying again"),
+            Err(error) => tracing::warn!(%error, "failed to read from the store; retrying"),
         }
         if session.lost.is_cancelled() {
-            return Err(Refusal::fenced("the registration of this node is gone"));
+            return Err(Refusal::fenced("this node lost its registration"));
         }
         sleep(backoff.next_delay()).await;
     }
 }
 
-/// Operation and bytes of the package on disk, if it is ours.
+/// Returns the operation id and size of the copy on disk, if this node published one.
 pub(crate) async fn installed(host: &Host, unit: &UnitId) -> Result<Option<(String, u64)>, StoreError> {
     let unit = unit.clone();
     let found = host.on_disk(move |store| store.installed(&unit.name, &unit.version)).await?;
     Ok(found.map(|found| (found.op, found.manifest.total_bytes())))
 }
 
-/// Of an operation that the records do not know any more. That is no proof that it was ever READY: registered files
-/// that nobody confirmed go back to their owner.
+/// Deletes the copy of an operation that the records no longer have. The package may never have been READY, so
+/// registered files that were not confirmed are returned to their owner instead.
 pub(crate) async fn delete(host: &Host, unit: &UnitId, op: &str) -> Result<GivenUp, StoreError> {
     let (unit, op) = (unit.clone(), op.to_owned());
     host.on_disk(move |store| {
@@ -283,28 +283,29 @@ async fn fetch(
     Ok(bytes)
 }
 
-/// The manifest that the cluster recorded for a package.
+/// Loads a package's manifest from the store.
 pub async fn manifest_of(
     host: &Host,
     session: &ActiveSession,
     found: &Unit,
 ) -> Result<DiskManifest, CopyError> {
-    let unknown = |why: &str| CopyError { code: "NO_MANIFEST", why: why.to_owned() };
-    let digest = found.manifest.clone().ok_or_else(|| unknown("its content is not known yet"))?;
+    let unknown = |reason: &str| CopyError { code: "NO_MANIFEST", why: reason.to_owned() };
+    let digest =
+        found.manifest.clone().ok_or_else(|| unknown("the package's manifest has not been announced yet"))?;
     let key = ManifestKey { digest: digest.clone() };
     let manifests = load(host, session, Scope::default().and_key(&key)).await?;
-    let record = manifests.get(&key)?.ok_or_else(|| unknown("its manifest is gone"))?;
-    from_record(&record, &digest).map_err(|why| unknown(&why))
+    let record = manifests.get(&key)?.ok_or_else(|| unknown("the package's manifest record is missing"))?;
+    from_record(&record, &digest).map_err(|reason| unknown(&reason))
 }
 
-/// What this boot says about its own copy, for nobody in particular.
+/// Builds this incarnation's report on its copy, on behalf of no job.
 pub fn report(session: &ActiveSession, package: &PackageRef) -> CopyReport {
     CopyReport { unit: package.unit.clone(), op: package.op.clone(), me: session.me.clone(), for_job: None }
 }
 
-/// N3: first asks whether the row may go, then takes the files out of sight, then deletes the row, then the bytes. Files
-/// that were registered are deleted only if the package was READY; from a register that failed they go back.
-/// A crash in between leaves a row without files, which the next boot deletes.
+/// Deletes this node's copy: checks that the records allow it, moves the files to the trash, deletes the copy's record,
+/// then empties the trash. Registered files are deleted only if the package was READY, and otherwise returned to their
+/// owner. A crash can leave a record without files, which the node deletes after it restarts.
 pub async fn drop_copy(
     host: &Host,
     session: &ActiveSession,
@@ -312,12 +313,12 @@ pub async fn drop_copy(
 ) -> Result<(), EnsureError> {
     let report = report(session, package);
     let scope = Scope::package(&package.unit);
-    let turn = host.turns.of(&package.op);
-    let _mine = turn.lock().await;
+    let lock = host.turns.of(&package.op);
+    let _guard = lock.lock().await;
     let view = load(host, session, scope.clone()).await?;
     dropped(&view, &report)?;
     if host.gates.count(&package.op) > 0 {
-        return Err(Refusal::not_yet("something still runs on it here").into());
+        return Err(Refusal::not_yet("the package is still in use on this node").into());
     }
     let failed = |e: StoreError| EnsureError::from(CopyError::from(e));
     let found = view.get(&UnitKey::new(&package.unit))?.filter(|found| found.op == package.op);
@@ -335,12 +336,12 @@ pub async fn drop_copy(
     host.on_disk(move |store| store.empty_trash(&op).and_then(|()| store.discard(&op)))
         .await
         .map_err(failed)?;
-    tracing::info!(package = %package.unit, op = package.op, ?given_up, "dropped");
+    tracing::info!(package = %package.unit, op = package.op, ?given_up, "deleted the local copy of a package");
     Ok(())
 }
 
-/// A package on disk whose operation the records do not know. They are asked once more, linearizably: the operation
-/// of a package that this node received itself is in them before the package is on disk.
+/// Deletes a copy whose operation is not in the watch cache, after a linearizable read confirms that. The read is
+/// conclusive because an operation is recorded before its package reaches the disk.
 pub async fn forget(host: &Host, session: &ActiveSession, package: &PackageRef) -> Result<(), EnsureError> {
     let view = load(host, session, Scope::package(&package.unit)).await?;
     let known = view.get(&UnitKey::new(&package.unit))?;
@@ -348,6 +349,11 @@ pub async fn forget(host: &Host, session: &ActiveSession, package: &PackageRef) 
         return Ok(());
     }
     let given_up = delete(host, &package.unit, &package.op).await.map_err(CopyError::from)?;
-    tracing::info!(package = %package.unit, op = package.op, ?given_up, "the cluster does not know it any more");
+    tracing::info!(
+        package = %package.unit,
+        op = package.op,
+        ?given_up,
+        "deleted a local copy that has no package record"
+    );
     Ok(())
 }

@@ -1,9 +1,8 @@
 //! Collects garbage on disk: the staging and trash directories of finished operations, and unreferenced blobs.
 //!
-//! Woken by the package agent and by a timer, it starts from the disk alone. An operation is over when the records do
-//! not know it (asked linearizably, *after* it was seen on disk: it is reserved before anything of it is staged),
-//! nothing here carries or uses it, and its turn is free. So what it deletes nobody comes back for; if it is wrong
-//! about that, files are fetched again, nothing more.
+//! The package agent and a timer wake it. An operation is finished if the store does not have it, nothing on this node
+//! coordinates or uses it, and its lock is free. The store is read linearizably *after* the disk, because an operation
+//! is reserved before any of its files are staged. A wrong deletion would only cause files to be fetched again.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -19,17 +18,17 @@ use crate::config::limits::{LEFTOVERS_EVERY, LEFTOVERS_PAUSE};
 use crate::packages::copy::load;
 use crate::state::Host;
 
-/// Its name among the reconcilers.
+/// The garbage collector's name among the reconcilers.
 const NAME: &str = "leftovers";
 
-/// Works until the session is lost.
+/// Collects garbage until the session is lost.
 pub async fn run(host: Arc<Host>, session: ActiveSession) {
     let rounds = host.rounds.of(NAME);
     loop {
         let mut round = Round::begin();
         let outcome = collect(&host, &session, &mut round.did).await;
         if let Err(error) = &outcome {
-            tracing::warn!(error, "leftovers stay until the next look");
+            tracing::warn!(error, "package garbage collection failed; retrying in the next round");
         }
         round.finish(&rounds, outcome.err().as_deref());
         tokio::select! {
@@ -48,7 +47,7 @@ pub async fn run(host: Arc<Host>, session: ActiveSession) {
 async fn collect(host: &Arc<Host>, session: &ActiveSession, did: &mut Did) -> Result<(), String> {
     let unfinished = host.on_disk(icp_store::PackageStore::unfinished).await.map_err(|e| e.to_string())?;
     if !unfinished.is_empty() {
-        let known = known_ops(host, session).await.map_err(|refusal| refusal.to_string())?;
+        let known = known_ops(host, session).await.map_err(|rejection| rejection.to_string())?;
         for op in unfinished.into_iter().filter(|op| !known.contains(op)) {
             match drop_if_over(host, &op).await {
                 Ok(dropped) => did.add("operations-cleared", u64::from(dropped)),
@@ -66,17 +65,17 @@ async fn known_ops(host: &Arc<Host>, session: &ActiveSession) -> Result<HashSet<
     Ok(view.all::<UnitKey>()?.into_iter().map(|(_, unit)| unit.value.op).collect())
 }
 
-/// Of an operation that the records do not know. Somebody who has its turn is left alone until the next look.
+/// Deletes the files of an operation that the store does not have. Skips it for this round if it is locked or in use.
 async fn drop_if_over(host: &Arc<Host>, op: &str) -> Result<bool, icp_store::StoreError> {
-    let turn = host.turns.of(op);
-    let Ok(_mine) = turn.try_lock() else { return Ok(false) };
+    let lock = host.turns.of(op);
+    let Ok(_guard) = lock.try_lock() else { return Ok(false) };
     if host.creates.count(op) > 0 || host.gates.count(op) > 0 {
         return Ok(false);
     }
     let gone = op.to_owned();
     let dropped = host.on_disk(move |store| store.drop_unfinished(&gone)).await?;
     if dropped {
-        tracing::info!(op, "what was left of an operation is deleted");
+        tracing::info!(op, "deleted the leftover files of an operation");
     }
     Ok(dropped)
 }

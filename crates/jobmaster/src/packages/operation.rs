@@ -17,82 +17,84 @@ use crate::state::Host;
 use crate::state::usage::UsageGuard;
 use crate::transfer::error::CreateError;
 
-/// The epoch of an operation that nobody took over.
+/// The epoch of an operation before any takeover.
 const FIRST_EPOCH: u64 = 1;
 
-/// One operation on a package, which this node carries as long as this value lives.
+/// A create or registration, which this node coordinates for as long as this value lives.
 pub struct Operation {
-    /// The node.
+    /// The node's shared state.
     pub host: Arc<Host>,
-    /// The package.
+    /// The package's name and version.
     pub unit: UnitId,
-    /// Its operation.
+    /// The operation id.
     pub op: String,
-    /// Counts those who took it over; who has an older one may not write.
+    /// A fencing token that each takeover increments. Writes with an older epoch are rejected.
     pub epoch: u64,
-    /// The client's request whose outcome is settled with it.
+    /// The client's request id, whose record gets the operation's outcome.
     pub request: Option<String>,
-    /// How long it may take.
+    /// How long the operation may take.
     pub timeout: Duration,
-    /// When that is over.
+    /// When the timeout expires.
     pub deadline: Instant,
-    _carried: Carried,
+    _guard: CoordinatorGuard,
 }
 
-/// From before the record until the last word about it: the package agent undoes what nobody carries.
-struct Carried {
+/// Marks the operation as coordinated, from before its reservation until after its last write. The package agent rolls
+/// back this node's operations that lack the mark.
+struct CoordinatorGuard {
     host: Arc<Host>,
     hold: Option<UsageGuard>,
 }
 
-impl Carried {
+impl CoordinatorGuard {
     fn begin(host: &Arc<Host>, op: &str) -> Self {
         Self { hold: Some(host.creates.hold(op)), host: host.clone() }
     }
 }
 
-impl Drop for Carried {
+impl Drop for CoordinatorGuard {
     fn drop(&mut self) {
         self.hold = None;
-        // Whatever could not be ended, the package agent does from now on.
+        // If the operation is unfinished, the package agent now rolls it back.
         self.host.disk_changed.notify_one();
     }
 }
 
 impl Operation {
-    /// Begins to count the time.
+    /// Starts an operation with a random id. The timeout runs from now.
     pub fn new(host: Arc<Host>, unit: UnitId, timeout: Duration) -> Self {
         let op = format!("{:032x}", rand::random::<u128>());
-        Self::carried(host, PackageRef { unit, op }, FIRST_EPOCH, timeout)
+        Self::start(host, PackageRef { unit, op }, FIRST_EPOCH, timeout)
     }
 
-    /// Goes on with somebody else's, under an epoch of its own.
+    /// Continues another node's operation under a new epoch.
     pub fn taken_over(host: Arc<Host>, package: &PackageRef, epoch: u64, timeout: Duration) -> Self {
-        Self::carried(host, package.clone(), epoch, timeout)
+        Self::start(host, package.clone(), epoch, timeout)
     }
 
-    fn carried(host: Arc<Host>, package: PackageRef, epoch: u64, timeout: Duration) -> Self {
+    fn start(host: Arc<Host>, package: PackageRef, epoch: u64, timeout: Duration) -> Self {
         let PackageRef { unit, op } = package;
-        let (deadline, _carried) = (Instant::now() + timeout, Carried::begin(&host, &op));
-        Self { host, unit, op, epoch, request: None, timeout, deadline, _carried }
+        let (deadline, _guard) = (Instant::now() + timeout, CoordinatorGuard::begin(&host, &op));
+        Self { host, unit, op, epoch, request: None, timeout, deadline, _guard }
     }
 
-    /// With the request whose outcome it settles.
+    /// Sets the request id whose record gets the outcome.
     pub fn with_request(self, request: Option<String>) -> Self {
         Self { request, ..self }
     }
 
-    /// All that belongs to the package, and its request.
+    /// Returns the keys of the package and of the request.
     pub fn scope(&self) -> Scope {
         let scope = Scope::package(&self.unit);
         self.request.iter().fold(scope, |scope, request| scope.and_request(request))
     }
 
-    /// Carries a plan out within the deadline, waiting for what goes away by itself if `patient`.
+    /// Commits a plan, retrying store errors until the deadline. With `retry_transient`, also retries transient
+    /// rejections.
     pub async fn write<T: Send>(
         &self,
         scope: &Scope,
-        patient: bool,
+        retry_transient: bool,
         planner: impl Fn(&View) -> Result<Plan<T>, Refusal> + Send + Sync,
     ) -> Result<T, CreateError> {
         let mut backoff = Policy::UNAVAILABLE.start();
@@ -100,8 +102,8 @@ impl Operation {
             let in_time = Instant::now() < self.deadline;
             match carry_out(&*self.host.kv, scope, &planner).await {
                 Ok(done) => return Ok(done.answer),
-                Err(Failure::Refused(refusal)) if !(patient && refusal.transient && in_time) => {
-                    return Err(refusal.into());
+                Err(Failure::Refused(rejection)) if !(retry_transient && rejection.transient && in_time) => {
+                    return Err(rejection.into());
                 }
                 Err(failure) if !in_time => return Err(CreateError::Unknown(failure.to_string())),
                 Err(_) => sleep(backoff.next_delay()).await,
@@ -109,17 +111,18 @@ impl Operation {
         }
     }
 
-    /// The first answer that some view gives; none when time is up. Views from before the operation say nothing.
+    /// Waits for the first view in which `check` returns a value, ignoring views from before the call. Returns `None`
+    /// at the deadline.
     pub async fn next<T>(
         &self,
-        mut look: impl FnMut(&View) -> Result<Option<T>, Refusal>,
+        mut check: impl FnMut(&View) -> Result<Option<T>, Refusal>,
     ) -> Result<Option<T>, CreateError> {
         let mut views = self.host.views.clone();
         let known = View::load(&*self.host.kv, self.scope()).await.map_or(0, |view| view.revision());
         loop {
             let view = views.borrow_and_update().clone();
             if view.revision() >= known
-                && let Some(found) = look(&view)?
+                && let Some(found) = check(&view)?
             {
                 return Ok(Some(found));
             }
@@ -131,7 +134,7 @@ impl Operation {
         }
     }
 
-    /// Waits until enough targets hold it, and makes it READY.
+    /// Waits until enough targets hold the package, then marks it READY.
     pub async fn until_ready(&self) -> Result<(), CreateError> {
         let (unit, op) = (&self.unit, &self.op);
         let mut backoff = Policy::UNAVAILABLE.start();
@@ -146,8 +149,8 @@ impl Operation {
                 Some(Progress::Enough) => {
                     let scope = self.scope();
                     match self.write(&scope, false, |view| ready(view, unit, op, self.epoch)).await {
-                        // A target died or failed in between: look again.
-                        Err(CreateError::Refused(refusal)) if refusal.class == Class::NotYet => {
+                        // A target died or failed in the meantime, so check again.
+                        Err(CreateError::Refused(rejection)) if rejection.class == Class::NotYet => {
                             sleep(backoff.next_delay()).await;
                         }
                         other => return other,
@@ -159,40 +162,49 @@ impl Operation {
                         let error = if disk_full { CreateError::Full } else { CreateError::Undone };
                         return Err(error(reason));
                     }
-                    tracing::warn!(package = %unit, reason, "another node takes its place");
+                    tracing::warn!(
+                        package = %unit,
+                        reason,
+                        "a target node failed to store the package; using another node"
+                    );
                 }
-                Some(_) => return Err(CreateError::Undone("no target node is alive any more".into())),
-                None => return Err(self.too_late()),
+                Some(_) => return Err(CreateError::Undone("no target node is alive".into())),
+                None => return Err(self.timed_out()),
             }
         }
     }
 
-    fn too_late(&self) -> CreateError {
+    fn timed_out(&self) -> CreateError {
         let view = self.host.views.borrow().clone();
         let waiting = match progress(&view, &self.unit, &self.op) {
             Ok(Progress::Waiting { on }) => format!(": waited for {}", on.join(", ")),
             _ => String::new(),
         };
-        CreateError::TimedOut(format!("not on enough nodes within {:?}{waiting}", self.timeout))
+        CreateError::TimedOut(format!(
+            "the package did not reach enough nodes within {:?}{waiting}",
+            self.timeout
+        ))
     }
 
-    /// T4, and a moment for the nodes to delete or give back what they have, so that the name is free when the client
-    /// reads the answer. If it takes longer a dispatcher finishes it.
+    /// Rolls the operation back. Waits briefly for the nodes to delete or return their files, so that the name is free
+    /// when the client gets the response. If that takes longer, a dispatcher finishes the rollback.
     pub async fn undo(&self, reason: &str) {
         let (unit, op, epoch) = (&self.unit, &self.op, self.epoch);
-        tracing::warn!(package = %unit, op, reason, "failed; undoing it on every node");
+        tracing::warn!(package = %unit, op, reason, "package operation failed; rolling it back on every node");
         let until = Instant::now() + UNDO_WAIT;
         let giving_up = self.commit(|view| abort(view, unit, op, epoch, reason));
         match timeout_at(until, giving_up).await {
             Ok(Ok(())) => {}
-            Ok(Err(refusal)) => {
-                tracing::warn!(package = %unit, %refusal, "the undoing is somebody else's");
+            Ok(Err(rejection)) => {
+                tracing::warn!(package = %unit, %rejection, "rollback rejected; another node will complete it");
                 return;
             }
-            Err(_) => tracing::warn!(package = %unit, "not undone yet: the package agent goes on with it"),
+            Err(_) => {
+                tracing::warn!(package = %unit, "timed out starting the rollback; the package agent will retry it")
+            }
         }
         if timeout_at(until, self.finish_when_empty()).await.is_err() {
-            tracing::info!(package = %unit, "the undoing goes on");
+            tracing::info!(package = %unit, "the rollback continues in the background");
         }
     }
 
@@ -204,7 +216,7 @@ impl Operation {
         loop {
             match carry_out(&*self.host.kv, &self.scope(), &planner).await {
                 Ok(done) => return Ok(done.answer),
-                Err(Failure::Refused(refusal)) => return Err(refusal),
+                Err(Failure::Refused(rejection)) => return Err(rejection),
                 Err(_) => sleep(backoff.next_delay()).await,
             }
         }
@@ -224,7 +236,7 @@ impl Operation {
                 };
                 match carry_out(&*self.host.kv, &scope, |view| finish(view, unit, op)).await {
                     Ok(_) => return,
-                    Err(Failure::Refused(refusal)) if refusal.class != Class::NotYet => return,
+                    Err(Failure::Refused(rejection)) if rejection.class != Class::NotYet => return,
                     Err(_) => {}
                 }
             }
@@ -234,7 +246,7 @@ impl Operation {
         }
     }
 
-    /// What the records say of the package.
+    /// Reads the package's status from the store.
     pub async fn status(&self) -> Result<PackageStatus, CreateError> {
         let view = View::load(&*self.host.kv, self.scope()).await;
         let view = view.map_err(|e| CreateError::Unknown(e.to_string()))?;

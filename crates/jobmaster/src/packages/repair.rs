@@ -2,15 +2,15 @@
 //! verified. An intact copy becomes PRESENT at once; a corrupt one is replaced by a verified copy.
 //!
 //! ```text
-//! 1 row CORRUPT       by a check or a quick check; no use begins on it from here on, those that run go on
-//! 2 wait              until nothing here runs on it: a program may open its files late
-//! 3 row FETCHING
-//! 4 receive           beside the damaged copy: good blobs are taken, the rest comes from nodes that are PRESENT
-//! 5 replace           damaged copy to the trash, the good one published
-//! 6 row PRESENT
+//! 1 record CORRUPT    set by a full or a quick check; no new use starts, and running ones continue
+//! 2 wait              until the copy is not in use, because a program may open its files late
+//! 3 record FETCHING
+//! 4 receive           next to the damaged copy: intact blobs are reused, the rest comes from other nodes
+//! 5 replace           move the damaged copy to the trash, and publish the new one
+//! 6 record PRESENT
 //! ```
-//! A crash after any of them, or no source in 4, leaves a row that is not PRESENT, and with it nothing that a job
-//! would start from; the damaged copy stays until 5, so nothing good in it is lost. The agent tries again.
+//! After a crash, or without a source in step 4, the record is not PRESENT, so no job starts from the copy, and the
+//! agent retries. The damaged copy stays until step 5, so its intact files are not lost.
 
 use cluster_member::session::ActiveSession;
 use icp_store::{Manifest as DiskManifest, StoreError, VerifyReport, Wanted};
@@ -25,27 +25,27 @@ use crate::state::Host;
 use crate::state::locks::OperationLock;
 use crate::state::metrics::End;
 
-/// Damaged files named in a row's error: it is for people.
+/// Maximum damaged files named in the error of a copy's record.
 const NAMED: usize = 3;
 
-/// A copy on disk that is not trusted, with its turn held.
+/// A copy on disk that must be verified before use, and the lock that protects it.
 pub struct UnverifiedCopy<'a> {
-    /// The node.
+    /// The node's shared state.
     pub host: &'a Host,
-    /// Its right to write.
+    /// The session under which the copy is reported.
     pub session: &'a ActiveSession,
-    /// The records it was found with.
+    /// The view of the records in which the copy was found.
     pub view: &'a View,
     /// The package's record.
     pub found: &'a Unit,
-    /// Who reports.
+    /// Identifies the copy and the reporting node.
     pub report: &'a CopyReport,
-    /// The turn.
+    /// The operation's lock.
     pub turn: OperationLock,
 }
 
 impl UnverifiedCopy<'_> {
-    /// Makes it PRESENT: as it is, or repaired.
+    /// Verifies the copy, repairs it if necessary, and reports it as PRESENT.
     pub async fn settle(self) -> Result<(), EnsureError> {
         let CopyReport { unit, op, .. } = self.report;
         let scope = Scope::package(unit);
@@ -53,7 +53,7 @@ impl UnverifiedCopy<'_> {
         let bytes = manifest.total_bytes();
         let damage = match verify(self.host, unit, op, &manifest).await.map_err(CopyError::from)? {
             Some(report) => describe_damage(&report),
-            None => Some("it is gone".to_owned()),
+            None => Some("the copy is missing".to_owned()),
         };
         let Some(damage) = damage else {
             return Ok(self
@@ -64,27 +64,27 @@ impl UnverifiedCopy<'_> {
         let running = self.host.gates.running(op);
         if running > 0 {
             return Err(Refusal::not_yet(format!(
-                "the copy on node {} is damaged ({damage}); it is replaced when the {running} uses that run on it \
-                 are over",
+                "the copy on node {} is damaged ({damage}); it will be replaced when its {running} running uses \
+                 have ended",
                 self.host.options.name
             ))
             .into());
         }
-        tracing::warn!(package = %unit, damage, "the copy here is damaged; replacing it");
+        tracing::warn!(package = %unit, damage, "the local copy of a package is damaged; replacing it");
         self.host.commit(self.session, &scope, |view| fetching(view, self.report, 0)).await?;
         match self.replace(manifest).await {
             Ok(()) => {
                 self.host.metrics.fetches.get_or_create(&End { end: "ok" }).inc();
-                tracing::info!(package = %unit, bytes, "repaired");
+                tracing::info!(package = %unit, bytes, "repaired the local copy of a package");
                 Ok(self.host.commit(self.session, &scope, |view| present(view, self.report, bytes)).await?)
             }
-            Err(trouble) => {
+            Err(error) => {
                 self.host.metrics.fetches.get_or_create(&End { end: "failed" }).inc();
-                let why = format!("damaged here ({damage}) and not repaired: {trouble}");
-                tracing::warn!(package = %unit, why, "not repaired");
-                let trouble = CopyError { code: trouble.code, why };
-                self.host.commit(self.session, &scope, |view| trouble.plan(view, self.report)).await?;
-                Err(trouble.into())
+                let reason = format!("the copy is damaged ({damage}), and its repair failed: {error}");
+                tracing::warn!(package = %unit, reason, "failed to repair the local copy of a package");
+                let error = CopyError { code: error.code, why: reason };
+                self.host.commit(self.session, &scope, |view| error.plan(view, self.report)).await?;
+                Err(error.into())
             }
         }
     }
@@ -102,7 +102,8 @@ impl UnverifiedCopy<'_> {
             .on_disk(move |store| {
                 let _turn = turn;
                 if proven {
-                    // Registered files that this node has not made its own yet are the package's since it was READY.
+                    // The package was READY, so its registered files belong to it even if this node has not confirmed
+                    // them yet.
                     store.confirm(&name, &version, &op)?;
                 }
                 good.replace(&name, &version)
@@ -112,7 +113,7 @@ impl UnverifiedCopy<'_> {
     }
 }
 
-/// Compares this node's copy with a manifest; `None` = there is none. Reads every byte.
+/// Hashes this node's copy and compares it with `manifest`. Returns `None` if there is no copy.
 async fn verify(
     host: &Host,
     unit: &UnitId,
@@ -132,7 +133,7 @@ pub(crate) async fn quick_damage(host: &Host, unit: &UnitId) -> Option<String> {
     }
 }
 
-/// What is damaged, for people; `None` if nothing is.
+/// Summarizes the damaged files in one line. Returns `None` if there are none.
 pub fn describe_damage(report: &VerifyReport) -> Option<String> {
     let all: Vec<String> =
         report.damage().map(|(path, state)| format!("{path} {}", state.as_str())).collect();
@@ -145,8 +146,8 @@ pub fn describe_damage(report: &VerifyReport) -> Option<String> {
     }
 }
 
-/// Writes down that the copy is damaged, so that the agent replaces it. A row that says it is not usable anyway stays
-/// as it is. True if the row is CORRUPT now.
+/// Marks this node's copy as CORRUPT, so that the agent replaces it. A record that is already unusable is not changed.
+/// Returns true if the record is now CORRUPT.
 pub async fn mark_corrupt(
     host: &Host,
     session: &ActiveSession,

@@ -60,8 +60,8 @@ pub(crate) async fn check_same_content(
     Err(Refusal::new(Class::Exists, text).into())
 }
 
-/// Verifies and repairs every copy, and returns the package's status. `staged` says that this node has all the files in
-/// a staging directory. Fails with UNIT_NOT_READY if no node has an intact copy afterwards.
+/// Verifies and repairs every copy, and returns the package's status. `staged` means that this node has all the files
+/// in a staging directory. Fails with UNIT_NOT_READY if no node has an intact copy afterwards.
 pub(crate) async fn restore(operation: &Operation, staged: bool) -> Result<PackageStatus, CreateError> {
     let Operation { host, unit, .. } = operation;
     let (view, found) = load_ready(operation).await?;
@@ -86,7 +86,8 @@ pub(crate) async fn restore(operation: &Operation, staged: bool) -> Result<Packa
         holders.push(bystander);
     }
     if failures.len() == holders.len() {
-        let reasons: String = failures.iter().map(|(node, why)| format!("; node {node}: {why}")).collect();
+        let reasons: String =
+            failures.iter().map(|(node, reason)| format!("; node {node}: {reason}")).collect();
         let advice =
             if staged { "" } else { "; send its files to restore it, for example with metactl icp create" };
         let text = format!("{unit} is LOST: no live node has an intact copy{advice}{reasons}");
@@ -94,8 +95,8 @@ pub(crate) async fn restore(operation: &Operation, staged: bool) -> Result<Packa
     }
     // A node that had no source at first has one now.
     let failed = holders.iter().filter(|holder| failures.contains_key(&holder.node));
-    for (node, why) in restore.on_each(failed.collect(), false).await {
-        tracing::warn!(package = %unit, node, why, "failed to restore a copy");
+    for (node, reason) in restore.on_each(failed.collect(), false).await {
+        tracing::warn!(package = %unit, node, reason, "failed to restore a copy");
     }
     operation.status().await
 }

@@ -29,7 +29,7 @@ pub(crate) fn own() -> Account {
 
 /// Returns the user that `job.sandbox.user` names.
 pub(crate) fn configured(text: &str) -> Result<Account, ConfigError> {
-    let invalid = |why: &str| ConfigError::invalid("job.sandbox.user", format!("{text:?} {why}"));
+    let invalid = |reason: &str| ConfigError::invalid("job.sandbox.user", format!("{text:?} {reason}"));
     let ids =
         text.split_once(':').and_then(|(uid, gid)| Some(with_ids(uid.parse().ok()?, gid.parse().ok()?)));
     let found =

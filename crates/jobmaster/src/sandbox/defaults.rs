@@ -1,4 +1,5 @@
-//! Lists the paths and environment variables that every sandboxed job gets. `docs/operations/job-isolation.md` repeats the lists.
+//! Lists the paths and environment variables that every sandboxed job gets. `docs/operations/job-isolation.md` repeats
+//! the lists.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -32,14 +32,14 @@ impl Policy {
         let configured = |key: &'static str, paths: &[String]| -> Result<Vec<Resolved>, ConfigError> {
             let resolve = |text: &String| {
                 let resolved = Resolved::of(Path::new(text));
-                let why = match resolved.path.metadata() {
+                let reason = match resolved.path.metadata() {
                     Err(error) => error.to_string(),
                     Ok(_) if resolved.path.parent().is_none() => "name the directories that jobs need".into(),
                     Ok(_) if resolved.path.starts_with(&work_dir) => "it is inside work-dir".into(),
                     Ok(_) if hidden.contains(&resolved.path) => "it is hidden from jobs".into(),
                     Ok(_) => return Ok(resolved),
                 };
-                Err(ConfigError::invalid(key, format!("cannot share {text}: {why}")))
+                Err(ConfigError::invalid(key, format!("cannot share {text}: {reason}")))
             };
             paths.iter().map(resolve).collect()
         };

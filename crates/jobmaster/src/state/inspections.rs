@@ -6,7 +6,7 @@ use std::sync::Arc;
 use icp_store::{Finding, Inspection};
 use parking_lot::Mutex;
 
-/// What this process found for registers, by operation: asked for by coordinators while one goes on.
+/// This node's inspection results by operation id, which coordinators request during a registration.
 #[derive(Debug, Default)]
 pub struct Inspections {
     by_op: Mutex<HashMap<String, InspectionResult>>,
@@ -19,7 +19,7 @@ pub(crate) enum InspectionResult {
 }
 
 impl Inspections {
-    /// What was found for an operation.
+    /// Returns the inspection result of an operation, if this node has one.
     pub fn finding(&self, op: &str) -> Option<Finding> {
         Some(match self.by_op.lock().get(op)? {
             InspectionResult::Files(found) => Finding::Found { files: found.manifest.clone() },
@@ -32,8 +32,8 @@ impl Inspections {
         self.by_op.lock().retain(|op, _| is_needed(op));
     }
 
-    pub(crate) fn put(&self, op: &str, looked: InspectionResult) {
-        self.by_op.lock().insert(op.to_owned(), looked);
+    pub(crate) fn put(&self, op: &str, result: InspectionResult) {
+        self.by_op.lock().insert(op.to_owned(), result);
     }
 
     pub(crate) fn files(&self, op: &str) -> Option<Arc<Inspection>> {

@@ -19,24 +19,24 @@ use crate::guard::spec::Spec;
 use crate::state::usage::UsageGuard;
 use crate::supervisor::attempt::Attempt;
 
-/// A started attempt and what its JobMaster knows of it.
+/// A started attempt and its JobMaster's state for it.
 #[derive(Debug)]
 pub struct RunningAttempt {
     /// The job as it was when the attempt was started.
     pub job: Job,
     /// The owner's epoch.
     pub epoch: Revision,
-    /// Guard and pipe.
+    /// The handle on the job guard.
     pub attempt: Attempt,
-    /// What was started.
+    /// The spec that the guard was started with.
     pub spec: Spec,
-    /// Since when.
+    /// When the attempt started.
     pub started_at: Instant,
-    /// Whether main() has made it a job.
+    /// Whether the job counts as created.
     pub is_created: bool,
-    /// Whether an earlier JobMaster left it.
+    /// Whether the attempt was kept by an earlier JobMaster.
     pub is_left: bool,
-    /// Its packages stay as long as it runs.
+    /// Usage counts that keep the job's packages on disk while it runs.
     pub holds: Vec<UsageGuard>,
 }
 
@@ -53,29 +53,29 @@ impl RunningAttempt {
     }
 }
 
-/// What runs without a JobMaster, by its job.
+/// The attempts that are running without a JobMaster, by job id.
 #[derive(Debug, Default)]
 pub struct KeptAttempts {
     running: Mutex<HashMap<JobId, RunningAttempt>>,
 }
 
 impl KeptAttempts {
-    /// Leaves it to the next JobMaster.
+    /// Keeps an attempt running for the next session's JobMaster.
     pub fn leave(&self, job: JobId, running: RunningAttempt) {
         self.running.lock().insert(job, running);
     }
 
-    /// Takes what is here.
+    /// Removes and returns all kept attempts.
     pub fn take(&self) -> Vec<(JobId, RunningAttempt)> {
         self.running.lock().drain().collect()
     }
 
-    /// Kills what the records do not name under its epoch any more: it was cancelled by force. Never returns.
+    /// Kills each kept attempt whose epoch has ended, which happens when its job is cancelled by force. Never returns.
     pub async fn mind(&self, mut views: watch::Receiver<View>) -> Infallible {
         loop {
             let view = views.borrow_and_update().clone();
             for (job, running) in self.fenced(&view) {
-                tracing::warn!(%job, epoch = running.epoch, "its epoch is over; killing it");
+                tracing::warn!(%job, epoch = running.epoch, "the epoch of a kept attempt has ended; killing it");
                 running.end(Duration::ZERO).await;
             }
             if views.changed().await.is_err() {
@@ -87,14 +87,15 @@ impl KeptAttempts {
     fn fenced(&self, view: &View) -> Vec<(JobId, RunningAttempt)> {
         let is_over = |job: &JobId, running: &mut RunningAttempt| {
             let owner = view.get(&JobOwnerKey::new(job));
-            // A view from before the claim says nothing about it, nor does a record that cannot be read.
+            // Neither a view that predates the claim nor an unreadable record proves that the epoch has ended.
             view.revision() >= running.epoch
                 && owner.is_ok_and(|owner| owner.is_none_or(|owner| owner.create_revision != running.epoch))
         };
         self.running.lock().extract_if(is_over).collect()
     }
 
-    /// The process stops: everything here ends, within `grace` by itself. Its node says so when it is back.
+    /// Stops all kept attempts at shutdown, with `grace` between SIGTERM and SIGKILL. The node reports them when it
+    /// starts again.
     pub async fn end(&self, grace: Duration) {
         join_all(self.take().into_iter().map(|(_, running)| running.end(grace))).await;
     }

@@ -6,52 +6,64 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 
-/// How something ended.
+/// The label set for the outcome of an attempt, a fetch, a create or a registration.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct End {
-    /// In one word.
+    /// The outcome, such as `ok` or `failed`.
     pub end: &'static str,
 }
 
-/// Figures of a server node.
+/// The metrics of a server node.
 #[derive(Debug, Clone, Default)]
 pub struct NodeMetrics {
-    /// Attempts that run now.
+    /// Attempts that are running.
     pub running: Gauge,
-    /// Attempts that ended.
+    /// Attempts that ended, by outcome.
     pub attempts: Family<End, Counter>,
-    /// Packages fetched from peers, or not.
+    /// Package fetches from other nodes, by outcome.
     pub fetches: Family<End, Counter>,
-    /// Bytes of packages given to other nodes.
+    /// Bytes of package files served by this node.
     pub blob_bytes: Counter,
     /// Creates coordinated here.
     pub creates: Family<End, Counter>,
-    /// Registers coordinated here.
+    /// Registrations coordinated here.
     pub registers: Family<End, Counter>,
 }
 
 impl NodeMetrics {
-    /// Registers them.
+    /// Creates the metrics and adds them to the registry.
     pub fn register(metrics: &Metrics) -> Self {
         let ours = Self::default();
         metrics.with(|registry| {
             let m = ours.clone();
             registry.register(
                 "metastore_jobmaster_running_attempts",
-                "Attempts of jobs that run now",
+                "Job attempts running on this node",
                 m.running,
             );
-            registry.register("metastore_jobmaster_attempts", "Attempts of jobs that ended", m.attempts);
-            registry.register("metastore_icp_fetches", "Packages fetched from other nodes", m.fetches);
+            registry.register(
+                "metastore_jobmaster_attempts",
+                "Job attempts that ended on this node, by outcome",
+                m.attempts,
+            );
+            registry.register(
+                "metastore_icp_fetches",
+                "Package fetches from other nodes, by outcome",
+                m.fetches,
+            );
             registry.register(
                 "metastore_icp_blob_bytes",
-                "Bytes of packages given to other nodes",
+                "Bytes of package files served by this node",
                 m.blob_bytes,
             );
-            registry.register("metastore_icp_creates", "Packages created with this coordinator", m.creates);
+            registry.register(
+                "metastore_icp_creates",
+                "Package creates coordinated by this node, by outcome",
+                m.creates,
+            );
             registry.register(
                 "metastore_icp_registers",
-                "Packages registered with this coordinator",
+                "Package registrations coordinated by this node, by outcome",
                 m.registers,
             );
         });

@@ -30,59 +30,59 @@ use crate::supervisor::pipes::GuardPipes;
 use crate::transfer::fan_out::FanOut;
 use crate::transfer::upload::Uploads;
 
-/// One server node.
+/// The state that the subsystems of one server node share.
 pub struct Host {
-    /// Its options.
+    /// The node's options.
     pub options: NodeOptions,
-    /// The metastore.
+    /// The client of the store.
     pub kv: Arc<dyn Kv>,
-    /// Its packages.
+    /// The packages on disk.
     pub store: PackageStore,
-    /// Fetches packages.
+    /// Fetches packages from other nodes.
     pub fetcher: Fetcher,
-    /// What runs on which package.
+    /// The number of local uses of each package.
     pub gates: UsageCounts,
-    /// Creates that are being carried.
+    /// The operations that this node is coordinating.
     pub creates: UsageCounts,
-    /// Their uploads.
+    /// The resumable uploads of those operations.
     pub uploads: Uploads,
-    /// Whom files were given to.
+    /// Tracks which nodes were recently served each large file.
     pub given: FanOut,
-    /// What was found for registers that go on.
+    /// The inspection results of registrations in progress.
     pub inspections: Inspections,
-    /// Who changes which copy.
+    /// Serializes changes to each copy.
     pub turns: OperationLocks,
-    /// Who verifies which copy.
+    /// Serializes verifications of each copy.
     pub verifications: OperationLocks,
     /// The Flink cluster that it submits jobs to, if any.
     pub flink: Option<Arc<Flink>>,
-    /// The pipes to its guards.
+    /// The control pipes to the job guards.
     pub pipes: GuardPipes,
-    /// The records, a moment behind.
+    /// The watch cache, which may be slightly stale.
     pub views: watch::Receiver<View>,
-    /// Who it is now; none while it is not registered.
+    /// The current session; `None` while the node is not registered.
     pub session: watch::Receiver<Option<Session>>,
-    /// Its attempts.
+    /// The directory that holds the attempts of all jobs.
     pub jobs_dir: PathBuf,
-    /// What its work directory is called.
+    /// The work directory's random id.
     pub work_dir_id: String,
-    /// Attempts that run on while it is not registered.
+    /// Attempts that keep running while the node is not registered.
     pub kept: KeptAttempts,
-    /// Figures.
+    /// The node's counters and gauges.
     pub metrics: NodeMetrics,
-    /// What its reconcilers did last.
+    /// The status of the node's reconcilers.
     pub rounds: Rounds,
-    /// Wakes the package agent though no record changed.
+    /// Wakes the package agent when the disk has changed but no record has.
     pub disk_changed: Notify,
-    /// Wakes the collection of what nobody needs any more on disk.
+    /// Wakes the garbage collector.
     pub leftovers: Notify,
-    /// The end of the process.
+    /// Signals that the process is stopping.
     pub shutdown: Shutdown,
 }
 
 impl Host {
-    /// Carries a plan out, however long the store stays away, as long as this boot has the right to write. The
-    /// refusal is the planner's, or says that the right is gone.
+    /// Commits a plan, retrying store errors until the session is lost. The error is the planner's rejection, or FENCED
+    /// if the session was lost.
     pub async fn commit<T: Send>(
         &self,
         session: &ActiveSession,
@@ -93,19 +93,19 @@ impl Host {
         loop {
             match carry_out(&*self.kv, scope, &planner).await {
                 Ok(done) => return Ok(done.answer),
-                Err(Failure::Refused(refusal)) => return Err(refusal),
-                Err(error) => tracing::warn!(%error, "not written; trying again"),
+                Err(Failure::Refused(rejection)) => return Err(rejection),
+                Err(error) => tracing::warn!(%error, "failed to write to the store; retrying"),
             }
             tokio::select! {
                 () = session.lost.cancelled() => {
-                    return Err(Refusal::fenced("the registration of this node is gone"));
+                    return Err(Refusal::fenced("this node lost its registration"));
                 }
                 () = tokio::time::sleep(backoff.next_delay()) => {}
             }
         }
     }
 
-    /// Runs something that reads or writes the disk, off the async threads.
+    /// Runs `work` on the package store, on the blocking thread pool.
     pub async fn on_disk<T: Send + 'static>(
         &self,
         work: impl FnOnce(&PackageStore) -> T + Send + 'static,

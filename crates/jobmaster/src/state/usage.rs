@@ -7,7 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Counts running uses by the package's operation. Clones share it.
+/// Counts uses by the package's operation id. Clones share the counts.
 #[derive(Debug, Clone, Default)]
 pub struct UsageCounts {
     shared: Arc<Shared>,
@@ -20,14 +20,14 @@ struct Shared {
     changed: Notify,
 }
 
-/// A use that waits for the copy: it is held, and nothing of it runs yet.
+/// Marks a counted use as still waiting for the copy, so that it has opened no files.
 #[derive(Debug)]
 pub struct PendingUse {
     op: String,
     shared: Arc<Shared>,
 }
 
-/// A running use. Dropped when nothing of it runs any more.
+/// One counted use. Drop it only when the use has no live processes.
 #[derive(Debug)]
 pub struct UsageGuard {
     op: String,
@@ -35,32 +35,32 @@ pub struct UsageGuard {
 }
 
 impl UsageCounts {
-    /// Begins a use.
+    /// Counts a use until the returned guard is dropped.
     pub fn hold(&self, op: &str) -> UsageGuard {
         *self.shared.held.lock().entry(op.to_owned()).or_default() += 1;
         UsageGuard { op: op.to_owned(), shared: self.shared.clone() }
     }
 
-    /// Uses, running or about to.
+    /// Returns the number of uses, including those that are waiting for the copy.
     pub fn count(&self, op: &str) -> usize {
         self.shared.held.lock().get(op).copied().unwrap_or(0)
     }
 
-    /// Says that a held use still waits for the copy. Dropped with the turn of the operation still held, so that who
-    /// has the turn knows what runs.
+    /// Marks a counted use as waiting for the copy. Drop the result while the operation's lock is still held, so that
+    /// the next holder of the lock sees the use as running.
     pub fn wait(&self, op: &str) -> PendingUse {
         *self.shared.waiting.lock().entry(op.to_owned()).or_default() += 1;
         PendingUse { op: op.to_owned(), shared: self.shared.clone() }
     }
 
-    /// Uses that may have opened something: those that do not wait for the copy any more.
+    /// Returns the number of uses that may have opened files: those that are not waiting for the copy.
     pub fn running(&self, op: &str) -> usize {
-        // In this order: a use that begins in between is counted as one that runs, never the other way round.
+        // Read `waiting` first, so that a use that begins in between counts as running.
         let waiting = self.shared.waiting.lock().get(op).copied().unwrap_or(0);
         self.count(op).saturating_sub(waiting)
     }
 
-    /// Returns when a use ended after the call.
+    /// Waits until a use ends. It also returns if one has ended since the previous call.
     pub async fn changed(&self) {
         self.shared.changed.notified().await;
     }
@@ -68,18 +68,18 @@ impl UsageCounts {
 
 impl Drop for UsageGuard {
     fn drop(&mut self) {
-        one_less(&self.shared.held, &self.op);
+        decrement(&self.shared.held, &self.op);
         self.shared.changed.notify_one();
     }
 }
 
 impl Drop for PendingUse {
     fn drop(&mut self) {
-        one_less(&self.shared.waiting, &self.op);
+        decrement(&self.shared.waiting, &self.op);
     }
 }
 
-fn one_less(counts: &Mutex<HashMap<String, usize>>, op: &str) {
+fn decrement(counts: &Mutex<HashMap<String, usize>>, op: &str) {
     let mut counts = counts.lock();
     if let Some(count) = counts.get_mut(op) {
         *count -= 1;

@@ -22,7 +22,7 @@ use crate::supervisor::orphans::kill_adopted;
 use crate::supervisor::pipes::{GuardPipe, GuardPipes, RightToRun};
 use crate::supervisor::work_dir::attempts_of;
 
-/// A running attempt. Dropping it closes the pipe, upon which the guard kills.
+/// A running attempt. Dropping it closes the control pipe, which makes the guard kill the attempt.
 #[derive(Debug)]
 pub struct Attempt {
     dir: AttemptDir,
@@ -31,7 +31,7 @@ pub struct Attempt {
 }
 
 impl Attempt {
-    /// Starts the guard.
+    /// Prepares the attempt's directory, deletes the oldest attempts and starts the job guard.
     pub fn start(
         options: &NodeOptions,
         pipes: &GuardPipes,
@@ -44,7 +44,7 @@ impl Attempt {
         }
         dir.prepare(spec)?;
         let (read, write) = pipe_with(PipeFlags::CLOEXEC)?;
-        // Only our end: an order must never block the thread that renews the lease.
+        // Only the node's end is non-blocking: a command must never block the thread that renews the lease.
         rustix::io::ioctl_fionbio(&write, true)?;
         let deadline = match right {
             RightToRun::Leased => pipes.deadline(),
@@ -82,32 +82,35 @@ impl Attempt {
         Ok(Self { dir, guard, pipe: pipes.add(write, right) })
     }
 
-    /// Its directory.
+    /// Returns the attempt's directory.
     pub fn dir(&self) -> &AttemptDir {
         &self.dir
     }
 
-    /// Gives the guard an order.
+    /// Sends a command to the guard, without blocking.
     pub fn tell(&self, order: Order) {
         self.pipe.tell(order);
     }
 
-    /// Returns when nothing of the attempt runs any more, with the guard's record of how it ended, if it could
-    /// write one. May be called again.
+    /// Waits until the attempt has no live processes, and returns the guard's exit record if it wrote one. May be
+    /// called repeatedly.
     pub async fn exited(&mut self) -> Option<ExitRecord> {
         if let Err(error) = orphans::wait(&mut self.guard).await {
-            tracing::warn!(%error, "a guard cannot be waited for");
+            tracing::warn!(%error, "failed to wait for a job guard");
         }
         match self.dir.read_exit() {
             Ok(Some(exit)) => return Some(exit),
-            Ok(None) => tracing::warn!(attempt = %self.dir.path().display(), "the guard was killed"),
-            Err(why) => tracing::warn!(why, "how an attempt ended cannot be read"),
+            Ok(None) => tracing::warn!(attempt = %self.dir.path().display(), "the job guard was killed"),
+            Err(error) => tracing::warn!(error, "failed to read the exit record of an attempt"),
         }
-        // What the guard's death did not take along. As long as it lives the attempt does.
+        // Kill the processes that survived the guard. The attempt has not ended while any of them is alive.
         let mark = self.dir.mark();
         let kill = move || kill_adopted(TAKE_OVER_WITHIN) && kill_marked(&mark, TAKE_OVER_WITHIN);
         while !blocking(kill.clone()).await {
-            tracing::error!(attempt = %self.dir.path().display(), "a process of a dead attempt cannot be killed");
+            tracing::error!(
+                attempt = %self.dir.path().display(),
+                "failed to kill a process of an ended attempt; retrying"
+            );
         }
         let dir = self.dir.clone();
         blocking(move || dir.remove_launch_files()).await;
@@ -115,13 +118,13 @@ impl Attempt {
     }
 }
 
-/// Output of the last attempts is kept, older goes.
+/// Deletes a job's oldest attempts, so that `ATTEMPTS_KEPT` remain, including the next one.
 fn drop_old_attempts(job_dir: &Path, next: u32) {
     let old = attempts_of(job_dir).into_iter().filter(|(number, _)| *number < next);
     let old: Vec<_> = old.collect();
     for (_, dir) in old.iter().rev().skip(ATTEMPTS_KEPT - 1) {
         if let Err(error) = remove_tree(dir.path()) {
-            tracing::warn!(%error, attempt = %dir.path().display(), "an old attempt cannot be deleted");
+            tracing::warn!(%error, attempt = %dir.path().display(), "failed to delete the directory of an old attempt");
         }
     }
 }

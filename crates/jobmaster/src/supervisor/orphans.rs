@@ -1,9 +1,9 @@
 //! Kills and reaps the processes that a killed guard leaves behind. Without a PID namespace, double-forked processes
-//! survive and are reparented to the nearest subreaper, which is this process. The attempt ends only once they are dead.
+//! survive and are reparented to the nearest subreaper, which is this process. The attempt ends only once they are
+//! dead.
 //!
-//! A child of this process is its own (a guard, whose status somebody here waits for) or adopted. Own children are
-//! started by `spawn`, under the lock that also holds while adopted ones are looked for; so a number is never taken
-//! for an adopted child's when it is a new guard's.
+//! A child of this process is either its own (a guard, which a task waits for) or adopted. `spawn` starts own children
+//! under the same lock that the search for adopted ones holds, so a new guard is never mistaken for an orphan.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -21,15 +21,14 @@ const PAUSE: Duration = Duration::from_millis(10);
 static FAMILY: Mutex<Family> = Mutex::new(Family { adopts: false, own: Vec::new() });
 
 struct Family {
-    /// Whether children that are not its own are adopted ones.
+    /// Whether this process is a subreaper, so that unknown children are orphans.
     adopts: bool,
-    /// A number twice: one is waited for, and the kernel gave its number to the next already.
+    /// PIDs of own children. One can appear twice, if the kernel reuses it before `wait` has removed it.
     own: Vec<i32>,
 }
 
-/// Makes this process a subreaper, once, before it starts any child. Children that it has already (of the program
-/// that it was before) are left alone. The first process of a container adopts whatever there is in it, also what is
-/// none of ours: there, nothing is killed for being adopted.
+/// Makes this process a subreaper. Call it once, before starting any child. Children inherited across `exec` are left
+/// alone. Does nothing in PID 1, which adopts every orphan of its container, including those of other programs.
 pub fn adopt_orphans() -> io::Result<()> {
     if getpid() == Pid::INIT {
         return Ok(());
@@ -41,7 +40,7 @@ pub fn adopt_orphans() -> io::Result<()> {
     Ok(())
 }
 
-/// Starts a child of our own.
+/// Starts a child, and records that it is not an orphan.
 pub(crate) fn spawn(command: &mut Command) -> io::Result<Child> {
     let mut family = FAMILY.lock();
     let child = command.spawn()?;
@@ -49,7 +48,7 @@ pub(crate) fn spawn(command: &mut Command) -> io::Result<Child> {
     Ok(child)
 }
 
-/// Waits for the end of a child of our own.
+/// Waits for a child that `spawn` started.
 pub(crate) async fn wait(child: &mut Child) -> io::Result<()> {
     let number = number(child);
     child.wait().await?;
@@ -64,8 +63,8 @@ fn number(child: &Child) -> Option<i32> {
     child.id().and_then(|id| i32::try_from(id).ok())
 }
 
-/// Kills and reaps what was adopted, and what it started, until there is none or time is up. True if none is left.
-/// Blocks.
+/// Kills and reaps the adopted processes and their descendants, until none is left or `within` has passed. Returns true
+/// if none is left. Blocks.
 pub(crate) fn kill_adopted(within: Duration) -> bool {
     let give_up = Instant::now() + within;
     while !FAMILY.lock().kill_adopted() {
@@ -78,7 +77,8 @@ pub(crate) fn kill_adopted(within: Duration) -> bool {
 }
 
 impl Family {
-    /// One round. What dies hands its children on to us before it can be reaped, so none is overlooked.
+    /// Runs one round of killing. A dying process's children are reparented here before it can be reaped, so none is
+    /// missed.
     fn kill_adopted(&self) -> bool {
         if !self.adopts {
             return true;

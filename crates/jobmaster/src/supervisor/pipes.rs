@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use crate::guard::control::{Boottime, Order};
 
-/// The pipes to all guards, and the deadline they were last told. Clones share them.
+/// The control pipes of all leased job guards, and their current deadline. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub struct GuardPipes {
     shared: Arc<PipesShared>,
@@ -20,16 +20,16 @@ struct PipesShared {
     pipes: Mutex<Vec<Arc<OwnedFd>>>,
 }
 
-/// Until when an attempt may run.
+/// How long an attempt may run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RightToRun {
     /// As long as the lease is renewed.
     Leased,
-    /// Until it is told to end: of a job that is kept when the store is lost.
+    /// Until it is stopped, even without a lease (`on-lost-store: keep`).
     Kept,
 }
 
-/// The pipe to one guard. When the last clone is dropped the guard kills.
+/// The control pipe of one job guard. Dropping it makes the guard kill the attempt.
 #[derive(Debug)]
 pub struct GuardPipe {
     fd: Arc<OwnedFd>,
@@ -42,7 +42,7 @@ impl GuardPipes {
         Boottime::from_ns(self.shared.deadline_ns.load(Ordering::SeqCst))
     }
 
-    /// A new deadline, told to every guard.
+    /// Stores a new deadline and sends it to every guard.
     pub(crate) fn push(&self, deadline: Boottime) {
         self.shared.deadline_ns.store(deadline.as_ns(), Ordering::SeqCst);
         for pipe in self.shared.pipes.lock().iter() {
@@ -56,20 +56,20 @@ impl GuardPipes {
         let fd = Arc::new(fd);
         if right == RightToRun::Leased {
             self.shared.pipes.lock().push(fd.clone());
-            // A renewal between reading the deadline and this line is not lost.
+            // A renewal may have happened since the caller read the deadline.
             tell(&fd, Order::Deadline(self.deadline()));
         }
         GuardPipe { fd, pipes: self.clone() }
     }
 }
 
-/// A full pipe belongs to a guard that does not run: it will find its deadline by the clock.
+/// Ignores errors: a pipe is full only if its guard is stopped, and that guard still enforces its last deadline.
 fn tell(pipe: &OwnedFd, order: Order) {
     let _ = rustix::io::write(pipe, order.line().as_bytes());
 }
 
 impl GuardPipe {
-    /// Gives an order.
+    /// Sends a command, without blocking.
     pub fn tell(&self, order: Order) {
         tell(&self.fd, order);
     }

@@ -1,10 +1,10 @@
 //! Takes over the work directory at startup: ensures that no process started by an earlier run is alive, and reads
 //! how its attempts ended.
 //!
-//! 1. The work directory's lock: one process at a time.
-//! 2. The lock of every attempt. A guard whose parent died lets go within moments; one that does not is killed.
-//! 3. Whatever carries a mark of this directory in its environment is killed.
-//! 4. How attempts ended is read from their directories and reported, where the epoch still stands.
+//! 1. Lock the work directory, so that only one process uses it.
+//! 2. Lock every attempt. A guard whose parent died exits within moments; one that does not is killed.
+//! 3. Kill every process that has a marker of this directory in its environment.
+//! 4. Read the attempts' exit records, which are reported if their epoch is still current.
 //!
 //! Only then does the node end its predecessor's registration, register, delete files or start anything.
 
@@ -24,37 +24,37 @@ use crate::guard::spec::{AttemptDir, ExitRecord, Spec};
 use crate::guard::tree::kill_marked;
 use crate::node_error::NodeError;
 
-/// Pause between two tries for a lock.
+/// Delay between two attempts to take a lock.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// A work directory that is ours.
+/// A work directory that this process has locked.
 #[derive(Debug)]
 pub struct WorkDir {
     path: PathBuf,
-    /// Drawn at random when the directory was made: a job that is kept waits for this directory, not for a name.
+    /// A random id, chosen when the directory is created. A kept job waits for this directory, not for the node's name.
     pub id: String,
-    /// This boot, drawn at random.
+    /// The random id of this process's run.
     pub boot: String,
-    /// Boots on this directory that may still be registered, all dead.
+    /// Boot ids of earlier processes on this directory. They are dead, but may still be registered.
     pub predecessors: Vec<String>,
     _lock: File,
 }
 
-/// An attempt that an earlier process left, with nothing of it alive.
+/// An attempt of an earlier process, which has no live processes.
 #[derive(Debug)]
 pub struct Leftover {
-    /// The job.
+    /// The job's id.
     pub job: JobId,
-    /// Its directory.
+    /// The attempt's directory.
     pub dir: AttemptDir,
-    /// What was started.
+    /// The spec that its guard was started with.
     pub spec: Spec,
-    /// How it ended, if its guard could say.
+    /// The exit record, if the guard wrote one.
     pub exit: Option<ExitRecord>,
 }
 
 impl WorkDir {
-    /// Takes the directory, creating it if needed.
+    /// Locks the directory, creating it if needed, and records this boot in it.
     pub fn take(path: &Path) -> Result<Self, NodeError> {
         let io = |source| NodeError::Io { path: path.into(), source };
         fs::create_dir_all(path).map_err(io)?;
@@ -73,15 +73,15 @@ impl WorkDir {
             fs::read_to_string(path.join("boots")).unwrap_or_default().lines().map(Into::into).collect();
         let id = identity(&path).map_err(io)?;
         let taken = Self { path, id, boot, predecessors, _lock: lock };
-        // Before this boot can register: whoever starts after it must know its name.
+        // Record the boot id before registering, so that a successor can end this registration.
         let all: Vec<&str> = taken.predecessors.iter().chain([&taken.boot]).map(String::as_str).collect();
         taken.write_boots(&all).map_err(io)?;
         Ok(taken)
     }
 
-    /// The predecessors are known to be gone from the store.
+    /// Drops the predecessors from the list on disk. Call it once their registrations are gone.
     pub fn forget_predecessors(&self) {
-        // If it fails the list is a little longer: harmless.
+        // If this fails, the list only stays longer than necessary.
         let _ = self.write_boots(&[&self.boot]);
     }
 
@@ -94,12 +94,12 @@ impl WorkDir {
         &self.path
     }
 
-    /// Where attempts are.
+    /// Returns the directory that holds the attempts of all jobs.
     pub fn jobs(&self) -> PathBuf {
         self.path.join("jobs")
     }
 
-    /// Makes sure that nothing of an earlier process is alive. Blocks for a few seconds at worst.
+    /// Kills the processes of an earlier run, and returns its attempts. Blocks, usually for at most a few seconds.
     pub fn kill_leftovers(&self) -> Result<Vec<Leftover>, NodeError> {
         let attempts = attempts_below(&self.jobs());
         let mut locks = Vec::new();
@@ -113,8 +113,8 @@ impl WorkDir {
             dir.remove_launch_files();
             // An attempt without a readable spec never started.
             let spec = dir.read_spec().ok()?;
-            let exit = dir.read_exit().unwrap_or_else(|why| {
-                tracing::warn!(why, "how an attempt ended cannot be read");
+            let exit = dir.read_exit().unwrap_or_else(|reason| {
+                tracing::warn!(reason, "failed to read the exit record of an attempt");
                 None
             });
             Some(Leftover { job, dir, spec, exit })
@@ -123,7 +123,7 @@ impl WorkDir {
     }
 }
 
-/// The directory's own name, made if it has none.
+/// Reads the directory's id, and creates it if there is none.
 fn identity(path: &Path) -> io::Result<String> {
     match fs::read_to_string(path.join("id")) {
         Ok(id) if !id.trim().is_empty() => Ok(id.trim().to_owned()),
@@ -145,7 +145,7 @@ fn write_durably(directory: &Path, name: &str, text: &str) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-/// Makes sure that nothing of an attempt is alive, whose JobMaster is gone. Blocks for a few seconds at worst.
+/// Kills the processes of an attempt that has no JobMaster. Blocks, usually for at most a few seconds.
 pub fn kill_left(dir: &AttemptDir) -> Result<(), NodeError> {
     let _lock = take_lock(dir)?;
     if !kill_marked(&dir.mark(), TAKE_OVER_WITHIN) {
@@ -195,13 +195,14 @@ fn take_lock(dir: &AttemptDir) -> Result<File, NodeError> {
     }
 }
 
-/// Its tree dies with it. The number is trusted only if the process names the attempt on its command line.
+/// Kills the guard that holds the lock, and with it the attempt. The PID is trusted only if that process has the
+/// attempt's directory on its command line.
 fn kill_guard(dir: &AttemptDir) {
     let Some(pid) = dir.holder() else { return };
     let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let ours = command.split(|b| *b == 0).any(|arg| arg == dir.path().as_os_str().as_encoded_bytes());
     if let (true, Some(pid)) = (ours, Pid::from_raw(pid)) {
-        tracing::warn!(attempt = %dir.path().display(), "a guard does not let go; killing it");
+        tracing::warn!(attempt = %dir.path().display(), "a job guard of an earlier process did not exit; killing it");
         let _ = kill_process(pid, Signal::KILL);
     }
 }

@@ -6,27 +6,27 @@ use records::{Failure, Refusal};
 
 use crate::transfer::multipart::ReceiveError;
 
-/// Why there is no package.
+/// Why creating a package failed.
 #[derive(Debug)]
 pub enum CreateError {
-    /// The records say no.
+    /// A planner rejected the request.
     Refused(Refusal),
-    /// The body.
+    /// The request body could not be received or stored.
     Received(ReceiveError),
-    /// It was begun and undone.
+    /// The create failed and was rolled back.
     Undone(String),
-    /// The same, because a node's disk is full.
+    /// The create was rolled back because a node's disk is full.
     Full(String),
-    /// Time is up; undone.
+    /// The create timed out and was rolled back.
     TimedOut(String),
-    /// The store did not answer: it may be going on.
+    /// The store did not respond, so the outcome is unknown.
     Unknown(String),
     /// This node is not registered now.
     NotRegistered,
 }
 
 impl CreateError {
-    /// What a node's disk said undoes the create.
+    /// Converts a node's disk error to the error that rolls the create back.
     pub fn of_disk(node: &str, error: &StoreError) -> Self {
         let text = format!("node {node} failed: {error}");
         if error.code() == "ENOSPC" { Self::Full(text) } else { Self::Undone(text) }
@@ -34,15 +34,15 @@ impl CreateError {
 }
 
 impl From<Refusal> for CreateError {
-    fn from(refusal: Refusal) -> Self {
-        Self::Refused(refusal)
+    fn from(rejection: Refusal) -> Self {
+        Self::Refused(rejection)
     }
 }
 
 impl From<Failure> for CreateError {
     fn from(failure: Failure) -> Self {
         match failure {
-            Failure::Refused(refusal) => Self::Refused(refusal),
+            Failure::Refused(rejection) => Self::Refused(rejection),
             other => Self::Unknown(other.to_string()),
         }
     }
@@ -54,19 +54,19 @@ impl From<StoreError> for CreateError {
     }
 }
 
-/// One sentence for the record.
+/// Returns the one-line message for the package's record and the response.
 pub fn reason_of(error: &CreateError) -> String {
     match error {
-        CreateError::Refused(refusal) => refusal.text.clone(),
+        CreateError::Refused(rejection) => rejection.text.clone(),
         CreateError::Received(ReceiveError::Store(error)) => error.to_string(),
-        CreateError::Received(ReceiveError::Body(FormError::Broken(why))) => {
-            format!("the upload broke off: {why}")
+        CreateError::Received(ReceiveError::Body(FormError::Broken(reason))) => {
+            format!("the upload was interrupted: {reason}")
         }
         CreateError::Received(ReceiveError::Body(error)) => error.to_string(),
-        CreateError::Undone(why)
-        | CreateError::Full(why)
-        | CreateError::TimedOut(why)
-        | CreateError::Unknown(why) => why.clone(),
-        CreateError::NotRegistered => "this node is not registered now".into(),
+        CreateError::Undone(reason)
+        | CreateError::Full(reason)
+        | CreateError::TimedOut(reason)
+        | CreateError::Unknown(reason) => reason.clone(),
+        CreateError::NotRegistered => "this node is not registered in the store".into(),
     }
 }

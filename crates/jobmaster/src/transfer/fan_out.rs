@@ -10,34 +10,34 @@ use icp_store::peer::{INSIST_HEADER, NODE_HEADER};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// How many nodes are given a larger one before the others are sent to them.
-const GIVEN_TO: usize = 2;
-/// How long a node counts as one that was given a file.
-const GIVEN_FOR: Duration = Duration::from_secs(60);
+/// How many nodes are served a large file before further nodes are redirected to them.
+const MAX_DOWNLOADERS: usize = 2;
+/// How long a node counts as a recent downloader of a file.
+const DOWNLOADER_TTL: Duration = Duration::from_secs(60);
 
-/// Who was given which file of late.
+/// The nodes that recently downloaded each large file from this node.
 #[derive(Debug, Default)]
 pub struct FanOut {
     to: Mutex<HashMap<Digest, BTreeMap<String, Instant>>>,
 }
 
 impl FanOut {
-    /// Where the asking node is to go; none = it is given the file here. Who does not say where it serves files
-    /// itself is given everything.
-    pub(crate) fn others(&self, digest: Digest, asking: &HeaderMap) -> Option<Vec<String>> {
-        let node = asking.get(NODE_HEADER).and_then(|node| node.to_str().ok())?;
-        let insists = asking.contains_key(INSIST_HEADER);
-        self.next(digest, node, insists, Instant::now())
+    /// Returns the nodes to redirect the caller to, or `None` to serve the file. A caller that does not send its own
+    /// node address is always served.
+    pub(crate) fn others(&self, digest: Digest, headers: &HeaderMap) -> Option<Vec<String>> {
+        let node = headers.get(NODE_HEADER).and_then(|node| node.to_str().ok())?;
+        let skips_redirect = headers.contains_key(INSIST_HEADER);
+        self.next(digest, node, skips_redirect, Instant::now())
     }
 
-    fn next(&self, digest: Digest, node: &str, insists: bool, now: Instant) -> Option<Vec<String>> {
+    fn next(&self, digest: Digest, node: &str, skips_redirect: bool, now: Instant) -> Option<Vec<String>> {
         let mut to = self.to.lock();
         to.retain(|_, nodes| {
-            nodes.retain(|_, at| now.saturating_duration_since(*at) < GIVEN_FOR);
+            nodes.retain(|_, at| now.saturating_duration_since(*at) < DOWNLOADER_TTL);
             !nodes.is_empty()
         });
         let nodes = to.entry(digest).or_default();
-        if insists || nodes.contains_key(node) || nodes.len() < GIVEN_TO {
+        if skips_redirect || nodes.contains_key(node) || nodes.len() < MAX_DOWNLOADERS {
             nodes.insert(node.to_owned(), now);
             return None;
         }

@@ -6,15 +6,15 @@ use tokio::sync::mpsc;
 
 use crate::blocking::blocking;
 
-/// Chunks of a file between the connection and the disk.
+/// Maximum chunks buffered between the connection and the disk.
 const CHUNKS_IN_FLIGHT: usize = 8;
 
-/// Why a body did not become a package.
+/// Why a multipart body could not be staged.
 #[derive(Debug)]
 pub enum ReceiveError {
-    /// The disk, or a path.
+    /// The disk failed, or a path is invalid.
     Store(StoreError),
-    /// The client went away or sent nonsense.
+    /// The client disconnected, or the body is malformed.
     Body(FormError),
 }
 
@@ -24,7 +24,7 @@ impl From<StoreError> for ReceiveError {
     }
 }
 
-/// Receives the files under `op`. What was received of a broken body is deleted.
+/// Stages the body's files under `op`. After an error, deletes what was received.
 pub async fn receive(store: &PackageStore, op: &str, mut body: Form) -> Result<Sealed, ReceiveError> {
     let (store, id) = (store.clone(), op.to_owned());
     let mut staging = blocking(move || store.stage(&id)).await?;
@@ -36,7 +36,7 @@ pub async fn receive(store: &PackageStore, op: &str, mut body: Form) -> Result<S
         };
         let (back, received) = match part.file_name().map(str::to_owned) {
             Some(path) => receive_file(staging, &path, part).await,
-            // Parts that are no files (a client's own fields) are passed over.
+            // Skip form fields that are not files.
             None => (staging, part.skip().await.map_err(ReceiveError::Body)),
         };
         staging = back;
@@ -49,12 +49,15 @@ pub async fn receive(store: &PackageStore, op: &str, mut body: Form) -> Result<S
 
 async fn give_up(staging: Staging, error: ReceiveError) -> Result<Sealed, ReceiveError> {
     if let Err(error) = blocking(move || staging.discard()).await {
-        tracing::warn!(%error, "what was received of a broken upload cannot be deleted yet");
+        tracing::warn!(
+            %error,
+            "failed to delete the files of an interrupted upload; leaving them to garbage collection"
+        );
     }
     Err(error)
 }
 
-/// The connection is read here, the disk written on a thread of its own, with a bounded number of chunks between.
+/// Reads one part and writes it on a blocking thread, with a bounded queue of chunks in between.
 async fn receive_file(
     mut staging: Staging,
     path: &str,
@@ -76,7 +79,7 @@ async fn receive_file(
     loop {
         match part.chunk().await {
             Ok(Some(chunk)) => {
-                // The writer failed: its error is told below.
+                // A failed send means that the writer failed. Its error is returned below.
                 if chunks.send(chunk).await.is_err() {
                     break;
                 }

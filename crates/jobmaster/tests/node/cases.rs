@@ -127,8 +127,9 @@ async fn others_run_while_every_copy_of_one_package_is_lost() {
 
     let waiting =
         [cluster.admit(spec(&lost, "finish", &[])).await, cluster.admit(spec(&lost, "finish", &[])).await];
-    let says_why =
-        |job: &Job| job.waiting.as_ref().is_some_and(|why| why.contains("cannot get package lost:1.0.0"));
+    let says_why = |job: &Job| {
+        job.waiting.as_ref().is_some_and(|why| why.contains("failed to fetch package lost:1.0.0"))
+    };
     for job in &waiting {
         cluster.until_job(job, "it says why it waits", says_why).await;
     }

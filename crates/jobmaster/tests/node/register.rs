@@ -364,7 +364,7 @@ async fn a_target_that_was_away_takes_part_if_its_files_are_equal() {
     assert!(is_read_only(&root(&nodes[1])));
     let failed = cluster.until("c FAILED", scope.clone(), row("c", CopyState::Failed)).await;
     let why = failed.error.clone().unwrap();
-    assert!(why.contains("not the registered files") && why.contains("move them away"), "{why}");
+    assert!(why.contains("differ from the registered files") && why.contains("move them away"), "{why}");
     cluster.remove(&app, false).await;
     cluster.until_absent(&app).await;
     assert_eq!(picture(&root(&nodes[2])), before);

@@ -212,7 +212,7 @@ async fn a_node_that_cannot_start_a_guard_hands_the_job_on_or_ends_it() {
     for job in [&lost, &tried] {
         let (state, exit, record) = cluster.until_over(job).await;
         assert_eq!((state, exit.class.as_deref()), (JobState::Failed, Some("CANNOT_START")));
-        assert!(exit.text.contains("node a cannot start the guard"), "{}", exit.text);
+        assert!(exit.text.contains("node a failed to start the job guard"), "{}", exit.text);
         assert_eq!(record.attempt, 5);
         assert!(!record.is_created());
     }

@@ -181,8 +181,8 @@ async fn wrong_bytes_are_refused_and_nothing_of_them_stays() {
     for (files, why) in [
         (json!([]), "at least one file"),
         (json!([{ "path": "../x", "size": 1, "blake3": Digest::of(b"x") }]), ".."),
-        (json!([{ "path": "x", "size": 1, "blake3": "beef" }]), "list of files"),
-        (json!([{ "path": "x", "size": -1, "blake3": Digest::of(b"x") }]), "list of files"),
+        (json!([{ "path": "x", "size": 1, "blake3": "beef" }]), "invalid file list"),
+        (json!([{ "path": "x", "size": -1, "blake3": Digest::of(b"x") }]), "invalid file list"),
     ] {
         let url = a.url("/packages/app/1.0.0");
         let (status, body) = answer(peer::client().post(url).json(&json!({ "files": files }))).await;

@@ -74,10 +74,10 @@ async fn each_reconciler_shows_when_it_ran_what_it_did_and_its_last_error() {
     site.fails("icp check lib:1.0 --repair", 1, "").await;
     let failed = until(&site, n2, "package-agent", |row| row["last-error"].is_object()).await;
     let text = failed["last-error"]["text"].as_str().unwrap();
-    assert!(text.contains("lib:1.0") && text.contains("not repaired"), "{text}");
+    assert!(text.contains("lib:1.0") && text.contains("repair failed"), "{text}");
     assert!(failed["last-error"]["at"].as_u64() > fresh["last-run"].as_u64(), "{failed}");
     let table = site.ok("cluster status").await;
-    assert!(table.contains("not repaired"), "{table}");
+    assert!(table.contains("repair failed"), "{table}");
 
     // n1 keeps its row while it is away, and drops its copy when it is back.
     nodes.push(site.node(n1).await);

@@ -68,7 +68,7 @@ async fn a_list_that_cannot_be_is_refused() {
         ("a size with a fraction", one(json!(1.5), &good), "size"),
         ("a size as text", one(json!("1"), &good), "size"),
         ("a size beyond numbers", one(json!(1e300), &good), "size"),
-        ("a short hash", one(json!(1), "beef"), "list of files"),
+        ("a short hash", one(json!(1), "beef"), "invalid file list"),
         (
             "a hash that is a path",
             one(json!(1), "../../../../../../../../../../../../../../../../../../../../x.x"),
@@ -79,10 +79,10 @@ async fn a_list_that_cannot_be_is_refused() {
     ] {
         refused(case, list.to_string().as_bytes(), 400, why).await;
     }
-    refused("nothing", b"", 400, "list of files").await;
-    refused("no end", b"{\"files\":[", 400, "list of files").await;
-    refused("no text", b"{\"files\":[{\"path\":\"\xff\"}]}", 400, "list of files").await;
-    refused("depth", "[".repeat(100_000).as_bytes(), 400, "list of files").await;
+    refused("nothing", b"", 400, "invalid file list").await;
+    refused("no end", b"{\"files\":[", 400, "invalid file list").await;
+    refused("no text", b"{\"files\":[{\"path\":\"\xff\"}]}", 400, "invalid file list").await;
+    refused("depth", "[".repeat(100_000).as_bytes(), 400, "invalid file list").await;
     refused("5 MiB", &[b' '; 5 << 20], 413, "larger than").await;
     let exabytes = one(json!(u64::MAX), &digest(b"never")).to_string();
     refused("all there is", exabytes.as_bytes(), 507, "not enough disk space").await;
@@ -132,10 +132,10 @@ async fn files_that_are_not_as_listed_are_refused() {
             "transfer-encoding: chunked\r\n".into(),
             b"xyz\r\n",
             400,
-            "broke off",
+            "was interrupted",
         ),
         ("other bytes", at("0"), of(&wrong), &wrong, 422, "HASH"),
-        ("more bytes than listed", at("0"), of(&long), &long, 400, "100000 bytes by the list"),
+        ("more bytes than listed", at("0"), of(&long), &long, 400, "listed size of 100000 bytes"),
     ] {
         let reply = rig.file(&path, &headers, body, Then::Read).await;
         assert_eq!(reply.status, status, "{case}: {}", reply.text);

@@ -44,7 +44,7 @@ impl MainEnd {
         if exit.is_success() {
             return Self::Returned;
         }
-        let why = judge(dir, exit);
+        let reason = judge(dir, exit);
         let tail =
             ["stdout", "stderr"].map(|stream| logs::last_lines(dir.path(), stream, usize::MAX)).concat();
         let head = logs::read(dir.path(), "stdout", 0, SEARCHED_BYTES);
@@ -52,14 +52,14 @@ impl MainEnd {
             || head.is_ok_and(|head| String::from_utf8_lossy(&head.bytes).contains(SUBMITTED));
         let has_client_error = CLIENT_ERRORS.iter().any(|sign| tail.contains(sign));
         match (has_submitted, is_duplicate(&tail)) {
-            _ if why.text.contains(JOB_LIMIT) => Self::SecondJob(explained(SECOND_JOB, why)),
-            (true, true) => Self::SecondJob(explained(SECOND_JOB, why)),
+            _ if reason.text.contains(JOB_LIMIT) => Self::SecondJob(explained(SECOND_JOB, reason)),
+            (true, true) => Self::SecondJob(explained(SECOND_JOB, reason)),
             // The response to the first submission was lost, and the client's retry was rejected or failed.
             (false, true) => Self::Interrupted,
-            (false, false) if could_not_reach(&why) => Self::Interrupted,
+            (false, false) if could_not_reach(&reason) => Self::Interrupted,
             // The cluster went away while main() waited for the job's result.
             _ if has_client_error && !tail.contains("Failed to submit") => Self::Interrupted,
-            _ => Self::Failed(explained(AFTER_JOB, why)),
+            _ => Self::Failed(explained(AFTER_JOB, reason)),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Engine `flink`: runs a job on a Flink cluster, under the job's own id. `submission` prepares the submission, and
 //! `job::flink` monitors the job afterwards.
 //!
-//! All JobMasters of a node look at the cluster through one list of its jobs, read once a period.
+//! All JobMasters of a node share one poll of the cluster's job list.
 
 mod client_tls;
 mod derived;
@@ -28,18 +28,19 @@ use self::derived::DerivedIds;
 use crate::config::HostConfig;
 use crate::config::flink::FlinkSettings;
 
-/// Between two looks at the cluster's jobs.
+/// Interval between polls of the cluster's job list.
 pub(crate) const PERIOD: Duration = Duration::from_secs(1);
-/// The cluster is looked at for so long after the last job of ours: a submission that was cut off may still arrive.
-const LATE: Duration = Duration::from_secs(60);
+/// How long polling continues after this node's last Flink job, because an interrupted submission may still arrive.
+/// Also the interval between polls while the node is idle.
+const IDLE_AFTER: Duration = Duration::from_secs(60);
 
-/// The jobs of a cluster, by their ids: their states.
+/// Flink's state of each job on a cluster, by job id.
 pub type Jobs = Arc<HashMap<String, String>>;
 
-/// One look at the cluster's jobs.
+/// The result of one poll of the cluster's job list.
 #[derive(Debug, Clone)]
 pub struct JobsPoll {
-    /// What it shows is as new as this, or newer.
+    /// When the poll began. Its result is at least this recent.
     pub(crate) began: Instant,
     pub(crate) jobs: Result<Jobs, ClusterError>,
     /// By job id; only of jobs that are RUNNING.
@@ -47,7 +48,7 @@ pub struct JobsPoll {
     pub(crate) derived: Arc<DerivedIds>,
 }
 
-/// What the cluster's overview says about a running job.
+/// The data that the cluster's `/jobs/overview` has on a running job.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Activity {
     /// When its state last changed, by the JobManager's clock.
@@ -55,23 +56,23 @@ pub(crate) struct Activity {
     pub has_unscheduled_tasks: bool,
 }
 
-/// The Flink cluster of a node.
+/// A node's connection to its Flink cluster, shared by all of its JobMasters.
 #[derive(Debug)]
 pub struct Flink {
-    /// Its REST.
+    /// The client of the cluster's REST API.
     pub cluster: Cluster,
-    /// The `bin/flink` that submits. Without one JobManagers run main().
+    /// The `bin/flink` that submits jobs. If `None`, a JobManager runs main().
     pub(crate) program: Option<PathBuf>,
-    /// Whether a job is submitted again of which nobody can tell whether it ran.
+    /// Whether a job is submitted again when the outcome of its submission is unknown.
     pub(crate) resubmits: bool,
-    /// Room for programs that submit: each is a JVM.
+    /// Limits concurrent submissions, each of which needs a JVM.
     pub(crate) submissions: Semaphore,
     polls: watch::Sender<Option<JobsPoll>>,
     wanted: Notify,
 }
 
 impl Flink {
-    /// The cluster that the configuration names, if it names one.
+    /// Returns `None` if `engine.flink.rest` is empty.
     pub fn of(config: &HostConfig) -> Result<Option<Arc<Self>>, ConfigError> {
         let Some(FlinkSettings { cluster, resubmits }) = FlinkSettings::of(config)? else { return Ok(None) };
         let home = &config.flink_home;
@@ -85,24 +86,27 @@ impl Flink {
         })))
     }
 
-    /// The installation that submits, if there is one.
+    /// Returns the directory of the Flink installation that submits jobs, if there is one.
     pub fn home(&self) -> Option<String> {
         let home = self.program.as_ref()?.parent()?.parent()?;
         Some(home.display().to_string())
     }
 
-    /// The looks from now on. While somebody has them there is one a period.
+    /// Subscribes to the polls. The cluster is polled once per `PERIOD` while there is a subscriber.
     pub(crate) fn polls(&self) -> watch::Receiver<Option<JobsPoll>> {
         let polls = self.polls.subscribe();
         self.wanted.notify_one();
         polls
     }
 
-    /// Looks at the cluster's jobs every second while anybody wants to know, else every minute, and ends those that were
-    /// cancelled here and run there: they came to the cluster only afterwards, or had no owner. Never returns.
+    /// Polls the cluster's job list: every second while a JobMaster is subscribed, and otherwise every minute. Cancels
+    /// jobs that run on Flink although their record is CANCELED, because they arrived late or had no owner. Never
+    /// returns.
     pub async fn watch(self: Arc<Self>, views: watch::Receiver<View>) {
         match &self.program {
-            Some(program) => tracing::info!(program = %program.display(), "submits the jobs of engine flink"),
+            Some(program) => {
+                tracing::info!(program = %program.display(), "submitting jobs of engine flink with Flink's CLI")
+            }
             None => tracing::info!(
                 "JobManagers run main() for jobs of engine flink: engine.flink.home is not set"
             ),
@@ -118,19 +122,19 @@ impl Flink {
                     activity = Arc::new(self.activity().await);
                 }
                 let view = views.borrow().clone();
-                self.end_late_ones(&view, jobs).await;
+                self.cancel_late_jobs(&view, jobs).await;
             }
             self.polls.send_replace(Some(JobsPoll { began, jobs, activity, derived }));
             if self.polls.receiver_count() > 0 {
                 last_wanted = Some(Instant::now());
             }
-            if last_wanted.is_some_and(|at| at.elapsed() < LATE) {
+            if last_wanted.is_some_and(|at| at.elapsed() < IDLE_AFTER) {
                 sleep(PERIOD).await;
                 continue;
             }
             tokio::select! {
                 () = self.wanted.notified() => {}
-                () = sleep(LATE) => {}
+                () = sleep(IDLE_AFTER) => {}
             }
         }
     }
@@ -164,21 +168,21 @@ impl Flink {
         }
     }
 
-    async fn end_late_ones(&self, view: &View, jobs: &Jobs) {
+    async fn cancel_late_jobs(&self, view: &View, jobs: &Jobs) {
         for (id, state) in jobs.iter().filter(|(_, state)| !is_over(state) && *state != "CANCELLING") {
             let Ok(job) = id.parse::<JobId>() else { continue };
             let found = view.get(&JobKey::new(&job)).ok().flatten();
             if found.is_some_and(|found| found.state == JobState::Canceled) {
-                tracing::warn!(%job, state, "cancelled before it came to the Flink cluster; cancelling it there");
+                tracing::warn!(%job, state, "a cancelled job is running on the Flink cluster; cancelling it there");
                 if let Err(error) = self.cluster.cancel(id).await {
-                    tracing::warn!(%job, %error, "not cancelled yet; trying again");
+                    tracing::warn!(%job, %error, "failed to cancel the job on the Flink cluster; retrying");
                 }
             }
         }
     }
 }
 
-/// True for the states that a job does not leave.
+/// Returns true for Flink's terminal job states.
 pub(crate) fn is_over(state: &str) -> bool {
     matches!(state, "FINISHED" | "FAILED" | "CANCELED")
 }

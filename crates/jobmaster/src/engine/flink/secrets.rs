@@ -1,5 +1,5 @@
-//! A run's passwords and keys, for `bin/flink`. Everybody on a host can read a command line, so they are in a copy of its
-//! configuration, which nobody else can read.
+//! Passes a run's passwords and keys to `bin/flink` in a private copy of its configuration, because every user of the
+//! host can read a command line.
 
 use std::fs;
 use std::io;
@@ -9,20 +9,20 @@ use std::path::Path;
 use flink_rest::sensitive::is_secret;
 use serde_json::Value;
 
-/// What Flink 1.18 reads, and 1.19 and 1.20 if it is there. Lines of text, in which a `#` begins a comment.
-const OLD: &str = "flink-conf.yaml";
-/// What newer ones read: YAML.
-const NEW: &str = "config.yaml";
+/// The file that Flink 1.18 reads, and that 1.19 and 1.20 read if it exists. A `#` in it starts a comment.
+const LEGACY_FILE: &str = "flink-conf.yaml";
+/// The YAML file that newer versions read.
+const YAML_FILE: &str = "config.yaml";
 
 /// Longer values go into the file too: Linux limits one argument to 128 KiB.
 const MAX_ARGUMENT_BYTES: usize = 64 * 1024;
 
-/// One setting.
+/// A configuration key and its value.
 pub type Setting = (String, String);
 
 /// Splits settings: those that go into a copy of the configuration in `conf`, and those for the command line.
 pub fn split(settings: Vec<Setting>, conf: &Path) -> (Vec<Setting>, Vec<Setting>) {
-    let is_old = conf.join(OLD).exists();
+    let is_old = conf.join(LEGACY_FILE).exists();
     let fits = |text: &str| !is_old || !text.contains(['#', '\n']);
     settings.into_iter().partition(|(key, value)| {
         (is_secret(key) || value.len() > MAX_ARGUMENT_BYTES) && fits(key) && fits(value)
@@ -36,11 +36,11 @@ pub fn copy_with(settings: &[Setting], conf: &Path, private: &Path) -> io::Resul
         let from = entry?.path();
         let Some(name) = from.file_name().filter(|_| from.is_file()) else { continue };
         let to = private.join(name);
-        if name == OLD {
+        if name == LEGACY_FILE {
             let lines = settings.iter().map(|(key, value)| format!("{key}: {value}"));
             fs::write(to, with(&fs::read_to_string(&from)?, settings, lines))?;
-        } else if name == NEW {
-            // Strings of JSON are strings of YAML.
+        } else if name == YAML_FILE {
+            // A JSON string is a valid YAML string.
             let quoted = |text: &str| Value::from(text).to_string();
             let lines = settings.iter().map(|(key, value)| format!("{}: {}", quoted(key), quoted(value)));
             fs::write(to, with(&fs::read_to_string(&from)?, settings, lines))?;
@@ -51,13 +51,13 @@ pub fn copy_with(settings: &[Setting], conf: &Path, private: &Path) -> io::Resul
     Ok(())
 }
 
-/// A file with these lines behind it. A key that is there twice would be refused: the run's counts.
+/// Appends `lines` to `file`, and removes the file's own values for those keys, because Flink rejects duplicate keys.
 fn with(file: &str, settings: &[Setting], lines: impl Iterator<Item = String>) -> String {
-    let is_stated = |line: &&str| {
+    let is_overridden = |line: &&str| {
         let key = line.split(':').next().unwrap_or_default().trim_matches(['"', '\'']);
-        settings.iter().any(|(stated, _)| stated == key)
+        settings.iter().any(|(name, _)| name == key)
     };
-    let kept = file.lines().filter(|line| !is_stated(line)).map(str::to_owned);
+    let kept = file.lines().filter(|line| !is_overridden(line)).map(str::to_owned);
     kept.chain(lines).map(|line| line + "\n").collect()
 }
 
@@ -77,11 +77,11 @@ mod tests {
         let (conf, private) = (tmp.path().join("conf"), tmp.path().join("private"));
         fs::create_dir(&conf).unwrap();
         fs::write(conf.join("log4j-cli.properties"), "x").unwrap();
-        fs::write(conf.join(NEW), "rest:\n  port: 1\ns3.secret-key: theirs\n").unwrap();
+        fs::write(conf.join(YAML_FILE), "rest:\n  port: 1\ns3.secret-key: theirs\n").unwrap();
         let (secret, open) = split(vec![setting("s3.secret-key", "a\"#b"), setting("rest.port", "2")], &conf);
         assert_eq!((secret.len(), open), (1, vec![setting("rest.port", "2")]));
         copy_with(&secret, &conf, &private).unwrap();
-        let made = fs::read_to_string(private.join(NEW)).unwrap();
+        let made = fs::read_to_string(private.join(YAML_FILE)).unwrap();
         assert_eq!(made, "rest:\n  port: 1\n\"s3.secret-key\": \"a\\\"#b\"\n");
         assert!(private.join("log4j-cli.properties").exists());
         assert_eq!(private.metadata().unwrap().permissions().mode() & 0o777, 0o700);
@@ -90,12 +90,12 @@ mod tests {
     #[test]
     fn an_old_configuration_gets_what_it_can_hold() {
         let tmp = tempfile::tempdir().unwrap();
-        fs::write(tmp.path().join(OLD), "a: 1\n").unwrap();
+        fs::write(tmp.path().join(LEGACY_FILE), "a: 1\n").unwrap();
         let (secret, open) = split(vec![setting("password", "b c"), setting("token", "a#b")], tmp.path());
         assert_eq!((secret.len(), open.len()), (1, 1), "a comment would cut the second one");
         copy_with(&secret, tmp.path(), &tmp.path().join("private")).unwrap();
         assert_eq!(
-            fs::read_to_string(tmp.path().join("private").join(OLD)).unwrap(),
+            fs::read_to_string(tmp.path().join("private").join(LEGACY_FILE)).unwrap(),
             "a: 1\npassword: b c\n"
         );
     }

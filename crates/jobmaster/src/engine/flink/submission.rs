@@ -1,7 +1,7 @@
-//! Two ways to submit a job under its own id, and why one failed.
+//! Prepares the submission of a job to Flink under the job's own id, and explains why a submission failed.
 //!
-//! With an installation of Flink a program does it: `flink run -d`. While it runs main() it can be killed, and nothing is
-//! left of it. Without one the JobManager runs main(), which nobody can end; the job that it makes can be cancelled.
+//! With a Flink installation, `flink run -d` runs main() and can be killed at any time. Without one, a JobManager runs
+//! main(), which cannot be stopped; only the job that it creates can be cancelled.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -21,23 +21,23 @@ use crate::config::limits::CAUSE_BYTES;
 use crate::guard::logs;
 use crate::guard::spec::{AttemptDir, ExitRecord, Spec};
 
-/// Key of the id that a job is to have.
+/// Flink's key for a fixed job id.
 const JOB_ID: &str = "$internal.pipeline.job-id";
-/// Key of how long Flink's client waits for an answer.
-const IDLENESS: &str = "rest.idleness-timeout";
-/// A JobManager that relays a job to one that just died never answers; by itself the client waits for five minutes.
-const ANSWER: Duration = Duration::from_secs(30);
-/// Where `flink` begins to tell why it failed.
+/// Flink's key for how long its client waits for a response.
+const IDLE_TIMEOUT_KEY: &str = "rest.idleness-timeout";
+/// A JobManager that forwards a job to a leader that has just died never responds. Flink's default is five minutes.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The line with which `flink` starts the report of a failure.
 const EXCEPTION: &str = "The program finished with the following exception:";
-/// Lines of its output that are searched for that.
+/// How many of the last lines of output are searched for that line.
 const SEARCHED_LINES: usize = 2000;
-/// Flink's variable for its configuration.
+/// The environment variable that names Flink's configuration directory.
 const CONFIGURATION: &str = "FLINK_CONF_DIR";
 /// The attempt's copy of that configuration.
 pub(in crate::engine) const PRIVATE_CONFIGURATION: &str = "conf";
 /// The attempt's JAR with the JARs of its packages inside.
 pub(in crate::engine) const MERGED_JAR: &str = "job.jar";
-/// What to do about a failure, by a sign of it.
+/// Known failures, by a substring of their cause, and the remedy for each.
 const ADVICE: [(&str, &str); 7] = [
     (
         "when in Web Submission",
@@ -45,7 +45,7 @@ const ADVICE: [(&str, &str); 7] = [
     ),
     (
         "Cannot find checkpoint or savepoint",
-        "savepointPath has to name a savepoint that the JobManagers can read",
+        "savepointPath must name a savepoint that the JobManagers can read",
     ),
     (
         "Could not find a file system implementation",
@@ -55,50 +55,51 @@ const ADVICE: [(&str, &str); 7] = [
     ("ClassNotFoundException: org.apache.flink", NO_CLASS),
     (
         "InvalidClassException: org.apache.flink",
-        "the JAR and engine.flink.home have to be of the version of Flink that the cluster has",
+        "the JAR and engine.flink.home must match the cluster's Flink version",
     ),
-    ("UnsupportedClassVersionError", "build the JAR for the Java that Flink runs on"),
+    ("UnsupportedClassVersionError", "build the JAR for the Java version that Flink runs on"),
 ];
-const NO_CLASS: &str = "the cluster has no such class: a connector belongs into the JAR, which has to be built for the cluster's version";
-/// Settings of a run that are ours, not Flink's.
-const OURS: [&str; 3] = ["engine", "engine.", "on-lost-store"];
+const NO_CLASS: &str = "the cluster has no such class: bundle connectors in the JAR, and build it for \
+                        the cluster's Flink version";
+/// Keys of a run's configuration that belong to Metastore and are not passed to Flink. A trailing dot marks a prefix.
+const METASTORE_KEYS: [&str; 3] = ["engine", "engine.", "on-lost-store"];
 
 impl Start<'_> {
-    /// What the guard is to start so that the cluster gets the job. Reads and writes the disk.
+    /// Returns the job guard's spec for `flink run`. Reads and writes the disk.
     pub fn submission(&self, flink: &Flink) -> Result<Spec, LaunchError> {
         let program = flink.program.as_deref().unwrap_or(Path::new("bin/flink")).to_string_lossy();
         let program = find_program(&program)
-            .map_err(|why| LaunchError::Flink(failure("NO_FLINK", self.no_flink(&why))))?;
-        let jar = self.whole_jar()?;
+            .map_err(|reason| LaunchError::Flink(failure("NO_FLINK", self.no_flink(&reason))))?;
+        let jar = self.merged_jar()?;
         let mut args = vec!["run".to_owned(), "-d".into(), "-m".into(), cli_address(&flink.cluster)];
         args.push(format!("-D{JOB_ID}={}", self.id));
-        args.push(format!("-D{IDLENESS}={}", ANSWER.as_millis()));
+        args.push(format!("-D{IDLE_TIMEOUT_KEY}={}", RESPONSE_TIMEOUT.as_millis()));
         let conf = configuration(&program);
         let (secret, open) = secrets::split(self.settings(), &conf);
         args.extend(open.iter().map(|(key, value)| format!("-D{key}={value}")));
         // After the run's settings, because the last value of a key wins.
         let tls = client_tls::options(&flink.cluster, &self.dir.launch_dir());
         args.extend(tls.map_err(|error| {
-            let why = format!("node {} failed to write Flink's key stores: {error}", self.options.name);
-            LaunchError::Flink(failure("CANNOT_START", why))
+            let reason = format!("node {} failed to write Flink's key stores: {error}", self.options.name);
+            LaunchError::Flink(failure("CANNOT_START", reason))
         })?);
         if let Some(class) = &self.job.spec.entry_class {
-            check_class_name(class).map_err(|why| failure("NO_ENTRY_CLASS", why))?;
+            check_class_name(class).map_err(|reason| failure("NO_ENTRY_CLASS", reason))?;
             args.extend(["-c".into(), class.clone()]);
         }
         args.extend(["-p".into(), self.job.spec.parallelism.to_string()]);
         args.extend(Restore::of(&self.job.spec).flags());
         args.push(jar.to_string_lossy().into_owned());
         args.extend(self.job.spec.args.iter().cloned());
-        // Limits are for jobs that run here.
+        // No resource limits: they apply only to jobs that run on this node.
         let mut spec = Spec { submits: true, ..self.program(&program, args) };
         self.configure_flink_client(&mut spec)?;
         if !secret.is_empty() {
             let private = self.dir.path().join(PRIVATE_CONFIGURATION);
             let copied = self.dir.create().and_then(|()| secrets::copy_with(&secret, &conf, &private));
             copied.map_err(|error| {
-                let why = self.no_flink(&format!("{}: {error}", conf.display()));
-                LaunchError::Flink(failure("NO_FLINK", why))
+                let reason = self.no_flink(&format!("{}: {error}", conf.display()));
+                LaunchError::Flink(failure("NO_FLINK", reason))
             })?;
             spec.env.insert(CONFIGURATION.to_owned(), private.to_string_lossy().into_owned());
         }
@@ -106,9 +107,9 @@ impl Start<'_> {
         Ok(spec)
     }
 
-    /// The JAR whose main() a JobManager is to run, and the body of that request. Reads and writes the disk.
+    /// Returns the JAR to upload to a JobManager, and the body of the request that runs it. Reads and writes the disk.
     pub fn request(&self) -> Result<(PathBuf, Value), LaunchError> {
-        let jar = self.whole_jar()?;
+        let jar = self.merged_jar()?;
         let job = &self.job.spec;
         let settings: Map<String, Value> =
             self.settings().into_iter().map(|(key, value)| (key, Value::String(value))).collect();
@@ -127,15 +128,15 @@ impl Start<'_> {
         Ok((jar, request))
     }
 
-    fn no_flink(&self, why: &str) -> String {
+    fn no_flink(&self, reason: &str) -> String {
         let node = &self.options.name;
         format!(
-            "node {node} cannot submit to Flink: {why}; engine.flink.home names an installation with bin/flink"
+            "node {node} cannot submit to Flink: {reason}; set engine.flink.home to an installation with bin/flink"
         )
     }
 
-    /// The JAR, with those of the packages inside: Flink takes a JAR's own `lib/` along to wherever the job runs.
-    fn whole_jar(&self) -> Result<PathBuf, LaunchError> {
+    /// Returns the job's JAR with the JARs of its packages under `lib/`, which Flink ships to wherever the job runs.
+    fn merged_jar(&self) -> Result<PathBuf, LaunchError> {
         let jar = self.jar()?;
         let program = &self.job.spec.program;
         let mut libraries = Vec::new();
@@ -148,23 +149,23 @@ impl Start<'_> {
         let whole = self.dir.path().join(MERGED_JAR);
         let made = self.dir.create().map_err(Into::into);
         made.and_then(|()| with_libraries(&jar, &libraries, &whole)).map_err(|error| {
-            failure("PACKAGE_ERROR", format!("its packages cannot be put into the JAR: {error}"))
+            failure("PACKAGE_ERROR", format!("failed to add the job's packages to its JAR: {error}"))
         })?;
         Ok(whole)
     }
 
-    /// The run's configuration, for Flink.
+    /// Returns the settings of the run that are passed to Flink.
     fn settings(&self) -> Vec<(String, String)> {
         let is_ours = |key: &str| {
-            OURS.iter().any(|ours| key == *ours || (ours.ends_with('.') && key.starts_with(ours)))
+            METASTORE_KEYS.iter().any(|ours| key == *ours || (ours.ends_with('.') && key.starts_with(ours)))
         };
-        let stated = self
+        let configured = self
             .job
             .spec
             .configuration
             .iter()
             .filter(|(key, _)| !is_ours(key) && !LaunchSettings::is_key(key));
-        let mut settings: Vec<_> = stated.map(|(key, value)| (key.clone(), value.clone())).collect();
+        let mut settings: Vec<_> = configured.map(|(key, value)| (key.clone(), value.clone())).collect();
         // A job under another id could be neither monitored nor cancelled.
         settings.retain(|(key, _)| key != JOB_ID && !MODE_KEYS.contains(&key.as_str()));
         if let Some(mode) = Restore::of(&self.job.spec).mode {
@@ -174,12 +175,12 @@ impl Start<'_> {
     }
 }
 
-/// Where an installation's configuration is.
+/// Returns the configuration directory of the installation that `program` belongs to.
 pub(in crate::engine) fn configuration(program: &Path) -> PathBuf {
-    let stated = std::env::var_os(CONFIGURATION).filter(|stated| !stated.is_empty());
-    // As its script does it: the program may be a link.
+    let configured = std::env::var_os(CONFIGURATION).filter(|configured| !configured.is_empty());
+    // Resolve symbolic links, as Flink's script does.
     let whole = program.canonicalize().unwrap_or_else(|_| program.to_owned());
-    stated.map_or_else(|| whole.with_file_name("../conf"), Into::into)
+    configured.map_or_else(|| whole.with_file_name("../conf"), Into::into)
 }
 
 /// The value of `-m`. The CLI takes a path prefix only as part of a URL.
@@ -189,21 +190,21 @@ fn cli_address(cluster: &Cluster) -> String {
     if prefix.is_empty() { address } else { format!("{scheme}://{address}{prefix}") }
 }
 
-/// Why a submission failed, as the program said it.
+/// Extracts the cause of a failed submission from the output of `flink run`.
 pub fn judge(dir: &AttemptDir, exit: &ExitRecord) -> Exit {
-    let said = ["stderr", "stdout"].map(|stream| logs::last_lines(dir.path(), stream, SEARCHED_LINES));
-    let mut text = cause(&said[0]).or_else(|| cause(&said[1])).unwrap_or_else(|| last_line(&said));
+    let outputs = ["stderr", "stdout"].map(|stream| logs::last_lines(dir.path(), stream, SEARCHED_LINES));
+    let mut text = cause(&outputs[0]).or_else(|| cause(&outputs[1])).unwrap_or_else(|| last_line(&outputs));
     finish(&mut text);
     Exit { code: exit.code, signal: exit.signal, class: Some("MAIN_FAILED".into()), text }
 }
 
-/// The same, as a JobManager said it.
+/// Converts a JobManager's rejection of a submission to a failure.
 pub fn refused(mut text: String) -> Exit {
     finish(&mut text);
     failure("MAIN_FAILED", text)
 }
 
-/// Cuts what is long, and says what to do if that is known.
+/// Truncates a long cause, and appends the remedy if one is known.
 fn finish(text: &mut String) {
     let advice = ADVICE.iter().find(|(sign, _)| text.contains(sign));
     if let Some((at, _)) = text.char_indices().find(|(at, _)| *at > CAUSE_BYTES) {
@@ -220,20 +221,20 @@ fn cause(output: &str) -> Option<String> {
     Some(root_cause(trace)).filter(|cause| !cause.is_empty())
 }
 
-/// Of the first output that says anything.
+/// Returns the last non-empty line of the first output that has one.
 fn last_line(outputs: &[String]) -> String {
     let mut last = outputs.iter().filter_map(|output| output.lines().rfind(|line| !line.trim().is_empty()));
-    last.next().unwrap_or("it said nothing").to_owned()
+    last.next().unwrap_or("bin/flink printed no output").to_owned()
 }
 
 /// True if Flink's script found no Java to run the program with.
-pub fn has_no_java(why: &Exit) -> bool {
-    why.text.contains("specify JAVA_HOME")
+pub fn has_no_java(reason: &Exit) -> bool {
+    reason.text.contains("specify JAVA_HOME")
 }
 
-/// True if it failed because the cluster was away, or another JobManager than the one that got the JAR was asked: that
-/// says nothing about the job.
-pub fn could_not_reach(why: &Exit) -> bool {
+/// Returns true if the submission failed through no fault of the job: the cluster was unreachable, or the request went
+/// to a JobManager other than the one that has the JAR.
+pub fn could_not_reach(reason: &Exit) -> bool {
     let signs = [
         "_job.jar does not exist",
         "ConnectException",
@@ -244,7 +245,7 @@ pub fn could_not_reach(why: &Exit) -> bool {
         "RecipientUnreachableException",
         "SocketTimeout",
     ];
-    signs.iter().any(|sign| why.text.contains(sign))
+    signs.iter().any(|sign| reason.text.contains(sign))
 }
 
 #[cfg(test)]
@@ -253,10 +254,10 @@ mod tests {
 
     #[test]
     fn what_flink_says_at_length_is_told_in_two_lines() {
-        let said = "WARNING: x\n------\n The program finished with the following exception:\n\n\
+        let outputs = "WARNING: x\n------\n The program finished with the following exception:\n\n\
                     org.apache.flink.client.program.ProgramInvocationException: The main method caused an error: boom\n\
                     \tat A.b(A.java:1)\nCaused by: java.lang.IllegalStateException: boom at midnight\n\t... 8 more";
-        let cause = cause(said).unwrap();
+        let cause = cause(outputs).unwrap();
         assert_eq!(cause.lines().count(), 2, "{cause}");
         assert!(cause.ends_with("Caused by: java.lang.IllegalStateException: boom at midnight"), "{cause}");
         assert_eq!(last_line(&["\n".into(), "a\nb\n\n".into()]), "b");
@@ -264,10 +265,10 @@ mod tests {
 
     #[test]
     fn a_known_failure_says_what_to_do() {
-        let said = "a.B: no job\nCaused by: java.io.FileNotFoundException: Cannot find checkpoint or savepoint \
+        let outputs = "a.B: no job\nCaused by: java.io.FileNotFoundException: Cannot find checkpoint or savepoint \
                     file/directory '/nope' on file system 'file'.";
-        let text = refused(said.into()).text;
-        assert!(text.starts_with(said) && text.ends_with("that the JobManagers can read"), "{text}");
+        let text = refused(outputs.into()).text;
+        assert!(text.starts_with(outputs) && text.ends_with("that the JobManagers can read"), "{text}");
         assert_eq!(refused("a.B: boom".into()).text, "a.B: boom");
     }
 }

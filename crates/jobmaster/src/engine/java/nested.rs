@@ -73,6 +73,6 @@ fn check_free_space(dir: &Path, needed: u64, reserve: u64) -> io::Result<()> {
     Ok(())
 }
 
-fn invalid(why: &str) -> CommandError {
-    failure("PACKAGE_ERROR", format!("cannot extract the JARs under lib/ of the job's JAR: {why}")).into()
+fn invalid(reason: &str) -> CommandError {
+    failure("PACKAGE_ERROR", format!("cannot extract the JARs under lib/ of the job's JAR: {reason}")).into()
 }

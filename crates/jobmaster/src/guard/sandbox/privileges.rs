@@ -1,4 +1,4 @@
-//! Takes the node's user, capabilities and session away from the process that becomes the program.
+//! Drops the node's user, capabilities and session in the process that becomes the program.
 
 use std::io;
 

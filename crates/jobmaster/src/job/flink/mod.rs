@@ -30,10 +30,10 @@ use crate::job::stop_reason::StopReason;
 const RESTART_CAUSE_CHARS: usize = 300;
 
 impl JobMaster {
-    /// Writes something for people to see. A refusal means that the job is not ours any more, which is seen elsewhere.
+    /// Writes status information. A rejection means that ownership was lost, which `until_stop_reason` detects.
     async fn note(&self, planner: impl Fn(&View) -> Result<Plan<()>, Refusal> + Send + Sync) {
-        if let Err(refusal) = self.host.commit(&self.session, &self.scope(), planner).await {
-            tracing::debug!(%refusal, "not noted");
+        if let Err(rejection) = self.host.commit(&self.session, &self.scope(), planner).await {
+            tracing::debug!(%rejection, "job status update rejected");
         }
     }
 
@@ -41,20 +41,18 @@ impl JobMaster {
     pub(crate) async fn supervise_on_flink(&self, job: &Job, progress: &mut JobProgress) -> StopReason {
         let Some(flink) = self.host.flink.clone() else {
             progress.cannot_start = true;
-            let text = format!(
-                "node {} knows no Flink cluster: engine.flink.rest is not set",
-                self.host.options.name
-            );
+            let text =
+                format!("node {} has no Flink cluster: engine.flink.rest is not set", self.host.options.name);
             return not_started(job, failure("NO_FLINK", text));
         };
         let mut observer = ClusterObserver::new(self, &flink);
         let mut main = None;
-        let halt = match self.bring(&flink, job, &mut observer, &mut main, progress).await {
+        let halt = match self.submit_or_adopt(&flink, job, &mut observer, &mut main, progress).await {
             Ok(()) => {
                 progress.main_started = true;
                 self.host.metrics.running.inc();
                 let halt = tokio::select! {
-                    halt = self.unwanted(job, true) => halt,
+                    halt = self.until_stop_reason(job, true) => halt,
                     end = self.follow(&flink, job, &mut observer, &mut main) => end,
                 };
                 self.host.metrics.running.dec();
@@ -66,7 +64,7 @@ impl JobMaster {
         if let Some(Main::Program(mut attempt)) = main {
             self.stop(&mut attempt, &halt).await;
         }
-        self.end_there(&flink, &mut observer, halt, stops_main).await
+        self.cancel_on_cluster(&flink, &mut observer, halt, stops_main).await
     }
 
     /// Monitors a job that the cluster has, and its main() if that is still running, until both have ended.
@@ -116,7 +114,7 @@ impl JobMaster {
                 {
                     self.record_main_end(job, submitted, state).await;
                 }
-                return self.ended_there(flink, state).await;
+                return self.ended_on_cluster(flink, state).await;
             }
             let condition = health.observe(&seen, observer.last_outage, Instant::now());
             let waiting = match condition {
@@ -158,42 +156,45 @@ impl JobMaster {
         }
     }
 
-    async fn ended_there(&self, flink: &Flink, state: &str) -> StopReason {
+    async fn ended_on_cluster(&self, flink: &Flink, state: &str) -> StopReason {
         let (state, exit) = match state {
             "FINISHED" => match self.read().await {
                 Ok(job) => finished(&job),
                 Err(halt) => return halt,
             },
             "CANCELED" => (JobState::Canceled, failure("CANCELED", "cancelled on the Flink cluster")),
-            _ => (JobState::Failed, self.why_it_failed(flink).await),
+            _ => (JobState::Failed, self.failure_cause(flink).await),
         };
         StopReason::Over { state, exit, created: true }
     }
 
-    async fn why_it_failed(&self, flink: &Flink) -> Exit {
+    async fn failure_cause(&self, flink: &Flink) -> Exit {
         match flink.cluster.failure(self.id.as_str()).await {
             Ok((class, text)) => Exit { class: Some(class), text, ..Exit::default() },
-            Err(error) => failure("FAILED", format!("the Flink cluster does not say why: {error}")),
+            Err(error) => failure(
+                "FAILED",
+                format!("failed to get the cause of the failure from the Flink cluster: {error}"),
+            ),
         }
     }
 
-    /// A job that is wanted gone is ended on the cluster before its record says that it is over.
-    async fn end_there(
+    /// If the job was cancelled or its package removed, cancels it on the cluster before its record is marked as ended.
+    async fn cancel_on_cluster(
         &self,
         flink: &Flink,
         observer: &mut ClusterObserver<'_>,
         halt: StopReason,
         mut has_stopped_work: bool,
     ) -> StopReason {
-        let is_wanted_gone = match &halt {
+        let must_cancel = match &halt {
             StopReason::Cancelled(_) => true,
             StopReason::Over { exit, .. } => exit.class.as_deref() == Some("PACKAGE_REMOVED"),
             StopReason::Fenced(_) | StopReason::Released(_) | StopReason::MainFailed { .. } => false,
         };
-        if !is_wanted_gone {
+        if !must_cancel {
             return halt;
         }
-        self.say_cancelling().await;
+        self.write_cancelling().await;
         let gone = async {
             loop {
                 let Observation { state, further, .. } = observer.confirmed().await;
@@ -217,11 +218,13 @@ impl JobMaster {
         let ended = tokio::select! {
             ended = gone => ended,
             () = self.session.lost.cancelled() => return StopReason::Fenced("registration lost".into()),
-            () = self.stop.cancelled() => return StopReason::Released("cancelled, but not on the Flink cluster yet".into()),
+            () = self.stop.cancelled() => {
+                return StopReason::Released("the node stopped before Flink cancelled the job".into());
+            }
         };
         match ended {
-            // It was over first.
-            Some(state) => self.ended_there(flink, &state).await,
+            // The job ended before the cancellation took effect.
+            Some(state) => self.ended_on_cluster(flink, &state).await,
             None => halt,
         }
     }
@@ -251,5 +254,5 @@ const AWAITS_RECOVERY: &str = "the Flink cluster does not have the job; waiting 
 const INTERRUPTED: &str = "the job finished, but main() lost its node or its connection to Flink after it submitted \
                            the job; code after the submission may not have run";
 
-const FORGOTTEN: &str = "the Flink cluster had the job and does not know it any more: without high availability its \
-                         jobs end with their JobManager, and with it the results of those that ended are forgotten";
+const FORGOTTEN: &str = "the Flink cluster no longer has the job: without high availability, jobs are lost with \
+ their JobManager; with it, the results of ended jobs are discarded";

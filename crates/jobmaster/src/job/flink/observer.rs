@@ -78,12 +78,15 @@ impl<'a> ClusterObserver<'a> {
     /// Records the first error of an outage, and leaves the job's state as it is.
     pub async fn report_outage(&mut self, error: &ClusterError) {
         self.last_outage = Some(Instant::now());
-        if self.recorded().is_some_and(|(_, why)| why.is_some_and(|why| why.starts_with(UNREACHABLE))) {
+        if self
+            .recorded()
+            .is_some_and(|(_, reason)| reason.is_some_and(|reason| reason.starts_with(UNREACHABLE)))
+        {
             return;
         }
         tracing::warn!(%error, "waiting for the Flink cluster");
-        let (id, epoch, why) = (&self.master.id, self.master.epoch, format!("{UNREACHABLE}: {error}"));
-        self.master.note(|view| say_waiting(view, id, epoch, Some(&why))).await;
+        let (id, epoch, reason) = (&self.master.id, self.master.epoch, format!("{UNREACHABLE}: {error}"));
+        self.master.note(|view| say_waiting(view, id, epoch, Some(&reason))).await;
     }
 
     /// Records what the job waits for, or that it no longer waits.

@@ -1,4 +1,4 @@
-//! Brings a job to the Flink cluster: adopts it if the cluster has it, and otherwise runs main().
+//! Submits a job to the Flink cluster by running its main(), or adopts the job if the cluster already has it.
 
 use cluster_member::now_ms;
 use flink_rest::cluster::ClusterError;
@@ -23,15 +23,15 @@ use crate::job::master::{JobMaster, JobProgress, not_started};
 use crate::job::stop_reason::StopReason;
 use crate::supervisor::attempt::Attempt;
 
-/// Submissions of a job that the cluster, the network or a signal cut short before it fails: user code has such errors,
-/// too.
-const MAX_CUT_SHORT: u32 = 5;
+/// Maximum submissions of a job that the cluster, the network or a signal interrupts. The retries are limited because
+/// user code can cause the same errors.
+const MAX_INTERRUPTED: u32 = 5;
 
-/// How a job begins here.
+/// How this JobMaster starts supervising a job.
 enum Begin<'a> {
-    /// The cluster has it.
+    /// The cluster already has the job.
     Adopted,
-    /// It is to be submitted, in this attempt.
+    /// The job must be submitted, as the attempt with this number.
     Submit(u32, SemaphorePermit<'a>),
 }
 
@@ -62,7 +62,7 @@ pub(super) async fn end_of(main: &mut Option<Main<'_>>) -> Submitted {
 
 impl JobMaster {
     /// Returns when the cluster has the job and the record says so. A main() that is still running is left in `main`.
-    pub(super) async fn bring<'a>(
+    pub(super) async fn submit_or_adopt<'a>(
         &self,
         flink: &'a Flink,
         job: &Job,
@@ -71,8 +71,8 @@ impl JobMaster {
         progress: &mut JobProgress,
     ) -> Result<(), StopReason> {
         let begin = tokio::select! {
-            halt = self.unwanted(job, job.main_starts() > 0) => return Err(halt),
-            begin = self.begin_there(flink, job, observer, progress) => begin.inspect_err(|halt| {
+            halt = self.until_stop_reason(job, job.main_starts() > 0) => return Err(halt),
+            begin = self.begin_attempt(flink, job, observer, progress) => begin.inspect_err(|halt| {
                 progress.cannot_start = matches!(halt, StopReason::Released(_));
             })?,
         };
@@ -82,17 +82,17 @@ impl JobMaster {
             progress.main_started = true;
             submitted = tokio::select! {
                 submitted = self.until_submitted(observer, main, permit) => submitted,
-                halt = self.unwanted(job, true) => return Err(halt),
+                halt = self.until_stop_reason(job, true) => return Err(halt),
             };
         }
         // Only the cluster knows whether it has the job, whatever main() reported.
         if !job.is_created() {
             let state = tokio::select! {
                 seen = observer.confirmed() => seen.state,
-                halt = self.unwanted(job, true) => return Err(halt),
+                halt = self.until_stop_reason(job, true) => return Err(halt),
             };
             if state.as_deref() == Some("FAILED") {
-                self.has_begun(flink).await?;
+                self.check_initialized(flink).await?;
             }
             match (state, submitted) {
                 (None, Some(submitted)) => return Err(self.not_submitted(job, submitted, progress)),
@@ -103,10 +103,10 @@ impl JobMaster {
         let write = |view: &View| created(view, &self.id, self.epoch, now_ms());
         match self.host.commit(&self.session, &self.scope(), write).await {
             Ok(()) => {
-                tracing::info!(flink = flink.cluster.address(), "the Flink cluster has it: RUNNING");
+                tracing::info!(flink = flink.cluster.address(), "job is running on the Flink cluster");
                 Ok(())
             }
-            Err(refusal) => Err(self.or_cancelled(refusal).await),
+            Err(rejection) => Err(self.or_cancelled(rejection).await),
         }
     }
 
@@ -160,8 +160,8 @@ impl JobMaster {
         self.note(|view| main_ended(view, &self.id, self.epoch, failure.as_ref())).await;
     }
 
-    /// Looks whether the cluster has the job, and counts the attempt.
-    async fn begin_there<'a>(
+    /// Checks whether the cluster has the job, and records the attempt.
+    async fn begin_attempt<'a>(
         &self,
         flink: &'a Flink,
         job: &Job,
@@ -185,8 +185,8 @@ impl JobMaster {
             }
             sleep(PERIOD).await;
         };
-        if let Err(why) = about.check() {
-            return Err(StopReason::failed(failure("WRONG_FLINK", why), false));
+        if let Err(reason) = about.check() {
+            return Err(StopReason::failed(failure("WRONG_FLINK", reason), false));
         }
         let before = job.attempts.iter().rev().find(|attempt| !attempt.not_started);
         if let Some(before) = before
@@ -212,11 +212,11 @@ impl JobMaster {
             return Ok(permit);
         }
         let (node, limit) = (&self.host.options.name, self.host.options.host.flink_submissions);
-        let why = format!(
+        let reason = format!(
             "waiting for a submission permit on node {node}: other runs have not submitted their jobs yet \
              (engine.flink.submissions = {limit})"
         );
-        observer.report(Some(&why)).await;
+        observer.report(Some(&reason)).await;
         // The semaphore is never closed.
         flink.submissions.acquire().await.map_err(|_| StopReason::Released("stopping".into()))
     }
@@ -238,44 +238,44 @@ impl JobMaster {
                 Ok((jar, request)) => {
                     Ok(Main::JobManager(async move { flink.cluster.run_jar(&jar, &request).await }.boxed()))
                 }
-                Err(obstacle) => Err(self.blocked(job, obstacle).await),
+                Err(launch_error) => Err(self.blocked(job, launch_error).await),
             }
         };
         started.inspect_err(|halt| progress.cannot_start = matches!(halt, StopReason::Released(_)))
     }
 
-    /// A job that the cluster took and could not begin, as from a savepoint that does not exist, is a failed submission to
-    /// Flink's clients. So it is here.
-    async fn has_begun(&self, flink: &Flink) -> Result<(), StopReason> {
-        let why = self.why_it_failed(flink).await;
-        match why.class.as_deref().is_some_and(|class| class.ends_with(".JobInitializationException")) {
-            true => Err(StopReason::failed(why, false)),
+    /// Fails the submission if the cluster accepted the job but could not initialize it, for example because its
+    /// savepoint does not exist. Flink's own clients do the same.
+    async fn check_initialized(&self, flink: &Flink) -> Result<(), StopReason> {
+        let reason = self.failure_cause(flink).await;
+        match reason.class.as_deref().is_some_and(|class| class.ends_with(".JobInitializationException")) {
+            true => Err(StopReason::failed(reason, false)),
             false => Ok(()),
         }
     }
 
-    /// A submission has ended, and the cluster does not have the job.
+    /// Decides whether to retry or fail after a submission that left no job on the cluster.
     fn not_submitted(&self, job: &Job, submitted: Submitted, progress: &mut JobProgress) -> StopReason {
-        let why = match submitted {
+        let reason = match submitted {
             Submitted::Program(dir, exit) => match self.judge_program(job, &dir, exit, progress) {
-                Ok(why) => why,
+                Ok(reason) => reason,
                 Err(halt) => return halt,
             },
             Submitted::JobManager(Ok(())) => failure("NO_JOB", NO_JOB.to_owned()),
             Submitted::JobManager(Err(ClusterError::Refused { text, .. })) => refused(text),
-            // A main() that ends its JobManager would end one after the other.
+            // Limit the retries: a main() that terminates its JobManager would terminate each new one.
             Submitted::JobManager(Err(error)) => failure(NO_ANSWER, error.to_string()),
         };
-        let is_cut_short = why.signal == Some(Signal::KILL.as_raw())
-            || why.class.as_deref() == Some(NO_ANSWER)
-            || could_not_reach(&why);
-        if is_cut_short && job.main_starts() + 1 < MAX_CUT_SHORT {
-            return StopReason::Released(format!("it could not be submitted: {}", why.text));
+        let is_interrupted = reason.signal == Some(Signal::KILL.as_raw())
+            || reason.class.as_deref() == Some(NO_ANSWER)
+            || could_not_reach(&reason);
+        if is_interrupted && job.main_starts() + 1 < MAX_INTERRUPTED {
+            return StopReason::Released(format!("failed to submit the job: {}", reason.text));
         }
-        StopReason::failed(why, false)
+        StopReason::failed(reason, false)
     }
 
-    /// Why main() made no job, or what became of an attempt that never got so far.
+    /// Returns why main() created no job, or a stop reason if the attempt was lost or never started.
     fn judge_program(
         &self,
         job: &Job,
@@ -285,20 +285,21 @@ impl JobMaster {
     ) -> Result<Exit, StopReason> {
         let node = &self.host.options.name;
         let Some(exit) = exit.filter(|exit| !lost_its_container(Some(exit))) else {
-            let text = format!("node {node} lost the right to submit it, or its guard was killed");
+            let text =
+                format!("node {node} lost its lease during the submission, or the job guard was killed");
             return Err(StopReason::Released(text));
         };
         if exit.is_success() {
             return Ok(failure("NO_JOB", NO_JOB.to_owned()));
         }
-        let why = judge(dir, &exit);
-        let obstacle = match exit.error {
+        let reason = judge(dir, &exit);
+        let launch_error = match exit.error {
             Some(error) => failure("CANNOT_START", format!("node {node}: {error}")),
-            None if has_no_java(&why) => failure("NO_JAVA", format!("node {node}: {}", why.text)),
-            None => return Ok(why),
+            None if has_no_java(&reason) => failure("NO_JAVA", format!("node {node}: {}", reason.text)),
+            None => return Ok(reason),
         };
         (progress.main_started, progress.cannot_start) = (false, true);
-        Err(not_started(job, obstacle))
+        Err(not_started(job, launch_error))
     }
 }
 

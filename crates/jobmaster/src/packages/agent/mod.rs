@@ -1,9 +1,9 @@
-//! Keeps this node's packages what the records say: fetches what it is to hold, drains and deletes what is removed,
-//! undoes creates of its own that nobody carries any more.
+//! Reconciles this node's packages with the records. It fetches the packages that the node must hold, drains and
+//! deletes removed ones, and rolls back this node's creates that no coordinator is running.
 //!
-//! The agent decides on the watch cache, which may be a moment behind. That is harmless for what it writes (each write is
-//! guarded) and for what it fetches (never published under a wrong op). What it *deletes* without a row of its own is
-//! looked up in the store first: a package that this node just received may be newer than the watch cache.
+//! The agent decides on the watch cache, which may be stale. That is safe for writes, which have preconditions, and for
+//! fetches, which are never published under the wrong operation id. Before it *deletes* a copy that has no record, it
+//! reads the store, because a package that this node has just received may be newer than the watch cache.
 
 pub(crate) mod tasks;
 
@@ -35,15 +35,15 @@ const NAME: &str = "package-agent";
 /// A package on disk.
 struct LocalCopy {
     op: String,
-    /// Registered, and not yet known to have been READY.
+    /// Registered in place, and not yet confirmed to have been READY.
     tentative: bool,
 }
 
-/// The agent of one session.
+/// Reconciles the packages on disk with the records, for the duration of one session.
 pub struct PackageAgent {
     host: Arc<Host>,
     session: ActiveSession,
-    /// What is on disk, by package.
+    /// The copies on disk, by package.
     disk: BTreeMap<UnitId, LocalCopy>,
     scanned_at: Option<Instant>,
     /// When the files of every copy are checked next.
@@ -54,9 +54,9 @@ pub struct PackageAgent {
     copies: Changes<CopyKey>,
     pins: Changes<PinKey>,
     nodes: Changes<NodeKey>,
-    /// Everything is to be looked at, not only what changed.
+    /// Whether the next round examines all packages, not only the changed ones.
     all_due: bool,
-    /// Packages that a task works on.
+    /// Packages that have a running task.
     busy: HashSet<PackageRef>,
     /// When each operation whose task failed may be retried.
     retry_at: HashMap<String, Instant>,
@@ -64,7 +64,7 @@ pub struct PackageAgent {
 }
 
 impl PackageAgent {
-    /// For this session.
+    /// Creates an agent whose first round examines all packages.
     pub fn new(host: Arc<Host>, session: ActiveSession) -> Self {
         Self {
             rounds: host.rounds.of(NAME),
@@ -84,14 +84,14 @@ impl PackageAgent {
         }
     }
 
-    /// Works until the session is lost.
+    /// Runs until the session is lost.
     pub async fn run(mut self) {
         let mut tasks: JoinSet<(Task, Outcome)> = JoinSet::new();
         let mut views = self.host.views.clone();
         let lost = self.session.lost.clone();
         loop {
             let view = views.borrow_and_update().clone();
-            // Before the first view, and behind this boot's own registration, nothing is known.
+            // Skip views that predate this session's registration.
             if view.revision() >= self.session.me.incarnation {
                 let mut round = Round::begin();
                 let scanned = self.scan_if_due().await;
@@ -136,7 +136,7 @@ impl PackageAgent {
         let mut did = Did::default();
         did.add(task.kind(), u64::from(outcome == Outcome::Done));
         let error = match &outcome {
-            Outcome::Failed(why) => Some(format!("{} {}: {why}", task.kind(), task.package().unit)),
+            Outcome::Failed(reason) => Some(format!("{} {}: {reason}", task.kind(), task.package().unit)),
             Outcome::Done | Outcome::MovedOn | Outcome::NotYet => None,
         };
         self.rounds.finished(&did, error.as_deref());
@@ -145,7 +145,7 @@ impl PackageAgent {
         } else {
             let retry_at = Instant::now() + FETCH_BACKOFF.start().next_delay();
             self.retry_at.insert(op.clone(), retry_at);
-            // Looked at again when the pause is over.
+            // Wake the agent when the backoff has passed.
             let host = self.host.clone();
             tokio::spawn(async move {
                 sleep_until(retry_at).await;
@@ -155,7 +155,7 @@ impl PackageAgent {
         self.busy.remove(task.package());
     }
 
-    /// The error is for people.
+    /// Lists the packages on disk if the last scan is outdated. The error is a message for the operator.
     async fn scan_if_due(&mut self) -> Result<(), String> {
         if self.scanned_at.is_some() {
             return Ok(());
@@ -163,13 +163,13 @@ impl PackageAgent {
         self.all_due = true;
         match self.host.on_disk(icp_store::PackageStore::list).await {
             Ok(found) => {
-                self.disk = found.into_iter().filter_map(ours).collect();
+                self.disk = found.into_iter().filter_map(local_copy).collect();
                 self.scanned_at = Some(Instant::now());
                 Ok(())
             }
             Err(error) => {
-                tracing::warn!(%error, "the packages on disk cannot be listed");
-                Err(format!("the packages on disk cannot be listed: {error}"))
+                tracing::warn!(%error, "failed to list the packages on disk");
+                Err(format!("failed to list the packages on disk: {error}"))
             }
         }
     }
@@ -180,9 +180,9 @@ impl PackageAgent {
         tasks: &mut JoinSet<(Task, Outcome)>,
         did: &mut Did,
     ) -> Result<(), String> {
-        let todo = self.todo(view, did).map_err(|refusal| {
-            tracing::error!(%refusal, "the package agent cannot read the records");
-            format!("the records cannot be read: {refusal}")
+        let todo = self.todo(view, did).map_err(|rejection| {
+            tracing::error!(%rejection, "the package agent failed to read the records");
+            format!("failed to read the records: {rejection}")
         })?;
         for task in todo {
             let retry_at = self.retry_at.get(&task.package().op);
@@ -199,20 +199,20 @@ impl PackageAgent {
         Ok(())
     }
 
-    /// Packages of which something changed that decides what is to be done here. Not every change: each run pins
-    /// packages, and only the last pin to go lets one be deleted.
+    /// Returns the packages with a change that can require a task. New pins are ignored: every run adds some, and only
+    /// the removal of a pin can allow a deletion.
     fn changed(&mut self, view: &View) -> BTreeSet<UnitId> {
         let me = self.session.me.node.clone();
         let mut changed: BTreeSet<UnitId> = self.units.update(view).into_iter().map(|key| key.unit).collect();
         if changed.iter().any(|unit| self.units.get(&UnitKey::new(unit)).is_none()) {
             self.host.leftovers.notify_one();
         }
-        // Of other nodes' rows only one that goes: this node may be the one to make the copy good.
+        // Another node's copy matters only when it is deleted, because this node may have to replace it.
         let rows = self.copies.keys_since(view).into_iter();
         changed.extend(rows.filter(|(key, there)| key.node == me || !there).map(|(key, _)| key.unit));
         let unpinned = self.pins.keys_since(view).into_iter().filter(|(_, is_there)| !is_there);
         changed.extend(unpinned.map(|(key, _)| key.unit));
-        // Creates of a node that is gone may be ours now.
+        // When a node disappears, this node may have to take over its creates.
         self.all_due |= self.nodes.keys_since(view).iter().any(|(_, is_there)| !is_there);
         changed
     }
@@ -221,35 +221,35 @@ impl PackageAgent {
         let changed = self.changed(view);
         skip_unreadable(did, &self.units);
         let mut todo = Vec::new();
-        // A package whose records cannot be read stops no other.
-        let mut look_at = |key: &UnitKey, unit: &Unit| match self.todo_for(view, key, unit) {
+        // One package's unreadable records must not block the others.
+        let mut examine = |key: &UnitKey, unit: &Unit| match self.todo_for(view, key, unit) {
             Ok(task) => {
                 todo.extend(task);
                 Ok(())
             }
-            Err(refusal) if refusal.class == Class::Unreadable => {
-                did.leave_aside(key.encode(), refusal);
+            Err(rejection) if rejection.class == Class::Unreadable => {
+                did.leave_aside(key.encode(), rejection);
                 Ok(())
             }
-            Err(refusal) => Err(refusal),
+            Err(rejection) => Err(rejection),
         };
         if !self.all_due {
             for unit in changed {
                 let key = UnitKey::new(&unit);
                 if let Some(unit) = self.units.get(&key) {
-                    look_at(&key, unit)?;
+                    examine(&key, unit)?;
                 }
             }
             did.in_part();
             return Ok(todo);
         }
         for (key, unit) in self.units.iter() {
-            look_at(key, unit)?;
+            examine(key, unit)?;
         }
         for (unit, LocalCopy { op, .. }) in &self.disk {
             let key = UnitKey::new(unit);
             let found = self.units.get(&key);
-            // There, and cannot be read: it may well be this one.
+            // A record that exists but is unreadable may describe this copy.
             let unreadable = found.is_none() && mod_revision(view, &key) != 0;
             let known = unreadable || found.is_some_and(|found| found.op == *op);
             if !known && self.host.gates.count(op) == 0 {
@@ -277,9 +277,9 @@ impl PackageAgent {
         let disk = self.disk.get(&package.unit).filter(|here| here.op == package.op);
         let here = disk.is_some();
         let target = unit.targets.contains(&me.node);
-        // What this boot said already stands; what an earlier one said is to be said again.
+        // Only this incarnation's report counts. A copy that an earlier one reported must be reported again.
         let mine = row.as_ref().filter(|row| row.incarnation == me.incarnation);
-        let said = mine.map(|row| row.state);
+        let reported = mine.map(|row| row.state);
         Ok(match unit.state {
             UnitState::Creating if unit.origin == UnitOrigin::Register => {
                 let due = is_due(unit, mine.map(|row| (row.state, row.digest.is_some())));
@@ -288,21 +288,22 @@ impl PackageAgent {
             UnitState::Creating => {
                 let known = unit.manifest.is_some() && !unit.uploading && unit.coordinator != *me;
                 let is_lost = || Ok::<_, Refusal>(!nodes::is_alive(view, &unit.coordinator)?);
-                if known && said == Some(CopyState::Present) && is_lost()? {
+                if known && reported == Some(CopyState::Present) && is_lost()? {
                     return Ok(Some(Task::TakeOver(package)));
                 }
-                (known && target && said.is_none()).then_some(Task::Ensure(package))
+                (known && target && reported.is_none()).then_some(Task::Ensure(package))
             }
-            UnitState::Ready => match said {
+            UnitState::Ready => match reported {
                 Some(CopyState::Present) if !here || self.damaged.contains(&key.unit) => {
                     Some(Task::Ensure(package))
                 }
                 Some(CopyState::Present) => {
                     disk.is_some_and(|here| here.tentative).then_some(Task::Confirm(package))
                 }
-                // Damaged, and something runs on it: its end wakes the agent.
+                // The copy is damaged but in use. The end of the use wakes the agent.
                 Some(CopyState::Corrupt) if self.host.gates.running(&package.op) > 0 => None,
-                // FETCHING too: whoever began it may be gone, and if not, this waits for its turn.
+                // This includes FETCHING, because the fetch may have been abandoned. If it has not, the task waits for
+                // its lock.
                 Some(_) => Some(Task::Ensure(package)),
                 None if row.is_some() || here || target => Some(Task::Ensure(package)),
                 None => {
@@ -320,19 +321,19 @@ impl PackageAgent {
                 if running == 0 && pinned.is_none() {
                     return Ok(Some(Task::Drop(package)));
                 }
-                if let Some((pin, _)) = pinned.filter(|_| here && said.is_none()) {
+                if let Some((pin, _)) = pinned.filter(|_| here && reported.is_none()) {
                     return Ok(Some(Task::Keep(package, pin.job.clone())));
                 }
-                let told = said == Some(CopyState::Draining);
-                let untold =
-                    row.is_some_and(|row| drains(row.state) && !(told && row.uses == running as u64));
-                untold.then_some(Task::Drain(package, running))
+                let is_draining = reported == Some(CopyState::Draining);
+                let must_report =
+                    row.is_some_and(|row| drains(row.state) && !(is_draining && row.uses == running as u64));
+                must_report.then_some(Task::Drain(package, running))
             }
         })
     }
 }
 
-fn ours(found: OnDisk) -> Option<(UnitId, LocalCopy)> {
+fn local_copy(found: OnDisk) -> Option<(UnitId, LocalCopy)> {
     match found.state {
         DiskState::Published { op, tentative, .. } => {
             Some((UnitId::new(&found.name, &found.version).ok()?, LocalCopy { op, tentative }))

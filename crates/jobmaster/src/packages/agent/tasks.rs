@@ -12,34 +12,35 @@ use crate::packages::deploy::take_over;
 use crate::packages::register::target::{confirm, take_part};
 use crate::state::Host;
 
-/// Something to do about one package.
+/// One step of the package agent for one package.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Task {
-    /// Have it.
+    /// Fetch or verify the copy, so that it is PRESENT.
     Ensure(PackageRef),
-    /// Have it though this node was no target: a copy elsewhere is lost.
+    /// Fetch the package although this node is not a target, to replace a copy that another node lost.
     MakeGood(PackageRef),
-    /// The next step of a register that this node is a target of.
+    /// Run the next step of a registration that targets this node.
     TakePart(PackageRef),
-    /// It was READY: registered files are the package's from now on.
+    /// Record on disk that the package was READY, so that the registered files now belong to it.
     Confirm(PackageRef),
-    /// Say that it is here: it is being removed, this job may still start from it, and this boot has not said so.
+    /// Report the copy again under this incarnation: the package is being removed, but this job may still start from
+    /// it.
     Keep(PackageRef, JobId),
-    /// Say that it is being given up.
+    /// Report the copy as DRAINING, with this number of uses.
     Drain(PackageRef, usize),
-    /// Delete it, and the row.
+    /// Delete the copy and its record.
     Drop(PackageRef),
-    /// Delete what the records do not know, if they still do not.
+    /// Delete a copy that has no package record, after checking that again in the store.
     Forget(PackageRef),
-    /// Give up a create of this node that nobody carries: the answer of its reservation was lost, or the store stayed
-    /// away while it was undone. Its epoch, and the request whose outcome is settled with it.
+    /// Roll back a create of this node that no coordinator is running: the response to its reservation was lost, or the
+    /// store was unavailable during its rollback. Has the create's epoch and request id.
     Abort(PackageRef, u64, Option<String>),
-    /// Go on with a create whose coordinator is lost: the whole package is here.
+    /// Take over a create whose coordinator is lost. This node has the complete package.
     TakeOver(PackageRef),
 }
 
 impl Task {
-    /// The package it is about.
+    /// Returns the package that the task concerns.
     pub fn package(&self) -> &PackageRef {
         match self {
             Self::Ensure(package)
@@ -55,7 +56,7 @@ impl Task {
         }
     }
 
-    /// What it is counted as.
+    /// Returns the name of the reconciler counter for this task.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Ensure(_) => "copies-ensured",
@@ -71,7 +72,7 @@ impl Task {
         }
     }
 
-    /// True if files may be left that nobody needs any more.
+    /// Returns true if the task can leave files for garbage collection.
     pub fn leaves_something(&self) -> bool {
         matches!(self, Self::Drop(_) | Self::Forget(_) | Self::Abort(..))
     }
@@ -80,17 +81,17 @@ impl Task {
 /// How a task ended.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It is done.
+    /// The task succeeded.
     Done,
-    /// The records moved on: the next view says what is to be done.
+    /// The records have changed. The next view determines what to do.
     MovedOn,
-    /// Not now: it is tried again after a pause.
+    /// The task cannot run yet, and is retried after a delay.
     NotYet,
-    /// Disk or sources: it is tried again after a pause.
+    /// The disk or the sources failed. The task is retried after a delay.
     Failed(String),
 }
 
-/// Does one task.
+/// Executes one task, and logs its failure.
 pub async fn execute(host: &Arc<Host>, session: &ActiveSession, task: &Task) -> Outcome {
     let package = task.package();
     let outcome = match task {
@@ -112,24 +113,29 @@ pub async fn execute(host: &Arc<Host>, session: &ActiveSession, task: &Task) -> 
         Task::Abort(package, epoch, request) => {
             let scope = Scope::package(&package.unit);
             let scope = request.iter().fold(scope, |scope, request| scope.and_request(request));
-            let why = "its coordinator lost track of it: the store did not answer in time";
+            let reason = "the coordinator abandoned the create because the store did not respond in time";
             let PackageRef { unit, op } = package;
-            let given_up = host.commit(session, &scope, |view| abort(view, unit, op, *epoch, why)).await;
+            let given_up = host.commit(session, &scope, |view| abort(view, unit, op, *epoch, reason)).await;
             if given_up.is_ok() {
-                tracing::warn!(package = %unit, op, "a create that nobody carried is undone");
+                tracing::warn!(package = %unit, op, "rolled back an abandoned package create");
             }
             given_up.map_err(Into::into)
         }
     };
     match outcome {
         Ok(()) => Outcome::Done,
-        Err(EnsureError::Refused(refusal)) => {
-            tracing::debug!(package = %package.unit, %refusal, "not done");
-            if refusal.class == Class::NotYet { Outcome::NotYet } else { Outcome::MovedOn }
+        Err(EnsureError::Refused(rejection)) => {
+            tracing::debug!(package = %package.unit, task = task.kind(), %rejection, "package task rejected");
+            if rejection.class == Class::NotYet { Outcome::NotYet } else { Outcome::MovedOn }
         }
-        Err(EnsureError::Failed(why)) => {
-            tracing::warn!(package = %package.unit, %why, "not done; trying again later");
-            Outcome::Failed(why.to_string())
+        Err(EnsureError::Failed(reason)) => {
+            tracing::warn!(
+                package = %package.unit,
+                task = task.kind(),
+                error = %reason,
+                "package task failed; retrying later"
+            );
+            Outcome::Failed(reason.to_string())
         }
     }
 }

@@ -28,7 +28,7 @@ use crate::transfer::error::{CreateError, reason_of};
 use crate::transfer::multipart::receive;
 use crate::transfer::upload::Upload;
 
-/// A create and who carries it.
+/// Runs one create on this node.
 pub(super) struct Coordinator {
     pub me: NodeRef,
     pub operation: Operation,
@@ -44,7 +44,7 @@ impl Coordinator {
         Ok(Self { me: session.me, operation, actor })
     }
 
-    /// Makes this node the coordinator of a create whose own is lost.
+    /// Makes this node the coordinator of a create whose coordinator is lost.
     pub async fn taking_over(
         host: Arc<Host>,
         session: &ActiveSession,
@@ -66,7 +66,7 @@ impl Coordinator {
         let unit = &self.operation.unit;
         match self.reserve(params, None, false).await {
             Ok(Reserved::Started { targets }) => {
-                tracing::info!(package = %unit, op = self.operation.op, ?targets, "UploadNewICP: create begun");
+                tracing::info!(package = %unit, op = self.operation.op, ?targets, "started creating a package");
                 let begun = self.receive_and_announce(&targets, body, params.declared_bytes).await;
                 self.conclude(begun).await
             }
@@ -76,7 +76,7 @@ impl Coordinator {
         }
     }
 
-    /// T1 with the files of the package.
+    /// Reserves the package with its manifest.
     pub async fn reserve_listed(
         &self,
         params: &Create,
@@ -86,15 +86,15 @@ impl Coordinator {
         self.reserve(params, Some(manifest), records_modes).await
     }
 
-    /// The upload of what was reserved with its list; `answer` hears what is to be sent.
+    /// Runs a create that was reserved with a file list. `response` receives the files that the client must send.
     pub async fn create_listed(
         &self,
         targets: &[String],
         manifest: Manifest,
-        answer: oneshot::Sender<Listed>,
+        response: oneshot::Sender<Listed>,
     ) -> Result<PackageStatus, CreateError> {
-        tracing::info!(package = %self.operation.unit, op = self.operation.op, ?targets, "UploadNewICP: create begun");
-        let begun = self.upload_and_announce(targets, manifest, answer).await;
+        tracing::info!(package = %self.operation.unit, op = self.operation.op, ?targets, "started creating a package");
+        let begun = self.upload_and_announce(targets, manifest, response).await;
         self.operation.host.uploads.remove(&self.operation.op);
         self.conclude(begun).await
     }
@@ -103,7 +103,7 @@ impl Coordinator {
         &self,
         targets: &[String],
         manifest: Manifest,
-        answer: oneshot::Sender<Listed>,
+        response: oneshot::Sender<Listed>,
     ) -> Result<(), CreateError> {
         let host = &self.operation.host;
         let node = &host.options.name;
@@ -112,8 +112,8 @@ impl Coordinator {
         let view = host.views.borrow().clone();
         let peers = host.fetcher.peers();
         let holders = upload.find_holders(peers, &view, &self.me.node).await;
-        // A client that is gone comes back with the same request, or its upload is given up below.
-        let _ = answer.send(Listed::Begun { op: self.operation.op.clone(), missing: upload.missing() });
+        // A client that has disconnected repeats its request, or else its upload times out below.
+        let _ = response.send(Listed::Begun { op: self.operation.op.clone(), missing: upload.missing() });
         let mut sealed = tokio::select! {
             sealed = upload.complete(peers, node, holders, self.operation.deadline) => sealed?,
             over = self.superseded() => return Err(over?),
@@ -123,7 +123,7 @@ impl Coordinator {
         self.publish_and_announce(targets, sealed).await
     }
 
-    /// T1, waiting within the deadline for what goes away by itself.
+    /// Reserves the package's name. Retries transient rejections until the deadline.
     async fn reserve(
         &self,
         params: &Create,
@@ -156,13 +156,13 @@ impl Coordinator {
             }
             let planner = |view: &View| reserve_as(view, &params, records_modes, &self.actor);
             match carry_out(&*self.operation.host.kv, &scope, planner).await {
-                Err(Failure::Refused(refusal))
-                    if refusal.transient && Instant::now() < self.operation.deadline =>
+                Err(Failure::Refused(rejection))
+                    if rejection.transient && Instant::now() < self.operation.deadline =>
                 {
                     sleep(backoff.next_delay()).await;
                 }
                 Ok(done) if matches!(done.answer, Reserved::Started { .. }) => return Ok(done.answer),
-                // Unknown: it may hang on the lease by now.
+                // The outcome is unknown: the request's record may be attached to the lease, so do not revoke it.
                 Err(failure @ (Failure::Store(_) | Failure::Contended)) => return Err(failure.into()),
                 other => {
                     if let Some(lease) = lease {
@@ -174,7 +174,7 @@ impl Coordinator {
         }
     }
 
-    /// The lease that the outcome of a request hangs on.
+    /// Grants the lease that the record of a request's outcome is attached to.
     async fn request_lease(&self) -> Result<LeaseId, CreateError> {
         let granted = self.operation.host.kv.lease_grant(0, REQUEST_KEPT).await;
         Ok(granted.map_err(|error| CreateError::Unknown(error.to_string()))?.id)
@@ -195,7 +195,7 @@ impl Coordinator {
         restored
     }
 
-    /// What is announced becomes READY; anything else is undone.
+    /// Waits for READY if the package was announced, and otherwise rolls the create back.
     async fn conclude(&self, begun: Result<(), CreateError>) -> Result<PackageStatus, CreateError> {
         match begun {
             Ok(()) => self.finish_create().await,
@@ -203,13 +203,17 @@ impl Coordinator {
         }
     }
 
-    /// From the announcement to READY.
+    /// Waits for the targets and marks the announced package READY, or rolls it back.
     pub async fn finish_create(&self) -> Result<PackageStatus, CreateError> {
         match self.operation.until_ready().await {
             Ok(()) => {
                 // The targets have their own copies.
                 self.discard_staging().await;
-                tracing::info!(package = %self.operation.unit, op = self.operation.op, "UploadNewICPDone: READY");
+                tracing::info!(
+                    package = %self.operation.unit,
+                    op = self.operation.op,
+                    "created a package; it is READY"
+                );
                 self.operation.status().await
             }
             Err(error) => self.give_up(error).await,
@@ -288,11 +292,11 @@ impl Coordinator {
     async fn discard_staging(&self) {
         let op = self.operation.op.clone();
         if let Err(error) = self.operation.host.on_disk(move |store| store.discard(&op)).await {
-            tracing::warn!(%error, "what was received cannot be deleted yet");
+            tracing::warn!(%error, "failed to delete the staged files; leaving them to garbage collection");
         }
     }
 
-    /// Returns when the create is over though nothing here ended it: removed by force, or taken over.
+    /// Waits until another process ends the create, by a forced removal or a takeover, or until the deadline.
     async fn superseded(&self) -> Result<CreateError, CreateError> {
         let key = UnitKey::new(&self.operation.unit);
         let over = |view: &View| {
@@ -302,14 +306,15 @@ impl Coordinator {
                     && found.state == UnitState::Creating
                     && found.epoch == self.operation.epoch
             });
-            let why = found.and_then(|found| found.error.clone());
-            Ok((!ours).then(|| why.unwrap_or_else(|| "it was removed".into())))
+            let reason = found.and_then(|found| found.error.clone());
+            Ok((!ours).then(|| reason.unwrap_or_else(|| "it was removed".into())))
         };
         match self.operation.next(over).await? {
-            Some(why) => {
-                Ok(Refusal::fenced(format!("{} is no longer created here: {why}", self.operation.unit))
-                    .into())
-            }
+            Some(reason) => Ok(Refusal::fenced(format!(
+                "this node no longer coordinates the create of {}: {reason}",
+                self.operation.unit
+            ))
+            .into()),
             None => Ok(CreateError::TimedOut("the upload took too long".into())),
         }
     }

@@ -1,14 +1,14 @@
 //! Coordinates the creation of a package from its reservation to READY, or rolls it back on every node.
 //!
 //! ```text
-//! of a body   T1 reserve -> receive and hash the files -> publish here -> announce the manifest
-//! of a list   T1 reserve with the manifest -> the client sends what no node has -> publish here -> announce
-//! then        N1 PRESENT here -> targets fetch, verify, publish, N1 -> enough PRESENT: T3 READY
-//!                                              a live target failed, time is up: T4 undo
+//! from a body  reserve -> receive and hash the files -> publish here -> announce the manifest
+//! from a list  reserve with the manifest -> the client sends what no node has -> publish here -> announce
+//! then         PRESENT here -> targets fetch, verify, publish, report PRESENT -> enough are PRESENT: READY
+//!                                                            a live target failed, or timeout: roll back
 //! ```
-//! The proposal's UploadNewICP is the announced record that each target's agent reacts to; UploadNewICPDone is the
-//! target's own row. Nothing is sent that could be lost. If this process dies, a node that holds the whole package
-//! takes the create over (T2'); if none does, a dispatcher undoes it after the grace.
+//! The coordinator sends no messages that could be lost. Each target's agent reacts to the announced record, and
+//! responds by writing the record of its copy. If this process dies, a node that holds the complete package takes over
+//! the create. If none does, a dispatcher rolls it back after `icp.grace`.
 
 mod coordinator;
 
@@ -33,27 +33,27 @@ use crate::state::metrics::End;
 use crate::transfer::error::{CreateError, reason_of};
 use crate::transfer::upload::MissingFile;
 
-/// What a client wants.
+/// A request to create a package.
 #[derive(Debug, Clone)]
 pub struct Create {
-    /// The package.
+    /// The package's name and version.
     pub unit: UnitId,
-    /// How it comes about.
+    /// Whether it is a named package, an uploaded JAR or a run's private JAR.
     pub origin: UnitOrigin,
-    /// Which nodes.
+    /// The nodes that fetch it.
     pub targets: Targets,
-    /// How many of them.
+    /// How many of the targets must hold it before it is READY.
     pub policy: Policy,
-    /// How long it may take.
+    /// How long the create may take.
     pub timeout: Duration,
-    /// Size of the upload, if the client said it.
+    /// The upload's declared size, or 0 if it is unknown.
     pub declared_bytes: u64,
-    /// The client's name for this request: under it the outcome is kept.
+    /// The client's idempotency key, under which the store keeps the outcome.
     pub request: Option<String>,
 }
 
-/// Creates the package from the body. Runs to its end on a task of its own: a client that hangs up does not leave a
-/// create behind that nobody carries.
+/// Creates a package from a multipart body. It runs in a separate task, so that it finishes or rolls back even if the
+/// client disconnects.
 #[doc(alias("UploadNewICP", "UploadNewICPDone"))]
 pub async fn create(host: Arc<Host>, params: Create, body: Form) -> Result<PackageStatus, CreateError> {
     create_as(host, params, body, Actor::ANONYMOUS).await
@@ -73,22 +73,22 @@ pub(crate) async fn create_as(
     task.await.unwrap_or_else(|e| std::panic::resume_unwind(e.into_panic()))
 }
 
-/// What a client that listed its files is told.
+/// The response to a client that has sent a file list.
 #[derive(Debug)]
 pub enum Listed {
-    /// The same content is READY.
+    /// The package is already READY with the same content.
     Ready(Box<PackageStatus>),
-    /// The create goes on; these files are to be sent.
+    /// The create is in progress, and the client must send the missing files.
     Begun {
-        /// Its operation.
+        /// The operation id, which identifies the upload.
         op: String,
-        /// What no node has.
+        /// The files that no node has.
         missing: Vec<MissingFile>,
     },
 }
 
-/// Reserves the package with its files and answers what is to be sent; the create goes on when it is here, on a task
-/// of its own.
+/// Reserves a package from its file list, and returns the files that the client must send. The create continues in a
+/// separate task.
 pub async fn create_listed(
     host: Arc<Host>,
     params: Create,
@@ -98,8 +98,8 @@ pub async fn create_listed(
     create_from_list(host, params, manifest, records_modes, Actor::ANONYMOUS).await
 }
 
-/// The same; `records_modes` says that the client listed the executable bits and empty directories, even if there are
-/// none.
+/// Like [`create_listed`], on behalf of a user. `records_modes` means that the client listed executable bits and empty
+/// directories, even if there are none.
 pub(crate) async fn create_from_list(
     host: Arc<Host>,
     params: Create,
@@ -107,14 +107,14 @@ pub(crate) async fn create_from_list(
     records_modes: bool,
     actor: Actor,
 ) -> Result<Listed, CreateError> {
-    let (answer, answered) = oneshot::channel();
+    let (response, receiver) = oneshot::channel();
     let task = tokio::spawn(async move {
         let coordinator = Coordinator::new(host, &params, actor)?;
-        carry_listed(coordinator, params, manifest, records_modes, answer).await
+        run_listed(coordinator, params, manifest, records_modes, response).await
     });
     tokio::select! {
         biased;
-        Ok(begun) = answered => Ok(begun),
+        Ok(begun) = receiver => Ok(begun),
         ended = task => match ended.unwrap_or_else(|e| std::panic::resume_unwind(e.into_panic()))? {
             Some(listed) => Ok(listed),
             None => Err(CreateError::Undone("the create ended before its upload began".into())),
@@ -122,16 +122,16 @@ pub(crate) async fn create_from_list(
     }
 }
 
-async fn carry_listed(
+async fn run_listed(
     coordinator: Coordinator,
     params: Create,
     manifest: Manifest,
     records_modes: bool,
-    answer: oneshot::Sender<Listed>,
+    response: oneshot::Sender<Listed>,
 ) -> Result<Option<Listed>, CreateError> {
     let reserved = match coordinator.reserve_listed(&params, &manifest, records_modes).await {
         // The digests differ, but perhaps only in modes that one side does not record.
-        Err(CreateError::Refused(refusal)) if refusal.class == Class::Exists => {
+        Err(CreateError::Refused(rejection)) if rejection.class == Class::Exists => {
             check_same_content(&coordinator.operation, &manifest, records_modes).await?;
             None
         }
@@ -141,20 +141,21 @@ async fn carry_listed(
         None | Some(Reserved::Ready { .. }) => {
             Ok(Some(Listed::Ready(Box::new(restore(&coordinator.operation, false).await?))))
         }
-        // The same request again: what it still lacks.
+        // A repeated request gets the files that are still missing.
         Some(Reserved::Joined { op }) => {
             let missing = coordinator.operation.host.uploads.get(&op).map(|upload| upload.missing());
             Ok(Some(Listed::Begun { op, missing: missing.unwrap_or_default() }))
         }
         Some(Reserved::Started { targets }) => {
-            let upload =
-                async |coordinator: &Coordinator| coordinator.create_listed(&targets, manifest, answer).await;
+            let upload = async |coordinator: &Coordinator| {
+                coordinator.create_listed(&targets, manifest, response).await
+            };
             counted(coordinator, upload).await.map(|_| None)
         }
     }
 }
 
-/// T2': goes on with a create whose coordinator is lost; this node holds the whole package.
+/// Finishes a create whose coordinator is lost. This node must hold the complete package.
 pub async fn take_over(
     host: &Arc<Host>,
     session: &ActiveSession,
@@ -162,18 +163,23 @@ pub async fn take_over(
 ) -> Result<(), EnsureError> {
     let coordinator = Coordinator::taking_over(host.clone(), session, package).await?;
     let timeout = coordinator.operation.timeout;
-    tracing::info!(package = %package.unit, op = package.op, epoch = coordinator.operation.epoch, "create taken over");
+    tracing::info!(
+        package = %package.unit,
+        op = package.op,
+        epoch = coordinator.operation.epoch,
+        "took over a package create"
+    );
     match counted(coordinator, async |coordinator| coordinator.finish_create().await).await {
         Ok(_) => Ok(()),
-        Err(CreateError::Refused(refusal)) => Err(EnsureError::Refused(refusal)),
+        Err(CreateError::Refused(rejection)) => Err(EnsureError::Refused(rejection)),
         Err(error) => {
-            tracing::warn!(package = %package.unit, ?timeout, "a create that was taken over failed");
+            tracing::warn!(package = %package.unit, ?timeout, "failed to finish a package create that was taken over");
             Err(CopyError { code: "UNDONE", why: reason_of(&error) }.into())
         }
     }
 }
 
-/// Counts the end of a create.
+/// Runs a create, and counts its outcome in the metrics.
 async fn counted<T>(
     coordinator: Coordinator,
     execute: impl AsyncFnOnce(&Coordinator) -> Result<T, CreateError>,
@@ -184,7 +190,7 @@ async fn counted<T>(
     outcome
 }
 
-/// How long a create that was taken over may still take.
+/// How long a create may take after a takeover.
 const TAKEN_OVER_DEADLINE: Duration = CREATE_DEADLINE;
 
 fn busy(unit: &UnitId) -> CreateError {

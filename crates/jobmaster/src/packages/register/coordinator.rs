@@ -2,13 +2,12 @@
 //! transferred: the files are already on the nodes, and each node runs the steps in `target`.
 //!
 //! ```text
-//! T1 reserve(origin register) -> every live target: FETCHING with the digest of what it found, or FAILED
-//!   -> not all equal, or one has nothing: ask each node for its list, T4, answer which node and file is to blame
-//!   -> equal (and as expected): announce -> every live target PRESENT: T3 READY | one failed, time is up: T4
+//! reserve (origin register) -> every live target: FETCHING with the digest of its files, or FAILED
+//!   -> they differ, or one has none: get each node's list, roll back, report the nodes and files that differ
+//!   -> equal, and as expected: announce -> every live target PRESENT: READY | one failed, or timeout: roll back
 //! ```
-//! The proposal's RegisterNewICP is the reserved record that each target's agent reacts to; RegisterNewICPDone is the
-//! target's own row. If this process dies, the record names a coordinator that is gone: a dispatcher undoes the
-//! register after the grace, and the nodes give the files back.
+//! Each target's agent reacts to the reserved record, and responds by writing the record of its copy. If this process
+//! dies, a dispatcher rolls the registration back after `icp.grace`, and the nodes return the files to their owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,36 +36,36 @@ use crate::state::Host;
 use crate::state::metrics::End;
 use crate::transfer::error::{CreateError, reason_of};
 
-/// What a client wants.
+/// A request to register files on the nodes as a package.
 #[derive(Debug, Clone)]
 pub struct Register {
-    /// The package.
+    /// The package's name and version.
     pub unit: UnitId,
-    /// The directory on each node; none = the package's own place.
+    /// The directory to copy from on each node; `None` = the files are in the package's own directory.
     pub from: Option<String>,
-    /// Which nodes.
+    /// The nodes that must have the files.
     pub targets: Targets,
-    /// What the files must be.
+    /// The digest that the manifest must have.
     pub expect: Option<Digest>,
-    /// How long it may take.
+    /// How long the registration may take.
     pub timeout: Duration,
 }
 
-/// A package that was registered.
+/// The result of a successful registration.
 #[derive(Debug, Clone)]
 pub struct Registered {
-    /// What the records say of it.
+    /// The package's status in the store.
     pub status: PackageStatus,
-    /// One row a node.
+    /// One row for each node.
     pub rows: Vec<Row>,
 }
 
-/// Why there is none.
+/// Why a registration failed.
 #[derive(Debug)]
 pub enum RegisterError {
-    /// As a create can fail.
+    /// A failure that a create can have too.
     Create(CreateError),
-    /// The files of the nodes.
+    /// The files on the nodes are missing, unusable or different.
     Files(Report),
 }
 
@@ -76,7 +75,8 @@ impl<E: Into<CreateError>> From<E> for RegisterError {
     }
 }
 
-/// Registers what lies on the nodes. Runs to its end on a task of its own, whatever becomes of the client.
+/// Registers files that are stored on the nodes. It runs in a separate task, so that it finishes or rolls back even if
+/// the client disconnects.
 #[doc(alias("RegisterNewICP", "RegisterNewICPDone"))]
 pub async fn register(host: Arc<Host>, params: Register) -> Result<Registered, RegisterError> {
     register_as(host, params, Actor::ANONYMOUS).await
@@ -127,7 +127,7 @@ impl Coordinator {
         let scope = self.operation.scope();
         match self.operation.write(&scope, true, |view| reserve_as(view, &params, true, actor)).await? {
             Reserved::Started { targets } => {
-                tracing::info!(package = %unit, op, ?targets, from = params.from, "RegisterNewICP: begun");
+                tracing::info!(package = %unit, op, ?targets, from = params.from, "started registering a package");
                 self.execute().await
             }
             Reserved::Ready { digest, .. } => self.compare_with_ready(digest).await,
@@ -138,7 +138,7 @@ impl Coordinator {
         }
     }
 
-    /// It exists: the same files are fine, others are not.
+    /// Handles a package that is already READY: the same files restore lost copies, and other files are an error.
     async fn compare_with_ready(&self, digest: Option<String>) -> Result<Registered, RegisterError> {
         let unit = &self.params.unit;
         let exists = |found: &str| {
@@ -204,7 +204,7 @@ impl Coordinator {
         let (unit, op) = (&self.params.unit, &self.operation.op);
         match self.agree().await {
             Ok(()) => {
-                tracing::info!(package = %unit, op, "RegisterNewICPDone: READY");
+                tracing::info!(package = %unit, op, "registered a package; it is READY");
                 self.registered().await
             }
             Err(error) => {
@@ -220,8 +220,8 @@ impl Coordinator {
 
     async fn agree(&self) -> Result<(), RegisterError> {
         let (unit, op) = (&self.params.unit, &self.operation.op);
-        let said = self.until_all_looked().await?;
-        let manifest = self.judge(&said).await?;
+        let reported = self.until_all_inspected().await?;
+        let manifest = self.judge(&reported).await?;
         let (digest, record) = (manifest.digest().to_string(), to_record(&manifest));
         let scope = self.operation.scope().and_manifest(&digest);
         self.operation
@@ -231,9 +231,9 @@ impl Coordinator {
             Err(error @ (CreateError::Undone(_) | CreateError::Full(_))) => error,
             held => return Ok(held?),
         };
-        // What a node found when it was to take the files over.
-        let said = inspections(&self.fresh().await?, unit, op)?;
-        let failed: Vec<&String> = said.failed.iter().map(|(node, _)| node).collect();
+        // Report the files that made a node fail while it adopted them.
+        let reported = inspections(&self.fresh().await?, unit, op)?;
+        let failed: Vec<&String> = reported.failed.iter().map(|(node, _)| node).collect();
         if failed.is_empty() {
             return Err(error.into());
         }
@@ -246,17 +246,17 @@ impl Coordinator {
         }
     }
 
-    /// Every live target said what it found.
-    async fn until_all_looked(&self) -> Result<Inspections, RegisterError> {
+    /// Waits until every live target has reported its inspection.
+    async fn until_all_inspected(&self) -> Result<Inspections, RegisterError> {
         let (unit, op) = (&self.params.unit, &self.operation.op);
         let mut waiting = Vec::new();
-        let said = self.operation.next(|view| {
-            let said = inspections(view, unit, op)?;
-            waiting.clone_from(&said.waiting);
-            Ok(said.waiting.is_empty().then_some(said))
+        let reported = self.operation.next(|view| {
+            let reported = inspections(view, unit, op)?;
+            waiting.clone_from(&reported.waiting);
+            Ok(reported.waiting.is_empty().then_some(reported))
         });
-        let said = said.await?;
-        said.ok_or_else(|| {
+        let reported = reported.await?;
+        reported.ok_or_else(|| {
             let text = format!(
                 "not every node hashed its files within {:?}: waited for {}",
                 self.params.timeout,
@@ -266,31 +266,39 @@ impl Coordinator {
         })
     }
 
-    /// The list that all agree on. Only if they do not is each asked for its own.
-    async fn judge(&self, said: &Inspections) -> Result<Manifest, RegisterError> {
-        let digests: BTreeSet<&String> = said.found.iter().map(|(_, digest)| digest).collect();
-        let (Some(digest), true, 1) = (digests.first(), said.failed.is_empty(), digests.len()) else {
-            let nodes: Vec<&String> = said.found.iter().chain(&said.failed).map(|(node, _)| node).collect();
+    /// Returns the manifest that all targets agree on. Each node is asked for its file list only if the digests differ.
+    async fn judge(&self, reported: &Inspections) -> Result<Manifest, RegisterError> {
+        let digests: BTreeSet<&String> = reported.found.iter().map(|(_, digest)| digest).collect();
+        let (Some(digest), true, 1) = (digests.first(), reported.failed.is_empty(), digests.len()) else {
+            let nodes: Vec<&String> =
+                reported.found.iter().chain(&reported.failed).map(|(node, _)| node).collect();
             let findings = self.ask(&nodes).await?;
             return match compare(&findings, self.params.expect.as_ref()) {
                 Err(report) => Err(RegisterError::Files(self.explain_modes(report, &findings).await?)),
-                Ok(_) => Err(CreateError::Undone("the nodes contradict their rows: try again".into()).into()),
+                Ok(_) => Err(CreateError::Undone(
+                    "the nodes' file lists contradict the digests that they reported; try again".into(),
+                )
+                .into()),
             };
         };
-        let nodes: Vec<&String> = said.found.iter().map(|(node, _)| node).collect();
+        let nodes: Vec<&String> = reported.found.iter().map(|(node, _)| node).collect();
         if let Some(expect) = self.params.expect.filter(|expect| expect.to_string() != **digest) {
             return Err(RegisterError::Files(unexpected(&nodes, digest, &expect)));
         }
         for node in nodes {
             match self.ask(&[node]).await?.remove(node) {
                 Some(Finding::Found { files }) if files.digest().to_string() == **digest => return Ok(files),
-                other => tracing::warn!(node, ?other, "a node did not send the list that it stands for"),
+                other => tracing::warn!(
+                    node,
+                    ?other,
+                    "a node did not send the file list that matches its reported digest"
+                ),
             }
         }
-        Err(CreateError::Undone("no node sends the list of its files: try again".into()).into())
+        Err(CreateError::Undone("no node sent its file list; try again".into()).into())
     }
 
-    /// What these nodes found, in full. One that does not answer has a row that says so.
+    /// Gets the full inspection results of these nodes. A node that does not respond is UNREACHABLE.
     async fn ask(&self, nodes: &[&String]) -> Result<Findings, RegisterError> {
         let view = self.fresh().await?;
         let host = &self.operation.host;
@@ -301,9 +309,9 @@ impl Coordinator {
                     _ if **node == host.options.name => host
                         .inspections
                         .finding(&self.operation.op)
-                        .ok_or("it forgot what it found".to_owned()),
+                        .ok_or("the node no longer has its inspection result".to_owned()),
                     Some(address) => self.ask_one(host.fetcher.peers().at(address)).await,
-                    None => Err("it is gone".to_owned()),
+                    None => Err("the node is no longer registered".to_owned()),
                 };
                 let found = found.unwrap_or_else(|error| Finding::Refused {
                     state: "UNREACHABLE".into(),
@@ -322,7 +330,7 @@ impl Coordinator {
     }
 
     async fn fresh(&self) -> Result<View, RegisterError> {
-        // A leader that dies now is no reason to give the register up.
+        // Retry, so that a leader election does not fail the registration.
         let mut backoff = retry_policy::Policy::UNAVAILABLE.start();
         loop {
             match View::load(&*self.operation.host.kv, self.operation.scope()).await {

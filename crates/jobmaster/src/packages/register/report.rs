@@ -5,19 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use icp_store::{Digest, Finding, Manifest};
 use serde::Serialize;
 
-/// Rows in one answer; the rest is counted.
+/// Maximum rows in one response. The rest are only counted.
 pub const MAX_ROWS: usize = 2000;
-/// In place of a file: all of them, or the directory itself.
+/// The file name of a row that refers to the whole directory.
 pub const WHOLE: &str = "*";
 
-/// One file on one node.
+/// The state of one file on one node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Row {
-    /// The node.
+    /// The node's name.
     pub node: String,
     /// Path in the package, or [`WHOLE`].
     pub file: String,
-    /// `OK`; `MISSING`, `EXTRA` or `DIFFERENT` against the others; or why the node has nothing to register.
+    /// `OK`; `MISSING`, `EXTRA` or `DIFFERENT` compared with the other nodes; or why the node has nothing to register.
     pub state: String,
 }
 
@@ -28,29 +28,29 @@ impl Row {
     }
 }
 
-/// Why there is nothing to register.
+/// Explains why the files on the nodes cannot be registered.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
-    /// Which kind of answer it is.
+    /// The kind of failure, which determines the HTTP status.
     pub blame: Blame,
-    /// In a sentence.
+    /// The error message.
     pub text: String,
-    /// Who is to blame.
+    /// The nodes and files that caused the failure.
     pub rows: Vec<Row>,
-    /// Rows beyond [`MAX_ROWS`].
+    /// The number of rows omitted beyond [`MAX_ROWS`].
     pub left_out: usize,
 }
 
-/// What is wrong.
+/// The kind of failure in a [`Report`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Blame {
     /// No node has a file.
     NothingThere,
     /// No node may register from that directory.
     NotAllowed,
-    /// A node has nothing, or what cannot be registered.
+    /// A node has no files, or files that cannot be registered.
     Unusable,
-    /// The nodes, or they and the expected digest, differ.
+    /// The nodes differ from each other or from the expected digest.
     NotEqual,
 }
 
@@ -64,16 +64,16 @@ impl Report {
 /// What each live target found, by node.
 pub type Findings = BTreeMap<String, Finding>;
 
-/// The manifest that all have, if they have; with `expect`, if it is that one.
+/// Returns the manifest if all nodes have the same one, and it has the digest `expect` if that is given.
 pub fn compare(findings: &Findings, expect: Option<&Digest>) -> Result<Manifest, Report> {
     let mut files: BTreeMap<&str, (&Manifest, Digest)> = BTreeMap::new();
-    let mut refused: Vec<(&str, &str, Option<&str>, &str)> = Vec::new();
+    let mut rejected: Vec<(&str, &str, Option<&str>, &str)> = Vec::new();
     for (node, finding) in findings {
         match finding {
             Finding::Found { files: found } => {
                 files.insert(node, (found, found.digest()));
             }
-            Finding::Refused { state, file, error } => refused.push((node, state, file.as_deref(), error)),
+            Finding::Refused { state, file, error } => rejected.push((node, state, file.as_deref(), error)),
         }
     }
     let reference = reference(&files, expect);
@@ -87,11 +87,11 @@ pub fn compare(findings: &Findings, expect: Option<&Digest>) -> Result<Manifest,
             }
         }
     }
-    for (node, state, file, _) in &refused {
+    for (node, state, file, _) in &rejected {
         let file = file.unwrap_or(WHOLE);
         rows.insert(Row { node: (*node).into(), file: file.into(), state: (*state).into() });
     }
-    let Some((node, _, _, error)) = refused.first() else {
+    let Some((node, _, _, error)) = rejected.first() else {
         return match reference {
             Some((manifest, _)) if rows.is_empty() => Ok(manifest.clone()),
             Some(_) => Err(Report::new(Blame::NotEqual, not_equal(&rows, files.len()), rows)),
@@ -99,7 +99,7 @@ pub fn compare(findings: &Findings, expect: Option<&Digest>) -> Result<Manifest,
         };
     };
     let all =
-        |states: &[&str]| files.is_empty() && refused.iter().all(|(_, state, ..)| states.contains(state));
+        |states: &[&str]| files.is_empty() && rejected.iter().all(|(_, state, ..)| states.contains(state));
     let blame = match () {
         () if all(&["MISSING", "EMPTY"]) => Blame::NothingThere,
         () if all(&["NOT_ALLOWED"]) => Blame::NotAllowed,
@@ -112,15 +112,15 @@ pub fn compare(findings: &Findings, expect: Option<&Digest>) -> Result<Manifest,
     Err(Report::new(blame, text, rows))
 }
 
-/// All nodes have the same files, and they are not the expected ones.
+/// Builds the report for nodes that all have the same files, but not the expected ones.
 pub fn unexpected(nodes: &[&String], found: &str, expect: &Digest) -> Report {
     let rows = nodes.iter().map(|node| Row::whole(node, "DIFFERENT")).collect();
     let text = format!("no node has the expected digest {expect}; all of them have {found}");
     Report::new(Blame::NotEqual, text, rows)
 }
 
-/// What the others are compared with: the expected files, else those that most nodes have, else the first node's.
-/// None if nobody has the expected ones.
+/// Returns the manifest to compare with: the expected one, or without `expect` the most common one, with ties going to
+/// the first node. Returns `None` if no node has the expected one.
 fn reference<'a>(
     files: &BTreeMap<&str, (&'a Manifest, Digest)>,
     expect: Option<&Digest>,
@@ -172,7 +172,7 @@ fn not_expected(files: &BTreeMap<&str, (&Manifest, Digest)>, expect: Option<&Dig
     let found: Vec<String> = found.into_iter().collect();
     match expect {
         Some(expect) => format!("no node has the expected digest {expect}; found {}", found.join(", ")),
-        None => "no target node is alive any more".into(),
+        None => "no target node is alive".into(),
     }
 }
 
@@ -190,7 +190,7 @@ mod tests {
         Finding::Found { files: Manifest::new(entries.collect()).unwrap() }
     }
 
-    fn refused(state: &str, file: Option<&str>) -> Finding {
+    fn rejected(state: &str, file: Option<&str>) -> Finding {
         Finding::Refused { state: state.into(), file: file.map(Into::into), error: format!("it is {state}") }
     }
 
@@ -225,18 +225,18 @@ mod tests {
         let (x, y) = (found(&[("a", "1"), ("b", "2")]), found(&[("a", "1"), ("c", "2")]));
         let differ = compare(&nodes(&[&x, &y]), None).unwrap_err();
         assert_eq!(rows(&differ), [("b", "b", "MISSING"), ("b", "c", "EXTRA")]);
-        let one_empty = compare(&nodes(&[&x, &refused("EMPTY", None)]), None).unwrap_err();
+        let one_empty = compare(&nodes(&[&x, &rejected("EMPTY", None)]), None).unwrap_err();
         assert_eq!((one_empty.blame, rows(&one_empty)), (Blame::Unusable, vec![("b", "*", "EMPTY")]));
         assert_eq!(one_empty.text, "node b: it is EMPTY");
-        let link = compare(&nodes(&[&refused("REFUSED", Some("l")), &x]), None).unwrap_err();
+        let link = compare(&nodes(&[&rejected("REFUSED", Some("l")), &x]), None).unwrap_err();
         assert_eq!(rows(&link), [("a", "l", "REFUSED")]);
-        let none = [&refused("EMPTY", None), &refused("MISSING", None)];
+        let none = [&rejected("EMPTY", None), &rejected("MISSING", None)];
         assert_eq!(compare(&nodes(&none), None).unwrap_err().blame, Blame::NothingThere);
-        let not_allowed = refused("NOT_ALLOWED", None);
+        let not_allowed = rejected("NOT_ALLOWED", None);
         let report = compare(&nodes(&[&not_allowed, &not_allowed]), None).unwrap_err();
         assert_eq!(report.blame, Blame::NotAllowed);
         assert_eq!(compare(&nodes(&[&not_allowed, &x]), None).unwrap_err().blame, Blame::Unusable);
-        assert_eq!(compare(&Findings::new(), None).unwrap_err().text, "no target node is alive any more");
+        assert_eq!(compare(&Findings::new(), None).unwrap_err().text, "no target node is alive");
     }
 
     #[test]

@@ -1,12 +1,12 @@
-//! This node's part in a register: looks at its own directory, says what it found, and takes the files over when the
-//! coordinator announced exactly these. The crash table is `icp_store::adopt`'s.
+//! Runs a target's steps of a registration: inspects the local directory, reports its digest, and adopts the files once
+//! the coordinator has announced the same digest. `icp_store::adopt` describes crash recovery.
 //!
 //! ```text
-//! CREATING, origin register, no row of this boot        RegisterNewICP: inspect -> FETCHING with the digest, or FAILED
-//! CREATING, announced, row FETCHING with the digest     adopt -> PRESENT with the digest, or FAILED
-//! READY, PRESENT, tentative on disk                     confirm: from now on the files are the package's
-//! READY, no row, a target that was away                 inspect; equal -> adopt -> PRESENT; else the user is told
-//! PURGING (aborted), or nothing is known of it          give up: the files are the user's again
+//! CREATING, no copy record of this incarnation     inspect -> FETCHING with the digest, or FAILED
+//! CREATING, announced, FETCHING with the digest    adopt -> PRESENT with the digest, or FAILED
+//! READY, PRESENT, tentative on disk                confirm: the files now belong to the package
+//! READY, no copy record, the target was offline    inspect; equal -> adopt -> PRESENT; otherwise FAILED
+//! PURGING (rolled back), or no package record      return the files to their owner
 //! ```
 
 use std::path::PathBuf;
@@ -23,23 +23,24 @@ use crate::packages::copy::{CopyError, EnsureError, delete, installed, load, rep
 use crate::state::Host;
 use crate::state::inspections::InspectionResult;
 
-/// Whether the next step of a register is this node's: `said` is the state of this boot's row and its digest.
-pub fn is_due(unit: &Unit, said: Option<(CopyState, bool)>) -> bool {
-    match said {
+/// Returns true if this node must run a step of the registration. `reported` is the state of this incarnation's copy
+/// record, and whether it has a digest.
+pub fn is_due(unit: &Unit, reported: Option<(CopyState, bool)>) -> bool {
+    match reported {
         None => true,
         Some((CopyState::Fetching, inspected)) => !inspected || unit.manifest.is_some(),
         Some((CopyState::Present | CopyState::Failed | CopyState::Draining | CopyState::Corrupt, _)) => false,
     }
 }
 
-/// The next step.
+/// Runs this node's next step of a registration, if one is due.
 pub async fn take_part(
     host: &Host,
     session: &ActiveSession,
     package: &PackageRef,
 ) -> Result<(), EnsureError> {
-    let turn = host.turns.of(&package.op);
-    let _mine = turn.lock().await;
+    let lock = host.turns.of(&package.op);
+    let _guard = lock.lock().await;
     let view = load(host, session, Scope::package(&package.unit)).await?;
     let me = &session.me;
     let unit = view.get(&UnitKey::new(&package.unit))?.filter(|unit| unit.op == package.op);
@@ -51,26 +52,26 @@ pub async fn take_part(
     }
     let found = match host.inspections.files(&package.op).filter(|_| row.is_some()) {
         Some(found) => found,
-        None => match look(host, package, &unit).await? {
+        None => match clear_and_inspect(host, package, &unit).await? {
             Ok(found) => found,
-            Err(error) => return refuse(host, session, package, &error).await,
+            Err(error) => return report_failure(host, session, package, &error).await,
         },
     };
     match &unit.manifest {
-        None => say_found(host, session, package, &found).await,
+        None => report_inspected(host, session, package, &found).await,
         Some(announced) if *announced == found.digest().to_string() => {
             take_over(host, session, package, &found).await
         }
         Some(announced) => {
-            let why = format!("these are not the files that were announced (digest {announced})");
+            let reason = format!("the files differ from the announced manifest (digest {announced})");
             let path = ".".to_owned();
-            refuse(host, session, package, &InspectError::Refused { path, why }).await
+            report_failure(host, session, package, &InspectError::Refused { path, why: reason }).await
         }
     }
 }
 
-/// Makes room from what the records do not know any more, and hashes the files. The outer error is for a later try.
-async fn look(
+/// Deletes any copy of an earlier operation, and hashes the files. The outer error is retried later.
+async fn clear_and_inspect(
     host: &Host,
     package: &PackageRef,
     unit: &Unit,
@@ -100,12 +101,12 @@ pub(super) async fn inspect(
     Ok(Arc::new(if with_modes { found.with_modes()? } else { found }))
 }
 
-/// Directories whose files may be registered.
+/// Returns the directories of `icp.register-from`.
 pub fn register_roots(host: &Host) -> Vec<PathBuf> {
     host.options.host.register_from.iter().map(PathBuf::from).collect()
 }
 
-async fn say_found(
+async fn report_inspected(
     host: &Host,
     session: &ActiveSession,
     package: &PackageRef,
@@ -113,7 +114,7 @@ async fn say_found(
 ) -> Result<(), EnsureError> {
     host.inspections.put(&package.op, InspectionResult::Files(found.clone()));
     let (digest, bytes) = (found.digest().to_string(), found.manifest.total_bytes());
-    tracing::info!(package = %package.unit, op = package.op, digest, bytes, "RegisterNewICP: inspected");
+    tracing::info!(package = %package.unit, op = package.op, digest, bytes, "inspected the files to register");
     let report = report(session, package);
     let scope = Scope::package(&package.unit);
     Ok(host.commit(session, &scope, |view| inspected(view, &report, &digest, bytes)).await?)
@@ -126,10 +127,10 @@ async fn take_over(
     found: &Arc<Inspection>,
 ) -> Result<(), EnsureError> {
     if let Err(error) = adopt(host, package, found).await {
-        return refuse(host, session, package, &error).await;
+        return report_failure(host, session, package, &error).await;
     }
     let (digest, bytes) = (found.digest().to_string(), found.manifest.total_bytes());
-    tracing::info!(package = %package.unit, op = package.op, digest, "RegisterNewICPDone: here");
+    tracing::info!(package = %package.unit, op = package.op, digest, "adopted the registered files");
     let report = report(session, package);
     let scope = Scope::package(&package.unit);
     Ok(host.commit(session, &scope, |view| adopted(view, &report, &digest, bytes)).await?)
@@ -140,32 +141,32 @@ async fn adopt(host: &Host, package: &PackageRef, found: &Arc<Inspection>) -> Re
     host.on_disk(move |store| store.adopt(&unit.name, &unit.version, &op, &found)).await
 }
 
-async fn refuse(
+async fn report_failure(
     host: &Host,
     session: &ActiveSession,
     package: &PackageRef,
     error: &InspectError,
 ) -> Result<(), EnsureError> {
     host.inspections.put(&package.op, InspectionResult::Refused(error.into()));
-    let why = format!("{}: {error}", error.state());
-    tracing::warn!(package = %package.unit, op = package.op, why, "RegisterNewICPDone: not here");
+    let reason = format!("{}: {error}", error.state());
+    tracing::warn!(package = %package.unit, op = package.op, reason, "failed to register the files on this node");
     let report = report(session, package);
     let scope = Scope::package(&package.unit);
-    Ok(host.commit(session, &scope, |view| failed(view, &report, &why)).await?)
+    Ok(host.commit(session, &scope, |view| failed(view, &report, &reason)).await?)
 }
 
-/// The package was READY: registered files on this disk are its own from now on.
+/// Records on disk that the package was READY, so that its registered files now belong to it.
 pub async fn confirm(host: &Host, package: &PackageRef) -> Result<(), EnsureError> {
-    let turn = host.turns.of(&package.op);
-    let _mine = turn.lock().await;
+    let lock = host.turns.of(&package.op);
+    let _guard = lock.lock().await;
     let PackageRef { unit, op } = package.clone();
     let confirmed = host.on_disk(move |store| store.confirm(&unit.name, &unit.version, &op)).await;
     confirmed.map(|_| ()).map_err(|e| CopyError::from(e).into())
 }
 
-/// A target of a register that was away when the others took theirs over: what lies in its place is the package if it
-/// is equal. Other files of the user are neither replaced nor deleted. None if there is nothing and it is to be
-/// fetched; nodes that were not asked to register what they have are left alone too.
+/// Adopts the files in the package's directory on a target that was offline during the registration, if they match the
+/// manifest. Files that differ are neither replaced nor deleted. Returns `None` if the package must be fetched instead:
+/// there are no files, or this node was not a target of an in-place registration.
 pub async fn adopt_late(host: &Host, unit: &UnitId, found: &Unit) -> Result<Option<u64>, CopyError> {
     let concerned = found.origin == UnitOrigin::Register
         && found.from.is_none()
@@ -178,21 +179,23 @@ pub async fn adopt_late(host: &Host, unit: &UnitId, found: &Unit) -> Result<Opti
     let here = match inspect(host, &package, None, found.records_modes()).await {
         Ok(here) => here,
         Err(InspectError::Missing(_)) => return Ok(None),
-        Err(error) => return Err(in_the_way(unit, &error.to_string())),
+        Err(error) => return Err(occupied(unit, &error.to_string())),
     };
     if found.manifest != Some(here.digest().to_string()) {
-        return Err(in_the_way(unit, "they are not the registered files"));
+        return Err(occupied(unit, "they differ from the registered files"));
     }
-    adopt(host, &package, &here).await.map_err(|e| in_the_way(unit, &e.to_string()))?;
+    adopt(host, &package, &here).await.map_err(|e| occupied(unit, &e.to_string()))?;
     Ok(Some(here.manifest.total_bytes()))
 }
 
-fn in_the_way(unit: &UnitId, why: &str) -> CopyError {
-    let why = format!("files lie where {unit} belongs and are not replaced: {why}; move them away");
-    CopyError { code: "OCCUPIED", why }
+fn occupied(unit: &UnitId, reason: &str) -> CopyError {
+    let reason = format!(
+        "the directory of {unit} holds files that the node will not replace: {reason}; move them away"
+    );
+    CopyError { code: "OCCUPIED", why: reason }
 }
 
-/// The digest of the files in `from` on this node, without their modes.
+/// Returns the digest of the files in `from` on this node, without their modes.
 pub async fn digest_of(host: &Host, unit: &UnitId, from: String) -> Result<String, Refusal> {
     let package = PackageRef { unit: unit.clone(), op: "compare".into() };
     let found = inspect(host, &package, Some(from), false).await;

@@ -14,55 +14,54 @@ use tokio_util::sync::CancellationToken;
 use super::Upload;
 use crate::config::limits::UPLOAD_ABANDONED;
 
-/// Chunks of a file between the connection and the disk.
+/// Maximum chunks buffered between the connection and the disk.
 const CHUNKS_IN_FLIGHT: usize = 8;
 
-/// Why a file was not taken.
+/// Why an uploaded file was rejected.
 #[derive(Debug, Error)]
 pub enum UploadError {
     /// The package has no such file.
     #[error("the package has no file with hash {0}")]
     NotListed(Digest),
-    /// The bytes do not follow on what is here.
-    #[error(
-        "the next byte of the file is {received}, not {offset}: ask for what is missing and send from there"
-    )]
+    /// The offset does not continue the bytes received so far.
+    #[error("the next byte of the file is {received}, not {offset}: resume the upload from that offset")]
     Offset {
-        /// What is here.
+        /// The number of bytes received so far.
         received: u64,
-        /// What was sent.
+        /// The offset in the request.
         offset: u64,
     },
-    /// More bytes than listed.
-    #[error("the file has {size} bytes by the list, and more were sent")]
+    /// The client sent more bytes than the file list declares.
+    #[error("the upload exceeds the file's listed size of {size} bytes")]
     TooLong {
-        /// As listed.
+        /// The size in the file list.
         size: u64,
     },
-    /// Other bytes than listed: nothing of them is kept.
+    /// The content does not match the listed hash, and was discarded.
     #[error("the bytes have hash {found}, not {expected}: did the file change after it was listed?")]
     Hash {
-        /// As listed.
+        /// The hash in the file list.
         expected: Digest,
-        /// As sent.
+        /// The hash of the received bytes.
         found: Digest,
     },
-    /// The connection broke; what came is kept.
-    #[error("the upload of the file broke off: {0}")]
+    /// The connection failed. The bytes received so far are kept.
+    #[error("the upload of the file was interrupted: {0}")]
     Broken(String),
-    /// The create ended, or a later upload of the same file goes on instead.
-    #[error("the create is over, or the same file is being sent anew")]
+    /// The create has ended, or a later upload of the same file has replaced this one.
+    #[error("the create has ended, or another request is uploading the same file")]
     Over,
-    /// The disk.
+    /// The disk failed.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
 
-/// The last that sends a file: it alone writes. A client that lost its connection comes again before this node notices.
+/// The latest request that sends a file, and the only one that may write it. A client can reconnect before this node
+/// notices that its old connection is dead.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Sender {
     replaced: CancellationToken,
-    turn: Arc<AsyncMutex<()>>,
+    write_lock: Arc<AsyncMutex<()>>,
 }
 
 impl Upload {
@@ -74,8 +73,8 @@ impl Upload {
         }
     }
 
-    /// Takes bytes of a file from `offset` on. Answers how many are here; all of them = the file is verified. A disk
-    /// that fails ends the create.
+    /// Receives a file from `offset` on, and returns the number of bytes stored. If that is the file's size, its hash
+    /// has been verified. A disk error fails the whole create.
     pub async fn receive(
         &self,
         node: &str,
@@ -99,9 +98,9 @@ impl Upload {
     ) -> Result<u64, UploadError> {
         let entry = self.entry(&digest).ok_or(UploadError::NotListed(digest))?;
         let Some(sender) = self.begin(digest) else { return Ok(entry.size) };
-        let _turn = tokio::select! {
+        let _guard = tokio::select! {
             () = self.over(&sender) => return Err(UploadError::Over),
-            turn = sender.turn.lock() => turn,
+            write_lock = sender.write_lock.lock() => write_lock,
         };
         if !self.state.lock().wanted.contains_key(&digest) {
             return Ok(entry.size);
@@ -121,16 +120,16 @@ impl Upload {
         }
     }
 
-    /// This request sends the file from now on; none if it is here.
+    /// Makes this request the file's sender, replacing any earlier one. Returns `None` if the file is complete.
     fn begin(&self, digest: Digest) -> Option<Sender> {
         let mut state = self.state.lock();
-        state.heard = Instant::now();
+        state.last_activity = Instant::now();
         if !state.wanted.contains_key(&digest) {
             return None;
         }
         let sender = state.senders.entry(digest).or_default();
         sender.replaced.cancel();
-        *sender = Sender { replaced: CancellationToken::new(), turn: sender.turn.clone() };
+        *sender = Sender { replaced: CancellationToken::new(), write_lock: sender.write_lock.clone() };
         Some(sender.clone())
     }
 
@@ -141,7 +140,7 @@ impl Upload {
         }
     }
 
-    /// The connection is read here, the disk written on a thread of its own, with a bounded number of chunks between.
+    /// Reads the body and appends it on a blocking thread, with a bounded queue of chunks in between.
     async fn append(
         &self,
         sender: &Sender,
@@ -166,8 +165,8 @@ impl Upload {
                 if at > entry.size {
                     return Err(UploadError::TooLong { size: entry.size });
                 }
-                self.state.lock().heard = Instant::now();
-                // The writer failed: its error is told below.
+                self.state.lock().last_activity = Instant::now();
+                // A failed send means that the writer failed. Its error is returned below.
                 if chunks.send(chunk).await.is_err() {
                     break;
                 }

@@ -30,41 +30,41 @@ pub use self::file::UploadError;
 /// Uploads that this node coordinates, by operation.
 #[derive(Debug, Default)]
 pub struct Uploads {
-    going_on: Mutex<HashMap<String, Arc<Upload>>>,
+    in_progress: Mutex<HashMap<String, Arc<Upload>>>,
 }
 
 impl Uploads {
-    /// The upload of an operation, while it goes on here.
+    /// Returns the upload of an operation, if it is in progress on this node.
     pub fn get(&self, op: &str) -> Option<Arc<Upload>> {
-        self.going_on.lock().get(op).cloned()
+        self.in_progress.lock().get(op).cloned()
     }
 
     pub(crate) fn add(&self, op: &str, upload: &Arc<Upload>) {
-        self.going_on.lock().insert(op.to_owned(), upload.clone());
+        self.in_progress.lock().insert(op.to_owned(), upload.clone());
     }
 
     pub(crate) fn remove(&self, op: &str) {
-        if let Some(upload) = self.going_on.lock().remove(op) {
+        if let Some(upload) = self.in_progress.lock().remove(op) {
             upload.end.cancel();
         }
     }
 }
 
-/// A file that is to be sent.
+/// A file that the client must send.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MissingFile {
-    /// Its hash.
+    /// The file's BLAKE3 hash.
     pub blake3: Digest,
-    /// Its size.
+    /// The file's size in bytes.
     pub size: u64,
-    /// Bytes that are here: the upload goes on there.
+    /// The number of bytes received so far, which is the offset to resume from.
     pub received: u64,
 }
 
 /// Which nodes have which of the missing files.
 pub(crate) type Holders = BTreeMap<Digest, Vec<String>>;
 
-/// One upload.
+/// The staged files and the progress of one resumable upload.
 #[derive(Debug)]
 pub struct Upload {
     op: String,
@@ -78,19 +78,19 @@ pub struct Upload {
 
 #[derive(Debug)]
 struct State {
-    /// Not here yet.
+    /// The sizes of the files that are still missing, by hash.
     wanted: BTreeMap<Digest, u64>,
-    /// Of those, what other nodes are asked for.
+    /// The missing files that are being fetched from other nodes.
     from_nodes: BTreeSet<Digest>,
-    /// Who sends which file.
+    /// The current sender of each file.
     senders: HashMap<Digest, Sender>,
-    heard: Instant,
-    /// What this node's disk said; the create is undone for it.
+    last_activity: Instant,
+    /// A disk error on this node, which fails the create.
     failed: Option<String>,
 }
 
 impl Upload {
-    /// Stages what this node has of the files; refused if the rest would not fit.
+    /// Stages the files that this node already has. Fails if the disk has no space for the rest.
     pub(crate) async fn open(
         store: &PackageStore,
         node: &str,
@@ -105,7 +105,7 @@ impl Upload {
             wanted,
             from_nodes: BTreeSet::new(),
             senders: HashMap::new(),
-            heard: Instant::now(),
+            last_activity: Instant::now(),
             failed: None,
         };
         Ok(Self {
@@ -119,7 +119,7 @@ impl Upload {
         })
     }
 
-    /// What the client is to send.
+    /// Returns the files that the client must still send.
     pub fn missing(&self) -> Vec<MissingFile> {
         let state = self.state.lock();
         let sent = state.wanted.iter().filter(|(digest, _)| !state.from_nodes.contains(digest));
@@ -135,7 +135,7 @@ impl Upload {
         self.parts.get(digest).and_then(|part| std::fs::metadata(part).ok()).map_or(0, |part| part.len())
     }
 
-    /// Asks the other live nodes for what is not here, so that the client sends only what no node has.
+    /// Asks the other live nodes for the missing files, so that the client sends only what no node has.
     pub(crate) async fn find_holders(&self, peers: &Peers, view: &View, me: &str) -> Holders {
         let wanted: Vec<Digest> = self.state.lock().wanted.keys().copied().collect();
         let mut holders = Holders::new();
@@ -149,14 +149,14 @@ impl Upload {
             let wanted = &wanted;
             async move { (peer.has(wanted).await, peer) }
         });
-        for (answer, peer) in join_all(asked).await {
-            match answer {
+        for (response, peer) in join_all(asked).await {
+            match response {
                 Ok(has) => {
                     for digest in has {
                         holders.entry(digest).or_default().push(peer.address().to_owned());
                     }
                 }
-                Err(error) => tracing::info!(%error, "a node did not say which files it has"),
+                Err(error) => tracing::info!(%error, "failed to ask a node which files it has"),
             }
         }
         holders.retain(|digest, _| wanted.contains(digest));
@@ -190,7 +190,7 @@ impl Upload {
             Err(_) => return Err(CreateError::TimedOut("the upload took too long".into())),
         };
         let staging = self.staging.lock().await.take();
-        let staging = staging.ok_or_else(|| CreateError::Undone("its upload was given up".into()))?;
+        let staging = staging.ok_or_else(|| CreateError::Undone("the upload was abandoned".into()))?;
         Ok(blocking(move || staging.seal()).await?)
     }
 
@@ -201,12 +201,15 @@ impl Upload {
             match self.take(digest).await {
                 Ok(()) => return Ok(()),
                 Err(StoreError::Hash { .. }) => {
-                    tracing::warn!(%digest, "another node has other bytes under this hash")
+                    tracing::warn!(
+                        %digest,
+                        "a file fetched from another node does not match its hash; asking the client for it"
+                    )
                 }
                 Err(error) => return Err(error),
             }
         }
-        // Then the client is to send it.
+        // Fall back to the client.
         self.state.lock().from_nodes.remove(digest);
         Ok(())
     }
@@ -215,31 +218,31 @@ impl Upload {
         self.manifest.files().iter().find(|file| file.blake3 == *digest)
     }
 
-    /// Until nothing is missing; an error if the client is gone.
+    /// Waits until no file is missing. Fails after a disk error, or if the client stays idle.
     async fn wait(&self) -> Result<(), CreateError> {
         loop {
-            let heard = {
+            let last_activity = {
                 let state = self.state.lock();
-                if let Some(why) = &state.failed {
-                    return Err(CreateError::Undone(why.clone()));
+                if let Some(reason) = &state.failed {
+                    return Err(CreateError::Undone(reason.clone()));
                 }
                 if state.wanted.is_empty() {
                     return Ok(());
                 }
-                state.heard
+                state.last_activity
             };
-            if timeout_at(heard + UPLOAD_ABANDONED, self.changed.notified()).await.is_err()
-                && self.state.lock().heard.elapsed() >= UPLOAD_ABANDONED
+            if timeout_at(last_activity + UPLOAD_ABANDONED, self.changed.notified()).await.is_err()
+                && self.state.lock().last_activity.elapsed() >= UPLOAD_ABANDONED
                 && !self.missing().is_empty()
             {
                 let text =
-                    format!("the client sent nothing for {UPLOAD_ABANDONED:?} and the upload is not whole");
+                    format!("the upload is incomplete, and the client sent nothing for {UPLOAD_ABANDONED:?}");
                 return Err(CreateError::Undone(text));
             }
         }
     }
 
-    /// A whole part becomes every file of the package that has its hash.
+    /// Verifies a completely received file, and stages it at every path that has its hash.
     async fn take(&self, digest: &Digest) -> Result<(), StoreError> {
         let entries: Vec<FileEntry> =
             self.manifest.files().iter().filter(|file| file.blake3 == *digest).cloned().collect();
@@ -262,7 +265,7 @@ impl Upload {
     }
 }
 
-/// The first file gets the part, the others its blob.
+/// Stages the received file at the first path, and reuses its blob for the others.
 fn take_part(staging: &mut Staging, entries: &[FileEntry]) -> Result<(), StoreError> {
     let Some((first, others)) = entries.split_first() else { return Ok(()) };
     staging.add_part(first)?;
@@ -274,7 +277,7 @@ fn take_part(staging: &mut Staging, entries: &[FileEntry]) -> Result<(), StoreEr
 
 type Staged = (Staging, BTreeMap<Digest, u64>, HashMap<Digest, PathBuf>);
 
-/// Takes what the blobs have, makes the empty files, and checks the space for the rest.
+/// Stages the files that exist as blobs, creates the empty ones, and checks the free space for the rest.
 fn stage(store: &PackageStore, op: &str, files: &[FileEntry]) -> Result<Staged, StoreError> {
     let mut staging = store.stage(op)?;
     let mut wanted = BTreeMap::new();

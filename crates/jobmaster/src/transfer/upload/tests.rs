@@ -20,7 +20,7 @@ fn upload(dir: &std::path::Path) -> (Arc<Upload>, Digest) {
         wanted: BTreeMap::from([(digest, size)]),
         from_nodes: BTreeSet::new(),
         senders: HashMap::new(),
-        heard: Instant::now(),
+        last_activity: Instant::now(),
         failed: None,
     };
     let upload = Upload {
@@ -38,7 +38,8 @@ fn upload(dir: &std::path::Path) -> (Arc<Upload>, Digest) {
 impl Upload {
     /// As if nothing had been heard for so long; who waits for the whole looks again.
     fn was_silent(&self, time: Duration) {
-        self.state.lock().heard = Instant::now().checked_sub(time).expect("a host that is up for a minute");
+        self.state.lock().last_activity =
+            Instant::now().checked_sub(time).expect("a host that is up for a minute");
         self.changed.notify_one();
     }
 }
@@ -65,14 +66,14 @@ async fn a_slow_client_is_waited_for_as_long_as_it_sends() {
             if received < sent { Err(format!("{received} of {sent}")) } else { Ok(()) }
         })
         .await;
-        let silent = upload.state.lock().heard.elapsed();
+        let silent = upload.state.lock().last_activity.elapsed();
         assert!(silent < UPLOAD_ABANDONED / 2, "chunk {sent} does not count: {silent:?}");
         assert!(!waiting.is_finished(), "given up at chunk {sent}");
     }
     upload.was_silent(UPLOAD_ABANDONED);
     let given_up = tokio::time::timeout(BOUND, waiting).await.expect("a silent one is given up").unwrap();
-    let Err(CreateError::Undone(why)) = given_up else { panic!("{given_up:?}") };
-    assert!(why.contains("sent nothing for 60s"), "{why}");
+    let Err(CreateError::Undone(reason)) = given_up else { panic!("{given_up:?}") };
+    assert!(reason.contains("sent nothing for 60s"), "{reason}");
     drop(chunks);
     assert_eq!(receiving.await.unwrap().unwrap(), CHUNKS, "what came is kept");
 }
