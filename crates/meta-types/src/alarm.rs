@@ -1,23 +1,23 @@
-//! Alarms that are part of the replicated state, so that every replica heeds them.
+//! Defines alarms. They are part of the replicated state, so every replica enforces them.
 
 use serde::{Deserialize, Serialize};
 
-/// What an alarm says. Variants are appended at the end only: the encoding is positional.
+/// The condition that an alarm reports. Add variants only at the end: the encoding is positional.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AlarmKind {
-    /// Space is short: what makes the store larger is refused.
+    /// The storage quota is exceeded. Requests that grow the store are rejected.
     NoSpace,
-    /// The replicas' states differ and no majority agrees: nothing is served.
+    /// The replicas' states differ and no majority agrees. No requests are served.
     Corrupt,
-    /// The disk of the member is short of space: as `NoSpace`, but the member lifts it itself.
+    /// The member's disk is nearly full. This has the effect of `NoSpace`, but the member clears it automatically.
     DiskFull,
 }
 
-/// An alarm of a member.
+/// An alarm that is raised for one member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Alarm {
-    /// The member it is about.
+    /// The id of the affected member.
     pub member: u64,
-    /// What it says.
+    /// The reported condition.
     pub kind: AlarmKind,
 }

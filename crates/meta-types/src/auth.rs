@@ -1,163 +1,163 @@
-//! Users, their roles, and what a role allows: etcd's model of access, with its words.
+//! Defines users, roles and permissions, following etcd's access control model.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::kv::KeyRange;
 
-/// The user and the role that may do everything.
+/// The name of both the superuser and the role that grants full access.
 pub const ROOT: &str = "root";
 
-/// What is done to keys. Variants are appended at the end only: the encoding is positional.
+/// The type of access to keys. Add variants only at the end: the encoding is positional.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Access {
-    /// Ranges, watches, compares, previous values.
+    /// Allows ranges, watches, compares and requests for previous values.
     Read,
-    /// Puts and deletes.
+    /// Allows puts and deletes.
     Write,
-    /// Both.
+    /// Allows reads and writes.
     ReadWrite,
 }
 
-/// Allows something on a range of keys.
+/// Grants access to a range of keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Permission {
-    /// What.
+    /// The type of access.
     pub access: Access,
-    /// On which keys. An empty key with the end `"\0"` is every key.
+    /// The keys that it covers. An empty key with the end `"\0"` covers every key.
     pub range: KeyRange,
 }
 
-/// Who asks: a user as its token names it.
+/// The authenticated caller, as named by its token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     /// The user's name.
     pub user: String,
-    /// The auth revision at which the user got the password it has shown. A newer password makes it nobody.
+    /// The auth revision at which the presented password was set. A password change invalidates the identity.
     pub since: u64,
 }
 
-/// A change of users and roles. Variants are appended at the end only.
+/// A change to users, roles or the authentication setting. Add variants only at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AuthChange {
-    /// From now on every call needs a user.
+    /// Enables authentication, so that every request requires a user.
     Enable {
-        /// Signs tokens, chosen at random before the proposal.
+        /// The token signing key, generated at random before the change is proposed.
         token_key: [u8; 32],
     },
-    /// Nobody is asked who he is any more.
+    /// Disables authentication.
     Disable,
-    /// A new user.
+    /// Creates a user.
     AddUser {
-        /// Its name.
+        /// The user's name.
         name: String,
-        /// The hash of its password; none for a user that cannot log in.
+        /// The password hash, or `None` for a user that cannot log in with a password.
         password: Option<String>,
     },
-    /// A user goes, and its tokens with it.
+    /// Deletes a user and invalidates its tokens.
     DeleteUser {
-        /// Its name.
+        /// The user's name.
         name: String,
     },
-    /// A new password; tokens of the old one are worth nothing.
+    /// Sets a new password and invalidates the tokens issued for the old one.
     ChangePassword {
-        /// The user.
+        /// The user's name.
         name: String,
         /// The hash of the password.
         password: String,
     },
-    /// Gives a role to a user.
+    /// Grants a role to a user.
     GrantRole {
-        /// The user.
+        /// The user's name.
         user: String,
-        /// The role.
+        /// The role's name.
         role: String,
     },
-    /// Takes a role from a user.
+    /// Revokes a role from a user.
     RevokeRole {
-        /// The user.
+        /// The user's name.
         user: String,
-        /// The role.
+        /// The role's name.
         role: String,
     },
-    /// A new role, which allows nothing.
+    /// Creates a role without permissions.
     AddRole {
-        /// Its name.
+        /// The role's name.
         name: String,
     },
-    /// A role goes, from its users too.
+    /// Deletes a role and revokes it from all users.
     DeleteRole {
-        /// Its name.
+        /// The role's name.
         name: String,
     },
-    /// A role allows something more, or something else on a range that it has.
+    /// Adds a permission to a role. If the role already has that range, this replaces the type of access.
     GrantPermission {
-        /// The role.
+        /// The role's name.
         role: String,
-        /// What it allows.
+        /// The permission to grant.
         permission: Permission,
     },
-    /// A role no longer has a range, which is named as it was granted.
+    /// Removes a permission from a role.
     RevokePermission {
-        /// The role.
+        /// The role's name.
         role: String,
-        /// The range.
+        /// The range, exactly as it was granted.
         range: KeyRange,
     },
 }
 
-/// Why a caller, or a change of users and roles, is refused.
+/// The reason for rejecting a caller, or a change to users and roles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum AuthRefusal {
-    /// Authentication is on and the call names nobody; or a user without a name is to be added.
+    /// Authentication is enabled and the request has no user, or the name of a new user is empty.
     #[error("etcdserver: user name is empty")]
     NoUser,
-    /// The token was not signed here, or its user has another password by now.
+    /// The token was not signed by this cluster, or the user's password has changed since it was issued.
     #[error("etcdserver: invalid auth token")]
     InvalidToken,
-    /// The user may not do this.
+    /// The user lacks the required permission.
     #[error("etcdserver: permission denied")]
     Denied,
-    /// A token is asked for while none is needed.
+    /// A token was requested while authentication is disabled.
     #[error("etcdserver: authentication is not enabled")]
     NotEnabled,
-    /// No such user, or another password.
+    /// The user does not exist, or the password is wrong.
     #[error("etcdserver: authentication failed, invalid user ID or password")]
     Failed,
-    /// The user was made without a password. etcd has no code for it.
+    /// The user was created without a password. etcd assigns no gRPC code to this error.
     #[error("auth: authentication failed, password was given for no password user")]
     NoPassword,
-    /// Nobody could turn authentication off again.
+    /// Enabling authentication requires a root user. Without one, it could never be disabled again.
     #[error("etcdserver: root user does not exist")]
     NoRootUser,
-    /// The same.
+    /// Enabling authentication requires the root user to have the root role.
     #[error("etcdserver: root user does not have root role")]
     NoRootRole,
-    /// The change would leave nobody who may do everything.
+    /// The change would remove the root user or its root role while authentication is enabled.
     #[error("etcdserver: invalid auth management")]
     RootIsNeeded,
-    /// There is a user of that name.
+    /// A user with that name already exists.
     #[error("etcdserver: user name already exists")]
     UserExists,
-    /// No such user.
+    /// The user does not exist.
     #[error("etcdserver: user name not found")]
     UserNotFound,
-    /// A role without a name.
+    /// The role name is empty.
     #[error("etcdserver: role name is empty")]
     EmptyRole,
-    /// There is a role of that name.
+    /// A role with that name already exists.
     #[error("etcdserver: role name already exists")]
     RoleExists,
-    /// No such role.
+    /// The role does not exist.
     #[error("etcdserver: role name not found")]
     RoleNotFound,
     /// The user does not have the role.
     #[error("etcdserver: role is not granted to the user")]
     RoleNotGranted,
-    /// The request has no permission in it.
+    /// The request contains no permission.
     #[error("etcdserver: permission not given")]
     PermissionNotGiven,
-    /// The role does not have the range.
+    /// The role has no permission for exactly this range.
     #[error("etcdserver: permission is not granted to the role")]
     PermissionNotGranted,
 }

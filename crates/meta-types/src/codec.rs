@@ -1,8 +1,7 @@
-//! The one codec: bincode 2 (serde, from a slice, length-limited) behind `magic u8 | version u16 | len u32 | crc32c u32`.
+//! Encodes values with bincode 2 in an envelope: `magic u8 | version u16 | len u32 | crc32c u32 | body`.
 //!
-//! bincode is positional: fields and variants are only ever appended in a new frozen struct under a new version,
-//! and old bytes in `testdata/` load for ever. bincode itself is unmaintained but complete; it stays behind this
-//! module.
+//! bincode is positional, so a released struct is frozen: a new field needs a new struct and a new version. The samples
+//! in `testdata/` must always load. bincode is complete but unmaintained, so only this module uses it.
 
 use bincode::config::{Configuration, Fixint, Limit, LittleEndian};
 use serde::de::DeserializeOwned;
@@ -13,61 +12,61 @@ use crate::limits::MAX_ENCODED_BYTES;
 
 /// First byte of every envelope.
 pub const MAGIC: u8 = 0xB5;
-/// Bytes before the body.
+/// Size of the envelope's header.
 pub const HEADER_BYTES: usize = 11;
-/// Room that a body starts with: enough for most. Grown from nothing it would move half a dozen times.
-const USUAL_BYTES: usize = 512;
+/// Initial capacity of a body. It fits most bodies and saves about six reallocations.
+const INITIAL_CAPACITY: usize = 512;
 
 const CONFIG: Configuration<LittleEndian, Fixint, Limit<MAX_ENCODED_BYTES>> =
     bincode::config::standard().with_fixed_int_encoding().with_limit::<MAX_ENCODED_BYTES>();
 
-/// Why bytes could not be read.
+/// An encoding or decoding failure.
 #[derive(Debug, Error, PartialEq, Eq)]
 pub enum CodecError {
-    /// Fewer bytes than the header or the length says.
-    #[error("{have} bytes where {need} are needed")]
+    /// The input is shorter than the header, or its body does not have the declared length.
+    #[error("wrong length: found {have} bytes, expected {need}")]
     Short {
-        /// Bytes there are.
+        /// The actual length.
         have: usize,
-        /// Bytes needed.
+        /// The expected length.
         need: usize,
     },
-    /// Not one of our envelopes.
-    #[error("magic byte {0:#04x} is not {MAGIC:#04x}")]
+    /// The input does not start with [`MAGIC`].
+    #[error("invalid magic byte {0:#04x}, expected {MAGIC:#04x}")]
     Magic(u8),
-    /// Written by a newer (or unknown) version.
-    #[error("format version {found} where this binary reads {supported}: use a newer binary")]
+    /// The envelope has a version that the caller does not support, usually a newer one.
+    #[error("unsupported format version {found} (this binary reads version {supported}): use a newer binary")]
     Version {
-        /// Version found.
+        /// The version in the envelope.
         found: u16,
-        /// Version asked for.
+        /// The version that the caller expects.
         supported: u16,
     },
-    /// Larger than any blob we write.
-    #[error("length {0} is over the limit of {MAX_ENCODED_BYTES} bytes")]
+    /// The body exceeds [`MAX_ENCODED_BYTES`].
+    #[error("length {0} exceeds the limit of {MAX_ENCODED_BYTES} bytes")]
     TooLarge(usize),
-    /// The checksum does not fit.
-    #[error("checksum {found:#010x} where {expected:#010x} is recorded")]
+    /// The body does not match its checksum.
+    #[error("checksum mismatch: computed {found:#010x}, expected {expected:#010x}")]
     Checksum {
-        /// Of the bytes found.
+        /// The checksum computed from the body.
         found: u32,
-        /// As recorded.
+        /// The checksum in the header.
         expected: u32,
     },
-    /// The body is not what it should be.
+    /// The body is not a valid encoding of the expected type.
     #[error("body cannot be decoded: {0}")]
     Body(String),
 }
 
-/// Encodes `value` bare, without an envelope (its container has length and checksum).
+/// Encodes `value` without an envelope, for containers that have their own length and checksum.
 pub fn encode_body<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
-    let mut body = Vec::with_capacity(USUAL_BYTES);
+    let mut body = Vec::with_capacity(INITIAL_CAPACITY);
     bincode::serde::encode_into_std_write(value, &mut body, CONFIG)
         .map_err(|e| CodecError::Body(e.to_string()))?;
     Ok(body)
 }
 
-/// Decodes a bare body; every byte must be used. What is decoded may borrow from it.
+/// Decodes a body without an envelope and rejects trailing bytes. The result may borrow from `body`.
 pub fn decode_body<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, CodecError> {
     if body.len() > MAX_ENCODED_BYTES {
         return Err(CodecError::TooLarge(body.len()));
@@ -75,7 +74,7 @@ pub fn decode_body<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, CodecErr
     let (value, used) = bincode::serde::borrow_decode_from_slice(body, CONFIG)
         .map_err(|e| CodecError::Body(e.to_string()))?;
     if used != body.len() {
-        return Err(CodecError::Body(format!("{} bytes left over", body.len() - used)));
+        return Err(CodecError::Body(format!("{} trailing bytes", body.len() - used)));
     }
     Ok(value)
 }
@@ -92,7 +91,7 @@ pub fn encode<T: Serialize>(version: u16, value: &T) -> Result<Vec<u8>, CodecErr
     Ok(out)
 }
 
-/// Decodes one envelope of exactly `version` that fills `bytes`.
+/// Decodes an envelope, which must have exactly `version` and span all of `bytes`.
 pub fn decode<T: DeserializeOwned>(version: u16, bytes: &[u8]) -> Result<T, CodecError> {
     if bytes.len() < HEADER_BYTES {
         return Err(CodecError::Short { have: bytes.len(), need: HEADER_BYTES });

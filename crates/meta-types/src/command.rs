@@ -1,4 +1,4 @@
-//! The replicated command set: small and closed. One Raft entry carries one [`Batch`].
+//! Defines the commands that Raft replicates, and their responses. One log entry carries one [`Batch`].
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -9,117 +9,117 @@ use crate::kv::{DeleteRangeReply, DeleteRangeRequest, LeaseId, PutReply, PutRequ
 use crate::refusal::Refusal;
 use crate::txn::{Op, Txn, TxnReply};
 
-/// Who numbers commands: one boot of one member. A later boot of the member retires the earlier one.
+/// One boot of one member, which assigns sequence numbers to its commands. A later boot retires the earlier one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Origin {
     /// The member's id.
     pub member: u64,
-    /// The boot's number, drawn at random at start-up (never 0).
+    /// The boot id, chosen at random at startup. Never 0.
     pub boot: u64,
 }
 
-/// The leader's reading of lease time, put on a batch when it is proposed. It is taken into the state only if the
-/// entry was appended in `term`.
+/// The leader's lease time, attached to a batch when it is proposed. The state machine uses it only if the entry was
+/// appended in `term`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseStamp {
-    /// The term the leader proposed in.
+    /// The term in which the leader proposed the batch.
     pub term: u64,
     /// Lease time, in milliseconds; the state keeps the largest it has seen.
     pub lease_time_ms: u64,
 }
 
-/// A command and its number under the batch's origin.
+/// A command with its sequence number, which is unique within the batch's origin.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sequenced {
-    /// The number, from 1, never reused by the origin. A re-proposed command keeps its number.
+    /// The sequence number. It starts at 1 and is never reused. A retried proposal keeps its number.
     pub seq: u64,
-    /// The command.
+    /// The command to execute.
     pub command: Command,
 }
 
-/// What one Raft entry carries.
+/// The payload of one Raft log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Batch {
-    /// Who numbered the commands.
+    /// The origin that assigned the sequence numbers.
     pub origin: Origin,
-    /// Every number below this is settled at the origin: a command below it is refused, never executed.
+    /// The origin has completed every command with a lower sequence number. The state machine rejects those.
     pub low_water: u64,
     /// Lease time, set by the leader that proposes the batch.
     pub stamp: Option<LeaseStamp>,
-    /// The commands.
+    /// The commands, in execution order.
     pub commands: Vec<Sequenced>,
 }
 
-/// One command. Variants are appended at the end only: the encoding is positional.
+/// An operation of the state machine. Add variants only at the end: the encoding is positional.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// Registers the batch's origin and retires the member's earlier boots. First command of each boot.
     RegisterOrigin,
-    /// Put one key.
+    /// Writes one key.
     Put(PutRequest),
-    /// Delete keys.
+    /// Deletes a range of keys.
     DeleteRange(DeleteRangeRequest),
-    /// A transaction that may write.
+    /// Executes a transaction that may write.
     Txn(Txn),
-    /// Forget history below a revision.
+    /// Discards the history below a revision.
     Compact(Revision),
-    /// Make a lease; the id was chosen before the proposal and is not 0.
+    /// Creates a lease.
     LeaseGrant {
-        /// The id.
+        /// The lease id, chosen before the proposal. Never 0.
         id: LeaseId,
-        /// Seconds, already raised to the minimum.
+        /// The TTL in seconds, already raised to the minimum.
         ttl: i64,
     },
-    /// Revoke a lease and delete its keys.
+    /// Revokes a lease and deletes its keys.
     LeaseRevoke {
-        /// The id.
+        /// The lease to revoke.
         id: LeaseId,
     },
-    /// Renew leases: each lives its full TTL from the lease time of this entry on.
+    /// Renews leases for their full TTL, counted from this entry's lease time.
     LeaseKeepAlive {
-        /// The ids.
+        /// The leases to renew.
         ids: Vec<LeaseId>,
     },
-    /// Revoke leases that are due. Applies to a lease only if it is due at this entry's lease time and the entry
-    /// was appended in `term`.
+    /// Revokes expired leases. A lease is revoked only if it has expired at this entry's lease time and the entry was
+    /// appended in `term`.
     LeaseExpire {
-        /// The term of the leader that found them due.
+        /// The term of the leader that detected the expiry.
         term: u64,
-        /// The ids.
+        /// The leases to revoke.
         ids: Vec<LeaseId>,
     },
-    /// Carries nothing but the batch's stamp: lets lease time advance.
+    /// Does nothing. The batch's stamp advances lease time.
     LeaseTick,
-    /// Replicated description of the cluster, set once when it is formed (identity, feature level).
+    /// Sets the cluster's identity when the cluster is formed, and later raises its feature level.
     SetCluster {
         /// The cluster's id.
         cluster_id: u64,
-        /// Its name.
+        /// The cluster's name.
         name: Bytes,
-        /// The feature level every member must know.
+        /// The feature level that every member must support.
         feature_level: u32,
     },
-    /// Raises an alarm, or lifts it. From feature level 2 on.
+    /// Raises or clears an alarm. Requires feature level 2.
     SetAlarm {
-        /// Which.
+        /// The member and the kind of alarm.
         alarm: Alarm,
-        /// Raised, or lifted.
+        /// True to raise the alarm, false to clear it.
         raised: bool,
     },
-    /// Changes users and roles. From feature level 3 on.
+    /// Changes users and roles. Requires feature level 3.
     Auth(AuthChange),
-    /// A client's command while authentication is on: executed only if the user may do it. From feature level 3 on.
+    /// Executes a client's command if the user has permission. Used while authentication is enabled. Requires feature
+    /// level 3.
     AsUser {
-        /// The user.
+        /// The authenticated user.
         who: Identity,
-        /// What it asks for.
+        /// The client's command.
         command: Box<Command>,
     },
 }
 
 impl Command {
-    /// The feature level from which on every replica can read it, see
-    /// [`FEATURE_LEVEL`](crate::limits::FEATURE_LEVEL).
+    /// Returns the lowest [feature level](crate::limits::FEATURE_LEVEL) at which every replica can decode this command.
     pub fn feature_level(&self) -> u32 {
         match self {
             Self::Auth(_) => 3,
@@ -141,36 +141,36 @@ impl Command {
     }
 }
 
-/// Answer of a command.
+/// The response to a successful command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Response {
-    /// Nothing to say (register, tick, expire, compact, revoke, set cluster, set alarm, auth).
+    /// The command returns no data (register, tick, expire, compact, revoke, set cluster, set alarm, auth).
     Done,
-    /// Of a put.
+    /// The response to a put.
     Put(PutReply),
-    /// Of a delete.
+    /// The response to a delete.
     DeleteRange(DeleteRangeReply),
-    /// Of a transaction.
+    /// The response to a transaction.
     Txn(TxnReply),
-    /// Of a grant.
+    /// The response to a lease grant.
     LeaseGrant {
-        /// The id.
+        /// The id of the new lease.
         id: LeaseId,
-        /// Seconds granted.
+        /// The granted TTL in seconds.
         ttl: i64,
     },
-    /// Of a keep-alive: the TTL in seconds for each id, 0 for an unknown lease.
+    /// The response to a keep-alive.
     LeaseKeepAlive {
-        /// In the order asked.
+        /// The TTL of each lease in seconds, in request order; 0 for an unknown lease.
         ttls: Vec<i64>,
     },
 }
 
-/// What became of a command.
+/// The result of applying a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
     /// The store's revision after the command.
     pub revision: Revision,
-    /// The answer, or why it was refused. A refused command changed nothing.
+    /// The response, or the reason for the rejection. A rejected command changes nothing.
     pub result: Result<Response, Refusal>,
 }

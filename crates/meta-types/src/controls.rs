@@ -1,61 +1,60 @@
-//! Positive controls: known bugs, put back on purpose, that show that the proof catches them.
+//! Injects bugs for mutation tests, which show that the simulator's checks detect them.
 //!
-//! Each bug sits at its real place behind [`active`]. Without the cargo feature `positive-controls`, which is never
-//! on by default and which `cargo xtask tidy` keeps out of everything that ships, [`active`] is the constant
-//! `false` and the compiler removes the bug. With it one control at a time can be turned on in a process.
+//! Each bug is in the product code, behind [`active`]. The cargo feature `positive-controls` is off by default, and
+//! `cargo xtask tidy` keeps it out of release builds. Without it, [`active`] is the constant `false` and the compiler
+//! removes the bugs. With it, a process can enable one bug at a time.
 
 use std::fmt;
 
-/// True if this build has the bugs in it. A binary that ships must not.
+/// True if this build contains the injected bugs. It must be false in a release.
 pub const BUILT_IN: bool = cfg!(feature = "positive-controls");
 
-/// A known bug. Most are named after what happened to somebody.
+/// An injected bug. Many reproduce a real bug of another system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Control {
-    /// A linearizable read is answered from what is here, without asking a leader how far it must see (Consul and
-    /// etcd 0.4 under Jepsen: stale reads).
+    /// A linearizable read is served from local state without a read index from the leader (the stale reads that Jepsen
+    /// found in Consul and etcd 0.4).
     ReadWithoutReadIndex = 1,
-    /// The leader answers for a batch once it is in its own log, before a quorum has it (openraft #1802).
+    /// The leader acknowledges a batch once it is in its own log, before a quorum has it (openraft #1802).
     AckBeforeQuorum = 2,
-    /// A log's sync says that it is done and leaves the bytes to the kernel (NATS 2.12, sled's `flush`).
+    /// The log reports a successful sync but leaves the data in the page cache (NATS 2.12, sled's `flush`).
     SkippedFsync = 3,
-    /// An entry takes effect in one step and its index is recorded in another; a checkpoint in between has the one
-    /// without the other (etcd #13766).
+    /// An entry is applied and its index is recorded in separate steps, so a checkpoint in between is inconsistent
+    /// (etcd #13766).
     IndexApartFromData = 4,
-    /// A checkpoint leaves out which commands were applied, so a second copy is executed again.
+    /// A checkpoint omits the applied sequence numbers, so a duplicate command is executed again.
     DedupForgottenInCheckpoint = 5,
-    /// Leases are revoked by a replica that only believes that it leads, whatever term decides meanwhile (etcd
-    /// #15247).
+    /// A deposed leader's lease expiry takes effect regardless of the current term (etcd #15247).
     RevokeByDeposedLeader = 6,
-    /// A package becomes READY without a guard on the operation that was planned with.
+    /// A package becomes READY without a precondition on the operation that the transaction was planned for.
     ReadyWithoutGuard = 7,
-    /// "This trigger is new" is looked up before the transaction and not guarded in it: two jobs for one trigger.
+    /// A trigger id is checked before the transaction instead of in a precondition, so one trigger creates two jobs.
     TriggerOutsideTxn = 8,
-    /// A vote is answered before it is durable: after a power cut the same term is voted in twice.
+    /// A vote is granted before it is durable, so after a power failure the replica votes twice in one term.
     VoteNotDurable = 9,
-    /// After a checkpoint replaced the state, live watches go on from its revision as if nothing were missing.
+    /// After a checkpoint replaces the state, open watches resume at its revision and silently skip events.
     WatchSkipsAtJump = 10,
-    /// Lease time goes on without a leader, by each replica's own clock.
+    /// Lease time advances by each replica's own clock while there is no leader.
     LeaseTimeWithoutLeader = 11,
-    /// The log is purged up to the newest checkpoint before that was read back.
+    /// The log is purged up to the newest checkpoint before that checkpoint is verified.
     PurgeBeforeVerified = 12,
-    /// A snapshot's summary is of one moment and its records are of a later one.
+    /// A snapshot's records come from a later state than its summary.
     SnapshotOfTwoMoments = 13,
-    /// `HashKV` hashes the newest state, whatever revision was asked for.
+    /// `HashKV` hashes the newest state instead of the requested revision.
     HashKvOfNewest = 14,
-    /// Alarms are told as they are here, without asking a leader how far it must see.
+    /// Alarms are listed from local state without a read index from the leader.
     AlarmsWithoutReadIndex = 15,
-    /// A move of the leadership is answered when it was asked for, not when the other one leads.
+    /// `MoveLeader` returns when the transfer is requested, before the target is the leader.
     MoveLeaderUnseen = 16,
-    /// Members are listed as they are here, though a linearizable list was asked for.
+    /// A linearizable member list is served from local state.
     MembersWithoutReadIndex = 17,
-    /// Who waits for a lock has it, whoever came before.
+    /// A lock is granted without waiting for earlier waiters.
     LockOutOfTurn = 18,
 }
 
 impl Control {
-    /// All of them.
+    /// Every injected bug.
     pub const ALL: [Self; 18] = [
         Self::ReadWithoutReadIndex,
         Self::AckBeforeQuorum,
@@ -77,7 +76,7 @@ impl Control {
         Self::LockOutOfTurn,
     ];
 
-    /// Its name on a command line.
+    /// Returns the name that selects this bug on the command line.
     pub const fn name(self) -> &'static str {
         match self {
             Self::ReadWithoutReadIndex => "read-without-read-index",
@@ -101,7 +100,7 @@ impl Control {
         }
     }
 
-    /// The control of a name.
+    /// Looks up a bug by its command-line name.
     pub fn by_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|control| control.name() == name)
     }
@@ -117,7 +116,7 @@ impl fmt::Display for Control {
 mod switch {
     use super::Control;
 
-    /// Whether the bug is to take place here: never in this build.
+    /// Returns whether the bug is enabled, which is never the case in this build.
     #[inline(always)]
     pub const fn active(_: Control) -> bool {
         false
@@ -134,16 +133,16 @@ mod switch {
 
     use super::Control;
 
-    /// The control that is on, or 0. Of the process and not of a thread: a log may be flushed by a thread of its
-    /// own. One process proves one control.
+    /// The enabled bug, or 0. It is process-wide because the log may be synced on another thread. A process therefore
+    /// tests one bug at a time.
     static ON: AtomicU8 = AtomicU8::new(0);
-    /// How often the place of the control that is on was passed.
+    /// How many times execution reached the enabled bug.
     static PASSED: AtomicU64 = AtomicU64::new(0);
 
-    /// Stays in every binary that has the bugs in it: `cargo xtask dist` looks for it and ships none that has it.
+    /// Marks a binary that contains the bugs. `cargo xtask dist` refuses to package a binary with this string.
     static MARK: &str = "known bugs are built in";
 
-    /// Whether the bug is to take place here.
+    /// Returns whether the bug is enabled, and counts the hit if it is.
     #[inline]
     pub fn active(control: Control) -> bool {
         let is_on = ON.load(Ordering::Relaxed) == control as u8;
@@ -154,13 +153,13 @@ mod switch {
         is_on
     }
 
-    /// Turns one control on, or all off, for the whole process.
+    /// Enables one bug for the whole process, or disables all of them.
     pub fn set(control: Option<Control>) {
         ON.store(control.map_or(0, |control| control as u8), Ordering::SeqCst);
         PASSED.store(0, Ordering::SeqCst);
     }
 
-    /// How often the place of the control was passed since it was set: 0 means that nothing was proved.
+    /// Returns how many times execution reached the bug since [`set`]. 0 means that the test did not exercise it.
     pub fn passed() -> u64 {
         PASSED.load(Ordering::SeqCst)
     }

@@ -1,45 +1,46 @@
-//! What a watch delivers.
+//! Defines the events that a watch delivers.
 
 use std::ops::Deref;
 use std::sync::Arc;
 
 use crate::kv::{KeyValue, Revision};
 
-/// What happened to a key.
+/// The type of change to a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EventKind {
-    /// It was put.
+    /// The key was created or updated.
     Put,
-    /// It was deleted, revoked or expired; `kv` then has only key and mod revision.
+    /// The key was deleted, or its lease was revoked or expired. `kv` has only the key and the mod revision.
     Delete,
 }
 
-/// One change of one key, shared by all that look at it.
+/// One change to one key. Its data is shared between all watchers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// What happened.
+    /// The type of change.
     pub kind: EventKind,
-    /// The version after it.
+    /// The key's version after the change.
     pub kv: Arc<KeyValue>,
-    /// The version before it, if there was one and it was not compacted away.
+    /// The previous version, if there was one and it has not been compacted.
     pub prev: Option<Arc<KeyValue>>,
 }
 
-/// All changes of one revision, in the order of its operations (an expired lease's keys by key).
+/// All changes of one revision, in the order of its operations. The keys of an expired lease are in key order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RevisionEvents {
-    /// The revision.
+    /// The revision that made the changes.
     pub revision: Revision,
-    /// Its changes; never empty.
+    /// The changes; never empty.
     pub events: Events,
 }
 
-/// Changes in order. Cheap to clone: most revisions have one, which needs no memory of its own, and many are shared.
+/// An ordered list of events that is cheap to clone. A single event, the common case, is stored inline; several are
+/// reference-counted.
 #[derive(Clone)]
-pub struct Events(Held);
+pub struct Events(Storage);
 
 #[derive(Clone)]
-enum Held {
+enum Storage {
     One(Event),
     Many(Arc<[Event]>),
 }
@@ -49,8 +50,8 @@ impl Deref for Events {
 
     fn deref(&self) -> &[Event] {
         match &self.0 {
-            Held::One(event) => std::slice::from_ref(event),
-            Held::Many(events) => events,
+            Storage::One(event) => std::slice::from_ref(event),
+            Storage::Many(events) => events,
         }
     }
 }
@@ -60,8 +61,8 @@ impl FromIterator<Event> for Events {
         let mut events = events.into_iter();
         let (first, second) = (events.next(), events.next());
         Self(match (first, second) {
-            (Some(only), None) => Held::One(only),
-            (first, second) => Held::Many(first.into_iter().chain(second).chain(events).collect()),
+            (Some(only), None) => Storage::One(only),
+            (first, second) => Storage::Many(first.into_iter().chain(second).chain(events).collect()),
         })
     }
 }
@@ -101,7 +102,7 @@ mod tests {
             let made: Vec<Event> = (0..count).map(event).collect();
             let events = Events::from(made.clone());
             assert_eq!(*events, made);
-            assert_eq!(matches!(events.0, Held::One(_)), count == 1);
+            assert_eq!(matches!(events.0, Storage::One(_)), count == 1);
         }
         assert_eq!(size_of::<Events>(), size_of::<Event>());
     }

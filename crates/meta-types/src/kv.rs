@@ -1,4 +1,4 @@
-//! Keys, values and the four ways to touch them, with etcd's meaning.
+//! Defines keys, key ranges, and the range, put and delete requests, with etcd's semantics.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Refusal;
 
-/// A store revision: an empty store answers at 1, each effective write takes exactly the next.
+/// A store revision. An empty store is at revision 1, and each write that changes a key increments it by one.
 pub type Revision = i64;
 
 /// A lease's id; 0 means "no lease".
@@ -26,27 +26,27 @@ pub struct KeyValue {
     pub mod_revision: Revision,
     /// Number of puts since the key was created; 1 for a new key.
     pub version: i64,
-    /// The lease the key hangs on; 0 = none.
+    /// The lease that the key is attached to; 0 for none.
     pub lease: LeaseId,
 }
 
-/// A set of keys in etcd's encoding: `end` empty = the one key, `end` = `"\0"` = all keys >= `key`,
-/// both `"\0"` = every key, else the half-open range `[key, end)`.
+/// A set of keys in etcd's encoding. An empty `end` selects only `key`, and an `end` of `"\0"` selects all keys from
+/// `key` on. If both are `"\0"`, every key is selected. Otherwise the set is the half-open range `[key, end)`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct KeyRange {
     /// First key.
     pub key: Bytes,
-    /// End of the range, see the type.
+    /// The exclusive end. An empty value and `"\0"` have special meanings.
     pub end: Bytes,
 }
 
 impl KeyRange {
-    /// The one key.
+    /// Selects a single key.
     pub fn one(key: impl Into<Bytes>) -> Self {
         Self { key: key.into(), end: Bytes::new() }
     }
 
-    /// Every key that starts with `prefix`; the empty prefix is every key.
+    /// Selects every key that starts with `prefix`. The empty prefix selects every key.
     pub fn prefix(prefix: impl Into<Bytes>) -> Self {
         let key: Bytes = prefix.into();
         if key.is_empty() {
@@ -56,7 +56,7 @@ impl KeyRange {
         Self { key, end }
     }
 
-    /// `[key, end)`.
+    /// Selects the half-open range `[key, end)`.
     pub fn between(key: impl Into<Bytes>, end: impl Into<Bytes>) -> Self {
         Self { key: key.into(), end: end.into() }
     }
@@ -71,12 +71,12 @@ impl KeyRange {
         self.end.as_ref() == b"\0"
     }
 
-    /// Refuses a range that begins nowhere.
+    /// Rejects a range whose first key is empty.
     pub fn check(&self) -> Result<(), Refusal> {
         if self.key.is_empty() { Err(Refusal::EmptyKey) } else { Ok(()) }
     }
 
-    /// True if `key` lies in the range.
+    /// True if `key` is in the range.
     pub fn contains(&self, key: &[u8]) -> bool {
         if self.is_single() {
             self.key.as_ref() == key
@@ -98,10 +98,10 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
     Bytes::from_static(b"\0")
 }
 
-/// Order of a range's answer.
+/// The sort order of a range response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum SortOrder {
-    /// By key, ascending (etcd: a target other than KEY makes it ascending).
+    /// Unspecified. As in etcd, the result is in ascending order of the sort target.
     #[default]
     None,
     /// Ascending.
@@ -110,7 +110,7 @@ pub enum SortOrder {
     Descend,
 }
 
-/// What a range is sorted by.
+/// The field that a range response is sorted by.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum SortTarget {
     /// The key.
@@ -129,74 +129,74 @@ pub enum SortTarget {
 /// A read of a range, with all of etcd's options.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RangeRequest {
-    /// Which keys.
+    /// The keys to read.
     pub range: KeyRange,
-    /// At most so many keys; <= 0 = all.
+    /// The maximum number of keys to return; 0 or less for no limit.
     pub limit: i64,
-    /// At this revision; <= 0 = newest.
+    /// The revision to read at; 0 or less for the newest.
     pub revision: Revision,
-    /// Order.
+    /// The sort direction.
     pub sort_order: SortOrder,
-    /// Sorted by.
+    /// The field to sort by.
     pub sort_target: SortTarget,
-    /// A local read that may be stale.
+    /// Reads the replica's local state, which may be stale.
     pub serializable: bool,
-    /// Leave the values out.
+    /// Omits the values.
     pub keys_only: bool,
-    /// Only count.
+    /// Returns only the number of keys.
     pub count_only: bool,
-    /// Filter; 0 = off. `count` is not filtered.
+    /// Omits keys last modified before this revision; 0 for no bound. The four filters do not affect `count`.
     pub min_mod_revision: Revision,
-    /// Filter; 0 = off.
+    /// Omits keys last modified after this revision; 0 for no bound.
     pub max_mod_revision: Revision,
-    /// Filter; 0 = off.
+    /// Omits keys created before this revision; 0 for no bound.
     pub min_create_revision: Revision,
-    /// Filter; 0 = off.
+    /// Omits keys created after this revision; 0 for no bound.
     pub max_create_revision: Revision,
 }
 
 impl RangeRequest {
-    /// Read one key.
+    /// Builds a request for one key.
     pub fn get(key: impl Into<Bytes>) -> Self {
         Self { range: KeyRange::one(key), ..Self::default() }
     }
 
-    /// Read a prefix.
+    /// Builds a request for all keys with a prefix.
     pub fn prefix(prefix: impl Into<Bytes>) -> Self {
         Self { range: KeyRange::prefix(prefix), ..Self::default() }
     }
 }
 
-/// Answer of a range.
+/// The response to a range request.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RangeReply {
     /// The keys found, shared with the store.
     pub kvs: Vec<Arc<KeyValue>>,
-    /// True if `limit` cut the answer.
+    /// True if `limit` truncated the result.
     pub more: bool,
-    /// Keys in the range before limit and filters.
+    /// The number of keys in the range, before the limit and filters are applied.
     pub count: i64,
 }
 
-/// A put.
+/// A request to write one key.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct PutRequest {
     /// The key; not empty.
     pub key: Bytes,
     /// The value.
     pub value: Bytes,
-    /// Lease to attach; 0 detaches.
+    /// The lease to attach the key to; 0 detaches it.
     pub lease: LeaseId,
-    /// Answer with the previous version.
+    /// Returns the previous version.
     pub prev_kv: bool,
-    /// Keep the current value; the key must exist.
+    /// Keeps the current value. The key must exist.
     pub ignore_value: bool,
-    /// Keep the current lease; the key must exist.
+    /// Keeps the current lease. The key must exist.
     pub ignore_lease: bool,
 }
 
 impl PutRequest {
-    /// Refuses an empty key and flags that contradict what is given.
+    /// Rejects an empty key, a value with `ignore_value`, and a lease with `ignore_lease`.
     pub fn check(&self) -> Result<(), Refusal> {
         if self.key.is_empty() {
             Err(Refusal::EmptyKey)
@@ -210,27 +210,27 @@ impl PutRequest {
     }
 }
 
-/// Answer of a put.
+/// The response to a put.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PutReply {
-    /// The version before, if asked for and there was one.
+    /// The previous version, if it was requested and the key existed.
     pub prev_kv: Option<Arc<KeyValue>>,
 }
 
-/// A delete.
+/// A request to delete a range of keys.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct DeleteRangeRequest {
-    /// Which keys.
+    /// The keys to delete.
     pub range: KeyRange,
-    /// Answer with the deleted versions.
+    /// Returns the deleted versions.
     pub prev_kv: bool,
 }
 
-/// Answer of a delete.
+/// The response to a delete.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DeleteRangeReply {
     /// Number of keys deleted.
     pub deleted: i64,
-    /// What was deleted, if asked for.
+    /// The deleted versions, if they were requested.
     pub prev_kvs: Vec<Arc<KeyValue>>,
 }

@@ -1,7 +1,7 @@
-//! The nouns of the store: keys, revisions, transactions, commands, events; the codec; limits; seams.
+//! Defines the store's data types (keys, revisions, transactions, commands, events), its codec and its limits.
 //!
-//! Everything that both the server side and the client side of the store speak of is defined here, so that the
-//! two sides meet in this crate (and in `meta-api`, the wire) and nowhere else. Nothing here does I/O.
+//! The store's server and client crates share only this crate and `meta-api`, the wire protocol. This crate performs no
+//! I/O.
 
 pub mod alarm;
 pub mod auth;

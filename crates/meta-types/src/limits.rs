@@ -1,26 +1,28 @@
-//! Named limits of the store's nouns, each with the error a user gets.
+//! Defines the store's limits. The quoted texts are the errors that clients receive.
 
-/// Largest client request in bytes (etcd's `--max-request-bytes`): "request is too large".
+/// Default size limit of a client request (etcd's `--max-request-bytes`): "request is too large".
 pub const MAX_REQUEST_BYTES: usize = 1_572_864;
-/// gRPC's own bound: `MAX_REQUEST_BYTES` + 512 KiB, as etcd.
+/// Default size limit of a gRPC message: `MAX_REQUEST_BYTES` plus 512 KiB, as in etcd.
 pub const MAX_GRPC_MESSAGE_BYTES: usize = MAX_REQUEST_BYTES + 512 * 1024;
-/// Compares, or operations of one branch: "too many operations in txn request".
+/// Default limit on a transaction's compares, and on the operations of each branch: "too many operations in txn
+/// request".
 pub const MAX_TXN_OPS: usize = 128;
-/// The largest that [`RequestLimits::bytes`] may be: with what surrounds it, it must fit [`MAX_ENCODED_BYTES`].
+/// Upper bound of [`RequestLimits::bytes`]. A request and its enclosing batch must fit in [`MAX_ENCODED_BYTES`].
 pub const MOST_REQUEST_BYTES: usize = 10 * 1024 * 1024;
 
-/// What one request may hold. A replica's own choice: it is asked before a command is proposed, never when one is
-/// applied.
+/// The limits on one request. They are local to a replica, so they are checked before a command is proposed and never
+/// when it is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RequestLimits {
-    /// See [`MAX_REQUEST_BYTES`].
+    /// The maximum request size. Defaults to [`MAX_REQUEST_BYTES`].
     pub bytes: usize,
-    /// See [`MAX_TXN_OPS`].
+    /// The maximum number of compares, or of operations in a branch. Defaults to [`MAX_TXN_OPS`].
     pub txn_ops: usize,
 }
 
 impl RequestLimits {
-    /// What gRPC takes at all: the limit and 512 KiB, as etcd. What lies between is refused with a reason.
+    /// Returns the gRPC message limit: the request limit plus 512 KiB, as in etcd. A request between the two limits is
+    /// decoded and then rejected with etcd's error.
     pub const fn message_bytes(&self) -> usize {
         self.bytes + 512 * 1024
     }
@@ -34,25 +36,26 @@ impl Default for RequestLimits {
 
 /// Largest lease TTL in seconds: "too large lease TTL".
 pub const MAX_LEASE_TTL_S: i64 = 9_000_000_000;
-/// Smallest lease TTL in seconds: shorter ones are raised.
+/// Smallest lease TTL in seconds. Shorter TTLs are raised to it.
 pub const MIN_LEASE_TTL_S: i64 = 2;
-/// Commands of one batch: the proposer starts another.
+/// Maximum number of commands in a batch. Further commands go into the next batch.
 pub const MAX_BATCH_COMMANDS: usize = 1024;
-/// Bytes of one batch's commands: the proposer starts another (one larger command travels alone).
+/// Maximum size of a batch's commands. A single larger command gets its own batch.
 pub const MAX_BATCH_BYTES: usize = 1024 * 1024;
-/// Applied numbers above the low-water mark that the state remembers per origin; the proposer keeps fewer in flight.
+/// Maximum number of applied sequence numbers that the state keeps per origin, above the low-water mark. The proposer
+/// keeps fewer commands in flight.
 pub const MAX_DEDUP_WINDOW: usize = 65_536;
-/// Largest encoded blob the codec takes, in bytes.
+/// Maximum size of an encoded value, in bytes.
 pub const MAX_ENCODED_BYTES: usize = 16 * 1024 * 1024;
 
-/// What this binary knows of the replicated state. A cluster's own level rises once all of its members know more, and
-/// only then is anything written that the level before could not read.
+/// The highest feature level that this binary supports. A cluster's level rises once all members support a higher one.
+/// Until then, nothing is written that a binary of the current level cannot read.
 ///
-/// | level | what came with it |
+/// | level | adds |
 /// |---|---|
-/// | 1 | the first |
-/// | 2 | transactions inside transactions, alarms, members that join later |
+/// | 1 | the initial format |
+/// | 2 | nested transactions, alarms, adding members |
 /// | 3 | users and roles |
-/// | 4 | files of the log that are used again |
+/// | 4 | reuse of log segment files |
 /// | 5 | the `formation` file; records with launch settings, file modes and node capabilities |
 pub const FEATURE_LEVEL: u32 = 5;

@@ -1,16 +1,16 @@
-//! The seams to the world that replica code goes through, so that the same code runs in a simulator: time and
-//! chance here, disks in `meta-store`, networks in `meta-raft`.
+//! Abstracts time and randomness, so that replica code also runs in the simulator. `meta-store` does the same for
+//! disks, and `meta-raft` for the network.
 
 use std::time::Duration;
 
 /// A monotonic clock. Never the wall clock.
 pub trait Clock: Send + Sync + 'static {
-    /// Time since some fixed start; never goes back.
+    /// Returns the time since an arbitrary fixed start. It never decreases.
     fn now(&self) -> Duration;
 }
 
-/// A source of chance.
+/// A source of randomness.
 pub trait Rng: Send + Sync + 'static {
-    /// 64 random bits.
+    /// Returns 64 random bits.
     fn next_u64(&self) -> u64;
 }

@@ -1,4 +1,4 @@
-//! Transactions: compares, two branches, replies. A branch may hold transactions of its own.
+//! Defines transactions: compares, a success and a failure branch, and their responses. Transactions can be nested.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -8,7 +8,7 @@ use crate::kv::{
     Revision,
 };
 
-/// How a compare relates what is stored to what is given.
+/// The operator of a compare. The stored value is on the left, and the given value on the right.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CompareResult {
     /// Stored == given.
@@ -21,7 +21,7 @@ pub enum CompareResult {
     NotEqual,
 }
 
-/// What a compare looks at, with the given side.
+/// The field that a compare tests, and the value that it is compared with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CompareTarget {
     /// The version; 0 for a missing key.
@@ -36,19 +36,20 @@ pub enum CompareTarget {
     Lease(LeaseId),
 }
 
-/// One condition. Over a range it holds if every key there passes; an empty range is compared as a missing key.
+/// A precondition of a transaction. Over a range, it holds if every key passes. A range without keys is compared as a
+/// missing key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compare {
-    /// Which keys.
+    /// The keys to test.
     pub range: KeyRange,
-    /// The relation.
+    /// The comparison operator.
     pub result: CompareResult,
-    /// What is compared.
+    /// The tested field and the given value.
     pub target: CompareTarget,
 }
 
 impl Compare {
-    /// The key does not exist.
+    /// Requires that the key does not exist.
     pub fn absent(key: impl Into<Bytes>) -> Self {
         Self {
             range: KeyRange::one(key),
@@ -57,7 +58,7 @@ impl Compare {
         }
     }
 
-    /// The key exists.
+    /// Requires that the key exists.
     pub fn exists(key: impl Into<Bytes>) -> Self {
         Self {
             range: KeyRange::one(key),
@@ -66,7 +67,7 @@ impl Compare {
         }
     }
 
-    /// The key was last written at `revision` (0 = it does not exist).
+    /// Requires that the key was last written at `revision`. With 0, the key must not exist.
     pub fn unchanged(key: impl Into<Bytes>, revision: Revision) -> Self {
         Self {
             range: KeyRange::one(key),
@@ -75,7 +76,7 @@ impl Compare {
         }
     }
 
-    /// The key is of the generation created at `revision`: an incarnation or an epoch still stands.
+    /// Requires that the key was created at `revision`, for example to check that an incarnation or epoch is current.
     pub fn created_at(key: impl Into<Bytes>, revision: Revision) -> Self {
         Self {
             range: KeyRange::one(key),
@@ -84,7 +85,7 @@ impl Compare {
         }
     }
 
-    /// The generation created at `revision` is gone (deleted or replaced).
+    /// Requires that the key created at `revision` has since been deleted or recreated.
     pub fn not_created_at(key: impl Into<Bytes>, revision: Revision) -> Self {
         Self {
             range: KeyRange::one(key),
@@ -93,7 +94,7 @@ impl Compare {
         }
     }
 
-    /// No key starts with `prefix`.
+    /// Requires that no key starts with `prefix`.
     pub fn empty_prefix(prefix: impl Into<Bytes>) -> Self {
         Self {
             range: KeyRange::prefix(prefix),
@@ -106,46 +107,46 @@ impl Compare {
 /// One operation of a branch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Op {
-    /// Read.
+    /// Reads a range.
     Range(RangeRequest),
-    /// Write.
+    /// Writes a key.
     Put(PutRequest),
-    /// Delete.
+    /// Deletes a range.
     DeleteRange(DeleteRangeRequest),
-    /// A transaction inside the transaction: its compares are decided with the outer ones, before any write.
+    /// Runs a nested transaction. Its compares are evaluated together with the outer ones, before any write.
     Txn(Txn),
 }
 
 impl Op {
-    /// Put `value` under `key`, without a lease.
+    /// Builds a put without a lease.
     pub fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
         Self::Put(PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() })
     }
 
-    /// Put `value` under `key` on `lease`.
+    /// Builds a put that attaches the key to `lease`.
     pub fn put_leased(key: impl Into<Bytes>, value: impl Into<Bytes>, lease: LeaseId) -> Self {
         Self::Put(PutRequest { key: key.into(), value: value.into(), lease, ..PutRequest::default() })
     }
 
-    /// Delete one key.
+    /// Builds a delete of one key.
     pub fn delete(key: impl Into<Bytes>) -> Self {
         Self::DeleteRange(DeleteRangeRequest { range: KeyRange::one(key), prev_kv: false })
     }
 
-    /// Read one key.
+    /// Builds a read of one key.
     pub fn get(key: impl Into<Bytes>) -> Self {
         Self::Range(RangeRequest::get(key))
     }
 }
 
-/// If every compare holds, run `success`, else `failure`; one revision, all or nothing.
+/// A transaction. It runs `success` if every compare holds and `failure` otherwise, atomically and in one revision.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Txn {
     /// The conditions, all of which must hold.
     pub compare: Vec<Compare>,
-    /// Run if they hold.
+    /// The operations to run if all compares hold.
     pub success: Vec<Op>,
-    /// Run otherwise.
+    /// The operations to run otherwise.
     pub failure: Vec<Op>,
 }
 
@@ -160,27 +161,27 @@ impl Txn {
         if succeeded { &self.success } else { &self.failure }
     }
 
-    /// True if a read can answer it: both branches have nothing but ranges. As in etcd, one with a nested
-    /// transaction is proposed whatever that does.
+    /// True if both branches contain only ranges, so that no proposal is needed. As in etcd, a transaction with a
+    /// nested transaction is always proposed.
     pub fn is_read_only(&self) -> bool {
         self.ops().all(|op| matches!(op, Op::Range(_)))
     }
 
-    /// Every operation of both branches that is no transaction, nested ones included.
+    /// Returns the ranges, puts and deletes of both branches, including those of nested transactions.
     pub fn leaves(&self) -> Vec<Leaf<'_>> {
         let mut leaves = Vec::new();
         self.collect_leaves(&[], 0, &mut leaves);
         leaves
     }
 
-    fn collect_leaves<'a>(&'a self, turns: &[(usize, bool)], place: usize, leaves: &mut Vec<Leaf<'a>>) {
+    fn collect_leaves<'a>(&'a self, path: &[(usize, bool)], index: usize, leaves: &mut Vec<Leaf<'a>>) {
         for succeeded in [true, false] {
-            let turns = [turns, &[(place, succeeded)]].concat();
-            for (place, op) in self.branch(succeeded).iter().enumerate() {
+            let path = [path, &[(index, succeeded)]].concat();
+            for (index, op) in self.branch(succeeded).iter().enumerate() {
                 match op {
-                    Op::Txn(inner) => inner.collect_leaves(&turns, place, leaves),
+                    Op::Txn(inner) => inner.collect_leaves(&path, index, leaves),
                     Op::Range(_) | Op::Put(_) | Op::DeleteRange(_) => {
-                        leaves.push(Leaf { turns: [&turns[..], &[(place, true)]].concat(), op });
+                        leaves.push(Leaf { path: [&path[..], &[(index, true)]].concat(), op });
                     }
                 }
             }
@@ -188,42 +189,42 @@ impl Txn {
     }
 }
 
-/// An operation somewhere in a transaction, see [`Txn::leaves`].
+/// A range, put or delete at any depth of a transaction. See [`Txn::leaves`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leaf<'a> {
-    /// The way to it: at each level its place in the branch, and the branch that is taken there.
-    turns: Vec<(usize, bool)>,
-    /// The operation.
+    /// The path from the root: for each level, the index within the parent's branch and the branch that is taken.
+    path: Vec<(usize, bool)>,
+    /// The range, put or delete.
     pub op: &'a Op,
 }
 
 impl Leaf<'_> {
-    /// True if one execution can run both: where their ways part, they part as neighbours in a branch and not as the
-    /// two branches of one transaction.
+    /// True if one execution can run both operations. That is the case if their paths diverge within one branch, and
+    /// not into the two branches of one transaction.
     pub fn runs_with(&self, other: &Leaf<'_>) -> bool {
-        let parts = self.turns.iter().zip(&other.turns).find(|(one, other)| one != other);
-        parts.is_some_and(|((one, _), (other, _))| one != other)
+        let fork = self.path.iter().zip(&other.path).find(|(one, other)| one != other);
+        fork.is_some_and(|((one, _), (other, _))| one != other)
     }
 }
 
-/// Answer of one operation.
+/// The response to one operation of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OpReply {
-    /// Of a range.
+    /// The response to a range.
     Range(RangeReply),
-    /// Of a put.
+    /// The response to a put.
     Put(PutReply),
-    /// Of a delete.
+    /// The response to a delete.
     DeleteRange(DeleteRangeReply),
-    /// Of a nested transaction.
+    /// The response to a nested transaction.
     Txn(TxnReply),
 }
 
-/// Answer of a transaction.
+/// The response to a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TxnReply {
-    /// Which branch ran.
+    /// True if the success branch ran.
     pub succeeded: bool,
-    /// The answers of that branch, in order.
+    /// The responses to that branch's operations, in order.
     pub replies: Vec<OpReply>,
 }

@@ -54,7 +54,7 @@ fn a_marked_directory_is_refused_by_older_binaries_only() {
     assert_eq!(Identity::load(&disk, dir).unwrap(), Some(identity()));
     // What binaries of feature level 1 do with it.
     let refused = codec::decode::<Identity>(1, &file()).unwrap_err().to_string();
-    assert_eq!(refused, "format version 2 where this binary reads 1: use a newer binary");
+    assert_eq!(refused, "unsupported format version 2 (this binary reads version 1): use a newer binary");
     identity().mark_level(&disk, dir, 1).unwrap();
     identity().store(&disk, dir).unwrap();
     assert!(codec::decode::<Identity>(2, &file()).is_ok(), "it does not fall");
@@ -62,7 +62,7 @@ fn a_marked_directory_is_refused_by_older_binaries_only() {
     identity().mark_level(&disk, dir, FEATURE_LEVEL + 1).unwrap();
     let refused = Identity::load(&disk, dir).unwrap_err();
     assert!(matches!(refused, IdentityError::Newer { .. }), "{refused}");
-    let numbers = format!("version {} where this binary reads {FEATURE_LEVEL}", FEATURE_LEVEL + 1);
+    let numbers = format!("version {} (this binary reads version {FEATURE_LEVEL})", FEATURE_LEVEL + 1);
     assert!(refused.to_string().contains(&numbers), "{refused}");
 }
 
