@@ -1,7 +1,7 @@
-//! How messages become bytes on the wire: prost's way, in buffers of the size that most messages have.
+//! Encodes and decodes gRPC messages with prost, using buffers sized for typical messages.
 //!
-//! tonic's default gives each call two buffers of 8 KiB. With some dozen calls under way they fit no processor's cache, and
-//! a stream that waits for events keeps them.
+//! By default, tonic gives each call two 8 KiB buffers. With a few dozen calls in flight they exceed the CPU cache, and
+//! an idle watch stream keeps them allocated.
 
 use std::marker::PhantomData;
 
@@ -10,14 +10,15 @@ use tonic::Status;
 use tonic::codec::{BufferSettings, EncodeBuf, Encoder};
 use tonic_prost::{ProstCodec, ProstDecoder};
 
-/// Room for some events of a stream: what is sent goes with its memory, and the next of them need more.
-const ENCODED_BYTES: usize = 4096;
-/// Room for a small value with its key, twice, as tonic wants to have it. Longer messages get theirs when they come.
-const DECODED_BYTES: usize = 1024;
-/// Messages of a stream that are ready go together until there are so many bytes; as in tonic.
-const TOGETHER_BYTES: usize = 32 * 1024;
+/// Initial size of the encode buffer. It holds several events, because sent bytes take their part of the buffer with
+/// them and later events need the rest.
+const ENCODE_BUFFER_BYTES: usize = 4096;
+/// Initial size of the decode buffer: twice a small key and value, as tonic requires. It grows for longer messages.
+const DECODE_BUFFER_BYTES: usize = 1024;
+/// A stream's ready messages are coalesced up to this size, which is tonic's default.
+const COALESCE_BYTES: usize = 32 * 1024;
 
-/// See the module.
+/// A prost codec with smaller buffers than tonic's default. All generated clients and servers use it.
 #[derive(Debug, Clone)]
 pub struct Codec<T, U>(PhantomData<(T, U)>);
 
@@ -42,11 +43,11 @@ where
     }
 
     fn decoder(&mut self) -> ProstDecoder<U> {
-        ProstCodec::<T, U>::raw_decoder(BufferSettings::new(DECODED_BYTES, TOGETHER_BYTES))
+        ProstCodec::<T, U>::raw_decoder(BufferSettings::new(DECODE_BUFFER_BYTES, COALESCE_BYTES))
     }
 }
 
-/// Makes room for a whole message before it is written: a long answer is not copied as it grows.
+/// An encoder that reserves a message's full length first, so that a long response is not copied as it grows.
 #[derive(Debug)]
 pub struct Exact<T>(PhantomData<T>);
 
@@ -60,6 +61,6 @@ impl<T: Message> Encoder for Exact<T> {
     }
 
     fn buffer_settings(&self) -> BufferSettings {
-        BufferSettings::new(ENCODED_BYTES, TOGETHER_BYTES)
+        BufferSettings::new(ENCODE_BUFFER_BYTES, COALESCE_BYTES)
     }
 }

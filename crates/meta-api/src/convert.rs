@@ -1,5 +1,5 @@
-//! Between wire messages and `meta_types`. `to_wire` never fails; reading what a client sent may:
-//! [`WireError`].
+//! Converts between protobuf messages and `meta_types`. Conversion to protobuf never fails. Conversion from it can fail
+//! with [`WireError`] for a request, or [`BadAnswer`] for a response.
 
 mod event;
 mod kv;
@@ -19,31 +19,31 @@ use thiserror::Error;
 
 use crate::pb::etcdserverpb::ResponseHeader;
 
-/// Why a request of a client cannot be turned into one of ours.
+/// The reason that a client's request cannot be converted.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum WireError {
-    /// The store would refuse it.
+    /// The request is invalid, and the store would reject it.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// An enum value that does not exist, with its name.
-    #[error("metastore: {field} {value} does not exist")]
+    /// An enum field has an unknown value.
+    #[error("metastore: unknown {field} {value}")]
     UnknownEnum {
-        /// The field.
+        /// The field's name.
         field: &'static str,
         /// The number received.
         value: i32,
     },
-    /// A part of the protocol that is not built yet.
+    /// The request uses a part of the protocol that is not implemented.
     #[error("metastore: {0} not supported yet")]
     NotSupported(&'static str),
 }
 
-/// Why an answer of a server cannot be understood.
+/// A server's response is malformed. The text names the missing part.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("the server's answer lacks {0}")]
+#[error("malformed server response: missing {0}")]
 pub struct BadAnswer(pub &'static str);
 
-/// A header that carries nothing but a revision, as inside a transaction's answer.
+/// Builds a header that has only a revision, as used inside a transaction's response.
 pub(crate) fn bare_header(revision: Revision) -> Option<ResponseHeader> {
     Some(ResponseHeader { cluster_id: 0, member_id: 0, revision, raft_term: 0 })
 }

@@ -1,8 +1,8 @@
-//! The wire: etcd v3 messages and services, and their conversions to our own types.
+//! Defines the wire protocol: etcd v3's messages and services, and their conversions to `meta_types`.
 //!
-//! [`pb`] holds what is generated from `proto/`; everything else in the workspace speaks `meta_types` and
-//! passes through [`convert`]. [`snapshot`] is the file that a backup is. [`status`] fixes which gRPC code and text each refusal has, and what a client
-//! may conclude from a code it receives.
+//! * [`pb`] is generated from `proto/`. Other crates use `meta_types` and go through [`convert`].
+//! * [`snapshot`] defines the backup file format.
+//! * [`status`] maps rejections to gRPC statuses, and tells a client what a status implies about its request.
 
 pub mod codec;
 pub mod convert;
@@ -16,7 +16,7 @@ pub mod pb {
     pub mod mvccpb {
         tonic::include_proto!("mvccpb");
     }
-    /// What roles allow.
+    /// Role permissions and user options.
     pub mod authpb {
         tonic::include_proto!("authpb");
     }
@@ -24,11 +24,11 @@ pub mod pb {
     pub mod etcdserverpb {
         tonic::include_proto!("etcdserverpb");
     }
-    /// Locks.
+    /// The lock service.
     pub mod v3lockpb {
         tonic::include_proto!("v3lockpb");
     }
-    /// Elections.
+    /// The election service.
     pub mod v3electionpb {
         tonic::include_proto!("v3electionpb");
     }

@@ -1,13 +1,14 @@
-//! The file that `Maintenance.Snapshot` streams and a backup is: a whole state at one revision.
+//! Reads and writes snapshot files. A snapshot is a backup of the whole state at one revision, as streamed by
+//! `Maintenance.Snapshot`.
 //!
 //! ```text
 //! metastore snapshot 1 \n
-//! {"revision":..., ...} \n                      what it is, for people and scripts: `Summary`
+//! {"revision":..., ...} \n                      `Summary`, for operators and scripts
 //! key length u32 | value length u32 | key | value      records of a checkpoint, in order
 //! SHA-256 of everything before it               32 bytes, as in etcd's snapshots
 //! ```
-//! Little endian. The records are those of a checkpoint; only a server reads them. Everybody can tell whether the file is
-//! whole. The first line names the version: a change is a new one.
+//! Integers are little-endian. The records are those of a store checkpoint. Only a server can interpret them, but any
+//! client can verify the checksum. The first line names the format version, and any change requires a new one.
 //!
 //! The second line may end in spaces, which JSON ignores. [`padded_head`] uses them to give the file a length that
 //! `etcdctl snapshot save` accepts.
@@ -25,56 +26,56 @@ const FIRST_LINE: &str = "metastore snapshot 1\n";
 pub const CHECKSUM_BYTES: usize = 32;
 /// etcd's client discards a snapshot unless its length without the checksum is a multiple of this.
 const SECTOR_BYTES: u64 = 512;
-/// Longest second line.
+/// Maximum length of the summary line.
 const MAX_SUMMARY_BYTES: u64 = 64 * 1024;
-/// Longest key or value of a record.
+/// Maximum length of a record's key or value.
 const MAX_RECORD_BYTES: u32 = 64 * 1024 * 1024;
 
-/// What is in a snapshot.
+/// The metadata on a snapshot's second line.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Summary {
     /// The store's revision.
     pub revision: Revision,
-    /// History below this revision is gone.
+    /// History below this revision has been compacted.
     pub compact_revision: Revision,
-    /// Live keys.
+    /// The number of live keys.
     pub keys: u64,
-    /// Leases.
+    /// The number of leases.
     pub leases: u64,
     /// Bytes of the live keys and their values.
     pub live_bytes: u64,
-    /// The cluster's id, in hexadecimal as it is shown everywhere.
+    /// The cluster's id, in hexadecimal.
     pub cluster_id: String,
     /// The cluster's name.
     pub cluster_name: String,
-    /// What a binary must know to read it.
+    /// The feature level that a binary must support to restore the snapshot.
     pub feature_level: u32,
-    /// The replica that gave it.
+    /// The replica that produced the snapshot.
     pub member: String,
-    /// The place in the log.
+    /// The index of the last applied log entry.
     pub index: u64,
     /// The version of the binary that wrote it.
     pub version: String,
 }
 
-/// Why a file is no snapshot to rely on.
+/// The reason that a snapshot file cannot be used.
 #[derive(Debug, Error)]
 pub enum SnapshotError {
-    /// It is another kind of file.
-    #[error("this is no snapshot of a metastore: it begins with {0:?}")]
+    /// The file is not a snapshot. The text is the start of the file.
+    #[error("not a Metastore snapshot: the file begins with {0:?}")]
     Foreign(String),
-    /// It is shorter than it was, or longer.
+    /// The file is truncated or corrupt.
     #[error("the snapshot is damaged: {0}")]
     Damaged(&'static str),
-    /// The disk.
-    #[error("the snapshot cannot be read: {0}")]
+    /// Reading the file failed.
+    #[error("failed to read the snapshot: {0}")]
     Io(#[from] io::Error),
 }
 
 /// Writes the two lines before the records.
 pub fn head(summary: &Summary) -> Vec<u8> {
     let mut head = FIRST_LINE.as_bytes().to_vec();
-    head.extend(serde_json::to_vec(summary).expect("numbers and texts are JSON"));
+    head.extend(serde_json::to_vec(summary).expect("a summary always serializes to JSON"));
     head.push(b'\n');
     head
 }
@@ -89,7 +90,7 @@ pub fn padded_head(summary: &Summary, record_bytes: u64) -> Vec<u8> {
     head
 }
 
-/// Adds a record.
+/// Appends an encoded record to `out`.
 pub fn push_record(out: &mut Vec<u8>, key: &[u8], value: &[u8]) {
     out.extend_from_slice(&(key.len() as u32).to_le_bytes());
     out.extend_from_slice(&(value.len() as u32).to_le_bytes());
@@ -102,12 +103,12 @@ pub fn push_record(out: &mut Vec<u8>, key: &[u8], value: &[u8]) {
 pub struct Checksum(Sha256);
 
 impl Checksum {
-    /// Counts bytes in.
+    /// Adds `bytes` to the checksum.
     pub fn add(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
 
-    /// What stands at the end of the file.
+    /// Returns the digest that ends the file.
     pub fn end(self) -> [u8; CHECKSUM_BYTES] {
         self.0.finalize().into()
     }
@@ -116,13 +117,13 @@ impl Checksum {
 /// A key and a value.
 pub type Record = (Vec<u8>, Vec<u8>);
 
-/// Everything but the checksum of a file of known length, counted as it is read.
-struct Counted<R> {
+/// Reads a file of known length up to its trailing checksum, and hashes the bytes as they are read.
+struct HashingReader<R> {
     from: io::Take<R>,
     checksum: Checksum,
 }
 
-impl<R: Read> Read for Counted<R> {
+impl<R: Read> Read for HashingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.from.read(buffer)?;
         self.checksum.add(&buffer[..read]);
@@ -130,18 +131,18 @@ impl<R: Read> Read for Counted<R> {
     }
 }
 
-/// A snapshot that is being read. What was read counts only once [`Reader::finish`] said so.
+/// Reads a snapshot file. Its contents are unverified until [`Reader::finish`] succeeds.
 pub struct Reader<R> {
-    from: BufReader<Counted<R>>,
+    from: BufReader<HashingReader<R>>,
     summary: Summary,
 }
 
 impl<R: Read> Reader<R> {
-    /// Begins to read a file of `length` bytes.
+    /// Reads the two header lines of a file of `length` bytes.
     pub fn open(file: R, length: u64) -> Result<Self, SnapshotError> {
         let content = length.saturating_sub(CHECKSUM_BYTES as u64);
-        let counted = Counted { from: file.take(content), checksum: Checksum::default() };
-        let mut from = BufReader::with_capacity(1 << 20, counted);
+        let hashing = HashingReader { from: file.take(content), checksum: Checksum::default() };
+        let mut from = BufReader::with_capacity(1 << 20, hashing);
         let mut first = vec![0; FIRST_LINE.len().min(content as usize)];
         from.read_exact(&mut first)?;
         if first != FIRST_LINE.as_bytes() {
@@ -150,16 +151,16 @@ impl<R: Read> Reader<R> {
         let mut line = Vec::new();
         (&mut from).take(MAX_SUMMARY_BYTES).read_until(b'\n', &mut line)?;
         let summary = serde_json::from_slice(&line);
-        let summary = summary.map_err(|_| SnapshotError::Damaged("its second line cannot be read"))?;
+        let summary = summary.map_err(|_| SnapshotError::Damaged("invalid summary on line 2"))?;
         Ok(Self { from, summary })
     }
 
-    /// What is in it, as it says itself.
+    /// Returns the file's summary, which is not verified yet.
     pub fn summary(&self) -> &Summary {
         &self.summary
     }
 
-    /// The next record; none at the end.
+    /// Reads the next record, or returns `None` at the end.
     pub fn record(&mut self) -> Result<Option<Record>, SnapshotError> {
         if self.from.fill_buf()?.is_empty() {
             return Ok(None);
@@ -170,7 +171,7 @@ impl<R: Read> Reader<R> {
 
     fn length(&mut self) -> Result<u32, SnapshotError> {
         let mut length = [0; 4];
-        self.from.read_exact(&mut length).map_err(cut)?;
+        self.from.read_exact(&mut length).map_err(read_error)?;
         let length = u32::from_le_bytes(length);
         if length > MAX_RECORD_BYTES {
             Err(SnapshotError::Damaged("a record is too long"))
@@ -181,27 +182,27 @@ impl<R: Read> Reader<R> {
 
     fn bytes(&mut self, length: u32) -> Result<Vec<u8>, SnapshotError> {
         let mut bytes = vec![0; length as usize];
-        self.from.read_exact(&mut bytes).map_err(cut)?;
+        self.from.read_exact(&mut bytes).map_err(read_error)?;
         Ok(bytes)
     }
 
-    /// Reads what is left and compares the checksum.
+    /// Reads the rest of the file and verifies the checksum.
     pub fn finish(mut self) -> Result<Summary, SnapshotError> {
         io::copy(&mut self.from, &mut io::sink())?;
-        let Counted { from, checksum } = self.from.into_inner();
+        let HashingReader { from, checksum } = self.from.into_inner();
         let mut recorded = [0; CHECKSUM_BYTES];
-        from.into_inner().read_exact(&mut recorded).map_err(cut)?;
+        from.into_inner().read_exact(&mut recorded).map_err(read_error)?;
         if checksum.end() == recorded {
             Ok(self.summary)
         } else {
-            Err(SnapshotError::Damaged("its checksum does not fit its content"))
+            Err(SnapshotError::Damaged("checksum mismatch"))
         }
     }
 }
 
-fn cut(error: io::Error) -> SnapshotError {
+fn read_error(error: io::Error) -> SnapshotError {
     match error.kind() {
-        io::ErrorKind::UnexpectedEof => SnapshotError::Damaged("it ends too early"),
+        io::ErrorKind::UnexpectedEof => SnapshotError::Damaged("the file is truncated"),
         _ => error.into(),
     }
 }

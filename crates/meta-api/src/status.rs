@@ -1,5 +1,6 @@
-//! gRPC codes and texts: which one each refusal has (etcd's, word for word: clients compare them), and what a
-//! client may conclude from one it receives.
+//! Maps rejections to gRPC statuses, and classifies the statuses that a client receives.
+//!
+//! Codes and texts must equal etcd's exactly, because clients compare them.
 
 use std::error::Error;
 
@@ -9,34 +10,34 @@ use tonic::{Code, ConnectError, Status};
 
 use crate::convert::WireError;
 
-/// Nobody leads the cluster: nothing was done.
+/// The cluster has no leader. The request was not executed.
 pub const NO_LEADER: &str = "etcdserver: no leader";
-/// The replica has too much to apply: nothing was done.
+/// The replica is overloaded. The request was not executed.
 pub const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
-/// No answer in time: a write may have been carried out.
+/// The request timed out. A write may have been applied.
 pub const REQUEST_TIMED_OUT: &str = "etcdserver: request timed out";
-/// The replica is going down.
+/// The replica is shutting down.
 pub const SERVER_STOPPED: &str = "etcdserver: server stopped";
 /// The client's own deadline passed.
 pub const DEADLINE_EXCEEDED: &str = "context deadline exceeded";
-/// A learner serves nothing but stale reads.
+/// A learner serves only serializable reads.
 pub const NOT_FOR_LEARNER: &str = "etcdserver: rpc not supported for learner";
-/// The replicas' states differ: nothing is served until an operator has seen to it.
+/// The replicas' states differ. No requests are served until an operator clears the alarm.
 pub const CORRUPT: &str = "etcdserver: corrupt cluster";
-/// The watch's stream was given up.
+/// The watch stream was closed.
 pub const WATCH_CANCELED: &str = "etcdserver: watch canceled";
-/// A replica that has not caught up since its start has done nothing with the request.
+/// The replica has not caught up since it started. The request was not executed.
 pub const NOT_SERVING: &str = "metastore: the replica is still catching up";
 
-/// Metadata that carries a caller's token.
+/// The gRPC metadata key that carries the caller's token.
 pub const TOKEN: &str = "token";
 
-/// Trailer that names the compact revision beside "has been compacted".
+/// The trailer that carries the compact revision with a "has been compacted" error.
 pub const COMPACT_REVISION_HEADER: &str = "metastore-compact-revision";
 
-/// The status a refusal is answered with.
-pub fn refusal_to_status(refusal: &Refusal) -> Status {
-    let code = match refusal {
+/// Returns the gRPC status for a rejection.
+pub fn refusal_to_status(rejection: &Refusal) -> Status {
+    let code = match rejection {
         Refusal::EmptyKey
         | Refusal::KeyNotFound
         | Refusal::ValueProvided
@@ -50,17 +51,17 @@ pub fn refusal_to_status(refusal: &Refusal) -> Status {
         Refusal::LeaseNotFound => Code::NotFound,
         Refusal::LeaseExists | Refusal::NotReadOnly | Refusal::OtherCluster => Code::FailedPrecondition,
         Refusal::OriginRetired | Refusal::BelowLowWater => Code::Unavailable,
-        Refusal::Auth(refusal) => auth_code(*refusal),
+        Refusal::Auth(rejection) => auth_code(*rejection),
     };
-    let mut status = Status::new(code, refusal.to_string());
-    if let Refusal::Compacted { compact_revision } = refusal {
+    let mut status = Status::new(code, rejection.to_string());
+    if let Refusal::Compacted { compact_revision } = rejection {
         status.metadata_mut().insert(COMPACT_REVISION_HEADER, MetadataValue::from(*compact_revision));
     }
     status
 }
 
-fn auth_code(refusal: AuthRefusal) -> Code {
-    match refusal {
+fn auth_code(rejection: AuthRefusal) -> Code {
+    match rejection {
         AuthRefusal::NoUser
         | AuthRefusal::Failed
         | AuthRefusal::EmptyRole
@@ -84,38 +85,39 @@ fn auth_code(refusal: AuthRefusal) -> Code {
 impl From<WireError> for Status {
     fn from(error: WireError) -> Self {
         match error {
-            WireError::Refused(refusal) => refusal_to_status(&refusal),
+            WireError::Refused(rejection) => refusal_to_status(&rejection),
             WireError::UnknownEnum { .. } => Self::invalid_argument(error.to_string()),
             WireError::NotSupported(_) => Self::unimplemented(error.to_string()),
         }
     }
 }
 
-/// What a failed call means to the one who made it.
+/// What a failed call implies about the request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ErrorClass {
-    /// The store said no; nothing was changed.
+    /// The store rejected the request and changed nothing.
     Rejected {
-        /// gRPC code.
+        /// The gRPC status code.
         code: i32,
-        /// The store's words.
+        /// The store's error message.
         message: String,
     },
-    /// History that was asked for is compacted away.
+    /// The requested revision has been compacted.
     Compacted {
-        /// The compact revision; 0 if the server did not name it.
+        /// The compact revision; 0 if the server did not report it.
         compact_revision: Revision,
     },
-    /// Nothing was done: it is safe to send the request again, here or elsewhere.
+    /// The request was not executed, so it is safe to retry on any replica.
     NotSent(String),
-    /// Nobody knows: a write may have been carried out.
+    /// The outcome is unknown: a write may have been applied.
     Unknown(String),
 }
 
-/// Sorts a status that a client received. What is not known to be harmless is [`ErrorClass::Unknown`].
+/// Classifies a status that a client received. A status that does not prove that the request had no effect is
+/// [`ErrorClass::Unknown`].
 pub fn classify(status: &Status) -> ErrorClass {
     let message = status.message().to_owned();
-    if never_left(status) {
+    if is_connect_error(status) {
         return ErrorClass::NotSent(message);
     }
     let compacted = "required revision has been compacted";
@@ -123,7 +125,7 @@ pub fn classify(status: &Status) -> ErrorClass {
         Code::OutOfRange if message.contains(compacted) => {
             ErrorClass::Compacted { compact_revision: compact_revision(status) }
         }
-        // This client's own limit on answers: the request was carried out.
+        // The response exceeded this client's size limit, so the request was executed.
         Code::OutOfRange if message.contains("decoded message length") => ErrorClass::Unknown(message),
         Code::Unavailable if [NO_LEADER, NOT_SERVING].contains(&message.as_str()) => {
             ErrorClass::NotSent(message)
@@ -151,7 +153,7 @@ pub fn classify(status: &Status) -> ErrorClass {
 }
 
 /// True if no connection could be made for the request.
-fn never_left(status: &Status) -> bool {
+fn is_connect_error(status: &Status) -> bool {
     let mut next = status.source();
     while let Some(error) = next {
         if error.is::<ConnectError>() {
@@ -182,8 +184,8 @@ mod tests {
             (Refusal::LeaseTtlTooLarge, 11, "etcdserver: too large lease TTL"),
             (Refusal::FutureRevision, 11, "etcdserver: mvcc: required revision is a future revision"),
         ];
-        for (refusal, code, text) in cases {
-            let status = refusal_to_status(&refusal);
+        for (rejection, code, text) in cases {
+            let status = refusal_to_status(&rejection);
             assert_eq!((status.code() as i32, status.message()), (code, text));
             let class = ErrorClass::Rejected { code, message: text.to_owned() };
             assert_eq!(classify(&status), class);

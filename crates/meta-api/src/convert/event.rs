@@ -1,4 +1,4 @@
-//! Watch events.
+//! Converts watch events.
 
 use meta_types::{Event, EventKind};
 
@@ -7,7 +7,7 @@ use super::kv::{key_value_from_wire, key_value_to_wire};
 use crate::pb::mvccpb;
 use crate::pb::mvccpb::event::EventType;
 
-/// An event, to the wire, with the version before it only where it was asked for.
+/// Converts an event to protobuf. The previous version is included only if `prev_kv` is set.
 pub fn event_to_wire(event: &Event, prev_kv: bool) -> mvccpb::Event {
     let kind = match event.kind {
         EventKind::Put => EventType::Put,
@@ -20,7 +20,7 @@ pub fn event_to_wire(event: &Event, prev_kv: bool) -> mvccpb::Event {
     }
 }
 
-/// An event, from the wire.
+/// Converts an event from protobuf. Fails if its type is unknown or its key is missing.
 pub fn event_from_wire(event: mvccpb::Event) -> Result<Event, BadAnswer> {
     let kind = match EventType::try_from(event.r#type) {
         Ok(EventType::Put) => EventKind::Put,

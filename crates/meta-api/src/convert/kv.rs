@@ -1,4 +1,4 @@
-//! Keys, ranges, puts and deletes.
+//! Converts key-value pairs, and the requests and responses of ranges, puts and deletes.
 
 use std::sync::Arc;
 
@@ -12,18 +12,18 @@ use crate::pb::etcdserverpb as pb;
 use crate::pb::etcdserverpb::range_request::{SortOrder as WireOrder, SortTarget as WireTarget};
 use crate::pb::mvccpb;
 
-/// A version of a key that many look at, to the wire.
+/// Converts a borrowed key-value pair to protobuf. The key and value buffers are shared, not copied.
 pub fn key_value_to_wire(kv: &KeyValue) -> mvccpb::KeyValue {
     key_value_into_wire(kv.clone())
 }
 
-/// A version of a key, to the wire.
+/// Converts an owned key-value pair to protobuf.
 pub fn key_value_into_wire(kv: KeyValue) -> mvccpb::KeyValue {
     let KeyValue { key, value, create_revision, mod_revision, version, lease } = kv;
     mvccpb::KeyValue { key, create_revision, mod_revision, version, value, lease }
 }
 
-/// A version of a key, from the wire.
+/// Converts a key-value pair from protobuf.
 pub fn key_value_from_wire(kv: mvccpb::KeyValue) -> Arc<KeyValue> {
     Arc::new(KeyValue {
         key: kv.key,
@@ -35,7 +35,7 @@ pub fn key_value_from_wire(kv: mvccpb::KeyValue) -> Arc<KeyValue> {
     })
 }
 
-/// A client's range. An empty key is refused, and a sort order or target that does not exist.
+/// Converts a range request from protobuf. Rejects an empty key and an unknown sort order or target.
 pub fn range_request_from_wire(request: pb::RangeRequest) -> Result<RangeRequest, WireError> {
     let range = KeyRange { key: request.key, end: request.range_end };
     range.check()?;
@@ -69,7 +69,7 @@ pub fn range_request_from_wire(request: pb::RangeRequest) -> Result<RangeRequest
     })
 }
 
-/// A range, to the wire.
+/// Converts a range request to protobuf.
 pub fn range_request_to_wire(request: RangeRequest) -> pb::RangeRequest {
     let sort_order = match request.sort_order {
         SortOrder::None => WireOrder::None,
@@ -100,7 +100,7 @@ pub fn range_request_to_wire(request: RangeRequest) -> pb::RangeRequest {
     }
 }
 
-/// A range's answer, to the wire.
+/// Converts a range response to protobuf.
 pub fn range_reply_to_wire(reply: &RangeReply, header: Option<pb::ResponseHeader>) -> pb::RangeResponse {
     pb::RangeResponse {
         header,
@@ -110,7 +110,7 @@ pub fn range_reply_to_wire(reply: &RangeReply, header: Option<pb::ResponseHeader
     }
 }
 
-/// A range's answer, from the wire.
+/// Converts a range response from protobuf, dropping its header.
 pub fn range_reply_from_wire(response: pb::RangeResponse) -> RangeReply {
     RangeReply {
         kvs: response.kvs.into_iter().map(key_value_from_wire).collect(),
@@ -119,7 +119,7 @@ pub fn range_reply_from_wire(response: pb::RangeResponse) -> RangeReply {
     }
 }
 
-/// A client's put.
+/// Converts a put request from protobuf, without validating it.
 pub fn put_request_from_wire(request: pb::PutRequest) -> PutRequest {
     PutRequest {
         key: request.key,
@@ -131,7 +131,7 @@ pub fn put_request_from_wire(request: pb::PutRequest) -> PutRequest {
     }
 }
 
-/// A put, to the wire.
+/// Converts a put request to protobuf.
 pub fn put_request_to_wire(request: PutRequest) -> pb::PutRequest {
     pb::PutRequest {
         key: request.key,
@@ -143,17 +143,17 @@ pub fn put_request_to_wire(request: PutRequest) -> pb::PutRequest {
     }
 }
 
-/// A put's answer, to the wire.
+/// Converts a put response to protobuf.
 pub fn put_reply_to_wire(reply: &PutReply, header: Option<pb::ResponseHeader>) -> pb::PutResponse {
     pb::PutResponse { header, prev_kv: reply.prev_kv.as_deref().map(key_value_to_wire) }
 }
 
-/// A put's answer, from the wire.
+/// Converts a put response from protobuf, dropping its header.
 pub fn put_reply_from_wire(response: pb::PutResponse) -> PutReply {
     PutReply { prev_kv: response.prev_kv.map(key_value_from_wire) }
 }
 
-/// A client's delete.
+/// Converts a delete request from protobuf, without validating it.
 pub fn delete_request_from_wire(request: pb::DeleteRangeRequest) -> DeleteRangeRequest {
     DeleteRangeRequest {
         range: KeyRange { key: request.key, end: request.range_end },
@@ -161,12 +161,12 @@ pub fn delete_request_from_wire(request: pb::DeleteRangeRequest) -> DeleteRangeR
     }
 }
 
-/// A delete, to the wire.
+/// Converts a delete request to protobuf.
 pub fn delete_request_to_wire(request: DeleteRangeRequest) -> pb::DeleteRangeRequest {
     pb::DeleteRangeRequest { key: request.range.key, range_end: request.range.end, prev_kv: request.prev_kv }
 }
 
-/// A delete's answer, to the wire.
+/// Converts a delete response to protobuf.
 pub fn delete_reply_to_wire(
     reply: &DeleteRangeReply,
     header: Option<pb::ResponseHeader>,
@@ -178,7 +178,7 @@ pub fn delete_reply_to_wire(
     }
 }
 
-/// A delete's answer, from the wire.
+/// Converts a delete response from protobuf, dropping its header.
 pub fn delete_reply_from_wire(response: pb::DeleteRangeResponse) -> DeleteRangeReply {
     DeleteRangeReply {
         deleted: response.deleted,

@@ -1,4 +1,4 @@
-//! Transactions.
+//! Converts transactions and their responses.
 
 use meta_types::{
     Compare, CompareResult, CompareTarget, KeyRange, Op, OpReply, Refusal, Revision, Txn, TxnReply,
@@ -17,11 +17,14 @@ use crate::pb::etcdserverpb::compare::{
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::response_op::Response;
 
-/// A client's transaction of at most `room` compares, or operations in a branch; one that is nested has what its parent
-/// leaves. Of several faults the client is told the one that etcd finds first: it checks level by level, in order.
-pub fn txn_from_wire(request: pb::TxnRequest, room: usize) -> Result<Txn, WireError> {
-    let most = request.compare.len().max(request.success.len()).max(request.failure.len());
-    let left = room.checked_sub(most).ok_or(Refusal::TooManyOps)?;
+/// Converts a transaction from protobuf and validates it.
+///
+/// `max_ops` limits the compares and the operations of each branch. A nested transaction gets the part of the limit
+/// that its parent does not use. Checks run level by level and in order, so that a request with several errors fails
+/// with the same one as in etcd.
+pub fn txn_from_wire(request: pb::TxnRequest, max_ops: usize) -> Result<Txn, WireError> {
+    let used = request.compare.len().max(request.success.len()).max(request.failure.len());
+    let left = max_ops.checked_sub(used).ok_or(Refusal::TooManyOps)?;
     let branch = |ops: Vec<pb::RequestOp>| {
         ops.into_iter().map(|op| op_from_wire(op, left)).collect::<Result<Vec<_>, _>>()
     };
@@ -32,7 +35,7 @@ pub fn txn_from_wire(request: pb::TxnRequest, room: usize) -> Result<Txn, WireEr
     })
 }
 
-/// A transaction, to the wire.
+/// Converts a transaction to protobuf.
 pub fn txn_to_wire(txn: Txn) -> pb::TxnRequest {
     pb::TxnRequest {
         compare: txn.compare.into_iter().map(compare_to_wire).collect(),
@@ -41,7 +44,7 @@ pub fn txn_to_wire(txn: Txn) -> pb::TxnRequest {
     }
 }
 
-fn op_from_wire(op: pb::RequestOp, room: usize) -> Result<Op, WireError> {
+fn op_from_wire(op: pb::RequestOp, max_ops: usize) -> Result<Op, WireError> {
     match op.request {
         Some(Request::RequestRange(range)) => Ok(Op::Range(range_request_from_wire(range)?)),
         Some(Request::RequestPut(put)) => {
@@ -54,7 +57,7 @@ fn op_from_wire(op: pb::RequestOp, room: usize) -> Result<Op, WireError> {
             delete.range.check()?;
             Ok(Op::DeleteRange(delete))
         }
-        Some(Request::RequestTxn(inner)) => Ok(Op::Txn(txn_from_wire(inner, room)?)),
+        Some(Request::RequestTxn(inner)) => Ok(Op::Txn(txn_from_wire(inner, max_ops)?)),
         None => Err(Refusal::KeyNotFound.into()),
     }
 }
@@ -69,7 +72,7 @@ fn op_to_wire(op: Op) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
-/// The target decides; a given side of another kind counts as that target's zero, as in etcd.
+/// As in etcd, `target` selects the field, and an operand of a different type counts as zero.
 fn compare_from_wire(compare: pb::Compare) -> Result<Compare, WireError> {
     let range = KeyRange { key: compare.key, end: compare.range_end };
     range.check()?;
@@ -130,10 +133,10 @@ fn compare_to_wire(compare: Compare) -> pb::Compare {
     }
 }
 
-/// A transaction's answer, to the wire.
+/// Converts a transaction's response to protobuf.
 ///
-/// The answers inside carry the revision each operation saw: that of the store before the transaction up to
-/// its first effective write, the transaction's own from then on.
+/// Each inner response carries the revision that its operation saw: the store's previous revision until the first write
+/// that changes a key, and the transaction's revision from then on.
 pub fn txn_reply_to_wire(
     reply: &TxnReply,
     revision: Revision,
@@ -162,7 +165,7 @@ fn replies_to_wire(
             OpReply::DeleteRange(r) => {
                 Response::ResponseDeleteRange(delete_reply_to_wire(r, bare_header(*seen)))
             }
-            // etcd leaves the revision of a nested answer at 0.
+            // etcd leaves the revision of a nested response at 0.
             OpReply::Txn(r) => Response::ResponseTxn(replies_to_wire(r, revision, seen, bare_header(0))),
         };
         responses.push(pb::ResponseOp { response: Some(response) });
@@ -179,7 +182,7 @@ fn changes_something(reply: &OpReply) -> bool {
     }
 }
 
-/// A transaction's answer, from the wire.
+/// Converts a transaction's response from protobuf. Fails if an operation's response is empty.
 pub fn txn_reply_from_wire(response: pb::TxnResponse) -> Result<TxnReply, BadAnswer> {
     let replies = response
         .responses
@@ -189,7 +192,7 @@ pub fn txn_reply_from_wire(response: pb::TxnResponse) -> Result<TxnReply, BadAns
             Some(Response::ResponsePut(r)) => Ok(OpReply::Put(put_reply_from_wire(r))),
             Some(Response::ResponseDeleteRange(r)) => Ok(OpReply::DeleteRange(delete_reply_from_wire(r))),
             Some(Response::ResponseTxn(r)) => Ok(OpReply::Txn(txn_reply_from_wire(r)?)),
-            None => Err(BadAnswer("an operation's content")),
+            None => Err(BadAnswer("an operation's result")),
         })
         .collect::<Result<_, _>>()?;
     Ok(TxnReply { succeeded: response.succeeded, replies })
@@ -299,9 +302,9 @@ mod tests {
             let range = pb::RangeRequest { key: "k".into(), sort_order: 9, ..Default::default() };
             op(Some(Request::RequestRange(range)))
         };
-        let refused = |success, room| {
+        let refused = |success, max_ops| {
             let request = pb::TxnRequest { success, ..Default::default() };
-            txn_from_wire(request, room).unwrap_err()
+            txn_from_wire(request, max_ops).unwrap_err()
         };
         assert_eq!(refused(vec![nameless(), unsorted()], 2), Refusal::EmptyKey.into());
         assert_eq!(refused(vec![unsorted(), nameless()], 2), Refusal::InvalidSortOption.into());

@@ -21,11 +21,11 @@ const RECORDED: &str = include_str!("../../../testdata/etcd-3.7.3/out-of-range.t
 /// Where we answer otherwise on purpose, as docs/reference/etcd-compat.md says: the case, and our answer.
 const INTENDED: &[(&str, &str)] = &[
     ("Txn: nested: 1000 deep", "Internal: too deep"),
-    ("Txn: compare: result -1", "InvalidArgument: metastore: compare result -1 does not exist"),
-    ("Txn: compare: result 4", "InvalidArgument: metastore: compare result 4 does not exist"),
-    ("Txn: compare: target -1", "InvalidArgument: metastore: compare target -1 does not exist"),
-    ("Txn: compare: target 5", "InvalidArgument: metastore: compare target 5 does not exist"),
-    ("Txn: nested: compare target 5", "InvalidArgument: metastore: compare target 5 does not exist"),
+    ("Txn: compare: result -1", "InvalidArgument: metastore: unknown compare result -1"),
+    ("Txn: compare: result 4", "InvalidArgument: metastore: unknown compare result 4"),
+    ("Txn: compare: target -1", "InvalidArgument: metastore: unknown compare target -1"),
+    ("Txn: compare: target 5", "InvalidArgument: metastore: unknown compare target 5"),
+    ("Txn: nested: compare target 5", "InvalidArgument: metastore: unknown compare target 5"),
     ("MemberAdd: http://:1", BAD_URL),
     ("MemberAdd: http://127.0.0.1:", BAD_URL),
     ("MemberAdd: http://127.0.0.1:65536", BAD_URL),
