@@ -1,4 +1,4 @@
-//! The state machine: one door in (`apply`), reads beside it.
+//! Defines [`Core`], the state machine. `apply` executes log entries, and the other methods mostly read the state.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,11 +20,11 @@ use crate::keyspace::Keyspace;
 use crate::lease::{LeaseInfo, Leases};
 use crate::snapshot::Snapshot;
 
-/// Events that each applied entry sweeps of what compactions left behind, if it wrote fewer than half of that. Its callers
-/// wait meanwhile.
+/// Minimum number of compacted events that each applied entry frees. An entry frees twice as many as it wrote if that
+/// is more. Sweeping adds to the latency of the entry's clients.
 const SWEEP_PER_ENTRY: usize = 250;
 
-/// Place of an entry in the log and the term it was appended in.
+/// The index and term of a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct EntryPosition {
     /// Index in the log.
@@ -33,17 +33,17 @@ pub struct EntryPosition {
     pub term: u64,
 }
 
-/// What applying one entry did.
+/// The result of applying one entry.
 #[derive(Debug, Clone, Default)]
 pub struct Applied {
-    /// The outcome of each command by its number, in order. A duplicate has none.
+    /// Each command's sequence number and outcome, in order. Duplicates are omitted.
     pub outcomes: Vec<(u64, Outcome)>,
     /// The revisions written, in order.
     pub written: Vec<Written>,
 }
 
 impl Applied {
-    /// The events of all of them.
+    /// Builds the watch events of all written revisions.
     pub fn events(&self) -> Vec<RevisionEvents> {
         self.written.iter().map(Written::events).collect()
     }
@@ -54,14 +54,13 @@ impl Applied {
 pub struct ClusterInfo {
     /// The cluster's id.
     pub cluster_id: u64,
-    /// Its name.
+    /// The cluster's name.
     pub name: Bytes,
-    /// The feature level every member must know.
+    /// The feature level that every member must support.
     pub feature_level: u32,
 }
 
-/// The replicated state. Two of them that were fed the same entries are equal, whatever the machine, the clock or
-/// the order of anything else.
+/// The replicated state. It is deterministic: two instances that applied the same entries are equal.
 pub struct Core {
     pub(crate) keys: Keyspace,
     pub(crate) leases: Leases,
@@ -79,7 +78,7 @@ impl Default for Core {
 }
 
 impl Core {
-    /// An empty store: revision 1, nothing applied.
+    /// Creates an empty store at revision 1.
     pub fn new() -> Self {
         Self {
             keys: Keyspace::new(),
@@ -92,11 +91,11 @@ impl Core {
         }
     }
 
-    /// Applies one entry. An entry at or below the applied index changes nothing. The batch is taken, not lent: its keys
-    /// and values become the state's.
+    /// Applies one entry. An entry at or below the applied index changes nothing. The batch is passed by value so that
+    /// the state can keep its buffers.
     ///
     /// # Panics
-    /// If an entry was left out: going on would make this replica differ from the others.
+    /// If an entry was skipped, because continuing would make this replica diverge from the others.
     pub fn apply(&mut self, at: EntryPosition, batch: Batch) -> Applied {
         let mut applied = Applied::default();
         if !self.advance(at) {
@@ -110,7 +109,7 @@ impl Core {
         for Sequenced { seq, command } in commands {
             let result = match apply::admit(self, origin, low_water, seq, &command) {
                 Admission::Duplicate => continue,
-                Admission::Refused(refusal) => Err(refusal),
+                Admission::Rejected(rejection) => Err(rejection),
                 Admission::Fresh => apply::execute(self, at, command),
             };
             let result = result.map(|effect| {
@@ -124,15 +123,15 @@ impl Core {
         applied
     }
 
-    /// Passes an entry that carries nothing for the state (blank, membership).
+    /// Advances past an entry that has no commands, such as a blank or membership entry.
     ///
     /// # Panics
-    /// As `apply`.
+    /// If an earlier entry was skipped.
     pub fn skip(&mut self, at: EntryPosition) {
         self.advance(at);
     }
 
-    /// True if `at` is the next entry.
+    /// Records `at` as applied. Returns false if it was already applied.
     fn advance(&mut self, at: EntryPosition) -> bool {
         if let Some(applied) = self.applied {
             if at.index <= applied.index {
@@ -153,12 +152,12 @@ impl Core {
         self.applied
     }
 
-    /// The revision of the last effective write; 1 for an empty store.
+    /// The revision of the last write that changed a key; 1 for an empty store.
     pub fn revision(&self) -> Revision {
         self.keys.now.revision
     }
 
-    /// History below this revision is gone; 0 before the first compaction.
+    /// History below this revision has been compacted; 0 before the first compaction.
     pub fn compact_revision(&self) -> Revision {
         self.keys.now.compact_revision()
     }
@@ -168,43 +167,44 @@ impl Core {
         self.keys.now.range(request)
     }
 
-    /// The same, not yet made into an answer.
+    /// Like [`Core::range`], but returns references to the versions instead of building a response.
     pub fn find(&self, request: &RangeRequest) -> Result<Found, Refusal> {
         self.keys.now.find(request)
     }
 
-    /// The keyspace as it is now, to be read without holding the state. Cheap to take; while it is held, writers
-    /// copy the nodes they touch.
+    /// Returns a view of the current keyspace that can be read without locking the state. It is cheap to take. While it
+    /// is held, writers copy the nodes they modify.
     pub fn snapshot(&self) -> Snapshot {
         self.keys.now.clone()
     }
 
-    /// Runs a transaction that only reads.
+    /// Runs a read-only transaction with the default limits.
     pub fn read_txn(&self, txn: &Txn) -> Result<TxnReply, Refusal> {
         self.keys.now.read_txn(txn, &RequestLimits::default())
     }
 
-    /// Whole revisions from `from` on: at most about `max` events, but at least one revision if there is one.
+    /// Returns the events of whole revisions, starting at `from`. It stops at about `max` events, but returns at least
+    /// one revision if any exists.
     pub fn history(&self, from: Revision, max: usize) -> Result<Vec<RevisionEvents>, Refusal> {
         self.keys.history(from, max)
     }
 
-    /// A lease as it stands.
+    /// Returns a lease's TTL, remaining time and keys.
     pub fn lease(&self, id: LeaseId) -> Option<LeaseInfo> {
         self.leases.info(id)
     }
 
-    /// All leases, by id.
+    /// Returns the ids of all leases, in ascending order.
     pub fn leases(&self) -> Vec<LeaseId> {
         self.leases.ids()
     }
 
-    /// Leases that are due at the current lease time, the longest overdue first, at most `max`.
+    /// Returns up to `max` leases that have expired at the current lease time, earliest expiry first.
     pub fn due_leases(&self, max: usize) -> Vec<LeaseId> {
         self.leases.due(max)
     }
 
-    /// Lease time: milliseconds, as stamped by leaders.
+    /// Returns the lease time in milliseconds, which advances only with the leaders' stamps.
     pub fn lease_time_ms(&self) -> u64 {
         self.leases.time_ms()
     }
@@ -234,20 +234,20 @@ impl Core {
         self.keys.live_bytes()
     }
 
-    /// Bytes that older versions, tombstones and remembered events take, with an allowance for each. After a
-    /// compaction it falls step by step. It steers local decisions only and is no part of the replicated state.
+    /// Estimates the memory used by old versions, tombstones and retained events. It falls incrementally after a
+    /// compaction. It is not part of the replicated state, so use it only for local decisions.
     pub fn history_bytes(&self) -> u64 {
         self.keys.history_bytes()
     }
 
-    /// The revision to compact to so that `history_bytes` falls to `max_bytes`. `None` if it is within, or while
-    /// an earlier compaction is still being swept.
+    /// Returns the revision to compact to so that `history_bytes` falls to `max_bytes`. Returns `None` if the history
+    /// is within the limit, or while an earlier compaction is still being swept.
     pub fn compaction_for(&self, max_bytes: u64) -> Option<Revision> {
         self.keys.compaction_for(max_bytes)
     }
 
-    /// Frees about `budget` events of what compactions left behind; true if nothing is left. Each applied entry
-    /// does a step too, so this is for a store nobody writes to. Never visible to readers.
+    /// Frees about `budget` compacted events, and returns true if none remain. Each applied entry also sweeps, so only
+    /// an idle store needs this. Sweeping is invisible to readers.
     pub fn sweep(&mut self, budget: usize) -> bool {
         self.keys.sweep(budget)
     }
@@ -257,14 +257,14 @@ impl Core {
         self.hash_with(&self.dedup)
     }
 
-    /// The same, were this the dedup.
+    /// Computes the state hash with `dedup` in place of the state's own deduplication table.
     pub(crate) fn hash_with(&self, dedup: &Dedup) -> u64 {
         let keys = self.keys.hash().value();
         let parts = [keys, self.leases.hash().value(), dedup.hash().value()];
-        whole(parts, &Scalars::of(self))
+        combine_hashes(parts, &Scalars::of(self))
     }
 
-    /// The same hash from a walk over everything: equal to `state_hash` unless memory or code is broken.
+    /// Recomputes the hash from the whole state. A difference from `state_hash` indicates memory corruption or a bug.
     pub fn recompute_hash(&self) -> u64 {
         let mut keys = Sum::default();
         for (_, versions) in self.keys.now.tree.ascend(None).weighted() {
@@ -276,11 +276,11 @@ impl Core {
         }
         let dedup = Dedup::restore(self.dedup.members().clone());
         let scalars = Scalars { auth: Arc::new(self.auth.recomputed()), ..Scalars::of(self) };
-        whole([keys.value(), leases.value(), dedup.hash().value()], &scalars)
+        combine_hashes([keys.value(), leases.value(), dedup.hash().value()], &scalars)
     }
 }
 
-/// The single values of the state.
+/// The parts of the state that are small enough to be hashed and copied whole.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Scalars {
     pub(crate) revision: Revision,
@@ -304,8 +304,8 @@ impl Scalars {
     }
 }
 
-/// The hash of sums (keys, leases, dedup) and single values.
-pub(crate) fn whole(sums: [u64; 3], scalars: &Scalars) -> u64 {
+/// Combines the sums of the keys, leases and deduplication table with the scalars into the state hash.
+pub(crate) fn combine_hashes(sums: [u64; 3], scalars: &Scalars) -> u64 {
     let mut digest = Digest::new(Kind::Scalars);
     for sum in sums {
         digest = digest.word(sum);
@@ -315,7 +315,7 @@ pub(crate) fn whole(sums: [u64; 3], scalars: &Scalars) -> u64 {
         let ClusterInfo { cluster_id, name, feature_level } = cluster;
         digest = digest.word(*cluster_id).bytes(name).word(u64::from(*feature_level));
     }
-    // Without alarms the hash is what it was before there were any.
+    // Without alarms, the hash equals that of binaries that do not support them.
     for alarm in &scalars.alarms {
         digest = digest.word(alarm.member).word(alarm.kind as u64 + 1);
     }

@@ -1,8 +1,8 @@
-//! Which commands were applied already, so that a command proposed twice is executed once.
+//! Deduplicates commands, so that a command that is proposed twice is executed once.
 //!
-//! Per member one origin (boot) is registered. Of its numbers, everything below the low-water mark is settled at
-//! the origin and refused; above it the applied ones are remembered. A registration retires the boot before it,
-//! and retired boots are remembered for a while, so that a late copy of an old registration cannot bring one back.
+//! Each member has one registered origin (a boot). Sequence numbers below the origin's low-water mark are complete and
+//! are rejected. Above it, the state records which ones were applied. A registration retires the member's previous
+//! boot. Recently retired boots are remembered, so that a delayed copy of an old registration cannot revive one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -24,18 +24,18 @@ pub(crate) struct Registered {
     pub(crate) retired: VecDeque<u64>,
 }
 
-/// What to do with a command.
+/// The decision whether to execute a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Admission {
-    /// Execute it.
+    /// The command is new and must be executed.
     Fresh,
-    /// It was applied before: nothing to do or to say.
+    /// The command was already applied. It has no effect and no outcome.
     Duplicate,
-    /// It must not be executed.
-    Refused(Refusal),
+    /// The command must not be executed.
+    Rejected(Refusal),
 }
 
-/// All origins, see the module.
+/// The deduplication table: each member's registered origin and its applied sequence numbers.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Dedup {
     members: BTreeMap<u64, Registered>,
@@ -55,7 +55,7 @@ fn of_retired(member: u64, boot: u64) -> u64 {
 }
 
 impl Dedup {
-    /// Origins read back from a checkpoint.
+    /// Builds the table from the origins in a checkpoint.
     pub(crate) fn restore(members: BTreeMap<u64, Registered>) -> Self {
         let mut hash = Sum::default();
         for (&member, registered) in &members {
@@ -75,9 +75,9 @@ impl Dedup {
         self.members
     }
 
-    /// What of it a checkpoint keeps: all.
+    /// Returns the copy of the table that a checkpoint stores.
     pub(crate) fn for_checkpoint(&self) -> Self {
-        // Positive control: who may propose is kept, what of theirs was applied is not.
+        // Injected bug: keep the origins, but drop their applied sequence numbers.
         if active(Control::DedupForgottenInCheckpoint) {
             let mut members = self.members.clone();
             members.values_mut().for_each(|registered| registered.applied.clear());
@@ -94,7 +94,7 @@ impl Dedup {
         self.members.get_mut(&origin.member).filter(|registered| registered.boot == origin.boot)
     }
 
-    /// Registers an origin and retires the member's boot before it. Of the registered one it changes nothing.
+    /// Registers an origin and retires the member's previous boot. Registering the current origin changes nothing.
     pub(crate) fn register(&mut self, origin: Origin, low_water: u64) -> Result<(), Refusal> {
         let mut retired = VecDeque::new();
         if let Some(old) = self.members.get(&origin.member) {
@@ -138,20 +138,20 @@ impl Dedup {
         settled.iter().for_each(|seq| self.hash.remove(of_applied(origin, *seq)));
     }
 
-    /// Decides about a number and, if it is fresh, remembers it as applied.
+    /// Checks a sequence number and, if it is new, records it as applied.
     pub(crate) fn admit(&mut self, origin: Origin, seq: u64) -> Admission {
         let Some(registered) = self.registered(origin) else {
-            return Admission::Refused(Refusal::OriginRetired);
+            return Admission::Rejected(Refusal::OriginRetired);
         };
         if registered.applied.contains(&seq) {
             return Admission::Duplicate;
         }
         if seq < registered.low_water {
-            return Admission::Refused(Refusal::BelowLowWater);
+            return Admission::Rejected(Refusal::BelowLowWater);
         }
         registered.applied.insert(seq);
-        // Never reached by a proposer that keeps its bound. If it is, the mark goes up: refusing is always safe,
-        // executing twice is not.
+        // A proposer that respects its in-flight limit never fills the window. If it does fill, raise the low-water
+        // mark: rejecting a command is safe, but executing it twice is not.
         let full = registered.applied.len() > MAX_DEDUP_WINDOW;
         let lowest = registered.applied.first().copied();
         self.hash.add(of_applied(origin, seq));

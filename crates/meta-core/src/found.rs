@@ -1,5 +1,4 @@
-//! What a range found, still as the state has it: a pointer a key, whatever is in them. Whoever answers with it decides when
-//! to make more of it.
+//! Holds the result of a range as one pointer per key, so that the caller decides when and how to encode it.
 
 use std::collections::VecDeque;
 
@@ -8,29 +7,29 @@ use meta_types::{KeyValue, RangeReply};
 
 use crate::version::{Content, Version};
 
-/// See the module.
+/// The key versions that a range matched, shared with the state.
 pub struct Found {
     pub(crate) versions: VecDeque<Version>,
     pub(crate) keys_only: bool,
-    /// True if `limit` cut the answer.
+    /// True if `limit` truncated the result.
     pub more: bool,
-    /// Keys in the range before limit and filters.
+    /// The number of keys in the range, before the limit and filters are applied.
     pub count: i64,
 }
 
 impl Found {
-    /// The keys, where they lie.
+    /// Iterates over borrowed views of the versions, without copying them.
     pub fn contents(&self) -> impl ExactSizeIterator<Item = Content<'_>> {
         let shown = |content| if self.keys_only { Content { value: &[], ..content } } else { content };
         self.versions.iter().map(Version::content).map(shown)
     }
 
-    /// Lets go of the first so many keys.
+    /// Drops the first `keys` versions.
     pub fn advance(&mut self, keys: usize) {
         self.versions.drain(..keys.min(self.versions.len()));
     }
 
-    /// The keys, one after the other.
+    /// Converts the versions to [`KeyValue`]s lazily.
     pub fn key_values(self) -> impl ExactSizeIterator<Item = KeyValue> + Send {
         let keys_only = self.keys_only;
         self.versions.into_iter().map(move |version| {
@@ -39,7 +38,7 @@ impl Found {
         })
     }
 
-    /// All at once.
+    /// Builds the complete response.
     pub fn reply(self) -> RangeReply {
         let (more, count) = (self.more, self.count);
         RangeReply { kvs: self.key_values().map(Into::into).collect(), more, count }

@@ -1,7 +1,7 @@
-//! The hash of the logical state: the sum of the hashes of its elements, so that one change costs two elements,
-//! whatever the size of the state. Replicas compare it; it guards against faults, not against attackers.
+//! Hashes the logical state as the sum of the hashes of its elements, so that an update costs the same at any state
+//! size. Replicas compare the hash to detect divergence. It is not cryptographic.
 //!
-//! The function is part of the checkpoint format: it never changes without a new layout version.
+//! The function is part of the checkpoint format. Changing it requires a new layout version.
 
 use meta_types::LeaseId;
 
@@ -10,11 +10,11 @@ use crate::version::Content;
 const SEED: u64 = 0x9e37_79b9_7f4a_7c15;
 const FACTOR: u64 = 0xd6e8_feb8_6659_fd93;
 
-/// Words and bytes folded into 64 bits.
+/// A 64-bit hash that is computed incrementally from words and byte strings.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Digest(u64);
 
-/// What an element is, so that equal fields of different kinds differ.
+/// The type of an element. It is hashed first, so that different types with equal fields hash differently.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Kind {
     KeyValue = 1,
@@ -54,25 +54,25 @@ impl Digest {
         digest
     }
 
-    /// The hash. Two more rounds spread the last word over all bits.
+    /// Returns the hash, after two more rounds that spread the last word over all bits.
     pub(crate) fn end(self) -> u64 {
         self.word(SEED).word(FACTOR).0
     }
 }
 
-/// The element of a live key.
-pub(crate) fn of_version(is: &Content<'_>) -> u64 {
+/// Hashes one version of a key.
+pub(crate) fn of_version(content: &Content<'_>) -> u64 {
     Digest::new(Kind::KeyValue)
-        .bytes(is.key)
-        .bytes(is.value)
-        .int(is.create_revision)
-        .int(is.mod_revision)
-        .int(is.version)
-        .int(is.lease)
+        .bytes(content.key)
+        .bytes(content.value)
+        .int(content.create_revision)
+        .int(content.mod_revision)
+        .int(content.version)
+        .int(content.lease)
         .end()
 }
 
-/// The element of a lease.
+/// Hashes one lease.
 pub(crate) fn of_lease(id: LeaseId, ttl_s: i64, expiry_ms: u64) -> u64 {
     Digest::new(Kind::Lease).int(id).int(ttl_s).word(expiry_ms).end()
 }

@@ -1,4 +1,4 @@
-//! What happened at each revision from the compact revision on, for watches that start in the past.
+//! Keeps the changes of each revision since the compact revision, for watches that start in the past.
 
 use std::collections::VecDeque;
 
@@ -10,9 +10,9 @@ use crate::version::Version;
 /// One change of one key.
 #[derive(Clone)]
 pub(crate) struct Change {
-    /// The version after it; a tombstone if the key was deleted.
+    /// The version after the change; a tombstone if the key was deleted.
     pub(crate) now: Version,
-    /// The live version before it.
+    /// The previous version, if the key existed.
     pub(crate) before: Option<Version>,
 }
 
@@ -21,26 +21,26 @@ impl Change {
         if self.now.is_live() { EventKind::Put } else { EventKind::Delete }
     }
 
-    /// As watches see it.
+    /// Builds the watch event for this change.
     pub(crate) fn event(&self) -> Event {
         let prev = self.before.as_ref().map(|before| before.to_key_value().into());
         Event { kind: self.kind(), kv: self.now.to_key_value().into(), prev }
     }
 }
 
-/// All changes of one revision, in the order of its operations; mostly one.
+/// All changes of one revision, in the order of its operations. Most revisions have one.
 pub(crate) type Changes = SmallVec<[Change; 1]>;
 
-/// Revisions without a gap, oldest first.
+/// The changes of consecutive revisions, oldest first.
 #[derive(Default)]
 pub(crate) struct History {
-    /// Of the oldest changes held.
+    /// The revision of `revisions[0]`.
     first: Revision,
     revisions: VecDeque<Changes>,
 }
 
 impl History {
-    /// What happened from `first` on, revision by revision.
+    /// Builds a history from the changes of consecutive revisions, starting at `first`.
     pub(crate) fn new(first: Revision, revisions: Vec<Changes>) -> Self {
         Self { first, revisions: revisions.into() }
     }
@@ -64,27 +64,27 @@ impl History {
         self.revisions.pop_front()
     }
 
-    /// Gives back the room of a history that was much longer.
+    /// Releases spare capacity if less than a quarter is in use.
     pub(crate) fn shrink(&mut self) {
         if self.revisions.len() < self.revisions.capacity() / 4 {
             self.revisions.shrink_to(self.revisions.len() * 2);
         }
     }
 
-    /// The revisions from `from` on.
+    /// Iterates over the revisions from `from` on.
     pub(crate) fn from(&self, from: Revision) -> impl Iterator<Item = (Revision, &Changes)> {
         let skip = usize::try_from(from - self.first).unwrap_or(0).min(self.revisions.len());
         (self.first + skip as Revision..).zip(self.revisions.range(skip..))
     }
 }
 
-/// One revision as watches see it.
+/// Builds the watch events of one revision.
 pub(crate) fn events(revision: Revision, changes: &[Change]) -> RevisionEvents {
     RevisionEvents { revision, events: changes.iter().map(Change::event).collect() }
 }
 
-/// A revision that an entry wrote. Its events are made for whoever asks: most of what is written nobody watches, and they
-/// cost a quarter of applying it.
+/// A revision that an entry wrote. Its events are built on demand, because most writes are not watched and building
+/// them is about a quarter of the cost of applying a write.
 #[derive(Clone)]
 pub struct Written {
     revision: Revision,
@@ -96,17 +96,17 @@ impl Written {
         Self { revision, changes }
     }
 
-    /// The revision.
+    /// Returns the revision number.
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// What happened to each key, and the bytes of key and value after it.
+    /// Returns the type of each change, and the size of the key and value after it.
     pub fn changes(&self) -> impl ExactSizeIterator<Item = (EventKind, u64)> {
         self.changes.iter().map(|change| (change.kind(), change.now.content().size()))
     }
 
-    /// Its events.
+    /// Builds the revision's watch events.
     pub fn events(&self) -> RevisionEvents {
         events(self.revision, &self.changes)
     }

@@ -1,5 +1,4 @@
-//! The keys with all their versions: writing one version at a time, compaction, and the running figures (hash,
-//! bytes) of what is held.
+//! Maintains the multi-version keyspace: writes versions, compacts them, and tracks the hash and memory usage.
 
 use bytes::Bytes;
 use meta_types::{LeaseId, Refusal, Revision, RevisionEvents};
@@ -11,47 +10,47 @@ use crate::tree::Tree;
 use crate::tree_key::TreeKey;
 use crate::version::{Content, Version};
 
-/// What an old version or a tombstone is taken to cost in memory beside its key and value.
+/// Estimated memory overhead of an old version or a tombstone, in addition to its key and value.
 const VERSION_OVERHEAD: u64 = 160;
-/// What a remembered event is taken to cost.
+/// Estimated memory usage of a retained event.
 pub(crate) const EVENT_OVERHEAD: u64 = 96;
 
-/// The keyspace, see the module.
+/// All keys with their retained versions, and the event history.
 pub(crate) struct Keyspace {
-    /// What reads see; in the middle of a write its tree is ahead of its revision.
+    /// The state that reads see. During a write, its tree is ahead of its revision.
     pub(crate) now: Snapshot,
-    /// What happened from the compact revision on; older revisions are dropped step by step.
+    /// The changes since the compact revision. `sweep` drops older ones incrementally.
     history: History,
-    /// True if the versions below the compact revision are gone from memory too.
+    /// True if all compacted versions have been freed.
     swept: bool,
-    figures: Figures,
+    counters: Counters,
 }
 
 impl Keyspace {
     pub(crate) fn new() -> Self {
         let now = Snapshot { tree: Tree::new(), revision: 1, compact_revision: -1 };
-        Self::restore(now, History::default(), Figures::default())
+        Self::restore(now, History::default(), Counters::default())
     }
 
-    /// A keyspace whose parts and figures were read back from a checkpoint.
-    pub(crate) fn restore(now: Snapshot, history: History, figures: Figures) -> Self {
-        Self { now, history, swept: true, figures }
+    /// Builds a keyspace from the contents of a checkpoint.
+    pub(crate) fn restore(now: Snapshot, history: History, counters: Counters) -> Self {
+        Self { now, history, swept: true, counters }
     }
 
     pub(crate) fn live_bytes(&self) -> u64 {
-        self.figures.live_bytes
+        self.counters.live_bytes
     }
 
     pub(crate) fn history_bytes(&self) -> u64 {
-        self.figures.history_bytes
+        self.counters.history_bytes
     }
 
     pub(crate) fn hash(&self) -> Sum {
-        self.figures.hash
+        self.counters.hash
     }
 
-    /// Writes the next version of a key as the `sub`-th change of `revision`. Without a value or a lease it keeps what it
-    /// has. Says which lease it had and which it has.
+    /// Writes a key's next version as change number `sub` of `revision`. A `value` or `lease` of `None` keeps the
+    /// current one. Returns the change, and the key's old and new lease.
     pub(crate) fn put(
         &mut self,
         key: &Bytes,
@@ -59,50 +58,51 @@ impl Keyspace {
         lease: Option<LeaseId>,
         (revision, sub): (Revision, u32),
     ) -> (Change, [LeaseId; 2]) {
-        let Self { now, figures, .. } = self;
+        let Self { now, counters, .. } = self;
         now.tree.alter(&TreeKey::from(key), |versions| {
             let before = versions.current().cloned();
-            let known = before.as_ref().map(Version::content);
+            let previous = before.as_ref().map(Version::content);
             let next = Content {
                 key,
-                value: value.or(known.map(|known| known.value)).unwrap_or_default(),
-                create_revision: known.map_or(revision, |known| known.create_revision),
+                value: value.or(previous.map(|previous| previous.value)).unwrap_or_default(),
+                create_revision: previous.map_or(revision, |previous| previous.create_revision),
                 mod_revision: revision,
-                version: known.map_or(1, |known| known.version + 1),
-                lease: lease.or(known.map(|known| known.lease)).unwrap_or_default(),
+                version: previous.map_or(1, |previous| previous.version + 1),
+                lease: lease.or(previous.map(|previous| previous.lease)).unwrap_or_default(),
                 sub,
             };
-            figures.follow(&next, known.as_ref());
-            let leases = [known.map_or(0, |known| known.lease), next.lease];
+            counters.count_version(&next, previous.as_ref());
+            let leases = [previous.map_or(0, |previous| previous.lease), next.lease];
             let now = Version::new(&next);
             versions.push(now.clone());
             (Change { now, before }, leases)
         })
     }
 
-    /// Ends a live key as the `sub`-th change of `revision`, and says which lease it had; `None` if it is not live.
+    /// Deletes a key as change number `sub` of `revision`. Returns the change and the key's lease, or `None` if the key
+    /// does not exist.
     pub(crate) fn delete(
         &mut self,
         key: &Bytes,
         (revision, sub): (Revision, u32),
     ) -> Option<(Change, LeaseId)> {
-        let Self { now, figures, .. } = self;
+        let Self { now, counters, .. } = self;
         let ended = now.tree.modify(&key.into(), |versions| {
             let before = versions.current()?.clone();
-            let known = before.content();
+            let previous = before.content();
             let end = Content { key, mod_revision: revision, sub, ..Content::default() };
-            figures.follow(&end, Some(&known));
-            let (now, lease) = (Version::new(&end), known.lease);
+            counters.count_version(&end, Some(&previous));
+            let (now, lease) = (Version::new(&end), previous.lease);
             versions.push(now.clone());
             Some((Change { now, before: Some(before) }, lease))
         });
         ended?
     }
 
-    /// Ends a write: the next revision is now.
+    /// Completes a write by making `revision` the current revision.
     pub(crate) fn commit(&mut self, revision: Revision, changes: Changes) {
         self.now.revision = revision;
-        self.figures.history_bytes += EVENT_OVERHEAD * changes.len() as u64;
+        self.counters.history_bytes += EVENT_OVERHEAD * changes.len() as u64;
         self.history.push(revision, changes);
     }
 
@@ -119,7 +119,7 @@ impl Keyspace {
         Ok(())
     }
 
-    /// Frees what compactions made unreadable, at most about `budget` events; true if nothing is left to free.
+    /// Frees about `budget` compacted events, and returns true if none remain.
     pub(crate) fn sweep(&mut self, budget: usize) -> bool {
         let mut left = budget;
         while !self.swept {
@@ -129,12 +129,12 @@ impl Keyspace {
             match self.history.first() {
                 Some(first) if first < self.now.compact_revision => {
                     let Some(old) = self.history.pop() else { break };
-                    self.figures.history_bytes -= EVENT_OVERHEAD * old.len() as u64;
+                    self.counters.history_bytes -= EVENT_OVERHEAD * old.len() as u64;
                     self.sweep_keys(&old);
                     left = left.saturating_sub(old.len());
                 }
                 _ => {
-                    // The compact revision itself stays, but what it replaced goes.
+                    // Keep the compact revision's own versions, but free the ones that they replaced.
                     let at_floor = self.history.from(self.now.compact_revision).next();
                     let at_floor = at_floor.map(|(_, changes)| changes.clone());
                     at_floor.iter().for_each(|changes| self.sweep_keys(changes));
@@ -147,13 +147,13 @@ impl Keyspace {
     }
 
     fn sweep_keys(&mut self, changes: &[Change]) {
-        let Self { now, figures, .. } = self;
+        let Self { now, counters, .. } = self;
         for change in changes {
             let key = TreeKey::from(change.now.content().key);
             let compact_revision = now.compact_revision;
             let is_empty = now.tree.modify(&key, |versions| {
                 let dropped =
-                    |old: &Version| figures.history_bytes -= old.content().size() + VERSION_OVERHEAD;
+                    |old: &Version| counters.history_bytes -= old.content().size() + VERSION_OVERHEAD;
                 versions.compact(compact_revision, dropped)
             });
             if is_empty == Some(true) {
@@ -162,7 +162,7 @@ impl Keyspace {
         }
     }
 
-    /// Whole revisions from `from` on, at most about `max` events but at least one revision.
+    /// Returns the events of whole revisions from `from` on: about `max` events, but at least one revision.
     pub(crate) fn history(&self, from: Revision, max: usize) -> Result<Vec<RevisionEvents>, Refusal> {
         if from < self.now.compact_revision {
             return Err(Refusal::Compacted { compact_revision: self.now.compact_revision() });
@@ -175,7 +175,7 @@ impl Keyspace {
             }
             count += changes.len();
             found.push(if revision == self.now.compact_revision {
-                // What was before it is compacted away.
+                // The previous versions have been compacted.
                 let without_before = |change: &Change| Change { before: None, ..change.clone() };
                 events(revision, &changes.iter().map(without_before).collect::<Changes>())
             } else {
@@ -185,13 +185,13 @@ impl Keyspace {
         Ok(found)
     }
 
-    /// The revision to compact to so that the history shrinks to `max_bytes`; `None` if it is within, or if an
-    /// earlier compaction is still being swept.
+    /// Returns the revision to compact to so that the history shrinks to `max_bytes`. Returns `None` if it is within
+    /// the limit, or if an earlier compaction is still being swept.
     pub(crate) fn compaction_for(&self, max_bytes: u64) -> Option<Revision> {
-        if !self.swept || self.figures.history_bytes <= max_bytes {
+        if !self.swept || self.counters.history_bytes <= max_bytes {
             return None;
         }
-        let mut bytes = self.figures.history_bytes;
+        let mut bytes = self.counters.history_bytes;
         for (revision, changes) in self.history.from(self.now.compact_revision) {
             for change in changes {
                 let before =
@@ -206,17 +206,17 @@ impl Keyspace {
     }
 }
 
-/// The running figures of a keyspace.
+/// The sizes and the hash of a keyspace, updated with every write.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Figures {
+pub(crate) struct Counters {
     pub(crate) live_bytes: u64,
     pub(crate) history_bytes: u64,
     pub(crate) hash: Sum,
 }
 
-impl Figures {
-    /// Counts the next version of a key. The live one before it is history now.
-    pub(crate) fn follow(&mut self, now: &Content<'_>, before: Option<&Content<'_>>) {
+impl Counters {
+    /// Accounts for a key's new version, and moves the previous one from the live bytes to the history bytes.
+    pub(crate) fn count_version(&mut self, now: &Content<'_>, before: Option<&Content<'_>>) {
         if now.is_live() {
             self.live_bytes += now.size();
             self.hash.add(of_version(now));

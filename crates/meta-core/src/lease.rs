@@ -1,4 +1,4 @@
-//! Leases: lease time, which lease is due when, which keys hang on which lease.
+//! Tracks lease time, the expiry of each lease, and the keys attached to it.
 
 use std::collections::BTreeSet;
 
@@ -9,12 +9,12 @@ use meta_types::{LeaseId, Refusal};
 use crate::hash::{Sum, of_lease};
 use crate::tree::{Tree, Weigh};
 
-/// One lease.
+/// A lease's TTL and deadline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Lease {
-    /// Seconds granted.
+    /// The granted TTL in seconds.
     pub(crate) ttl_s: i64,
-    /// Lease time at which it is due.
+    /// The lease time at which the lease expires.
     pub(crate) expiry_ms: u64,
 }
 
@@ -24,20 +24,20 @@ impl Weigh for Lease {
     }
 }
 
-/// A lease as it stands.
+/// The current status of a lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseInfo {
-    /// Its id.
+    /// The lease's id.
     pub id: LeaseId,
-    /// Seconds granted.
+    /// The granted TTL in seconds.
     pub ttl_s: i64,
-    /// Milliseconds of lease time until it is due; 0 if it is.
+    /// Milliseconds of lease time until the lease expires; 0 if it has expired.
     pub remaining_ms: u64,
-    /// The keys that hang on it, sorted.
+    /// The attached keys, sorted.
     pub keys: Vec<Bytes>,
 }
 
-/// All leases, see the module.
+/// The lease table, with indexes by expiry and by attached key.
 #[derive(Clone)]
 pub(crate) struct Leases {
     time_ms: u64,
@@ -52,7 +52,7 @@ impl Leases {
         Self::restore(0, Vec::new())
     }
 
-    /// Leases read back from a checkpoint, sorted by id.
+    /// Builds the table from a checkpoint's leases, which must be sorted by id.
     pub(crate) fn restore(time_ms: u64, leases: Vec<(LeaseId, Lease)>) -> Self {
         let mut hash = Sum::default();
         leases.iter().for_each(|(id, lease)| hash.add(of_lease(*id, lease.ttl_s, lease.expiry_ms)));
@@ -64,7 +64,7 @@ impl Leases {
         self.time_ms
     }
 
-    /// Lease time never goes back.
+    /// Advances lease time to `time_ms`. It never decreases.
     pub(crate) fn advance(&mut self, time_ms: u64) {
         self.time_ms = self.time_ms.max(time_ms);
     }
@@ -73,7 +73,7 @@ impl Leases {
         self.hash
     }
 
-    /// The table alone: enough for a checkpoint, since the rest follows from it and from the keys.
+    /// Returns the table without its indexes. A checkpoint needs no more, because an import rebuilds them.
     pub(crate) fn table(&self) -> Tree<LeaseId, Lease> {
         self.table.clone()
     }
@@ -82,7 +82,7 @@ impl Leases {
         self.table.get(&id).is_some()
     }
 
-    /// Makes a lease: the seconds granted.
+    /// Creates a lease and returns the granted TTL in seconds.
     pub(crate) fn grant(&mut self, id: LeaseId, ttl_s: i64) -> Result<i64, Refusal> {
         if id == 0 {
             return Err(Refusal::LeaseNotFound);
@@ -98,7 +98,7 @@ impl Leases {
         Ok(ttl_s)
     }
 
-    /// Gives a lease its full TTL from now: its seconds, or `None` if it does not exist.
+    /// Renews a lease for its full TTL. Returns the TTL in seconds, or `None` if the lease does not exist.
     pub(crate) fn renew(&mut self, id: LeaseId) -> Option<i64> {
         let ttl_s = self.table.get(&id)?.ttl_s;
         self.set(id, ttl_s);
@@ -120,7 +120,7 @@ impl Leases {
         self.hash.remove(of_lease(id, lease.ttl_s, lease.expiry_ms));
     }
 
-    /// Takes a lease out; the keys stay attached until they are deleted.
+    /// Removes a lease. Its keys stay attached until they are deleted.
     pub(crate) fn remove(&mut self, id: LeaseId) -> bool {
         match self.table.remove(&id) {
             Some(lease) => {
@@ -135,7 +135,7 @@ impl Leases {
         self.table.get(&id).is_some_and(|lease| lease.expiry_ms <= self.time_ms)
     }
 
-    /// The leases due now, the longest overdue first.
+    /// Returns up to `max` expired leases, earliest expiry first.
     pub(crate) fn due(&self, max: usize) -> Vec<LeaseId> {
         let due = self.due.iter().take_while(|(expiry_ms, _)| *expiry_ms <= self.time_ms);
         due.take(max).map(|(_, id)| *id).collect()

@@ -1,7 +1,7 @@
-//! The replicated state machine of the store: `Core::apply(entry) -> outcomes and events`.
+//! Implements the store's replicated state machine. [`Core::apply`] turns a log entry into outcomes and events.
 //!
-//! Pure: no clock, no I/O, no async, no chance, and nothing whose order could differ between two machines. Whatever
-//! is local (quota, memory, the choice of a lease's id) is decided before a command is proposed and never here.
+//! The crate is deterministic: it uses no clock, I/O, async or randomness, and no iteration order that could differ
+//! between machines. Local decisions (quota, memory, the choice of a lease id) are made before a command is proposed.
 //!
 //! ```text
 //!  Batch ──> Core::apply ──> admit (dedup) ──> apply/<command>.rs ──> Write ──> Keyspace, Leases
@@ -9,13 +9,15 @@
 //!                └── outcomes by number, revisions written <────────────┘
 //! ```
 //!
-//! * `tree`: the counted, persistent B-tree under everything that is large.
-//! * `keyspace`, `versions`, `history`: MVCC; `snapshot`: what reads look at.
-//! * `auth`: users, roles, and what they may do.
-//! * `lease`, `dedup`: lease time and leases, applied command numbers.
-//! * `hash`: the running hash that replicas compare.
-//! * `checkpoint`: the whole state as sorted records, out and in.
-//! * `restore`: a state as the beginning of another cluster.
+//! * `tree`: the counted, persistent B-tree that holds keys and leases.
+//! * `keyspace`, `versions`, `history`: multi-version storage (MVCC).
+//! * `snapshot`: the immutable view that serves reads.
+//! * `auth`: users, roles and permissions.
+//! * `lease`: lease time and leases.
+//! * `dedup`: the applied sequence numbers.
+//! * `hash`: the incremental hash that replicas compare.
+//! * `checkpoint`: export and import of the whole state as sorted records.
+//! * `restore`: conversion of a saved state into the initial state of a new cluster.
 
 mod apply;
 mod auth;

@@ -1,34 +1,34 @@
-//! A state that was saved, as the beginning of another cluster.
+//! Converts a saved state into the initial state of a new cluster.
 //!
-//! Its revisions go on far above the old ones, and everything below counts as compacted: whoever watched the old cluster
-//! is told so, instead of waiting for revisions that mean something else here. Leases keep the time they had left,
-//! users their passwords and roles. What was between clients and the old replicas (numbers of commands, alarms) is forgotten.
+//! The revision jumps far ahead, and all earlier revisions count as compacted. A watcher of the old cluster therefore
+//! gets a compaction error instead of waiting for revisions that now mean something else. Leases keep their remaining
+//! time, and users keep their passwords and roles. The deduplication table and the alarms are discarded.
 
 use meta_types::Revision;
 
 use crate::core::{ClusterInfo, Core, EntryPosition};
 use crate::dedup::Dedup;
 use crate::history::History;
-use crate::keyspace::{Figures, Keyspace};
+use crate::keyspace::{Counters, Keyspace};
 use crate::snapshot::Snapshot;
 use crate::tree::Tree;
 use crate::version::{Content, Version};
 use crate::versions::KeyVersions;
 
 impl Core {
-    /// The state as the first entry of `cluster`, its revision raised by `bump`.
+    /// Returns the live keys as the state of `cluster` at the entry `at`, with the revision raised by `bump`.
     pub fn restored(self, cluster: ClusterInfo, at: EntryPosition, bump: Revision) -> Self {
-        let mut figures = Figures::default();
+        let mut counters = Counters::default();
         let live = self.keys.now.tree.ascend(None).weighted().filter_map(|(key, versions)| {
             let content = Content { sub: 0, ..versions.current()?.content() };
-            figures.follow(&content, None);
+            counters.count_version(&content, None);
             Some((key.clone(), KeyVersions::new(Version::new(&content))))
         });
         let tree = Tree::from_sorted(live.collect::<Vec<_>>().into_iter());
         let revision = self.keys.now.revision.saturating_add(bump);
         let now = Snapshot { tree, revision, compact_revision: revision };
         Self {
-            keys: Keyspace::restore(now, History::default(), figures),
+            keys: Keyspace::restore(now, History::default(), counters),
             leases: self.leases,
             dedup: Dedup::default(),
             cluster: Some(cluster),
@@ -38,7 +38,7 @@ impl Core {
         }
     }
 
-    /// Goes on as the state of another cluster, with all its history: for a member that is all that is left of its own.
+    /// Replaces the cluster's identity and keeps all history. A sole surviving member uses this to form a new cluster.
     pub fn separate(&mut self, cluster: ClusterInfo) {
         self.cluster = Some(cluster);
     }

@@ -1,5 +1,5 @@
-//! The keyspace at one moment: what reads look at. Cloning it is two words and a pointer, so a long read takes a
-//! clone under the lock and works without it.
+//! Serves reads from an immutable view of the keyspace. Cloning the view copies only a pointer and a few integers, so a
+//! long read clones it under the lock and then runs without the lock.
 
 use bytes::Bytes;
 use meta_types::limits::RequestLimits;
@@ -16,7 +16,7 @@ use crate::tree_key::TreeKey;
 use crate::version::{Content, Version};
 use crate::versions::KeyVersions;
 
-/// The keyspace at one moment, see the module.
+/// An immutable view of the keyspace, including the history that is not compacted.
 #[derive(Clone)]
 pub struct Snapshot {
     pub(crate) tree: Tree<TreeKey, KeyVersions>,
@@ -25,36 +25,36 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// The revision of the last effective write; 1 for an empty store.
+    /// The revision of the last write that changed a key; 1 for an empty store.
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// History below this revision is gone; 0 before the first compaction.
+    /// History below this revision has been compacted; 0 before the first compaction.
     pub fn compact_revision(&self) -> Revision {
         self.compact_revision.max(0)
     }
 
-    /// Answers a range at its revision, or at this moment if it names none.
+    /// Reads a range at the requested revision, or at the snapshot's revision if none is given.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeReply, Refusal> {
         self.find(request).map(Found::reply)
     }
 
-    /// The same, not yet made into an answer.
+    /// Like [`Snapshot::range`], but returns references to the versions instead of building a response.
     pub fn find(&self, request: &RangeRequest) -> Result<Found, Refusal> {
         if request.range.key.is_empty() {
             return Err(Refusal::EmptyKey);
         }
         self.check_readable(request.revision)?;
-        // At the head the counts of the tree answer, at older revisions the range has to be walked.
+        // At the newest revision, the tree's weights give the count. At older ones, the range must be walked.
         if request.revision == self.revision {
-            return Ok(self.answer(&RangeRequest { revision: 0, ..request.clone() }));
+            return Ok(self.collect_range(&RangeRequest { revision: 0, ..request.clone() }));
         }
-        Ok(self.answer(request))
+        Ok(self.collect_range(request))
     }
 
-    /// About how many keys it takes to answer a range, in O(log n). A limit bounds that only at the head and without a
-    /// filter. Keys that were deleted since an older revision are not counted.
+    /// Estimates in O(log n) how many keys a range request visits. A limit reduces that only at the newest revision and
+    /// without filters. Keys that were deleted since an older revision are not counted.
     pub fn keys_to_visit(&self, request: &RangeRequest) -> usize {
         if request.range.is_single() {
             return 1;
@@ -64,8 +64,8 @@ impl Snapshot {
         if is_older || has_filters(request) { all } else { all.min(wanted(request, limit_of(request))) }
     }
 
-    /// A hash of every version up to `revision` that compactions left, tombstones included: equal on all replicas that
-    /// are compacted to the same revision. Walks the whole keyspace.
+    /// Hashes every retained version up to `revision`, including tombstones. The result is equal on all replicas with
+    /// the same compact revision. This walks the whole keyspace.
     pub fn hash_at(&self, revision: Revision) -> Result<u64, Refusal> {
         self.check_readable(revision)?;
         let last = if revision > 0 { revision } else { self.revision };
@@ -78,7 +78,7 @@ impl Snapshot {
         Ok(sum.value())
     }
 
-    /// Refuses a revision that is compacted or not there yet.
+    /// Rejects a compacted or future revision.
     pub(crate) fn check_readable(&self, revision: Revision) -> Result<(), Refusal> {
         if revision > self.revision {
             return Err(Refusal::FutureRevision);
@@ -89,7 +89,7 @@ impl Snapshot {
         Ok(())
     }
 
-    /// The same inside a transaction, where a revision below 0 is compacted, as in etcd, not the newest.
+    /// Like `check_readable`, but inside a transaction. There, as in etcd, a negative revision can count as compacted.
     pub(crate) fn check_readable_in_txn(&self, revision: Revision) -> Result<(), Refusal> {
         if revision < 0 && revision < self.compact_revision {
             return Err(Refusal::Compacted { compact_revision: self.compact_revision() });
@@ -97,19 +97,19 @@ impl Snapshot {
         self.check_readable(revision)
     }
 
-    /// Runs a transaction that only reads.
+    /// Runs a read-only transaction.
     pub fn read_txn(&self, txn: &Txn, limits: &RequestLimits) -> Result<TxnReply, Refusal> {
         let (succeeded, found) = self.find_txn(txn, limits)?;
         Ok(TxnReply { succeeded, replies: found.into_iter().map(Found::reply).map(OpReply::Range).collect() })
     }
 
-    /// Like [`Snapshot::read_txn`], at one pointer per key: whether the compares held, and what each range found.
+    /// Like [`Snapshot::read_txn`], but returns whether the compares held and each range's result as a [`Found`].
     pub fn find_txn(&self, txn: &Txn, limits: &RequestLimits) -> Result<(bool, Vec<Found>), Refusal> {
         apply::find_txn(self, txn, limits)
     }
 
-    /// Answers a range that was checked.
-    pub(crate) fn answer(&self, request: &RangeRequest) -> Found {
+    /// Evaluates a range request that is already validated.
+    pub(crate) fn collect_range(&self, request: &RangeRequest) -> Found {
         let limit = limit_of(request);
         let wanted = wanted(request, limit);
         let (mut found, count) = if request.revision > 0 {
@@ -172,7 +172,7 @@ impl Snapshot {
         }
     }
 
-    /// Reads at an old revision. The counts of the tree are those of now, so this walks the range.
+    /// Reads at an old revision. The tree's weights count only current keys, so this walks the range.
     fn collect_at(&self, request: &RangeRequest, wanted: usize) -> (Vec<Version>, i64) {
         let range = &request.range;
         let mut found = Vec::new();
@@ -193,7 +193,7 @@ impl Snapshot {
         (found, count)
     }
 
-    /// True if the condition holds now.
+    /// True if the compare holds at the snapshot's revision.
     pub(crate) fn holds(&self, compare: &Compare) -> bool {
         if compare.range.is_single() {
             return holds_for(self.current(&compare.range.key), compare);
@@ -206,12 +206,12 @@ impl Snapshot {
     }
 }
 
-/// Most keys of the answer.
+/// Returns the maximum number of keys in the response.
 fn limit_of(request: &RangeRequest) -> usize {
     usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX)
 }
 
-/// How many keys to collect before sorting: one more than asked for tells whether the answer was cut.
+/// Returns how many keys to collect before sorting. One key beyond the limit shows whether the result is truncated.
 ///
 /// A sort by anything but the key needs all of them. As in etcd, a sort target with neither an order nor a filter
 /// is the exception: the first keys *by key* are taken and only those are sorted.
@@ -226,12 +226,12 @@ fn wanted(request: &RangeRequest, limit: usize) -> usize {
     }
 }
 
-/// Where a walk backwards begins; at the last key without it.
+/// Returns the exclusive start of a descending walk, or `None` to start at the last key.
 fn end_of(range: &KeyRange) -> Option<TreeKey> {
     (!range.is_from_key()).then(|| TreeKey::from(&range.end))
 }
 
-/// True if walking backwards gives the asked order.
+/// True if a descending walk yields the requested order.
 fn is_backward(request: &RangeRequest) -> bool {
     request.sort_target == SortTarget::Key && request.sort_order == SortOrder::Descend
 }
@@ -247,13 +247,13 @@ fn passes_filters(version: &Version, request: &RangeRequest) -> bool {
     if !has_filters(request) {
         return true;
     }
-    let is = version.content();
+    let fields = version.content();
     let min = |bound: Revision, value: Revision| bound == 0 || value >= bound;
     let max = |bound: Revision, value: Revision| bound == 0 || value <= bound;
-    min(request.min_mod_revision, is.mod_revision)
-        && max(request.max_mod_revision, is.mod_revision)
-        && min(request.min_create_revision, is.create_revision)
-        && max(request.max_create_revision, is.create_revision)
+    min(request.min_mod_revision, fields.mod_revision)
+        && max(request.max_mod_revision, fields.mod_revision)
+        && min(request.min_create_revision, fields.create_revision)
+        && max(request.max_create_revision, fields.create_revision)
 }
 
 /// Sorts by the target; a target without an order ascends. Ties stay in key order.
@@ -266,23 +266,23 @@ fn sort(found: &mut [Version], request: &RangeRequest) {
         SortTarget::Value => a.value.cmp(b.value),
     };
     match (request.sort_target, request.sort_order) {
-        (SortTarget::Key, _) => {} // The walk had the right direction.
+        (SortTarget::Key, _) => {} // The walk already produced this order.
         (_, SortOrder::Descend) => found.sort_by(|a, b| by((b.content(), a.content()))),
         (_, SortOrder::None | SortOrder::Ascend) => found.sort_by(|a, b| by((a.content(), b.content()))),
     }
 }
 
-/// The condition for one key, or for a missing one: all its numbers are 0, but no comparison with its value holds.
+/// Evaluates a compare for one key. For a missing key, all numeric fields are 0 and every value compare fails.
 fn holds_for(version: Option<&Version>, compare: &Compare) -> bool {
     let content = version.map(Version::content);
     let number = |of: fn(Content<'_>) -> i64| content.map_or(0, of);
     let order = match &compare.target {
-        CompareTarget::Version(given) => number(|is| is.version).cmp(given),
-        CompareTarget::CreateRevision(given) => number(|is| is.create_revision).cmp(given),
-        CompareTarget::ModRevision(given) => number(|is| is.mod_revision).cmp(given),
-        CompareTarget::Lease(given) => number(|is| is.lease).cmp(given),
+        CompareTarget::Version(given) => number(|fields| fields.version).cmp(given),
+        CompareTarget::CreateRevision(given) => number(|fields| fields.create_revision).cmp(given),
+        CompareTarget::ModRevision(given) => number(|fields| fields.mod_revision).cmp(given),
+        CompareTarget::Lease(given) => number(|fields| fields.lease).cmp(given),
         CompareTarget::Value(given) => match content {
-            Some(is) => is.value.cmp(given),
+            Some(fields) => fields.value.cmp(given),
             None => return false,
         },
     };

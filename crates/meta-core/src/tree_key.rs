@@ -1,17 +1,17 @@
-//! A key as the tree holds it: a short one lies in the tree's node, so that a search among short keys touches no other memory.
+//! Stores short keys inline in the tree's nodes, so that comparing them follows no pointer.
 
 use std::cmp::Ordering;
 use std::ops::Deref;
 
 use bytes::Bytes;
 
-/// Bytes that a node has for a key, in the room that a pointer to a longer one takes.
+/// Maximum length of an inline key. It uses the space that the pointer to a long key would take.
 const SHORT: usize = 23;
 
-/// See the module.
+/// A key in the tree: inline if it is short, and reference-counted otherwise.
 #[derive(Clone)]
 pub(crate) enum TreeKey {
-    /// The key, zeros, and its length: in this order the bytes of two such keys compare as the keys do.
+    /// The key, zero padding, and the key's length. With this layout, two arrays compare as their keys do.
     Short([u8; SHORT + 1]),
     Long(Bytes),
 }
@@ -57,7 +57,7 @@ impl Ord for TreeKey {
     }
 }
 
-/// Numbers that compare as the bytes do.
+/// Converts an inline key to integers that compare as its bytes do.
 fn words(short: &[u8; SHORT + 1]) -> [u64; 3] {
     let (words, _) = short.as_chunks::<8>();
     [words[0], words[1], words[2]].map(u64::from_be_bytes)

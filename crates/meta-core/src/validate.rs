@@ -1,5 +1,5 @@
-//! The checks of a command that need no state: done before it is proposed, and those that protect the state once
-//! more when it is applied.
+//! Validates commands without reading the state. All checks run before a command is proposed, and those that protect
+//! the state's invariants run again when it is applied.
 
 use meta_types::limits::{MAX_LEASE_TTL_S, RequestLimits};
 use meta_types::{AuthChange, Command, Compare, CompareTarget, KeyRange, Op, PutRequest, Refusal, Txn};
@@ -7,20 +7,20 @@ use meta_types::{AuthChange, Command, Compare, CompareTarget, KeyRange, Op, PutR
 use crate::core::Core;
 use crate::writes::Writes;
 
-/// What an operation is taken to cost on the wire beside its keys and values.
+/// Estimated wire overhead of an operation, in addition to its keys and values.
 const OP_BYTES: usize = 16;
 
 impl Core {
-    /// Refuses what can be refused without looking at the state: to be asked before a command is proposed.
+    /// Runs the checks that need no state, with the default limits. Call it before proposing a command.
     pub fn validate(command: &Command) -> Result<(), Refusal> {
         Self::validate_within(command, &RequestLimits::default())
     }
 
-    /// The same within other limits.
+    /// Like [`Core::validate`], with the given limits.
     pub fn validate_within(command: &Command, limits: &RequestLimits) -> Result<(), Refusal> {
         check(command)?;
-        let asked = if let Command::AsUser { command, .. } = command { command } else { command };
-        if let Command::Txn(txn) = asked {
+        let inner = if let Command::AsUser { command, .. } = command { command } else { command };
+        if let Command::Txn(txn) = inner {
             check_op_count(txn, limits)?;
         }
         if request_bytes(command) > limits.bytes {
@@ -30,8 +30,8 @@ impl Core {
     }
 }
 
-/// The checks that hold for a command in the log too, whoever proposed it. Sizes and numbers of operations are not
-/// among them: limits may change, what an entry means may not.
+/// Runs the checks that also apply to a command in the log. Size and operation limits are excluded, because limits are
+/// configurable and must not change the result of applying an entry.
 pub(crate) fn check(command: &Command) -> Result<(), Refusal> {
     match command {
         Command::Put(put) => put.check(),
@@ -53,22 +53,22 @@ pub(crate) fn check(command: &Command) -> Result<(), Refusal> {
     }
 }
 
-/// More compares or operations in one branch than allowed. A nested transaction has what its parent leaves, as in
-/// etcd: so it ends, however deep.
+/// Rejects a transaction with too many compares, or too many operations in a branch. As in etcd, a nested transaction
+/// gets the part of the limit that its parent does not use, which also bounds the nesting depth.
 pub(crate) fn check_op_count(txn: &Txn, limits: &RequestLimits) -> Result<(), Refusal> {
-    check_room(txn, limits.txn_ops)
+    check_op_budget(txn, limits.txn_ops)
 }
 
-fn check_room(txn: &Txn, room: usize) -> Result<(), Refusal> {
-    let most = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
-    let left = room.checked_sub(most).ok_or(Refusal::TooManyOps)?;
+fn check_op_budget(txn: &Txn, budget: usize) -> Result<(), Refusal> {
+    let used = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
+    let left = budget.checked_sub(used).ok_or(Refusal::TooManyOps)?;
     txn.ops().try_for_each(|op| match op {
-        Op::Txn(inner) => check_room(inner, left),
+        Op::Txn(inner) => check_op_budget(inner, left),
         Op::Range(_) | Op::Put(_) | Op::DeleteRange(_) => Ok(()),
     })
 }
 
-/// Empty keys, contradicting flags, and keys written twice where both writes can run.
+/// Rejects empty keys, contradictory flags, and two writes to one key that can run in the same execution.
 pub(crate) fn check_txn(txn: &Txn) -> Result<(), Refusal> {
     check_shape(txn)?;
     for branch in [&txn.success, &txn.failure] {

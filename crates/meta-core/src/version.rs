@@ -1,8 +1,7 @@
-//! One version of a key as the state keeps it: numbers, key and value in one piece of memory.
+//! Stores a version of a key in a single allocation: its numeric fields, key and value.
 //!
-//! A store with a million keys is little else. A [`KeyValue`] has a piece for itself, one for the key and one for the
-//! value; with 16 and 256 bytes in them they take half as much again. What leaves the state is a `KeyValue` that shares
-//! the bytes of the version.
+//! Versions make up nearly all the memory of a large store. A [`KeyValue`] needs three allocations, and takes about 50%
+//! more memory for a 16-byte key with a 256-byte value. Reads return a `KeyValue` that shares the version's bytes.
 
 use std::array;
 
@@ -11,25 +10,25 @@ use meta_types::{KeyValue, LeaseId, Revision};
 use smallvec::SmallVec;
 use triomphe::ThinArc;
 
-/// Bytes of a version that is put together without memory of its own.
+/// A version up to this size is assembled on the stack, without a temporary allocation.
 const ON_STACK_BYTES: usize = 512;
 
-/// What a version of a key says, borrowed from the state.
+/// The fields of one version of a key, borrowed from the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Content<'a> {
     /// The key.
     pub key: &'a [u8],
-    /// Its value.
+    /// The value; empty for a tombstone.
     pub value: &'a [u8],
     /// The revision that created the key.
     pub create_revision: Revision,
     /// The revision that wrote this version.
     pub mod_revision: Revision,
-    /// 0 for a tombstone, which has only key and mod revision besides, as in a delete event.
+    /// The number of puts since the key was created. 0 marks a tombstone, which has only a key and a mod revision.
     pub version: i64,
-    /// The lease that the key ends with; 0 for none.
+    /// The lease that the key is attached to; 0 for none.
     pub lease: LeaseId,
-    /// Its place among the events of its revision.
+    /// The index among the events of its revision.
     pub(crate) sub: u32,
 }
 
@@ -44,7 +43,7 @@ impl Content<'_> {
     }
 }
 
-/// See the module. Counted: a clone is the same piece.
+/// One encoded version of a key. It is reference-counted, so clones share the allocation.
 #[derive(Clone)]
 pub(crate) struct Version(ThinArc<(), u8>);
 
@@ -76,7 +75,7 @@ impl Version {
         }
     }
 
-    /// The first number, for those who look for a revision among many versions.
+    /// Decodes only the mod revision, which is stored first to make a search by revision cheap.
     pub(crate) fn mod_revision(&self) -> Revision {
         read_number(&mut self.as_ref()) as Revision
     }
@@ -88,7 +87,7 @@ impl Version {
         read_number(&mut numbers) as i64 > 0
     }
 
-    /// What everybody else sees of it.
+    /// Builds a `KeyValue` that shares this version's bytes.
     pub(crate) fn to_key_value(&self) -> KeyValue {
         let Content { key, value, create_revision, mod_revision, version, lease, .. } = self.content();
         let mut whole = Bytes::from_owner(self.clone());
@@ -104,7 +103,7 @@ impl AsRef<[u8]> for Version {
     }
 }
 
-/// Seven bits a byte, the lowest first; the last byte is below 128.
+/// Writes a LEB128 varint: seven bits per byte, least significant first.
 fn write_number(to: &mut SmallVec<[u8; ON_STACK_BYTES]>, mut number: u64) {
     while number >= 0x80 {
         to.push(number as u8 | 0x80);

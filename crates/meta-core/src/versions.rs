@@ -1,5 +1,5 @@
-//! The versions of one key, oldest first: puts and tombstones above the compact revision, and the one that was
-//! current at it.
+//! Keeps the versions of one key, oldest first: the puts and tombstones above the compact revision, and the version
+//! that was current at it.
 
 use meta_types::Revision;
 use smallvec::SmallVec;
@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 use crate::tree::Weigh;
 use crate::version::Version;
 
-/// Never empty while it is in the tree; mod revisions strictly ascend.
+/// The versions of one key, by strictly ascending mod revision. Never empty while it is in the tree.
 #[derive(Clone, Default)]
 pub(crate) struct KeyVersions(SmallVec<[Version; 2]>);
 
@@ -21,7 +21,7 @@ impl KeyVersions {
         self.0.last().filter(|version| version.is_live())
     }
 
-    /// What was current at `revision`, if the key was live then.
+    /// The version that was current at `revision`, if the key was live then.
     pub(crate) fn at(&self, revision: Revision) -> Option<&Version> {
         let next = self.0.partition_point(|version| version.mod_revision() <= revision);
         self.0[..next].last().filter(|version| version.is_live())
@@ -32,8 +32,8 @@ impl KeyVersions {
         self.0.push(version);
     }
 
-    /// The versions that a compaction at `compact` keeps: all above it and the one current at it. A tombstone
-    /// below it goes; one exactly at it stays, because a watch from the compact revision must still see it.
+    /// Returns the versions that a compaction at `compact` keeps: all later ones, and the one that was current at it.
+    /// An earlier tombstone is dropped. One exactly at `compact` is kept, because a watch from there must see it.
     pub(crate) fn retained(&self, compact: Revision) -> &[Version] {
         let next = self.0.partition_point(|version| version.mod_revision() <= compact);
         let Some(current) = next.checked_sub(1) else { return &self.0 };
@@ -42,7 +42,7 @@ impl KeyVersions {
         &self.0[current + usize::from(gone)..]
     }
 
-    /// Drops what `retained` leaves out, handing each dropped version to `dropped`; true if nothing is left.
+    /// Drops the versions that `retained` excludes, passing each to `dropped`. Returns true if none remain.
     pub(crate) fn compact(&mut self, compact: Revision, mut dropped: impl FnMut(&Version)) -> bool {
         let drop = self.0.len() - self.retained(compact).len();
         self.0.drain(..drop).for_each(|version| dropped(&version));

@@ -1,4 +1,4 @@
-//! One revision being written: every change of one command goes through here and gets the same revision.
+//! Writes one revision. All changes of a command go through [`Write`] and get the same revision.
 
 use bytes::Bytes;
 use meta_types::{DeleteRangeReply, DeleteRangeRequest, PutReply, PutRequest, Refusal, Revision};
@@ -7,7 +7,7 @@ use crate::history::{Changes, Written};
 use crate::keyspace::Keyspace;
 use crate::lease::Leases;
 
-/// A revision in the making. All checks come before the first change: there is no way back.
+/// A revision that is being written. There is no rollback, so all checks must run before the first change.
 pub(crate) struct Write<'a> {
     pub(crate) keys: &'a mut Keyspace,
     leases: &'a mut Leases,
@@ -25,19 +25,19 @@ impl<'a> Write<'a> {
         (self.revision, self.changes.len() as u32)
     }
 
-    /// Puts a key whose put was checked.
+    /// Applies a put that is already validated.
     pub(crate) fn put(&mut self, request: PutRequest) -> PutReply {
         let position = self.position();
         let PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease } = request;
         let (value, lease) = ((!ignore_value).then_some(&value[..]), (!ignore_lease).then_some(lease));
-        let (change, [had, has]) = self.keys.put(&key, value, lease, position);
-        self.leases.attach(&key, had, has);
+        let (change, [old_lease, new_lease]) = self.keys.put(&key, value, lease, position);
+        self.leases.attach(&key, old_lease, new_lease);
         let prev_kv = change.before.as_ref().filter(|_| prev_kv).map(|before| before.to_key_value().into());
         self.changes.push(change);
         PutReply { prev_kv }
     }
 
-    /// Deletes the live keys of a range, in the order of keys.
+    /// Deletes the live keys of a range, in key order.
     pub(crate) fn delete_range(&mut self, request: &DeleteRangeRequest) -> DeleteRangeReply {
         let keys: Vec<Bytes> = if request.range.is_single() {
             vec![request.range.key.clone()]
@@ -56,17 +56,17 @@ impl<'a> Write<'a> {
         DeleteRangeReply { deleted: deleted.len() as i64, prev_kvs }
     }
 
-    /// Deletes those of the keys that are live.
+    /// Deletes the given keys, skipping those that do not exist.
     pub(crate) fn delete_keys(&mut self, keys: &[Bytes]) {
         for key in keys {
             let position = self.position();
-            let Some((change, had)) = self.keys.delete(key, position) else { continue };
-            self.leases.attach(key, had, 0);
+            let Some((change, old_lease)) = self.keys.delete(key, position) else { continue };
+            self.leases.attach(key, old_lease, 0);
             self.changes.push(change);
         }
     }
 
-    /// Takes the revision if anything changed.
+    /// Commits the revision, unless nothing changed.
     pub(crate) fn finish(self) -> Option<Written> {
         if self.changes.is_empty() {
             return None;
@@ -76,7 +76,7 @@ impl<'a> Write<'a> {
     }
 }
 
-/// The checks of a put that need the state, without those of its lease.
+/// Rejects `ignore_value` and `ignore_lease` on a key that does not exist.
 pub(crate) fn check_ignored(keys: &Keyspace, request: &PutRequest) -> Result<(), Refusal> {
     let needs_key = request.ignore_value || request.ignore_lease;
     if needs_key && keys.now.current(&request.key).is_none() {
@@ -85,7 +85,7 @@ pub(crate) fn check_ignored(keys: &Keyspace, request: &PutRequest) -> Result<(),
     Ok(())
 }
 
-/// The check of a put's lease.
+/// Rejects a put whose lease does not exist.
 pub(crate) fn check_lease(leases: &Leases, request: &PutRequest) -> Result<(), Refusal> {
     if request.lease != 0 && !leases.exists(request.lease) {
         return Err(Refusal::LeaseNotFound);

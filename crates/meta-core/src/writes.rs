@@ -1,16 +1,16 @@
-//! Which keys a branch of a transaction may write, its nested transactions included: no key is written twice by one
-//! revision.
+//! Detects duplicate writes in a transaction branch and its nested transactions, so that no revision writes a key
+//! twice.
 //!
-//! A key may be put once, and not be put and deleted, by operations that can run together. The two branches of a
-//! nested transaction never do. Overlapping deletes are fine: the second finds nothing. etcd checks the same, but
-//! lets a nested delete pass that follows a nested put of its key; here the order makes no difference.
+//! Operations that can run together must not put a key twice, or both put and delete it. The two branches of a nested
+//! transaction never run together. Overlapping deletes are allowed, because the second finds nothing. etcd makes the
+//! same check but accepts a nested delete that follows a nested put of its key. Here the order does not matter.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use meta_types::{KeyRange, Op, Refusal};
 
-/// What may be written. Borrowed from the transaction.
+/// The keys and ranges that a branch may write, borrowed from the transaction.
 #[derive(Default)]
 pub(crate) struct Writes<'a> {
     puts: BTreeSet<&'a Bytes>,
@@ -18,7 +18,7 @@ pub(crate) struct Writes<'a> {
 }
 
 impl<'a> Writes<'a> {
-    /// What a branch may write, or the refusal of a key that is written twice.
+    /// Collects a branch's writes, and rejects a key that is written twice.
     pub(crate) fn of(branch: &'a [Op]) -> Result<Self, Refusal> {
         let mut writes = Self::default();
         for op in branch {
@@ -28,7 +28,7 @@ impl<'a> Writes<'a> {
                 Op::DeleteRange(delete) => writes.delete(&delete.range)?,
                 Op::Txn(txn) => {
                     let either = Self::of(&txn.success)?.merged(Self::of(&txn.failure)?);
-                    writes = writes.beside(either)?;
+                    writes = writes.merged_without_conflict(either)?;
                 }
             }
         }
@@ -52,8 +52,8 @@ impl<'a> Writes<'a> {
         self.puts.range::<&Bytes, _>(&range.key..).next().is_some_and(|key| range.contains(key))
     }
 
-    /// Both run.
-    fn beside(self, other: Self) -> Result<Self, Refusal> {
+    /// Combines the writes of operations that run together, and rejects a conflict between them.
+    fn merged_without_conflict(self, other: Self) -> Result<Self, Refusal> {
         let (few, many) = if self.puts.len() < other.puts.len() { (&self, &other) } else { (&other, &self) };
         let twice = few.puts.iter().any(|key| many.puts.contains(key))
             || self.deletes.iter().any(|range| other.puts_in(range))

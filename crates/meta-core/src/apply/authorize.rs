@@ -1,26 +1,26 @@
-//! Whether the one who asks for a command may have it, by the users and roles at this entry. So a right that was taken
-//! away counts from its own entry on, whichever replica a client talks to.
+//! Checks a command against the users and roles as of its log entry. A revoked permission therefore takes effect at the
+//! same entry on every replica.
 
 use meta_types::{Access, AuthRefusal, Command, Identity, LeaseId, Op, PutRequest, Txn};
 
 use crate::auth::Rights;
 use crate::core::Core;
 
-/// `who` is none for what replicas do by themselves, and for clients of a replica that has not heard yet that
-/// authentication is on.
+/// `who` is `None` for a replica's internal commands, and for client commands from a replica that has not yet applied
+/// the entry that enabled authentication.
 pub(super) fn check(core: &Core, who: Option<&Identity>, command: &Command) -> Result<(), AuthRefusal> {
     if !core.auth.is_enabled() {
         return Ok(());
     }
     let rights = || core.auth.rights(who);
     match command {
-        // Only replicas ask for these. A renewal is checked before it joins others in one command.
+        // Only replicas propose these. A keep-alive is authorized before it is merged with others into one command.
         Command::RegisterOrigin
         | Command::LeaseKeepAlive { .. }
         | Command::LeaseExpire { .. }
         | Command::LeaseTick
         | Command::SetCluster { .. } => Ok(()),
-        // Replicas watch over space too.
+        // Replicas also compact and set alarms on their own.
         Command::Compact(_) | Command::SetAlarm { .. } if who.is_none() => Ok(()),
         Command::Compact(_) | Command::SetAlarm { .. } | Command::Auth(_) => rights()?.admin(),
         Command::Put(put) => {
@@ -33,20 +33,20 @@ pub(super) fn check(core: &Core, who: Option<&Identity>, command: &Command) -> R
             may_attach_all(core, rights()?, txn)
         }
         Command::LeaseGrant { .. } => rights().map(drop),
-        Command::LeaseRevoke { id } => may_end(core, rights()?, *id),
-        // Nobody asks in the name of another one.
+        Command::LeaseRevoke { id } => may_revoke(core, rights()?, *id),
+        // A nested `AsUser` would let one user act as another.
         Command::AsUser { .. } => Err(AuthRefusal::Denied),
     }
 }
 
-/// The end of a lease deletes its keys.
-fn may_end(core: &Core, rights: Rights<'_>, id: LeaseId) -> Result<(), AuthRefusal> {
+/// Revoking a lease deletes its keys, so it requires write access to all of them.
+fn may_revoke(core: &Core, rights: Rights<'_>, id: LeaseId) -> Result<(), AuthRefusal> {
     if rights.are_all() { Ok(()) } else { rights.keys(&core.leases.keys(id), Access::Write) }
 }
 
-/// Who cannot end a lease cannot let keys hang on it either.
+/// Attaching a key to a lease requires permission to revoke that lease.
 fn may_attach(core: &Core, rights: Rights<'_>, put: &PutRequest) -> Result<(), AuthRefusal> {
-    if put.lease == 0 { Ok(()) } else { may_end(core, rights, put.lease) }
+    if put.lease == 0 { Ok(()) } else { may_revoke(core, rights, put.lease) }
 }
 
 fn may_attach_all(core: &Core, rights: Rights<'_>, txn: &Txn) -> Result<(), AuthRefusal> {

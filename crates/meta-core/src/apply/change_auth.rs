@@ -1,4 +1,4 @@
-//! Change users and roles.
+//! Applies a change to users and roles.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Forget history below a revision. It is unreadable at once; its memory is freed in steps.
+//! Compacts the history below a revision. It becomes unreadable immediately, and its memory is freed incrementally.
 
 use meta_types::{Refusal, Response, Revision};
 

@@ -1,4 +1,4 @@
-//! Delete the live keys of a range. Deleting nothing takes no revision.
+//! Deletes the live keys of a range. If there are none, the revision does not change.
 
 use meta_types::{DeleteRangeRequest, Response};
 

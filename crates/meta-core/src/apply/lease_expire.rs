@@ -1,7 +1,7 @@
-//! Revoke leases that are due, one revision for each that has keys.
+//! Revokes expired leases. Each lease that has keys takes one revision.
 //!
-//! The leader that proposed this may be deposed, and a renewal may have come in between. So a lease goes only if it
-//! is due at this entry's lease time and the entry was appended in the term of the leader that found it due.
+//! The proposing leader may have been deposed, or the lease renewed, since the proposal. A lease is therefore revoked
+//! only if it has expired at this entry's lease time and the entry was appended in the proposing leader's term.
 
 use meta_types::controls::{Control, active};
 use meta_types::{LeaseId, Response};
@@ -11,7 +11,7 @@ use crate::core::{Core, EntryPosition};
 
 pub(super) fn apply(core: &mut Core, at: EntryPosition, term: u64, ids: &[LeaseId]) -> Effect {
     let mut written = Vec::new();
-    // Positive control: whoever proposed it, and whatever was renewed since, it goes.
+    // Injected bug: revoke the lease regardless of the proposer's term and of later renewals.
     let unconditional = active(Control::RevokeByDeposedLeader);
     if term == at.term || unconditional {
         for id in ids {

@@ -1,4 +1,4 @@
-//! Make a lease that lives its TTL from this entry's lease time on.
+//! Creates a lease whose TTL starts at this entry's lease time.
 
 use meta_types::{LeaseId, Refusal, Response};
 

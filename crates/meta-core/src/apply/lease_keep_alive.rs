@@ -1,5 +1,5 @@
-//! Renew leases: each lives its full TTL from this entry's lease time on. A lease that is due but not yet revoked
-//! is renewed too: the log decides which came first.
+//! Renews leases for their full TTL, counted from this entry's lease time. A lease that has expired but is not yet
+//! revoked is renewed too: log order decides the race.
 
 use meta_types::{LeaseId, Response};
 

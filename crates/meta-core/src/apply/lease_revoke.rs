@@ -1,4 +1,4 @@
-//! Revoke a lease: its keys go with it, sorted, in one revision.
+//! Revokes a lease and deletes its keys, in key order and in one revision.
 
 use meta_types::{LeaseId, Refusal, Response};
 

@@ -1,4 +1,4 @@
-//! Commands: one file each. A command gets the state, and what it did comes back as a value.
+//! Executes commands, with one submodule per command. Each updates the state and returns its [`Effect`].
 
 mod authorize;
 mod change_auth;
@@ -23,9 +23,9 @@ use crate::dedup::Admission;
 use crate::history::Written;
 use crate::validate;
 
-/// What a command did.
+/// The result of a successful command.
 pub(crate) struct Effect {
-    /// Its answer.
+    /// The response for the client.
     pub(crate) response: Response,
     /// The revisions it wrote: none, one, or one per expired lease.
     pub(crate) written: SmallVec<[Written; 1]>,
@@ -41,7 +41,7 @@ impl Effect {
     }
 }
 
-/// Decides whether a command is to be executed. A registration comes first: it makes its own number known.
+/// Decides whether to execute a command. A registration is applied first, so that its own sequence number is admitted.
 pub(crate) fn admit(
     core: &mut Core,
     origin: Origin,
@@ -50,14 +50,14 @@ pub(crate) fn admit(
     command: &Command,
 ) -> Admission {
     if *command == Command::RegisterOrigin
-        && let Err(refusal) = register_origin::apply(core, origin, low_water)
+        && let Err(rejection) = register_origin::apply(core, origin, low_water)
     {
-        return Admission::Refused(refusal);
+        return Admission::Rejected(rejection);
     }
     core.dedup.admit(origin, seq)
 }
 
-/// Executes a command of the entry `at`. A refused one has changed nothing.
+/// Executes a command of the entry `at`. A rejected command changes nothing.
 pub(crate) fn execute(core: &mut Core, at: EntryPosition, command: Command) -> Result<Effect, Refusal> {
     validate::check(&command)?;
     match command {
@@ -88,7 +88,7 @@ fn run(core: &mut Core, at: EntryPosition, command: Command) -> Result<Effect, R
         }
         Command::SetAlarm { alarm, raised } => Ok(set_alarm::apply(core, alarm, raised)),
         Command::Auth(change) => change_auth::apply(core, &change),
-        // Nobody asks in the name of another one.
+        // A nested `AsUser` would let one user act as another.
         Command::AsUser { .. } => Err(AuthRefusal::Denied.into()),
     }
 }

@@ -1,4 +1,4 @@
-//! Put one key.
+//! Writes one key.
 
 use meta_types::{PutRequest, Refusal, Response};
 

@@ -1,4 +1,4 @@
-//! Register the batch's origin; the member's earlier boot is retired and its commands are refused from now on.
+//! Registers the batch's origin. This retires the member's previous boot, whose commands are rejected from then on.
 
 use meta_types::{Origin, Refusal};
 

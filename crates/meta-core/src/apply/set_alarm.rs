@@ -1,4 +1,4 @@
-//! Raise an alarm or lift it. Doing it twice changes nothing.
+//! Raises or clears an alarm. The command is idempotent.
 
 use meta_types::{Alarm, Response};
 

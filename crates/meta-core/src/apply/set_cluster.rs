@@ -1,4 +1,4 @@
-//! Describe the cluster. Its identity is set once; its feature level only rises.
+//! Sets the cluster's identity and feature level. The identity is set once, and the feature level never decreases.
 
 use bytes::Bytes;
 use meta_types::{Refusal, Response};
@@ -9,7 +9,9 @@ use crate::core::{ClusterInfo, Core};
 pub(super) fn apply(core: &mut Core, id: u64, name: Bytes, feature_level: u32) -> Result<Effect, Refusal> {
     let level = match &core.cluster {
         None => feature_level,
-        Some(is) if is.cluster_id == id && is.name == name => is.feature_level.max(feature_level),
+        Some(current) if current.cluster_id == id && current.name == name => {
+            current.feature_level.max(feature_level)
+        }
         Some(_) => return Err(Refusal::OtherCluster),
     };
     core.cluster = Some(ClusterInfo { cluster_id: id, name, feature_level: level });

@@ -1,7 +1,7 @@
-//! Transactions: compares decide for a branch, everything in the branch is checked, then it runs as one revision.
+//! Executes a transaction: evaluates the compares, validates the chosen branch, and runs it as one revision.
 //!
-//! After the checks nothing can fail, so that a transaction never stops half way. That holds for reads too: a range
-//! at a compacted revision refuses the whole transaction, on every replica alike, because what is compacted is part
+//! Nothing can fail after validation, so a transaction is never partly applied. Reads are validated too: a range at a
+//! compacted revision rejects the whole transaction. Every replica decides alike, because the compact revision is part
 //! of the replicated state.
 
 use meta_types::limits::RequestLimits;
@@ -15,25 +15,25 @@ use crate::validate::{check_op_count, check_txn};
 use crate::write::{Write, check_ignored, check_lease};
 
 pub(super) fn apply(core: &mut Core, txn: Txn) -> Result<Effect, Refusal> {
-    let decided = Decided::by(&core.keys.now, &txn);
-    decided.check(core, &txn)?;
+    let choice = BranchChoice::evaluate(&core.keys.now, &txn);
+    choice.check(core, &txn)?;
     let mut write = Write::begin(&mut core.keys, &mut core.leases);
-    let reply = decided.run(txn, &mut write);
+    let reply = choice.run(txn, &mut write);
     Ok(Effect::new(Response::Txn(reply), write.finish()))
 }
 
-/// Which branch of a transaction runs, and of its nested transactions, before anything is written.
-struct Decided {
+/// The branches chosen for a transaction and its nested transactions, before anything is written.
+struct BranchChoice {
     succeeded: bool,
-    /// The nested transactions of the branch, in its order.
-    nested: Vec<Decided>,
+    /// The choices for the branch's nested transactions, in order.
+    nested: Vec<BranchChoice>,
 }
 
-impl Decided {
-    fn by(now: &Snapshot, txn: &Txn) -> Self {
+impl BranchChoice {
+    fn evaluate(now: &Snapshot, txn: &Txn) -> Self {
         let succeeded = txn.compare.iter().all(|compare| now.holds(compare));
         let inner = |op: &Op| match op {
-            Op::Txn(txn) => Some(Self::by(now, txn)),
+            Op::Txn(txn) => Some(Self::evaluate(now, txn)),
             Op::Range(_) | Op::Put(_) | Op::DeleteRange(_) => None,
         };
         Self { succeeded, nested: txn.branch(succeeded).iter().filter_map(inner).collect() }
@@ -53,7 +53,7 @@ impl Decided {
         let mut replies = Vec::with_capacity(branch.len());
         for op in branch {
             replies.push(match op {
-                Op::Range(request) => OpReply::Range(write.keys.now.answer(&request).reply()),
+                Op::Range(request) => OpReply::Range(write.keys.now.collect_range(&request).reply()),
                 Op::Put(request) => OpReply::Put(write.put(request)),
                 Op::DeleteRange(request) => OpReply::DeleteRange(write.delete_range(&request)),
                 Op::Txn(txn) => {
@@ -76,7 +76,7 @@ fn check(core: &Core, op: &Op) -> Result<(), Refusal> {
     }
 }
 
-/// A transaction without writes, at one moment. One that could write is refused: it has to be proposed.
+/// Evaluates a read-only transaction against a snapshot. Rejects a transaction that may write.
 pub(crate) fn find_txn(
     now: &Snapshot,
     txn: &Txn,
@@ -87,7 +87,7 @@ pub(crate) fn find_txn(
     }
     check_op_count(txn, limits)?;
     check_txn(txn)?;
-    let succeeded = Decided::by(now, txn).succeeded;
+    let succeeded = BranchChoice::evaluate(now, txn).succeeded;
     let branch = txn.branch(succeeded);
     let mut found = Vec::with_capacity(branch.len());
     for op in branch {

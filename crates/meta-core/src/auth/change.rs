@@ -1,4 +1,4 @@
-//! Changes of users and roles, with etcd's checks in etcd's order.
+//! Applies changes to users and roles, with the same checks as etcd and in the same order.
 
 use std::collections::BTreeSet;
 
@@ -7,23 +7,23 @@ use meta_types::{AuthChange, AuthRefusal, KeyRange, Permission};
 
 use super::{Auth, User};
 
-type Changed = Result<Made, AuthRefusal>;
+type ChangeResult = Result<ChangeEffect, AuthRefusal>;
 
-/// What became of a change that was not refused.
+/// The effect of an accepted change.
 #[derive(PartialEq, Eq)]
-enum Made {
-    /// It was made, and takes a revision.
-    New,
-    /// It was made without one, as etcd does when authentication is turned on.
-    Quiet,
-    /// It was so before.
-    Nothing,
+enum ChangeEffect {
+    /// The change was applied and increments the auth revision.
+    NewRevision,
+    /// The change was applied without incrementing the auth revision, as in etcd when authentication is enabled.
+    SameRevision,
+    /// The state already matched the request.
+    Unchanged,
 }
 
 impl Auth {
-    /// Makes a change. A refused one has changed nothing.
+    /// Applies a change. A rejected change leaves the state as it was.
     pub(crate) fn change(&mut self, change: &AuthChange) -> Result<(), AuthRefusal> {
-        let made = match change {
+        let effect = match change {
             AuthChange::Enable { token_key } => self.enable(token_key),
             AuthChange::Disable => self.disable(),
             AuthChange::AddUser { name, password } => self.add_user(name, password.as_ref()),
@@ -36,17 +36,17 @@ impl Auth {
             AuthChange::GrantPermission { role, permission } => self.grant_permission(role, permission),
             AuthChange::RevokePermission { role, range } => self.revoke_permission(role, range),
         }?;
-        if made == Made::New {
+        if effect == ChangeEffect::NewRevision {
             self.settings.revision += 1;
         }
-        if made != Made::Nothing {
-            self.settle();
+        if effect != ChangeEffect::Unchanged {
+            self.rebuild_derived();
         }
         Ok(())
     }
 
-    /// The revision that the change under way gets.
-    fn next(&self) -> u64 {
+    /// Returns the auth revision that the current change will get.
+    fn next_revision(&self) -> u64 {
         self.settings.revision + 1
     }
 
@@ -58,14 +58,14 @@ impl Auth {
         self.roles.get_mut(name).ok_or(AuthRefusal::RoleNotFound)
     }
 
-    /// Refuses to take from root what is needed while authentication is on.
-    fn spare_root(&self, taken: bool) -> Result<(), AuthRefusal> {
-        if self.settings.enabled && taken { Err(AuthRefusal::RootIsNeeded) } else { Ok(()) }
+    /// Rejects a change that removes the root user or role while authentication is enabled.
+    fn protect_root(&self, removes_root: bool) -> Result<(), AuthRefusal> {
+        if self.settings.enabled && removes_root { Err(AuthRefusal::RootIsNeeded) } else { Ok(()) }
     }
 
-    fn enable(&mut self, token_key: &[u8; 32]) -> Changed {
+    fn enable(&mut self, token_key: &[u8; 32]) -> ChangeResult {
         if self.settings.enabled {
-            return Ok(Made::Nothing);
+            return Ok(ChangeEffect::Unchanged);
         }
         let root = self.users.get(ROOT).ok_or(AuthRefusal::NoRootUser)?;
         if !root.roles.contains(ROOT) {
@@ -73,58 +73,58 @@ impl Auth {
         }
         self.settings.enabled = true;
         self.settings.token_key = *token_key;
-        Ok(Made::Quiet)
+        Ok(ChangeEffect::SameRevision)
     }
 
-    fn disable(&mut self) -> Changed {
+    fn disable(&mut self) -> ChangeResult {
         let was = std::mem::take(&mut self.settings.enabled);
-        Ok(if was { Made::New } else { Made::Nothing })
+        Ok(if was { ChangeEffect::NewRevision } else { ChangeEffect::Unchanged })
     }
 
-    fn add_user(&mut self, name: &str, password: Option<&String>) -> Changed {
+    fn add_user(&mut self, name: &str, password: Option<&String>) -> ChangeResult {
         if name.is_empty() {
             return Err(AuthRefusal::NoUser);
         }
         if self.users.contains_key(name) {
             return Err(AuthRefusal::UserExists);
         }
-        let user = User { password: password.cloned(), since: self.next(), roles: BTreeSet::new() };
+        let user = User { password: password.cloned(), since: self.next_revision(), roles: BTreeSet::new() };
         self.users.insert(name.to_owned(), user);
-        Ok(Made::New)
+        Ok(ChangeEffect::NewRevision)
     }
 
-    fn delete_user(&mut self, name: &str) -> Changed {
-        self.spare_root(name == ROOT)?;
+    fn delete_user(&mut self, name: &str) -> ChangeResult {
+        self.protect_root(name == ROOT)?;
         self.users.remove(name).ok_or(AuthRefusal::UserNotFound)?;
-        Ok(Made::New)
+        Ok(ChangeEffect::NewRevision)
     }
 
     /// A user without a password stays without one.
-    fn change_password(&mut self, name: &str, password: &str) -> Changed {
-        let since = self.next();
+    fn change_password(&mut self, name: &str, password: &str) -> ChangeResult {
+        let since = self.next_revision();
         let user = self.user(name)?;
         user.since = since;
         user.password = user.password.take().map(|_| password.to_owned());
-        Ok(Made::New)
+        Ok(ChangeEffect::NewRevision)
     }
 
-    /// The root role need not have been added.
-    fn grant_role(&mut self, user: &str, role: &str) -> Changed {
+    /// The root role can be granted without being created first.
+    fn grant_role(&mut self, user: &str, role: &str) -> ChangeResult {
         self.user(user)?;
         if role != ROOT {
             self.role(role)?;
         }
         let is_new = self.user(user)?.roles.insert(role.to_owned());
-        Ok(if is_new { Made::New } else { Made::Nothing })
+        Ok(if is_new { ChangeEffect::NewRevision } else { ChangeEffect::Unchanged })
     }
 
-    fn revoke_role(&mut self, user: &str, role: &str) -> Changed {
-        self.spare_root(user == ROOT && role == ROOT)?;
+    fn revoke_role(&mut self, user: &str, role: &str) -> ChangeResult {
+        self.protect_root(user == ROOT && role == ROOT)?;
         let had = self.user(user)?.roles.remove(role);
-        if had { Ok(Made::New) } else { Err(AuthRefusal::RoleNotGranted) }
+        if had { Ok(ChangeEffect::NewRevision) } else { Err(AuthRefusal::RoleNotGranted) }
     }
 
-    fn add_role(&mut self, name: &str) -> Changed {
+    fn add_role(&mut self, name: &str) -> ChangeResult {
         if name.is_empty() {
             return Err(AuthRefusal::EmptyRole);
         }
@@ -132,35 +132,35 @@ impl Auth {
             return Err(AuthRefusal::RoleExists);
         }
         self.roles.insert(name.to_owned(), Vec::new());
-        Ok(Made::New)
+        Ok(ChangeEffect::NewRevision)
     }
 
-    fn delete_role(&mut self, name: &str) -> Changed {
-        self.spare_root(name == ROOT)?;
+    fn delete_role(&mut self, name: &str) -> ChangeResult {
+        self.protect_root(name == ROOT)?;
         self.roles.remove(name).ok_or(AuthRefusal::RoleNotFound)?;
         for user in self.users.values_mut() {
             user.roles.remove(name);
         }
-        Ok(Made::New)
+        Ok(ChangeEffect::NewRevision)
     }
 
-    /// Kept in the order of the keys, which is how they are listed.
-    fn grant_permission(&mut self, role: &str, permission: &Permission) -> Changed {
+    /// Keeps the permissions sorted by key, which is the order in which they are listed.
+    fn grant_permission(&mut self, role: &str, permission: &Permission) -> ChangeResult {
         let granted = self.role(role)?;
         match granted.iter_mut().find(|known| known.range == permission.range) {
             Some(known) => known.access = permission.access,
             None => {
-                let place = granted.partition_point(|known| known.range.key <= permission.range.key);
-                granted.insert(place, permission.clone());
+                let index = granted.partition_point(|known| known.range.key <= permission.range.key);
+                granted.insert(index, permission.clone());
             }
         }
-        Ok(Made::New)
+        Ok(ChangeEffect::NewRevision)
     }
 
-    fn revoke_permission(&mut self, role: &str, range: &KeyRange) -> Changed {
+    fn revoke_permission(&mut self, role: &str, range: &KeyRange) -> ChangeResult {
         let granted = self.role(role)?;
-        let place = granted.iter().position(|known| known.range == *range);
-        granted.remove(place.ok_or(AuthRefusal::PermissionNotGranted)?);
-        Ok(Made::New)
+        let index = granted.iter().position(|known| known.range == *range);
+        granted.remove(index.ok_or(AuthRefusal::PermissionNotGranted)?);
+        Ok(ChangeEffect::NewRevision)
     }
 }

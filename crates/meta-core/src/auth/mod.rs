@@ -1,6 +1,7 @@
-//! Users and roles: part of the replicated state, so that every replica lets in the same callers.
+//! Stores users and roles in the replicated state, so that every replica makes the same access decisions.
 //!
-//! A store in which nobody was ever added has the hash and the checkpoints that it had before there were users.
+//! Until the first change, this state contributes nothing to the hash or to checkpoints. Both then match those of
+//! binaries without authentication.
 
 mod change;
 mod rights;
@@ -16,35 +17,35 @@ pub use self::rights::{Grants, Rights};
 use self::spans::Spans;
 use crate::hash::{Digest, Kind};
 
-/// A user.
+/// A user's credentials and roles.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
-    /// The hash of its password; none if it cannot log in.
+    /// The password hash, or `None` if the user cannot log in with a password.
     pub password: Option<String>,
-    /// The auth revision at which it got the password.
+    /// The auth revision at which the password was set.
     pub since: u64,
-    /// Its roles.
+    /// The names of the user's roles.
     pub roles: BTreeSet<String>,
 }
 
-/// What is true of all users.
+/// The cluster-wide authentication settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Settings {
     pub(crate) enabled: bool,
-    /// Rises with every change; 1 before the first.
+    /// Starts at 1 and increases with every change.
     pub(crate) revision: u64,
     pub(crate) token_key: [u8; 32],
 }
 
-/// See the module.
+/// The replicated authentication settings, users and roles.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Auth {
     pub(crate) settings: Settings,
     pub(crate) users: BTreeMap<String, User>,
     pub(crate) roles: BTreeMap<String, Vec<Permission>>,
-    /// Of each user; follows from its roles.
+    /// Each user's effective permissions, derived from its roles.
     grants: BTreeMap<String, Grants>,
-    /// Of all the rest; none before the first change.
+    /// The cached hash of the settings, users and roles; `None` before the first change.
     digest: Option<u64>,
 }
 
@@ -56,43 +57,43 @@ impl Default for Auth {
 }
 
 impl Auth {
-    /// What was read back from a checkpoint.
+    /// Builds the state from the contents of a checkpoint.
     pub(crate) fn restore(
         settings: Settings,
         users: BTreeMap<String, User>,
         roles: BTreeMap<String, Vec<Permission>>,
     ) -> Self {
         let mut auth = Self { settings, users, roles, grants: BTreeMap::new(), digest: None };
-        auth.settle();
+        auth.rebuild_derived();
         auth
     }
 
-    /// True if a call needs a user.
+    /// True if requests require an authenticated user.
     pub fn is_enabled(&self) -> bool {
         self.settings.enabled
     }
 
-    /// Rises with every change.
+    /// Returns the auth revision, which increases with every change.
     pub fn revision(&self) -> u64 {
         self.settings.revision
     }
 
-    /// Signs tokens.
+    /// Returns the key that signs tokens.
     pub fn token_key(&self) -> &[u8; 32] {
         &self.settings.token_key
     }
 
-    /// The users by their names.
+    /// Returns the users by name.
     pub fn users(&self) -> &BTreeMap<String, User> {
         &self.users
     }
 
-    /// What each role allows, by its name.
+    /// Returns each role's permissions by role name.
     pub fn roles(&self) -> &BTreeMap<String, Vec<Permission>> {
         &self.roles
     }
 
-    /// What a caller may do; refused if authentication is on and it is nobody.
+    /// Returns the caller's rights. If authentication is enabled, this rejects a missing or outdated identity.
     pub fn rights(&self, who: Option<&Identity>) -> Result<Rights<'_>, AuthRefusal> {
         if !self.settings.enabled {
             return Ok(Rights::All);
@@ -106,22 +107,22 @@ impl Auth {
         }
     }
 
-    /// The hash, if there is anything to hash.
+    /// Returns the hash, or `None` before the first change.
     pub(crate) fn digest(&self) -> Option<u64> {
         self.digest
     }
 
-    /// The same state with everything that follows from it found anew.
+    /// Returns a copy whose grants and hash are computed from scratch.
     pub(crate) fn recomputed(&self) -> Self {
         Self::restore(self.settings.clone(), self.users.clone(), self.roles.clone())
     }
 
-    /// Finds what follows from the rest. Changes are rare, and callers are asked about all the time.
-    fn settle(&mut self) {
+    /// Recomputes the grants and the hash. They are cached because changes are rare and every request needs them.
+    fn rebuild_derived(&mut self) {
         let grants = |user: &User| {
-            let allows = |what: Access| {
+            let allows = |access: Access| {
                 let granted = user.roles.iter().filter_map(|role| self.roles.get(role)).flatten();
-                let fits = move |it: &&Permission| it.access == what || it.access == Access::ReadWrite;
+                let fits = move |it: &&Permission| it.access == access || it.access == Access::ReadWrite;
                 Spans::of(granted.filter(fits).map(|permission| &permission.range))
             };
             Grants { read: allows(Access::Read), write: allows(Access::Write) }

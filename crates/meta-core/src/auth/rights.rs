@@ -1,41 +1,41 @@
-//! What a caller may do, asked by what it wants to do.
+//! Checks a caller's permissions for each kind of request.
 
 use bytes::Bytes;
 use meta_types::{Access, AuthRefusal, DeleteRangeRequest, KeyRange, Op, PutRequest, Txn};
 
 use super::spans::Spans;
 
-type Answer = Result<(), AuthRefusal>;
+type Authorization = Result<(), AuthRefusal>;
 
-/// What the roles of a user allow together.
+/// The union of the permissions of a user's roles.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Grants {
     pub(super) read: Spans,
     pub(super) write: Spans,
 }
 
-/// What a caller may do.
+/// A caller's effective permissions.
 #[derive(Debug, Clone, Copy)]
 pub enum Rights<'a> {
-    /// Everything: authentication is off, or the caller has the root role.
+    /// Full access: authentication is disabled, or the caller has the root role.
     All,
-    /// What its roles allow.
+    /// The permissions of the caller's roles.
     Granted(&'a Grants),
 }
 
 impl Rights<'_> {
-    /// True if it may do everything.
+    /// True if the caller has full access.
     pub fn are_all(&self) -> bool {
         matches!(self, Self::All)
     }
 
-    /// What only root may do: users, roles, members, maintenance, compactions.
-    pub fn admin(&self) -> Answer {
+    /// Requires full access, which managing users, roles and members, maintenance and compaction all need.
+    pub fn admin(&self) -> Authorization {
         if self.are_all() { Ok(()) } else { Err(AuthRefusal::Denied) }
     }
 
-    /// To do something to every key of a range.
-    pub fn range(&self, range: &KeyRange, access: Access) -> Answer {
+    /// Requires `access` to every key of a range.
+    pub fn range(&self, range: &KeyRange, access: Access) -> Authorization {
         let Self::Granted(grants) = self else { return Ok(()) };
         let (read, write) = match access {
             Access::Read => (true, false),
@@ -46,23 +46,23 @@ impl Rights<'_> {
         if granted { Ok(()) } else { Err(AuthRefusal::Denied) }
     }
 
-    /// To do something to each of these keys: those of a lease.
-    pub fn keys(&self, keys: &[Bytes], access: Access) -> Answer {
+    /// Requires `access` to each of the keys, such as those attached to a lease.
+    pub fn keys(&self, keys: &[Bytes], access: Access) -> Authorization {
         keys.iter().try_for_each(|key| self.range(&KeyRange::one(key.clone()), access))
     }
 
-    /// To put a key; its lease is another question.
-    pub fn put(&self, put: &PutRequest) -> Answer {
+    /// Authorizes a put. Its lease is checked separately.
+    pub fn put(&self, put: &PutRequest) -> Authorization {
         self.write(&KeyRange::one(put.key.clone()), put.prev_kv)
     }
 
-    /// To delete keys.
-    pub fn delete(&self, delete: &DeleteRangeRequest) -> Answer {
+    /// Authorizes a delete.
+    pub fn delete(&self, delete: &DeleteRangeRequest) -> Authorization {
         self.write(&delete.range, delete.prev_kv)
     }
 
-    /// To run a transaction, whichever branches are taken: a refusal must not tell what its compares found.
-    pub fn txn(&self, txn: &Txn) -> Answer {
+    /// Authorizes both branches of a transaction, so that a rejection does not reveal the result of its compares.
+    pub fn txn(&self, txn: &Txn) -> Authorization {
         txn.compare.iter().try_for_each(|compare| self.range(&compare.range, Access::Read))?;
         txn.ops().try_for_each(|op| match op {
             Op::Range(range) => self.range(&range.range, Access::Read),
@@ -72,8 +72,8 @@ impl Rights<'_> {
         })
     }
 
-    /// To write keys, and perhaps to be told what they were.
-    fn write(&self, range: &KeyRange, tells: bool) -> Answer {
-        self.range(range, if tells { Access::ReadWrite } else { Access::Write })
+    /// Requires write access, and also read access if the previous values are returned.
+    fn write(&self, range: &KeyRange, prev_kv: bool) -> Authorization {
+        self.range(range, if prev_kv { Access::ReadWrite } else { Access::Write })
     }
 }

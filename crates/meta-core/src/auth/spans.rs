@@ -1,20 +1,20 @@
-//! A set of keys that was granted in pieces, and whether it has all of a range.
+//! Merges granted key ranges, and tests whether they cover a requested range.
 
 use bytes::Bytes;
 use meta_types::KeyRange;
 
-/// Spans of keys, ascending, with something left out between any two. A span without an end goes to the last key.
+/// Sorted key spans that neither overlap nor touch. A span without an end is unbounded.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Spans(Vec<(Bytes, Option<Bytes>)>);
 
 impl Spans {
     pub(super) fn of<'a>(ranges: impl Iterator<Item = &'a KeyRange>) -> Self {
-        let mut pieces: Vec<_> = ranges.map(span).filter(|(start, end)| !is_empty(start, end)).collect();
-        pieces.sort();
+        let mut sorted: Vec<_> = ranges.map(span).filter(|(start, end)| !is_empty(start, end)).collect();
+        sorted.sort();
         let mut spans: Vec<(Bytes, Option<Bytes>)> = Vec::new();
-        for (start, end) in pieces {
+        for (start, end) in sorted {
             match spans.last_mut() {
-                // No end is the farthest; else the later one counts.
+                // The merged span is unbounded if either one is. Otherwise it has the later end.
                 Some((_, last)) if last.as_ref().is_none_or(|last| start <= *last) => {
                     *last = last.take().zip(end).map(|(one, other)| one.max(other));
                 }
@@ -41,7 +41,7 @@ fn is_empty(start: &Bytes, end: &Option<Bytes>) -> bool {
     end.as_ref().is_some_and(|end| end <= start)
 }
 
-/// First key, and the first after the range.
+/// Returns the range's first key and its exclusive end.
 fn span(range: &KeyRange) -> (Bytes, Option<Bytes>) {
     let end = if range.is_single() {
         let mut next = range.key.to_vec();

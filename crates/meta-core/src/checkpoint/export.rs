@@ -1,4 +1,4 @@
-//! Out: a pinned state, walked step by step.
+//! Exports a pinned state as checkpoint records, in bounded steps.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -11,7 +11,7 @@ use super::layout::{
     AUTH, HEADER, HeaderV1, LAYOUT_VERSION, LeaseV1, OriginV1, ROLE, TRAILER, TrailerV1, USER, VersionV1,
     alarm_key, lease_key, name_key, origin_key, version_key,
 };
-use crate::core::{Core, EntryPosition, Scalars, whole};
+use crate::core::{Core, EntryPosition, Scalars, combine_hashes};
 use crate::dedup::{Dedup, Registered};
 use crate::hash::{Sum, of_lease, of_version};
 use crate::lease::Lease;
@@ -20,7 +20,7 @@ use crate::tree::Tree;
 use crate::tree_key::TreeKey;
 use crate::version::Content;
 
-/// The state pinned at one entry, and how much of it is out.
+/// The state pinned at one log entry, and the progress of its export.
 pub struct Frozen {
     applied: Option<EntryPosition>,
     scalars: Scalars,
@@ -29,33 +29,33 @@ pub struct Frozen {
     origins: BTreeMap<u64, Registered>,
     /// The running hash at the pinned entry.
     hash: u64,
-    next: Next,
+    next: Cursor,
     trailer: TrailerV1,
     key_sum: Sum,
     lease_sum: Sum,
     is_sound: Option<bool>,
 }
 
-/// What comes next.
-enum Next {
+/// The section at which the export continues.
+enum Cursor {
     Header,
-    /// Origins of members above this one.
+    /// The origins of members with a higher id than this.
     Origins(Bound<u64>),
-    /// Leases above this one.
+    /// The leases with a higher id than this.
     Leases(Option<LeaseId>),
-    /// Versions from this key on, without its first ones that are out.
+    /// The versions from this key on, skipping the given number that are already exported.
     Keys(Option<TreeKey>, usize),
     Trailer,
-    Nothing,
+    Done,
 }
 
-/// Records of one step.
-struct Out {
+/// The records of one step, and its remaining byte budget.
+struct Chunk {
     records: Vec<Record>,
     left: usize,
 }
 
-impl Out {
+impl Chunk {
     fn push(&mut self, key: Vec<u8>, value: Vec<u8>) {
         self.left = self.left.saturating_sub(key.len() + value.len());
         self.records.push((key, value));
@@ -76,7 +76,7 @@ impl Frozen {
             leases: core.leases.table(),
             hash: core.hash_with(&dedup),
             origins: dedup.into_members(),
-            next: Next::Header,
+            next: Cursor::Header,
             trailer: TrailerV1::default(),
             key_sum: Sum::default(),
             lease_sum: Sum::default(),
@@ -89,56 +89,56 @@ impl Frozen {
         self.applied
     }
 
-    /// Positive control: says that this is the state at another entry.
+    /// Injected bug: claims that the state is pinned at a different entry.
     #[cfg(feature = "positive-controls")]
     pub fn pretend_at(&mut self, at: EntryPosition) {
         self.applied = Some(at);
     }
 
-    /// The state's hash at that entry.
+    /// Returns the state's hash at the pinned entry.
     pub fn state_hash(&self) -> u64 {
         self.hash
     }
 
-    /// Once all is out: whether the hash of what went out is the state's. `Some(false)` means broken memory or
-    /// code; such a checkpoint is refused when it is read.
+    /// Returns whether the hash of the exported records equals the state's hash, or `None` until the export ends.
+    /// `Some(false)` indicates memory corruption or a bug, and importing such a checkpoint fails.
     pub fn is_sound(&self) -> Option<bool> {
         self.is_sound
     }
 
-    /// The next records, see `Core::export_step`. Needs no lock.
+    /// Exports the next records, as [`Core::export_step`] does. It needs no lock.
     pub fn step(&mut self, max_bytes: usize) -> Vec<Record> {
-        let mut out = Out { records: Vec::new(), left: max_bytes.max(1) };
+        let mut out = Chunk { records: Vec::new(), left: max_bytes.max(1) };
         while !out.is_full() {
-            self.next = match std::mem::replace(&mut self.next, Next::Nothing) {
-                Next::Header => self.header(&mut out),
-                Next::Origins(after) => self.origins(after, &mut out),
-                Next::Leases(after) => self.leases(after, &mut out),
-                Next::Keys(from, skip) => self.keys(from, skip, &mut out),
-                Next::Trailer => self.trailer(&mut out),
-                Next::Nothing => break,
+            self.next = match std::mem::replace(&mut self.next, Cursor::Done) {
+                Cursor::Header => self.header(&mut out),
+                Cursor::Origins(after) => self.origins(after, &mut out),
+                Cursor::Leases(after) => self.leases(after, &mut out),
+                Cursor::Keys(from, skip) => self.keys(from, skip, &mut out),
+                Cursor::Trailer => self.trailer(&mut out),
+                Cursor::Done => break,
             };
         }
         out.records
     }
 
-    fn header(&self, out: &mut Out) -> Next {
+    fn header(&self, out: &mut Chunk) -> Cursor {
         let scalars = &self.scalars;
         let header = HeaderV1 {
             applied: self.applied.map(|at| (at.index, at.term)),
             revision: scalars.revision,
             compact_revision: scalars.compact_revision,
             lease_time_ms: scalars.lease_time_ms,
-            cluster: scalars.cluster.as_ref().map(|is| (is.cluster_id, is.name.clone(), is.feature_level)),
+            cluster: scalars.cluster.as_ref().map(|c| (c.cluster_id, c.name.clone(), c.feature_level)),
         };
         let header = codec::encode(LAYOUT_VERSION, &header).expect("a header is far below the codec's limit");
         out.push(vec![HEADER], header);
-        Next::Origins(Bound::Unbounded)
+        Cursor::Origins(Bound::Unbounded)
     }
 
-    fn origins(&mut self, after: Bound<u64>, out: &mut Out) -> Next {
+    fn origins(&mut self, after: Bound<u64>, out: &mut Chunk) -> Cursor {
         let Some((member, registered)) = self.origins.range((after, Bound::Unbounded)).next() else {
-            return Next::Leases(None);
+            return Cursor::Leases(None);
         };
         let record = OriginV1 {
             boot: registered.boot,
@@ -148,14 +148,14 @@ impl Frozen {
         };
         out.push(origin_key(*member), body(&record));
         self.trailer.origins += 1;
-        Next::Origins(Bound::Excluded(*member))
+        Cursor::Origins(Bound::Excluded(*member))
     }
 
-    fn leases(&mut self, after: Option<LeaseId>, out: &mut Out) -> Next {
+    fn leases(&mut self, after: Option<LeaseId>, out: &mut Chunk) -> Cursor {
         let mut last = after;
         for (id, lease) in self.leases.ascend(after.as_ref()).filter(|(id, _)| Some(**id) != after) {
             if out.is_full() {
-                return Next::Leases(last);
+                return Cursor::Leases(last);
             }
             let record = LeaseV1 { ttl_s: lease.ttl_s, expiry_ms: lease.expiry_ms };
             out.push(lease_key(*id), body(&record));
@@ -163,34 +163,34 @@ impl Frozen {
             self.trailer.leases += 1;
             last = Some(*id);
         }
-        Next::Keys(None, 0)
+        Cursor::Keys(None, 0)
     }
 
-    fn keys(&mut self, from: Option<TreeKey>, skip: usize, out: &mut Out) -> Next {
+    fn keys(&mut self, from: Option<TreeKey>, skip: usize, out: &mut Chunk) -> Cursor {
         let mut skip = skip;
         for (key, versions) in self.keys.tree.ascend(from.as_ref()) {
             let retained = versions.retained(self.keys.compact_revision);
             for (n, version) in retained.iter().enumerate().skip(skip) {
                 if out.is_full() {
-                    return Next::Keys(Some(key.clone()), n);
+                    return Cursor::Keys(Some(key.clone()), n);
                 }
-                let is = version.content();
-                out.push(version_key(key, is.mod_revision), body(&record_of(&is)));
+                let content = version.content();
+                out.push(version_key(key, content.mod_revision), body(&record_of(&content)));
                 self.trailer.versions += 1;
             }
-            // Only the last version counts for the hash, and it is out now.
+            // Only a key's current version contributes to the hash, and it has now been exported.
             let current = versions.current();
             current.into_iter().for_each(|version| self.key_sum.add(of_version(&version.content())));
             skip = 0;
         }
-        // There are a few at most.
+        // There are few alarms, so they are exported in one step.
         self.scalars.alarms.iter().for_each(|alarm| out.push(alarm_key(*alarm), Vec::new()));
         self.auth(out);
-        Next::Trailer
+        Cursor::Trailer
     }
 
-    /// In one step: people and services are few beside keys.
-    fn auth(&self, out: &mut Out) {
+    /// Exports all users and roles in one step, because they are few compared with keys.
+    fn auth(&self, out: &mut Chunk) {
         let auth = &self.scalars.auth;
         if auth.digest().is_some() {
             out.push(vec![AUTH], body(&auth.settings));
@@ -199,18 +199,18 @@ impl Frozen {
         }
     }
 
-    fn trailer(&mut self, out: &mut Out) -> Next {
+    fn trailer(&mut self, out: &mut Chunk) -> Cursor {
         let origins = Dedup::restore(std::mem::take(&mut self.origins));
         let sums = [self.key_sum.value(), self.lease_sum.value(), origins.hash().value()];
-        self.is_sound = Some(whole(sums, &self.scalars) == self.hash);
+        self.is_sound = Some(combine_hashes(sums, &self.scalars) == self.hash);
         self.trailer.hash = self.hash;
         out.push(vec![TRAILER], body(&self.trailer));
-        Next::Nothing
+        Cursor::Done
     }
 }
 
-fn record_of<'a>(is: &Content<'a>) -> VersionV1<'a> {
-    let Content { value, create_revision, version, lease, sub, .. } = *is;
+fn record_of<'a>(content: &Content<'a>) -> VersionV1<'a> {
+    let Content { value, create_revision, version, lease, sub, .. } = *content;
     VersionV1 { value, create_revision, version, lease, sub }
 }
 
@@ -219,7 +219,7 @@ fn body<T: Serialize>(record: &T) -> Vec<u8> {
     codec::encode_body(record).expect("a record is below the codec's limit")
 }
 
-/// Ascending numbers as runs of first and last.
+/// Compresses ascending numbers into inclusive `(first, last)` ranges.
 fn runs(numbers: impl Iterator<Item = u64>) -> Vec<(u64, u64)> {
     let mut runs: Vec<(u64, u64)> = Vec::new();
     for number in numbers {

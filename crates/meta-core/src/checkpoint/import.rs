@@ -1,4 +1,4 @@
-//! In: the records of a checkpoint, checked while they are read.
+//! Builds a state from checkpoint records, and validates them as they are read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::auth::{Auth, Settings, User};
 use crate::core::{ClusterInfo, Core, EntryPosition};
 use crate::dedup::{Dedup, Registered};
 use crate::history::{Change, Changes, History};
-use crate::keyspace::{EVENT_OVERHEAD, Figures, Keyspace};
+use crate::keyspace::{Counters, EVENT_OVERHEAD, Keyspace};
 use crate::lease::{Lease, Leases};
 use crate::snapshot::Snapshot;
 use crate::tree::TreeBuilder;
@@ -26,21 +26,21 @@ use crate::tree_key::TreeKey;
 use crate::version::{Content, Version};
 use crate::versions::KeyVersions;
 
-/// Why a checkpoint was not taken.
+/// The reason that a checkpoint could not be loaded.
 #[derive(Debug, Error, PartialEq, Eq)]
 pub enum ImportError {
     /// A record cannot be decoded, or belongs to another layout version.
-    #[error("checkpoint record cannot be read: {0}")]
+    #[error("failed to decode a checkpoint record: {0}")]
     Codec(#[from] CodecError),
-    /// The records are not those of one whole checkpoint.
-    #[error("checkpoint is not whole: {0}")]
+    /// The records are incomplete or inconsistent.
+    #[error("invalid checkpoint: {0}")]
     Broken(&'static str),
-    /// The state that was read is not the one that was written.
-    #[error("checkpoint has hash {found:#018x} where {recorded:#018x} is recorded")]
+    /// The loaded state does not match the recorded hash.
+    #[error("checkpoint hash mismatch: computed {found:#018x}, expected {recorded:#018x}")]
     Hash {
-        /// Of the state read.
+        /// The hash of the loaded state.
         found: u64,
-        /// As recorded.
+        /// The hash in the checkpoint's trailer.
         recorded: u64,
     },
 }
@@ -53,7 +53,7 @@ where
     let mut records = records;
     let header = match records.next() {
         Some((key, value)) if key.as_ref() == [HEADER] => codec::decode(LAYOUT_VERSION, value.as_ref())?,
-        _ => return Err(ImportError::Broken("it does not begin with a header")),
+        _ => return Err(ImportError::Broken("the header is missing")),
     };
     let mut import = Import::new(header);
     let mut last = vec![HEADER];
@@ -69,7 +69,7 @@ where
     import.finish()
 }
 
-/// What was read so far.
+/// The state of an import in progress.
 struct Import {
     header: HeaderV1,
     origins: BTreeMap<u64, Registered>,
@@ -77,12 +77,12 @@ struct Import {
     keys: TreeBuilder<TreeKey, KeyVersions>,
     /// The key whose versions are being read.
     key: Option<(TreeKey, KeyVersions)>,
-    /// Live keys and the lease each hangs on.
+    /// The live keys that are attached to a lease, with that lease.
     leased: Vec<(LeaseId, Bytes)>,
-    /// What happened at each revision from `first_change` on.
+    /// The changes of each revision from `first_change` on.
     changes: Vec<Changes>,
     first_change: Revision,
-    figures: Figures,
+    counters: Counters,
     alarms: BTreeSet<Alarm>,
     auth: Option<Settings>,
     users: BTreeMap<String, User>,
@@ -105,7 +105,7 @@ impl Import {
             leased: Vec::new(),
             changes: vec![Changes::new(); revisions],
             first_change,
-            figures: Figures::default(),
+            counters: Counters::default(),
             alarms: BTreeSet::new(),
             auth: None,
             users: BTreeMap::new(),
@@ -155,7 +155,7 @@ impl Import {
             .iter()
             .try_fold(0u64, |sum, (first, last)| sum.checked_add(last.checked_sub(*first)?.checked_add(1)?));
         if count.is_none_or(|count| count > MAX_DEDUP_WINDOW as u64) {
-            return Err(ImportError::Broken("an origin has too many applied numbers"));
+            return Err(ImportError::Broken("a deduplication record has too many sequence numbers"));
         }
         let applied = applied.into_iter().flat_map(|(first, last)| first..=last).collect();
         self.origins.insert(member, Registered { boot, low_water, applied, retired: retired.into() });
@@ -169,7 +169,7 @@ impl Import {
 
     fn version(&mut self, key: &[u8], revision: Revision, record: VersionV1<'_>) -> Result<(), ImportError> {
         if revision > self.header.revision {
-            return Err(ImportError::Broken("a version is newer than the checkpoint"));
+            return Err(ImportError::Broken("a key's revision is newer than the checkpoint"));
         }
         let VersionV1 { value, create_revision, version, lease, sub } = record;
         let now = Content { key, value, create_revision, mod_revision: revision, version, lease, sub };
@@ -178,21 +178,21 @@ impl Import {
             self.end_key();
         }
         let before = self.key.as_ref().and_then(|(_, versions)| versions.current()).cloned();
-        self.figures.follow(&now, before.as_ref().map(Version::content).as_ref());
+        self.counters.count_version(&now, before.as_ref().map(Version::content).as_ref());
         self.versions += 1;
         match &mut self.key {
             Some((_, versions)) => versions.push(version.clone()),
             None => self.key = Some((key.into(), KeyVersions::new(version.clone()))),
         }
-        let place = usize::try_from(revision - self.first_change).ok();
-        if let Some(changes) = place.and_then(|place| self.changes.get_mut(place)) {
+        let index = usize::try_from(revision - self.first_change).ok();
+        if let Some(changes) = index.and_then(|index| self.changes.get_mut(index)) {
             changes.push(Change { now: version, before });
-            self.figures.history_bytes += EVENT_OVERHEAD;
+            self.counters.history_bytes += EVENT_OVERHEAD;
         }
         Ok(())
     }
 
-    /// All versions of a key were read.
+    /// Adds the current key to the tree once all its versions are read.
     fn end_key(&mut self) {
         let Some((key, versions)) = self.key.take() else { return };
         let lease = versions.current().map_or(0, |version| version.content().lease);
@@ -207,14 +207,14 @@ impl Import {
         first: Revision,
         compact_revision: Revision,
     ) -> Result<History, ImportError> {
-        // A restored state begins at its compact revision, at which nothing happened.
+        // A state restored from a snapshot starts at its compact revision, which has no events.
         let begins_empty = first == compact_revision && changes.first().is_some_and(|first| first.is_empty());
         for changes in changes.iter_mut().skip(begins_empty.into()) {
-            let place = |change: &Change| change.now.content().sub as usize;
+            let index = |change: &Change| change.now.content().sub as usize;
             if changes.len() > 1 {
-                changes.sort_by_key(place);
+                changes.sort_by_key(index);
             }
-            if changes.is_empty() || !changes.iter().map(place).eq(0..changes.len()) {
+            if changes.is_empty() || !changes.iter().map(index).eq(0..changes.len()) {
                 return Err(ImportError::Broken("an event is missing in the history"));
             }
         }
@@ -227,7 +227,7 @@ impl Import {
 
     fn finish(mut self) -> Result<Core, ImportError> {
         self.end_key();
-        let trailer = self.trailer.ok_or(ImportError::Broken("it ends before its trailer"))?;
+        let trailer = self.trailer.ok_or(ImportError::Broken("the trailer is missing"))?;
         let counts = (self.origins.len() as u64, self.leases.len() as u64, self.versions);
         if counts != (trailer.origins, trailer.leases, trailer.versions) {
             return Err(ImportError::Broken("records are missing"));
@@ -237,13 +237,13 @@ impl Import {
         let mut leases = Leases::restore(lease_time_ms, self.leases);
         for (lease, key) in &self.leased {
             if !leases.exists(*lease) {
-                return Err(ImportError::Broken("a key hangs on a lease that does not exist"));
+                return Err(ImportError::Broken("a key is attached to a lease that does not exist"));
             }
             leases.attach(key, 0, *lease);
         }
         let now = Snapshot { tree: self.keys.finish(), revision, compact_revision };
         let core = Core {
-            keys: Keyspace::restore(now, history, self.figures),
+            keys: Keyspace::restore(now, history, self.counters),
             leases,
             dedup: Dedup::restore(self.origins),
             cluster: cluster.map(|(cluster_id, name, feature_level)| ClusterInfo {

@@ -1,12 +1,12 @@
-//! Records of a checkpoint, layout version 1. Frozen: a change is a new set of structs under a new version.
+//! Defines the checkpoint records of layout version 1. They are frozen: a change needs new structs and a new version.
 //!
 //! ```text
 //! 10                               header, in the codec's envelope, which carries the layout version
 //! 11 member:u64be                  an origin
 //! 12 (id ^ 1<<63):u64be            a lease; the flipped sign bit sorts negative ids first
 //! 13 key 00 01 revision:u64be      a version or tombstone; a 00 in the key is written 00 ff
-//! 14 member:u64be kind:u8          an alarm that is raised; from feature level 2 on
-//! 15                               whether authentication is on; from feature level 3 on, and only if there were users
+//! 14 member:u64be kind:u8          a raised alarm (feature level 2)
+//! 15                               auth settings (feature level 3); absent until the first auth change
 //! 16 name                          a user
 //! 17 name                          a role
 //! 1f                               trailer: counts and the hash
@@ -45,7 +45,7 @@ pub(super) struct HeaderV1 {
 pub(super) struct OriginV1 {
     pub(super) boot: u64,
     pub(super) low_water: u64,
-    /// Runs of applied numbers: first and last.
+    /// The applied sequence numbers, as inclusive ranges.
     pub(super) applied: Vec<(u64, u64)>,
     pub(super) retired: Vec<u64>,
 }
@@ -64,11 +64,11 @@ pub(super) struct VersionV1<'a> {
     /// 0 for a tombstone.
     pub(super) version: i64,
     pub(super) lease: LeaseId,
-    /// Place among the events of the revision.
+    /// The index among the events of the revision.
     pub(super) sub: u32,
 }
 
-/// In one piece: a slice goes byte by byte.
+/// Serializes a slice with one copy. By default, serde writes it byte by byte.
 fn as_bytes<S: Serializer>(value: &[u8], to: S) -> Result<S::Ok, S::Error> {
     to.serialize_bytes(value)
 }
@@ -81,7 +81,7 @@ pub(super) struct TrailerV1 {
     pub(super) hash: u64,
 }
 
-/// An alarm is its key: the record has no value.
+/// Encodes an alarm as a record key. The record has no value.
 pub(super) fn alarm_key(alarm: Alarm) -> Vec<u8> {
     let mut key = with_number(ALARM, alarm.member);
     key.push(match alarm.kind {
@@ -92,7 +92,7 @@ pub(super) fn alarm_key(alarm: Alarm) -> Vec<u8> {
     key
 }
 
-/// The alarm of a key (after the section byte).
+/// Parses an alarm's key, without the section byte.
 pub(super) fn parse_alarm(rest: &[u8]) -> Option<Alarm> {
     let (kind, member) = rest.split_last()?;
     let kind = match kind {
@@ -104,12 +104,12 @@ pub(super) fn parse_alarm(rest: &[u8]) -> Option<Alarm> {
     Some(Alarm { member: parse_number(member)?, kind })
 }
 
-/// The key of a user or a role.
+/// Encodes the key of a user or a role.
 pub(super) fn name_key(section: u8, name: &str) -> Vec<u8> {
     [&[section], name.as_bytes()].concat()
 }
 
-/// The name of a user's or a role's key (after the section byte).
+/// Parses the key of a user or a role, without the section byte.
 pub(super) fn parse_name(rest: &[u8]) -> Option<String> {
     String::from_utf8(rest.to_vec()).ok()
 }
@@ -144,17 +144,17 @@ pub(super) fn version_key(key: &[u8], revision: Revision) -> Vec<u8> {
     out
 }
 
-/// The number of an origin's key (after the section byte).
+/// Parses a big-endian `u64`, such as the member id in an origin's key.
 pub(super) fn parse_number(rest: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(rest.try_into().ok()?))
 }
 
-/// The id of a lease's key (after the section byte).
+/// Parses a lease's key, without the section byte.
 pub(super) fn parse_lease(rest: &[u8]) -> Option<LeaseId> {
     Some((parse_number(rest)? ^ SIGN) as LeaseId)
 }
 
-/// Key and revision of a version's key (after the section byte).
+/// Parses a version's key, without the section byte, into the store key and the revision.
 pub(super) fn parse_version(rest: &[u8]) -> Option<(Cow<'_, [u8]>, Revision)> {
     let (key, revision) = rest.split_last_chunk()?;
     let written = key.strip_suffix(&[0, 1])?;

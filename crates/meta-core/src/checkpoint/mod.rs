@@ -1,7 +1,7 @@
-//! The whole state at one entry as sorted records, and back.
+//! Exports the whole state at one log entry as sorted records, and imports it again.
 //!
-//! `freeze` pins the state by cloning the roots of its trees; `export_step` then walks the pinned trees while
-//! writes go on; `import` builds an equal state from the records: same hash, same answers, same watch history.
+//! `freeze` pins the state by cloning the roots of its trees. `export_step` then walks the pinned trees while writes
+//! continue. `import` rebuilds a state with the same hash, read results and watch history.
 
 mod export;
 mod import;
@@ -15,23 +15,24 @@ use meta_types::codec;
 use self::layout::{HEADER, HeaderV1, LAYOUT_VERSION};
 use crate::core::Core;
 
-/// A key and a value of a checkpoint. First bytes 0x10 to 0x1f are this crate's; a container may add records of
-/// its own before and after them.
+/// A key and a value of a checkpoint. This crate owns the keys whose first byte is 0x10 to 0x1f. The caller may add its
+/// own records before and after them.
 pub type Record = (Vec<u8>, Vec<u8>);
 
 impl Core {
-    /// Pins the state at the applied entry, cheaply. Writers copy what they touch until the pin is dropped.
+    /// Pins the state at the applied entry, which is cheap. Writers copy the nodes they modify until the pin is
+    /// dropped.
     pub fn freeze(&self) -> Frozen {
         Frozen::of(self)
     }
 
-    /// The next records in ascending order of keys, about `max_bytes` of them and at least one; empty when all
-    /// are out. Needs nothing of `self`: the same as `Frozen::step`.
+    /// Returns the next records in key order: about `max_bytes`, and at least one. The result is empty once the export
+    /// is complete. Equivalent to [`Frozen::step`].
     pub fn export_step(&self, frozen: &mut Frozen, max_bytes: usize) -> Vec<Record> {
         frozen.step(max_bytes)
     }
 
-    /// Lets go of a pin. Dropping it does the same.
+    /// Releases a pinned state. Equivalent to dropping it.
     pub fn thaw(&self, frozen: Frozen) {
         drop(frozen);
     }
@@ -46,8 +47,8 @@ impl Core {
         header.cluster.map(|(cluster_id, ..)| cluster_id)
     }
 
-    /// Builds the state from all records of a checkpoint, in order. Checked: order, completeness, that history has
-    /// no gap, and that the hash is the one recorded.
+    /// Builds the state from all records of a checkpoint. Verifies their order, their counts, that the history has no
+    /// gaps, and the state's hash.
     pub fn import<K, V>(records: impl Iterator<Item = (K, V)>) -> Result<Self, ImportError>
     where
         K: AsRef<[u8]>,

@@ -1,4 +1,4 @@
-//! Building a tree of entries that come in order.
+//! Bulk-loads a tree from sorted entries.
 
 use std::mem;
 use std::sync::Arc;
@@ -6,11 +6,11 @@ use std::sync::Arc;
 use super::node::{Child, MAX, Node};
 use super::{Tree, Weigh};
 
-/// Entries of a node that is built whole: room for inserts, and the last one of any number of entries is merely small.
-const BUILT: usize = MAX * 3 / 4;
+/// Number of entries in a bulk-loaded node, which leaves space for inserts. The last node of a level may have fewer.
+const BULK_LOAD_ENTRIES: usize = MAX * 3 / 4;
 
-/// A tree in the making: leaves that are whole, and one that is not. Each entry is weighed while it is still in the
-/// processor's cache.
+/// A tree under construction: the completed leaves and the entries of the next one. Each leaf is weighed while its
+/// entries are still in the CPU cache.
 pub(crate) struct TreeBuilder<K, V> {
     leaves: Vec<Child<K, V>>,
     entries: Vec<(K, V)>,
@@ -23,11 +23,11 @@ impl<K, V> Default for TreeBuilder<K, V> {
 }
 
 impl<K: Ord + Clone, V: Weigh + Clone> TreeBuilder<K, V> {
-    /// Adds an entry above all before it (not checked).
+    /// Appends an entry. Its key must be greater than all earlier keys, which is not checked.
     pub(crate) fn push(&mut self, key: K, value: V) {
-        self.entries.reserve_exact(BUILT - self.entries.len());
+        self.entries.reserve_exact(BULK_LOAD_ENTRIES - self.entries.len());
         self.entries.push((key, value));
-        if self.entries.len() == BUILT {
+        if self.entries.len() == BULK_LOAD_ENTRIES {
             self.end_leaf();
         }
     }
@@ -37,15 +37,15 @@ impl<K: Ord + Clone, V: Weigh + Clone> TreeBuilder<K, V> {
         self.leaves.extend(child_of(Node::Leaf(entries)));
     }
 
-    /// The tree, level by level.
+    /// Builds the branch levels above the leaves and returns the tree.
     pub(crate) fn finish(mut self) -> Tree<K, V> {
         self.end_leaf();
         let mut level = self.leaves;
         while level.len() > 1 {
-            let mut above = Vec::with_capacity(level.len().div_ceil(BUILT));
+            let mut above = Vec::with_capacity(level.len().div_ceil(BULK_LOAD_ENTRIES));
             let mut rest = level.into_iter().peekable();
             while rest.peek().is_some() {
-                above.extend(child_of(Node::Branch(rest.by_ref().take(BUILT).collect())));
+                above.extend(child_of(Node::Branch(rest.by_ref().take(BULK_LOAD_ENTRIES).collect())));
             }
             level = above;
         }
@@ -56,7 +56,7 @@ impl<K: Ord + Clone, V: Weigh + Clone> TreeBuilder<K, V> {
     }
 }
 
-/// A node as its parent holds it; `None` if there is nothing in it.
+/// Wraps a node as a child of a branch. Returns `None` for an empty node.
 fn child_of<K: Ord + Clone, V: Weigh + Clone>(node: Node<K, V>) -> Option<Child<K, V>> {
     Some(Child { first: node.first()?.clone(), weight: node.weight(), node: Arc::new(node) })
 }

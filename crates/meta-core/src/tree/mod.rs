@@ -1,9 +1,9 @@
-//! A counted, persistent B-tree: cloning is one pointer, a clone never changes, and the number of weighted entries
-//! in any range is known in O(log n).
+//! Implements a counted, persistent B-tree. A clone costs one pointer and is unaffected by later writes. The total
+//! weight of any range is available in O(log n).
 //!
-//! Nodes are shared through `Arc` and copied when a shared one is written, so that a checkpoint or a long read can
-//! hold the whole map at one position while writes go on. Each child carries the weight of all below it; a walk
-//! may skip subtrees of weight 0 (keys that are deleted but not yet compacted).
+//! Nodes are shared through `Arc` and copied on write, so a checkpoint or a long read can hold a consistent view while
+//! writes continue. Each child records the weight of its subtree, so a walk can skip subtrees of weight 0 (keys that
+//! are deleted but not yet compacted).
 
 mod build;
 mod node;
@@ -15,13 +15,13 @@ pub(crate) use self::build::TreeBuilder;
 use self::node::Node;
 pub(crate) use self::walk::Walk;
 
-/// What an entry counts for.
+/// Gives an entry the weight that it adds to the tree's counts.
 pub(crate) trait Weigh {
-    /// The weight of this entry; the same until the entry is modified through the tree.
+    /// Returns the entry's weight. It may change only when the entry is modified through the tree.
     fn weight(&self) -> u64;
 }
 
-/// The map, see the module.
+/// An ordered copy-on-write map that tracks the total weight of each subtree.
 pub(crate) struct Tree<K, V> {
     root: Arc<Node<K, V>>,
     weight: u64,
@@ -34,12 +34,12 @@ impl<K, V> Clone for Tree<K, V> {
 }
 
 impl<K: Ord + Clone, V: Weigh + Clone> Tree<K, V> {
-    /// An empty map.
+    /// Creates an empty map.
     pub(crate) fn new() -> Self {
         Self { root: Arc::new(Node::Leaf(Vec::new())), weight: 0 }
     }
 
-    /// A map of entries that come in strictly ascending order of keys (not checked); linear time.
+    /// Builds a map in linear time. The keys must be strictly ascending, which is not checked.
     pub(crate) fn from_sorted(entries: impl Iterator<Item = (K, V)>) -> Self {
         let mut builder = TreeBuilder::default();
         entries.for_each(|(key, value)| builder.push(key, value));
@@ -51,12 +51,12 @@ impl<K: Ord + Clone, V: Weigh + Clone> Tree<K, V> {
         self.weight
     }
 
-    /// The entry of `key`.
+    /// Looks up the value of `key`.
     pub(crate) fn get(&self, key: &K) -> Option<&V> {
         self.root.get(key)
     }
 
-    /// Changes the entry of `key`, which is a default one if there was none.
+    /// Modifies the value of `key`, inserting the default value first if there is none.
     pub(crate) fn alter<R>(&mut self, key: &K, change: impl FnOnce(&mut V) -> R) -> R
     where
         V: Default,
@@ -77,7 +77,7 @@ impl<K: Ord + Clone, V: Weigh + Clone> Tree<K, V> {
         Some(result)
     }
 
-    /// Takes the entry of `key` out.
+    /// Removes `key` and returns its value.
     pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
         let old = node::remove(&mut self.root, key)?;
         self.weight -= old.weight();
@@ -92,12 +92,12 @@ impl<K: Ord + Clone, V: Weigh + Clone> Tree<K, V> {
         self.root.rank(key)
     }
 
-    /// Every entry from `from` on (from the first without it), ascending.
+    /// Iterates in ascending order, starting at `from` (inclusive) or at the first key.
     pub(crate) fn ascend(&self, from: Option<&K>) -> Walk<'_, K, V> {
         Walk::ascending(&self.root, from)
     }
 
-    /// Every entry below `below` (from the last without it), descending.
+    /// Iterates in descending order, starting below `below` (exclusive) or at the last key.
     pub(crate) fn descend(&self, below: Option<&K>) -> Walk<'_, K, V> {
         Walk::descending(&self.root, below)
     }

@@ -1,13 +1,13 @@
-//! Nodes of the tree: search, copy-on-write insertion, change and removal.
+//! Implements search, and copy-on-write insertion, modification and removal, on the tree's nodes.
 
 use std::sync::Arc;
 
 use super::Weigh;
 
-/// Most entries of a leaf, or children of a branch. Wide enough for a flat tree, narrow enough that copying a
-/// shared node costs a microsecond. One more fits until the node is split.
+/// Maximum number of entries in a leaf, or children in a branch. It keeps the tree shallow, while copying a shared node
+/// takes about a microsecond. A node briefly holds one more before it is split.
 pub(super) const MAX: usize = 31;
-/// A node with fewer is joined with its neighbour.
+/// A node with fewer entries is merged with its sibling.
 const MIN: usize = MAX / 4;
 
 /// A subtree, its weight, and a lower bound of its keys that is above every key of the child before it.
@@ -55,7 +55,7 @@ impl<K: Ord + Clone, V: Weigh + Clone> Node<K, V> {
         }
     }
 
-    /// A new root above a split one.
+    /// Builds a new root from the two halves of the old one.
     pub(super) fn grow(left: Arc<Self>, right: Child<K, V>) -> Self {
         // A root that was split holds entries; its bound only has to be below the right half's.
         let first = left.first().unwrap_or(&right.first).clone();
@@ -63,7 +63,7 @@ impl<K: Ord + Clone, V: Weigh + Clone> Node<K, V> {
         Self::Branch(vec![Child { first, weight, node: left }, right])
     }
 
-    /// The only child, if this is a branch of one.
+    /// Returns the child of a branch that has exactly one.
     pub(super) fn only_child(&self) -> Option<Arc<Self>> {
         match self {
             Self::Branch(children) if children.len() == 1 => Some(Arc::clone(&children[0].node)),
@@ -102,8 +102,8 @@ impl<K: Ord + Clone, V: Weigh + Clone> Node<K, V> {
         }
     }
 
-    /// Splits an overfull node; the right part comes back. `grown` is the place of its newest entry: where keys come in
-    /// order the left part stays full, for nothing will be added to it.
+    /// Splits an overfull node and returns the right part. `grown` is the index of the newest entry. If it is the last,
+    /// keys are probably arriving in order, so the left part is left full.
     fn split(&mut self, grown: usize) -> Option<Child<K, V>> {
         if self.len() <= MAX {
             return None;
@@ -126,34 +126,34 @@ impl<K: Ord + Clone, V: Weigh + Clone> Node<K, V> {
     }
 }
 
-/// Inserts into a node, whose memory grows in steps up to what a node can hold: doubled, half of it would lie idle.
+/// Inserts into a node, growing its capacity in steps up to the node size. Doubling would leave half of it unused.
 fn insert<T>(items: &mut Vec<T>, at: usize, item: T) {
     if items.len() == items.capacity() {
-        let most = (MAX + 1).saturating_sub(items.len()).max(1);
-        items.reserve_exact((items.len() / 2).max(4).min(most));
+        let max_growth = (MAX + 1).saturating_sub(items.len()).max(1);
+        items.reserve_exact((items.len() / 2).max(4).min(max_growth));
     }
     items.insert(at, item);
 }
 
-/// The items from `at` on. Those before give back the room: where keys come nearly in order, nothing will fill it.
+/// Splits off the items from `at` on. The left part is shrunk, because nearly sorted inserts would never fill it.
 fn split_off<T>(items: &mut Vec<T>, at: usize) -> Vec<T> {
     let right = items.split_off(at);
     items.shrink_to_fit();
     right
 }
 
-/// What `alter` did below a node.
+/// The result of `alter` on a subtree.
 pub(super) struct Altered<K, V, R> {
     pub(super) result: R,
-    /// Weight of the entry before; 0 if there was none.
+    /// The entry's weight before the change; 0 if it was inserted.
     pub(super) before: u64,
-    /// Weight of the entry after.
+    /// The entry's weight after the change.
     pub(super) after: u64,
     /// The right half, if the node was split.
     pub(super) split: Option<Child<K, V>>,
 }
 
-/// Changes the value of `key`, which is a default one if there was none.
+/// Modifies the value of `key`, inserting the default value first if there is none.
 pub(super) fn alter<K: Ord + Clone, V: Weigh + Clone + Default, R>(
     node: &mut Arc<Node<K, V>>,
     key: &K,
@@ -193,7 +193,7 @@ pub(super) fn alter<K: Ord + Clone, V: Weigh + Clone + Default, R>(
     altered
 }
 
-/// Changes the value of `key` if there is one: the result, the weight before, the weight after.
+/// Modifies the value of `key` if it exists. Returns the result of `change`, and the old and new weight.
 pub(super) fn modify<K: Ord + Clone, V: Weigh + Clone, R>(
     node: &mut Arc<Node<K, V>>,
     key: &K,
@@ -217,7 +217,7 @@ pub(super) fn modify<K: Ord + Clone, V: Weigh + Clone, R>(
     }
 }
 
-/// Removes `key`; a node that gets too small is joined with its neighbour.
+/// Removes `key`. A node that becomes too small is merged with its sibling.
 pub(super) fn remove<K: Ord + Clone, V: Weigh + Clone>(node: &mut Arc<Node<K, V>>, key: &K) -> Option<V> {
     match Arc::make_mut(node) {
         Node::Leaf(entries) => {

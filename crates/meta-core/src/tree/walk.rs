@@ -1,11 +1,11 @@
-//! Walks over the tree in either direction.
+//! Iterates over the tree in ascending or descending order.
 
 use std::slice;
 
 use super::Weigh;
 use super::node::{Child, Node, child_index};
 
-/// Entries in order. Holds one iterator per level.
+/// An iterator over the tree's entries. It holds one slice iterator per level.
 pub(crate) struct Walk<'a, K, V> {
     stack: Vec<slice::Iter<'a, Child<K, V>>>,
     leaf: slice::Iter<'a, (K, V)>,
@@ -53,13 +53,13 @@ impl<'a, K: Ord, V: Weigh> Walk<'a, K, V> {
         }
     }
 
-    /// Leaves entries of weight 0 out, whole subtrees at a time.
+    /// Skips entries of weight 0, without descending into subtrees that contain nothing else.
     pub(crate) fn weighted(mut self) -> Self {
         self.weighted_only = true;
         self
     }
 
-    /// Moves to the next leaf that may hold something; false at the end.
+    /// Moves to the next leaf that is not skipped. Returns false at the end.
     fn advance(&mut self) -> bool {
         while let Some(level) = self.stack.last_mut() {
             let child = if self.descending { level.next_back() } else { level.next() };

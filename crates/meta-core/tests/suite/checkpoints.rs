@@ -244,7 +244,7 @@ fn an_empty_store_survives_too() {
     assert_eq!(core.state_hash(), Core::new().state_hash());
     assert_eq!(
         Core::import(Vec::<Record>::new().into_iter()).err(),
-        Some(ImportError::Broken("it does not begin with a header"))
+        Some(ImportError::Broken("the header is missing"))
     );
 }
 
