@@ -1,4 +1,4 @@
-//! Whose data directory this is, and that only one process uses it.
+//! Records which cluster and member a data directory belongs to, and locks it against other processes.
 
 #[cfg(test)]
 mod tests;
@@ -15,16 +15,17 @@ use crate::disk::{Disk, DiskLock, read_file, replace_file};
 
 const IDENTITY_FILE: &str = "identity";
 const LOCK_FILE: &str = "lock";
-/// Of a new file. It rises with the feature level of what else is in the directory, see [`Identity::mark_level`].
+/// The version of a new identity file. It later follows the directory's feature level: see [`Identity::mark_level`].
 const IDENTITY_VERSION: u16 = 1;
 const MAX_IDENTITY_BYTES: u64 = 64 << 10;
 
-/// Written when a replica becomes a member. Frozen: all versions on disk have this content.
+/// The owner of a data directory, written when a replica becomes a member. It is frozen: all file versions have these
+/// fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// Of the cluster, minted when it was formed.
+    /// The cluster's id, generated when the cluster was formed.
     pub cluster_id: u64,
-    /// Of this replica; never used again for another.
+    /// This replica's member id. It is never reused for another replica.
     pub member_id: u64,
     /// The cluster's name in the configuration.
     pub cluster_name: String,
@@ -32,70 +33,70 @@ pub struct Identity {
     pub node_name: String,
 }
 
-/// Why a data directory cannot be used.
+/// The reason that a data directory cannot be used.
 #[derive(Debug, Error)]
 pub enum IdentityError {
-    /// Another process has it.
+    /// Another process holds the directory's lock.
     #[error("data directory {} is in use by another process", .0.display())]
     Locked(PathBuf),
-    /// It belongs to another cluster.
+    /// The directory belongs to another cluster.
     #[error(
         "data directory {} belongs to cluster {found:?}, not {expected:?}: \
-         set cluster.name or another data-dir",
+         correct cluster.name or use another data-dir",
         dir.display()
     )]
     OtherCluster {
-        /// The directory.
+        /// The data directory.
         dir: PathBuf,
-        /// As recorded in it.
+        /// The cluster name recorded in the directory.
         found: String,
-        /// As configured.
+        /// The configured cluster name.
         expected: String,
     },
-    /// It belongs to another replica.
+    /// The directory belongs to another replica.
     #[error(
-        "data directory {} belongs to replica {found:?}, not {expected:?}: set node.name or another data-dir",
+        "data directory {} belongs to replica {found:?}, not {expected:?}: correct node.name or use another data-dir",
         dir.display()
     )]
     OtherNode {
-        /// The directory.
+        /// The data directory.
         dir: PathBuf,
-        /// As recorded in it.
+        /// The replica name recorded in the directory.
         found: String,
-        /// As configured.
+        /// The configured replica name.
         expected: String,
     },
-    /// The file is not what was written.
+    /// The identity file is corrupt.
     #[error(
         "{} cannot be read: {source}; restore this replica from its peers (remove and re-add it)",
         path.display()
     )]
     Damaged {
-        /// The file.
+        /// The identity file.
         path: PathBuf,
-        /// What is wrong.
+        /// The decoding error.
         source: codec::CodecError,
     },
-    /// Data of a higher feature level than this binary knows.
+    /// The directory has a higher feature level than this binary supports.
     #[error("{}: {source}", path.display())]
     Newer {
-        /// The file.
+        /// The identity file.
         path: PathBuf,
-        /// Both numbers.
+        /// The version error, with the directory's level and this binary's.
         source: CodecError,
     },
-    /// The disk refused.
+    /// A disk operation failed.
     #[error("{}: {source}", path.display())]
     Io {
-        /// On what.
+        /// The affected file or directory.
         path: PathBuf,
-        /// As the system put it.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
 impl Identity {
-    /// Reads the identity in `dir`; none if this directory never was a member's.
+    /// Reads the identity in `dir`. Returns `None` if the directory has never belonged to a member.
     pub fn load(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, IdentityError> {
         let path = dir.join(IDENTITY_FILE);
         match read_file(disk, &path, MAX_IDENTITY_BYTES) {
@@ -111,15 +112,15 @@ impl Identity {
         }
     }
 
-    /// Writes the identity, durably, whole or not at all.
+    /// Writes the identity durably and atomically.
     pub fn store(&self, disk: &dyn Disk, dir: &Path) -> Result<(), IdentityError> {
-        self.write(disk, dir, marked(disk, dir).unwrap_or(IDENTITY_VERSION))
+        self.write(disk, dir, stored_version(disk, dir).unwrap_or(IDENTITY_VERSION))
     }
 
-    /// From now on only binaries that know this feature level take the directory. It never falls.
+    /// Raises the directory's feature level, so that older binaries refuse to open it. The level never decreases.
     pub fn mark_level(&self, disk: &dyn Disk, dir: &Path, level: u32) -> Result<(), IdentityError> {
         let version = u16::try_from(level).unwrap_or(u16::MAX);
-        if marked(disk, dir).is_some_and(|found| found >= version) {
+        if stored_version(disk, dir).is_some_and(|found| found >= version) {
             return Ok(());
         }
         self.write(disk, dir, version)
@@ -132,7 +133,7 @@ impl Identity {
         replace_file(disk, dir, IDENTITY_FILE, &bytes).map_err(|source| IdentityError::Io { path, source })
     }
 
-    /// Refuses a directory of another cluster or another replica.
+    /// Rejects a directory that belongs to another cluster or replica.
     pub fn check(&self, dir: &Path, cluster_name: &str, node_name: &str) -> Result<(), IdentityError> {
         let dir = dir.to_owned();
         if self.cluster_name != cluster_name {
@@ -147,13 +148,13 @@ impl Identity {
     }
 }
 
-/// The version of the file that is there.
-fn marked(disk: &dyn Disk, dir: &Path) -> Option<u16> {
+/// Returns the version of the existing identity file, if it is readable.
+fn stored_version(disk: &dyn Disk, dir: &Path) -> Option<u16> {
     let bytes = read_file(disk, &dir.join(IDENTITY_FILE), MAX_IDENTITY_BYTES).ok()?;
     decode(&bytes).ok().map(|(version, _)| version)
 }
 
-/// The version of a file, which may be any up to the feature level that this binary knows, and its content.
+/// Decodes an identity file and returns its version. Any version up to this binary's feature level is accepted.
 fn decode(bytes: &[u8]) -> Result<(u16, Identity), CodecError> {
     let newest = FEATURE_LEVEL as u16;
     match codec::decode(newest, bytes) {
@@ -164,7 +165,7 @@ fn decode(bytes: &[u8]) -> Result<(u16, Identity), CodecError> {
     }
 }
 
-/// The exclusive use of a data directory, until dropped.
+/// An exclusive lock on a data directory, released on drop.
 pub struct DirectoryLock {
     _lock: Box<dyn DiskLock>,
 }

@@ -1,8 +1,8 @@
-//! Bytes on disk: the write-ahead log, the vote, sled checkpoint generations, identity.
+//! Stores a replica's persistent data: the write-ahead log with the vote, checkpoint generations, and its identity.
 //!
-//! Everything here is synchronous and knows nothing of Raft beyond indexes and terms. The log is the truth
-//! and is durable when [`Wal::sync`] returned; a generation is a whole state at one log position, written
-//! once. All I/O goes through the [`disk::Disk`] seam, except sled's own.
+//! The API is synchronous and knows nothing of Raft beyond indexes and terms. The log is the source of truth, and is
+//! durable once [`Wal::sync`] returns. A generation is the whole state at one log position, written once. All I/O
+//! except sled's goes through the [`disk::Disk`] trait.
 
 pub mod disk;
 pub mod generation;

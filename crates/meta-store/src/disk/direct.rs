@@ -1,7 +1,7 @@
-//! Appending to a file past the kernel's memory.
+//! Appends to a file with direct I/O (`O_DIRECT`), bypassing the page cache.
 //!
-//! The kernel writes whole pages: entries of 4 KiB would go to the disk twice, for each begins in the page where the one
-//! before it ended. Past it, whole sectors are enough, and a sync has less to do.
+//! The page cache writes whole pages, and each entry starts in the page where the previous one ended, so 4 KiB entries
+//! would be written twice. Direct I/O writes only whole sectors, and leaves less work for the sync.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -12,28 +12,28 @@ use rustix::fs::OFlags;
 
 use super::Appender;
 
-/// What most devices write. One with larger sectors refuses a write that is no multiple of them.
+/// The sector size of most devices. A device with larger sectors rejects writes that are not aligned to them.
 const SECTOR_BYTES: usize = 512;
-/// What memory has to begin at.
+/// The buffer alignment that direct I/O requires.
 const ALIGN_BYTES: usize = 4096;
-/// One huge write does not hold its memory for ever.
-const KEPT_BYTES: usize = 8 << 20;
+/// A buffer larger than this is freed after the write instead of being reused.
+const MAX_RETAINED_BYTES: usize = 8 << 20;
 
-/// A second way into an open file.
+/// A second descriptor of an open file, opened with `O_DIRECT`.
 pub(super) struct DirectAppender {
     file: File,
-    /// Where the last records ended, and what they have of the sector there.
+    /// The end offset of the last append, and the contents of its partly filled last sector.
     last: Option<(u64, Vec<u8>)>,
-    memory: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
 impl DirectAppender {
-    /// `None` where the system has no such way.
+    /// Reopens `file` for direct I/O. Returns `None` if the system does not support that.
     pub fn of(file: &File) -> Option<Self> {
         let flags = OFlags::DIRECT.bits() as i32;
-        let same = format!("/proc/self/fd/{}", file.as_raw_fd());
-        let file = OpenOptions::new().read(true).write(true).custom_flags(flags).open(same).ok()?;
-        Some(Self { file, last: None, memory: Vec::new() })
+        let fd_path = format!("/proc/self/fd/{}", file.as_raw_fd());
+        let file = OpenOptions::new().read(true).write(true).custom_flags(flags).open(fd_path).ok()?;
+        Some(Self { file, last: None, buffer: Vec::new() })
     }
 }
 
@@ -41,28 +41,28 @@ impl Appender for DirectAppender {
     fn append(&mut self, bytes: &[u8], offset: u64, end: u64) -> io::Result<()> {
         let before = (offset % SECTOR_BYTES as u64) as usize;
         let start = offset - before as u64;
-        let whole = (before + bytes.len()).next_multiple_of(SECTOR_BYTES);
-        self.memory.clear();
-        self.memory.reserve(whole + ALIGN_BYTES);
-        let first = self.memory.as_ptr().align_offset(ALIGN_BYTES);
-        self.memory.resize(first, 0);
+        let padded_len = (before + bytes.len()).next_multiple_of(SECTOR_BYTES);
+        self.buffer.clear();
+        self.buffer.reserve(padded_len + ALIGN_BYTES);
+        let first = self.buffer.as_ptr().align_offset(ALIGN_BYTES);
+        self.buffer.resize(first, 0);
         match self.last.take() {
             _ if before == 0 => {}
-            Some((last, sector)) if last == offset => self.memory.extend_from_slice(&sector),
+            Some((last, sector)) if last == offset => self.buffer.extend_from_slice(&sector),
             _ => {
-                self.memory.resize(first + SECTOR_BYTES, 0);
-                self.file.read_exact_at(&mut self.memory[first..], start)?;
-                self.memory.truncate(first + before);
+                self.buffer.resize(first + SECTOR_BYTES, 0);
+                self.file.read_exact_at(&mut self.buffer[first..], start)?;
+                self.buffer.truncate(first + before);
             }
         }
-        self.memory.extend_from_slice(bytes);
-        self.memory.resize(first + whole, 0);
-        let sectors = &self.memory[first..];
+        self.buffer.extend_from_slice(bytes);
+        self.buffer.resize(first + padded_len, 0);
+        let sectors = &self.buffer[first..];
         self.file.write_all_at(sectors, start)?;
         let until = (end - start) as usize;
         self.last = Some((end, sectors[until - until % SECTOR_BYTES..until].to_vec()));
-        if self.memory.capacity() > KEPT_BYTES {
-            self.memory = Vec::new();
+        if self.buffer.capacity() > MAX_RETAINED_BYTES {
+            self.buffer = Vec::new();
         }
         Ok(())
     }

@@ -1,8 +1,8 @@
-//! The seam to disks: every byte the store keeps goes through [`Disk`], so that the same code runs on a real
-//! file system and on [`MemDisk`], which can lose power, fail a sync, or fill up.
+//! Abstracts the file system as [`Disk`], so that the same code runs on a real disk and on [`MemDisk`], which injects
+//! power failures, failed syncs and a full disk.
 //!
-//! What the seam promises is what POSIX promises and no more: written data may be lost or half there after a
-//! power cut until the file was synced, and a name may be lost until its directory was.
+//! The traits guarantee only what POSIX does. After a power failure, written data may be partly or wholly lost unless
+//! the file was synced, and a directory entry may be lost unless its directory was synced.
 
 mod direct;
 mod mem;
@@ -17,11 +17,11 @@ pub use real::RealDisk;
 /// How a file is opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OpenMode {
-    /// An existing file, to read.
+    /// Opens an existing file for reading.
     Read,
-    /// An existing file, to read and write.
+    /// Opens an existing file for reading and writing.
     ReadWrite,
-    /// A new file, to read and write; an existing one is an error.
+    /// Creates a file for reading and writing, and fails if it exists.
     CreateNew,
 }
 
@@ -32,9 +32,9 @@ pub trait DiskLock: Send + Sync {}
 pub trait Disk: Send + Sync + 'static {
     /// Opens a file.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>>;
-    /// Names in a directory, sorted.
+    /// Returns the names in a directory, sorted.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
-    /// Creates a directory and its parents, each name durable; an existing one is fine.
+    /// Durably creates a directory and its parents. Succeeds if it already exists.
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
     /// Removes a file. Durable after [`Disk::sync_dir`].
     fn remove_file(&self, path: &Path) -> io::Result<()>;
@@ -42,18 +42,18 @@ pub trait Disk: Send + Sync + 'static {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Makes the names in a directory durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
-    /// Bytes that can still be written below `dir`.
+    /// Returns the available space of the file system that holds `dir`.
     fn free_bytes(&self, dir: &Path) -> io::Result<u64>;
-    /// Takes the exclusive lock on `path` (created if missing), or fails with `WouldBlock` if another holds
-    /// it.
+    /// Takes an exclusive lock on `path`, creating the file if needed. Fails with `WouldBlock` if it is already locked.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>>;
 }
 
-/// Writes at the end of a log, sector by sector.
+/// Appends to a log file in whole sectors.
 pub trait Appender: Send {
-    /// Writes `bytes` at `offset`: records up to `end`, where the next append will begin, and zeros behind them. The rest of
-    /// the last sector becomes zeros too. Durable after a sync of the file. An error of the kind `InvalidInput` says that
-    /// this device cannot be written so, and nothing was.
+    /// Writes `bytes` at `offset`. They contain records up to `end`, where the next append starts, and zeros after
+    /// that. The rest of the last sector is zeroed too. The data is durable after the file is synced.
+    ///
+    /// An `InvalidInput` error means that the device does not support this kind of write, and nothing was written.
     fn append(&mut self, bytes: &[u8], offset: u64, end: u64) -> io::Result<()>;
 }
 
@@ -63,21 +63,21 @@ pub trait DiskFile: Send + Sync {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize>;
     /// Writes all of `bytes`. Durable after a sync.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
-    /// A way to append that writes less than the kernel would, if there is one.
+    /// Returns an appender that bypasses the page cache, if the file system supports one.
     fn appender(&self) -> Option<Box<dyn Appender>> {
         None
     }
-    /// Reserves space so that the file is `len` bytes of zeros beyond what is written.
+    /// Allocates space so that the file is at least `len` bytes long. The added part reads as zeros.
     fn preallocate(&self, len: u64) -> io::Result<()>;
-    /// Length in bytes.
+    /// Returns the file's length in bytes.
     fn len(&self) -> io::Result<u64>;
-    /// Whether the file has no bytes.
+    /// True if the file's length is 0.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
-    /// fdatasync: the data, and what is needed to read it back.
+    /// Syncs the data and the metadata that is needed to read it (`fdatasync`).
     fn sync_data(&self) -> io::Result<()>;
-    /// fsync: data and all metadata.
+    /// Syncs the data and all metadata (`fsync`).
     fn sync_all(&self) -> io::Result<()>;
 
     /// Fills `buf` or fails with `UnexpectedEof`.
@@ -102,7 +102,7 @@ pub fn read_file(disk: &dyn Disk, path: &Path, max: u64) -> io::Result<Vec<u8>> 
     if len > max {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
-            format!("{} has {len} bytes where at most {max} can be", path.display()),
+            format!("{} is too large: {len} bytes, limit {max}", path.display()),
         ));
     }
     let mut bytes = vec![0; len as usize];
@@ -110,8 +110,8 @@ pub fn read_file(disk: &dyn Disk, path: &Path, max: u64) -> io::Result<Vec<u8>> 
     Ok(bytes)
 }
 
-/// Replaces a file so that after a power cut it is either the old one or the new one, whole: temporary file,
-/// fsync, rename, fsync of the directory.
+/// Replaces a file atomically, even across a power failure. It writes and syncs a temporary file, renames it, and syncs
+/// the directory.
 pub fn replace_file(disk: &dyn Disk, dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let temporary = dir.join(format!("{name}.building"));
     match disk.remove_file(&temporary) {

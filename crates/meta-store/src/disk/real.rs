@@ -1,4 +1,4 @@
-//! The real file system.
+//! Implements [`Disk`] on the operating system's file system.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -10,7 +10,7 @@ use rustix::fs::{FallocateFlags, FlockOperation};
 use super::direct::DirectAppender;
 use super::{Appender, Disk, DiskFile, DiskLock, OpenMode};
 
-/// Files of the operating system.
+/// The [`Disk`] that production code uses.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealDisk;
 
@@ -39,7 +39,7 @@ impl Disk for RealDisk {
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(dir)? {
-            // A name that is not UTF-8 is none of ours.
+            // The store never creates a name that is not UTF-8.
             if let Ok(name) = entry?.file_name().into_string() {
                 names.push(name);
             }
@@ -54,7 +54,7 @@ impl Disk for RealDisk {
         }
         let parent = dir.parent().unwrap_or(Path::new(""));
         self.create_dir_all(parent)?;
-        // Data are their owner's: keys and values may be secrets.
+        // Only the owner gets access, because keys and values may be secrets.
         match fs::DirBuilder::new().mode(0o700).create(dir) {
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => {}
             other => other?,
@@ -106,7 +106,7 @@ impl DiskFile for RealFile {
         }
         match rustix::fs::fallocate(&self.0, FallocateFlags::empty(), 0, len) {
             Ok(()) => Ok(()),
-            // Not every file system can reserve; a longer file of zeros reads the same.
+            // Some file systems cannot preallocate. A sparse file reads the same.
             Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => self.0.set_len(len),
             Err(e) => Err(e.into()),
         }

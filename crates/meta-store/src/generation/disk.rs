@@ -1,5 +1,5 @@
-//! Generations as one sorted file each, on any [`Disk`]: what the simulator uses, and the other half of the
-//! tests that hold for both kinds. Version 1:
+//! Stores each generation as one sorted file on any [`Disk`]. The simulator uses this implementation, and one test
+//! suite covers both it and the sled one. Format version 1:
 //!
 //! ```text
 //! file    = "METACKPT" | version u16 | crc32c of these 10 bytes u32 | blocks | description | trailer
@@ -14,8 +14,8 @@ use std::sync::atomic::AtomicBool;
 
 use super::stream::{BLOCK_BYTES, BLOCK_PREFIX_BYTES, BlockSource, RecordDecoder, RecordEncoder, Totals};
 use super::{
-    BUILDING, BadGeneration, Busy, Generation, GenerationError, GenerationWriter, Generations,
-    MAX_META_BYTES, META_VERSION, MetaV1, Record, RecordStream, check_description, decode_meta, encode_meta,
+    BUILDING, BadGeneration, Generation, GenerationError, GenerationWriter, Generations, MAX_META_BYTES,
+    META_VERSION, MetaV1, Record, RecordStream, WriterGuard, check_description, decode_meta, encode_meta,
     is_unfinished, name_of, number_of, numbers, read_all,
 };
 use crate::disk::{Disk, DiskFile, OpenMode};
@@ -25,16 +25,16 @@ const MAGIC: [u8; 8] = *b"METACKPT";
 const VERSION: u16 = 1;
 const HEADER_BYTES: u64 = 14;
 const TRAILER_BYTES: u64 = 12;
-/// Written in pieces of about this size.
+/// The write buffer is flushed when it reaches this size.
 const WRITE_BYTES: usize = 1 << 20;
 
-/// Generations in a directory of a [`Disk`].
+/// Stores checkpoint generations as single files in a directory of a [`Disk`].
 pub struct DiskGenerations {
     files: Files,
     writing: Arc<AtomicBool>,
 }
 
-/// The directory, for those who read it and for the one who writes.
+/// The generations' directory, shared by readers and the writer.
 #[derive(Clone)]
 struct Files {
     disk: Arc<dyn Disk>,
@@ -42,7 +42,7 @@ struct Files {
 }
 
 impl DiskGenerations {
-    /// Opens a directory, creating it if needed; what an interrupted build left is removed.
+    /// Opens a directory, creating it if needed, and removes the files of interrupted builds.
     pub fn open_dir(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self, GenerationError> {
         let failed = GenerationError::io(dir);
         disk.create_dir_all(dir).map_err(failed)?;
@@ -55,7 +55,12 @@ impl DiskGenerations {
 }
 
 impl Files {
-    fn begin(&self, position: Position, extra: &[u8], busy: Busy) -> Result<DiskWriter, GenerationError> {
+    fn begin(
+        &self,
+        position: Position,
+        extra: &[u8],
+        guard: WriterGuard,
+    ) -> Result<DiskWriter, GenerationError> {
         let failed = GenerationError::io(&self.dir);
         let names = self.disk.list(&self.dir).map_err(failed)?;
         let number = numbers(&names).first().map_or(1, |newest| newest + 1);
@@ -69,29 +74,29 @@ impl Files {
         let scratch = Scratch { disk: self.disk.clone(), path, finished: false };
         let extra = extra.to_vec();
         let encoder = RecordEncoder::default();
-        Ok(DiskWriter { files: self.clone(), number, position, extra, out, encoder, scratch, _busy: busy })
+        Ok(DiskWriter { files: self.clone(), number, position, extra, out, encoder, scratch, _guard: guard })
     }
 
-    /// Reads header, trailer and description; also where the blocks end.
+    /// Reads the header, trailer and description. Returns the description and the offset at which the blocks end.
     fn describe(&self, path: &Path, number: u64) -> Result<(MetaV1, u64), GenerationError> {
         let failed = GenerationError::io(path);
         let damaged = |what: &str| GenerationError::damaged(path, what);
         let file = self.disk.open(path, OpenMode::Read).map_err(failed)?;
         let len = file.len().map_err(failed)?;
         if len < HEADER_BYTES + TRAILER_BYTES {
-            return Err(damaged("it is too short"));
+            return Err(damaged("the file is too short"));
         }
         check_header(&*file, path)?;
         let mut trailer = [0; TRAILER_BYTES as usize];
         file.read_exact_at(&mut trailer, len - TRAILER_BYTES).map_err(failed)?;
         let (offset, crc) = trailer.split_at(8);
         if crc32c::crc32c(offset).to_le_bytes() != crc {
-            return Err(damaged("it has no valid end"));
+            return Err(damaged("trailer checksum mismatch"));
         }
         let offset = offset.try_into().map_or(0, u64::from_le_bytes);
         let meta_len = (len - TRAILER_BYTES).saturating_sub(offset);
         if offset < HEADER_BYTES || meta_len > MAX_META_BYTES {
-            return Err(damaged("its description is not where it should be"));
+            return Err(damaged("invalid description offset"));
         }
         let mut meta = vec![0; meta_len as usize];
         file.read_exact_at(&mut meta, offset).map_err(failed)?;
@@ -128,14 +133,16 @@ fn check_header(file: &dyn DiskFile, path: &Path) -> Result<(), GenerationError>
     }
     let (body, crc) = found.split_at(10);
     if body[..8] != MAGIC || crc32c::crc32c(body).to_le_bytes() != crc {
-        return Err(GenerationError::damaged(path, "it does not begin as a checkpoint does"));
+        return Err(GenerationError::damaged(path, "invalid file header"));
     }
     let version = u16::from_le_bytes([body[8], body[9]]);
-    let what = format!("format version {version} where this binary reads {VERSION}: use a newer binary");
+    let what = format!(
+        "unsupported format version {version} (this binary reads version {VERSION}): use a newer binary"
+    );
     Err(GenerationError::damaged(path, what))
 }
 
-/// A file that goes away unless it was finished.
+/// A temporary file that is deleted on drop unless it was finished.
 struct Scratch {
     disk: Arc<dyn Disk>,
     path: PathBuf,
@@ -145,7 +152,7 @@ struct Scratch {
 impl Drop for Scratch {
     fn drop(&mut self) {
         if !self.finished {
-            // What cannot be removed now is removed at the next start.
+            // If this fails, the next startup removes the file.
             let _ = self.disk.remove_file(&self.path);
         }
     }
@@ -159,7 +166,7 @@ struct DiskWriter {
     out: FileWriter,
     encoder: RecordEncoder,
     scratch: Scratch,
-    _busy: Busy,
+    _guard: WriterGuard,
 }
 
 impl GenerationWriter for DiskWriter {
@@ -169,7 +176,7 @@ impl GenerationWriter for DiskWriter {
     }
 
     fn finish(self: Box<Self>) -> Result<Generation, GenerationError> {
-        let Self { files, number, position, extra, mut out, encoder, mut scratch, _busy } = *self;
+        let Self { files, number, position, extra, mut out, encoder, mut scratch, _guard } = *self;
         let path = scratch.path.clone();
         let totals = encoder.finish(&mut |_, block| out.block(&block))?;
         let meta = MetaV1::new(number, position, &extra, totals);
@@ -208,7 +215,7 @@ impl FileWriter {
         Ok(())
     }
 
-    /// Description and trailer, and all of it durable.
+    /// Writes the description and the trailer, and syncs the file.
     fn finish(&mut self, meta: &MetaV1) -> Result<(), GenerationError> {
         let offset = (self.at + self.buffer.len() as u64).to_le_bytes();
         self.buffer.extend_from_slice(&encode_meta(META_VERSION, meta, &self.path)?);
@@ -233,7 +240,7 @@ impl FileBlocks {
         let length = u32::from_le_bytes(length) as usize;
         self.at += 4;
         if length > BLOCK_PREFIX_BYTES + BLOCK_BYTES || self.at + length as u64 > self.end {
-            return Err(GenerationError::damaged(&self.path, format!("a block of {length} bytes")));
+            return Err(GenerationError::damaged(&self.path, format!("invalid block length {length}")));
         }
         let mut block = vec![0; length];
         self.file.read_exact_at(&mut block, self.at).map_err(GenerationError::io(&self.path))?;
@@ -250,8 +257,8 @@ impl BlockSource for FileBlocks {
 
 impl Generations for DiskGenerations {
     fn begin(&self, position: Position, extra: &[u8]) -> Result<Box<dyn GenerationWriter>, GenerationError> {
-        let busy = Busy::take(&self.writing, &self.files.dir)?;
-        Ok(Box::new(self.files.begin(position, extra, busy)?))
+        let guard = WriterGuard::take(&self.writing, &self.files.dir)?;
+        Ok(Box::new(self.files.begin(position, extra, guard)?))
     }
 
     fn list(&self) -> Result<Vec<Result<Generation, BadGeneration>>, GenerationError> {
@@ -270,7 +277,7 @@ impl Generations for DiskGenerations {
         let path = self.files.dir.join(&generation.name);
         let (meta, end) = self.files.describe(&path, generation.number)?;
         if Generation::from(meta.clone()) != *generation {
-            return Err(GenerationError::damaged(&path, "it is not the one that was listed"));
+            return Err(GenerationError::damaged(&path, "its description changed after it was listed"));
         }
         Ok(Box::new(self.files.stream(&path, &meta, end)?))
     }

@@ -1,12 +1,14 @@
-//! Checkpoint generations: a whole state at one log position, written once, never changed.
+//! Stores checkpoint generations. A generation is the whole state at one log position. It is written once and never
+//! modified.
 //!
-//! A generation is a stream of (key, value) records in ascending key order, cut into blocks of 7 KiB (see
-//! `stream`), which [`SledGenerations`] keeps as the values of a sled tree and [`DiskGenerations`] as one
-//! file. It is built under a temporary name, synced, read back and verified, and only then renamed: what
-//! [`Generations::list`] shows was whole once. Damage since then shows when it is read.
+//! Its (key, value) records are in ascending key order and are split into 7 KiB blocks (see `stream`).
+//! [`SledGenerations`] stores the blocks as the values of a sled tree, and [`DiskGenerations`] in a single file.
+//!
+//! A generation is built under a temporary name, synced, read back and verified, and only then renamed. Everything in
+//! [`Generations::list`] was therefore complete when it was written. Later corruption is detected when it is read.
 
-mod ahead;
 mod disk;
+mod read_ahead;
 mod sled;
 mod stream;
 #[cfg(test)]
@@ -28,63 +30,63 @@ use crate::wal::Position;
 pub use self::disk::DiskGenerations;
 pub use self::sled::SledGenerations;
 
-/// One record of a state.
+/// A key and a value of a checkpoint.
 pub type Record = (Vec<u8>, Vec<u8>);
 
-/// A generation that can be opened.
+/// The description of a completed generation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Generation {
-    /// Its name in the directory.
+    /// The file or directory name.
     pub name: String,
-    /// Higher is newer.
+    /// The sequence number; higher is newer.
     pub number: u64,
-    /// The log position whose state this is.
+    /// The log position at which the state was captured.
     pub position: Position,
-    /// Records in it.
+    /// The number of records.
     pub records: u64,
-    /// Bytes of keys and values in it.
+    /// The total size of the records' keys and values.
     pub bytes: u64,
-    /// crc32c of its record stream.
+    /// The CRC-32C of the record stream.
     pub checksum: u32,
-    /// Blocks in it.
+    /// The number of blocks.
     pub blocks: u64,
-    /// What the builder wanted to keep beside the records.
+    /// Opaque metadata that the caller stored with the records.
     pub extra: Vec<u8>,
 }
 
 /// A generation in the directory that cannot be opened.
 #[derive(Debug)]
 pub struct BadGeneration {
-    /// Its name in the directory.
+    /// The file or directory name.
     pub name: String,
-    /// Why.
+    /// The error from reading its description.
     pub error: GenerationError,
 }
 
-/// Why a generation could not be built or read.
+/// A failure to build or read a generation.
 #[derive(Debug, Error)]
 pub enum GenerationError {
-    /// The bytes are not what was written.
+    /// The stored data is corrupt.
     #[error("checkpoint {} is damaged: {what}", path.display())]
     Damaged {
-        /// The generation.
+        /// The generation's path.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the corruption.
         what: String,
     },
-    /// The disk, or sled, refused.
+    /// A disk or sled operation failed.
     #[error("checkpoint {}: {source}", path.display())]
     Io {
-        /// On what.
+        /// The affected file or directory.
         path: PathBuf,
-        /// As the system put it.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The records to write ended in an error.
-    #[error("the source of the checkpoint failed: {0}")]
+    /// The iterator that supplies the records returned an error.
+    #[error("failed to read the records for the checkpoint: {0}")]
     Source(io::Error),
     /// The records to write are not in ascending key order.
-    #[error("record {0} is not above the one before it")]
+    #[error("checkpoint record {0} is out of order")]
     NotSorted(u64),
 }
 
@@ -98,25 +100,25 @@ impl GenerationError {
     }
 }
 
-/// The records of a generation in order. An error ends it; a wrong count or checksum is an error at the end,
-/// so what was read counts only when the end was reached without one.
+/// The records of a generation, in order. An error ends the stream. A wrong count or checksum is reported at the end,
+/// so the records are valid only if the stream ends without an error.
 pub type RecordStream = Box<dyn Iterator<Item = Result<Record, GenerationError>> + Send>;
 
-/// A generation that is being written. Dropped before it is finished, it leaves nothing behind.
+/// A generation that is being written. Dropping it before `finish` deletes its files.
 pub trait GenerationWriter: Send {
-    /// Adds a record above all before it.
+    /// Appends a record. Its key must be greater than all earlier keys.
     fn push(&mut self, record: Record) -> Result<(), GenerationError>;
 
-    /// Makes it durable and verifies it. When this returns it is the newest.
+    /// Syncs and verifies the generation, and publishes it as the newest.
     fn finish(self: Box<Self>) -> Result<Generation, GenerationError>;
 }
 
 /// A directory of generations.
 pub trait Generations: Send + Sync {
-    /// Begins a new generation. One is written at a time; a second is refused.
+    /// Starts a new generation. Fails if another checkpoint is being written.
     fn begin(&self, position: Position, extra: &[u8]) -> Result<Box<dyn GenerationWriter>, GenerationError>;
 
-    /// Writes a new generation of these records.
+    /// Writes and publishes a new generation from `records`.
     fn build(
         &self,
         position: Position,
@@ -130,16 +132,16 @@ pub trait Generations: Send + Sync {
         writer.finish()
     }
 
-    /// All there are, newest first.
+    /// Lists all generations, newest first, including those whose description is unreadable.
     fn list(&self) -> Result<Vec<Result<Generation, BadGeneration>>, GenerationError>;
 
-    /// The records of one.
+    /// Opens a generation for reading its records.
     fn open(&self, generation: &Generation) -> Result<RecordStream, GenerationError>;
 
-    /// Removes one, say because it turned out to be damaged.
+    /// Deletes a generation, for example because it is corrupt.
     fn remove(&self, name: &str) -> Result<(), GenerationError>;
 
-    /// Keeps the `keep` newest good ones and removes all older than those.
+    /// Keeps the `keep` newest generations with a readable description, and deletes all older ones.
     fn prune(&self, keep: usize) -> Result<(), GenerationError> {
         let mut good = 0;
         for found in self.list()? {
@@ -155,32 +157,32 @@ pub trait Generations: Send + Sync {
         Ok(())
     }
 
-    /// Reads all of one and checks count, order and checksum.
+    /// Reads a whole generation and checks its record count, order and checksum.
     fn verify(&self, generation: &Generation) -> Result<(), GenerationError> {
         read_all(self.open(generation)?)
     }
 }
 
-/// Held while a generation is written in a directory.
-struct Busy(Arc<AtomicBool>);
+/// Ensures that only one generation at a time is written in a directory.
+struct WriterGuard(Arc<AtomicBool>);
 
-impl Busy {
+impl WriterGuard {
     fn take(flag: &Arc<AtomicBool>, dir: &Path) -> Result<Self, GenerationError> {
         if flag.swap(true, Ordering::Acquire) {
-            let busy = io::Error::new(io::ErrorKind::ResourceBusy, "another one is being written");
+            let busy = io::Error::new(io::ErrorKind::ResourceBusy, "another checkpoint is being written");
             return Err(GenerationError::io(dir)(busy));
         }
         Ok(Self(flag.clone()))
     }
 }
 
-impl Drop for Busy {
+impl Drop for WriterGuard {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Release);
     }
 }
 
-/// The records up to the first error, which is left in `error`.
+/// Yields the records up to the first error, and stores that error in `error`.
 pub fn until_error(
     stream: RecordStream,
     error: &mut Option<GenerationError>,
@@ -191,10 +193,10 @@ pub fn until_error(
 const META_VERSION: u16 = 1;
 const PREFIX: &str = "generation-";
 const BUILDING: &str = ".building";
-/// A state's `extra` is small; a larger one was not written by us.
+/// Maximum size of a description. This code never writes a larger one.
 const MAX_META_BYTES: u64 = 17 << 20;
 
-/// What is kept about a generation beside its records, version 1. Frozen: a change is a new struct.
+/// A generation's description, version 1. It is frozen: a change needs a new struct.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct MetaV1 {
     number: u64,
@@ -216,7 +218,7 @@ impl MetaV1 {
         if self.number == number {
             return Ok(());
         }
-        Err(GenerationError::damaged(path, format!("this is generation {}, renamed", self.number)))
+        Err(GenerationError::damaged(path, format!("it was renamed from generation {}", self.number)))
     }
 }
 
@@ -234,7 +236,7 @@ fn encode_meta<T: Serialize>(version: u16, meta: &T, path: &Path) -> Result<Vec<
 
 fn decode_meta<T: DeserializeOwned>(version: u16, bytes: &[u8], path: &Path) -> Result<T, GenerationError> {
     codec::decode(version, bytes)
-        .map_err(|e| GenerationError::damaged(path, format!("its description cannot be read: {e}")))
+        .map_err(|e| GenerationError::damaged(path, format!("failed to decode its description: {e}")))
 }
 
 fn name_of(number: u64) -> String {
@@ -257,17 +259,17 @@ fn numbers(names: &[String]) -> Vec<u64> {
     numbers
 }
 
-/// Reads records to their end.
+/// Reads all records and returns the first error.
 fn read_all(
     mut records: impl Iterator<Item = Result<Record, GenerationError>>,
 ) -> Result<(), GenerationError> {
     records.try_for_each(|record| record.map(drop))
 }
 
-/// Compares the description of a built generation, as it reads back, with what was meant.
-fn check_description<T: PartialEq>(found: &T, meant: &T, path: &Path) -> Result<(), GenerationError> {
-    if found == meant {
+/// Checks that a new generation's description reads back as it was written.
+fn check_description<T: PartialEq>(found: &T, expected: &T, path: &Path) -> Result<(), GenerationError> {
+    if found == expected {
         return Ok(());
     }
-    Err(GenerationError::damaged(path, "its description reads back differently"))
+    Err(GenerationError::damaged(path, "the description read back differs from the one written"))
 }

@@ -1,26 +1,26 @@
-//! Generations as sled databases, used in the one way in which sled 0.34 survives every power cut: a fresh
-//! directory, written by one thread, flushed, closed, every file and directory synced, renamed, never written
-//! again.
+//! Stores each generation as a sled database, in the only way that lets sled 0.34 survive any power failure. One thread
+//! writes a new directory, then flushes and closes the database. Every file and directory is synced, and the directory
+//! is renamed and never written again.
 //!
 //! ```text
 //! generation-0000000000000001/
 //!     DESCRIPTION      position, counts, checksum, extra; length and crc32c of every file of the database
 //!     sled/            block number u64 big-endian -> block (see `database`)
-//!     PLACES           where the blocks lie in sled's file (see `places`)
+//!     PLACES           offsets of the blocks in sled's file (see `block_index`)
 //! ```
 //!
-//! What sled 0.34 does that this answers:
+//! This works around the following behavior of sled 0.34:
 //!
-//! * `flush` is not durable on Linux: all files and directories are synced here after the database is closed.
-//! * Pages over 128 KiB become files in `blobs/` that are never synced: blocks are 7 KiB, and `blobs/` must
+//! * `flush` is not durable on Linux. All files and directories are synced after the database is closed.
+//! * Pages over 128 KiB become files in `blobs/` that are never synced. Blocks are therefore 7 KiB, and `blobs/` must
 //!   be empty.
-//! * Damaged files make it panic, allocate without bound, or silently drop what it cannot read: it only gets
-//!   to see files whose checksums fit, panics are caught, and the stream's counts must come out right.
-//! * Opening a database to read it writes to it: it is read back before its files are summed, and later readers do
-//!   without sled, or get a private copy, so that a generation never changes and no power cut during a load can harm it.
+//! * Corrupt files make sled panic, allocate without bound, or silently drop data. Files are verified before sled opens
+//!   them, panics are caught, and the stream's counts are checked.
+//! * Opening a database modifies it. A new generation is read back before its files are checksummed. Later readers
+//!   bypass sled or open a private copy, so a power failure during a load cannot damage a generation.
 
+mod block_index;
 mod database;
-mod places;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -30,45 +30,45 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use serde::{Deserialize, Serialize};
 
+use self::block_index::{BlockIndex, IndexedBlocks};
 use self::database::{BlockWriter, SledBlocks, wait_until_closed};
-use self::places::{PlacedBlocks, Places};
-use super::ahead::RecordsAhead;
+use super::read_ahead::ReadAhead;
 use super::stream::{RecordDecoder, RecordEncoder, Totals};
 use super::tree::{self, FileSum};
 use super::{
-    BUILDING, BadGeneration, Busy, Generation, GenerationError, GenerationWriter, Generations, META_VERSION,
-    MetaV1, Record, RecordStream, check_description, decode_meta, encode_meta, is_unfinished, name_of,
-    number_of, numbers, read_all,
+    BUILDING, BadGeneration, Generation, GenerationError, GenerationWriter, Generations, META_VERSION,
+    MetaV1, Record, RecordStream, WriterGuard, check_description, decode_meta, encode_meta, is_unfinished,
+    name_of, number_of, numbers, read_all,
 };
 use crate::wal::Position;
 
 const DESCRIPTION: &str = "DESCRIPTION";
-const PLACES: &str = "PLACES";
+const BLOCK_INDEX: &str = "PLACES";
 const SLED_DIR: &str = "sled";
 const BLOBS_DIR: &str = "blobs";
 const READING: &str = ".reading";
 
-/// The content of `DESCRIPTION`, version 1. Frozen: a change is a new struct.
+/// The contents of `DESCRIPTION`, version 1. It is frozen: a change needs a new struct.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct DescriptionV1 {
     meta: MetaV1,
     files: BTreeMap<String, FileSum>,
 }
 
-/// Generations as sled databases in a directory of the real file system.
+/// Stores checkpoint generations as sled databases in a directory of the real file system.
 pub struct SledGenerations {
     dir: Arc<Directory>,
     writing: Arc<AtomicBool>,
 }
 
-/// The directory, for those who read it and for the one who writes.
+/// The generations' directory, shared by readers and the writer.
 struct Directory {
     path: PathBuf,
     readers: AtomicU64,
 }
 
 impl SledGenerations {
-    /// Opens a directory, creating it if needed; what an interrupted build or load left is removed.
+    /// Opens a directory, creating it if needed, and removes the files of interrupted builds and loads.
     pub fn open_dir(dir: &Path) -> Result<Self, GenerationError> {
         let failed = GenerationError::io(dir);
         tree::create_dir_all(dir).map_err(failed)?;
@@ -88,7 +88,7 @@ impl Directory {
         self: &Arc<Self>,
         position: Position,
         extra: &[u8],
-        busy: Busy,
+        guard: WriterGuard,
     ) -> Result<SledWriter, GenerationError> {
         let names = tree::names(&self.path).map_err(GenerationError::io(&self.path))?;
         let number = numbers(&names).first().map_or(1, |newest| newest + 1);
@@ -102,10 +102,10 @@ impl Directory {
         let blocks = BlockWriter::create(&scratch.0.join(SLED_DIR))?;
         let encoder = RecordEncoder::default();
         let (dir, extra) = (self.clone(), extra.to_vec());
-        Ok(SledWriter { dir, number, position, extra, encoder, blocks, scratch, _busy: busy })
+        Ok(SledWriter { dir, number, position, extra, encoder, blocks, scratch, _guard: guard })
     }
 
-    /// Copies the database, verifying each file on the way, and opens the copy.
+    /// Copies the database, verifying each file as it is copied, and opens the copy.
     fn blocks(&self, path: &Path, description: &DescriptionV1) -> Result<SledBlocks, GenerationError> {
         let failed = GenerationError::io(path);
         let reader = self.readers.fetch_add(1, Ordering::Relaxed);
@@ -114,7 +114,7 @@ impl Directory {
         let scratch = Scratch(copy.clone());
         let wrong = tree::copy_verified(&path.join(SLED_DIR), &copy, &description.files).map_err(failed)?;
         if let Some(name) = wrong {
-            let what = format!("{SLED_DIR}/{name} is not as it was written");
+            let what = format!("{SLED_DIR}/{name} is missing or has the wrong size or checksum");
             return Err(GenerationError::damaged(path, what));
         }
         SledBlocks::open(&copy, Some(scratch))
@@ -127,10 +127,10 @@ struct SledWriter {
     position: Position,
     extra: Vec<u8>,
     encoder: RecordEncoder,
-    /// Closed before its directory goes away.
+    /// Declared before `scratch`, so that the database is closed before its directory is deleted.
     blocks: BlockWriter,
     scratch: Scratch,
-    _busy: Busy,
+    _guard: WriterGuard,
 }
 
 impl GenerationWriter for SledWriter {
@@ -140,7 +140,7 @@ impl GenerationWriter for SledWriter {
     }
 
     fn finish(self: Box<Self>) -> Result<Generation, GenerationError> {
-        let Self { _busy, scratch, dir, number, position, extra, encoder, mut blocks } = *self;
+        let Self { _guard, scratch, dir, number, position, extra, encoder, mut blocks } = *self;
         let path = scratch.0.as_path();
         let failed = GenerationError::io(path);
         let totals = encoder.finish(&mut |number, block| blocks.block(number, block))?;
@@ -151,14 +151,14 @@ impl GenerationWriter for SledWriter {
         read_all(RecordDecoder::new(blocks, path.to_owned(), totals.clone()))?;
         wait_until_closed(&sled_dir)?;
         if !tree::names(&sled_dir.join(BLOBS_DIR)).map_err(failed)?.is_empty() {
-            return Err(failed(io::Error::other("sled made blob files, which it never syncs")));
+            return Err(failed(io::Error::other("sled created blob files, which it never syncs")));
         }
-        let places = Places::find(&sled_dir, &checksums, &totals).map_err(failed)?;
-        match places.and_then(|places| places.encode()) {
-            Some(places) => std::fs::write(path.join(PLACES), places).map_err(failed)?,
+        let block_index = BlockIndex::find(&sled_dir, &checksums, &totals).map_err(failed)?;
+        match block_index.and_then(|block_index| block_index.encode()) {
+            Some(block_index) => std::fs::write(path.join(BLOCK_INDEX), block_index).map_err(failed)?,
             None => tracing::warn!(
                 number,
-                "sled did not keep the blocks in order: a start from this checkpoint takes longer"
+                "failed to index the checkpoint's blocks; startup from this checkpoint will be slower"
             ),
         }
         let meta = MetaV1::new(number, position, &extra, totals);
@@ -170,7 +170,7 @@ impl GenerationWriter for SledWriter {
         check_description(&describe(path, number)?, &description, path)?;
         let built = Generation::from(description.meta);
         std::fs::rename(path, dir.path.join(&built.name)).map_err(failed)?;
-        // The name is taken: dropping the scratch removes nothing.
+        // After the rename, dropping `scratch` deletes nothing.
         tree::sync_dir(&dir.path).map_err(failed)?;
         Ok(built)
     }
@@ -183,25 +183,25 @@ fn describe(path: &Path, number: u64) -> Result<DescriptionV1, GenerationError> 
     Ok(description)
 }
 
-/// The places of a generation's blocks, if it has them: they only spare time.
-fn places_of(path: &Path, totals: &Totals) -> Option<Places> {
-    Places::decode(&tree::read_bounded(&path.join(PLACES)).ok()?, totals.blocks)
+/// Loads a generation's block index, if it has a valid one. The index is optional and only speeds up reading.
+fn load_block_index(path: &Path, totals: &Totals) -> Option<BlockIndex> {
+    BlockIndex::decode(&tree::read_bounded(&path.join(BLOCK_INDEX)).ok()?, totals.blocks)
 }
 
-/// A directory that goes away with its reader.
+/// A temporary directory that is deleted on drop.
 struct Scratch(PathBuf);
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        // What cannot be removed now is removed at the next start.
+        // If this fails, the next startup removes the directory.
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 
 impl Generations for SledGenerations {
     fn begin(&self, position: Position, extra: &[u8]) -> Result<Box<dyn GenerationWriter>, GenerationError> {
-        let busy = Busy::take(&self.writing, &self.dir.path)?;
-        Ok(Box::new(self.dir.begin(position, extra, busy)?))
+        let guard = WriterGuard::take(&self.writing, &self.dir.path)?;
+        Ok(Box::new(self.dir.begin(position, extra, guard)?))
     }
 
     fn list(&self) -> Result<Vec<Result<Generation, BadGeneration>>, GenerationError> {
@@ -220,19 +220,19 @@ impl Generations for SledGenerations {
         let path = self.dir.path.join(&generation.name);
         let description = describe(&path, generation.number)?;
         if Generation::from(description.meta.clone()) != *generation {
-            return Err(GenerationError::damaged(&path, "it is not the one that was listed"));
+            return Err(GenerationError::damaged(&path, "its description changed after it was listed"));
         }
         let failed = GenerationError::io(&path);
         let totals = Totals::of(&description.meta);
-        let records = match places_of(&path, &totals) {
-            Some(places) => {
+        let records = match load_block_index(&path, &totals) {
+            Some(block_index) => {
                 let blocks =
-                    PlacedBlocks::open(&path.join(SLED_DIR), places, totals.clone()).map_err(failed)?;
-                RecordsAhead::of(path.clone(), RecordDecoder::new(blocks, path.clone(), totals))
+                    IndexedBlocks::open(&path.join(SLED_DIR), block_index, totals.clone()).map_err(failed)?;
+                ReadAhead::of(path.clone(), RecordDecoder::new(blocks, path.clone(), totals))
             }
             None => {
                 let blocks = self.dir.blocks(&path, &description)?;
-                RecordsAhead::of(path.clone(), RecordDecoder::new(blocks, path.clone(), totals))
+                ReadAhead::of(path.clone(), RecordDecoder::new(blocks, path.clone(), totals))
             }
         };
         Ok(Box::new(records.map_err(failed)?))
@@ -244,11 +244,11 @@ impl Generations for SledGenerations {
         if number_of(name).is_none() {
             return Err(failed(io::ErrorKind::InvalidInput.into()));
         }
-        // Half removed it must not be taken for a damaged generation.
-        let doomed = self.dir.path.join(format!("{name}{BUILDING}"));
-        std::fs::rename(&path, &doomed).map_err(failed)?;
+        // Rename it first, so that a partly deleted generation is not mistaken for a corrupt one.
+        let deleting = self.dir.path.join(format!("{name}{BUILDING}"));
+        std::fs::rename(&path, &deleting).map_err(failed)?;
         tree::sync_dir(&self.dir.path).map_err(failed)?;
-        std::fs::remove_dir_all(&doomed).map_err(failed)?;
+        std::fs::remove_dir_all(&deleting).map_err(failed)?;
         tree::sync_dir(&self.dir.path).map_err(failed)
     }
 }

@@ -1,20 +1,21 @@
-//! Records as blocks and back. Version 1: a stream of `key length u32 | value length u32 | key | value`,
-//! little-endian, cut into blocks of exactly [`BLOCK_BYTES`] (the last is shorter). A block is kept as
-//! `crc32c(number u64, payload) u32 | payload`. A record of any size just spans blocks, so no value that sled
-//! gets is larger than a block.
+//! Encodes records as blocks, and decodes them.
+//!
+//! Version 1 is a little-endian stream of `key length u32 | value length u32 | key | value`, split into blocks of
+//! exactly [`BLOCK_BYTES`] (the last may be shorter). A block is stored as `crc32c(number u64, payload) u32 | payload`.
+//! Records can span blocks, so sled never gets a value larger than a block.
 
 use std::path::PathBuf;
 
 use super::{GenerationError, MetaV1, Record};
 
-/// Bytes of a block's payload: with its checksum 7 KiB. A sled page holds up to 17 values and must stay below
-/// 128 KiB, or it becomes a file of its own that sled never syncs.
+/// Size of a block's payload, which is 7 KiB with its checksum. A sled page holds up to 17 values and must stay below
+/// 128 KiB, or it becomes a separate file that sled never syncs.
 pub(crate) const BLOCK_BYTES: usize = 7168 - BLOCK_PREFIX_BYTES;
 /// Bytes of a block's checksum.
 pub(crate) const BLOCK_PREFIX_BYTES: usize = 4;
 const RECORD_PREFIX_BYTES: usize = 8;
 
-/// Counts what goes by; builder and reader must agree.
+/// The counts and checksum of a record stream. The reader's totals must equal the writer's.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct Totals {
     pub records: u64,
@@ -38,7 +39,7 @@ pub(crate) struct RecordEncoder {
 }
 
 impl RecordEncoder {
-    /// Takes a record; whole blocks go to `sink` with their number.
+    /// Adds a record, and passes each completed block to `sink` with its number.
     pub fn push(
         &mut self,
         (key, value): Record,
@@ -63,7 +64,7 @@ impl RecordEncoder {
         Ok(())
     }
 
-    /// The last block, and the totals.
+    /// Emits the last block and returns the totals.
     pub fn finish(
         mut self,
         sink: &mut dyn FnMut(u64, Vec<u8>) -> Result<(), GenerationError>,
@@ -76,7 +77,7 @@ impl RecordEncoder {
 }
 
 impl Totals {
-    /// Bytes of a block's payload: all have as many, the last has the rest.
+    /// Returns the payload size of block `number`. Only the last block can be shorter than [`BLOCK_BYTES`].
     pub fn payload_of(&self, number: u64) -> usize {
         let all = self.bytes + self.records * RECORD_PREFIX_BYTES as u64;
         all.saturating_sub(number * BLOCK_BYTES as u64).min(BLOCK_BYTES as u64) as usize
@@ -97,18 +98,18 @@ impl Totals {
     }
 }
 
-/// The checksum that a block is kept with.
+/// Computes a block's checksum, which also covers its number.
 pub(crate) fn block_crc(number: u64, payload: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&number.to_le_bytes()), payload)
 }
 
-/// Where a reader gets its blocks, in order; `None` after the last.
+/// Supplies a generation's blocks in order.
 pub(crate) trait BlockSource: Send {
-    /// The next block, checksum and payload.
+    /// Returns the next block (checksum and payload), or `None` after the last.
     fn next_block(&mut self) -> Option<Result<Vec<u8>, GenerationError>>;
 }
 
-/// Turns blocks into records, verifying everything.
+/// Turns blocks into records, and verifies checksums, key order and totals.
 pub(crate) struct RecordDecoder<S> {
     source: S,
     path: PathBuf,
@@ -130,7 +131,7 @@ impl<S: BlockSource> RecordDecoder<S> {
         GenerationError::Damaged { path: self.path.clone(), what: what.into() }
     }
 
-    /// Brings at least `need` unread bytes; false when the blocks end before.
+    /// Buffers at least `need` unread bytes. Returns false if the blocks end first.
     fn fill(&mut self, need: usize) -> Result<bool, GenerationError> {
         if self.read > 0 && self.pending.len() - self.read < need {
             self.pending.drain(..self.read);
@@ -141,13 +142,13 @@ impl<S: BlockSource> RecordDecoder<S> {
             let block = block?;
             let number = self.seen.blocks;
             if number == self.expected.blocks {
-                return Err(self.damaged(format!("more than {number} blocks")));
+                return Err(self.damaged(format!("found more than the expected {number} blocks")));
             }
             let Some((crc, payload)) = block.split_first_chunk::<BLOCK_PREFIX_BYTES>() else {
                 return Err(self.damaged(format!("block {number} is too short")));
             };
             if u32::from_le_bytes(*crc) != block_crc(number, payload) {
-                return Err(self.damaged(format!("the checksum of block {number} does not fit")));
+                return Err(self.damaged(format!("checksum mismatch in block {number}")));
             }
             self.seen.blocks += 1;
             self.seen.checksum = crc32c::crc32c_append(self.seen.checksum, payload);
@@ -166,17 +167,19 @@ impl<S: BlockSource> RecordDecoder<S> {
         };
         let (key_len, value_len) = (length(0), length(4));
         if (key_len + value_len) as u64 > self.expected.bytes - self.seen.bytes {
-            return Err(self.damaged(format!("record {} is larger than all there is", self.seen.records)));
+            return Err(
+                self.damaged(format!("record {} is longer than the remaining data", self.seen.records))
+            );
         }
         if !self.fill(RECORD_PREFIX_BYTES + key_len + value_len)? {
-            return Err(self.damaged(format!("record {} is cut", self.seen.records)));
+            return Err(self.damaged(format!("record {} is truncated", self.seen.records)));
         }
         let from = self.read + RECORD_PREFIX_BYTES;
         let key = self.pending[from..from + key_len].to_vec();
         let value = self.pending[from + key_len..from + key_len + value_len].to_vec();
         self.read = from + key_len + value_len;
         if self.last_key.as_ref().is_some_and(|last| *last >= key) {
-            return Err(self.damaged(format!("record {} is not above the one before it", self.seen.records)));
+            return Err(self.damaged(format!("record {} is out of order", self.seen.records)));
         }
         self.seen.records += 1;
         self.seen.bytes += (key_len + value_len) as u64;
@@ -186,12 +189,12 @@ impl<S: BlockSource> RecordDecoder<S> {
 
     fn finish(&mut self) -> Result<Option<Record>, GenerationError> {
         if self.pending.len() > self.read {
-            return Err(self.damaged("bytes follow the last record"));
+            return Err(self.damaged("trailing bytes after the last record"));
         }
         if self.seen != self.expected {
             let (seen, expected) = (&self.seen, &self.expected);
             return Err(self.damaged(format!(
-                "{} records in {} blocks, checksum {:#010x}, where {} in {}, {:#010x} were written",
+                "found {} records in {} blocks (checksum {:#010x}), expected {} in {} ({:#010x})",
                 seen.records,
                 seen.blocks,
                 seen.checksum,

@@ -1,5 +1,5 @@
-//! Whole directories of the real file system: summed, copied, synced. Only sled's files need this, since sled
-//! does its own I/O beside the `Disk` seam.
+//! Checksums, copies and syncs whole directories of the real file system. Only sled's files need this, because sled
+//! does its own I/O and bypasses the `Disk` trait.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -13,7 +13,7 @@ use crate::disk::{Disk, RealDisk, read_file};
 
 const COPY_BYTES: usize = 1 << 20;
 
-/// What a file must be.
+/// The size and CRC-32C of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FileSum {
     pub bytes: u64,
@@ -36,7 +36,7 @@ pub(crate) fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
     read_file(&RealDisk, path, MAX_META_BYTES)
 }
 
-/// fsync of every file below `dir`, then of every directory, innermost first.
+/// Syncs every file and directory under `dir`, and then `dir` itself.
 pub(crate) fn sync_all(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
@@ -49,7 +49,7 @@ pub(crate) fn sync_all(dir: &Path) -> io::Result<()> {
     sync_dir(dir)
 }
 
-/// Sums of the files in `dir` (not below it).
+/// Checksums the files in `dir`, without descending into subdirectories.
 pub(crate) fn sum_files(dir: &Path) -> io::Result<BTreeMap<String, FileSum>> {
     let mut sums = BTreeMap::new();
     for name in names(dir)? {
@@ -61,7 +61,7 @@ pub(crate) fn sum_files(dir: &Path) -> io::Result<BTreeMap<String, FileSum>> {
     Ok(sums)
 }
 
-/// Copies the files `expected` from one directory to another; the name of the first that is not as expected.
+/// Copies and verifies the `expected` files. Returns the name of the first one that is missing or does not match.
 pub(crate) fn copy_verified(
     from: &Path,
     to: &Path,

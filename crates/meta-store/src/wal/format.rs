@@ -1,8 +1,9 @@
-//! The bytes of a segment, little-endian throughout. Version 2 is that of a file that is used again (see `remains`):
+//! Encodes and decodes log segments. Integers are little-endian. Version 2 is the format of a reused file (see
+//! `stale_sectors`).
 //!
 //! ```text
 //! segment = header of 512 bytes, records, zeros
-//! version 2: header, checksum u32 of each sector as it was, zeros to a whole sector, records, what was there
+//! version 2: header, checksum u32 of each old sector, zeros to a sector boundary, records, old contents
 //! header  = "METAWAL\0" | version u16 | 0 u16 | crc32c u32 of the 512 bytes with this field zero
 //!           | sequence u64 | salt u64 | previous_end u64
 //!           | vote: present u8, term u64, node u64, committed u8
@@ -10,27 +11,28 @@
 //!           | purged: present u8, index u64, term u64 | last index: present u8, index u64
 //!           | version 2: sectors u32, crc32c u32 of their checksums | zeros
 //! record  = magic u32 | body length u32 | distance u32 | crc32c(body) u32
-//!           | crc32c(place, the 16 bytes before) u32
+//!           | crc32c(salt, offset, the previous 16 bytes) u32
 //!           | body | zeros to a multiple of 8
 //! body    = kind u8 | fields
 //! ```
 //!
-//! `distance` is how far back in the file the record's batch starts: a batch is what one sync covers, so a
-//! record of a later batch proves that all earlier ones were synced. `place` is the segment's salt and the
-//! record's offset: bytes that only look like a record (a client may store a copy of a log as a value) are
-//! none.
+//! `distance` is the number of bytes from the start of the record's batch. A batch is what one sync covers, so a record
+//! of a later batch proves that all earlier batches were synced.
+//!
+//! The header checksum includes the segment's salt and the record's offset. Bytes that only look like a record
+//! therefore fail it, for example if a client stores a copy of a log as a value.
 
 use bytes::Bytes;
 
-use super::remains::Remains;
+use super::stale_sectors::StaleSectors;
 use super::{Position, Vote};
 
 pub(crate) const SEGMENT_MAGIC: [u8; 8] = *b"METAWAL\0";
-/// Of a new file.
+/// The format version of a new file.
 const SEGMENT_VERSION: u16 = 1;
-/// Of a file that is used again.
+/// The format version of a reused file.
 const REUSED_VERSION: u16 = 2;
-/// A sector of its own, so that no write of a record touches the header's.
+/// The header fills a whole sector, so that writing a record never touches it.
 pub(crate) const SEGMENT_HEADER_BYTES: usize = 512;
 
 pub(crate) const RECORD_MAGIC: u32 = 0x4C41_574D;
@@ -45,18 +47,18 @@ const KIND_COMMITTED: u8 = 3;
 const KIND_TRUNCATE: u8 = 4;
 const KIND_PURGE: u8 = 5;
 
-/// What the records before a segment left behind, so that those segments can go.
+/// The log's state after a sequence of records. Each segment header repeats it, so earlier segments can be deleted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Snapshot {
+pub(crate) struct LogState {
     pub vote: Option<Vote>,
     pub committed: Option<Position>,
     pub purged: Option<Position>,
     pub last_index: Option<u64>,
 }
 
-impl Snapshot {
-    /// Follows one record.
-    pub fn follow(&mut self, record: &Record) {
+impl LogState {
+    /// Updates the state with one record.
+    pub fn apply(&mut self, record: &Record) {
         match record {
             Record::Entry { position, .. } => self.last_index = Some(position.index),
             Record::Vote(vote) => self.vote = Some(*vote),
@@ -77,11 +79,11 @@ impl Snapshot {
 pub(crate) struct SegmentHeader {
     pub sequence: u64,
     pub salt: u64,
-    /// Where the records of the segment before this one end; 0 for the first.
+    /// The offset at which the previous segment's records end; 0 for the first segment.
     pub previous_end: u64,
-    pub before: Snapshot,
-    /// What the file had in it.
-    pub remains: Remains,
+    pub before: LogState,
+    /// Describes the checksums of the old contents, if the file is reused.
+    pub stale: StaleSectors,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -174,7 +176,7 @@ impl SegmentHeader {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(SEGMENT_HEADER_BYTES);
         out.extend_from_slice(&SEGMENT_MAGIC);
-        let version = if self.remains.sectors == 0 { SEGMENT_VERSION } else { REUSED_VERSION };
+        let version = if self.stale.sectors == 0 { SEGMENT_VERSION } else { REUSED_VERSION };
         out.extend_from_slice(&version.to_le_bytes());
         out.extend_from_slice(&[0; 6]);
         let mut w = Writer(&mut out);
@@ -188,47 +190,50 @@ impl SegmentHeader {
         w.optional_position(self.before.committed);
         w.optional_position(self.before.purged);
         w.optional_index(self.before.last_index);
-        w.u32(self.remains.sectors);
-        w.u32(self.remains.crc);
+        w.u32(self.stale.sectors);
+        w.u32(self.stale.crc);
         out.resize(SEGMENT_HEADER_BYTES, 0);
         let crc = header_crc(&out);
         out[HEADER_CRC_AT..HEADER_CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
         out
     }
 
-    /// Reads the header at the start of `bytes`; the error says what is wrong with it.
+    /// Decodes the header at the start of `bytes`. The error describes the corruption.
     pub fn decode(bytes: &[u8]) -> Result<Self, String> {
         if bytes.len() < SEGMENT_HEADER_BYTES {
-            return Err(format!("{} bytes where the header alone has {SEGMENT_HEADER_BYTES}", bytes.len()));
+            return Err(format!(
+                "the file has {} bytes, less than the {SEGMENT_HEADER_BYTES}-byte header",
+                bytes.len()
+            ));
         }
         if bytes[..8] != SEGMENT_MAGIC {
-            return Err("it does not begin as a log segment does".to_owned());
+            return Err("not a log segment (wrong magic number)".to_owned());
         }
         if u32_at(bytes, HEADER_CRC_AT) != header_crc(bytes) {
-            return Err("the checksum of the segment header does not fit".to_owned());
+            return Err("checksum mismatch in the segment header".to_owned());
         }
         let version = u16::from_le_bytes([bytes[8], bytes[9]]);
         if ![SEGMENT_VERSION, REUSED_VERSION].contains(&version) {
             return Err(format!(
-                "log format version {version} where this binary reads {REUSED_VERSION}: use a newer binary"
+                "unsupported log format version {version} (this binary reads up to {REUSED_VERSION}): use a newer binary"
             ));
         }
         Self::decode_fields(&mut Reader(&bytes[16..SEGMENT_HEADER_BYTES]))
-            .ok_or_else(|| "the segment header makes no sense".to_owned())
+            .ok_or_else(|| "the segment header has invalid fields".to_owned())
     }
 
     fn decode_fields(r: &mut Reader) -> Option<Self> {
         let (sequence, salt, previous_end) = (r.u64()?, r.u64()?, r.u64()?);
         let has_vote = r.flag()?;
         let vote = r.vote()?;
-        let before = Snapshot {
+        let before = LogState {
             vote: has_vote.then_some(vote),
             committed: r.optional_position()?,
             purged: r.optional_position()?,
             last_index: r.optional_index()?,
         };
-        let remains = Remains { sectors: r.u32()?, crc: r.u32()? };
-        Some(Self { sequence, salt, previous_end, before, remains })
+        let stale = StaleSectors { sectors: r.u32()?, crc: r.u32()? };
+        Some(Self { sequence, salt, previous_end, before, stale })
     }
 }
 
@@ -278,7 +283,7 @@ impl Record {
         r.0.is_empty().then_some(record)
     }
 
-    /// Bytes of the record in a segment.
+    /// Returns the record's size in a segment, including its header and padding.
     pub fn encoded_len(&self) -> usize {
         let body = match self {
             Record::Entry { payload, .. } => ENTRY_PREFIX_BYTES + payload.len(),
@@ -290,11 +295,11 @@ impl Record {
     }
 }
 
-/// The part of a record's header checksum that says where the record belongs.
+/// The CRC of a segment's salt. It seeds each record's header checksum, which ties the record to that segment.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Place(u32);
+pub(crate) struct SaltCrc(u32);
 
-impl Place {
+impl SaltCrc {
     pub fn new(salt: u64) -> Self {
         Self(crc32c::crc32c(&salt.to_le_bytes()))
     }
@@ -308,7 +313,7 @@ impl Place {
 }
 
 /// Appends `record` to a batch that starts at `batch_start` of its segment; `out` holds the batch so far.
-pub(crate) fn encode_record(record: &Record, place: Place, batch_start: usize, out: &mut Vec<u8>) {
+pub(crate) fn encode_record(record: &Record, salt_crc: SaltCrc, batch_start: usize, out: &mut Vec<u8>) {
     let start = out.len();
     out.extend_from_slice(&[0; RECORD_HEADER_BYTES]);
     record.encode_body(out);
@@ -320,11 +325,11 @@ pub(crate) fn encode_record(record: &Record, place: Place, batch_start: usize, o
     header[4..8].copy_from_slice(&(body_len as u32).to_le_bytes());
     header[8..12].copy_from_slice(&(start as u32).to_le_bytes());
     header[12..16].copy_from_slice(&body_crc.to_le_bytes());
-    let crc = place.header_crc(batch_start + start, &header[..16]);
+    let crc = salt_crc.header_crc(batch_start + start, &header[..16]);
     header[16..20].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// A record's header that was found to be one.
+/// A record header whose magic number and checksum are valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RecordHeader {
     pub body_len: usize,
@@ -333,24 +338,24 @@ pub(crate) struct RecordHeader {
 }
 
 impl RecordHeader {
-    /// The header at the start of `bytes`, which lie at `offset` of their segment.
-    pub fn decode(bytes: &[u8], place: Place, offset: usize) -> Option<Self> {
+    /// Decodes the header at the start of `bytes`, which are at `offset` in their segment.
+    pub fn decode(bytes: &[u8], salt_crc: SaltCrc, offset: usize) -> Option<Self> {
         if bytes.len() < RECORD_HEADER_BYTES || u32_at(bytes, 0) != RECORD_MAGIC {
             return None;
         }
-        if u32_at(bytes, 16) != place.header_crc(offset, &bytes[..16]) {
+        if u32_at(bytes, 16) != salt_crc.header_crc(offset, &bytes[..16]) {
             return None;
         }
         let (body_len, distance) = (u32_at(bytes, 4) as usize, u32_at(bytes, 8) as usize);
         Some(Self { body_len, distance, body_crc: u32_at(bytes, 12) })
     }
 
-    /// Bytes of the record.
+    /// Returns the record's size, including its header and padding.
     pub fn total(&self) -> usize {
         (RECORD_HEADER_BYTES + self.body_len).next_multiple_of(ALIGN)
     }
 
-    /// The body, if it is all there and intact; `bytes` start at the record.
+    /// Returns the body if it is complete and its checksum matches. `bytes` must start at the record's header.
     pub fn body<'a>(&self, bytes: &'a [u8]) -> Option<&'a [u8]> {
         let padded = bytes.get(RECORD_HEADER_BYTES..self.total())?;
         (crc32c::crc32c(padded) == self.body_crc).then(|| &padded[..self.body_len])

@@ -1,4 +1,4 @@
-//! What a log knows in memory: where each entry is, the recent payloads, what is queued.
+//! Keeps the log's in-memory state: the location of each entry, recent payloads, and the records queued for a sync.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -6,35 +6,35 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::format::{Record, Snapshot};
-use super::found::{Found, OnDisk};
+use super::format::{LogState, Record};
+use super::read::{Found, OnDisk};
 use super::segment::Segment;
 use super::write::Written;
 use super::{LogEntry, Position, WalError};
 
-/// One entry.
+/// The index's data for one log entry.
 struct Slot {
     term: u64,
-    /// Where its record is; none while it waits for a sync.
-    place: Option<RecordPlace>,
+    /// The record's location; `None` until it is synced.
+    location: Option<RecordLocation>,
     /// Bytes of the record.
     len: u32,
-    /// Bytes of all entries ever queued up to the end of this one.
+    /// The cumulative size of all entries ever queued, up to and including this one.
     end_bytes: u64,
     payload: Option<Bytes>,
 }
 
-/// Where a record is.
+/// A record's segment and file offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct RecordPlace {
+pub(crate) struct RecordLocation {
     pub segment: u64,
     pub offset: u64,
 }
 
 pub(crate) struct Index {
-    /// Vote, committed, purged and last index, with everything queued.
-    pub state: Snapshot,
-    /// Entries without a hole; `slots[0]` is entry `first`.
+    /// The log's state, including the effects of queued records.
+    pub state: LogState,
+    /// Consecutive entries; `slots[0]` is entry `first`.
     slots: VecDeque<Slot>,
     first: u64,
     /// Entries from this one on have their payload in memory.
@@ -49,7 +49,7 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    pub fn new(state: Snapshot, cache_bytes: usize) -> Self {
+    pub fn new(state: LogState, cache_bytes: usize) -> Self {
         let first = state.last_index.map_or(0, |last| last + 1);
         Self {
             state,
@@ -71,11 +71,11 @@ impl Index {
     }
 
     pub fn check_running(&self) -> Result<(), WalError> {
-        self.stopped.as_ref().map_or(Ok(()), |why| Err(WalError::Stopped(Arc::clone(why))))
+        self.stopped.as_ref().map_or(Ok(()), |cause| Err(WalError::Stopped(Arc::clone(cause))))
     }
 
-    pub fn stop(&mut self, why: &WalError) {
-        self.stopped = Some(why.to_string().into());
+    pub fn stop(&mut self, error: &WalError) {
+        self.stopped = Some(error.to_string().into());
     }
 
     pub fn queued_bytes(&self) -> usize {
@@ -84,7 +84,7 @@ impl Index {
 
     pub fn queue(&mut self, record: Record) {
         let len = record.encoded_len();
-        self.follow(&record, len, None);
+        self.apply(&record, len, None);
         self.queued_bytes += len;
         self.queued.push(record);
     }
@@ -94,9 +94,8 @@ impl Index {
         std::mem::take(&mut self.queued)
     }
 
-    /// Brings memory to the state after `record`. A record that was read from disk has a place, and its
-    /// payload stays there.
-    pub fn follow(&mut self, record: &Record, len: usize, place: Option<RecordPlace>) {
+    /// Applies `record` to the index. A record that was read from disk has a location, and its payload is not cached.
+    pub fn apply(&mut self, record: &Record, len: usize, location: Option<RecordLocation>) {
         match record {
             Record::Entry { position, payload } => {
                 if self.slots.is_empty() {
@@ -104,19 +103,19 @@ impl Index {
                     self.cached_from = position.index;
                 }
                 self.entry_bytes += len as u64;
-                let payload = place.is_none().then(|| payload.clone());
+                let payload = location.is_none().then(|| payload.clone());
                 match &payload {
                     Some(payload) => self.cached_bytes += payload.len(),
                     None => self.cached_from = position.index + 1,
                 }
                 let (term, end_bytes) = (position.term, self.entry_bytes);
-                self.slots.push_back(Slot { term, place, len: len as u32, end_bytes, payload });
+                self.slots.push_back(Slot { term, location, len: len as u32, end_bytes, payload });
             }
             Record::TruncateAfter(after) => self.drop_after(*after),
             Record::Purge(position) => self.drop_through(position.index),
             Record::Vote(_) | Record::Committed(_) => {}
         }
-        self.state.follow(record);
+        self.state.apply(record);
         self.evict();
     }
 
@@ -140,11 +139,11 @@ impl Index {
         self.cached_from = self.cached_from.max(self.first);
     }
 
-    /// Drops the oldest payloads beyond the cache's bytes; what is not on disk yet stays.
+    /// Evicts the oldest payloads until the cache is within its limit. Unsynced payloads are never evicted.
     fn evict(&mut self) {
         while self.cached_bytes > self.cache_bytes {
             let Some(at) = self.cached_from.checked_sub(self.first) else { return };
-            let Some(slot) = self.slots.get_mut(at as usize).filter(|slot| slot.place.is_some()) else {
+            let Some(slot) = self.slots.get_mut(at as usize).filter(|slot| slot.location.is_some()) else {
                 return;
             };
             if let Some(payload) = slot.payload.take() {
@@ -154,8 +153,8 @@ impl Index {
         }
     }
 
-    /// A sync has written `batch`. Entries that were truncated or purged meanwhile have no slot any more, or
-    /// one of a later record, which is queued or later in the batch.
+    /// Records the locations of a synced batch. An entry that was truncated or purged during the sync has no slot, or
+    /// its slot belongs to a replacement that is queued or later in the batch.
     pub fn written(&mut self, batch: &[Record], written: Written) {
         if let Some(segment) = written.new_segment {
             self.add_segment(segment);
@@ -168,14 +167,14 @@ impl Index {
             if let Record::Entry { position, payload } = record {
                 let at = position.index.checked_sub(self.first).map(|at| at as usize);
                 if let Some(slot) = at.and_then(|at| self.slots.get_mut(at)) {
-                    // The same bytes, not an equal entry: a later one of the same index is not written yet.
+                    // Compare pointers, not contents: an equal entry with the same index may still be unwritten.
                     let same = slot.payload.as_ref().is_some_and(|p| {
                         p.as_ptr() == payload.as_ptr()
                             && p.len() == payload.len()
                             && slot.term == position.term
                     });
                     if same {
-                        slot.place = Some(RecordPlace { segment: written.segment, offset });
+                        slot.location = Some(RecordLocation { segment: written.segment, offset });
                     }
                 }
             }
@@ -203,10 +202,10 @@ impl Index {
         }
     }
 
-    /// The last entry that is on disk with all before it.
+    /// Returns the last entry that is durable together with all earlier ones.
     pub fn durable(&self) -> Option<Position> {
-        // Entries are written in order: those that wait are the last ones.
-        let waiting = self.slots.iter().rev().take_while(|slot| slot.place.is_none()).count();
+        // Entries are written in order, so the unsynced ones are at the end.
+        let waiting = self.slots.iter().rev().take_while(|slot| slot.location.is_none()).count();
         match self.slots.len() - waiting {
             0 => self.state.purged,
             written => self.position(self.first + written as u64 - 1),
@@ -259,9 +258,9 @@ impl Index {
         if let Some(payload) = &slot.payload {
             return Ok(Found::Cached(LogEntry { position, payload: payload.clone() }));
         }
-        let place = slot.place.ok_or(WalError::NoSuchEntry { index })?;
-        let segment = self.segments.get(&place.segment).ok_or(WalError::NoSuchEntry { index })?;
-        let (segment, offset, len) = (Arc::clone(segment), place.offset, slot.len as usize);
+        let location = slot.location.ok_or(WalError::NoSuchEntry { index })?;
+        let segment = self.segments.get(&location.segment).ok_or(WalError::NoSuchEntry { index })?;
+        let (segment, offset, len) = (Arc::clone(segment), location.offset, slot.len as usize);
         Ok(Found::OnDisk(OnDisk { position, segment, offset, len }))
     }
 }

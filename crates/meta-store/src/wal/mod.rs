@@ -1,4 +1,4 @@
-//! The write-ahead log: what a replica promised, in order, in preallocated segments.
+//! Implements the write-ahead log, which stores a replica's Raft entries and vote in preallocated segments.
 //!
 //! ```text
 //!  append, save_vote, ...            sync (one at a time)
@@ -8,26 +8,25 @@
 //!   readable at once, from memory     durable; the payload may leave memory, a reader then preads it
 //! ```
 //!
-//! * A batch (what one sync covers) lies in one segment, as a whole. A segment that is full is left alone;
-//!   the next is built under a temporary name, synced, renamed, and its directory synced before a record goes
-//!   into it.
-//! * Every segment's header repeats vote, committed, purged and last index, so old segments can be unlinked
-//!   once all their entries are purged.
-//! * The files of some purged segments are used again: their blocks are there (see `remains`).
-//! * The space of one more segment is kept for a disk that is full: what frees space, a delete or a compaction, has to
-//!   be written here first.
-//! * A failed write or sync is for ever: the kernel may have dropped the pages, so nothing is tried again and
-//!   every later call fails.
-//! * At open each record is verified. What cannot be explained by a power cut during the last, unacknowledged
-//!   batch is damage: the open is refused with file and offset (see `scan`).
+//! * A batch (what one sync covers) never spans segments. A full segment is not written again. The next one is created
+//!   under a temporary name, synced and renamed, and the directory is synced, before it receives a record.
+//! * Every segment header repeats the vote, the committed and purged positions and the last index, so a segment can be
+//!   deleted once all its entries are purged.
+//! * Some purged segment files are reused, because their blocks are already written (see `stale_sectors`).
+//! * The space of one segment is reserved for a full disk, because the delete or compaction that frees space must be
+//!   logged first.
+//! * A failed write or sync is permanent. The kernel may have dropped the pages, so nothing is retried and every later
+//!   call fails.
+//! * Opening the log verifies every record. Anything that a power failure during the last, unacknowledged batch cannot
+//!   explain is corruption, and the open fails with the file and offset (see `scan`).
 
 mod format;
-mod found;
 mod index;
+mod read;
 mod recover;
-mod remains;
 mod scan;
 mod segment;
+mod stale_sectors;
 #[cfg(test)]
 mod tests;
 mod usage;
@@ -49,7 +48,7 @@ use index::Index;
 pub use usage::WalUsage;
 use write::Writer;
 
-/// Where an entry stands in the log.
+/// The term and index of a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 pub struct Position {
     /// Term in which it was proposed.
@@ -65,28 +64,28 @@ pub struct Vote {
     pub term: u64,
     /// Candidate voted for.
     pub node_id: u64,
-    /// Whether a quorum granted it (it is the leader).
+    /// True if a quorum granted the vote, which makes the candidate the leader.
     pub committed: bool,
 }
 
 /// One entry of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogEntry {
-    /// Where.
+    /// The entry's term and index.
     pub position: Position,
-    /// What, opaque.
+    /// The entry's contents, which the log does not interpret.
     pub payload: Bytes,
 }
 
-/// How a log is kept.
+/// Settings of the write-ahead log.
 #[derive(Debug, Clone)]
 pub struct WalOptions {
-    /// Bytes of a segment; one batch that is larger gets a segment of its own.
+    /// Size of a segment file. A larger batch gets a segment of its own.
     pub segment_bytes: u64,
-    /// Zeros written ahead of the records, by a batch that comes to their end or by [`Wal::prewrite`]: a sync into written
-    /// blocks needs no journal commit of the file system.
+    /// How many zeros are written ahead of the records at a time, by [`Wal::prewrite`] or by a batch that reaches the
+    /// end of the zeroed area. Syncing blocks that are already written needs no file system journal commit.
     pub prewrite_bytes: u64,
-    /// Payloads kept in memory, in bytes, beyond those that are not synced yet.
+    /// Size limit of the payload cache. Unsynced payloads stay in memory even if they exceed it.
     pub cache_bytes: usize,
     /// Distinguishes the records of this log from copies of them; random by default.
     pub salt: u64,
@@ -100,54 +99,54 @@ impl Default for WalOptions {
     }
 }
 
-/// Why the log cannot do what it was asked.
+/// A failure of a log operation.
 #[derive(Debug, Error, Clone)]
 pub enum WalError {
-    /// The bytes are not what was written, and no power cut explains it.
+    /// The log is corrupt in a way that a power failure cannot explain.
     #[error(
         "log {} is damaged at offset {offset}: {what}; restore this replica from its peers \
          (remove and re-add it)",
         file.display()
     )]
     Damaged {
-        /// Segment.
+        /// The segment file.
         file: PathBuf,
-        /// Byte offset in it.
+        /// The byte offset of the corruption.
         offset: u64,
-        /// What is wrong there.
+        /// A description of the corruption.
         what: String,
     },
-    /// The disk refused.
-    #[error("{what} {}: {source}", path.display())]
+    /// A disk operation failed.
+    #[error("failed to {what} {}: {source}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation, such as "write" or "sync".
         what: &'static str,
-        /// On what.
+        /// The affected file or directory.
         path: PathBuf,
-        /// As the system put it.
+        /// The underlying error.
         source: Arc<io::Error>,
     },
-    /// An earlier write or sync failed; nothing is tried again.
+    /// An earlier write or sync failed, and the log accepts no more operations.
     #[error("the log stopped after a failure: {0}")]
     Stopped(Arc<str>),
     /// An appended entry does not follow the last one.
-    #[error("entry {found} cannot follow entry {last}")]
+    #[error("cannot append entry {found}: the last entry in the log is {last}")]
     NotNext {
-        /// Index appended.
+        /// The index of the appended entry.
         found: u64,
-        /// Last index there is.
+        /// The last index in the log.
         last: u64,
     },
-    /// An entry that is purged or not there yet.
+    /// The entry has been purged, or has not been appended yet.
     #[error("entry {index} is not in the log")]
     NoSuchEntry {
-        /// Index asked for.
+        /// The requested index.
         index: u64,
     },
-    /// A payload larger than any this log keeps.
-    #[error("an entry of {bytes} bytes is over the limit of {MAX_ENCODED_BYTES}")]
+    /// An entry's payload exceeds the size limit.
+    #[error("log entry of {bytes} bytes exceeds the limit of {MAX_ENCODED_BYTES} bytes")]
     TooLarge {
-        /// Its size.
+        /// The payload's size.
         bytes: usize,
     },
 }
@@ -163,11 +162,11 @@ impl WalError {
     }
 }
 
-/// What an open found.
+/// The state that [`Wal::open`] recovered from disk.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Recovered {
-    /// True when there was no log: an empty one was created. In the directory of a member this means that its
-    /// votes and entries are gone: it must not take part as if it had none.
+    /// True if there was no log and an empty one was created. In a member's directory, this means that its votes and
+    /// entries are lost, and it must not rejoin as if it had never had any.
     pub created: bool,
     /// Last vote saved.
     pub vote: Option<Vote>,
@@ -175,25 +174,25 @@ pub struct Recovered {
     pub committed: Option<Position>,
     /// Last purged position.
     pub purged: Option<Position>,
-    /// First index there is.
+    /// The index of the first entry, if the log has any.
     pub first_index: Option<u64>,
     /// Last entry, or the purged position when there is none.
     pub last: Option<Position>,
-    /// The torn tail that was cut, if any: file, offset, bytes.
+    /// The file, offset and length of the torn tail that was discarded, if any.
     pub torn_tail: Option<(PathBuf, u64, u64)>,
 }
 
-/// What a sync did.
+/// The amount of data that a sync made durable.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SyncReport {
-    /// Records made durable.
+    /// The number of records.
     pub records: usize,
-    /// Bytes they take.
+    /// The records' total size on disk.
     pub bytes: usize,
 }
 
-/// The log. All methods take `&self`: share it in an `Arc`. Calls that change it must be made in the order
-/// that is meant (one caller, or callers that agree); `read*` and `sync` may run beside them.
+/// The write-ahead log. All methods take `&self`, so it can be shared in an `Arc`. Callers must order the calls that
+/// modify it. Reads and `sync` may run concurrently with those.
 pub struct Wal {
     index: RwLock<Index>,
     writer: Mutex<Writer>,
@@ -240,13 +239,13 @@ impl Wal {
         self.writer.lock().restore_reserve();
     }
 
-    /// From now on the files of purged segments are used again. Binaries before feature level 4 cannot read such a log.
+    /// Enables the reuse of purged segment files. Binaries below feature level 4 cannot read such a log.
     pub fn reuse_segments(&self) {
         self.writer.lock().reuse_segments();
     }
 
-    /// Queues entries; each index follows the last. All or none. Readable at once, durable after
-    /// [`Wal::sync`].
+    /// Queues entries, all or none. Their indexes must continue the log without a gap. They are readable immediately,
+    /// and durable after [`Wal::sync`].
     pub fn append(&self, entries: impl IntoIterator<Item = LogEntry>) -> Result<(), WalError> {
         let entries: Vec<LogEntry> = entries.into_iter().collect();
         let mut index = self.index.write();
@@ -282,8 +281,8 @@ impl Wal {
         self.queue(Record::TruncateAfter(index))
     }
 
-    /// Drops all entries up to and including `position`, which may lie beyond the last. One that lies before
-    /// the purged position changes nothing. Old segments are unlinked by the sync that makes it durable.
+    /// Drops all entries up to and including `position`, which may be beyond the last entry. A position that is already
+    /// purged changes nothing. The sync that makes the purge durable also removes the old segments.
     pub fn purge(&self, position: Position) -> Result<(), WalError> {
         if self.purged().is_some_and(|purged| purged.index >= position.index) {
             return self.index.read().check_running();
@@ -298,8 +297,8 @@ impl Wal {
         Ok(())
     }
 
-    /// Makes durable all that was queued before the call. What is queued meanwhile waits for the next. An
-    /// error is final: what was queued may or may not be there after a restart.
+    /// Makes all records durable that were queued before the call. Later ones wait for the next sync. An error is
+    /// permanent, and the queued records may or may not be present after a restart.
     pub fn sync(&self) -> Result<SyncReport, WalError> {
         let mut writer = self.writer.lock();
         let batch = {
@@ -323,32 +322,33 @@ impl Wal {
         }
     }
 
-    /// Writes the next zeros ahead of the records, for whoever has time before the next batch; true if there are more to
-    /// write. An error is final, as of [`sync`](Self::sync).
+    /// Zero-fills the next part of the segment, and returns true if more remains. Call it while the log is idle. An
+    /// error is permanent, as with [`sync`](Self::sync).
     pub fn prewrite(&self) -> Result<bool, WalError> {
         let mut writer = self.writer.lock();
         self.index.read().check_running()?;
         writer.prewrite().inspect_err(|error| self.index.write().stop(error))
     }
 
-    /// Bytes queued and not yet taken by a sync: for back-pressure.
+    /// Returns the size of the queued records that no sync has taken yet, for backpressure.
     pub fn queued_bytes(&self) -> usize {
         self.index.read().queued_bytes()
     }
 
-    /// All entries of `range`; an index that is not there is an error.
+    /// Reads all entries of `range`. Fails if one of them is not in the log.
     pub fn read(&self, range: Range<u64>) -> Result<Vec<LogEntry>, WalError> {
         self.read_limited(range, usize::MAX)
     }
 
-    /// The first entries of `range` up to `max_bytes` of payload, at least one if the range has any.
+    /// Reads the first entries of `range`, up to `max_bytes` of records. Returns at least one unless the range is
+    /// empty.
     pub fn read_limited(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<LogEntry>, WalError> {
         let found = {
             let index = self.index.read();
             index.check_running()?;
             index.find(range, max_bytes)?
         };
-        found::load(found)
+        read::load(found)
     }
 
     /// Position of the entry at `index`, if it is in the log or is the purged one.
@@ -381,22 +381,23 @@ impl Wal {
         self.index.read().last()
     }
 
-    /// The last entry such that it and all before it are on disk; what was purged if none of those in the log is.
+    /// Returns the last entry that is durable together with all earlier ones, or the purged position if there is none.
     pub fn durable(&self) -> Option<Position> {
         self.index.read().durable()
     }
 
-    /// The purged position as it is found after a power cut now.
+    /// Returns the purged position that would survive a power failure now.
     pub fn durably_purged(&self) -> Option<Position> {
         self.writer.lock().durable().purged
     }
 
-    /// The vote as it is found after a power cut now.
+    /// Returns the vote that would survive a power failure now.
     pub fn durable_vote(&self) -> Option<Vote> {
         self.writer.lock().durable().vote
     }
 
-    /// Bytes of the entries after `index` (of all when that one is not in the log): the checkpoint trigger.
+    /// Returns the size of the entries after `index`, or of all entries if `index` is purged. This triggers
+    /// checkpoints.
     pub fn bytes_after(&self, index: u64) -> u64 {
         self.index.read().bytes_after(index)
     }

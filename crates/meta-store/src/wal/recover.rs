@@ -1,18 +1,18 @@
-//! Opening a log: list the segments, verify every record, cut a torn tail, refuse damage.
+//! Opens a log: lists the segments, verifies every record, discards a torn tail, and fails on corruption.
 
 use std::path::Path;
 use std::sync::Arc;
 
-use super::format::{Record, SegmentHeader, Snapshot};
-use super::index::{Index, RecordPlace};
-use super::remains::Remains;
+use super::format::{LogState, Record, SegmentHeader};
+use super::index::{Index, RecordLocation};
 use super::scan::{Damage, Scanned, Tail, scan};
-use super::segment::{Segment, is_no_part, remove, sequence_of};
-use super::write::{Kept, Writer};
+use super::segment::{Segment, is_leftover, remove, sequence_of};
+use super::stale_sectors::StaleSectors;
+use super::write::{LiveSegment, Writer};
 use super::{Recovered, WalError, WalOptions};
 use crate::disk::{Disk, DiskFile, OpenMode};
 
-/// A segment that is longer was not written by us: what an open reads is bounded.
+/// Bounds the memory that opening a log uses. This code never writes a longer segment.
 const MAX_SEGMENT_BYTES: u64 = 1 << 30;
 const ZERO_CHUNK_BYTES: usize = 64 << 10;
 
@@ -33,15 +33,15 @@ pub(crate) fn open(
     replay.finish(disk, dir, options)
 }
 
-/// Names of the log's segments, oldest first. Unfinished and purged ones hold nothing and are removed.
+/// Returns the sequence numbers of the log's segments, oldest first. Deletes unfinished and spare files.
 fn list_segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, WalError> {
     let names = disk.list(dir).map_err(|e| WalError::io("list", dir, e))?;
     let mut removed = false;
-    for name in names.iter().filter(|name| is_no_part(name)) {
+    for name in names.iter().filter(|name| is_leftover(name)) {
         remove(disk, &dir.join(name))?;
         removed = true;
     }
-    // A name that was renamed right before the process was killed may not be durable yet.
+    // If the process was killed right after a rename, the new name may not be durable yet.
     if removed || !names.is_empty() {
         disk.sync_dir(dir).map_err(|e| WalError::io("sync directory", dir, e))?;
     }
@@ -55,25 +55,25 @@ fn create(
     dir: &Path,
     options: WalOptions,
 ) -> Result<(Index, Writer, Recovered), WalError> {
-    let (before, remains) = (Snapshot::default(), Remains::default());
-    let header = SegmentHeader { sequence: 1, salt: options.salt, previous_end: 0, before, remains };
+    let (before, stale) = (LogState::default(), StaleSectors::default());
+    let header = SegmentHeader { sequence: 1, salt: options.salt, previous_end: 0, before, stale };
     let segment = Segment::create(&*disk, dir, header, options.segment_bytes, options.prewrite_bytes)?;
     let segment = Arc::new(segment);
-    let mut index = Index::new(Snapshot::default(), options.cache_bytes);
+    let mut index = Index::new(LogState::default(), options.cache_bytes);
     index.add_segment(Arc::clone(&segment));
-    let writer = Writer::new(disk, dir, options, segment, Snapshot::default());
+    let writer = Writer::new(disk, dir, options, segment, LogState::default());
     Ok((index, writer, Recovered { created: true, ..Recovered::default() }))
 }
 
 #[derive(Default)]
 struct Replay {
     index: Option<Index>,
-    /// Last index that only segments before the first one know.
+    /// The last index that was stored in segments before the first one. Everything up to it must have been purged.
     missing_through: Option<u64>,
-    segments: Vec<Kept>,
+    segments: Vec<LiveSegment>,
     end: usize,
     torn: Option<(u64, u64)>,
-    /// What was read of the last segment: memory for the next, since new memory costs as much as reading it.
+    /// The read buffer, reused between segments because allocating it costs as much as reading the file.
     bytes: Vec<u8>,
 }
 
@@ -95,7 +95,7 @@ impl Replay {
         });
         let mut last_entry = None;
         let missing = &mut self.missing_through;
-        let tail = scan(&mut bytes, segment.header.remains, segment.place, |found| {
+        let tail = scan(&mut bytes, segment.header.stale, segment.salt_crc, |found| {
             if let Record::TruncateAfter(after) = &found.record {
                 *missing = (*missing).min(*after);
             }
@@ -112,37 +112,38 @@ impl Replay {
             Tail::Torn { end, .. } => {
                 return Err(damaged(
                     &segment,
-                    Damage { offset: end, what: "no valid record, but segments follow" },
+                    Damage { offset: end, what: "invalid record in a segment that is not the last" },
                 ));
             }
         };
         if is_last {
-            settle_last(&segment, &bytes[..end], self.torn)?;
+            repair_and_sync_last(&segment, &bytes[..end], self.torn)?;
         }
         let segment = Arc::new(segment);
         index.add_segment(Arc::clone(&segment));
-        self.segments.push(Kept { segment, last: last_entry, sums: None });
+        self.segments.push(LiveSegment { segment, last: last_entry, sums: None });
         self.end = end;
         self.bytes = bytes;
         Ok(())
     }
 
-    /// A segment must continue the one before it: number, where that one ended, what it left behind.
+    /// Checks that a segment continues the previous one: its sequence number, the end offset and the log state.
     fn check_follows(&self, segment: &Segment) -> Result<(), WalError> {
-        let (Some(Kept { segment: previous, .. }), Some(index)) = (self.segments.last(), &self.index) else {
+        let (Some(LiveSegment { segment: previous, .. }), Some(index)) = (self.segments.last(), &self.index)
+        else {
             return Ok(());
         };
         let header = &segment.header;
         if header.sequence != previous.header.sequence + 1 {
-            let what = "the segment before this one is missing";
+            let what = "the previous segment is missing";
             return Err(damaged(segment, Damage { offset: 0, what }));
         }
         if header.previous_end != self.end as u64 {
-            let what = "records are missing here: the next segment says that there are more";
+            let what = "records are missing: the next segment's header expects more";
             return Err(damaged(previous, Damage { offset: self.end, what }));
         }
         if header.before != index.state {
-            let what = "the segments before this one are not the ones it was written after";
+            let what = "the segment's header does not match the previous segments";
             return Err(damaged(segment, Damage { offset: 0, what }));
         }
         Ok(())
@@ -190,9 +191,9 @@ fn replay_record(index: &mut Index, segment: u64, found: Scanned) -> Result<(), 
         && let Some(last) = index.last_index()
         && last.checked_add(1) != Some(position.index)
     {
-        return Err("this entry does not follow the one before it");
+        return Err("the entry's index does not follow the previous entry");
     }
-    index.follow(&found.record, found.len, Some(RecordPlace { segment, offset: found.offset as u64 }));
+    index.apply(&found.record, found.len, Some(RecordLocation { segment, offset: found.offset as u64 }));
     Ok(())
 }
 
@@ -208,29 +209,29 @@ fn read_segment(
     let file = disk.open(&path, OpenMode::ReadWrite).map_err(failed)?;
     let len = file.len().map_err(failed)?;
     if len > MAX_SEGMENT_BYTES {
-        return Err(damaged(format!("{len} bytes, where a segment has at most {MAX_SEGMENT_BYTES}")));
+        return Err(damaged(format!("the file has {len} bytes, more than the limit of {MAX_SEGMENT_BYTES}")));
     }
     bytes.resize(len as usize, 0);
     file.read_exact_at(bytes, 0).map_err(failed)?;
     let header = SegmentHeader::decode(bytes).map_err(damaged)?;
     if header.sequence != sequence {
-        return Err(damaged(format!("this is segment {}, renamed", header.sequence)));
+        return Err(damaged(format!("the file was renamed from segment {}", header.sequence)));
     }
-    if !header.remains.is_intact(bytes) {
-        return Err(damaged("the checksums of what was in it before do not fit".to_owned()));
+    if !header.stale.is_intact(bytes) {
+        return Err(damaged("the sector checksum table of the reused file is corrupt".to_owned()));
     }
-    let place = super::format::Place::new(header.salt);
-    Ok(Segment { path, header, place, file, len })
+    let salt_crc = super::format::SaltCrc::new(header.salt);
+    Ok(Segment { path, header, salt_crc, file, len })
 }
 
-/// Cuts a torn tail and makes durable what was read. After a killed process it may only be in memory; after
-/// a sync that failed it is there as clean pages, which no sync writes any more. So it is written again.
-fn settle_last(segment: &Segment, records: &[u8], torn: Option<(u64, u64)>) -> Result<(), WalError> {
+/// Discards a torn tail and makes the last segment's records durable. After a process kill, they may exist only in the
+/// page cache. After a failed sync, they are in clean pages that no sync would write. So they are rewritten.
+fn repair_and_sync_last(segment: &Segment, records: &[u8], torn: Option<(u64, u64)>) -> Result<(), WalError> {
     let written = segment.file.write_all_at(records, 0);
-    written.map_err(|e| WalError::io("write again", &segment.path, e))?;
+    written.map_err(|e| WalError::io("rewrite", &segment.path, e))?;
     if let Some((offset, bytes)) = torn {
         zero(&*segment.file, offset, bytes)
-            .map_err(|e| WalError::io("cut the torn tail of", &segment.path, e))?;
+            .map_err(|e| WalError::io("discard the torn tail of", &segment.path, e))?;
     }
     segment.file.sync_data().map_err(|e| WalError::io("sync", &segment.path, e))
 }

@@ -1,33 +1,32 @@
-//! Reading a segment at open, and telling a torn tail from damage.
+//! Scans a segment when the log is opened, and distinguishes a torn tail from corruption.
 //!
-//! The scan goes from record to record until one is not valid, at `bad`. Everything from there on is zeros in
-//! a healthy log. If not, either power went during the last batch, which nobody was told is durable, or
-//! synced bytes were damaged. All valid record headers after `bad` are looked at:
+//! The scan reads records until it reaches an invalid one, at offset `bad`. In a healthy log, only zeros follow.
+//! Otherwise either power failed during the last batch, which was never acknowledged, or synced data is corrupt. The
+//! valid record headers after `bad` decide which:
 //!
-//! 1. One of a later batch: the batch of `bad` was synced before that one was written. Damage.
-//! 2. None: the tail is torn. (Damage to the very last record looks the same; the peers heal that.)
-//! 3. Only ones of the same batch: a power cut writes each sector of the batch or leaves it as it was, which
-//!    is zeros. So if a whole sector between `bad` and the next valid record is zero the batch is torn, else
-//!    it is damage. (A damaged record of the last batch passes for torn if its payload holds such a sector of
-//!    zeros.)
+//! 1. A header of a later batch means corruption, because the batch at `bad` was synced before that one was written.
+//! 2. No header means a torn tail. Corruption of the very last record looks the same, and replication repairs it.
+//! 3. Only headers of the same batch: after a power failure, each sector of the batch is either written or still zero.
+//!    If a whole sector between `bad` and the next valid record is zero, the batch is torn. Otherwise it is corrupt. A
+//!    corrupt record of the last batch is mistaken for a torn one if its payload contains such a sector.
 //!
-//! Of a file that is used again "zeros" means: as it was when it was taken.
+//! In a reused file, a sector that still has its stale contents counts as zero.
 //!
-//! In a segment that has a successor there is no torn tail: the successor's header says where it ends.
+//! Only the last segment can have a torn tail. For any other, the next segment's header records where it ends.
 
-use super::format::{ALIGN, Place, RECORD_HEADER_BYTES, RECORD_MAGIC, Record, RecordHeader, u32_at};
-use super::remains::{Remains, SECTOR_BYTES};
+use super::format::{ALIGN, RECORD_HEADER_BYTES, RECORD_MAGIC, Record, RecordHeader, SaltCrc, u32_at};
+use super::stale_sectors::{SECTOR_BYTES, StaleSectors};
 
 static ZEROS: [u8; 4096] = [0; 4096];
 
-/// A valid record and where it lies.
+/// A valid record with its offset and size.
 pub(crate) struct Scanned {
     pub offset: usize,
     pub len: usize,
     pub record: Record,
 }
 
-/// Damage at an offset.
+/// The offset and description of a corruption.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Damage {
     pub offset: usize,
@@ -43,36 +42,34 @@ pub(crate) enum Tail {
     Torn { end: usize, dirty_end: usize },
 }
 
-/// Calls `visit` for each valid record of a whole segment, in order; it may refuse one with a reason. What was in the file
-/// before is zeros afterwards.
+/// Calls `visit` for each valid record of a segment, in order. `visit` may reject a record with a reason. Stale sectors
+/// in `bytes` are zeroed.
 pub(crate) fn scan(
     bytes: &mut [u8],
-    remains: Remains,
-    place: Place,
+    stale: StaleSectors,
+    salt_crc: SaltCrc,
     mut visit: impl FnMut(Scanned) -> Result<(), &'static str>,
 ) -> Result<Tail, Damage> {
-    let mut offset = remains.end();
-    while let Some((header, body)) = record_at(bytes, place, offset) {
-        let record = Record::decode_body(body).ok_or(Damage {
-            offset,
-            what: "a record of a kind this binary does not know: use a newer binary",
-        })?;
+    let mut offset = stale.end();
+    while let Some((header, body)) = record_at(bytes, salt_crc, offset) {
+        let record = Record::decode_body(body)
+            .ok_or(Damage { offset, what: "unknown record type: use a newer binary" })?;
         let len = header.total();
         visit(Scanned { offset, len, record }).map_err(|what| Damage { offset, what })?;
         offset += len;
     }
-    remains.blank(bytes, offset);
-    judge_tail(bytes, place, offset)
+    stale.zero_stale(bytes, offset);
+    classify_tail(bytes, salt_crc, offset)
 }
 
-fn record_at(bytes: &[u8], place: Place, offset: usize) -> Option<(RecordHeader, &[u8])> {
+fn record_at(bytes: &[u8], salt_crc: SaltCrc, offset: usize) -> Option<(RecordHeader, &[u8])> {
     let rest = bytes.get(offset..)?;
-    let header = RecordHeader::decode(rest, place, offset)?;
+    let header = RecordHeader::decode(rest, salt_crc, offset)?;
     let body = header.body(rest)?;
     Some((header, body))
 }
 
-fn judge_tail(bytes: &[u8], place: Place, bad: usize) -> Result<Tail, Damage> {
+fn classify_tail(bytes: &[u8], salt_crc: SaltCrc, bad: usize) -> Result<Tail, Damage> {
     let Some(dirty_end) = last_nonzero(bytes, bad) else {
         return Ok(Tail::Clean { end: bad });
     };
@@ -80,12 +77,12 @@ fn judge_tail(bytes: &[u8], place: Place, bad: usize) -> Result<Tail, Damage> {
     let mut at = bad + ALIGN;
     while at + RECORD_HEADER_BYTES <= dirty_end.max(bad + RECORD_HEADER_BYTES).min(bytes.len()) {
         if u32_at(bytes, at) == RECORD_MAGIC
-            && let Some(header) = RecordHeader::decode(&bytes[at..], place, at)
+            && let Some(header) = RecordHeader::decode(&bytes[at..], salt_crc, at)
         {
             if at.saturating_sub(header.distance) > bad {
                 return Err(Damage {
                     offset: bad,
-                    what: "no valid record, but records of later syncs follow",
+                    what: "invalid record, followed by records of later syncs",
                 });
             }
             next_of_batch.get_or_insert((at, at - header.distance));
@@ -94,14 +91,14 @@ fn judge_tail(bytes: &[u8], place: Place, bad: usize) -> Result<Tail, Damage> {
     }
     match next_of_batch {
         Some((next, batch_start)) if !has_lost_sector(bytes, bad, next, batch_start) => {
-            Err(Damage { offset: bad, what: "no valid record, but valid ones of the same sync follow" })
+            Err(Damage { offset: bad, what: "invalid record, followed by valid records of the same sync" })
         }
         _ => Ok(Tail::Torn { end: bad, dirty_end }),
     }
 }
 
-/// Whether between `bad` and `next` lies a sector that a power cut can have left unwritten: zeros from where
-/// the batch can have touched it to its end.
+/// True if a power failure could have left a sector between `bad` and `next` unwritten, that is, if the sector is zero
+/// from the start of the batch to its end.
 fn has_lost_sector(bytes: &[u8], bad: usize, next: usize, batch_start: usize) -> bool {
     let mut sector = bad - bad % SECTOR_BYTES;
     while sector + SECTOR_BYTES <= next {
@@ -114,7 +111,7 @@ fn has_lost_sector(bytes: &[u8], bad: usize, next: usize, batch_start: usize) ->
     false
 }
 
-/// End of the last byte at or after `from` that is not zero.
+/// Returns the offset just past the last nonzero byte at or after `from`.
 fn last_nonzero(bytes: &[u8], from: usize) -> Option<usize> {
     let mut rest = bytes.get(from..)?;
     while !rest.is_empty() {

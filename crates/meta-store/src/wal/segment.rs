@@ -1,12 +1,12 @@
-//! One segment file: its name, and how it comes to be.
+//! Names, creates and reuses segment files, and manages the space reserve for a full disk.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::WalError;
-use super::format::{Place, SegmentHeader};
-use super::remains::Sums;
+use super::format::{SaltCrc, SegmentHeader};
+use super::stale_sectors::SectorSums;
 use crate::disk::{Disk, DiskFile, OpenMode};
 
 const PREFIX: &str = "wal-";
@@ -19,7 +19,7 @@ const RESERVE: &str = "reserve";
 pub(crate) struct Segment {
     pub path: PathBuf,
     pub header: SegmentHeader,
-    pub place: Place,
+    pub salt_crc: SaltCrc,
     pub file: Box<dyn DiskFile>,
     pub len: u64,
 }
@@ -29,19 +29,19 @@ impl Segment {
         self.header.sequence
     }
 
-    /// Where its records begin.
+    /// Returns the offset at which the segment's records start.
     pub fn start(&self) -> u64 {
-        self.header.remains.end() as u64
+        self.header.stale.end() as u64
     }
 
-    /// Removes what a creation that failed has left.
+    /// Removes the temporary file of a failed creation.
     pub fn clear(disk: &dyn Disk, dir: &Path, sequence: u64) {
-        // There may be nothing, and the next open removes it anyway.
+        // The file may not exist, and the next open removes it anyway.
         let _ = disk.remove_file(&building_of(dir, sequence));
     }
 
-    /// Creates a segment that is durable, name and all, before anything can be written to it. A power cut on
-    /// the way leaves a `.building` file, which the next open removes.
+    /// Creates a segment and makes its header and name durable before it receives a record. A power failure in between
+    /// leaves a `.building` file, which the next open removes.
     pub fn create(
         disk: &dyn Disk,
         dir: &Path,
@@ -61,21 +61,21 @@ impl Segment {
         file.sync_all().map_err(failed("sync"))?;
         disk.rename(&building, &path).map_err(failed("rename"))?;
         disk.sync_dir(dir).map_err(|e| WalError::io("sync directory", dir, e))?;
-        Ok(Self { path, header, place: Place::new(header.salt), file, len })
+        Ok(Self { path, header, salt_crc: SaltCrc::new(header.salt), file, len })
     }
 }
 
-/// A purged segment whose file is to be used again.
+/// A purged segment whose file is kept for reuse.
 pub(crate) struct Spare {
     path: PathBuf,
-    /// Whoever still reads from it has it, too.
+    /// Shared with any read that is still in progress.
     segment: Arc<Segment>,
-    sums: Sums,
+    sums: SectorSums,
 }
 
 impl Spare {
-    /// Takes a segment out of the log. Durable after the next sync of the directory.
-    pub fn of(disk: &dyn Disk, segment: Arc<Segment>, sums: Sums) -> Result<Self, WalError> {
+    /// Removes a segment from the log by renaming its file. Durable after the next sync of the directory.
+    pub fn of(disk: &dyn Disk, segment: Arc<Segment>, sums: SectorSums) -> Result<Self, WalError> {
         let mut path = segment.path.clone().into_os_string();
         path.push(SPARE);
         let path = PathBuf::from(path);
@@ -83,35 +83,35 @@ impl Spare {
         Ok(Self { path, segment, sums })
     }
 
-    /// Deletes its file. If that fails, the next open does it.
+    /// Deletes the file. If that fails, the next open deletes it.
     pub fn delete(self, disk: &dyn Disk) {
         let _ = disk.remove_file(&self.path);
     }
 
-    /// Bytes of records that it can take.
-    pub fn room(&self) -> u64 {
+    /// Returns the space for records that the file will have when it is reused.
+    pub fn capacity(&self) -> u64 {
         self.segment.len.saturating_sub(self.sums.end() as u64)
     }
 
-    /// Makes it the segment of this header, durable, name and all, before a record can be written to it. `None` if
-    /// somebody reads from it, or the disk is full and writes nothing in place: then it is gone.
+    /// Turns the file into the segment with this header, and makes the header and name durable before it receives a
+    /// record. Deletes the file and returns `None` if a read still uses it, or if a full disk rejects the overwrite.
     pub fn reuse(
         self,
         disk: &dyn Disk,
         dir: &Path,
         header: SegmentHeader,
-    ) -> Result<Option<(Segment, Sums)>, WalError> {
+    ) -> Result<Option<(Segment, SectorSums)>, WalError> {
         let Self { path, segment, mut sums } = self;
         let Some(Segment { file, len, .. }) = Arc::into_inner(segment) else {
             return remove(disk, &path).map(|()| None);
         };
         let at = path.as_path();
         let failed = |what| move |e| WalError::io(what, at, e);
-        let (checksums, remains) = sums.hand_over();
-        let header = SegmentHeader { remains, ..header };
+        let (checksums, stale) = sums.encode_for_reuse();
+        let header = SegmentHeader { stale, ..header };
         let mut first = header.encode();
         first.extend_from_slice(&checksums);
-        first.resize(remains.end(), 0);
+        first.resize(stale.end(), 0);
         let written = file.write_all_at(&first, 0).map_err(failed("write"));
         match written.and_then(|()| file.sync_all().map_err(failed("sync"))) {
             Err(error) if error.is_disk_full() => return remove(disk, &path).map(|()| None),
@@ -120,7 +120,7 @@ impl Spare {
         let named = dir.join(file_name(header.sequence));
         disk.rename(&path, &named).map_err(failed("rename"))?;
         disk.sync_dir(dir).map_err(|e| WalError::io("sync directory", dir, e))?;
-        Ok(Some((Segment { path: named, header, place: Place::new(header.salt), file, len }, sums)))
+        Ok(Some((Segment { path: named, header, salt_crc: SaltCrc::new(header.salt), file, len }, sums)))
     }
 }
 
@@ -129,25 +129,25 @@ pub(crate) fn remove(disk: &dyn Disk, path: &Path) -> Result<(), WalError> {
     disk.remove_file(path).map_err(|e| WalError::io("remove", path, e))
 }
 
-/// Space kept for the moment when the disk is full: what frees space has to be written to the log, too.
+/// A file that reserves space for a full disk, because the commands that free space must be logged too.
 pub(crate) struct Reserve {
     path: PathBuf,
     bytes: u64,
-    kept: bool,
+    held: bool,
 }
 
 impl Reserve {
     pub fn new(dir: &Path, bytes: u64) -> Self {
-        Self { path: dir.join(RESERVE), bytes, kept: false }
+        Self { path: dir.join(RESERVE), bytes, held: false }
     }
 
     pub fn held_bytes(&self) -> u64 {
-        if self.kept { self.bytes } else { 0 }
+        if self.held { self.bytes } else { 0 }
     }
 
-    /// Takes the space, if it is not taken yet and there is so much.
-    pub fn keep(&mut self, disk: &dyn Disk) {
-        if self.kept {
+    /// Allocates the reserve, unless it is already held or the disk lacks the space.
+    pub fn allocate(&mut self, disk: &dyn Disk) {
+        if self.held {
             return;
         }
         let taken = match disk.open(&self.path, OpenMode::CreateNew) {
@@ -155,16 +155,16 @@ impl Reserve {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
             Err(error) => Err(error),
         };
-        self.kept = taken.is_ok();
+        self.held = taken.is_ok();
         if taken.is_err() {
-            // Half of it would only be in the way.
+            // Do not let a partial reserve occupy space.
             let _ = disk.remove_file(&self.path);
         }
     }
 
-    /// Gives the space back; false if there is none left.
-    pub fn give_up(&mut self, disk: &dyn Disk) -> bool {
-        self.kept = false;
+    /// Deletes the reserve. Returns false if there was none.
+    pub fn release(&mut self, disk: &dyn Disk) -> bool {
+        self.held = false;
         disk.remove_file(&self.path).is_ok()
     }
 }
@@ -184,8 +184,8 @@ pub(crate) fn sequence_of(name: &str) -> Option<u64> {
     (file_name(sequence) == name).then_some(sequence)
 }
 
-/// Whether `name` is a segment that was never finished, or one that is purged.
-pub(crate) fn is_no_part(name: &str) -> bool {
+/// True if `name` is an unfinished or spare segment file, which is not part of the log.
+pub(crate) fn is_leftover(name: &str) -> bool {
     let segment = name.strip_suffix(BUILDING).or_else(|| name.strip_suffix(SPARE));
     segment.is_some_and(|name| sequence_of(name).is_some())
 }

@@ -1,4 +1,4 @@
-//! The writing side: a batch becomes one write and one sync in the current segment, or in the next.
+//! Writes each batch with one write and one sync, and starts a new segment when the batch does not fit.
 
 use std::collections::VecDeque;
 use std::io;
@@ -7,15 +7,15 @@ use std::sync::Arc;
 
 use meta_types::controls::{Control, active};
 
-use super::format::{Record, SEGMENT_HEADER_BYTES, SegmentHeader, Snapshot, encode_record};
-use super::remains::{Remains, SECTOR_BYTES, Sums};
+use super::format::{LogState, Record, SEGMENT_HEADER_BYTES, SegmentHeader, encode_record};
 use super::segment::{Reserve, Segment, Spare, remove};
+use super::stale_sectors::{SECTOR_BYTES, SectorSums, StaleSectors};
 use super::{WalError, WalOptions, WalUsage};
 use crate::disk::{Appender, Disk};
 
-/// Files kept to be used again: as many as a checkpoint frees while the state is small.
+/// Maximum number of spare files. One checkpoint frees about this many while the state is small.
 const MAX_SPARES: usize = 2;
-/// The kernel's unit of memory.
+/// The kernel's page size.
 const PAGE_BYTES: u64 = 4096;
 
 pub(crate) struct Writer {
@@ -23,37 +23,37 @@ pub(crate) struct Writer {
     dir: PathBuf,
     options: WalOptions,
     current: Arc<Segment>,
-    /// Where the next record goes.
+    /// The offset of the next record.
     end: u64,
-    /// Up to here the segment's blocks are written (with zeros, beyond `end`).
+    /// The segment's blocks are written up to this offset. Beyond `end`, they hold zeros.
     prewritten_end: u64,
-    /// What all durable records say.
-    durable: Snapshot,
+    /// The log's state according to the durable records.
+    durable: LogState,
     /// Segments in order; the last is the current one.
-    segments: VecDeque<Kept>,
-    /// Files of purged segments, to be used again.
+    segments: VecDeque<LiveSegment>,
+    /// Files of purged segments, kept for reuse.
     spares: Vec<Spare>,
-    /// Whether they may be: see [`Writer::reuse_segments`].
+    /// True if files may be reused. See [`Writer::reuse_segments`].
     reuses: bool,
     reserve: Reserve,
     buffer: Vec<u8>,
-    /// Of the current segment, if its file has one.
+    /// The direct I/O appender of the current segment, if its file system supports one.
     appender: Option<Box<dyn Appender>>,
 }
 
-/// A segment of the log.
-pub(crate) struct Kept {
+/// A segment that is part of the log, with the data that is needed to purge and reuse it.
+pub(crate) struct LiveSegment {
     pub segment: Arc<Segment>,
-    /// Its largest entry index.
+    /// The highest entry index in the segment.
     pub last: Option<u64>,
-    /// The checksums of its sectors, if all of it was written here.
-    pub sums: Option<Sums>,
+    /// The checksums of its sectors. `None` if an earlier process wrote part of it, which prevents reuse.
+    pub sums: Option<SectorSums>,
 }
 
-/// What a write did.
+/// The result of writing a batch.
 pub(crate) struct Written {
     pub segment: u64,
-    /// Where the first record of the batch lies.
+    /// The offset of the batch's first record.
     pub offset: u64,
     pub bytes: usize,
     pub new_segment: Option<Arc<Segment>>,
@@ -66,14 +66,14 @@ impl Writer {
         dir: &Path,
         options: WalOptions,
         current: Arc<Segment>,
-        durable: Snapshot,
+        durable: LogState,
     ) -> Self {
         let end = SEGMENT_HEADER_BYTES as u64;
         let prewritten_end = end + options.prewrite_bytes;
-        let sums = Sums::of_zeros(current.len);
-        let segments = VecDeque::from([Kept { segment: Arc::clone(&current), last: None, sums }]);
+        let sums = SectorSums::of_zeros(current.len);
+        let segments = VecDeque::from([LiveSegment { segment: Arc::clone(&current), last: None, sums }]);
         let mut reserve = Reserve::new(dir, options.segment_bytes);
-        reserve.keep(&*disk);
+        reserve.allocate(&*disk);
         let (dir, buffer) = (dir.to_owned(), Vec::new());
         let (spares, reuses) = (Vec::new(), false);
         let appender = current.file.appender();
@@ -94,13 +94,13 @@ impl Writer {
         }
     }
 
-    /// From now on the files of purged segments are used again.
+    /// Enables the reuse of purged segment files.
     pub fn reuse_segments(&mut self) {
         self.reuses = true;
     }
 
     pub fn salts(&self) -> Vec<u64> {
-        self.segments.iter().map(|kept| kept.segment.header.salt).collect()
+        self.segments.iter().map(|live| live.segment.header.salt).collect()
     }
 
     pub fn usage(&self) -> WalUsage {
@@ -109,7 +109,7 @@ impl Writer {
             spare_bytes: self.spares.len() as u64 * self.options.segment_bytes,
             reserve_bytes: self.reserve.held_bytes(),
             writable_bytes: self.current.len.saturating_sub(self.end),
-            closed: closed.map(|kept| (kept.last, kept.segment.len)).collect(),
+            closed: closed.map(|live| (live.last, live.segment.len)).collect(),
         }
     }
 
@@ -120,26 +120,26 @@ impl Writer {
     }
 
     pub fn release_reserve(&mut self) {
-        self.reserve.give_up(&*self.disk);
+        self.reserve.release(&*self.disk);
     }
 
     pub fn restore_reserve(&mut self) {
-        self.reserve.keep(&*self.disk);
+        self.reserve.allocate(&*self.disk);
     }
 
-    /// What all durable records say.
-    pub fn durable(&self) -> &Snapshot {
+    /// Returns the log's state according to the durable records.
+    pub fn durable(&self) -> &LogState {
         &self.durable
     }
 
-    /// Continues a log that was there.
-    pub fn resume(&mut self, segments: Vec<Kept>, end: u64) {
+    /// Continues a recovered log, whose last segment ends at `end`.
+    pub fn resume(&mut self, segments: Vec<LiveSegment>, end: u64) {
         self.segments = segments.into();
         self.end = end;
         self.prewritten_end = end;
     }
 
-    /// Writes and syncs a batch. After an error the log is not to be written again.
+    /// Writes and syncs a batch. After an error, the log must not be written again.
     pub fn write(&mut self, batch: &[Record]) -> Result<Written, WalError> {
         let bytes: usize = batch.iter().map(Record::encoded_len).sum();
         let fits = self.end + bytes as u64 <= self.current.len;
@@ -148,9 +148,9 @@ impl Writer {
         let offset = self.end;
         self.end += bytes as u64;
         for record in batch {
-            self.durable.follow(record);
-            if let (Record::Entry { position, .. }, Some(kept)) = (record, self.segments.back_mut()) {
-                kept.last = kept.last.max(Some(position.index));
+            self.durable.apply(record);
+            if let (Record::Entry { position, .. }, Some(live)) = (record, self.segments.back_mut()) {
+                live.last = live.last.max(Some(position.index));
             }
         }
         let unlinked = self.unlink_purged()?;
@@ -162,47 +162,48 @@ impl Writer {
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.clear();
         for record in batch {
-            encode_record(record, segment.place, self.end as usize, &mut buffer);
+            encode_record(record, segment.salt_crc, self.end as usize, &mut buffer);
         }
         let end = self.end + buffer.len() as u64;
         if end > self.prewritten_end {
-            let ahead = match segment.header.remains.sectors {
+            let ahead = match segment.header.stale.sectors {
                 0 => end + self.options.prewrite_bytes,
                 _ if self.appender.is_some() => end.next_multiple_of(SECTOR_BYTES as u64),
-                // Whole pages: of one that is written in part the kernel would have to read the rest.
+                // Write whole pages, or the kernel would have to read the rest of a partly written one.
                 _ => end.next_multiple_of(page_bytes(&self.options)),
             };
             let ahead = ahead.min(segment.len).max(end);
             buffer.resize((ahead - self.end) as usize, 0);
             self.prewritten_end = ahead;
         }
-        if let Some(sums) = self.segments.back_mut().and_then(|kept| kept.sums.as_mut()) {
-            sums.follow(self.end as usize, &buffer, end as usize);
+        if let Some(sums) = self.segments.back_mut().and_then(|live| live.sums.as_mut()) {
+            sums.record_write(self.end as usize, &buffer, end as usize);
         }
         self.append(&buffer, self.end, end).map_err(|e| WalError::io("write", &segment.path, e))?;
-        // Positive control: done, says a log whose bytes no power cut would spare.
+        // Injected bug: report success without syncing.
         if !active(Control::SkippedFsync) {
             segment.file.sync_data().map_err(|e| WalError::io("sync", &segment.path, e))?;
         }
-        // One huge batch does not hold its memory for ever.
+        // Free an unusually large buffer instead of reusing it.
         if buffer.capacity() <= 8 << 20 {
             self.buffer = buffer;
         }
         Ok(())
     }
 
-    /// Writes the next zeros ahead of the records, if the segment's file is new. True if there are more to write.
+    /// Zero-fills the next part of the segment if its file is new. Returns true if more remains.
     pub fn prewrite(&mut self) -> Result<bool, WalError> {
         let segment = Arc::clone(&self.current);
-        // Of the page before, the file system has written what the records left.
+        // The page that holds the end of the records is already written.
         let from = self.prewritten_end.next_multiple_of(page_bytes(&self.options));
         let until = (from + self.options.prewrite_bytes).min(segment.len);
-        if segment.header.remains.sectors > 0 || until <= from {
+        if segment.header.stale.sectors > 0 || until <= from {
             return Ok(false);
         }
         let zeros = vec![0; (until - from) as usize];
         if self.append(&zeros, from, from).is_err() {
-            // A disk that is full, say, where space cannot be reserved. No record is touched; whoever writes one is told.
+            // For example, the disk is full and cannot preallocate. No record is affected, and the next batch will
+            // report the error.
             return Ok(false);
         }
         segment.file.sync_data().map_err(|e| WalError::io("sync", &segment.path, e))?;
@@ -210,7 +211,7 @@ impl Writer {
         Ok(until < segment.len)
     }
 
-    /// Appends in another way from now on, until the next segment.
+    /// Replaces the appender until the next segment starts.
     #[cfg(test)]
     pub fn write_with(&mut self, appender: Box<dyn Appender>) {
         self.appender = Some(appender);
@@ -226,45 +227,45 @@ impl Writer {
         self.current.file.write_all_at(bytes, offset)
     }
 
-    /// All of the current segment is synced; the batch starts the next one.
+    /// Starts the next segment, with space for the batch. The current segment is already fully synced.
     fn next_segment(&mut self, batch_bytes: u64) -> Result<Arc<Segment>, WalError> {
         let sequence = self.current.sequence() + 1;
         let header = SegmentHeader {
             sequence,
-            // Records that a file had before it was used again are none of this segment's.
+            // Each segment has its own salt, so that the stale records of a reused file are invalid.
             salt: self.options.salt ^ sequence,
             previous_end: self.end,
             before: self.durable,
-            remains: Remains::default(),
+            stale: StaleSectors::default(),
         };
         let (segment, sums) = match self.reused(header, batch_bytes)? {
             Some((segment, sums)) => (segment, Some(sums)),
             None => {
                 let segment = self.new_file(header, batch_bytes)?;
-                let sums = Sums::of_zeros(segment.len);
+                let sums = SectorSums::of_zeros(segment.len);
                 (segment, sums)
             }
         };
-        self.reserve.keep(&*self.disk);
+        self.reserve.allocate(&*self.disk);
         let segment = Arc::new(segment);
         self.current = Arc::clone(&segment);
         self.appender = segment.file.appender();
         self.end = segment.start();
-        self.prewritten_end = match segment.header.remains.sectors {
+        self.prewritten_end = match segment.header.stale.sectors {
             0 => (self.end + self.options.prewrite_bytes).min(segment.len),
             _ => self.end,
         };
-        self.segments.push_back(Kept { segment: Arc::clone(&segment), last: None, sums });
+        self.segments.push_back(LiveSegment { segment: Arc::clone(&segment), last: None, sums });
         Ok(segment)
     }
 
-    /// The file of a purged segment, if there is one that the batch fits into.
+    /// Reuses a spare file, if the newest one is large enough for the batch.
     fn reused(
         &mut self,
         header: SegmentHeader,
         batch_bytes: u64,
-    ) -> Result<Option<(Segment, Sums)>, WalError> {
-        match self.spares.pop_if(|spare| batch_bytes <= spare.room()) {
+    ) -> Result<Option<(Segment, SectorSums)>, WalError> {
+        match self.spares.pop_if(|spare| batch_bytes <= spare.capacity()) {
             Some(spare) => spare.reuse(&*self.disk, &self.dir, header),
             None => Ok(None),
         }
@@ -274,7 +275,7 @@ impl Writer {
         let len = self.options.segment_bytes.max(SEGMENT_HEADER_BYTES as u64 + batch_bytes);
         let create = || Segment::create(&*self.disk, &self.dir, header, len, self.options.prewrite_bytes);
         match create() {
-            Err(error) if error.is_disk_full() && self.reserve.give_up(&*self.disk) => {
+            Err(error) if error.is_disk_full() && self.reserve.release(&*self.disk) => {
                 Segment::clear(&*self.disk, &self.dir, header.sequence);
                 create()
             }
@@ -282,18 +283,18 @@ impl Writer {
         }
     }
 
-    /// Takes segments out of the log whose entries are all purged, durably so: oldest first, one by one, so that no
-    /// power cut leaves a gap.
+    /// Removes the segments whose entries are all durably purged. It removes the oldest first and syncs the directory
+    /// after each, so that a power failure cannot leave a gap.
     fn unlink_purged(&mut self) -> Result<Vec<u64>, WalError> {
         let purged = self.durable.purged.map(|p| p.index);
         let mut unlinked = Vec::new();
         while self.segments.len() > 1
-            && self.segments.front().is_some_and(|kept| kept.last <= purged)
-            && let Some(Kept { segment, sums, .. }) = self.segments.pop_front()
+            && self.segments.front().is_some_and(|live| live.last <= purged)
+            && let Some(LiveSegment { segment, sums, .. }) = self.segments.pop_front()
         {
             unlinked.push(segment.sequence());
-            let is_common = segment.len == self.options.segment_bytes;
-            match sums.filter(|_| self.reuses && is_common && self.spares.len() < MAX_SPARES) {
+            let is_standard_size = segment.len == self.options.segment_bytes;
+            match sums.filter(|_| self.reuses && is_standard_size && self.spares.len() < MAX_SPARES) {
                 Some(sums) => self.spares.push(Spare::of(&*self.disk, segment, sums)?),
                 None => remove(&*self.disk, &segment.path)?,
             }
@@ -303,7 +304,7 @@ impl Writer {
     }
 }
 
-/// What the file system writes as a whole.
+/// Returns the unit to which writes are padded: a page, or less if `prewrite_bytes` is smaller.
 fn page_bytes(options: &WalOptions) -> u64 {
     options.prewrite_bytes.clamp(SECTOR_BYTES as u64, PAGE_BYTES).next_power_of_two()
 }

@@ -1,6 +1,5 @@
-//! A disk in memory that behaves as badly as a real one may: unsynced writes are lost sector by sector,
-//! unsynced names are lost one by one, syncs fail, space runs out, power goes at a chosen operation. All
-//! chance is a seed.
+//! Simulates a disk in memory, with fault injection: unsynced sectors and directory entries are lost, syncs fail, space
+//! runs out, and power fails at a chosen operation. A seed determines all randomness.
 
 mod state;
 
@@ -13,22 +12,22 @@ use parking_lot::Mutex;
 use super::{Disk, DiskFile, DiskLock, OpenMode};
 use state::{Inode, NameChange, State, overwrite, power_is_off};
 
-/// What goes wrong, and when. Operations are counted from the disk's creation.
+/// The faults to inject. Operations are counted from the disk's creation.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct MemDiskFaults {
-    /// The n-th sync (0 = the first) fails. What it should have made durable is still read as it was written, and
-    /// never becomes durable unless it is written again.
+    /// Fails the n-th sync (0 is the first). The data that it covered stays readable, but never becomes durable unless
+    /// it is written again.
     pub fail_sync_at: Option<u64>,
-    /// All syncs after that one fail too; otherwise they claim success.
+    /// If true, all later syncs fail too. Otherwise they report success without making anything durable.
     pub fail_syncs_after: bool,
-    /// Bytes all files may have together.
+    /// The limit on the total size of all files.
     pub capacity_bytes: Option<u64>,
-    /// Power goes at the n-th writing operation (write, sync, name change): it may be half done, and it and
-    /// all later operations fail.
+    /// Cuts the power at the n-th modifying operation (write, sync or directory change). That operation may be partly
+    /// applied. It and all later ones fail.
     pub power_off_at: Option<u64>,
 }
 
-/// The disk; clones are the same disk.
+/// An in-memory [`Disk`] with fault injection. Clones share the same contents.
 #[derive(Debug, Clone, Default)]
 pub struct MemDisk(Arc<Mutex<State>>);
 
@@ -51,12 +50,12 @@ impl Drop for MemLock {
 }
 
 impl MemDisk {
-    /// An empty, healthy disk.
+    /// Creates an empty disk without faults.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// An empty disk with faults.
+    /// Creates an empty disk with the given faults.
     pub fn with_faults(faults: MemDiskFaults) -> Self {
         let disk = Self::new();
         disk.set_faults(faults);
@@ -68,52 +67,52 @@ impl MemDisk {
         self.0.lock().faults = faults;
     }
 
-    /// Writing operations so far; the range of [`MemDiskFaults::power_off_at`].
+    /// Returns the number of modifying operations so far, as counted by [`MemDiskFaults::power_off_at`].
     pub fn operations(&self) -> u64 {
         self.0.lock().operations
     }
 
-    /// Syncs so far, of files and directories.
+    /// Returns the number of file and directory syncs so far.
     pub fn syncs(&self) -> u64 {
         self.0.lock().syncs
     }
 
-    /// Operations refused so far because of a fault.
+    /// Returns the number of operations that failed because of an injected fault.
     pub fn refusals(&self) -> u64 {
-        self.0.lock().refusals
+        self.0.lock().injected_failures
     }
 
-    /// True once power went off at a chosen operation.
+    /// True once the power has been cut.
     pub fn is_off(&self) -> bool {
         self.0.lock().powered_off
     }
 
-    /// Bytes of all files.
+    /// Returns the total size of all files.
     pub fn used_bytes(&self) -> u64 {
         self.0.lock().used_bytes()
     }
 
-    /// The disk as it is found after a power cut now. What was synced is there; of the rest `seed` decides:
-    /// all of it, none of it, or some sectors and some names.
+    /// Returns the disk as it would be after a power failure now. Synced data survives. `seed` decides whether all,
+    /// none or some of the unsynced sectors and directory entries do.
     pub fn crash(&self, seed: u64) -> MemDisk {
         MemDisk(Arc::new(Mutex::new(self.0.lock().after_crash(seed))))
     }
 
-    /// Cuts the power: from now on every operation fails, so nothing is acknowledged that the disk found afterwards
-    /// may not have. Returns that disk, as [`MemDisk::crash`] does.
+    /// Cuts the power and returns the surviving disk, as [`MemDisk::crash`] does. Every later modifying operation on
+    /// `self` fails, so nothing can be acknowledged that the returned disk lacks.
     pub fn power_off(&self, seed: u64) -> MemDisk {
         let mut state = self.0.lock();
         state.powered_off = true;
         MemDisk(Arc::new(Mutex::new(state.after_crash(seed))))
     }
 
-    /// The bytes of a file, for tests that damage them.
+    /// Returns a file's contents, for tests that corrupt it.
     pub fn contents(&self, path: &Path) -> Option<Vec<u8>> {
         let state = self.0.lock();
         state.names.get(path).map(|inode| state.inodes[inode].now.clone())
     }
 
-    /// Puts a durable file there, for tests that damage one.
+    /// Creates or replaces a file durably, for tests that corrupt it.
     pub fn put(&self, path: &Path, bytes: Vec<u8>) {
         let mut state = self.0.lock();
         let inode = match state.names.get(path) {
@@ -126,7 +125,7 @@ impl MemDisk {
         state.add_dir(path.parent());
     }
 
-    /// Removes a file for good, for tests that lose one.
+    /// Removes a file durably, for tests that simulate its loss.
     pub fn lose(&self, path: &Path) {
         let mut state = self.0.lock();
         state.names.remove(path);
@@ -138,7 +137,7 @@ impl MemDisk {
         let off = state.begin_operation()?;
         let change = make(&mut state)?;
         if off {
-            // Half done: the change may or may not survive, which `crash` decides; nobody sees it before.
+            // The change is not visible now, and `crash` decides whether it survives.
             state.unsynced_names.push(change);
             return Err(power_is_off());
         }
@@ -240,10 +239,10 @@ impl MemFile {
                         overwrite(&mut inode.durable, offset, &bytes);
                     }
                 }
-                // It only claims success.
+                // The sync reports success but makes nothing durable.
                 Ok(false) => {}
-                // As Linux has it: the pages count as clean from now on. They are read as they were written until
-                // the power goes, and no later sync makes them durable.
+                // As on Linux, a failed sync marks the pages clean. They stay readable until the power fails, but no
+                // later sync makes them durable.
                 Err(_) if !state.powered_off => inode.unsynced.clear(),
                 Err(_) => {}
             }
@@ -266,7 +265,7 @@ impl DiskFile for MemFile {
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.with(|state, inode| {
             let off = state.begin_operation()?;
-            state.check_room(inode, offset as usize + bytes.len())?;
+            state.check_capacity(inode, offset as usize + bytes.len())?;
             state.inodes.get_mut(&inode).ok_or(io::ErrorKind::NotFound)?.write(offset as usize, bytes);
             if off { Err(power_is_off()) } else { Ok(()) }
         })

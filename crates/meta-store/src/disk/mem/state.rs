@@ -1,5 +1,4 @@
-//! What a [`MemDisk`](super::MemDisk) holds: for each file and each name what is seen now and what is
-//! durable.
+//! Tracks the visible and the durable state of each file and directory entry of a [`MemDisk`](super::MemDisk).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -7,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::MemDiskFaults;
 
-/// A device writes whole sectors: a power cut leaves each one old or new.
+/// A device writes whole sectors, so after a power failure each sector is either old or new.
 const SECTOR_BYTES: usize = 512;
 
 #[derive(Debug, Clone, Default)]
@@ -38,13 +37,13 @@ pub(super) struct State {
     pub operations: u64,
     pub syncs: u64,
     pub powered_off: bool,
-    pub refusals: u64,
+    pub injected_failures: u64,
 }
 
-/// splitmix64: enough chance for choosing what a crash keeps.
-struct Chance(u64);
+/// A small seeded random number generator that chooses what survives a crash.
+struct SplitMix64(u64);
 
-impl Chance {
+impl SplitMix64 {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.0;
@@ -53,7 +52,7 @@ impl Chance {
         z ^ (z >> 31)
     }
 
-    fn half(&mut self) -> bool {
+    fn coin_flip(&mut self) -> bool {
         self.next() & 1 == 1
     }
 }
@@ -95,8 +94,9 @@ impl Inode {
         self.unsynced.push((offset, bytes.to_vec()));
     }
 
-    /// `style` 0 keeps all, 1 loses all, others choose by sector.
-    fn after_crash(&self, style: u64, chance: &mut Chance) -> Vec<u8> {
+    /// Returns the contents after a crash. `style` 0 keeps all unsynced writes, 1 loses all, and any other value
+    /// chooses by sector.
+    fn after_crash(&self, style: u64, rng: &mut SplitMix64) -> Vec<u8> {
         match style {
             0 => return self.now.clone(),
             1 => return self.durable.clone(),
@@ -108,7 +108,7 @@ impl Inode {
             while at < bytes.len() {
                 let sector_left = SECTOR_BYTES - (offset + at) % SECTOR_BYTES;
                 let end = (at + sector_left).min(bytes.len());
-                if chance.half() {
+                if rng.coin_flip() {
                     overwrite(&mut content, offset + at, &bytes[at..end]);
                 }
                 at = end;
@@ -126,20 +126,21 @@ pub(super) fn overwrite(content: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
 }
 
 impl State {
-    /// What a power cut leaves: the durable, and what `seed` picks of the rest.
+    /// Returns the state after a power failure: everything durable, and the unsynced changes that `seed` selects.
     pub fn after_crash(&self, seed: u64) -> State {
-        let mut chance = Chance(seed);
-        let style = chance.next() % 4;
+        let mut rng = SplitMix64(seed);
+        let style = rng.next() % 4;
         let mut names = self.durable_names.clone();
         for change in &self.unsynced_names {
-            if style == 0 || style != 1 && chance.half() {
+            if style == 0 || style != 1 && rng.coin_flip() {
                 change.apply(&mut names);
             }
         }
-        let (dirs, next_inode, refusals) = (self.dirs.clone(), self.next_inode, self.refusals);
-        let mut after = State { dirs, next_inode, refusals, ..State::default() };
+        let (dirs, next_inode, injected_failures) =
+            (self.dirs.clone(), self.next_inode, self.injected_failures);
+        let mut after = State { dirs, next_inode, injected_failures, ..State::default() };
         for &inode in names.values() {
-            let content = self.inodes[&inode].after_crash(style, &mut chance);
+            let content = self.inodes[&inode].after_crash(style, &mut rng);
             after
                 .inodes
                 .insert(inode, Inode { now: content.clone(), durable: content, unsynced: Vec::new() });
@@ -163,20 +164,20 @@ impl State {
         }
     }
 
-    /// Counts an operation; Ok(true) when the power goes during this one.
+    /// Counts an operation. Returns `Ok(true)` if the power fails during it.
     pub fn begin_operation(&mut self) -> io::Result<bool> {
         if self.powered_off {
-            self.refusals += 1;
+            self.injected_failures += 1;
             return Err(power_is_off());
         }
         let number = self.operations;
         self.operations += 1;
         self.powered_off = self.faults.power_off_at == Some(number);
-        self.refusals += u64::from(self.powered_off);
+        self.injected_failures += u64::from(self.powered_off);
         Ok(self.powered_off)
     }
 
-    /// Counts a sync; an error when this one is to fail. Ok(false) when it only claims success.
+    /// Counts a sync, and fails it if a fault says so. Returns `Ok(false)` if it must report success without effect.
     pub fn begin_sync(&mut self) -> io::Result<bool> {
         if self.begin_operation()? {
             return Err(power_is_off());
@@ -185,7 +186,7 @@ impl State {
         self.syncs += 1;
         match self.faults.fail_sync_at {
             Some(at) if number == at || number > at && self.faults.fail_syncs_after => {
-                self.refusals += 1;
+                self.injected_failures += 1;
                 Err(io::Error::other("the sync failed"))
             }
             Some(at) => Ok(number < at),
@@ -197,11 +198,11 @@ impl State {
         self.names.values().map(|inode| self.inodes[inode].now.len() as u64).sum()
     }
 
-    pub fn check_room(&mut self, inode: u64, len: usize) -> io::Result<()> {
+    pub fn check_capacity(&mut self, inode: u64, len: usize) -> io::Result<()> {
         let Some(capacity) = self.faults.capacity_bytes else { return Ok(()) };
         let grows = len.saturating_sub(self.inodes[&inode].now.len()) as u64;
         if grows > 0 && self.used_bytes() + grows > capacity {
-            self.refusals += 1;
+            self.injected_failures += 1;
             return Err(io::ErrorKind::StorageFull.into());
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! One sled database: blocks go in once, in order, and come out in order.
+//! Writes blocks to a sled database once, in order, and reads them back in order.
 
 use std::fs::File;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -8,14 +8,15 @@ use super::Scratch;
 use crate::generation::GenerationError;
 use crate::generation::stream::BlockSource;
 
-/// Keys that a leaf of sled's tree has before it is split.
+/// The number of keys at which sled splits a leaf.
 const LEAF_KEYS: u64 = 17;
-/// sled's own cache; no block is wanted again once the next one was.
+/// The size of sled's cache. It is small because blocks are accessed sequentially.
 const SLED_CACHE_BYTES: u64 = 16 << 20;
-/// How often a reader asks for each block. sled's cache has 256 parts, and each forgets only after 64 looks at its leaves,
-/// whatever its size: an iterator, which looks at a leaf once, keeps 1.8 GiB. So many looks make 64 a leaf.
-const LOOKS: u64 = 64 / (LEAF_KEYS - 1);
-/// The file that has everything, and that sled locks.
+/// How many times a reader fetches each block. sled's cache has 256 shards, and each evicts only after 64 accesses,
+/// regardless of the configured size. An iterator accesses each leaf once, so it would keep 1.8 GiB cached. This many
+/// reads per block add up to 64 per leaf.
+const READS_PER_BLOCK: u64 = 64 / (LEAF_KEYS - 1);
+/// The name of sled's data file, which sled also locks.
 pub(super) const DATA: &str = "db";
 
 fn config(path: &Path) -> sled::Config {
@@ -26,26 +27,26 @@ fn config(path: &Path) -> sled::Config {
         .mode(sled::Mode::HighThroughput)
 }
 
-/// Runs sled code: its panics are damage, its errors too unless they are the system's.
+/// Runs sled code and converts its failures. I/O errors are passed on; other errors and panics count as corruption.
 fn guarded<T>(path: &Path, f: impl FnOnce() -> sled::Result<T>) -> Result<T, GenerationError> {
     match catch_unwind(AssertUnwindSafe(f)) {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(sled::Error::Io(e))) => Err(GenerationError::io(path)(e)),
         Ok(Err(e)) => Err(GenerationError::damaged(path, e.to_string())),
-        Err(_) => Err(GenerationError::damaged(path, "sled panicked over it")),
+        Err(_) => Err(GenerationError::damaged(path, "sled panicked while accessing it")),
     }
 }
 
-/// Writes blocks into a fresh database. Closing one may panic too.
+/// Writes blocks into a new database. Closing is guarded too, because sled may panic there.
 ///
-/// sled splits a leaf when a 17th key comes, and writes both halves again with all that is in them. So each key comes
-/// first, without a block; the block follows when its leaf is whole. Then every block is written once.
+/// sled splits a leaf at its 17th key and rewrites both halves with their values. Keys are therefore inserted ahead
+/// with empty values, and each block follows once its leaf has been split. That way every block is written once.
 pub(super) struct BlockWriter {
     path: PathBuf,
     db: Option<sled::Db>,
     /// The checksums of the blocks written.
     pub checksums: Vec<u32>,
-    /// Keys in the database: those of the blocks, and some ahead of them.
+    /// The number of keys inserted so far, including the empty ones ahead of the blocks.
     keys: u64,
 }
 
@@ -69,7 +70,7 @@ impl BlockWriter {
         Ok(())
     }
 
-    /// Takes out the keys that got no block, and closes the database.
+    /// Removes the keys that received no block, and closes the database.
     pub fn close(&mut self) -> Result<(), GenerationError> {
         let Some(db) = self.db.take() else { return Ok(()) };
         let unused = self.checksums.len() as u64..self.keys;
@@ -87,8 +88,8 @@ impl BlockWriter {
     }
 }
 
-/// Waits for sled's threads: they hold a database's file, and the lock on it, until their last write is done, a moment
-/// after it is closed.
+/// Waits until sled's background threads release the lock on the data file. They hold it until their last write
+/// completes, shortly after the database is closed.
 pub(super) fn wait_until_closed(database: &Path) -> Result<(), GenerationError> {
     File::open(database.join(DATA)).and_then(|file| file.lock()).map_err(GenerationError::io(database))
 }
@@ -96,18 +97,18 @@ pub(super) fn wait_until_closed(database: &Path) -> Result<(), GenerationError> 
 impl Drop for BlockWriter {
     fn drop(&mut self) {
         let db = self.db.take();
-        // It is thrown away with what it wrote.
+        // The unfinished database is about to be deleted, so a panic does not matter.
         let _ = catch_unwind(AssertUnwindSafe(move || drop(db)));
     }
 }
 
-/// The blocks of a database, in order.
+/// Reads the blocks of a database in order, through sled.
 pub(super) struct SledBlocks {
     db: Option<sled::Db>,
     /// The number of the next block.
     next: u64,
     path: PathBuf,
-    /// The directory that goes away with this reader, if it has one of its own.
+    /// The temporary copy that this reader opened, if any. It is deleted on drop.
     _copy: Option<Scratch>,
 }
 
@@ -122,10 +123,10 @@ impl SledBlocks {
 
 impl BlockSource for SledBlocks {
     fn next_block(&mut self) -> Option<Result<Vec<u8>, GenerationError>> {
-        // A block that is missing ends them, which the decoder notices: it counts.
+        // A missing block ends the stream early. The decoder detects that from the block count.
         let (db, key) = (self.db.as_ref()?, self.next.to_be_bytes());
         self.next += 1;
-        let found = guarded(&self.path, || (0..LOOKS).try_fold(None, |_, _| db.get(key)));
+        let found = guarded(&self.path, || (0..READS_PER_BLOCK).try_fold(None, |_, _| db.get(key)));
         found.map(|block| block.map(|block| block.to_vec())).transpose()
     }
 }
@@ -133,7 +134,7 @@ impl BlockSource for SledBlocks {
 impl Drop for SledBlocks {
     fn drop(&mut self) {
         let db = self.db.take();
-        // A panic while closing it says nothing about the generation.
+        // A panic while closing does not mean that the generation is corrupt.
         let _ = catch_unwind(AssertUnwindSafe(move || drop(db)));
     }
 }

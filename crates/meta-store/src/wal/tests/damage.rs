@@ -197,7 +197,7 @@ fn a_missing_segment_is_refused() {
     bad[end - TINY_RECORD_BYTES..].fill(0);
     disk.put(&files[1].0, bad);
     let refused = open(&disk, tiny(1024)).err().unwrap().to_string();
-    assert!(refused.contains("records are missing here"), "{refused}");
+    assert!(refused.contains("records are missing: the next segment"), "{refused}");
     disk.put(&files[1].0, files[1].1.clone());
     assert_eq!(Model::of(&open(&disk, tiny(1024)).unwrap().0), whole);
 }
@@ -237,7 +237,7 @@ fn a_damaged_entry_is_noticed_when_it_is_read() {
     disk.put(&path, bad);
     assert_eq!(wal.read(0..5).unwrap().len(), 5);
     let refused = wal.read(5..6).unwrap_err().to_string();
-    assert!(refused.contains("entry 5 has a wrong checksum"), "{refused}");
+    assert!(refused.contains("entry 5 has a checksum mismatch"), "{refused}");
 }
 
 #[test]
@@ -251,5 +251,5 @@ fn a_newer_format_is_refused_with_both_numbers() {
     newer[12..16].copy_from_slice(&crc);
     disk.put(&path, newer);
     let refused = open(&disk, tiny(4096)).err().unwrap().to_string();
-    assert!(refused.contains("version 3 where this binary reads 2"), "{refused}");
+    assert!(refused.contains("version 3 (this binary reads up to 2)"), "{refused}");
 }

@@ -2,8 +2,8 @@
 //! `testdata/` beside the old ones, which stay.
 
 use super::damage::files;
-use super::format::{SegmentHeader, Snapshot};
-use super::remains::Remains;
+use super::format::{LogState, SegmentHeader};
+use super::stale_sectors::StaleSectors;
 use super::*;
 
 const WAL_V1: &[u8] = include_bytes!("../../../testdata/wal-v1.log");
@@ -79,15 +79,15 @@ fn version_2_is_what_is_written_into_a_file_that_is_used_again() {
 #[test]
 fn a_segment_header_keeps_everything() {
     let position = |index| Some(Position { term: 9, index });
-    let before = Snapshot {
+    let before = LogState {
         vote: Some(Vote { term: 1, node_id: 2, committed: true }),
         committed: position(3),
         purged: position(4),
         last_index: Some(5),
     };
-    for before in [before, Snapshot::default()] {
-        let remains = Remains { sectors: 9, crc: 10 };
-        let header = SegmentHeader { sequence: 6, salt: 7, previous_end: 8, before, remains };
+    for before in [before, LogState::default()] {
+        let stale = StaleSectors { sectors: 9, crc: 10 };
+        let header = SegmentHeader { sequence: 6, salt: 7, previous_end: 8, before, stale };
         let bytes = header.encode();
         assert_eq!(SegmentHeader::decode(&bytes).unwrap(), header);
         for bit in 0..bytes.len() * 8 {

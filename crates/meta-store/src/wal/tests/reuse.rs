@@ -89,7 +89,7 @@ fn a_reader_keeps_its_file() {
     wal.purge(Position { term: 1, index: 50 }).unwrap();
     fill(60..160);
     for found in found {
-        assert_eq!(found::load(vec![found]).unwrap(), [entry(0, 1, vec![7; 100])]);
+        assert_eq!(read::load(vec![found]).unwrap(), [entry(0, 1, vec![7; 100])]);
     }
 }
 

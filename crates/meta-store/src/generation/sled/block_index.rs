@@ -1,10 +1,9 @@
-//! Where each block lies in sled's file.
+//! Indexes the position of each block in sled's data file, so that a generation can be read without sled.
 //!
-//! sled has to open a database to read it, and that changes it: a reader needs a copy, which takes longer than anything
-//! else when a replica starts with a million keys. But sled keeps a value in one piece, and blocks are written once and in
-//! order. So their places are looked up when a generation is built, after sled itself has read it back, and are kept
-//! beside the database. A block has its own checksum, wherever it lies. A generation without places, as older versions
-//! wrote them, is read through sled.
+//! Opening a database modifies it, so reading through sled needs a copy. With a million keys, that copy dominates
+//! startup time. However, sled stores each value contiguously, and blocks are written once and in order. Their
+//! positions are therefore found when a generation is built, after sled has read it back, and stored beside the
+//! database. Each block has its own checksum. A generation without an index is read through sled.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -18,14 +17,14 @@ use crate::generation::GenerationError;
 use crate::generation::stream::{BLOCK_PREFIX_BYTES, BlockSource, Totals, block_crc};
 
 const READ_BYTES: usize = 1 << 20;
-const PLACES_VERSION: u16 = 1;
+const INDEX_VERSION: u16 = 1;
 
-/// For each block the bytes between the end of the one before it and its checksum.
+/// For each block, the number of bytes between the end of the previous block and this block's checksum.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Places(Vec<u32>);
+pub(super) struct BlockIndex(Vec<u32>);
 
-impl Places {
-    /// Looks for the blocks with these checksums. `None` if one of them is not there, or not in order.
+impl BlockIndex {
+    /// Scans the data file for the blocks with these checksums. Returns `None` if one is missing or out of order.
     pub fn find(database: &Path, checksums: &[u32], totals: &Totals) -> io::Result<Option<Self>> {
         let mut file = BufReader::with_capacity(READ_BYTES, File::open(database.join(DATA))?);
         let mut gaps = Vec::with_capacity(checksums.len());
@@ -38,19 +37,19 @@ impl Places {
         Ok(Some(Self(gaps)))
     }
 
-    /// As bytes for a file; `None` if there are too many.
+    /// Encodes the index. Returns `None` if it exceeds the codec's size limit.
     pub fn encode(&self) -> Option<Vec<u8>> {
-        codec::encode(PLACES_VERSION, &self.0).ok()
+        codec::encode(INDEX_VERSION, &self.0).ok()
     }
 
-    /// Reads them back; `None` if they are not those of so many blocks.
+    /// Decodes an index. Returns `None` if it is invalid or does not have exactly `blocks` entries.
     pub fn decode(bytes: &[u8], blocks: u64) -> Option<Self> {
-        let gaps: Vec<u32> = codec::decode(PLACES_VERSION, bytes).ok()?;
+        let gaps: Vec<u32> = codec::decode(INDEX_VERSION, bytes).ok()?;
         (gaps.len() as u64 == blocks).then_some(Self(gaps))
     }
 }
 
-/// Reads on to the end of a block: what was before it.
+/// Reads forward to the end of a block, and returns the number of bytes that were skipped before it.
 fn find_block(
     file: &mut BufReader<File>,
     number: u64,
@@ -70,7 +69,7 @@ fn find_block(
         };
         match file.read_exact(payload) {
             Ok(()) if block_crc(number, payload) == checksum => return Ok(Some(gap)),
-            // The same four bytes, by chance.
+            // These four bytes only happen to equal the checksum.
             Ok(()) => file.seek_relative(-(payload.len() as i64))?,
             Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
             Err(e) => return Err(e),
@@ -78,20 +77,20 @@ fn find_block(
     }
 }
 
-/// The blocks of a generation, read where they lie.
-pub(super) struct PlacedBlocks {
+/// Reads a generation's blocks directly from sled's data file.
+pub(super) struct IndexedBlocks {
     file: BufReader<File>,
     path: PathBuf,
-    places: vec::IntoIter<u32>,
+    gaps: vec::IntoIter<u32>,
     totals: Totals,
     number: u64,
 }
 
-impl PlacedBlocks {
-    pub fn open(database: &Path, places: Places, totals: Totals) -> io::Result<Self> {
+impl IndexedBlocks {
+    pub fn open(database: &Path, index: BlockIndex, totals: Totals) -> io::Result<Self> {
         let path = database.join(DATA);
         let file = BufReader::with_capacity(READ_BYTES, File::open(&path)?);
-        Ok(Self { file, path, places: places.0.into_iter(), totals, number: 0 })
+        Ok(Self { file, path, gaps: index.0.into_iter(), totals, number: 0 })
     }
 
     fn read(&mut self, gap: u32) -> io::Result<Vec<u8>> {
@@ -103,11 +102,11 @@ impl PlacedBlocks {
     }
 }
 
-impl BlockSource for PlacedBlocks {
+impl BlockSource for IndexedBlocks {
     fn next_block(&mut self) -> Option<Result<Vec<u8>, GenerationError>> {
-        let gap = self.places.next()?;
+        let gap = self.gaps.next()?;
         Some(self.read(gap).map_err(|e| match e.kind() {
-            io::ErrorKind::UnexpectedEof => GenerationError::damaged(&self.path, "it is cut"),
+            io::ErrorKind::UnexpectedEof => GenerationError::damaged(&self.path, "the file is truncated"),
             _ => GenerationError::io(&self.path)(e),
         }))
     }

@@ -1,5 +1,5 @@
-//! Records that a thread reads ahead, for whoever waits for a state: to read and check them takes as long as to make a
-//! state of them.
+//! Reads and verifies checkpoint records on a background thread. That takes about as long as building the state from
+//! them, so overlapping the two shortens startup.
 
 use std::io;
 use std::path::PathBuf;
@@ -9,24 +9,24 @@ use std::vec;
 
 use super::{GenerationError, Record};
 
-/// Bytes of records that are handed over at once, or one record.
+/// A batch is passed to the consumer once its records reach this size.
 const BATCH_BYTES: usize = 128 << 10;
-/// How many times that is read before somebody asks for it.
+/// Maximum number of batches queued for the consumer.
 const BATCHES_AHEAD: usize = 8;
 
 type Batch = Vec<Result<Record, GenerationError>>;
 
-/// See the module.
-pub(super) struct RecordsAhead {
+/// An iterator over the records that the background thread has read.
+pub(super) struct ReadAhead {
     path: PathBuf,
     batch: vec::IntoIter<Result<Record, GenerationError>>,
-    /// Gone first at the end: the thread stops when nobody listens.
+    /// Dropped before the thread is joined, because the thread stops when its channel closes.
     batches: Option<Receiver<Batch>>,
     reader: Option<JoinHandle<()>>,
 }
 
-impl RecordsAhead {
-    /// Begins to read the records of the generation at `path`.
+impl ReadAhead {
+    /// Starts reading the records of the generation at `path`.
     pub fn of(
         path: PathBuf,
         mut records: impl Iterator<Item = Result<Record, GenerationError>> + Send + 'static,
@@ -53,7 +53,7 @@ fn next_batch(records: &mut impl Iterator<Item = Result<Record, GenerationError>
     (!batch.is_empty()).then_some(batch)
 }
 
-impl Iterator for RecordsAhead {
+impl Iterator for ReadAhead {
     type Item = Result<Record, GenerationError>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -65,19 +65,19 @@ impl Iterator for RecordsAhead {
                 Ok(batch) => self.batch = batch.into_iter(),
                 Err(_) => {
                     self.batches = None;
-                    let is_whole = self.reader.take()?.join().is_ok();
-                    return (!is_whole)
-                        .then(|| Err(GenerationError::damaged(&self.path, "its reader panicked over it")));
+                    let exited_normally = self.reader.take()?.join().is_ok();
+                    return (!exited_normally)
+                        .then(|| Err(GenerationError::damaged(&self.path, "the reader thread panicked")));
                 }
             }
         }
     }
 }
 
-impl Drop for RecordsAhead {
+impl Drop for ReadAhead {
     fn drop(&mut self) {
         self.batches = None;
-        // The thread closes what it read, and removes it if it is a copy.
+        // Wait for the thread, which closes the database and deletes it if it is a temporary copy.
         let _ = self.reader.take().map(JoinHandle::join);
     }
 }
@@ -92,7 +92,7 @@ mod tests {
             assert!(n < 900, "on purpose");
             Ok((n.to_be_bytes().to_vec(), vec![0; 1_000]))
         });
-        let read: Vec<_> = RecordsAhead::of("generation".into(), records).unwrap().collect();
+        let read: Vec<_> = ReadAhead::of("generation".into(), records).unwrap().collect();
         assert!(read.last().unwrap().is_err());
         assert!(read[..read.len() - 1].iter().all(Result::is_ok));
     }

@@ -1,5 +1,5 @@
-//! Reads entries that were found on disk, neighbours with one read: a peer that is far behind needs thousands of them, and
-//! the system may not have them in memory (see [`crate::disk`]'s `Appender`).
+//! Reads entries from the log's segments, combining adjacent ones into one read. A lagging peer needs thousands of
+//! entries, and direct I/O (see [`crate::disk::Appender`]) keeps them out of the page cache.
 
 use std::sync::Arc;
 
@@ -9,16 +9,16 @@ use super::format::{ENTRY_PREFIX_BYTES, RECORD_HEADER_BYTES, Record, RecordHeade
 use super::segment::Segment;
 use super::{LogEntry, Position, WalError};
 
-/// Most that is read at once, unless one entry is larger.
+/// Maximum size of one read, unless a single entry is larger.
 const READ_BYTES: u64 = 1 << 20;
 
-/// An entry found, in memory or on disk.
+/// The result of an index lookup: a cached entry, or its location on disk.
 pub(crate) enum Found {
     Cached(LogEntry),
     OnDisk(OnDisk),
 }
 
-/// Where an entry's record is.
+/// The location of an entry's record in a segment.
 pub(crate) struct OnDisk {
     pub position: Position,
     pub segment: Arc<Segment>,
@@ -26,26 +26,26 @@ pub(crate) struct OnDisk {
     pub len: usize,
 }
 
-/// What was read of a segment.
-struct Piece {
+/// A contiguous range of a segment that has been read into memory.
+struct Chunk {
     segment: u64,
     offset: u64,
     bytes: Bytes,
 }
 
-/// The entries, in their order; those on disk are read and verified.
+/// Returns the entries in order. Those that are not cached are read from disk and verified.
 pub(crate) fn load(found: Vec<Found>) -> Result<Vec<LogEntry>, WalError> {
-    let mut piece = Piece { segment: 0, offset: 0, bytes: Bytes::new() };
+    let mut chunk = Chunk { segment: 0, offset: 0, bytes: Bytes::new() };
     let mut entries = Vec::with_capacity(found.len());
     for (at, one) in found.iter().enumerate() {
         entries.push(match one {
             Found::Cached(entry) => entry.clone(),
             Found::OnDisk(one) => {
-                let record = match piece.record(one) {
+                let record = match chunk.record(one) {
                     Some(record) => record,
                     None => {
-                        piece = one.read_with(&found[at + 1..])?;
-                        piece.bytes.slice(..one.len)
+                        chunk = one.read_with(&found[at + 1..])?;
+                        chunk.bytes.slice(..one.len)
                     }
                 };
                 one.entry(&record)?
@@ -55,7 +55,7 @@ pub(crate) fn load(found: Vec<Found>) -> Result<Vec<LogEntry>, WalError> {
     Ok(entries)
 }
 
-impl Piece {
+impl Chunk {
     fn record(&self, of: &OnDisk) -> Option<Bytes> {
         let from = of.offset.checked_sub(self.offset).filter(|_| of.segment.sequence() == self.segment)?;
         let range = from as usize..from as usize + of.len;
@@ -64,8 +64,8 @@ impl Piece {
 }
 
 impl OnDisk {
-    /// Reads the record, and those of the next entries that lie close behind it.
-    fn read_with(&self, next: &[Found]) -> Result<Piece, WalError> {
+    /// Reads this record, together with the following ones that fit in the same read.
+    fn read_with(&self, next: &[Found]) -> Result<Chunk, WalError> {
         let mut end = self.offset + self.len as u64;
         for found in next {
             let Found::OnDisk(next) = found else { break };
@@ -79,7 +79,7 @@ impl OnDisk {
         let mut bytes = vec![0; (end - self.offset) as usize];
         let read = self.segment.file.read_exact_at(&mut bytes, self.offset);
         read.map_err(|e| WalError::io("read", &self.segment.path, e))?;
-        Ok(Piece { segment: self.segment.sequence(), offset: self.offset, bytes: bytes.into() })
+        Ok(Chunk { segment: self.segment.sequence(), offset: self.offset, bytes: bytes.into() })
     }
 
     fn entry(&self, record: &Bytes) -> Result<LogEntry, WalError> {
@@ -88,12 +88,12 @@ impl OnDisk {
             offset: self.offset,
             what: format!("entry {} {what}", self.position.index),
         };
-        let header = RecordHeader::decode(record, self.segment.place, self.offset as usize)
+        let header = RecordHeader::decode(record, self.segment.salt_crc, self.offset as usize)
             .ok_or_else(|| damaged("has no valid header"))?;
-        let body = header.body(record).ok_or_else(|| damaged("has a wrong checksum"))?;
+        let body = header.body(record).ok_or_else(|| damaged("has a checksum mismatch"))?;
         match Record::decode_body(body) {
             Some(Record::Entry { position, .. }) if position == self.position => {}
-            _ => return Err(damaged("is another record")),
+            _ => return Err(damaged("is not at its indexed offset")),
         }
         let (from, to) = (RECORD_HEADER_BYTES + ENTRY_PREFIX_BYTES, RECORD_HEADER_BYTES + header.body_len);
         Ok(LogEntry { position: self.position, payload: record.slice(from..to) })
