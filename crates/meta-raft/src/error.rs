@@ -2,30 +2,30 @@
 
 use thiserror::Error;
 
-/// Why a proposal has no outcome to show.
+/// The reason why a proposal returned no outcome.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ProposeError {
-    /// It may have been carried out, or may still be.
-    #[error("the outcome is unknown: the command may have been carried out")]
+    /// The command may have been applied, or may be applied later.
+    #[error("outcome unknown: the command may have been applied")]
     Unknown,
-    /// It certainly was not and will not be carried out.
-    #[error("not carried out: {0}")]
+    /// The command was not applied and never will be, so it is safe to retry.
+    #[error("the command was not applied: {0}")]
     NotSent(NotSent),
-    /// This replica stopped.
-    #[error("this replica has stopped; the outcome is unknown")]
+    /// This replica stopped. Other replicas may still apply the command.
+    #[error("outcome unknown: this replica has stopped")]
     Stopped,
 }
 
 /// Why a command never entered a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum NotSent {
-    /// No leader took it before the deadline.
-    #[error("no leader was found in time")]
+    /// No leader appended the command before the deadline.
+    #[error("timed out waiting for a leader")]
     NoLeader,
     /// Too many commands are in flight at this replica.
     #[error("too many commands are in flight")]
     Overloaded,
-    /// The command alone is larger than a batch may be.
+    /// The command does not fit into a log entry.
     #[error("the command is too large")]
     TooLarge,
 }
@@ -33,46 +33,46 @@ pub enum NotSent {
 /// Why a linearizable read cannot be served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum ReadError {
-    /// No leader confirmed the log's end before the deadline.
-    #[error("no leader confirmed the read in time")]
+    /// No leader confirmed a read index, or this replica did not apply it, before the deadline.
+    #[error("timed out waiting for the leader to confirm the read")]
     Timeout,
     /// This replica stopped.
     #[error("this replica has stopped")]
     Stopped,
 }
 
-/// Why a replica does not start.
+/// The reason why a replica failed to start.
 #[derive(Debug, Error)]
 pub enum StartError {
-    /// Configuration that cannot work.
+    /// The configuration is invalid.
     #[error("{0}")]
     Config(String),
     /// The data directory belongs to another cluster, or to another replica.
     #[error("{0}")]
     Identity(String),
-    /// A running cluster refused this replica.
+    /// A running cluster rejected this replica.
     #[error("{0}")]
     Refused(String),
     /// The data directory cannot be used.
     #[error("data directory {dir}: {why}")]
     Disk {
-        /// The directory.
+        /// The path of the data directory.
         dir: String,
-        /// What is wrong.
+        /// The cause of the failure.
         why: String,
     },
-    /// No state to start from, and no peer that has one.
+    /// The replica cannot recover its state from its disk or from a peer.
     #[error("{0}")]
     Recovery(String),
-    /// A port cannot be opened.
+    /// The peer port cannot be opened.
     #[error("cannot listen for peers on {addr}: {why}")]
     Listen {
-        /// The address.
+        /// The listen address.
         addr: String,
-        /// What is wrong.
+        /// The cause of the failure.
         why: String,
     },
-    /// The consensus engine refused to start.
-    #[error("consensus: {0}")]
+    /// openraft or one of its threads failed to start.
+    #[error("failed to start Raft: {0}")]
     Raft(String),
 }

@@ -9,7 +9,7 @@
 //!  RaftHandle::read_index ────┘ applied       └──> transport ──> peers
 //! ```
 //!
-//! No other crate names openraft. Each row imports only from the rows below it:
+//! No other crate depends on openraft. Each row imports only from the rows below it:
 //!
 //! | module | responsibility |
 //! |---|---|

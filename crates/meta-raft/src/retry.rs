@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use retry_policy::Policy;
 
-/// After a failed read index round.
+/// Delay after a failed read index round.
 pub(crate) const READ_INDEX: Policy = constant(10);
-/// Between attempts to connect to an unreachable peer.
+/// Delay between attempts to connect to an unreachable peer.
 pub(crate) const RECONNECT: Policy = constant(50);
-/// Between attempts to replicate to an unreachable peer. At least twice [`RECONNECT`], so that the link never
-/// rejects an attempt as too early.
+/// Delay between attempts to replicate to an unreachable peer. It is at least twice [`RECONNECT`], so that the link
+/// never rejects an attempt as too early.
 pub(crate) const REPLICATION: Policy = constant(100);
 
 const fn constant(millis: u64) -> Policy {

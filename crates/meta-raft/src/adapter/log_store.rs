@@ -30,53 +30,53 @@ use crate::seams::workers::{Priority, Workers};
 use crate::types::payload::{decode_entry, encode_entry};
 use crate::types::{Entry, LogId, TypeConfig, Vote, log_id, term_of};
 
-/// Bytes that may wait for the disk: what an acknowledgement queued behind them waits at most.
+/// Limit on the bytes queued for the disk. It bounds the delay of an acknowledgement that is queued behind them.
 pub(crate) const QUEUE_BYTES: usize = 4 * 1024 * 1024;
-/// Bytes of entries read for one append to a peer, or for one step of applying.
+/// Bytes of entries read for one append to a peer, or for one apply step.
 const READ_BYTES: usize = 1024 * 1024;
-/// Entries of one step of applying.
+/// Maximum number of entries read for one apply step.
 const APPLY_ENTRIES: u64 = 256;
 
-/// Whom to tell once everything queued before is durable.
+/// A request to the flusher. It completes once everything queued before it is durable.
 enum Waiter {
     Append(IOFlushed<TypeConfig>),
     Sync(oneshot::Sender<Result<(), WalError>>),
-    /// Whoever uses the time in which nobody writes: true if there is more to do.
+    /// Zero-fills the segment if nothing else is queued. The result is true if more remains to be filled.
     Prewrite(oneshot::Sender<Result<bool, WalError>>),
-    /// The last one.
+    /// Stops the flusher after a final sync.
     Stop,
 }
 
-/// What the flusher measured.
+/// Counters and latencies of the log's syncs.
 #[derive(Debug, Default)]
 pub(crate) struct FlushTimes {
     /// Bytes written to the log.
     pub(crate) bytes: AtomicU64,
-    /// Syncs so far.
+    /// Number of syncs.
     pub(crate) count: AtomicU64,
-    /// Microseconds of all of them.
+    /// Total duration of all syncs, in microseconds.
     pub(crate) total_us: AtomicU64,
-    /// Microseconds of the longest.
+    /// Duration of the longest sync, in microseconds.
     pub(crate) max_us: AtomicU64,
-    /// When the flusher began what it does on the disk, in microseconds of the clock; 0 if that is nothing.
+    /// Clock reading in microseconds when the current disk operation began; 0 while the flusher is idle.
     pub(crate) since_us: AtomicU64,
-    /// Syncs by how long they took: each up to twice the time of the one before, the last without a bound.
+    /// Histogram of sync durations. Each bucket's bound is twice the previous one, and the last bucket is unbounded.
     pub(crate) by_time: [AtomicU64; SYNC_TIMES],
 }
 
-/// Up to so long took the first of [`FlushTimes::by_time`].
+/// Upper bound of the first bucket of [`FlushTimes::by_time`].
 pub(crate) const SHORTEST_SYNC: Duration = Duration::from_millis(1);
-/// How many of them there are: the last but one reaches 8 seconds.
+/// Number of histogram buckets. The largest finite bound is 8192 ms.
 pub(crate) const SYNC_TIMES: usize = 15;
 
 impl FlushTimes {
-    fn note(&self, took_us: u64) {
+    fn record(&self, took_us: u64) {
         self.count.fetch_add(1, Ordering::Relaxed);
         self.total_us.fetch_add(took_us, Ordering::Relaxed);
         self.max_us.fetch_max(took_us, Ordering::Relaxed);
-        let bound = |place: &usize| took_us <= (SHORTEST_SYNC.as_micros() as u64) << place;
-        let place = (0..SYNC_TIMES - 1).find(bound).unwrap_or(SYNC_TIMES - 1);
-        self.by_time[place].fetch_add(1, Ordering::Relaxed);
+        let bound = |bucket: &usize| took_us <= (SHORTEST_SYNC.as_micros() as u64) << bucket;
+        let bucket = (0..SYNC_TIMES - 1).find(bound).unwrap_or(SYNC_TIMES - 1);
+        self.by_time[bucket].fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -89,13 +89,13 @@ pub(crate) struct LogStore {
     grown: Arc<Notify>,
 }
 
-/// Stops the flusher. It keeps the directory locked until its last sync, even if nobody waits for that.
+/// Stops the flusher, which keeps the directory locked until its last sync even if this handle is dropped.
 pub(crate) struct Flusher {
     waiters: mpsc::UnboundedSender<Waiter>,
     ended: oneshot::Receiver<()>,
 }
 
-/// What the log and its flusher stand on.
+/// The dependencies of the log store and its flusher.
 pub(crate) struct LogParts {
     pub(crate) wal: Arc<Wal>,
     pub(crate) clock: Arc<dyn Clock>,
@@ -106,7 +106,7 @@ pub(crate) struct LogParts {
 }
 
 impl LogStore {
-    /// Takes over an open log.
+    /// Wraps an open log and starts its flusher.
     pub(crate) fn new(parts: LogParts) -> io::Result<(Self, Flusher)> {
         let (waiters, queue) = mpsc::unbounded_channel();
         let flushed = Arc::new(Notify::new());
@@ -123,12 +123,12 @@ impl LogStore {
         Ok((store, Flusher { waiters, ended }))
     }
 
-    /// Wakes whoever watches the log's size.
+    /// Returns the signal that is notified after each append.
     pub(crate) fn grown(&self) -> Arc<Notify> {
         self.grown.clone()
     }
 
-    /// Writes zeros ahead of the records if nobody waits for the disk. True if there are more to write.
+    /// Writes zeros ahead of the records unless a sync is waiting. Returns true if more remain to be written.
     pub(crate) async fn prewrite(&self) -> io::Result<bool> {
         let (tx, done) = oneshot::channel();
         self.wait_for_sync(Waiter::Prewrite(tx))?;
@@ -142,13 +142,13 @@ impl LogStore {
         durable.await.map_err(io::Error::other)?.map_err(io::Error::other)
     }
 
-    async fn room(&self) {
+    async fn wait_for_capacity(&self) {
         loop {
             let flushed = self.flushed.notified();
             if self.wal.queued_bytes() < QUEUE_BYTES {
                 return;
             }
-            // A flusher that stopped never makes room, but then the next append fails.
+            // A stopped flusher never drains the queue, but then the next append fails.
             let _ = tokio::time::timeout(Duration::from_millis(100), flushed).await;
         }
     }
@@ -157,8 +157,8 @@ impl LogStore {
         self.waiters.send(waiter).map_err(|_| io::Error::other("the log's flusher has stopped"))
     }
 
-    /// The entries of `range` that are there. A leader that steps down truncates and a checkpoint purges while
-    /// others read: what is gone meanwhile is left out. For openraft an error would be the end of the disk.
+    /// Reads the entries of `range` that the log still has. Truncation and purging run concurrently with readers, so
+    /// entries that disappear are omitted: openraft would treat an error as a fatal storage failure.
     fn read(&self, range: &impl RangeBounds<u64>, max_bytes: usize) -> io::Result<Vec<Entry>> {
         loop {
             let held = self.held(range);
@@ -176,7 +176,7 @@ impl LogStore {
         }
     }
 
-    /// The part of `range` that the log holds: openraft asks with open ends.
+    /// Clamps `range` to the entries that the log holds, because openraft passes unbounded ranges.
     fn held(&self, range: &impl RangeBounds<u64>) -> std::ops::Range<u64> {
         let start = match range.start_bound() {
             Bound::Included(start) => *start,
@@ -203,8 +203,8 @@ fn id(position: Position) -> LogId {
     log_id(position.term, position.index)
 }
 
-/// A vote as openraft has it.
-fn vote_out(vote: meta_store::Vote) -> Vote {
+/// Converts a stored vote to openraft's type.
+fn to_raft_vote(vote: meta_store::Vote) -> Vote {
     if vote.committed {
         Vote::new_committed(vote.term, vote.node_id)
     } else {
@@ -223,7 +223,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         let mut entries = self.read(&(start..end), READ_BYTES)?;
         if entries.first().is_some_and(|first| first.log_id.index != start) {
-            // Purged below: openraft asked for what follows `start` without a gap.
+            // `start` has been purged, and openraft requires entries that begin exactly there.
             entries.clear();
         }
         Ok(entries)
@@ -233,7 +233,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + Send,
     {
-        // In steps: a replica that catches up must not load its whole log at once.
+        // Read in steps: a replica that catches up must not load its whole log at once.
         let store = self.clone();
         let mut rest = self.held(&range);
         let mut ready = Vec::new().into_iter();
@@ -262,7 +262,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(self.wal.vote().map(vote_out))
+        Ok(self.wal.vote().map(to_raft_vote))
     }
 }
 
@@ -284,7 +284,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             committed: vote.committed,
         };
         self.wal.save_vote(vote).map_err(io::Error::other)?;
-        // Positive control: it becomes durable with whatever comes next.
+        // Injected bug: the vote becomes durable only with the next sync.
         if active(Control::VoteNotDurable) {
             return Ok(());
         }
@@ -309,7 +309,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let payload = encode_entry(&entry.payload).map_err(io::Error::other)?;
             encoded.push(LogEntry { position: position(entry.log_id), payload });
         }
-        self.room().await;
+        self.wait_for_capacity().await;
         self.wal.append(encoded).map_err(io::Error::other)?;
         self.wait_for_sync(Waiter::Append(callback))?;
         self.grown.notify_one();
@@ -322,7 +322,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         self.wal.purge(position(upto)).map_err(io::Error::other)?;
-        // Segments go with a sync; nobody waits for it.
+        // The next sync removes the purged segments. Request one without waiting for it.
         self.wait_for_sync(Waiter::Append(IOFlushed::noop()))
     }
 }
@@ -331,7 +331,7 @@ struct FlushLoop {
     parts: LogParts,
     queue: mpsc::UnboundedReceiver<Waiter>,
     flushed: Arc<Notify>,
-    /// Gone with the loop.
+    /// Dropped with the loop, which signals its end to [`Flusher::stop`].
     _end: oneshot::Sender<()>,
 }
 
@@ -367,14 +367,14 @@ impl FlushLoop {
 
     async fn sync(&self) -> Result<(), WalError> {
         let (took_us, result) = self.on_disk(Wal::sync).await;
-        self.parts.times.note(took_us);
+        self.parts.times.record(took_us);
         let bytes = result.as_ref().map_or(0, |report| report.bytes as u64);
         self.parts.times.bytes.fetch_add(bytes, Ordering::Relaxed);
         result.map(drop)
     }
 
-    /// Does something to the log's file, and says how many microseconds it took. A disk that hangs meanwhile is noticed
-    /// (`slow_disk_monitor`).
+    /// Runs a disk operation on the log, and returns its duration in microseconds with its result. It publishes the
+    /// start time, so that `monitor::slow_disk` can detect a stall.
     async fn on_disk<T>(&self, work: fn(&Wal) -> Result<T, WalError>) -> (u64, Result<T, WalError>) {
         let LogParts { wal, clock, workers, times, .. } = &self.parts;
         let start = clock.now();
@@ -386,14 +386,14 @@ impl FlushLoop {
         let took_us = clock.now().saturating_sub(start).as_micros() as u64;
         times.since_us.store(0, Ordering::Relaxed);
         if let Err(error) = &result {
-            tracing::error!(%error, "the log cannot be written; this replica stops");
+            tracing::error!(%error, "failed to write the Raft log; stopping this replica");
         }
         (took_us, result)
     }
 }
 
 impl Flusher {
-    /// Makes durable what is queued, and ends it.
+    /// Syncs everything that is queued, then stops the flusher.
     pub(crate) async fn stop(mut self) {
         let _ = self.waiters.send(Waiter::Stop);
         let _ = (&mut self.ended).await;
@@ -402,7 +402,7 @@ impl Flusher {
 
 impl Drop for Flusher {
     fn drop(&mut self) {
-        // Without a receiver it has ended already.
+        // Sending fails only if the flusher has already stopped.
         let _ = self.waiters.send(Waiter::Stop);
     }
 }

@@ -26,28 +26,28 @@ use crate::transport::peers::{PeerLinks, Peers};
 use crate::types::member::Member;
 use crate::types::{LogId, TypeConfig, Vote};
 
-/// Appends on their way to one peer. openraft resumes from the last acknowledged one after an error.
+/// Maximum number of appends in flight to one peer. After an error, openraft resumes from the last acknowledged one.
 const PIPELINE: usize = 32;
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 type AppendStream<'s> =
     std::pin::Pin<Box<dyn Stream<Item = RpcResult<StreamAppendResult<TypeConfig>>> + Send + 's>>;
 
-/// Makes openraft's clients.
+/// Creates openraft's network clients.
 pub(crate) struct NetworkFactory {
     pub(crate) peers: Arc<Peers>,
     pub(crate) timing: Timing,
     pub(crate) checkpoints: Arc<Checkpoints>,
 }
 
-/// One of openraft's clients: one peer, one purpose.
+/// openraft's client for one peer. Heartbeats use a separate client.
 pub(crate) struct PeerClient {
     peers: Arc<Peers>,
     heartbeats: bool,
     target: u64,
     /// The address at creation. openraft keeps a client when its member moves, so use [`Self::links`].
     first_addr: String,
-    /// Floor of an answer's deadline.
+    /// Minimum timeout of a call.
     floor: Duration,
     checkpoints: Arc<Checkpoints>,
 }
@@ -78,7 +78,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
 }
 
 impl PeerClient {
-    /// The connections to the peer's current address.
+    /// Returns the connections to the peer's current address.
     fn links(&self) -> Arc<PeerLinks> {
         self.peers.links(self.target, &self.first_addr)
     }
@@ -98,7 +98,7 @@ impl PeerClient {
     }
 }
 
-/// The last entry that a peer has once it took the request.
+/// Returns the last entry that a peer has once it accepts the request.
 fn last_of(rpc: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
     rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id)
 }
@@ -149,28 +149,28 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let links = self.links();
         let link = self.append_link(&links);
         let checkpoints: &'s Checkpoints = &self.checkpoints;
-        // `then` starts one request after the other, in order; only the waiting for answers overlaps.
+        // `then` sends the requests strictly in order; only the waits for responses overlap.
         let started = input.then(move |rpc| {
             let link = link.clone();
             async move { (last_of(&rpc), rpc.entries.is_empty(), start_append(&link, rpc).await) }
         });
-        let answers = started.map(move |(last, is_heartbeat, started)| async move {
-            let answer = match started {
+        let responses = started.map(move |(last, is_heartbeat, started)| async move {
+            let response = match started {
                 Ok(pending) => await_append(pending, timeout).await,
                 Err(error) => Err(error),
             };
-            if !is_heartbeat && matches!(answer, Ok(Ok(_))) {
+            if !is_heartbeat && matches!(response, Ok(Ok(_))) {
                 check_lag(last, checkpoints)?;
             }
-            // Positive control: a peer that does not answer counts as one that has it.
-            if answer.is_err() && active(Control::AckBeforeQuorum) { Ok(Ok(last)) } else { answer }
+            // Injected bug: a missing response counts as an acknowledgement.
+            if response.is_err() && active(Control::AckBeforeQuorum) { Ok(Ok(last)) } else { response }
         });
-        let answers = answers.buffered(PIPELINE).inspect(move |result| {
+        let responses = responses.buffered(PIPELINE).inspect(move |result| {
             if result.is_err() {
                 links.mark_failed();
             }
         });
-        Box::pin(async move { Ok(Box::pin(answers) as AppendStream<'s>) })
+        Box::pin(async move { Ok(Box::pin(responses) as AppendStream<'s>) })
     }
 
     async fn vote(
@@ -227,7 +227,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     ) -> RpcResult<TransferLeaderResponse<TypeConfig>> {
         match self.control(Request::TransferLeader(req.into()), &option).await? {
             Reply::TransferLeader(None) => Ok(Ok(())),
-            Reply::TransferLeader(Some(why)) => Err(NetworkError::from_string(why).into()),
+            Reply::TransferLeader(Some(reason)) => Err(NetworkError::from_string(reason).into()),
             other => Err(unexpected(&other)),
         }
     }
@@ -240,10 +240,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
 fn rpc_error(error: LinkError) -> RPCError<TypeConfig> {
     match error {
         LinkError::Unreachable { .. } => Unreachable::new(&error).into(),
-        LinkError::NoAnswer(_) => NetworkError::new(&error).into(),
+        LinkError::NoResponse(_) => NetworkError::new(&error).into(),
     }
 }
 
 fn unexpected(reply: &Reply) -> RPCError<TypeConfig> {
-    Unreachable::from_string(format!("the peer answered {reply:?}")).into()
+    Unreachable::from_string(format!("unexpected response from the peer: {reply:?}")).into()
 }

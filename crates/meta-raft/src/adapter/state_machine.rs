@@ -34,7 +34,7 @@ pub(crate) struct StateMachine {
     pub(crate) lease_clock: Arc<LeaseClock>,
 }
 
-/// An entry, ready to be applied.
+/// The decoded payload of an entry.
 enum Work {
     Batch(Batch),
     Membership(StoredMembership),
@@ -56,8 +56,8 @@ impl Step {
                 Work::Membership(StoredMembership::new(Some(id), membership))
             }
             EntryPayload::Normal(proposal) => Work::Batch(decode_batch(&proposal.0).map_err(|error| {
-                let what = format!("entry {id} cannot be applied: {error}");
-                io::Error::new(io::ErrorKind::InvalidData, what)
+                let message = format!("failed to decode log entry {id}: {error}");
+                io::Error::new(io::ErrorKind::InvalidData, message)
             })?),
         };
         Ok(Self { at: EntryPosition { index: id.index, term: term_of(&id) }, work, responder })
@@ -65,7 +65,7 @@ impl Step {
 }
 
 impl StateMachine {
-    /// Applies a step of entries under one lock, then tells everybody.
+    /// Applies several entries under one lock, then notifies the hook, readers, the proposer and openraft.
     fn apply_step(&self, steps: Vec<Step>) {
         let Some(last) = steps.last().map(|step| step.at) else { return };
         let mut applied = Vec::new();
@@ -108,7 +108,7 @@ impl StateMachine {
     }
 }
 
-/// The log id of a place in the log.
+/// Converts an entry's position to openraft's log id.
 pub(crate) fn id_of(at: EntryPosition) -> LogId {
     log_id(at.term, at.index)
 }
@@ -130,14 +130,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         while let Some(entries) = steps.next().await {
             let decoded = entries.into_iter().map(|entry| entry.and_then(Step::new));
             let steps = decoded.collect::<io::Result<Vec<_>>>()?;
-            // Positive control: the index first, the data a moment later. A checkpoint between has one of the two.
+            // Injected bug: the index is recorded before the data, so a checkpoint in between is inconsistent.
             #[cfg(feature = "positive-controls")]
             if meta_types::controls::active(meta_types::controls::Control::IndexApartFromData) {
                 *self.state.recorded.lock() = steps.last().map(|step| step.at);
                 tokio::time::sleep(std::time::Duration::from_millis(2)).await;
             }
             self.apply_step(steps);
-            // A long catch-up leaves the thread to others now and then.
+            // Yield periodically, so that a long catch-up does not starve other tasks.
             tokio::task::consume_budget().await;
         }
         Ok(())
@@ -153,12 +153,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: CheckpointData) -> Result<(), io::Error> {
         let (core, revision, compact_revision) = {
-            let core = self.checkpoints.take_over(data).await?;
+            let core = self.checkpoints.adopt(data).await?;
             let revisions = (core.revision(), core.compact_revision());
             (core, revisions.0, revisions.1)
         };
         let old = self.state.replace(core, meta.last_membership.clone());
-        // Freeing a big state takes a while.
+        // Freeing a large state is slow, so do it off the runtime's threads.
         self.checkpoints.workers.blocking(Box::new(move || drop(old)));
         self.hook.jumped(revision, compact_revision);
         self.proposer.skipped();

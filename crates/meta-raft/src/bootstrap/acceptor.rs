@@ -1,6 +1,6 @@
 //! Persists this replica's part in forming a cluster, in the file `formation` of the data directory.
 //!
-//! The file decides nothing once the log has an entry. Binaries that do not know it ignore it.
+//! The file has no effect once the log has an entry. Older binaries ignore it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -63,7 +63,7 @@ impl Acceptor {
             Err(_) if !data.log_is_empty() => Record::default(),
             Err(error) => return Err(file_error(&options.data_dir, &error)),
         };
-        // A majority of two is both. An accepted formation may have been chosen, so it outlasts the option.
+        // A majority of two is both members. An accepted formation may have been chosen, so it overrides the option.
         let by_majority = (by_majority && options.initial.len() > 2) || ledger.accepted.is_some();
         let by_majority = by_majority && data.identity.cluster_id == 0;
         Ok(Self {

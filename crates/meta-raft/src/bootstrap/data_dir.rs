@@ -29,7 +29,7 @@ use crate::transport::peers::Peers;
 pub(crate) const LOG_DIR: &str = "log";
 pub(crate) const CHECKPOINT_DIR: &str = "checkpoints";
 
-/// The directory, opened.
+/// An open and locked data directory.
 pub(crate) struct DataDir {
     pub(crate) lock: Arc<DirectoryLock>,
     pub(crate) identity: Identity,
@@ -39,18 +39,18 @@ pub(crate) struct DataDir {
 }
 
 impl DataDir {
-    /// Opens it, creating what is not there.
+    /// Opens the directory, and creates any missing parts.
     pub(crate) async fn open(options: &RaftOptions, seams: &Seams) -> Result<Self, StartError> {
         let (options, seams) = (options.clone(), seams.clone());
         blocking(&*seams.workers.clone(), move || open(&options, &seams)).await
     }
 
-    /// True if openraft never wrote anything.
+    /// Returns true if the log has neither an entry nor a vote.
     pub(crate) fn log_is_empty(&self) -> bool {
         self.wal.last().is_none() && self.wal.vote().is_none()
     }
 
-    /// Notes, durably, which cluster this replica belongs to.
+    /// Persists the id of the cluster that this replica belongs to.
     pub(crate) async fn set_cluster(&mut self, seams: &Seams, cluster_id: u64) -> Result<(), StartError> {
         self.identity.cluster_id = cluster_id;
         let (disk, dir, identity) = (seams.disk.clone(), self.dir.clone(), self.identity.clone());
@@ -58,7 +58,7 @@ impl DataDir {
         blocking(&*seams.workers, store).await
     }
 
-    /// Goes on as a cluster of its own, see [`crate::bootstrap::force_new_cluster`].
+    /// Makes this member the only one of a new cluster, see [`crate::bootstrap::force_new_cluster`].
     pub(crate) async fn force_new_cluster(
         &mut self,
         options: &RaftOptions,
@@ -66,24 +66,29 @@ impl DataDir {
     ) -> Result<(), StartError> {
         if self.identity.cluster_id == 0 {
             return Err(StartError::Recovery(
-                "force-new-cluster: this data directory never was a member's: start without it".into(),
+                "force-new-cluster: this data directory never belonged to a member: start without the option"
+                    .into(),
             ));
         }
         let (disk, dir) = (seams.disk.clone(), self.dir.clone());
         let is_done = move || force_new_cluster::is_done(&*disk, Path::new(&dir)).map_err(disk_error(&dir));
         if blocking(&*seams.workers, is_done).await? {
-            tracing::warn!("force-new-cluster was carried out before and has no effect now: take it out");
+            tracing::warn!(
+                "ignoring force-new-cluster because it was already applied; remove it from the configuration"
+            );
             return Ok(());
         }
         let (wal, generations) = (self.wal.clone(), self.generations.clone());
-        let left = blocking(&*seams.workers, move || SurvivingState::read(&wal, &generations)).await?;
-        if let Some(left) = left {
+        let surviving = blocking(&*seams.workers, move || SurvivingState::read(&wal, &generations)).await?;
+        if let Some(surviving) = surviving {
             self.set_cluster(seams, random_id(&*seams.rng)).await?;
             let (wal, generations, identity) =
                 (self.wal.clone(), self.generations.clone(), self.identity.clone());
             let me = Candidate::new(identity.member_id, options).member.into();
-            blocking(&*seams.workers, move || left.force_new_cluster(&identity, me, &wal, &*generations))
-                .await?;
+            blocking(&*seams.workers, move || {
+                surviving.force_new_cluster(&identity, me, &wal, &*generations)
+            })
+            .await?;
         }
         let (disk, dir) = (seams.disk.clone(), self.dir.clone());
         let done =
@@ -91,8 +96,8 @@ impl DataDir {
         blocking(&*seams.workers, done).await
     }
 
-    /// Becomes the member `id` of a running cluster, durably. The vote comes first: a log without one that knows its
-    /// cluster is a founder's, which may found it again.
+    /// Persists that this replica is member `id` of a running cluster. The vote is written first: a cluster id with an
+    /// empty log marks an interrupted founder, which would form the cluster again.
     pub(crate) async fn assume_slot(
         &mut self,
         seams: &Seams,
@@ -101,9 +106,9 @@ impl DataDir {
     ) -> Result<(), StartError> {
         let (wal, dir) = (self.wal.clone(), self.dir.clone());
         let vote = meta_store::Vote { term: 0, node_id: id, committed: false };
-        let promise =
+        let save_vote =
             move || wal.save_vote(vote).and_then(|()| wal.sync().map(drop)).map_err(disk_error(&dir));
-        blocking(&*seams.workers, promise).await?;
+        blocking(&*seams.workers, save_vote).await?;
         self.identity.member_id = id;
         self.set_cluster(seams, cluster_id).await
     }
@@ -116,8 +121,8 @@ impl DataDir {
         peers: &Arc<Peers>,
     ) -> Result<Start, StartError> {
         let (wal, generations, dir) = (self.wal.clone(), self.generations.clone(), self.dir.clone());
-        let look = move || recover::from_disk(&wal, &generations).map_err(disk_error(&dir));
-        let found = blocking(&**workers, look).await?;
+        let recover = move || recover::from_disk(&wal, &generations).map_err(disk_error(&dir));
+        let found = blocking(&**workers, recover).await?;
         let fetched = matches!(found, OnDisk::NeedsCheckpoint(_));
         let start = match found {
             OnDisk::Start(start) => *start,
@@ -153,7 +158,7 @@ pub fn stored_identity(dir: &Path) -> Option<Identity> {
 fn open(options: &RaftOptions, seams: &Seams) -> Result<DataDir, StartError> {
     let (disk, dir) = (&*seams.disk, options.data_dir.as_path());
     let name = dir.display().to_string();
-    let failed = |why: &dyn Display| disk_error(&name)(why);
+    let failed = |reason: &dyn Display| disk_error(&name)(reason);
     let lock = Arc::new(DirectoryLock::acquire(disk, dir).map_err(from_identity)?);
     let known = Identity::load(disk, dir).map_err(from_identity)?;
     if !options.force_new_cluster {
@@ -167,8 +172,8 @@ fn open(options: &RaftOptions, seams: &Seams) -> Result<DataDir, StartError> {
     let is_member = known.as_ref().is_some_and(|identity| identity.cluster_id != 0);
     if is_member && !Wal::exists(disk, &log_dir).map_err(|e| failed(&e))? {
         return Err(StartError::Identity(format!(
-            "data directory {name} belongs to a member, but its log is gone, and with it what the member promised: \
-             remove {} from the cluster and re-add it with an empty directory",
+            "data directory {name} belongs to a member, but its Raft log is missing, so its votes and acknowledged \
+             entries are lost: remove {} from the cluster and re-add it with an empty directory",
             options.node_name
         )));
     }
@@ -176,11 +181,11 @@ fn open(options: &RaftOptions, seams: &Seams) -> Result<DataDir, StartError> {
     let wal_options = ownership::marked(options.wal.clone(), writer);
     let (wal, recovered) = Wal::open(seams.disk.clone(), &log_dir, wal_options).map_err(|e| failed(&e))?;
     if let Some((file, offset, bytes)) = &recovered.torn_tail {
-        tracing::info!(file = %file.display(), offset, bytes, "cut the torn tail of the log");
+        tracing::info!(file = %file.display(), offset, bytes, "truncated a torn write at the end of the Raft log");
     }
     let identity = match known {
         Some(identity) => identity,
-        None => mint(options, seams)?,
+        None => create_identity(options, seams)?,
     };
     let checkpoint_dir = dir.join(CHECKPOINT_DIR);
     let generations: Arc<dyn Generations> = match options.checkpoints.kind {
@@ -193,8 +198,8 @@ fn open(options: &RaftOptions, seams: &Seams) -> Result<DataDir, StartError> {
     Ok(DataDir { lock, identity, wal: Arc::new(wal), generations, dir: name })
 }
 
-/// A member id for an empty directory, durable before anybody hears of it.
-fn mint(options: &RaftOptions, seams: &Seams) -> Result<Identity, StartError> {
+/// Generates the identity of an empty directory, and persists it before any peer learns the member id.
+fn create_identity(options: &RaftOptions, seams: &Seams) -> Result<Identity, StartError> {
     let identity = Identity {
         cluster_id: 0,
         member_id: random_id(&*seams.rng),
@@ -211,7 +216,7 @@ fn from_identity(error: IdentityError) -> StartError {
 
 fn disk_error<E: Display>(dir: &str) -> impl Fn(E) -> StartError + use<E> {
     let dir = dir.to_owned();
-    move |why| StartError::Disk { dir: dir.clone(), why: why.to_string() }
+    move |reason| StartError::Disk { dir: dir.clone(), why: reason.to_string() }
 }
 
 /// Runs disk work off the runtime's threads.

@@ -28,7 +28,7 @@ use crate::types::member_record::MemberV1;
 /// Timeout of a vote, which includes a write to the acceptor's disk.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a replica says of itself.
+/// A replica's description of itself in discovery requests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Candidate {
     pub(crate) id: u64,
@@ -38,7 +38,7 @@ pub(crate) struct Candidate {
 }
 
 impl Candidate {
-    /// This replica under an id.
+    /// Describes this replica with the given id.
     pub(crate) fn new(id: u64, options: &RaftOptions) -> Self {
         let member = MemberV1 {
             name: options.node_name.clone(),
@@ -55,18 +55,18 @@ impl Candidate {
 /// What a peer knows about the cluster and about the replica that asks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum DiscoveryResponse {
-    /// It has nothing either.
+    /// The peer has no cluster yet.
     Empty(Candidate),
-    /// It is a member, and the asker is too, under this id.
+    /// The peer is a member, and lists the caller under the caller's id.
     Member {
         /// The cluster's id.
         cluster_id: u64,
     },
-    /// It is a member, and knows the asker's name under another id.
+    /// The peer is a member, and lists the caller's name under another id.
     OtherId,
-    /// It is a member and does not know the asker, or only as the directory that was given a place.
+    /// The peer is a member, and does not list the caller, or lists it only as the claimant of a slot.
     Unknown,
-    /// It has a cluster, but cannot say yet who belongs to it.
+    /// The peer has a cluster, but has not loaded its membership yet.
     Starting,
 }
 
@@ -74,7 +74,7 @@ pub(crate) enum DiscoveryResponse {
 #[derive(Debug, Serialize, Deserialize)]
 enum FormationRequest {
     /// The response is a [`PeerView`].
-    Probe { asker: Candidate, cluster_id: u64, level: u32 },
+    Probe { caller: Candidate, cluster_id: u64, level: u32 },
     /// The response is a [`paxos::Reply`], or `None` if the receiver is not the acceptor `to`.
     Vote { to: u64, request: paxos::Request },
 }
@@ -120,21 +120,21 @@ struct Known {
 }
 
 impl Known {
-    fn response(&self, me: &Candidate, asker: &Candidate) -> DiscoveryResponse {
+    fn response(&self, me: &Candidate, caller: &Candidate) -> DiscoveryResponse {
         if self.cluster_id == 0 {
             return DiscoveryResponse::Empty(me.clone());
         }
         if self.members.is_empty() {
             return DiscoveryResponse::Starting;
         }
-        let name = &asker.member.name;
+        let name = &caller.member.name;
         // The slot is still vacant here if this replica has not yet received the claim.
-        if self.members.get(&asker.id).is_some_and(|member| member.name == *name || member.is_vacant()) {
+        if self.members.get(&caller.id).is_some_and(|member| member.name == *name || member.is_vacant()) {
             return DiscoveryResponse::Member { cluster_id: self.cluster_id };
         }
         match self.members.values().find(|member| member.name == *name) {
             // It crashed before it persisted its slot. It claims again and gets the same one.
-            Some(member) if member.claim == asker.id => DiscoveryResponse::Unknown,
+            Some(member) if member.claim == caller.id => DiscoveryResponse::Unknown,
             Some(_) => DiscoveryResponse::OtherId,
             None => DiscoveryResponse::Unknown,
         }
@@ -152,13 +152,13 @@ impl Discovery {
         self.set_cluster(cluster_id, BTreeMap::new());
     }
 
-    /// The members changed, or were learned.
+    /// Records the current members and notifies subscribers.
     pub(crate) fn set_cluster(&self, cluster_id: u64, members: BTreeMap<u64, Member>) {
         *self.cluster.write() = Known { cluster_id, members };
         self.changed.send_replace(());
     }
 
-    /// Notifies of changes of the members.
+    /// Subscribes to membership changes.
     pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
@@ -205,23 +205,23 @@ impl Discovery {
         }
     }
 
-    async fn view(&self, asker: &Candidate) -> PeerView {
+    async fn view(&self, caller: &Candidate) -> PeerView {
         let by_majority = self.acceptor.state().await.by_majority;
         let known = self.cluster.read();
-        let response = known.response(&self.me, asker);
+        let response = known.response(&self.me, caller);
         PeerView { response, cluster_id: known.cluster_id, by_majority, level: FEATURE_LEVEL }
     }
 
     /// Logs once that the replica at a member's address belongs to another cluster.
-    fn report_other_cluster(&self, asker: &Candidate, cluster_id: u64) {
+    fn report_other_cluster(&self, caller: &Candidate, cluster_id: u64) {
         let known = self.cluster.read();
-        let addr = &asker.member.peer_addr;
+        let addr = &caller.member.peer_addr;
         if cluster_id != known.cluster_id
             && known.members.values().any(|member| member.peer_addr == *addr)
             && std::mem::replace(&mut *self.reported.lock(), cluster_id) != cluster_id
         {
             tracing::error!(
-                peer = asker.member.name,
+                peer = caller.member.name,
                 addr,
                 "cluster ID mismatch: this member belongs to cluster {:x}, the peer to cluster {cluster_id:x}",
                 known.cluster_id
@@ -232,7 +232,7 @@ impl Discovery {
 
 /// Responds to a request of the given protocol version. A caller with a `certificate` may ask only about itself, and
 /// propose a formation only if `cluster.initial` names it.
-pub(crate) async fn answer(
+pub(crate) async fn respond(
     stream: &mut Stream,
     discovery: &Discovery,
     protocol: u32,
@@ -241,13 +241,13 @@ pub(crate) async fn answer(
     let Some(frame) = frame::read_short(stream).await? else { return Ok(()) };
     let response = if protocol == PROTOCOL_OF_FORMATION {
         match frame.head::<FormationRequest>()? {
-            FormationRequest::Probe { asker, cluster_id, level } => {
-                require_name(certificate, &asker.member.name)?;
+            FormationRequest::Probe { caller, cluster_id, level } => {
+                require_name(certificate, &caller.member.name)?;
                 match cluster_id {
-                    0 => discovery.record_level(asker.id, level),
-                    _ => discovery.report_other_cluster(&asker, cluster_id),
+                    0 => discovery.record_level(caller.id, level),
+                    _ => discovery.report_other_cluster(&caller, cluster_id),
                 }
-                Outgoing::new(&discovery.view(&asker).await, vec![])?
+                Outgoing::new(&discovery.view(&caller).await, vec![])?
             }
             FormationRequest::Vote { to, request } => {
                 if let Some(certificate) = certificate
@@ -267,10 +267,10 @@ pub(crate) async fn answer(
             }
         }
     } else {
-        let asker = frame.head::<Candidate>()?;
-        require_name(certificate, &asker.member.name)?;
-        let view = discovery.view(&asker).await;
-        // The asker would take `Empty` as a promise to form no cluster without it.
+        let caller = frame.head::<Candidate>()?;
+        require_name(certificate, &caller.member.name)?;
+        let view = discovery.view(&caller).await;
+        // The caller would take `Empty` as a promise to form no cluster without it.
         let may_form = view.by_majority && view.cluster_id == 0;
         Outgoing::new(&if may_form { DiscoveryResponse::Starting } else { view.response }, vec![])?
     };
@@ -289,7 +289,7 @@ pub(crate) struct Client<'a> {
 impl Client<'_> {
     /// Asks a peer what it knows about this replica, whose cluster is `cluster_id` (0 for none).
     pub(crate) async fn probe(&self, addr: &str, cluster_id: u64) -> io::Result<PeerView> {
-        let request = FormationRequest::Probe { asker: self.me.clone(), cluster_id, level: FEATURE_LEVEL };
+        let request = FormationRequest::Probe { caller: self.me.clone(), cluster_id, level: FEATURE_LEVEL };
         let timeout = 2 * self.options.timing.connect;
         match self.call(PROTOCOL_OF_FORMATION, addr, &request, timeout).await {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
@@ -305,7 +305,7 @@ impl Client<'_> {
         self.call(PROTOCOL_OF_FORMATION, addr, &request, VOTE_TIMEOUT).await.unwrap_or(None)
     }
 
-    /// The hello of a discovery connection.
+    /// Returns the hello of a discovery connection.
     pub(crate) fn hello(&self, protocol: u32) -> Hello {
         Hello {
             magic: MAGIC,

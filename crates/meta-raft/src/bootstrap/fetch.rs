@@ -22,10 +22,10 @@ use crate::transport::peers::Peers;
 use crate::types::payload::decode_entry;
 use crate::types::{EntryPayload, StoredMembership};
 
-/// Rounds between two log lines.
-const SAY_EVERY: u32 = 20;
+/// Number of rounds between two log lines about failed fetches.
+const LOG_EVERY: u32 = 20;
 
-/// Where peers may be: the last membership in the log, and `cluster.initial`.
+/// Returns the peer addresses in `cluster.initial` and in all memberships in the log.
 pub(crate) fn addresses(options: &RaftOptions, wal: &Wal) -> Vec<String> {
     let mut addrs: Vec<String> =
         options.initial.iter().filter(|m| m.name != options.node_name).map(|m| m.peer_addr.clone()).collect();
@@ -43,7 +43,7 @@ pub(crate) fn addresses(options: &RaftOptions, wal: &Wal) -> Vec<String> {
     addrs
 }
 
-/// Fetches a checkpoint at or above `purged`; tries until a peer gives one.
+/// Fetches a checkpoint at or above `purged`. Retries until a peer provides one.
 pub(crate) async fn checkpoint(
     options: &RaftOptions,
     peers: &Arc<Peers>,
@@ -52,13 +52,13 @@ pub(crate) async fn checkpoint(
     purged: Position,
     generations: &Arc<dyn Generations>,
 ) -> Result<Start, StartError> {
-    let why = "no checkpoint of this replica can be used, and its log is purged";
+    let reason = "this replica has no usable checkpoint, and its log has been purged";
     if addrs.is_empty() {
         return Err(StartError::Recovery(format!(
-            "{why}; there is no peer to fetch one from: restore a backup"
+            "{reason}; there is no peer to fetch one from: restore a backup"
         )));
     }
-    tracing::warn!(?purged, "{why}; fetching one from a peer");
+    tracing::warn!(?purged, "{reason}; fetching a checkpoint from a peer");
     // Nothing is running yet, so the checkpoint store needs no state.
     let empty = Arc::new(State::new(meta_core::Core::new(), StoredMembership::default()));
     let checkpoints = Arc::new(Checkpoints::new(workers.clone(), generations.clone(), empty, None));
@@ -68,15 +68,15 @@ pub(crate) async fn checkpoint(
         for addr in addrs {
             match fetch_from(peers, &receiver, addr, purged).await {
                 Ok(start) => return Ok(start),
-                Err(error) if round % SAY_EVERY == 0 => {
-                    tracing::warn!(addr, %error, "no checkpoint from this peer")
+                Err(error) if round % LOG_EVERY == 0 => {
+                    tracing::warn!(addr, %error, "failed to fetch a checkpoint from a peer; retrying")
                 }
                 Err(_) => {}
             }
         }
         tokio::time::sleep(backoff.next_delay()).await;
     }
-    unreachable!("the rounds do not end")
+    unreachable!("the retry loop is unbounded")
 }
 
 /// Fetches from one peer, and resumes after interruptions. Another peer would start from the beginning, so this one
@@ -113,9 +113,9 @@ async fn attempt(peers: &Peers, receiver: &Receiver, addr: &str, purged: Positio
         transfer::write_message(&mut writer, &purged.index).await?;
     }
     let offer = receive::read_offer(&mut reader).await?;
-    let offer = offer.ok_or_else(|| io::Error::other("it has none that is new enough"))?;
+    let offer = offer.ok_or_else(|| io::Error::other("the peer has no checkpoint that is recent enough"))?;
     if offer.start.position().index < purged.index {
-        return Err(io::Error::other("its checkpoint is older than this log"));
+        return Err(io::Error::other("the peer's checkpoint is older than the start of this replica's log"));
     }
     let never = std::future::pending();
     let (data, meta) = if resumable {
@@ -126,7 +126,7 @@ async fn attempt(peers: &Peers, receiver: &Receiver, addr: &str, purged: Positio
     };
     let (generation, core) = data.into_parts();
     let (Some(generation), Some(core)) = (generation, core) else {
-        return Err(io::Error::other("it came without content"));
+        return Err(io::Error::other("the received checkpoint is empty"));
     };
     let membership = meta.last_membership;
     Ok(Start { core, membership: membership.clone(), newest: Some((generation, membership)) })

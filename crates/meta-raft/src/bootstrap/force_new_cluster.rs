@@ -18,7 +18,7 @@ use meta_store::disk::OpenMode;
 use meta_store::{Disk, Generations, Identity, Position, Vote, Wal};
 
 use super::recover::{OnDisk, from_disk};
-use super::restore::{alone, described, write_state};
+use super::restore::{cluster_info, single_voter, write_state};
 use crate::error::StartError;
 use crate::types::EntryPayload;
 use crate::types::member::Member;
@@ -27,15 +27,15 @@ use crate::types::payload::{decode_batch, decode_entry};
 /// Entries read from the log at a time.
 const STEP_ENTRIES: u64 = 1024;
 
-/// Is in the data directory from when it went on alone until a start without the option.
+/// Marker file that exists from when the option takes effect until the next start without it.
 const DONE_FILE: &str = "forced";
 
-/// True if it went on alone since the option was set.
+/// Returns true if the option has taken effect since it was set.
 pub(crate) fn is_done(disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
     Ok(disk.list(dir)?.iter().any(|name| name == DONE_FILE))
 }
 
-/// Notes, durably, whether it did.
+/// Durably creates or removes the marker file.
 pub(crate) fn set_done(disk: &dyn Disk, dir: &Path, done: bool) -> io::Result<()> {
     if is_done(disk, dir)? == done {
         return Ok(());
@@ -56,26 +56,28 @@ pub(crate) struct SurvivingState {
 }
 
 impl SurvivingState {
-    /// Reads everything the directory of a member has. None if it is the only member already. Blocks.
+    /// Loads the checkpoint and applies the whole log. Returns `None` if this is already the only member. Blocks.
     pub(crate) fn read(wal: &Wal, generations: &Arc<dyn Generations>) -> Result<Option<Self>, StartError> {
         let start = match from_disk(wal, generations).map_err(|e| failed(&e))? {
             OnDisk::Start(start) => start,
             OnDisk::NeedsCheckpoint(_) => {
                 return Err(failed(
-                    &"no checkpoint of this replica can be used: take another member, or a backup",
+                    &"this replica has no usable checkpoint: use another member, or restore a backup",
                 ));
             }
         };
         let (mut core, mut members) = (start.core, start.membership.membership().nodes().count());
-        members = apply_log(&mut core, wal).map_err(|why| failed(&why))?.unwrap_or(members);
+        members = apply_log(&mut core, wal).map_err(|reason| failed(&reason))?.unwrap_or(members);
         let Some(at) = core.applied() else {
-            return Err(failed(&"there is nothing in this data directory: take another member, or a backup"));
+            return Err(failed(
+                &"this data directory contains no data: use another member, or restore a backup",
+            ));
         };
         let at = Position { term: at.term, index: at.index };
         Ok((members > 1).then_some(Self { core, at }))
     }
 
-    /// Makes it the state of a cluster of one, whose identity is durable already. Blocks.
+    /// Writes this state as that of a single-member cluster. `identity` must already be durable. Blocks.
     pub(crate) fn force_new_cluster(
         self,
         identity: &Identity,
@@ -89,28 +91,28 @@ impl SurvivingState {
             last_entry = at.index,
             known_to_be_committed = committed,
             revision = core.revision(),
-            "goes on alone as a new cluster: whatever other members acknowledged after the last entry here is lost; take \
-             force-new-cluster out of the configuration now"
+            "forcing a new single-member cluster; writes that other members acknowledged after last_entry are lost; \
+             remove force-new-cluster from the configuration now"
         );
         // A peer's checkpoint can be of a later term than this member's vote.
         if wal.vote().is_none_or(|vote| vote.term < at.term) {
             let vote = Vote { term: at.term, node_id: identity.member_id, committed: false };
             wal.save_vote(vote).and_then(|()| wal.sync()).map_err(|e| failed(&e))?;
         }
-        core.separate(described(identity));
-        let membership = alone(identity.member_id, BTreeMap::from([(identity.member_id, me)]), at);
+        core.separate(cluster_info(identity));
+        let membership = single_voter(identity.member_id, BTreeMap::from([(identity.member_id, me)]), at);
         write_state(generations, &core, at, &membership).map_err(|e| failed(&e))?;
-        // The log up to here speaks of the old members and the old cluster: nobody may ever replay it.
+        // The log up to here refers to the old members and the old cluster id, so it must never be replayed.
         wal.purge(at).and_then(|()| wal.sync()).map_err(|e| failed(&e))?;
         Ok(())
     }
 }
 
-fn failed(why: &dyn Display) -> StartError {
-    StartError::Recovery(format!("force-new-cluster: {why}"))
+fn failed(reason: &dyn Display) -> StartError {
+    StartError::Recovery(format!("force-new-cluster: {reason}"))
 }
 
-/// Applies the whole log; the number of members that it speaks of last, if it does.
+/// Applies the rest of the log. Returns the size of the last membership in it, if there is one.
 fn apply_log(core: &mut Core, wal: &Wal) -> Result<Option<usize>, String> {
     let mut members = None;
     let Some(last) = wal.last() else { return Ok(members) };

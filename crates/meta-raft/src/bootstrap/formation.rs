@@ -88,8 +88,8 @@ pub(crate) async fn form_or_join(
         }
         Decision::Join { id, .. } if known != 0 && id == discovery.me.id => {
             return Err(StartError::Refused(format!(
-                "the cluster knows {} as a member, but its log is empty: what it promised is lost. Remove it from \
-                 the cluster and re-add it",
+                "the cluster lists {} as a member, but its Raft log is empty, so its votes and acknowledged entries \
+                 are lost. Remove it from the cluster and re-add it",
                 options.node_name
             )));
         }
@@ -102,7 +102,7 @@ pub(crate) async fn form_or_join(
     Ok(formation)
 }
 
-/// The state of the rounds.
+/// The state that persists between rounds of probes.
 struct Forming<'a> {
     client: Client<'a>,
     discovery: &'a Discovery,
@@ -147,7 +147,7 @@ impl Forming<'_> {
             }
             tokio::time::sleep(POLL).await;
         }
-        unreachable!("the rounds do not end")
+        unreachable!("the probe loop is unbounded")
     }
 
     async fn act(&mut self, round: Round<'_>, attempt: usize) -> Result<Progress, StartError> {
@@ -155,15 +155,15 @@ impl Forming<'_> {
             Round::Found(formation) => Ok(Decision::Found(formation)),
             Round::FoundWithAll(founders) => Ok(Decision::Found(self.formation(founders, &[]))),
             Round::Join(cluster_id) => Ok(Decision::Join { id: self.client.me.id, cluster_id }),
-            // In turn, because one of them may be cut off from the leader.
+            // Rotate through the peers, because one of them may be partitioned from the leader.
             Round::Claim(peers) => self.claim_slot(peers[attempt % peers.len()]).await?,
             Round::Propose(majority) => self.propose_when_due(majority).await?,
             Round::RequireAll => {
                 self.discovery.acceptor.require_all_members().await;
-                Err("too few members form by majority; waiting for all members".into())
+                Err("too few members have cluster.form-by-majority enabled; waiting for all members".into())
             }
             Round::Wait(missing) => Err(missing),
-            Round::Refused(why) => return Err(StartError::Refused(why)),
+            Round::Rejected(reason) => return Err(StartError::Refused(reason)),
         })
     }
 
@@ -192,7 +192,7 @@ impl Forming<'_> {
             self.failures = (self.failures + 1).min(MAX_BACKOFF);
             let thousandths = (self.client.seams.rng.next_u64() % 1000) as u32;
             self.propose_at = Some(Instant::now() + step * self.failures * thousandths / 1000);
-            return Ok(Err("a majority did not accept the proposed members; retrying".into()));
+            return Ok(Err("no majority accepted the proposed members; retrying".into()));
         };
         if !formation.founders.contains_key(&self.client.me.id) {
             self.lost = true;
@@ -260,15 +260,15 @@ impl Forming<'_> {
         }
     }
 
-    async fn claim_as(&self, peer: &InitialMember, says: MemberV1) -> Result<Progress, StartError> {
+    async fn claim_as(&self, peer: &InitialMember, advertised: MemberV1) -> Result<Progress, StartError> {
         let Client { options, seams, me } = self.client;
-        let request = AdmissionRequest::Admit { nonce: me.id, says, level: FEATURE_LEVEL };
+        let request = AdmissionRequest::Admit { nonce: me.id, advertised, level: FEATURE_LEVEL };
         let (hello, connect) = (self.client.hello(PROTOCOL), options.timing.connect);
         let name = &peer.name;
-        Ok(match admission::question(seams.net.as_ref(), hello, &peer.peer_addr, connect, &request).await {
+        Ok(match admission::call(seams.net.as_ref(), hello, &peer.peer_addr, connect, &request).await {
             Ok(AdmissionResponse::Member { id, cluster_id }) => Ok(Decision::Join { id, cluster_id }),
-            Ok(AdmissionResponse::Refused(why)) => return Err(StartError::Refused(why)),
-            Ok(AdmissionResponse::Wait(why)) => Err(format!("{name}: {why}")),
+            Ok(AdmissionResponse::Rejected(reason)) => return Err(StartError::Refused(reason)),
+            Ok(AdmissionResponse::Wait(reason)) => Err(format!("{name}: {reason}")),
             Ok(other) => Err(format!("unexpected response from {name}: {other:?}")),
             Err(error) => Err(format!("{name} has a cluster; failed to claim a member slot: {error}")),
         })

@@ -129,7 +129,7 @@ impl Files<'_> {
         if self.wal.purged().is_some() {
             return Ok(memberships);
         }
-        let described = self.scan(0, |index, payload| {
+        let set_cluster = self.scan(0, |index, payload| {
             match payload {
                 EntryPayload::Membership(membership) => memberships.push(membership),
                 EntryPayload::Normal(proposal) => {
@@ -144,7 +144,7 @@ impl Files<'_> {
             ControlFlow::Continue(())
         })?;
         let own = self.identity.cluster_id;
-        let Some((index, found)) = described.filter(|(_, found)| *found != own) else {
+        let Some((index, found)) = set_cluster.filter(|(_, found)| *found != own) else {
             return Ok(memberships);
         };
         // force-new-cluster was interrupted before it purged the log.
@@ -268,8 +268,8 @@ impl Files<'_> {
         ))
     }
 
-    fn unreadable(&self, why: impl Display) -> StartError {
-        StartError::Disk { dir: self.options.data_dir.display().to_string(), why: why.to_string() }
+    fn unreadable(&self, reason: impl Display) -> StartError {
+        StartError::Disk { dir: self.options.data_dir.display().to_string(), why: reason.to_string() }
     }
 }
 

@@ -20,22 +20,22 @@ use meta_store::{Generation, Generations, Position, Wal, WalError};
 use crate::checkpoint::store::{self, CheckpointError};
 use crate::types::StoredMembership;
 
-/// A state to start from.
+/// The state with which a replica starts.
 pub(crate) struct Start {
     pub(crate) core: Core,
     pub(crate) membership: StoredMembership,
     pub(crate) newest: Option<(Generation, StoredMembership)>,
 }
 
-/// What the disk has.
+/// The result of recovery from the local disk.
 pub(crate) enum OnDisk {
-    /// Enough.
+    /// The disk has a usable state.
     Start(Box<Start>),
-    /// Too little: a checkpoint at or above this position is needed.
+    /// A peer's checkpoint at or above this position is needed.
     NeedsCheckpoint(Position),
 }
 
-/// Looks for a state to start from. Blocks.
+/// Loads the newest usable state from the local disk. Blocks.
 pub(crate) fn from_disk(wal: &Wal, generations: &Arc<dyn Generations>) -> Result<OnDisk, CheckpointError> {
     let purged = wal.purged();
     let mut damaged: Vec<String> = Vec::new();
@@ -44,19 +44,19 @@ pub(crate) fn from_disk(wal: &Wal, generations: &Arc<dyn Generations>) -> Result
             tracing::warn!(
                 name = generation.name,
                 ?purged,
-                "a checkpoint is too old: the log after it is purged"
+                "skipping a checkpoint that is too old: the log entries after it have been purged"
             );
             continue;
         }
         match store::load(&**generations, &generation) {
             Ok((core, membership)) => {
-                // Counted among the two that purging relies on, a damaged one would do harm.
+                // A damaged generation must not count as one of the two that log purging relies on.
                 damaged.iter().try_for_each(|name| generations.remove(name))?;
                 let newest = Some((generation, membership.clone()));
                 return Ok(OnDisk::Start(Box::new(Start { core, membership, newest })));
             }
             Err(error) => {
-                tracing::error!(%error, name = generation.name, "a checkpoint cannot be used; trying the one before");
+                tracing::error!(%error, name = generation.name, "failed to load a checkpoint; trying the previous one");
                 damaged.push(generation.name);
             }
         }
@@ -71,7 +71,7 @@ pub(crate) fn from_disk(wal: &Wal, generations: &Arc<dyn Generations>) -> Result
     })
 }
 
-/// Makes the log fit a checkpoint it starts from: it has the position, or starts right after it. Blocks.
+/// Ensures that the log contains the initial checkpoint's position or starts right after it. Blocks.
 pub(crate) fn fit_log(wal: &Wal, position: Position) -> Result<(), WalError> {
     if wal.position(position.index) == Some(position) {
         return Ok(());
@@ -79,7 +79,7 @@ pub(crate) fn fit_log(wal: &Wal, position: Position) -> Result<(), WalError> {
     if wal.last().is_some_and(|last| last.index >= position.index) {
         tracing::warn!(
             ?position,
-            "the log contradicts the checkpoint; its tail was never committed and is dropped"
+            "the Raft log conflicts with the checkpoint; discarding its uncommitted tail"
         );
     }
     wal.truncate_after(wal.purged().map(|purged| purged.index))?;

@@ -25,47 +25,48 @@ use crate::error::StartError;
 use crate::types::member::Member;
 use crate::types::{Membership, StoredMembership, log_id};
 
-/// Between the last revision of a snapshot and the first of the cluster it is restored to: more than any client can
-/// have seen since.
+/// The default gap between a snapshot's last revision and the restored cluster's first. It exceeds any revision that
+/// clients can have seen since the snapshot was taken.
 pub const REVISION_BUMP: Revision = 1_000_000_000;
-/// Bytes of records taken out of the state at a time.
+/// Bytes of records read from the state at a time.
 const STEP_BYTES: usize = 256 * 1024;
-/// The user who may give files away.
+/// The uid of root, the only user that can change a file's owner.
 const ROOT: u32 = 0;
-/// The restored state stands here in the log.
+/// The log position of the restored state.
 const START: Position = Position { term: 1, index: 1 };
 
-/// What a snapshot is restored to.
+/// The target of a snapshot restore.
 #[derive(Debug, Clone)]
 pub struct Restore {
-    /// The directory to make; it must not be there, or be empty.
+    /// The data directory to create. It must be absent or empty.
     pub data_dir: PathBuf,
     /// The name of the new cluster.
     pub cluster_name: String,
-    /// The replica that gets the directory.
+    /// The replica that will use the directory.
     pub me: InitialMember,
-    /// Where clients will reach it.
+    /// That replica's client address.
     pub client_addr: String,
-    /// Replicas that will be started with empty directories.
+    /// The other replicas, which will start with empty data directories.
     pub others: Vec<InitialMember>,
-    /// See [`REVISION_BUMP`].
+    /// The amount added to the snapshot's revision, normally [`REVISION_BUMP`].
     pub revision_bump: Revision,
 }
 
-/// What was restored.
+/// The result of a restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restored {
     /// The id of the new cluster.
     pub cluster_id: u64,
     /// The id of the replica.
     pub member_id: u64,
-    /// The revision it begins at.
+    /// The revision at which the new cluster starts.
     pub revision: Revision,
 }
 
 impl Restore {
-    /// Makes the directory from the records of a checkpoint. `first` gives the commands that the new cluster begins with,
-    /// from its state and its id. Blocks. The directory is there whole or not at all.
+    /// Creates the data directory atomically from the records of a checkpoint. Blocks.
+    ///
+    /// `first` receives the restored state and the new cluster id, and returns the first commands to apply.
     pub fn run(
         &self,
         rng: &dyn Rng,
@@ -73,7 +74,9 @@ impl Restore {
         first: impl FnOnce(&Core, u64) -> Vec<Command>,
     ) -> Result<Restored, StartError> {
         if std::fs::read_dir(&self.data_dir).is_ok_and(|mut entries| entries.next().is_some()) {
-            return Err(self.failed(&"it is not empty: restore to another directory, or delete this one"));
+            return Err(
+                self.failed(&"the directory is not empty: restore to another directory, or delete this one")
+            );
         }
         let core = Core::import(records).map_err(|e| self.failed(&e))?;
         let identity = Identity {
@@ -83,21 +86,21 @@ impl Restore {
             node_name: self.me.name.clone(),
         };
         let start = EntryPosition { index: START.index, term: START.term };
-        let mut core = core.restored(described(&identity), start, self.revision_bump);
+        let mut core = core.restored(cluster_info(&identity), start, self.revision_bump);
         let origin = Origin { member: identity.member_id, boot: random_id(rng) };
         let first = first(&core, identity.cluster_id);
-        let at = apply_first(&mut core, origin, first).map_err(|why| self.failed(&why))?;
+        let at = apply_first(&mut core, origin, first).map_err(|reason| self.failed(&reason))?;
         let membership = self.membership(identity.member_id, rng, at);
-        self.write(&core, at, &membership, &identity).map_err(|why| self.failed(&why))?;
+        self.write(&core, at, &membership, &identity).map_err(|reason| self.failed(&reason))?;
         let Identity { cluster_id, member_id, .. } = identity;
         Ok(Restored { cluster_id, member_id, revision: core.revision() })
     }
 
-    fn failed(&self, why: &dyn Display) -> StartError {
-        StartError::Disk { dir: self.data_dir.display().to_string(), why: why.to_string() }
+    fn failed(&self, reason: &dyn Display) -> StartError {
+        StartError::Disk { dir: self.data_dir.display().to_string(), why: reason.to_string() }
     }
 
-    /// This replica votes; the others have places that are free.
+    /// Builds a membership with this replica as the only voter and a vacant slot for each other replica.
     fn membership(&self, member_id: u64, rng: &dyn Rng, at: Position) -> StoredMembership {
         let me = Member {
             name: self.me.name.clone(),
@@ -105,10 +108,9 @@ impl Restore {
             client_addr: self.client_addr.clone(),
             ..Member::default()
         };
-        let place =
-            |other: &InitialMember| Member { peer_addr: other.peer_addr.clone(), ..Member::default() };
-        let places = self.others.iter().map(|other| (random_id(rng), place(other)));
-        alone(member_id, places.chain([(member_id, me)]).collect(), at)
+        let slot = |other: &InitialMember| Member { peer_addr: other.peer_addr.clone(), ..Member::default() };
+        let slots = self.others.iter().map(|other| (random_id(rng), slot(other)));
+        single_voter(member_id, slots.chain([(member_id, me)]).collect(), at)
     }
 
     fn write(
@@ -127,7 +129,7 @@ impl Restore {
             _ => {}
         }
         disk.create_dir_all(building)?;
-        // A log that has a vote is not taken for that of a founder who may start over.
+        // Without a vote, the replica would take itself for an interrupted founder and form the cluster again.
         let options = ownership::marked(WalOptions::default(), &identity.node_name);
         let (wal, _) = Wal::open(disk.clone(), &building.join(LOG_DIR), options)?;
         wal.save_vote(Vote { term: at.term, node_id: identity.member_id, committed: false })?;
@@ -140,7 +142,7 @@ impl Restore {
         let parent = parent.unwrap_or(Path::new("."));
         let (own, wanted) = (building.metadata()?, parent.metadata()?);
         if own.uid() == ROOT && wanted.uid() != ROOT {
-            give(building, wanted.uid(), wanted.gid())?;
+            chown_tree(building, wanted.uid(), wanted.gid())?;
         }
         disk.rename(building, &self.data_dir)?;
         disk.sync_dir(parent)?;
@@ -148,19 +150,19 @@ impl Restore {
     }
 }
 
-/// Whoever restores is often root. The replica runs as a user of its own, to whom the directory around its own belongs:
-/// it could not open what is root's.
-fn give(path: &Path, user: u32, group: u32) -> io::Result<()> {
+/// Changes the owner of a directory tree. A restore often runs as root, but the replica runs as the owner of the parent
+/// directory and could not open root's files.
+fn chown_tree(path: &Path, user: u32, group: u32) -> io::Result<()> {
     if path.is_dir() {
         for entry in path.read_dir()? {
-            give(&entry?.path(), user, group)?;
+            chown_tree(&entry?.path(), user, group)?;
         }
     }
     chown(path, Some(user), Some(group))
 }
 
-/// The cluster of an identity, as the state describes it.
-pub(crate) fn described(identity: &Identity) -> ClusterInfo {
+/// Returns the cluster metadata that the state stores for `identity`.
+pub(crate) fn cluster_info(identity: &Identity) -> ClusterInfo {
     ClusterInfo {
         cluster_id: identity.cluster_id,
         name: identity.cluster_name.clone().into(),
@@ -168,13 +170,13 @@ pub(crate) fn described(identity: &Identity) -> ClusterInfo {
     }
 }
 
-/// 63 random bits that are not 0: other systems' ids are signed, and 0 is nobody.
+/// Returns a random, nonzero 63-bit id. Other systems store ids as signed integers, and 0 means "none".
 pub(crate) fn random_id(rng: &dyn Rng) -> u64 {
     (rng.next_u64() >> 1).max(1)
 }
 
-/// A membership with one voter.
-pub(crate) fn alone(voter: u64, nodes: BTreeMap<u64, Member>, at: Position) -> StoredMembership {
+/// Builds a membership with a single voter.
+pub(crate) fn single_voter(voter: u64, nodes: BTreeMap<u64, Member>, at: Position) -> StoredMembership {
     let voters = vec![BTreeSet::from([voter])];
     let membership = Membership::new(voters, nodes).expect("the voter is one of the members");
     StoredMembership::new(Some(log_id(at.term, at.index)), membership)
@@ -192,14 +194,14 @@ pub(crate) fn write_state(
     generations.build(at, &encode_extra(membership), &mut steps.flatten().map(Ok)).map(drop)
 }
 
-/// Applies what the cluster begins with, an entry behind the restored state; where it stands then.
+/// Applies the cluster's first commands as one entry after the restored state, and returns that entry's position.
 fn apply_first(core: &mut Core, origin: Origin, first: Vec<Command>) -> Result<Position, String> {
     let commands = [Command::RegisterOrigin].into_iter().chain(first);
     let commands = (1..).zip(commands).map(|(seq, command)| Sequenced { seq, command }).collect();
     let at = EntryPosition { index: START.index + 1, term: START.term };
     let applied = core.apply(at, Batch { origin, low_water: 1, stamp: None, commands });
     match applied.outcomes.into_iter().find_map(|(_, outcome)| outcome.result.err()) {
-        Some(refusal) => Err(refusal.to_string()),
+        Some(rejection) => Err(rejection.to_string()),
         None => Ok(Position { term: at.term, index: at.index }),
     }
 }

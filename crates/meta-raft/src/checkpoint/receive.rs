@@ -11,22 +11,24 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::store::{CheckpointData, Checkpoints, IncomingCheckpoint};
 use super::transfer::{
-    Done, Fingerprint, Offer, Part, Progress, RECORD_PREFIX_BYTES, SILENCE, invalid, read_frame,
-    with_keep_alives, write_message,
+    Fingerprint, Offer, Progress, RECORD_PREFIX_BYTES, ReceiverMessage, SILENCE, SenderMessage, invalid,
+    read_frame, with_keep_alives, write_message,
 };
 use crate::types::SnapshotMeta;
 
 /// Reads the first message of a transfer; `None` if the peer has no checkpoint to send.
 pub(crate) async fn read_offer<R: AsyncRead + Unpin>(from: &mut R) -> io::Result<Option<Offer>> {
     loop {
-        match read_frame(from, SILENCE).await?.head::<Part>()? {
-            Part::Start(start) => return Ok(Some(Offer { start, fingerprint: None })),
-            Part::Offer(start, fingerprint) => {
+        match read_frame(from, SILENCE).await?.head::<SenderMessage>()? {
+            SenderMessage::Start(start) => return Ok(Some(Offer { start, fingerprint: None })),
+            SenderMessage::Offer(start, fingerprint) => {
                 return Ok(Some(Offer { start, fingerprint: Some(fingerprint) }));
             }
-            Part::None => return Ok(None),
-            Part::Working => {}
-            other => return Err(invalid(format!("a checkpoint transfer begins with {other:?}"))),
+            SenderMessage::None => return Ok(None),
+            SenderMessage::Working => {}
+            other => {
+                return Err(invalid(format!("unexpected first message of a checkpoint transfer: {other:?}")));
+            }
         }
     }
 }
@@ -56,15 +58,15 @@ impl Receiver {
         let index = start.position().index;
         let begun = self.checkpoints.receive(start.position(), start.extra, fingerprint);
         let (incoming, progress) =
-            with_keep_alives(to, &Done::Working, begun).await.map_err(io::Error::other)?;
+            with_keep_alives(to, &ReceiverMessage::Working, begun).await.map_err(io::Error::other)?;
         if let Some(fingerprint) = fingerprint {
             let (bytes, offset) = (fingerprint.stream_bytes(), progress.bytes);
             tracing::info!(index, bytes, offset, "receiving a checkpoint");
             // If this fails, so does the next read, which suspends the transfer.
-            let _ = write_message(to, &Done::Resume(progress.records)).await;
+            let _ = write_message(to, &ReceiverMessage::Resume(progress.records)).await;
         }
         let received = self.read_records(from, incoming, fingerprint, progress, superseded);
-        with_keep_alives(to, &Done::Working, received).await
+        with_keep_alives(to, &ReceiverMessage::Working, received).await
     }
 
     async fn read_records<R: AsyncRead + Unpin>(
@@ -93,8 +95,8 @@ impl Receiver {
                     return Err(error);
                 }
             };
-            match frame.head::<Part>()? {
-                Part::Records => {
+            match frame.head::<SenderMessage>()? {
+                SenderMessage::Records => {
                     let records = records(frame.tail.clone())?;
                     progress.add(records.len() as u64, &frame.tail);
                     if fingerprint.is_some_and(|offered| progress.bytes > offered.stream_bytes()) {
@@ -102,16 +104,18 @@ impl Receiver {
                     }
                     incoming = incoming.push(records).await.map_err(io::Error::other)?;
                 }
-                Part::End { records, checksum }
+                SenderMessage::End { records, checksum }
                     if (records, checksum) == (progress.records, progress.checksum) =>
                 {
                     return incoming.finish().await.map_err(io::Error::other);
                 }
-                Part::End { .. } => {
+                SenderMessage::End { .. } => {
                     return Err(invalid("the checkpoint's record count or checksum is wrong"));
                 }
-                Part::Working => {}
-                other => return Err(invalid(format!("a checkpoint transfer contains {other:?}"))),
+                SenderMessage::Working => {}
+                other => {
+                    return Err(invalid(format!("unexpected message in a checkpoint transfer: {other:?}")));
+                }
             }
         }
     }

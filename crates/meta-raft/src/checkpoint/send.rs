@@ -11,8 +11,8 @@ use tokio::time::Instant;
 
 use super::store::CheckpointData;
 use super::transfer::{
-    self, Done, Fingerprint, Part, Progress, RESUME_WINDOW, SILENCE, Start, invalid, read_frame,
-    with_keep_alives, write_message,
+    self, Fingerprint, Progress, RESUME_WINDOW, ReceiverMessage, SILENCE, SenderMessage, Start, invalid,
+    read_frame, with_keep_alives, write_message,
 };
 use crate::seams::workers::{Workers, blocking};
 use crate::transport::frame::{self, Outgoing};
@@ -21,7 +21,7 @@ use crate::transport::message::Purpose;
 use crate::transport::peers::Peers;
 use crate::types::Vote;
 
-/// Bounds of the bytes of records in one frame. A transfer resumes at a frame boundary.
+/// Minimum and maximum bytes of records in one frame. A transfer resumes at a frame boundary.
 const MIN_BLOCK_BYTES: u64 = 1024;
 const MAX_BLOCK_BYTES: u64 = 256 * 1024;
 /// Within those bounds, a checkpoint is split into this many frames.
@@ -32,7 +32,7 @@ const BLOCKS: u64 = 8;
 enum Failure {
     /// Another attempt may continue where this one stopped.
     Interrupted(io::Error),
-    /// There is nothing to continue: the checkpoint is removed or damaged, or the receiver has none of it.
+    /// The transfer cannot resume: the checkpoint is removed or damaged, or the receiver kept none of it.
     Final(io::Error),
 }
 
@@ -101,7 +101,9 @@ impl Push<'_> {
         let skip = match offer(&mut reader, &mut writer, Some(self.vote), &self.data).await? {
             Response::Installed(vote) => return Ok(vote),
             Response::Resume(0) if resuming => {
-                return Err(Failure::Final(io::Error::other("the member kept no part of the checkpoint")));
+                return Err(Failure::Final(io::Error::other(
+                    "cannot resume: the member discarded the partial checkpoint",
+                )));
             }
             Response::Resume(skip) => skip,
         };
@@ -133,7 +135,7 @@ pub(crate) async fn write_whole<W: AsyncWrite + Unpin>(
     vote: Option<Vote>,
     data: &CheckpointData,
 ) -> io::Result<()> {
-    write_message(to, &Part::Start(Start::new(vote, generation_of(data)?))).await?;
+    write_message(to, &SenderMessage::Start(Start::new(vote, generation_of(data)?))).await?;
     Ok(write_records(to, workers, data, None).await?)
 }
 
@@ -154,18 +156,19 @@ where
     W: AsyncWrite + Unpin,
 {
     let generation = generation_of(data)?;
-    write_message(to, &Part::Offer(Start::new(vote, generation), Fingerprint::of(generation))).await?;
+    write_message(to, &SenderMessage::Offer(Start::new(vote, generation), Fingerprint::of(generation)))
+        .await?;
     read_response(from).await
 }
 
 /// Reads the receiver's next message other than a keep-alive.
 async fn read_response<R: AsyncRead + Unpin>(from: &mut R) -> io::Result<Response> {
     loop {
-        match read_frame(from, SILENCE).await?.head::<Done>()? {
-            Done::Installed(vote) => return Ok(Response::Installed(vote.into())),
-            Done::Resume(records) => return Ok(Response::Resume(records)),
-            Done::Failed(why) => return Err(io::Error::other(why)),
-            Done::Working => {}
+        match read_frame(from, SILENCE).await?.head::<ReceiverMessage>()? {
+            ReceiverMessage::Installed(vote) => return Ok(Response::Installed(vote.into())),
+            ReceiverMessage::Resume(records) => return Ok(Response::Resume(records)),
+            ReceiverMessage::Failed(reason) => return Err(io::Error::other(reason)),
+            ReceiverMessage::Working => {}
         }
     }
 }
@@ -218,11 +221,11 @@ async fn write_records<W: AsyncWrite + Unpin>(
         (block, blocks) = wait_for_disk(to, keep_alives, read).await?;
         // A damaged generation fails here, before the end, so the receiver never installs it.
         let Some(block) = block.map_err(Failure::Final)? else { break };
-        frame::write(to, &Outgoing::new(&Part::Records, vec![block])?).await?;
+        frame::write(to, &Outgoing::new(&SenderMessage::Records, vec![block])?).await?;
         to.flush().await?;
     }
     let Progress { records, checksum, .. } = blocks.progress;
-    frame::write(to, &Outgoing::new(&Part::End { records, checksum }, vec![])?).await?;
+    frame::write(to, &Outgoing::new(&SenderMessage::End { records, checksum }, vec![])?).await?;
     Ok(to.flush().await?)
 }
 
@@ -232,7 +235,7 @@ async fn wait_for_disk<T, W: AsyncWrite + Unpin>(
     keep_alives: bool,
     read: impl Future<Output = T>,
 ) -> T {
-    if keep_alives { with_keep_alives(to, &Part::Working, read).await } else { read.await }
+    if keep_alives { with_keep_alives(to, &SenderMessage::Working, read).await } else { read.await }
 }
 
 fn generation_of(data: &CheckpointData) -> io::Result<&Generation> {
@@ -247,7 +250,7 @@ struct Blocks {
 }
 
 impl Blocks {
-    /// Returns the next block, or `None` at the end or once `limit` records have been read in all. Blocks on the disk.
+    /// Returns the next block, or `None` at the end or after `limit` records in total. Performs blocking disk I/O.
     fn read(&mut self, limit: u64) -> io::Result<Option<Bytes>> {
         let (mut block, mut count) = (BytesMut::new(), 0);
         while block.len() < self.block_bytes
@@ -273,7 +276,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_silent_receiver_times_out() {
         let (mut ours, mut theirs) = tokio::io::duplex(1024);
-        write_message(&mut theirs, &Done::Working).await.unwrap();
+        write_message(&mut theirs, &ReceiverMessage::Working).await.unwrap();
         let started = Instant::now();
         let blocked = std::future::pending::<io::Result<()>>();
         assert_eq!(until_installed(&mut ours, blocked).await.unwrap_err().kind(), io::ErrorKind::TimedOut);
@@ -285,8 +288,8 @@ mod tests {
         let (mut ours, mut theirs) = tokio::io::duplex(1024);
         let vote = Vote::new(7, 1);
         let receiver = async {
-            with_keep_alives(&mut theirs, &Done::Working, tokio::time::sleep(SILENCE * 100)).await;
-            write_message(&mut theirs, &Done::Installed(vote.into())).await.unwrap();
+            with_keep_alives(&mut theirs, &ReceiverMessage::Working, tokio::time::sleep(SILENCE * 100)).await;
+            write_message(&mut theirs, &ReceiverMessage::Installed(vote.into())).await.unwrap();
         };
         let (response, ()) = tokio::join!(read_response(&mut ours), receiver);
         assert_eq!(response.unwrap(), Response::Installed(vote));

@@ -31,20 +31,20 @@ use crate::state::State;
 use crate::types::member_record::Record as Members;
 use crate::types::{SnapshotMeta, StoredMembership, TypeConfig, log_id, term_of};
 
-/// Bytes of records taken out of a frozen state at a time.
+/// Bytes of records read from a frozen state at a time.
 const STEP_BYTES: usize = 256 * 1024;
-/// Generations kept.
+/// Number of generations kept on disk.
 pub(crate) const KEEP: usize = 2;
 
-/// Why a checkpoint could not be made or used.
+/// The reason why a checkpoint could not be built or loaded.
 #[derive(Debug, Error)]
 pub(crate) enum CheckpointError {
-    /// Nothing was applied yet.
-    #[error("there is nothing to keep yet")]
+    /// No entry has been applied yet.
+    #[error("no state to checkpoint: no entry has been applied")]
     Empty,
-    /// The walk over the state found it damaged in memory.
-    #[error("the state's hash does not fit its content: memory or code is broken")]
-    Unsound,
+    /// Reading the state revealed that it is corrupt in memory.
+    #[error("the state does not match its hash, which indicates faulty memory or a bug")]
+    CorruptState,
     /// The disk cannot hold another checkpoint.
     #[error("a checkpoint needs about {needed} bytes, but only {available} can be freed on the disk")]
     NoSpace {
@@ -53,23 +53,23 @@ pub(crate) enum CheckpointError {
         /// Free space, including what the replica could release.
         available: u64,
     },
-    /// The thread that makes them.
-    #[error("the checkpoint thread: {0}")]
+    /// The thread that writes checkpoints panicked or failed to start.
+    #[error("checkpoint thread failed: {0}")]
     Thread(#[source] io::Error),
-    /// The files.
+    /// Reading or writing the checkpoint's files failed.
     #[error(transparent)]
     Generation(#[from] GenerationError),
-    /// What is in them.
-    #[error("checkpoint at {position:?}: {why}")]
+    /// The files are readable, but their content is invalid.
+    #[error("invalid checkpoint at {position:?}: {reason}")]
     Content {
-        /// Which.
+        /// The checkpoint's log position.
         position: Position,
-        /// What is wrong.
-        why: String,
+        /// The defect that was found.
+        reason: String,
     },
 }
 
-/// What a generation keeps beside the records. Its version is that of the membership's record.
+/// The metadata that a generation stores with its records. It has the version of the membership's record.
 #[derive(Debug, Serialize, Deserialize)]
 struct Extra<M> {
     /// Term and index of the entry the membership comes from.
@@ -77,7 +77,7 @@ struct Extra<M> {
     membership: M,
 }
 
-/// A membership as bytes for a generation or a transfer.
+/// Encodes a membership for a generation or a transfer.
 pub(crate) fn encode_extra(membership: &StoredMembership) -> Vec<u8> {
     let membership_at = membership.log_id().as_ref().map(|id| (term_of(id), id.index));
     let encoded = match Members::from(membership.membership()) {
@@ -87,7 +87,7 @@ pub(crate) fn encode_extra(membership: &StoredMembership) -> Vec<u8> {
     encoded.expect("a membership is far below the codec's limit")
 }
 
-/// Reads it back.
+/// Decodes the output of [`encode_extra`], in either version.
 pub(crate) fn decode_extra(bytes: &[u8]) -> Result<StoredMembership, codec::CodecError> {
     let (at, record) = match codec::decode(1, bytes) {
         Ok(Extra { membership_at, membership }) => (membership_at, Members::V1(membership)),
@@ -100,17 +100,17 @@ pub(crate) fn decode_extra(bytes: &[u8]) -> Result<StoredMembership, codec::Code
     Ok(StoredMembership::new(at.map(|(term, index)| log_id(term, index)), record.try_into()?))
 }
 
-/// A generation on its way through openraft.
+/// A handle to a generation, which openraft treats as opaque snapshot data.
 pub struct CheckpointData {
     pub(crate) source: Arc<dyn Generations>,
-    /// None for the empty state.
+    /// `None` for the empty state.
     pub(crate) generation: Option<Generation>,
-    /// Its content, if it was decoded already.
+    /// The generation's content, if it is already decoded.
     core: Option<Core>,
 }
 
 impl CheckpointData {
-    /// The generation, and its content if it was decoded already.
+    /// Returns the generation, and its content if it is already decoded.
     pub(crate) fn into_parts(self) -> (Option<Generation>, Option<Core>) {
         (self.generation, self.core)
     }
@@ -122,19 +122,19 @@ pub(crate) struct Checkpoints {
     generations: Arc<dyn Generations>,
     state: Arc<State>,
     newest: Mutex<Option<(Generation, StoredMembership)>>,
-    /// One build or receipt at a time; whoever writes holds it.
+    /// Held by each writer, so that only one checkpoint is built or received at a time.
     writing: Arc<tokio::sync::Mutex<()>>,
-    /// Where the replica's own ones are written.
+    /// The thread that builds this replica's own checkpoints.
     writer: LowPriority,
-    /// There is but one usable generation, and no log before it.
-    lonely: AtomicBool,
-    /// This replica stops: nothing more is written.
+    /// Set while there is only one usable generation and no log before it.
+    no_fallback: AtomicBool,
+    /// Set when the replica stops. It aborts all writes.
     stopped: AtomicBool,
-    /// Index of the newest received one that openraft was shown.
+    /// Index of the newest received checkpoint that was passed to openraft.
     offered: Mutex<Option<u64>>,
-    /// The name of the last received one that openraft installed.
+    /// Name of the last received checkpoint that openraft installed.
     installed: Mutex<Option<String>>,
-    /// Changed only under `writing`.
+    /// The remainder of an interrupted transfer. Changed only under `writing`.
     partial: Mutex<Option<Partial>>,
     /// Followers must stop reading the log up to this index: its purge was postponed for a whole checkpoint interval.
     pub(crate) purge_overdue: AtomicU64,
@@ -147,7 +147,7 @@ impl Checkpoints {
         state: Arc<State>,
         newest: Option<(Generation, StoredMembership)>,
     ) -> Self {
-        let lonely = newest.is_some() && usable(&*generations).is_ok_and(|good| good.len() < KEEP);
+        let no_fallback = newest.is_some() && usable(&*generations).is_ok_and(|good| good.len() < KEEP);
         Self {
             writer: LowPriority::new(workers.clone(), "checkpoint"),
             workers,
@@ -155,7 +155,7 @@ impl Checkpoints {
             state,
             newest: Mutex::new(newest),
             writing: Arc::default(),
-            lonely: AtomicBool::new(lonely),
+            no_fallback: AtomicBool::new(no_fallback),
             stopped: AtomicBool::new(false),
             offered: Mutex::default(),
             installed: Mutex::new(None),
@@ -164,18 +164,18 @@ impl Checkpoints {
         }
     }
 
-    /// The newest generation.
+    /// Returns the newest generation that was built, loaded or installed.
     pub(crate) fn newest(&self) -> Option<Generation> {
         self.newest.lock().as_ref().map(|(generation, _)| generation.clone())
     }
 
-    /// Writes the state as it is now.
+    /// Writes a checkpoint of the current state.
     pub(crate) async fn build(self: &Arc<Self>) -> Result<Generation, CheckpointError> {
         self.write(Self::build_blocking).await
     }
 
-    /// Does `work` on a thread that gives way to everything else, while nobody else writes. It goes on if nobody
-    /// waits for it any more, and [`Checkpoints::stop`] waits for that.
+    /// Runs `work` on the low-priority thread while holding `writing`. The work continues if the caller is cancelled,
+    /// and [`Checkpoints::stop`] waits for it.
     async fn write<T, F>(self: &Arc<Self>, work: F) -> Result<T, CheckpointError>
     where
         T: Send + 'static,
@@ -218,16 +218,16 @@ impl Checkpoints {
         drop(records);
         if frozen.is_sound() == Some(false) {
             self.remove(&generation);
-            return Err(CheckpointError::Unsound);
+            return Err(CheckpointError::CorruptState);
         }
         if self.state.installs() == installs {
-            self.note(generation.clone(), membership);
-            self.lonely.store(false, Ordering::Relaxed);
+            self.record_newest(generation.clone(), membership);
+            self.no_fallback.store(false, Ordering::Relaxed);
         }
         Ok(generation)
     }
 
-    /// The newest usable generation on disk that is `wanted`.
+    /// Returns the newest usable generation on disk that satisfies `wanted`.
     pub(crate) async fn find<F>(&self, wanted: F) -> Option<CheckpointData>
     where
         F: FnMut(&Generation) -> bool + Send + 'static,
@@ -240,7 +240,7 @@ impl Checkpoints {
         blocking(&*self.workers, find).await.ok()?
     }
 
-    /// Ends what is being written, and waits for that: the directory may get another owner.
+    /// Aborts the current write and waits for it to end, so that the directory can be unlocked.
     pub(crate) async fn stop(&self) {
         self.stopped.store(true, Ordering::Relaxed);
         let _one = self.writing.lock().await;
@@ -249,20 +249,20 @@ impl Checkpoints {
 
     fn unless_stopped(&self, record: Record) -> io::Result<Record> {
         if self.stopped.load(Ordering::Relaxed) {
-            Err(io::Error::other("this replica stops"))
+            Err(io::Error::other("this replica is stopping"))
         } else {
             Ok(record)
         }
     }
 
-    /// openraft installs this one: from here on it is the newest. Its content, decoded.
-    pub(crate) async fn take_over(self: &Arc<Self>, data: CheckpointData) -> io::Result<Core> {
+    /// Makes a checkpoint that openraft is installing the newest one, and returns its decoded content.
+    pub(crate) async fn adopt(self: &Arc<Self>, data: CheckpointData) -> io::Result<Core> {
         let this = self.clone();
-        let taken = blocking(&*self.workers, move || this.take_over_blocking(data)).await;
+        let taken = blocking(&*self.workers, move || this.adopt_blocking(data)).await;
         taken?.map_err(io::Error::other)
     }
 
-    fn take_over_blocking(&self, data: CheckpointData) -> Result<Core, CheckpointError> {
+    fn adopt_blocking(&self, data: CheckpointData) -> Result<Core, CheckpointError> {
         let CheckpointData { source, generation, core } = data;
         let mut generation = generation.ok_or(CheckpointError::Empty)?;
         if !Arc::ptr_eq(&source, &self.generations) {
@@ -275,23 +275,23 @@ impl Checkpoints {
             None => load(&*self.generations, &generation)?.0,
         };
         *self.installed.lock() = Some(generation.name.clone());
-        self.note(generation, membership);
-        self.lonely.store(true, Ordering::Relaxed);
+        self.record_newest(generation, membership);
+        self.no_fallback.store(true, Ordering::Relaxed);
         Ok(core)
     }
 
-    /// Index of the newest received checkpoint that openraft was shown.
+    /// Returns the index of the newest received checkpoint that was passed to openraft.
     pub(crate) fn offered(&self) -> Option<u64> {
         *self.offered.lock()
     }
 
-    /// openraft is about to see a received checkpoint.
+    /// Records that a received checkpoint is about to be passed to openraft.
     pub(crate) fn offer(&self, generation: &Generation) {
         let mut offered = self.offered.lock();
         *offered = (*offered).max(Some(generation.position.index));
     }
 
-    /// Forgets a received checkpoint that openraft had no use for.
+    /// Removes a received checkpoint unless openraft installed it.
     pub(crate) fn discard_unless_used(&self, generation: &Generation) {
         if self.installed.lock().as_ref() != Some(&generation.name) {
             *self.offered.lock() = None;
@@ -299,7 +299,7 @@ impl Checkpoints {
         }
     }
 
-    /// Keeps the newest generations and removes the others; the oldest position kept, once there are enough.
+    /// Removes all but the newest [`KEEP`] generations. Returns the position of the oldest, if that many exist.
     pub(crate) async fn prune(self: &Arc<Self>) -> Result<Option<Position>, CheckpointError> {
         self.write(Self::prune_blocking).await
     }
@@ -315,7 +315,7 @@ impl Checkpoints {
         self.write(|this| {
             let Some(newest) = this.newest() else { return Ok(0) };
             this.generations.verify(&newest)?;
-            this.lonely.store(true, Ordering::Relaxed);
+            this.no_fallback.store(true, Ordering::Relaxed);
             let mut older = usable(&*this.generations)?;
             older.retain(|generation| rank(generation) < rank(&newest));
             older.iter().try_for_each(|old| this.generations.remove(&old.name))?;
@@ -324,7 +324,7 @@ impl Checkpoints {
         .await
     }
 
-    /// The generations on disk up to the newest, newest first. Logs nothing, so it can be polled.
+    /// Lists the generations on disk up to the newest, newest first. It logs nothing, so it can be polled.
     pub(crate) async fn stored(&self) -> Vec<Generation> {
         let (generations, newest) = (self.generations.clone(), self.newest().as_ref().map(rank));
         let listed = blocking(&*self.workers, move || generations.list().unwrap_or_default()).await;
@@ -340,9 +340,9 @@ impl Checkpoints {
         Ok(old.len())
     }
 
-    /// Removes every checkpoint: they are of a state that is wrong. The replica stops; what it starts from next is the
-    /// log, or a peer's checkpoint.
-    pub(crate) async fn distrust(self: &Arc<Self>) -> Result<(), CheckpointError> {
+    /// Removes every checkpoint because the state is corrupt, and prevents new ones. At its next start the replica
+    /// recovers from the log or from a peer's checkpoint.
+    pub(crate) async fn discard_all(self: &Arc<Self>) -> Result<(), CheckpointError> {
         self.stopped.store(true, Ordering::Relaxed);
         self.write(|this| {
             let found = this.generations.list()?;
@@ -354,12 +354,12 @@ impl Checkpoints {
         .await
     }
 
-    /// True if damage to one generation would leave nothing to start from.
-    pub(crate) fn is_lonely(&self) -> bool {
-        self.lonely.load(Ordering::Relaxed)
+    /// Returns true if damage to one generation would leave no state to recover from.
+    pub(crate) fn has_no_fallback(&self) -> bool {
+        self.no_fallback.load(Ordering::Relaxed)
     }
 
-    /// The newest, as openraft wants it.
+    /// Returns the newest checkpoint as an openraft snapshot.
     pub(crate) fn current(&self) -> Option<SnapshotOf<TypeConfig, CheckpointData>> {
         let (generation, membership) = self.newest.lock().clone()?;
         let meta = meta(&generation, membership);
@@ -373,13 +373,13 @@ impl Checkpoints {
         })
     }
 
-    /// A checkpoint of the empty state: there is no log id it could be sent under, so nobody opens it.
-    fn of_nothing(&self) -> SnapshotOf<TypeConfig, CheckpointData> {
+    /// Returns a checkpoint of the empty state. It has no log id, so it is never sent or opened.
+    fn empty_snapshot(&self) -> SnapshotOf<TypeConfig, CheckpointData> {
         let snapshot = CheckpointData { source: self.generations.clone(), generation: None, core: None };
         Snapshot { meta: SnapshotMeta::default(), snapshot }
     }
 
-    fn note(&self, generation: Generation, membership: StoredMembership) {
+    fn record_newest(&self, generation: Generation, membership: StoredMembership) {
         let mut newest = self.newest.lock();
         if newest.as_ref().is_none_or(|(known, _)| rank(known) < rank(&generation)) {
             *newest = Some((generation, membership));
@@ -388,7 +388,7 @@ impl Checkpoints {
 
     fn remove(&self, generation: &Generation) {
         if let Err(error) = self.generations.remove(&generation.name) {
-            tracing::warn!(%error, name = generation.name, "an unused checkpoint stays on disk");
+            tracing::warn!(%error, name = generation.name, "failed to remove an unused checkpoint");
         }
     }
 }
@@ -398,20 +398,22 @@ fn rank(generation: &Generation) -> (u64, u64) {
     (generation.position.index, generation.number)
 }
 
-/// The good generations, highest position first.
+/// Lists the generations that can be opened, highest position first.
 pub(crate) fn usable(generations: &dyn Generations) -> Result<Vec<Generation>, GenerationError> {
     let mut good = Vec::new();
     for found in generations.list()? {
         match found {
             Ok(generation) => good.push(generation),
-            Err(bad) => tracing::warn!(name = bad.name, error = %bad.error, "a checkpoint cannot be opened"),
+            Err(bad) => {
+                tracing::warn!(name = bad.name, error = %bad.error, "failed to open a checkpoint; skipping it")
+            }
         }
     }
     good.sort_by_key(|generation| std::cmp::Reverse(rank(generation)));
     Ok(good)
 }
 
-/// Decodes a generation, checking all of it.
+/// Decodes and verifies a whole generation.
 pub(crate) fn load(
     generations: &dyn Generations,
     generation: &Generation,
@@ -425,13 +427,13 @@ pub(crate) fn load(
     let core = core.map_err(|e| content(generation, e))?;
     let at = core.applied().map(|at| Position { term: at.term, index: at.index });
     if at != Some(generation.position) {
-        return Err(content(generation, format!("its state stands at {at:?}")));
+        return Err(content(generation, format!("it contains the state at {at:?}")));
     }
     Ok((core, membership))
 }
 
-fn content(generation: &Generation, why: impl ToString) -> CheckpointError {
-    CheckpointError::Content { position: generation.position, why: why.to_string() }
+fn content(generation: &Generation, reason: impl ToString) -> CheckpointError {
+    CheckpointError::Content { position: generation.position, reason: reason.to_string() }
 }
 
 fn meta(generation: &Generation, last_membership: StoredMembership) -> SnapshotMeta {
@@ -439,8 +441,8 @@ fn meta(generation: &Generation, last_membership: StoredMembership) -> SnapshotM
     SnapshotMeta { last_log_id: Some(last), last_membership }
 }
 
-/// openraft's builder. Checkpoints are built by our own driver; this one only shows openraft the newest, and
-/// builds one if openraft cannot do without.
+/// openraft's snapshot builder. The checkpoint scheduler builds checkpoints, so this normally returns the newest one.
+/// It builds one only if openraft requires that.
 pub(crate) struct CheckpointBuilder {
     pub(crate) checkpoints: Arc<Checkpoints>,
     pub(crate) build: bool,
@@ -453,8 +455,8 @@ impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
         if self.build {
             match self.checkpoints.build().await {
                 Ok(_) => {}
-                // Only openraft's own suite purges a log of which nothing was applied.
-                Err(CheckpointError::Empty) => return Ok(self.checkpoints.of_nothing()),
+                // Only openraft's test suite purges a log before any entry is applied.
+                Err(CheckpointError::Empty) => return Ok(self.checkpoints.empty_snapshot()),
                 Err(error) => return Err(io::Error::other(error)),
             }
         }

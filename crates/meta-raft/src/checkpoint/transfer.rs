@@ -11,8 +11,8 @@
 //!                                        <--    Installed{vote} or Failed, only if a leader pushes
 //! ```
 //!
-//! A transfer has no deadline. Each side bounds the other's silence instead, because a machine that loses power
-//! does not close its connections.
+//! A transfer has no deadline. Each side has an idle timeout instead, because a machine that loses power does not
+//! close its connections.
 //!
 //! A receiver keeps one interrupted transfer for [`RESUME_WINDOW`], or until it stops or writes another checkpoint.
 //! The transfer continues with the same checkpoint for as long as the sender has it on disk, even if a newer one
@@ -44,14 +44,14 @@ const KEEP_ALIVE: Duration = Duration::from_secs(1);
 pub(crate) const SILENCE: Duration = Duration::from_secs(5);
 /// How long an interrupted transfer can be resumed.
 pub(crate) const RESUME_WINDOW: Duration = Duration::from_secs(600);
-/// How the rejection of a hello with an unknown protocol begins.
+/// Prefix of the rejection of a hello with an unknown protocol. Replicas of all releases must keep this text.
 const UNKNOWN_PROTOCOL: &str = "peer protocol ";
 /// Bytes of the two lengths before each record.
 pub(crate) const RECORD_PREFIX_BYTES: usize = 8;
 
 /// The sender's messages.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Part {
+pub(crate) enum SenderMessage {
     /// Starts a transfer of protocol 1.
     Start(Start),
     /// Records, in the tail: `key length u32 | value length u32 | key | value`.
@@ -112,7 +112,7 @@ impl Fingerprint {
         Self { term, index, records, bytes, checksum }
     }
 
-    /// Bytes of all tails of a complete transfer.
+    /// Returns the total size of the tails of a complete transfer.
     pub(crate) fn stream_bytes(&self) -> u64 {
         self.records.saturating_mul(RECORD_PREFIX_BYTES as u64).saturating_add(self.bytes)
     }
@@ -153,7 +153,7 @@ pub(crate) struct Fetch {
 
 /// The receiver's messages.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Done {
+pub(crate) enum ReceiverMessage {
     /// openraft installed the checkpoint or did not need it; this is the receiver's vote now.
     Installed(WireVote),
     /// The transfer failed, for this reason.
@@ -174,8 +174,8 @@ pub(crate) async fn connect(
     let legacy = peers.me.hello(purpose, to);
     let hello = Hello { protocol: PROTOCOL_OF_RESUME, ..legacy.clone() };
     match link::open(peers.net.as_ref(), &hello, addr, peers.connect_timeout).await {
-        // Only the text tells the reason. Falling back on any rejection would lose resuming with a peer that was
-        // still starting.
+        // Only the text identifies the reason. Falling back on every rejection would disable resuming with a peer that
+        // was still starting.
         Err(error) if error.to_string().starts_with(UNKNOWN_PROTOCOL) => {
             Ok((link::open(peers.net.as_ref(), &legacy, addr, peers.connect_timeout).await?, false))
         }
@@ -183,12 +183,12 @@ pub(crate) async fn connect(
     }
 }
 
-/// Reads a frame that must come.
+/// Reads a frame, and treats a closed connection as an error.
 pub(crate) async fn read_frame<R: AsyncRead + Unpin>(from: &mut R, silence: Duration) -> io::Result<Frame> {
     idle::read(from, silence).await?.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
 }
 
-/// Writes and flushes a message without a tail, to a peer that has little else to read.
+/// Writes and flushes a message without a tail. Times out after [`SILENCE`], so use it only on an idle stream.
 pub(crate) async fn write_message<W: AsyncWrite + Unpin, M: Serialize>(
     to: &mut W,
     message: &M,
@@ -220,8 +220,8 @@ where
     }
 }
 
-pub(crate) fn invalid(why: impl Into<String>) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why.into())
+pub(crate) fn invalid(reason: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason.into())
 }
 
 #[cfg(test)]
@@ -242,17 +242,17 @@ mod tests {
         let vote = WireVote::from(Vote::new_committed(7, 2));
         let start = Start { vote: Some(vote), term: 3, index: 4, extra: vec![0xff] };
         let fingerprint = Fingerprint { term: 3, index: 4, records: 5, bytes: 6, checksum: 9 };
-        check("start", &Part::Start(start.clone()));
-        check("records", &Part::Records);
-        check("end", &Part::End { records: 5, checksum: 9 });
-        check("none", &Part::None);
-        check("sender-working", &Part::Working);
-        check("offer", &Part::Offer(start, fingerprint));
+        check("start", &SenderMessage::Start(start.clone()));
+        check("records", &SenderMessage::Records);
+        check("end", &SenderMessage::End { records: 5, checksum: 9 });
+        check("none", &SenderMessage::None);
+        check("sender-working", &SenderMessage::Working);
+        check("offer", &SenderMessage::Offer(start, fingerprint));
         check("fetch", &Fetch { at_least: 4, partial: Some(fingerprint) });
-        check("installed", &Done::Installed(vote));
-        check("failed", &Done::Failed("x".to_owned()));
-        check("receiver-working", &Done::Working);
-        check("resume", &Done::Resume(5));
+        check("installed", &ReceiverMessage::Installed(vote));
+        check("failed", &ReceiverMessage::Failed("x".to_owned()));
+        check("receiver-working", &ReceiverMessage::Working);
+        check("resume", &ReceiverMessage::Resume(5));
     }
 
     #[tokio::test(start_paused = true)]
@@ -260,7 +260,8 @@ mod tests {
         for closed in [true, false] {
             let (ours, mut theirs) = tokio::io::duplex(16);
             let ours = (!closed).then_some(ours);
-            let work = with_keep_alives(&mut theirs, &Done::Working, tokio::time::sleep(SILENCE * 10));
+            let work =
+                with_keep_alives(&mut theirs, &ReceiverMessage::Working, tokio::time::sleep(SILENCE * 10));
             tokio::time::timeout(SILENCE * 11, work).await.unwrap();
             drop(ours);
         }

@@ -18,42 +18,42 @@ use crate::seams::workers::Workers;
 pub struct InitialMember {
     /// The replica's name.
     pub name: String,
-    /// Where its peers reach it, `host:port`.
+    /// The replica's peer address, `host:port`.
     pub peer_addr: String,
 }
 
-/// Everything that is set by configuration.
+/// The configuration of a replica's Raft layer.
 #[derive(Debug, Clone)]
 pub struct RaftOptions {
-    /// The cluster's name: replicas of different clusters refuse each other.
+    /// The cluster's name. Replicas reject peers that have another one.
     pub cluster_name: String,
     /// This replica's name, one of `initial` on the first start of a new cluster.
     pub node_name: String,
-    /// Where log, checkpoints and identity live. Created if absent; one process at a time.
+    /// Directory for the log, checkpoints and identity. It is created if absent, and locked while in use.
     pub data_dir: PathBuf,
-    /// The address peers are told, `host:port`.
+    /// The address advertised to peers, `host:port`.
     pub peer_addr: String,
-    /// The address clients are told, `host:port`.
+    /// The address advertised to clients, `host:port`.
     pub client_addr: String,
-    /// Who forms the cluster. Read only while the data directory is empty.
+    /// The members that form the cluster. Later starts use the list only to find peers and to check the directory.
     pub initial: Vec<InitialMember>,
-    /// Start as the only member of a new cluster, with whatever this data directory has: for when the majority is lost for
-    /// good. What the others had acknowledged and this one not is lost.
+    /// Start as the only member of a new cluster, with the data in this directory. Use it after a permanent loss of
+    /// quorum. Acknowledged writes that never reached this member are lost.
     pub force_new_cluster: bool,
-    /// Learners that may wait for an operator to promote them. Members that become voters by themselves do not count.
+    /// Maximum number of learners that await promotion by an operator. Automatically promoted members do not count.
     pub max_learners: usize,
-    /// Heartbeats, elections, deadlines.
+    /// Heartbeat interval, election timeouts and peer timeouts.
     pub timing: Timing,
-    /// When checkpoints are taken.
+    /// When and in which format checkpoints are written.
     pub checkpoints: CheckpointOptions,
-    /// Bounds of the proposer.
+    /// Limits on the commands in flight.
     pub proposer: ProposerOptions,
-    /// How the log's files are laid out.
+    /// Segment size and other settings of the write-ahead log.
     pub wal: meta_store::WalOptions,
 }
 
 impl RaftOptions {
-    /// Refuses what no start could work with. Who forms the cluster counts while the data directory is empty.
+    /// Validates the timing and, if the data directory is empty, the initial members.
     pub fn check(&self) -> Result<(), StartError> {
         openraft_config(self)?;
         if std::fs::read_dir(&self.data_dir).is_ok_and(|mut entries| entries.next().is_some()) {
@@ -79,41 +79,46 @@ pub(crate) fn check_initial_members(options: &RaftOptions) -> Result<(), StartEr
     let mut names: Vec<_> = options.initial.iter().map(|m| m.name.as_str()).collect();
     names.sort_unstable();
     if names.windows(2).any(|pair| pair[0] == pair[1]) {
-        return Err(StartError::Config("cluster.initial names a replica twice".into()));
+        return Err(StartError::Config("cluster.initial contains a duplicate replica name".into()));
     }
     if !names.contains(&options.node_name.as_str()) {
         let name = &options.node_name;
         return Err(StartError::Config(format!(
-            "cluster.initial does not name this replica, {name:?}; it has {}",
+            "cluster.initial does not name this replica, {name:?}; it lists {}",
             names.join(", ")
         )));
     }
     Ok(())
 }
 
-/// Times of the consensus protocol.
+/// Intervals and timeouts of Raft and the peer protocol.
+///
+/// After each message from the leader, a follower honors the leader's lease for `election_max`, and votes for no other
+/// candidate. Its election timeout, a random time between `election_min` and `election_max`, starts only when that
+/// lease expires. It therefore campaigns after `election_max + election_min` to `2 * election_max` of silence: 1.3 to
+/// 1.6 s by default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
-    /// Between two heartbeats of a leader.
+    /// Interval between the leader's heartbeats. Must be less than `election_min`.
     pub heartbeat: Duration,
-    /// Shortest wait of a follower, after the leader's lease (= `election_max`), before it campaigns.
+    /// Lower bound of the random wait that follows the leader's lease. Must be less than `election_max`.
     pub election_min: Duration,
-    /// Longest such wait, and the leader's lease.
+    /// Upper bound of that wait, and the duration of the leader's lease.
     pub election_max: Duration,
-    /// How long an append may make no progress, at least. openraft passes the heartbeat interval, which is too short
-    /// for a large append to a slow disk.
+    /// Minimum timeout for an append that makes no progress. openraft passes the heartbeat interval, which is too short
+    /// for a large append to a slow disk. Also the timeout of a read index round.
     pub append_floor: Duration,
     /// How long the receiver of a checkpoint waits for more data from a sender without keep-alives. The transfer as a
     /// whole has no deadline.
     pub install: Duration,
-    /// How long a connection attempt may take.
+    /// Timeout of a connection attempt, including the hello.
     pub connect: Duration,
 }
 
 impl Default for Timing {
-    /// A campaign starts `election_max + random(election_min..election_max)` after the last heartbeat. The defaults
-    /// are meant for processes that share few cores: a heartbeat that waits for a core is not an election. Six of them have to
-    /// be missed; with twice as many an idle replica took twice the CPU.
+    /// The defaults suit processes that share few CPUs: a follower must miss six heartbeats before it campaigns, so a
+    /// heartbeat that waits for a CPU causes no election. Halving the heartbeat interval doubles an idle replica's CPU
+    /// use.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(200),
@@ -126,22 +131,22 @@ impl Default for Timing {
     }
 }
 
-/// Which files checkpoints are made of.
+/// The storage format of checkpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum CheckpointKind {
-    /// sled, write-once.
+    /// A write-once sled database.
     #[default]
     Sled,
     /// Plain sorted files on the `Disk` seam, for the simulator.
     Disk,
 }
 
-/// When checkpoints are taken: once the log since the last one reaches `max(min_log_bytes, size of the last)`.
+/// Checkpoint settings. One is due once the log since the last one reaches `max(min_log_bytes, size of the last)`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CheckpointOptions {
-    /// The floor.
+    /// Minimum log growth between two checkpoints, in bytes.
     pub min_log_bytes: u64,
-    /// What they are made of.
+    /// The storage format.
     pub kind: CheckpointKind,
 }
 
@@ -151,14 +156,15 @@ impl Default for CheckpointOptions {
     }
 }
 
-/// Bounds of the proposer.
+/// Limits on the commands that one replica has in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProposerOptions {
-    /// Commands in flight; beyond it a proposal is refused as overloaded. Below the dedup window of the state.
+    /// Maximum number of commands in flight; further proposals are rejected as overloaded. Keep it below the state's
+    /// deduplication window.
     pub max_commands: usize,
-    /// Bytes of commands in flight.
+    /// Maximum total size of the commands in flight, in bytes.
     pub max_bytes: usize,
-    /// Batches in flight; while so many are, further commands gather in the next batch.
+    /// Maximum number of batches in flight. At the limit, new commands accumulate in the next batch.
     pub max_batches: usize,
 }
 
@@ -168,17 +174,17 @@ impl Default for ProposerOptions {
     }
 }
 
-/// The seams to the world.
+/// The interfaces to time, randomness, disk, network and threads. The simulator replaces all of them.
 #[derive(Clone)]
 pub struct Seams {
     /// Monotonic time.
     pub clock: Arc<dyn Clock>,
-    /// Chance.
+    /// Source of randomness.
     pub rng: Arc<dyn Rng>,
     /// The disk under the data directory.
     pub disk: Arc<dyn meta_store::Disk>,
     /// The network between replicas.
     pub net: Arc<dyn Net>,
-    /// Threads, for what blocks.
+    /// Threads for blocking work.
     pub workers: Arc<dyn Workers>,
 }

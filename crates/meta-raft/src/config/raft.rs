@@ -8,7 +8,7 @@ use openraft::{Config, SnapshotPolicy};
 use super::{RaftOptions, Timing};
 use crate::error::StartError;
 
-/// openraft's configuration.
+/// Builds and validates openraft's configuration.
 pub(crate) fn openraft_config(options: &RaftOptions) -> Result<Arc<Config>, StartError> {
     let Timing { heartbeat, election_min, election_max, install, .. } = options.timing;
     let ms = |d: Duration| d.as_millis() as u64;
@@ -18,26 +18,26 @@ pub(crate) fn openraft_config(options: &RaftOptions) -> Result<Arc<Config>, Star
         election_timeout_min: ms(election_min),
         election_timeout_max: ms(election_max),
         install_snapshot_timeout: ms(install),
-        // Bytes bound an append (see the log store), not the count.
+        // The log store limits an append by size, so the entry count can be high.
         max_payload_entries: 4096,
-        // Checkpoints and purging are ours: see the checkpoint scheduler. Only `trigger().purge_log` purges, and a
-        // follower is sent a checkpoint only if the entry it needs is gone.
+        // The checkpoint scheduler builds checkpoints and purges the log, through `trigger().purge_log`. A follower
+        // receives a checkpoint only if the entry that it needs has been purged.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         replication_lag_threshold: u64::MAX,
-        // A follower that was cut off must not depose a healthy leader when it comes back.
+        // A follower that was partitioned must not depose a healthy leader when it returns.
         enable_pre_vote: Some(true),
-        // A restarted leader's state may be behind what it once showed: it has to be elected again.
+        // A restarted leader's state may be older than what it served before, so it must be elected again.
         enable_leader_restore: Some(false),
-        // A leader that lost its quorum stops its heartbeats now and then, so that those who still hear it, and
-        // each other, may elect another.
+        // A leader that lost its quorum pauses its heartbeats periodically, so that followers that can still reach it
+        // and each other can elect a new leader.
         quorum_loss_probe_interval: Some(2 * ms(election_max)),
         // openraft advises against this because it lets a wiped member rejoin under its old id. Here a wiped member
         // never reaches openraft (see `bootstrap`). What remains is a log whose last record was damaged, which looks
-        // like a torn write: the flag lets the leader resend it, where it would otherwise retry for ever.
+        // like a torn write: the flag lets the leader resend it, where it would otherwise retry forever.
         allow_log_reversion: Some(true),
         ..Config::default()
     };
-    let config = config.validate().map_err(|e| StartError::Config(format!("timing: {e}")))?;
+    let config = config.validate().map_err(|e| StartError::Config(format!("invalid Raft timing: {e}")))?;
     Ok(Arc::new(config))
 }

@@ -21,18 +21,18 @@ use crate::transport::message::{Forwarded, Reply, Request};
 use crate::transport::peers::{Peers, Route};
 use crate::types::status::RaftStatus;
 
-/// How long a forwarded batch may stay unanswered before it is sent again. Longer than any healthy commit: the
-/// usual ways out are the answer, a broken connection and a new leader.
+/// How long a forwarded batch waits for a response before it is sent again. This exceeds any healthy commit: normally a
+/// response, a broken connection or a leader change ends the wait first.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often all that is ready to run goes before a batch is taken.
-const GATHERING: usize = 4;
-/// The longest that a small batch waits for those who were just answered, and the shortest that a timer can tell.
+/// Number of yields before a batch is cut, so that concurrent proposals can join it.
+const GATHER_YIELDS: usize = 4;
+/// Maximum linger of a small batch for callers that just got a response, and the resolution of timers.
 const MAX_LINGER: Duration = Duration::from_millis(3);
 const TICK: Duration = Duration::from_millis(1);
-/// The longest that it waits for another to come back. On a slow disk that would double what every write takes.
-const BEHIND: Duration = Duration::from_millis(10);
-/// Who was answered longer ago is not waited for.
-const FORGOTTEN: Duration = Duration::from_millis(10);
+/// Maximum linger of a small batch behind one in flight. An unbounded wait would double write latency on a slow disk.
+const MAX_LINGER_BEHIND: Duration = Duration::from_millis(10);
+/// A batch does not linger for callers whose last commit is older than this.
+const RECENT_COMMIT: Duration = Duration::from_millis(10);
 
 /// The task that sends the proposer's batches to the current leader.
 pub(crate) struct BatchForwarder {
@@ -47,7 +47,7 @@ impl BatchForwarder {
     pub(crate) async fn run(self) {
         let Self { proposer, handler, peers, status } = self;
         let seen = status.clone();
-        // Never reset, which keeps it off the path of successful batches: the cap is short enough for any retry.
+        // The backoff is never reset, which spares successful batches the lock. Its cap is short enough for any retry.
         let backoff = &Mutex::new(Policy::LEADER_CHANGE.start_seeded(peers.me.member_id));
         let forward = |leader, batch| {
             let route = peers.route(leader, &seen.borrow());
@@ -69,11 +69,11 @@ impl CommitLatency {
         self.commit = (self.commit * 3 + (self.last - began)) / 4;
     }
 
-    /// How long a batch may wait for more. Where a commit takes no longer than a timer, nobody gains by it.
+    /// Returns how long a batch may wait for more commands. `Soon` gains nothing if commits take less than a tick.
     fn linger(&self, due: Due) -> Option<Duration> {
         match due {
-            Due::Behind => Some(BEHIND),
-            Due::Soon if self.commit >= TICK && self.last.elapsed() < FORGOTTEN => {
+            Due::Behind => Some(MAX_LINGER_BEHIND),
+            Due::Soon if self.commit >= TICK && self.last.elapsed() < RECENT_COMMIT => {
                 Some(self.commit.min(MAX_LINGER))
             }
             Due::Soon | Due::Now | Due::Nothing => None,
@@ -81,17 +81,17 @@ impl CommitLatency {
     }
 }
 
-/// Has batches carried to the leader until the status ends.
+/// Cuts batches and passes them to `forward` until the status channel closes.
 async fn deliver<F: Future<Output = BatchOutcome>>(
     proposer: &Proposer,
     mut status: watch::Receiver<RaftStatus>,
     forward: impl Fn(Option<u64>, BytesMut) -> F,
 ) {
-    // They run in this task: another one for each batch would cost a thread that is woken.
+    // The batches are polled in this task, because spawning one task per batch would wake another thread.
     let mut outstanding = FuturesUnordered::new();
     let mut leadership = status.borrow_and_update().leadership();
     let mut latency = CommitLatency { commit: Duration::ZERO, last: Instant::now() };
-    // What a batch waits for, and until when.
+    // The reason why the next batch lingers, and the timer that ends the linger.
     let (mut waits, mut linger) = (None, pin!(tokio::time::sleep(Duration::ZERO)));
     loop {
         let due = proposer.in_flight.lock().due();
@@ -114,15 +114,15 @@ async fn deliver<F: Future<Output = BatchOutcome>>(
                 );
             }
         }
-        // Before any wait: what was just taken is to go now. What came back meanwhile may have to go again, and nobody would
-        // wake this task for it.
+        // Poll before waiting, so that new batches are sent now. A batch that has already failed must be retried by the
+        // next iteration, because nothing else would wake this task for it.
         if let Some(Some(back)) = outstanding.next().now_or_never() {
             record_outcome(proposer, &mut latency, back);
             continue;
         }
         tokio::select! {
             () = proposer.wake.notified() => {}
-            () = &mut linger, if waits.is_some() => proposer.in_flight.lock().hurry(),
+            () = &mut linger, if waits.is_some() => proposer.in_flight.lock().end_linger(),
             Some(back) = outstanding.next() => record_outcome(proposer, &mut latency, back),
             changed = status.changed() => {
                 if changed.is_err() {
@@ -131,18 +131,18 @@ async fn deliver<F: Future<Output = BatchOutcome>>(
                 let now = status.borrow_and_update().leadership();
                 if now != leadership {
                     leadership = now;
-                    // What is on its way to the old leader goes on; those batches are not theirs any more.
-                    proposer.in_flight.lock().all_returned();
+                    // Calls to the old leader continue, but their commands are requeued and their outcomes ignored.
+                    proposer.in_flight.lock().requeue_all();
                 }
             }
         }
     }
 }
 
-/// Whoever is about to propose comes first, and goes with the same entry.
+/// Yields to concurrent callers, so that their commands share the next entry.
 async fn gather(proposer: &Proposer) {
-    if proposer.in_flight.lock().is_shared() {
-        for _ in 0..GATHERING {
+    if proposer.in_flight.lock().has_concurrent_callers() {
+        for _ in 0..GATHER_YIELDS {
             tokio::task::yield_now().await;
         }
     }
@@ -154,10 +154,10 @@ fn record_outcome(
     (number, began, outcome): (u64, Instant, BatchOutcome),
 ) {
     match outcome {
-        // Answered by our own apply, which may still be on its way.
+        // The callers get their outcomes when this replica applies the entry, which may happen later.
         BatchOutcome::Applied => latency.committed(began),
-        BatchOutcome::NotAppended => proposer.in_flight.lock().returned(number, false),
-        BatchOutcome::Unknown => proposer.in_flight.lock().returned(number, true),
+        BatchOutcome::NotAppended => proposer.in_flight.lock().requeue(number, false),
+        BatchOutcome::Unknown => proposer.in_flight.lock().requeue(number, true),
     }
 }
 
@@ -204,7 +204,7 @@ impl BatchOutcome {
         match reply {
             Ok(Reply::Forward(forwarded)) => Self::of(Some(forwarded)),
             Err(LinkError::Unreachable { .. }) => Self::NotAppended,
-            Ok(_) | Err(LinkError::NoAnswer(_)) => Self::Unknown,
+            Ok(_) | Err(LinkError::NoResponse(_)) => Self::Unknown,
         }
     }
 }

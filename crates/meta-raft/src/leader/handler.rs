@@ -26,7 +26,7 @@ pub(crate) struct LeaderHandler {
 
 impl LeaderHandler {
     /// Stamps a batch, proposes it in the term of the stamp, and waits until it is applied here.
-    /// `None` if this replica has stopped.
+    /// Returns `None` if this replica has stopped.
     pub(crate) async fn propose(&self, mut batch: BytesMut) -> Option<Forwarded> {
         let leader = match self.raft.as_leader() {
             Ok(leader) => leader,
@@ -34,11 +34,14 @@ impl LeaderHandler {
         };
         let leadership = leader.leader_id().to_committed();
         if batch.len() > payload::MAX_BATCH_ENTRY_BYTES {
-            tracing::error!(bytes = batch.len(), "a batch that no log takes was proposed");
+            tracing::error!(
+                bytes = batch.len(),
+                "rejected a batch that exceeds the size limit of a log entry"
+            );
             return Some(not_appended(None));
         }
         if !payload::stamp(&mut batch, self.lease_clock.stamp(leadership.term)) {
-            tracing::error!("bytes that are no batch were proposed");
+            tracing::error!("rejected a batch with a malformed header");
             return Some(not_appended(None));
         }
         let (responder, done) = ProgressResponder::complete_only();
@@ -49,22 +52,22 @@ impl LeaderHandler {
         Some(match done.await {
             Ok(Ok(_)) => Forwarded::Applied,
             Ok(Err(ClientWriteError::ForwardToLeader(forward))) => not_appended(forward.leader_id),
-            // Discarded, or the replica stops with the entry in its log.
+            // The entry was discarded, or the replica is stopping with the entry in its log.
             Ok(Err(_)) | Err(_) => Forwarded::Discarded,
         })
     }
 
-    /// The same for a batch that a peer forwarded. It is read first: once committed, bytes that no replica can apply
-    /// would stop every one of them, on every start.
+    /// Like [`Self::propose`], for a batch that a peer forwarded. The batch is decoded first: a malformed entry,
+    /// once committed, would stop every replica at every start.
     pub(crate) async fn propose_forwarded(&self, batch: BytesMut) -> Option<Forwarded> {
         if let Err(error) = payload::decode_batch(&batch) {
-            tracing::error!(%error, "a peer forwarded bytes that are no batch");
+            tracing::error!(%error, "rejected a malformed batch forwarded by a peer");
             return Some(not_appended(None));
         }
         self.propose(batch).await
     }
 
-    /// Confirms the leadership with a quorum after this call, and says which index a read must see.
+    /// Confirms leadership with a quorum, starting after this call, and returns the index that a read must observe.
     pub(crate) async fn read_index(&self) -> Result<Result<u64, NotLeader>, ReadIndexFailed> {
         let option = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(self.read_timeout);
         match self.raft.get_read_linearizer(option).await {
@@ -75,7 +78,7 @@ impl LeaderHandler {
     }
 }
 
-/// The voter to hand leadership to: the one that has most of this leader's log. None unless this replica leads.
+/// Returns the best target for a leadership transfer: the most up-to-date other voter. `None` on a follower.
 pub(crate) fn successor(raft: &Raft) -> Option<u64> {
     let metrics = raft.metrics().borrow_watched().clone();
     let matched = metrics.replication?;

@@ -31,13 +31,13 @@ impl ReadQueue {
         Self { waiting: Mutex::new(Some(Vec::new())), wake: Notify::new() }
     }
 
-    /// Returns once the state here shows everything that was committed when this was called.
+    /// Waits until the local state includes everything that was committed when this was called.
     pub(crate) async fn read(
         &self,
         mut applied: watch::Receiver<Option<u64>>,
         timeout: Duration,
     ) -> Result<(), ReadError> {
-        // Positive control: whatever is here will do.
+        // Injected bug: serve the local state without a read index.
         if active(Control::ReadWithoutReadIndex) {
             return Ok(());
         }
@@ -52,12 +52,12 @@ impl ReadQueue {
         tokio::time::timeout(timeout, confirmed).await.unwrap_or(Err(ReadError::Timeout))
     }
 
-    /// No round will be held any more.
+    /// Fails all waiting and future reads because the replica has stopped.
     pub(crate) fn close(&self) {
         *self.waiting.lock() = None;
     }
 
-    /// Those that wait now: they arrived before the round that serves them. Forgets who gave up.
+    /// Takes the waiting reads, which all arrived before the round that is about to start. Drops cancelled ones.
     fn take(&self) -> Vec<oneshot::Sender<u64>> {
         let mut waiting = self.waiting.lock();
         let mut taken = waiting.as_mut().map(std::mem::take).unwrap_or_default();
@@ -73,7 +73,7 @@ impl ReadQueue {
     }
 }
 
-/// Holds the rounds.
+/// The task that runs read index rounds.
 pub(crate) struct ReadRounds {
     pub(crate) queue: Arc<ReadQueue>,
     pub(crate) handler: LeaderHandler,
@@ -95,13 +95,13 @@ impl ReadRounds {
             match self.round_of_this_leader().await {
                 Some(index) => {
                     for reader in readers {
-                        // It may have given up in this moment.
+                        // The reader may have just timed out.
                         let _ = reader.send(index);
                     }
                 }
                 None => {
                     self.queue.put_back(readers);
-                    // A new leader is worth trying at once.
+                    // Retry after the backoff, or as soon as the status changes: there may be a new leader.
                     if let Ok(Err(_)) =
                         tokio::time::timeout(backoff.next_delay(), self.status.changed()).await
                     {
@@ -112,7 +112,7 @@ impl ReadRounds {
         }
     }
 
-    /// One confirmation; `None` if it failed, or as soon as somebody else leads.
+    /// Runs one round. Returns `None` if it fails, or as soon as the leader changes.
     async fn round_of_this_leader(&mut self) -> Option<u64> {
         let asked = self.status.borrow_and_update().leadership();
         let mut status = self.status.clone();
@@ -122,7 +122,7 @@ impl ReadRounds {
         }
     }
 
-    /// One confirmation; `None` if it failed.
+    /// Gets a read index from the current leader. Returns `None` on failure.
     async fn round(&self) -> Option<u64> {
         let (leader, _) = self.status.borrow().leadership();
         let route = self.peers.route(leader, &self.status.borrow());

@@ -26,12 +26,12 @@ use crate::config::CheckpointOptions;
 use crate::monitor::disk_space::DiskSpaceMonitor;
 use crate::state::State;
 
-/// Between two looks whether one is due.
-const LOOK: Duration = Duration::from_millis(250);
+/// Minimum interval between checks whether a checkpoint is due.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval between measurements of a disk that is short of space.
 const PRESSURE_POLL: Duration = Duration::from_millis(500);
-/// How long openraft may take to notice a checkpoint.
-const NOTICE: Duration = Duration::from_secs(5);
+/// How long to wait for openraft to register a new checkpoint.
+const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The task that builds checkpoints and purges the log.
 pub(crate) struct CheckpointScheduler {
@@ -76,13 +76,13 @@ impl CheckpointScheduler {
                         backoff.reset();
                         continue;
                     }
-                    Err(error @ CheckpointError::Unsound) => {
-                        if let Err(error) = self.checkpoints.distrust().await {
-                            tracing::error!(%error, "older checkpoints stay on disk");
+                    Err(error @ CheckpointError::CorruptState) => {
+                        if let Err(error) = self.checkpoints.discard_all().await {
+                            tracing::error!(%error, "failed to remove the checkpoints of a corrupt state");
                         }
                         self.state.mark_failed(format!(
-                            "{error}: this replica has left service, and takes the state from the others when it is \
-                             started again"
+                            "{error}: this replica has stopped serving; restart it to rebuild its state from the log \
+                             or a peer"
                         ));
                         return;
                     }
@@ -90,22 +90,22 @@ impl CheckpointScheduler {
                         tracing::warn!(%error, "failed to reclaim disk space; delete and compact more keys, or enlarge the disk");
                         reclaim_at = Instant::now() + backoff.next_delay();
                     }
-                    // Room is made once; then the disk is full of something else.
+                    // This frees space only once. If the retry fails too, other files fill the disk.
                     Err(_) if self.free_disk_space().await => continue,
                     Err(error) => {
-                        tracing::error!(%error, "no checkpoint could be made; the log grows until one can");
+                        tracing::error!(%error, "failed to write a checkpoint; the Raft log grows until one succeeds");
                         checkpoint_at = Instant::now() + backoff.next_delay();
                     }
                 }
             }
             tokio::select! {
                 () = self.grown.notified() => {}
-                // A compaction frees memory after its entry is applied, and other files come and go without any entry.
+                // Poll: a compaction frees memory after its entry is applied, and other files change at any time.
                 () = tokio::time::sleep(PRESSURE_POLL), if pressure != Pressure::None => {}
                 changed = self.applied.changed() => if changed.is_err() { return },
             }
-            // Every write wakes this; a checkpoint is in no haste.
-            tokio::time::sleep(LOOK).await;
+            // Every write wakes this task, so limit the rate: checkpoints are not urgent.
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
 
@@ -125,15 +125,15 @@ impl CheckpointScheduler {
         result
     }
 
-    /// On a disk that is full, the older checkpoint gives way: the newest and the log after it are enough. True if that
-    /// made room.
+    /// Removes the older checkpoint if the disk is full: the newest one and the log after it suffice for recovery.
+    /// Returns true if it removed one.
     async fn free_disk_space(&self) -> bool {
         let short =
             self.disk_space.measure().await.is_some_and(|disk_space| disk_space.free < disk_space.needed);
         if !short || !matches!(self.checkpoints.remove_older().await, Ok(removed) if removed > 0) {
             return false;
         }
-        tracing::warn!("the disk is full: the older checkpoint was removed to make room for the next");
+        tracing::warn!("disk is full; removed the older checkpoint to free space for the next one");
         true
     }
 
@@ -148,52 +148,59 @@ impl CheckpointScheduler {
         }
         let since = self.wal.bytes_after(newest.position.index);
         let threshold = self.options.min_log_bytes.max(newest.bytes);
-        since >= threshold || (self.wal.purged().is_some() && self.checkpoints.is_lonely())
+        since >= threshold || (self.wal.purged().is_some() && self.checkpoints.has_no_fallback())
     }
 
     /// Writes a checkpoint. Returns the index up to which the log is being purged.
     async fn checkpoint(&self) -> Result<Option<u64>, CheckpointError> {
-        // Positive control: the log goes first, the checkpoint that makes up for it is yet to be written.
+        // Injected bug: purge the log before the checkpoint that replaces it is written.
         let applied = *self.applied.borrow();
         if active(Control::PurgeBeforeVerified)
             && let Some(applied) = applied.and_then(|index| self.wal.position(index))
         {
-            // A log that does not take it stops the replica elsewhere.
+            // A log failure stops the replica elsewhere.
             let _ = self.wal.purge(applied);
         }
         let built = self.checkpoints.build().await?;
-        self.show(&built).await;
+        self.register(&built).await;
         let oldest = self.checkpoints.prune().await?;
         tracing::info!(
             index = built.position.index,
             records = built.records,
             bytes = built.bytes,
-            "checkpoint"
+            "wrote a checkpoint"
         );
         if let Some(oldest) = oldest {
             // openraft purges no further than the checkpoint it knows of.
-            let shown = self.raft.metrics().borrow_watched().snapshot.map_or(0, |shown| shown.index);
-            let previous = self.purge_requested.swap(oldest.index.min(shown), Ordering::Relaxed);
+            let registered =
+                self.raft.metrics().borrow_watched().snapshot.map_or(0, |registered| registered.index);
+            let previous = self.purge_requested.swap(oldest.index.min(registered), Ordering::Relaxed);
             self.checkpoints.purge_overdue.store(previous, Ordering::Relaxed);
-            // Refused only by a replica that has stopped.
+            // Fails only if the replica has stopped.
             let _ = self.raft.trigger().purge_log(oldest.index).await;
         }
         Ok(oldest.map(|oldest| oldest.index))
     }
 
-    /// Tells openraft, which purges nothing beyond the newest checkpoint it knows of.
-    async fn show(&self, built: &Generation) {
+    /// Registers a new checkpoint with openraft, which purges nothing beyond the newest one that it knows.
+    async fn register(&self, built: &Generation) {
         let mut metrics = self.raft.metrics();
         let _ = self.raft.trigger().snapshot().await;
         let noticed = async {
-            while metrics.borrow_watched().snapshot.is_none_or(|shown| shown.index < built.position.index) {
+            while metrics
+                .borrow_watched()
+                .snapshot
+                .is_none_or(|registered| registered.index < built.position.index)
+            {
                 if metrics.changed().await.is_err() {
                     return;
                 }
             }
         };
-        if tokio::time::timeout(NOTICE, noticed).await.is_err() {
-            tracing::warn!("consensus has not noticed a checkpoint yet; the log is purged with the next one");
+        if tokio::time::timeout(REGISTER_TIMEOUT, noticed).await.is_err() {
+            tracing::warn!(
+                "timed out waiting for Raft to register a checkpoint; log purge is postponed to the next one"
+            );
         }
     }
 }

@@ -23,12 +23,12 @@ use crate::types::member::MemberChange;
 use crate::types::member_record::MemberV1;
 use crate::types::status::{MemberStatus, RaftStatus};
 
-/// How long one attempt may take.
-const ATTEMPT: Duration = Duration::from_secs(5);
+/// Timeout of one proposal or announcement.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between checks while work remains.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Looks between two questions whether all members know a newer feature level: an upgrade takes its time.
-const ASK_EVERY: u32 = 25;
+/// Number of polls between two queries of the members' feature levels. Upgrades are slow, so queries can be rare.
+const LEVEL_QUERY_POLLS: u32 = 25;
 
 /// The task that announces addresses, raises the feature level and promotes learners.
 pub(crate) struct ClusterMaintenance {
@@ -47,7 +47,7 @@ impl ClusterMaintenance {
         let mut status = self.members.status.clone();
         let mut level = 0;
         let mut announced = false;
-        for look in 0u32.. {
+        for poll in 0u32.. {
             let due = status.wait_for(|status| {
                 announced |= status.serving && !self.has_moved(status);
                 self.is_due(status, level, announced)
@@ -58,10 +58,10 @@ impl ClusterMaintenance {
                 self.announce(&now).await;
             }
             if now.is_leader() {
-                if level == 0 || (level < FEATURE_LEVEL && look.is_multiple_of(ASK_EVERY)) {
-                    self.describe(&now, level, look < ASK_EVERY).await;
+                if level == 0 || (level < FEATURE_LEVEL && poll.is_multiple_of(LEVEL_QUERY_POLLS)) {
+                    self.record_metadata(&now, level, poll < LEVEL_QUERY_POLLS).await;
                 }
-                for member in now.members.iter().filter(|member| joins(member)) {
+                for member in now.members.iter().filter(|member| awaits_promotion(member)) {
                     self.promote(member).await;
                 }
             }
@@ -71,7 +71,7 @@ impl ClusterMaintenance {
 
     fn is_due(&self, status: &RaftStatus, level: u32, announced: bool) -> bool {
         let leads = status.serving && status.is_leader();
-        let leaders = leads && (level < FEATURE_LEVEL || status.members.iter().any(joins));
+        let leaders = leads && (level < FEATURE_LEVEL || status.members.iter().any(awaits_promotion));
         leaders || (status.serving && status.leader.is_some() && !announced)
     }
 
@@ -89,13 +89,13 @@ impl ClusterMaintenance {
         }
     }
 
-    /// Puts the cluster's description into the state, or a newer feature level than `known`. `early`: members that do
-    /// not answer are waited for.
-    async fn describe(&self, status: &RaftStatus, known: u32, early: bool) {
+    /// Records the cluster's metadata in the state, or raises the feature level above `known`. While `early` is set, it
+    /// does nothing unless all members respond.
+    async fn record_metadata(&self, status: &RaftStatus, known: u32, early: bool) {
         let feature_level = match self.common_level(status, known == 0).await {
             Some(level) => level,
             None if early => return,
-            // A new cluster need not wait for ever: its level rises later.
+            // A new cluster does not wait indefinitely: it starts at level 1, which is raised later.
             None => known.max(1),
         };
         if feature_level <= known {
@@ -103,30 +103,32 @@ impl ClusterMaintenance {
         }
         let name = self.cluster_name.clone().into();
         let command = Command::SetCluster { cluster_id: status.cluster_id, name, feature_level };
-        match self.proposer.propose(&command, ATTEMPT).await {
-            Ok(_) if known > 0 => tracing::info!(from = known, to = feature_level, "the feature level rises"),
+        match self.proposer.propose(&command, ATTEMPT_TIMEOUT).await {
+            Ok(_) if known > 0 => {
+                tracing::info!(from = known, to = feature_level, "raised the cluster's feature level")
+            }
             Ok(_) => {}
-            Err(error) => tracing::debug!(%error, "the cluster's description is not in the state yet"),
+            Err(error) => tracing::debug!(%error, "failed to record the cluster's metadata; retrying"),
         }
     }
 
-    /// The newest feature level that every member knows; none if one does not respond. In a new cluster (`is_new`),
-    /// a founder that is down counts with the level that it reported at the formation.
+    /// Returns the highest feature level that all members support, or `None` if one does not respond. In a new cluster
+    /// (`is_new`), a founder that is down counts with the level that it reported at the formation.
     async fn common_level(&self, status: &RaftStatus, is_new: bool) -> Option<u32> {
         let others =
             status.members.iter().filter(|other| other.id != status.member_id && !other.member.is_vacant());
         let peers = &self.members.peers;
-        let questions = others.map(|other| async move {
+        let requests = others.map(|other| async move {
             let hello = peers.me.hello(Purpose::Discovery, other.id);
             let addr = &other.member.peer_addr;
             let level = admission::level_of(peers.net.as_ref(), hello, addr, peers.connect_timeout).await;
             level.or_else(|error| self.discovery.founder_level(other.id).filter(|_| is_new).ok_or(error))
         });
-        let levels = futures_util::future::try_join_all(questions).await.ok()?;
+        let levels = futures_util::future::try_join_all(requests).await.ok()?;
         Some(levels.into_iter().fold(FEATURE_LEVEL, u32::min))
     }
 
-    /// Makes a member that joined a voter, if it keeps up.
+    /// Promotes a new member to a voter once it has caught up.
     async fn promote(&self, member: &MemberStatus) {
         let handler = &self.members.handler;
         let replication = handler.replication(&handler.raft.metrics().borrow_watched());
@@ -134,32 +136,36 @@ impl ClusterMaintenance {
             return;
         }
         match handler.change(&MemberChange::Promote { id: member.id }).await {
-            MembershipResponse::Done => tracing::info!(name = member.member.name, "the new member votes"),
-            other => tracing::debug!(?other, name = member.member.name, "the new member does not vote yet"),
+            MembershipResponse::Done => {
+                tracing::info!(name = member.member.name, "promoted a new member to voter")
+            }
+            other => {
+                tracing::debug!(?other, name = member.member.name, "failed to promote a new member; retrying")
+            }
         }
     }
 
     async fn announce(&self, status: &RaftStatus) {
         let Some(leader) = status.leader.and_then(|leader| status.member(leader)) else { return };
-        let why = if status.is_leader() {
+        let reason = if status.is_leader() {
             let announced = self.members.handler.announce(status.member_id, &self.announced(status)).await;
             (announced != MembershipResponse::Done).then(|| format!("{announced:?}"))
         } else {
             let links = self.members.peers.links(leader.id, &leader.member.peer_addr);
             let request = Request::Announce { id: status.member_id, member: self.announced(status) };
-            match links.control.call(request, vec![], ATTEMPT).await {
-                Ok(Reply::Announce(why)) => why,
+            match links.control.call(request, vec![], ATTEMPT_TIMEOUT).await {
+                Ok(Reply::Announce(reason)) => reason,
                 Ok(other) => Some(format!("{other:?}")),
                 Err(error) => Some(error.to_string()),
             }
         };
-        if let Some(why) = why {
-            tracing::warn!(why, "this replica's new addresses are not in the membership yet");
+        if let Some(reason) = reason {
+            tracing::warn!(reason, "failed to update this replica's addresses in the membership; retrying");
         }
     }
 }
 
-/// True for a member that was added to vote and does not yet.
-fn joins(member: &MemberStatus) -> bool {
+/// Returns true for a started member that awaits automatic promotion.
+fn awaits_promotion(member: &MemberStatus) -> bool {
     !member.voter && !member.member.is_vacant() && !member.member.stays_learner
 }

@@ -14,7 +14,7 @@ use tokio::sync::Mutex;
 use crate::seams::workers::{Workers, blocking};
 use crate::state::State;
 
-/// Older binaries do not know files of the log that are used again.
+/// The feature level from which log segment files are reused. Older binaries cannot read a reused file.
 const REUSES_SEGMENTS: u32 = 4;
 
 /// The task that writes the cluster's feature level to the identity file.
@@ -25,12 +25,12 @@ pub(crate) struct FeatureLevelMarker {
     pub(crate) workers: Arc<dyn Workers>,
     pub(crate) state: Arc<State>,
     pub(crate) wal: Arc<Wal>,
-    /// Held while the identity is written: whoever stops the replica waits for that.
+    /// Held while the identity file is written, so that shutdown can wait for the write.
     pub(crate) writing: Arc<Mutex<()>>,
 }
 
 impl FeatureLevelMarker {
-    /// Runs until the highest level that there can be is noted, or the replica stops.
+    /// Runs until this binary's highest feature level is recorded, or the replica stops.
     pub(crate) async fn run(self) {
         let mut applied = self.state.applied();
         let mut marked = 1;
@@ -63,7 +63,11 @@ impl FeatureLevelMarker {
                     }
                 }
                 Err(error) => {
-                    tracing::warn!(error, level, "the data directory does not tell its feature level yet");
+                    tracing::warn!(
+                        error,
+                        level,
+                        "failed to record the feature level in the data directory; retrying"
+                    );
                     tokio::time::sleep(backoff.next_delay()).await;
                 }
             }

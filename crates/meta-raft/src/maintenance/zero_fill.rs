@@ -12,17 +12,17 @@ use tokio::time::Instant;
 
 use crate::adapter::log_store::{FlushTimes, LogStore};
 
-/// Of the disk's time it takes one part in so many.
+/// Zero-filling uses at most 1/N of the disk's time.
 const SHARE: u32 = 2;
-/// Between two looks whether somebody still writes, at first
-const BUSY: Duration = Duration::from_millis(10);
-/// and after some seconds in which somebody always did. Not sooner: a replica that has just found its cluster has little time
-/// before its first clients come.
-const ALWAYS_BUSY: Duration = Duration::from_millis(100);
-/// So much longer is the pause after each look that found somebody.
+/// Initial interval between checks whether the log is still being written.
+const MIN_BUSY_POLL: Duration = Duration::from_millis(10);
+/// Maximum of that interval, reached after a few seconds of continuous writes. It grows slowly because a newly formed
+/// cluster is idle only briefly before its first clients arrive.
+const MAX_BUSY_POLL: Duration = Duration::from_millis(100);
+/// Increase of the interval after each check that found the log busy.
 const STEP: Duration = Duration::from_millis(1);
-/// Between two looks whether there is a new file.
-const LOOK: Duration = Duration::from_secs(1);
+/// Interval between checks for a new segment, once the current one is filled.
+const SEGMENT_POLL: Duration = Duration::from_secs(1);
 
 /// The task that zero-fills the current log segment ahead of the writer.
 pub(crate) struct ZeroFiller {
@@ -33,19 +33,19 @@ pub(crate) struct ZeroFiller {
 impl ZeroFiller {
     /// Runs until the replica stops.
     pub(crate) async fn run(self) {
-        let (mut syncs, mut busy) = (0, BUSY);
+        let (mut syncs, mut busy) = (0, MIN_BUSY_POLL);
         loop {
             let before = std::mem::replace(&mut syncs, self.times.count.load(Ordering::Relaxed));
             let began = Instant::now();
             let pause = if before != syncs {
-                let next = (busy + STEP).min(ALWAYS_BUSY);
+                let next = (busy + STEP).min(MAX_BUSY_POLL);
                 std::mem::replace(&mut busy, next)
             } else {
-                busy = BUSY;
+                busy = MIN_BUSY_POLL;
                 match self.log.prewrite().await {
                     Ok(true) => began.elapsed() * (SHARE - 1),
-                    Ok(false) => LOOK,
-                    // Whoever writes next is told.
+                    Ok(false) => SEGMENT_POLL,
+                    // The next writer gets the same error and reports it.
                     Err(_) => return,
                 }
             };

@@ -15,33 +15,33 @@ use crate::seams::net::{MemberCertificate, Net};
 use crate::transport::certificate::{reject, require_name};
 use crate::transport::frame::{self, Outgoing};
 use crate::transport::link::{self, Stream, ask};
-use crate::transport::message::{Admission, Hello, PROTOCOL_OF_QUESTIONS, Purpose};
+use crate::transport::message::{Admission, Hello, PROTOCOL_OF_ADMISSION, Purpose};
 use crate::types::member_record::MemberV1;
 
-/// How long the cluster may take to note who takes a place.
-const ADMIT: Duration = Duration::from_secs(5);
-/// How long an answer may take: that and the way.
-const ANSWER: Duration = Duration::from_secs(6);
+/// Timeout for committing a slot claim.
+const ADMIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for the response: [`ADMIT_TIMEOUT`] plus network time.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// A request from a joining replica, or a feature level query.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum AdmissionRequest {
-    /// An empty directory asks for its place.
+    /// A replica with an empty data directory claims its member slot.
     Admit {
-        /// The id it has minted.
+        /// The temporary id that the replica generated.
         nonce: u64,
         /// Its name and addresses.
-        says: MemberV1,
-        /// The feature level it knows.
+        advertised: MemberV1,
+        /// The highest feature level that its binary supports.
         level: u32,
     },
-    /// Which feature level do you know?
+    /// Asks for the highest feature level that the receiver supports.
     Level,
     /// Asks for the name of a member. Only replicas of a secured cluster send it.
     MemberName {
         /// The caller's cluster.
         cluster_id: u64,
-        /// The member.
+        /// The member's id.
         id: u64,
     },
 }
@@ -49,82 +49,84 @@ pub(crate) enum AdmissionRequest {
 /// The response to an [`AdmissionRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum AdmissionResponse {
-    /// To an empty directory: its id, and the cluster's.
+    /// The claim succeeded.
     Member {
-        /// Its id from now on.
+        /// The replica's permanent member id.
         id: u64,
-        /// The cluster's.
+        /// The id of the cluster that it joined.
         cluster_id: u64,
     },
-    /// There is no place for it yet, or nobody who could say.
+    /// The replica should retry: it has no slot yet, no leader responded, or its certificate does not match the slot.
     Wait(String),
-    /// It will not be admitted; why.
-    Refused(String),
-    /// The feature level this member knows.
+    /// The claim is rejected permanently, for this reason.
+    Rejected(String),
+    /// The highest feature level that the receiver supports.
     Level(u32),
     /// The member's name, if the receiver lists it.
     MemberName(Option<String>),
 }
 
-/// Asks a peer. `hello` says who asks; its protocol and purpose are set here.
-pub(crate) async fn question(
+/// Sends a request to a peer. `hello` identifies the caller; its protocol and purpose are overwritten.
+pub(crate) async fn call(
     net: &dyn Net,
     hello: Hello,
     addr: &str,
     connect: Duration,
-    question: &AdmissionRequest,
+    request: &AdmissionRequest,
 ) -> io::Result<AdmissionResponse> {
-    let hello = Hello { protocol: PROTOCOL_OF_QUESTIONS, purpose: Purpose::Discovery, ..hello };
+    let hello = Hello { protocol: PROTOCOL_OF_ADMISSION, purpose: Purpose::Discovery, ..hello };
     let mut stream = link::open(net, &hello, addr, connect).await?;
-    let answered = tokio::time::timeout(ANSWER, ask(&mut stream, question)).await;
-    answered.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??.head()
+    let response = tokio::time::timeout(RESPONSE_TIMEOUT, ask(&mut stream, request)).await;
+    response.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??.head()
 }
 
-/// The feature level a member knows; 1 if it does not understand the question.
+/// Returns the highest feature level that a member supports, or 1 if it rejects the request.
 pub(crate) async fn level_of(net: &dyn Net, hello: Hello, addr: &str, connect: Duration) -> io::Result<u32> {
-    match question(net, hello, addr, connect, &AdmissionRequest::Level).await {
+    match call(net, hello, addr, connect, &AdmissionRequest::Level).await {
         Ok(AdmissionResponse::Level(level)) => Ok(level),
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(1),
         Err(error) => Err(error),
-        Ok(other) => Err(io::Error::new(io::ErrorKind::InvalidData, format!("{other:?}"))),
+        Ok(other) => {
+            Err(io::Error::new(io::ErrorKind::InvalidData, format!("unexpected response: {other:?}")))
+        }
     }
 }
 
-/// Answers a peer. `forwarder` is there once this replica is a member and runs.
-pub(crate) async fn answer(
+/// Responds to a peer's request. `forwarder` is `None` until this replica is a running member.
+pub(crate) async fn respond(
     stream: &mut Stream,
     cluster_id: u64,
     forwarder: Option<&ChangeForwarder>,
     certificate: Option<&dyn MemberCertificate>,
 ) -> io::Result<()> {
     let Some(frame) = frame::read_short(stream).await? else { return Ok(()) };
-    let answer = match frame.head::<AdmissionRequest>()? {
+    let response = match frame.head::<AdmissionRequest>()? {
         AdmissionRequest::Level => AdmissionResponse::Level(FEATURE_LEVEL),
         AdmissionRequest::MemberName { cluster_id: asked, id } => {
             let forwarder = forwarder.filter(|_| asked == cluster_id);
             let member = forwarder.and_then(|it| Some(it.status.borrow().member(id)?.member.clone()));
             AdmissionResponse::MemberName(member.filter(|it| !it.is_vacant()).map(|it| it.name))
         }
-        AdmissionRequest::Admit { nonce, says, level } => {
-            match (check_claim(certificate, &says), forwarder) {
+        AdmissionRequest::Admit { nonce, advertised, level } => {
+            match (check_claim(certificate, &advertised), forwarder) {
                 (Err(error), _) => AdmissionResponse::Wait(error.to_string()),
-                (Ok(()), None) => AdmissionResponse::Wait("it is starting".into()),
-                (Ok(()), Some(forwarder)) => admit(forwarder, cluster_id, nonce, &says, level).await,
+                (Ok(()), None) => AdmissionResponse::Wait("the member is still starting".into()),
+                (Ok(()), Some(forwarder)) => admit(forwarder, cluster_id, nonce, &advertised, level).await,
             }
         }
     };
-    frame::write(stream, &Outgoing::new(&answer, vec![])?).await?;
+    frame::write(stream, &Outgoing::new(&response, vec![])?).await?;
     stream.flush().await
 }
 
 /// A slot is added by its address, so only a certificate for that host may claim it.
-fn check_claim(certificate: Option<&dyn MemberCertificate>, says: &MemberV1) -> io::Result<()> {
-    require_name(certificate, &says.name)?;
-    match certificate.filter(|certificate| !certificate.covers(&says.peer_addr)) {
+fn check_claim(certificate: Option<&dyn MemberCertificate>, advertised: &MemberV1) -> io::Result<()> {
+    require_name(certificate, &advertised.name)?;
+    match certificate.filter(|certificate| !certificate.covers(&advertised.peer_addr)) {
         None => Ok(()),
         Some(certificate) => Err(reject(
             certificate,
-            &format!("the certificate is not valid for the slot at {:?}", says.peer_addr),
+            &format!("the certificate is not valid for the slot at {:?}", advertised.peer_addr),
         )),
     }
 }
@@ -133,21 +135,22 @@ async fn admit(
     forwarder: &ChangeForwarder,
     cluster_id: u64,
     nonce: u64,
-    says: &MemberV1,
+    advertised: &MemberV1,
     level: u32,
 ) -> AdmissionResponse {
     let needed = forwarder.handler.state.feature_level();
     if level < needed {
-        return AdmissionResponse::Refused(format!(
-            "the cluster has feature level {needed} and this version of metastored knows {level}: use a newer one"
+        return AdmissionResponse::Rejected(format!(
+            "the cluster has feature level {needed}, but this version of metastored supports only {level}: \
+             use a newer version"
         ));
     }
-    match forwarder.admit(nonce, says, ADMIT).await {
+    match forwarder.admit(nonce, advertised, ADMIT_TIMEOUT).await {
         Admission::Member(id) => AdmissionResponse::Member { id, cluster_id },
-        Admission::NoPlace => AdmissionResponse::Wait(format!(
-            "it has a cluster; waiting to be added to it: metactl member add {} --peer {}",
-            says.name, says.peer_addr
+        Admission::NoSlot => AdmissionResponse::Wait(format!(
+            "a cluster already exists; waiting to be added to it: run metactl member add {} --peer {}",
+            advertised.name, advertised.peer_addr
         )),
-        Admission::Refused(why) => AdmissionResponse::Refused(why),
+        Admission::Rejected(reason) => AdmissionResponse::Rejected(reason),
     }
 }

@@ -29,52 +29,53 @@ pub(crate) struct ChangeForwarder {
 
 /// The outcome of a request, after all retries.
 enum ChangeOutcome {
-    /// It is done; for an empty directory, with its answer.
+    /// The request succeeded. A slot claim also has its result.
     Done(Option<Admission>),
-    /// It was refused. Perhaps only because an attempt before had been made.
-    Refused(ChangeRefusal, MaybeApplied),
-    /// Nobody took it, as far as is known.
+    /// The request was rejected, possibly because an earlier attempt had already applied it.
+    Rejected(ChangeRefusal, MaybeApplied),
+    /// No leader completed the request before the deadline.
     NoResponse(MaybeApplied),
 }
 
-/// Whether an attempt before may have been carried out.
+/// Whether an earlier attempt may have been applied.
 type MaybeApplied = bool;
 
 impl ChangeForwarder {
-    /// Makes a change.
+    /// Applies a membership change through the leader.
     pub(crate) async fn change(&self, change: &MemberChange, timeout: Duration) -> Result<(), ChangeError> {
         match self.forward(&MembershipRequest::Change(change.clone()), timeout).await {
             ChangeOutcome::Done(_) => Ok(()),
-            ChangeOutcome::Refused(refusal, true) if was_made(change, &refusal) => Ok(()),
-            ChangeOutcome::Refused(refusal, _) => Err(refusal.into()),
+            ChangeOutcome::Rejected(rejection, true) if already_applied(change, &rejection) => Ok(()),
+            ChangeOutcome::Rejected(rejection, _) => Err(rejection.into()),
             ChangeOutcome::NoResponse(true) => Err(ChangeError::Unknown),
             ChangeOutcome::NoResponse(false) => Err(ChangeError::NoLeader),
         }
     }
 
-    /// Asks the leader for an empty directory's place.
-    pub(crate) async fn admit(&self, nonce: u64, says: &MemberV1, timeout: Duration) -> Admission {
-        match self.forward(&MembershipRequest::Place { nonce, says: says.clone() }, timeout).await {
+    /// Claims the member slot of a replica with an empty data directory, through the leader.
+    pub(crate) async fn admit(&self, nonce: u64, advertised: &MemberV1, timeout: Duration) -> Admission {
+        match self.forward(&MembershipRequest::Claim { nonce, advertised: advertised.clone() }, timeout).await
+        {
             ChangeOutcome::Done(Some(admission)) => admission,
-            ChangeOutcome::Done(None) | ChangeOutcome::Refused(..) | ChangeOutcome::NoResponse(_) => {
-                Admission::NoPlace
+            ChangeOutcome::Done(None) | ChangeOutcome::Rejected(..) | ChangeOutcome::NoResponse(_) => {
+                Admission::NoSlot
             }
         }
     }
 
-    async fn forward(&self, asked: &MembershipRequest, timeout: Duration) -> ChangeOutcome {
+    async fn forward(&self, request: &MembershipRequest, timeout: Duration) -> ChangeOutcome {
         let deadline = Instant::now() + timeout;
         let mut maybe_applied = false;
         let mut backoff = Policy::LEADER_CHANGE.start_seeded(self.peers.me.member_id);
         loop {
-            match timeout_at(deadline, self.ask_leader(asked, timeout)).await {
+            match timeout_at(deadline, self.ask_leader(request, timeout)).await {
                 Ok(MembershipResponse::Done) => return ChangeOutcome::Done(None),
-                Ok(MembershipResponse::Place(admission)) => return ChangeOutcome::Done(Some(admission)),
-                Ok(MembershipResponse::Refused(refusal)) => {
-                    return ChangeOutcome::Refused(refusal, maybe_applied);
+                Ok(MembershipResponse::Claim(admission)) => return ChangeOutcome::Done(Some(admission)),
+                Ok(MembershipResponse::Rejected(rejection)) => {
+                    return ChangeOutcome::Rejected(rejection, maybe_applied);
                 }
                 Ok(MembershipResponse::NotLeader(_)) => {}
-                Ok(MembershipResponse::Doubtful) => maybe_applied = true,
+                Ok(MembershipResponse::OutcomeUnknown) => maybe_applied = true,
                 Err(_) => return ChangeOutcome::NoResponse(true),
             }
             if timeout_at(deadline, tokio::time::sleep(backoff.next_delay())).await.is_err() {
@@ -83,29 +84,29 @@ impl ChangeForwarder {
         }
     }
 
-    async fn ask_leader(&self, asked: &MembershipRequest, timeout: Duration) -> MembershipResponse {
+    async fn ask_leader(&self, request: &MembershipRequest, timeout: Duration) -> MembershipResponse {
         let status = self.status.borrow().clone();
         match self.peers.route(status.leader, &status) {
             None => MembershipResponse::NotLeader(NotLeader { leader: None }),
-            Some(Route::Local) => self.handler.answer(asked).await,
+            Some(Route::Local) => self.handler.handle(request).await,
             Some(Route::Remote(links)) => {
-                match links.control.call(Request::Members(asked.clone()), vec![], timeout).await {
+                match links.control.call(Request::Members(request.clone()), vec![], timeout).await {
                     Ok(Reply::Members(changed)) => changed,
                     Err(LinkError::Unreachable { .. }) => {
                         MembershipResponse::NotLeader(NotLeader { leader: None })
                     }
-                    Ok(_) | Err(LinkError::NoAnswer(_)) => MembershipResponse::Doubtful,
+                    Ok(_) | Err(LinkError::NoResponse(_)) => MembershipResponse::OutcomeUnknown,
                 }
             }
         }
     }
 }
 
-/// True if the refusal says that an attempt before was successful.
-fn was_made(change: &MemberChange, refusal: &ChangeRefusal) -> bool {
+/// Returns true if the rejection implies that an earlier attempt succeeded.
+fn already_applied(change: &MemberChange, rejection: &ChangeRefusal) -> bool {
     match change {
-        MemberChange::Remove { .. } => *refusal == ChangeRefusal::NotFound,
-        MemberChange::Promote { .. } => *refusal == ChangeRefusal::NotLearner,
+        MemberChange::Remove { .. } => *rejection == ChangeRefusal::NotFound,
+        MemberChange::Promote { .. } => *rejection == ChangeRefusal::NotLearner,
         MemberChange::Add { .. } | MemberChange::Update { .. } => false,
     }
 }

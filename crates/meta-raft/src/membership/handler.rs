@@ -22,8 +22,8 @@ use crate::types::member::{ChangeRefusal, HTTPS, MemberChange};
 use crate::types::member_record::MemberV1;
 use crate::types::{EntryPayload, LogId, Membership, TypeConfig};
 
-/// How long a change is planned again before whoever asked is told to come back.
-const ATTEMPTS: Duration = Duration::from_secs(5);
+/// How long a change is replanned before the caller is told to retry.
+const REPLAN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The feature level from which members can be added.
 const SLOTS_LEVEL: u32 = 2;
@@ -36,59 +36,59 @@ pub(crate) struct MembershipHandler {
     pub(crate) member_id: u64,
     pub(crate) raft: Raft,
     pub(crate) state: Arc<State>,
-    /// A member that did not answer for so long counts as away.
+    /// A member that has not responded for this long counts as unreachable.
     pub(crate) unreachable_after: Duration,
-    /// See [`ReplicationStatus::max_learners`].
+    /// Maximum number of learners that await promotion by an operator.
     pub(crate) max_learners: usize,
 }
 
 impl MembershipHandler {
-    /// Does what is asked.
-    pub(crate) async fn answer(&self, asked: &MembershipRequest) -> MembershipResponse {
-        match asked {
+    /// Handles a membership change or a slot claim.
+    pub(crate) async fn handle(&self, request: &MembershipRequest) -> MembershipResponse {
+        match request {
             MembershipRequest::Change(change) => self.change(change).await,
-            MembershipRequest::Place { nonce, says } => self.admit(*nonce, says).await,
+            MembershipRequest::Claim { nonce, advertised } => self.admit(*nonce, advertised).await,
         }
     }
 
-    /// Makes a change.
+    /// Applies a change, if the cluster's feature level allows it.
     pub(crate) async fn change(&self, change: &MemberChange) -> MembershipResponse {
         match self.state.feature_level() {
             // The cluster is being formed.
-            0 => return self.later().await,
+            0 => return self.retry_later().await,
             // A removal needs no newer format, and a dead member may be what keeps the level from rising.
             level if level < SLOTS_LEVEL && !matches!(change, MemberChange::Remove { .. }) => {
-                return MembershipResponse::Refused(ChangeRefusal::OldMember);
+                return MembershipResponse::Rejected(ChangeRefusal::OldMember);
             }
             level if level < TLS_LEVEL && adds_tls_address(change) => {
-                return MembershipResponse::Refused(ChangeRefusal::OldMember);
+                return MembershipResponse::Rejected(ChangeRefusal::OldMember);
             }
             _ => {}
         }
         self.until_done(|now, replication| plan::step(now, change, replication)).await
     }
 
-    /// Notes a member's name and addresses.
-    pub(crate) async fn announce(&self, id: u64, says: &MemberV1) -> MembershipResponse {
-        self.until_done(|now, _| plan::announce(now, id, says)).await
+    /// Records a member's name and addresses.
+    pub(crate) async fn announce(&self, id: u64, advertised: &MemberV1) -> MembershipResponse {
+        self.until_done(|now, _| plan::announce(now, id, advertised)).await
     }
 
-    /// Gives an empty directory its place, if there is one.
-    async fn admit(&self, nonce: u64, says: &MemberV1) -> MembershipResponse {
-        let mut admission = Admission::NoPlace;
+    /// Assigns a member slot to a replica with an empty data directory, if one exists for its address.
+    async fn admit(&self, nonce: u64, advertised: &MemberV1) -> MembershipResponse {
+        let mut admission = Admission::NoSlot;
         let changed = self
             .until_done(|now, _| {
-                let (answer, step) = match plan::claim(now, nonce, says) {
+                let (response, step) = match plan::claim(now, nonce, advertised) {
                     Claim::Taken(id) => (Admission::Member(id), Step::Nothing),
                     Claim::Free(id, member) => (Admission::Member(id), Step::Details(id, member)),
-                    Claim::NoPlace => (Admission::NoPlace, Step::Nothing),
-                    Claim::Refused(why) => (Admission::Refused(why), Step::Nothing),
+                    Claim::NoSlot => (Admission::NoSlot, Step::Nothing),
+                    Claim::Rejected(reason) => (Admission::Rejected(reason), Step::Nothing),
                 };
-                admission = answer;
+                admission = response;
                 Ok(step)
             })
             .await;
-        if changed == MembershipResponse::Done { MembershipResponse::Place(admission) } else { changed }
+        if changed == MembershipResponse::Done { MembershipResponse::Claim(admission) } else { changed }
     }
 
     async fn until_done(
@@ -97,7 +97,7 @@ impl MembershipHandler {
     ) -> MembershipResponse {
         let started = tokio::time::Instant::now();
         let mut backoff = Policy::LEADER_CHANGE.start_seeded(self.member_id);
-        while started.elapsed() < ATTEMPTS {
+        while started.elapsed() < REPLAN_TIMEOUT {
             let metrics = self.raft.metrics().borrow_watched().clone();
             if !metrics.state.is_leader() {
                 return MembershipResponse::NotLeader(NotLeader { leader: metrics.current_leader });
@@ -107,12 +107,12 @@ impl MembershipHandler {
                 last_membership_log_id: *metrics.membership_config.log_id(),
             };
             let written = match plan(now, &self.replication(&metrics)) {
-                // A new leader has yet to hear from the others.
+                // A new leader has not heard from the other members yet.
                 Err(ChangeRefusal::LosesMajority) if started.elapsed() < self.unreachable_after => {
                     tokio::time::sleep(backoff.next_delay()).await;
                     continue;
                 }
-                Err(refusal) => return MembershipResponse::Refused(refusal),
+                Err(rejection) => return MembershipResponse::Rejected(rejection),
                 Ok(Step::Nothing) => return MembershipResponse::Done,
                 Ok(Step::HandOver) => return self.hand_over().await,
                 Ok(Step::Members(next)) => {
@@ -125,7 +125,7 @@ impl MembershipHandler {
             };
             match written {
                 Ok(_) => return MembershipResponse::Done,
-                Err(RaftError::Fatal(_)) => return MembershipResponse::Doubtful,
+                Err(RaftError::Fatal(_)) => return MembershipResponse::OutcomeUnknown,
                 Err(RaftError::APIError(error)) => match outcome(error) {
                     Some(changed) => return changed,
                     None => tokio::time::sleep(backoff.next_delay()).await,
@@ -135,17 +135,17 @@ impl MembershipHandler {
         MembershipResponse::NotLeader(NotLeader { leader: None })
     }
 
-    /// The leader is to go: another one has to take over and be asked.
+    /// Transfers leadership because the leader itself is being removed. The caller then retries at the new leader.
     async fn hand_over(&self) -> MembershipResponse {
         if let Some(to) = successor(&self.raft) {
-            // Refused only by a replica that has stopped.
+            // Fails only if the replica has stopped.
             let _ = self.raft.trigger().transfer_leader(to).await;
         }
-        self.later().await
+        self.retry_later().await
     }
 
-    /// Nothing was changed, and in a moment somebody may be able to.
-    async fn later(&self) -> MembershipResponse {
+    /// Tells the caller to retry, after a short delay. Nothing was changed.
+    async fn retry_later(&self) -> MembershipResponse {
         tokio::time::sleep(Policy::LEADER_CHANGE.cap()).await;
         MembershipResponse::NotLeader(NotLeader { leader: None })
     }
@@ -155,14 +155,14 @@ impl MembershipHandler {
         let index = |matched: &Option<LogId>| matched.as_ref().map_or(0, |id| id.index);
         let matched = metrics.replication.iter().flatten().map(|(id, matched)| (*id, index(matched)));
         let heard = metrics.heartbeat.iter().flatten();
-        let lately = heard.filter(|(_, at)| {
+        let recent = heard.filter(|(_, at)| {
             at.is_some_and(|at| now.saturating_duration_since(*at) < self.unreachable_after)
         });
         ReplicationStatus {
             me: metrics.id,
             last_log: metrics.last_log_index.unwrap_or(0),
             matched: matched.collect(),
-            reachable: lately.map(|(id, _)| *id).chain([metrics.id]).collect(),
+            reachable: recent.map(|(id, _)| *id).chain([metrics.id]).collect(),
             max_learners: self.max_learners,
         }
     }
@@ -172,14 +172,14 @@ fn adds_tls_address(change: &MemberChange) -> bool {
     matches!(change, MemberChange::Add { peer_addr, .. } | MemberChange::Update { peer_addr, .. } if peer_addr.starts_with(HTTPS))
 }
 
-/// What a refusal of openraft means for a change. None: it is to be planned again.
+/// Maps an openraft error to a response. Returns `None` if the change should be replanned.
 fn outcome(error: ClientWriteError<TypeConfig>) -> Option<MembershipResponse> {
     match error {
         ClientWriteError::ForwardToLeader(forward) => {
             Some(MembershipResponse::NotLeader(NotLeader { leader: forward.leader_id }))
         }
-        ClientWriteError::LogEntryDiscarded(_) => Some(MembershipResponse::Doubtful),
-        // Another change is on its way, or came in between.
+        ClientWriteError::LogEntryDiscarded(_) => Some(MembershipResponse::OutcomeUnknown),
+        // Another change is in flight, or was appended after this one was planned.
         ClientWriteError::PreconditionFailed(_) => None,
         ClientWriteError::ChangeMembershipError(error) => {
             match error {
@@ -188,7 +188,7 @@ fn outcome(error: ClientWriteError<TypeConfig>) -> Option<MembershipResponse> {
                 | ChangeMembershipError::LearnerNotFound(_)
                 | ChangeMembershipError::UnsupportedMembershipTransition(_)
                 | ChangeMembershipError::NodeMetadataChanged(_) => {
-                    tracing::error!(%error, "a change of the membership that was planned wrongly");
+                    tracing::error!(%error, "openraft rejected a planned membership change as invalid");
                 }
             }
             None

@@ -9,26 +9,26 @@ use crate::types::Membership;
 use crate::types::member::{ChangeRefusal, MAX_MEMBERS, Member, MemberChange, without_scheme};
 use crate::types::member_record::MemberV1;
 
-/// Entries a learner may lag behind and still be taken for in sync: a moment of work.
+/// Maximum lag, in entries, at which a learner counts as in sync.
 const IN_SYNC_ENTRIES: u64 = 1024;
 
-/// What the leader knows of the members now.
+/// The leader's current view of replication progress.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ReplicationStatus {
-    /// The leader.
+    /// The leader's id.
     pub(crate) me: u64,
-    /// The last entry of its log.
+    /// Index of the last entry in the leader's log.
     pub(crate) last_log: u64,
-    /// How far the log of each other one agrees.
+    /// Index of the last matching entry of each other member.
     pub(crate) matched: BTreeMap<u64, u64>,
-    /// Who answered lately; the leader is among them.
+    /// The members that responded recently, including the leader.
     pub(crate) reachable: BTreeSet<u64>,
-    /// Learners that may wait for an operator at a time.
+    /// Maximum number of learners that await promotion by an operator.
     pub(crate) max_learners: usize,
 }
 
 impl ReplicationStatus {
-    /// True if the member would not hold up the others as a voter.
+    /// Returns true if the member is reachable and in sync, so that it would not delay commits as a voter.
     pub(crate) fn keeps_up(&self, id: u64) -> bool {
         let behind = |matched: &u64| self.last_log.saturating_sub(*matched) <= IN_SYNC_ENTRIES;
         self.reachable.contains(&id) && self.matched.get(&id).is_some_and(behind)
@@ -42,17 +42,17 @@ impl ReplicationStatus {
 /// The next step of a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Everything is as it was asked for.
+    /// The membership already has the requested form.
     Nothing,
-    /// These are the members.
+    /// Append this membership.
     Members(Membership),
-    /// This is what is known of one of them.
+    /// Replace the name and addresses of one member.
     Details(u64, Member),
-    /// Another one has to lead first.
+    /// Transfer leadership first, because the change removes the leader.
     HandOver,
 }
 
-/// The next step of a change, see the module.
+/// Plans the next step of `change` against the membership `now`.
 pub(crate) fn step(
     now: &Membership,
     change: &MemberChange,
@@ -72,14 +72,16 @@ pub(crate) fn step(
     }
 }
 
-/// Notes what a member says of itself.
-pub(crate) fn announce(now: &Membership, id: u64, says: &MemberV1) -> Result<Step, ChangeRefusal> {
+/// Plans the update of a member to the name and addresses that it advertises.
+pub(crate) fn announce(now: &Membership, id: u64, advertised: &MemberV1) -> Result<Step, ChangeRefusal> {
     let member = now.get_node(&id).ok_or(ChangeRefusal::NotFound)?;
-    if says.peer_addr != member.peer_addr && at(now, &says.peer_addr).is_some_and(|(other, _)| other != id) {
+    if advertised.peer_addr != member.peer_addr
+        && at(now, &advertised.peer_addr).is_some_and(|(other, _)| other != id)
+    {
         return Err(ChangeRefusal::AddressTaken);
     }
     let (claim, stays_learner) = (member.claim, member.stays_learner);
-    Ok(details(id, member, Member { claim, stays_learner, ..Member::from(says.clone()) }))
+    Ok(details(id, member, Member { claim, stays_learner, ..Member::from(advertised.clone()) }))
 }
 
 fn details(id: u64, known: &Member, wanted: Member) -> Step {
@@ -145,36 +147,36 @@ fn promote(now: &Membership, id: u64, replication: &ReplicationStatus) -> Result
     members(voters, nodes(now))
 }
 
-/// What becomes of an empty directory that asks for its place.
+/// The result of planning a slot claim.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Claim {
-    /// It has this id.
+    /// The replica has already claimed the slot with this id.
     Taken(u64),
-    /// It will have this id, once this is noted.
+    /// The replica gets the slot with this id, once the member record is committed.
     Free(u64, Member),
-    /// There is no place for it yet.
-    NoPlace,
-    /// It will never have one; why.
-    Refused(String),
+    /// No slot has been added for the replica's address yet.
+    NoSlot,
+    /// The claim is rejected permanently, for this reason.
+    Rejected(String),
 }
 
-/// Decides about an empty directory that minted `nonce` and says this of itself.
-pub(crate) fn claim(now: &Membership, nonce: u64, says: &MemberV1) -> Claim {
-    let MemberV1 { name, peer_addr, .. } = says;
-    let Some((id, member)) = at(now, peer_addr) else { return Claim::NoPlace };
+/// Plans the slot claim of a replica with an empty data directory and the temporary id `nonce`.
+pub(crate) fn claim(now: &Membership, nonce: u64, advertised: &MemberV1) -> Claim {
+    let MemberV1 { name, peer_addr, .. } = advertised;
+    let Some((id, member)) = at(now, peer_addr) else { return Claim::NoSlot };
     if !member.is_vacant() {
         return match member.claim == nonce {
             true => Claim::Taken(id),
-            false => Claim::Refused(format!(
-                "another data directory took the place at {peer_addr} as member {id:x} before: use that directory, or \
+            false => Claim::Rejected(format!(
+                "another data directory has already joined at {peer_addr} as member {id:x}: use that directory, or \
                  remove the member and add it again"
             )),
         };
     }
     if now.nodes().any(|(_, other)| other.name == *name) {
-        return Claim::Refused(format!("a member is called {name} already: set another node.name"));
+        return Claim::Rejected(format!("a member named {name} already exists: set a different node.name"));
     }
-    Claim::Free(id, Member { claim: nonce, stays_learner: member.stays_learner, ..says.clone().into() })
+    Claim::Free(id, Member { claim: nonce, stays_learner: member.stays_learner, ..advertised.clone().into() })
 }
 
 fn at<'a>(now: &'a Membership, peer_addr: &str) -> Option<(u64, &'a Member)> {
@@ -193,7 +195,7 @@ fn nodes(now: &Membership) -> BTreeMap<u64, Member> {
 }
 
 fn members(voters: BTreeSet<u64>, nodes: BTreeMap<u64, Member>) -> Result<Step, ChangeRefusal> {
-    // Refused only if a voter had no details or nobody was left to vote, which the callers have ruled out.
+    // Fails only if a voter has no member record or no voter remains, which the callers have ruled out.
     Membership::new(vec![voters], nodes).map(Step::Members).map_err(|_| ChangeRefusal::LosesMajority)
 }
 

@@ -19,7 +19,7 @@ const KEY_OVERHEAD: u64 = 64;
 pub struct DiskSpace {
     /// Available to the replica. Includes the log's spare files and excludes its reserve.
     pub free: u64,
-    /// That the next checkpoint and the log meanwhile may take.
+    /// Space that the next checkpoint and the log's growth until then may need.
     pub needed: u64,
 }
 

@@ -5,9 +5,10 @@
 //!
 //! * If a majority of voters agrees on a different hash, this replica stops serving and deletes its checkpoints.
 //!   At its next start it fetches the state from a peer or rebuilds it from the log.
-//! * If no majority agrees, the CORRUPT alarm stops all replicas until an operator intervenes.
+//! * If no majority agrees, the CORRUPT alarm makes all replicas reject requests until an operator clears it.
 //!
 //! The hash is incremental and misses a value that changes in memory later. The next checkpoint detects that.
+//! Hashes are not compared while the cluster's feature level is below this binary's, as during a rolling upgrade.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,45 +26,45 @@ use crate::transport::message::{Reply, Request};
 use crate::transport::peers::Peers;
 use crate::types::status::RaftStatus;
 
-/// Between two comparisons.
+/// Interval between comparisons.
 const COMPARE_EVERY: Duration = Duration::from_secs(5);
-/// How long an answer may take.
-const ANSWER: Duration = Duration::from_secs(1);
-/// How long the alarm may take.
-const ALARM: Duration = Duration::from_secs(10);
+/// Timeout of a request for a peer's hashes.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for raising the alarm.
+const ALARM_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a comparison shows.
+/// The result of a comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Verdict {
-    /// Nobody differs, or too few could be compared.
-    Sound,
-    /// Most voters have another state after this entry.
+    /// This replica agrees with the majority, or too few voters could be compared.
+    Consistent,
+    /// A majority of voters has a different state after this entry.
     Outvoted(u64),
-    /// They differ after this entry, and no majority agrees.
+    /// The states differ after this entry, and no majority agrees.
     Undecided(u64),
 }
 
-/// Compares at the newest entry that most of the `voters` have noted. `mine` and `others` are notes; a replica that does
-/// not vote compares itself, too, but has no say.
-fn compare(mine: &[StateHash], others: &[Vec<StateHash>], voters: usize, i_vote: bool) -> Verdict {
+/// Compares the hashes at the newest entry for which a majority of `voters` has one. A learner checks its own hash
+/// against the result, but its hash does not count.
+fn compare(mine: &[StateHash], others: &[Vec<StateHash>], voters: usize, is_voter: bool) -> Verdict {
     let majority = voters / 2 + 1;
     for (index, hash) in mine.iter().rev() {
         let at =
-            |notes: &Vec<StateHash>| notes.iter().find(|(other, _)| other == index).map(|(_, hash)| *hash);
+            |hashes: &Vec<StateHash>| hashes.iter().find(|(other, _)| other == index).map(|(_, hash)| *hash);
         let mut votes: BTreeMap<u64, usize> = BTreeMap::new();
-        others.iter().filter_map(at).chain(i_vote.then_some(*hash)).for_each(|hash| {
+        others.iter().filter_map(at).chain(is_voter.then_some(*hash)).for_each(|hash| {
             *votes.entry(hash).or_default() += 1;
         });
         if votes.values().sum::<usize>() < majority {
             continue;
         }
         return match votes.iter().find(|(_, count)| **count >= majority) {
-            Some((agreed, _)) if agreed == hash => Verdict::Sound,
+            Some((agreed, _)) if agreed == hash => Verdict::Consistent,
             Some(_) => Verdict::Outvoted(*index),
             None => Verdict::Undecided(*index),
         };
     }
-    Verdict::Sound
+    Verdict::Consistent
 }
 
 /// The task that compares state hashes with the voters.
@@ -76,7 +77,7 @@ pub(crate) struct IntegrityMonitor {
 }
 
 impl IntegrityMonitor {
-    /// Runs until the replica stops, or has to.
+    /// Runs until the replica stops or is found to have diverged.
     pub(crate) async fn run(self) {
         loop {
             tokio::time::sleep(COMPARE_EVERY).await;
@@ -84,17 +85,17 @@ impl IntegrityMonitor {
                 continue;
             }
             match self.compare().await {
-                Verdict::Sound => {}
+                Verdict::Consistent => {}
                 Verdict::Undecided(index) => self.alarm(index).await,
                 Verdict::Outvoted(index) => {
-                    let why = format!(
-                        "the state of this replica differs from the majority's after entry {index}: it has left service, \
-                         and takes the state from the others when it is started again"
+                    let reason = format!(
+                        "the state of this replica differs from the majority's after entry {index}: it has stopped \
+                         serving; restart it to rebuild its state from the log or a peer"
                     );
-                    if let Err(error) = self.checkpoints.distrust().await {
-                        tracing::error!(%error, "checkpoints of a state that is wrong stay on disk");
+                    if let Err(error) = self.checkpoints.discard_all().await {
+                        tracing::error!(%error, "failed to remove the checkpoints of a diverged state");
                     }
-                    self.state.mark_failed(why);
+                    self.state.mark_failed(reason);
                     return;
                 }
             }
@@ -104,19 +105,19 @@ impl IntegrityMonitor {
     async fn compare(&self) -> Verdict {
         let status = self.status.borrow().clone();
         let others = status.members.iter().filter(|other| other.voter && other.id != status.member_id);
-        let questions = others.map(|other| {
+        let requests = others.map(|other| {
             let links = self.peers.links(other.id, &other.member.peer_addr);
-            async move { links.control.call(Request::StateHashes, vec![], ANSWER).await }
+            async move { links.control.call(Request::StateHashes, vec![], RESPONSE_TIMEOUT).await }
         });
-        let answers = futures_util::future::join_all(questions).await;
-        let notes = answers.into_iter().filter_map(|answer| match answer {
-            Ok(Reply::StateHashes(notes)) => Some(notes),
+        let responses = futures_util::future::join_all(requests).await;
+        let hashes = responses.into_iter().filter_map(|response| match response {
+            Ok(Reply::StateHashes(hashes)) => Some(hashes),
             _ => None,
         });
-        let notes: Vec<_> = notes.collect();
+        let hashes: Vec<_> = hashes.collect();
         let voters = status.members.iter().filter(|member| member.voter).count();
-        let i_vote = status.member(status.member_id).is_some_and(|me| me.voter);
-        compare(&self.state.hashes.newest(), &notes, voters, i_vote)
+        let is_voter = status.member(status.member_id).is_some_and(|me| me.voter);
+        compare(&self.state.hashes.newest(), &hashes, voters, is_voter)
     }
 
     async fn alarm(&self, index: u64) {
@@ -126,10 +127,12 @@ impl IntegrityMonitor {
         }
         tracing::error!(
             index,
-            "replicas differ and no majority agrees: everything is stopped by the alarm CORRUPT"
+            "state hashes differ and no majority agrees; raising the CORRUPT alarm to reject all requests"
         );
-        if let Err(error) = self.proposer.propose(&Command::SetAlarm { alarm, raised: true }, ALARM).await {
-            tracing::error!(%error, "the alarm is not raised yet");
+        if let Err(error) =
+            self.proposer.propose(&Command::SetAlarm { alarm, raised: true }, ALARM_TIMEOUT).await
+        {
+            tracing::error!(%error, "failed to raise the CORRUPT alarm; retrying at the next comparison");
         }
     }
 }
@@ -142,16 +145,16 @@ mod tests {
     fn most_voters_decide_and_a_tie_is_nobodys() {
         let (a, b, c) = (vec![(64, 1), (128, 2)], vec![(64, 1), (128, 9)], vec![(64, 1), (128, 7)]);
         let verdict = |mine: &Vec<StateHash>, others: &[&Vec<StateHash>], voters| {
-            compare(mine, &others.iter().map(|notes| (*notes).clone()).collect::<Vec<_>>(), voters, true)
+            compare(mine, &others.iter().map(|hashes| (*hashes).clone()).collect::<Vec<_>>(), voters, true)
         };
-        assert_eq!(verdict(&a, &[&a, &b], 3), Verdict::Sound);
+        assert_eq!(verdict(&a, &[&a, &b], 3), Verdict::Consistent);
         assert_eq!(verdict(&b, &[&a, &a], 3), Verdict::Outvoted(128));
         assert_eq!(verdict(&a, &[&b, &c], 3), Verdict::Undecided(128));
         assert_eq!(verdict(&a, &[&b], 3), Verdict::Undecided(128), "one of three is away");
-        assert_eq!(verdict(&a, &[], 3), Verdict::Sound, "nobody to compare with");
-        assert_eq!(verdict(&a, &[], 1), Verdict::Sound);
+        assert_eq!(verdict(&a, &[], 3), Verdict::Consistent, "nobody to compare with");
+        assert_eq!(verdict(&a, &[], 1), Verdict::Consistent);
         // One that lags is compared where it was last.
-        assert_eq!(verdict(&b, &[&vec![(64, 1)], &vec![(64, 1)]], 3), Verdict::Sound);
+        assert_eq!(verdict(&b, &[&vec![(64, 1)], &vec![(64, 1)]], 3), Verdict::Consistent);
         // A learner has no say, but learns the verdict.
         assert_eq!(compare(&b, &[a.clone(), a.clone(), a], 3, false), Verdict::Outvoted(128));
     }

@@ -23,13 +23,13 @@ use crate::adapter::Raft;
 use crate::transport::peers::Peers;
 use crate::types::status::RaftStatus;
 
-/// A port may outlive the connections of its process for a moment.
-const LOOKS: usize = 3;
-/// Between two looks.
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
-/// Between the tries of two voters: enough for a vote and its sync on a common disk.
-const TURN: Duration = Duration::from_millis(40);
-/// How often each voter tries before it leaves the matter to the election timeout.
+/// Number of connection attempts. A dying process may keep its port open briefly after its connections close.
+const PROBES: usize = 3;
+/// Interval between those attempts.
+const PROBE_INTERVAL: Duration = Duration::from_millis(5);
+/// Delay between the campaigns of two voters: enough for a vote and its sync on a typical disk.
+const CAMPAIGN_STAGGER: Duration = Duration::from_millis(40);
+/// Number of campaigns per voter before it falls back to the election timeout.
 const ROUNDS: usize = 3;
 
 /// The task that starts an election when the leader's process has exited.
@@ -37,7 +37,7 @@ pub(crate) struct LeaderFailureMonitor {
     pub(crate) raft: Raft,
     pub(crate) peers: Arc<Peers>,
     pub(crate) status: watch::Receiver<RaftStatus>,
-    /// Told whenever a connection from the leader ended.
+    /// Notified whenever a connection from the leader closes.
     pub(crate) left: Arc<Notify>,
 }
 
@@ -55,24 +55,28 @@ impl LeaderFailureMonitor {
         }
     }
 
-    /// True if the port refuses.
+    /// Returns true if the leader's peer port refuses connections.
     async fn is_gone(&self, address: &str) -> bool {
-        for _ in 0..LOOKS {
+        for _ in 0..PROBES {
             let connected = tokio::time::timeout(self.peers.connect_timeout, self.peers.net.connect(address));
             match connected.await {
                 Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => return true,
-                Ok(_) => tokio::time::sleep(LOOK_AGAIN).await,
+                Ok(_) => tokio::time::sleep(PROBE_INTERVAL).await,
                 Err(_) => return false,
             }
         }
         false
     }
 
-    /// Campaigns until another leads or the tries are used up. An error if this replica has stopped.
+    /// Campaigns until there is a new leader, at most [`ROUNDS`] times. Fails if this replica has stopped.
     async fn replace(&self, dead: u64, seen: &RaftStatus) -> Result<(), Stopped> {
-        tracing::info!(leader = dead, term = seen.term, "the leader's process is gone");
+        tracing::info!(
+            leader = dead,
+            term = seen.term,
+            "the leader's peer port refuses connections; starting an early election"
+        );
         let vote = self.raft.metrics().borrow_watched().vote;
-        // Named as the one to take over it ends the lease and no more; nothing happens if the vote is another's by now.
+        // A transfer to the dead leader itself only ends its lease here. It has no effect if the vote has changed.
         let ended = self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, dead, None));
         if ended.await.map_err(|_| Stopped)?.is_err() {
             return Ok(());
@@ -81,17 +85,17 @@ impl LeaderFailureMonitor {
         let mut ids: Vec<u64> = others.map(|member| member.id).collect();
         ids.sort_unstable();
         let Some(turn) = ids.iter().position(|id| *id == seen.member_id) else { return Ok(()) };
-        let mut pause = TURN * turn as u32;
+        let mut pause = CAMPAIGN_STAGGER * turn as u32;
         let mut status = self.status.clone();
         for _ in 0..ROUNDS {
             let replaced = status.wait_for(|now| now.leader.is_some_and(|leader| leader != dead));
-            // Without the look at the status that comes with it.
+            // Drop the `watch::Ref` immediately: it must not be held across an await.
             let replaced = tokio::time::timeout(pause, replaced).await.map(|seen| seen.map(drop));
             match replaced {
                 Ok(seen) => return seen.map_err(|_| Stopped),
                 Err(_) => self.raft.trigger().elect(true).await.map_err(|_| Stopped)?,
             }
-            pause = TURN * ids.len() as u32;
+            pause = CAMPAIGN_STAGGER * ids.len() as u32;
         }
         Ok(())
     }

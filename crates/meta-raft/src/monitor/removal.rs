@@ -2,7 +2,7 @@
 //!
 //! The leader stops replicating to a removed member, which may therefore never receive the entry that removed it.
 //! At startup, and whenever reads go unconfirmed, the replica probes its peers. It stops if most of them do not
-//! know it, or if so many voters' addresses belong to another cluster that its own cannot reach a quorum. A stray
+//! list it, or if its cluster cannot reach a quorum because voters' addresses belong to another cluster. A stray
 //! replica therefore never stops a cluster that can work without it.
 
 use std::sync::Arc;
@@ -25,7 +25,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval between checks that reads are still confirmed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// A read that takes longer triggers the probes.
-const CONFIRM: Duration = Duration::from_secs(2);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The task that stops this replica once it can no longer be part of its cluster.
 pub(crate) struct RemovalMonitor {
@@ -38,13 +38,13 @@ pub(crate) struct RemovalMonitor {
 }
 
 impl RemovalMonitor {
-    /// Runs until the replica stops, or has to.
+    /// Runs until the replica stops, or until this task stops it.
     pub(crate) async fn run(self) {
         loop {
-            if self.reads.read(self.state.applied(), CONFIRM).await.is_err()
-                && let Some(why) = self.check().await
+            if self.reads.read(self.state.applied(), CONFIRM_TIMEOUT).await.is_err()
+                && let Some(reason) = self.check().await
             {
-                return self.state.mark_failed(why);
+                return self.state.mark_failed(reason);
             }
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
@@ -64,14 +64,14 @@ impl RemovalMonitor {
             );
         }
         let client = Client { options: &self.options, seams: &self.seams, me: &self.me };
-        let standings = members.iter().map(|other| async move {
+        let results = members.iter().map(|other| async move {
             match other.id == client.me.id {
-                true => Standing::Member,
+                true => ProbeResult::Member,
                 false => probe(client, &other.member.peer_addr, cluster_id).await,
             }
         });
-        let standings: Vec<_> = members.iter().zip(join_all(standings).await).collect();
-        if let Some((peer, other)) = superseded_by(&standings) {
+        let results: Vec<_> = members.iter().zip(join_all(results).await).collect();
+        if let Some((peer, other)) = superseded_by(&results) {
             return Some(format!(
                 "cluster ID mismatch: {} belongs to cluster {cluster_id:x}, but the member at {} belongs to another \
                  cluster, {other:x}, and this one cannot reach a quorum. The two have different data: keep {} until \
@@ -81,15 +81,15 @@ impl RemovalMonitor {
                 self.options.data_dir.display()
             ));
         }
-        let peers = standings.iter().filter(|(other, _)| other.id != self.me.id && !other.member.is_vacant());
-        let peers: Vec<_> = peers.map(|(_, standing)| *standing).collect();
+        let peers = results.iter().filter(|(other, _)| other.id != self.me.id && !other.member.is_vacant());
+        let peers: Vec<_> = peers.map(|(_, result)| *result).collect();
         is_removed(&peers).then(|| removed(&self.options))
     }
 }
 
 /// What a peer knows about a replica that belongs to a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Standing {
+enum ProbeResult {
     /// It lists the replica.
     Member,
     /// It lists no member of this name.
@@ -102,38 +102,38 @@ enum Standing {
     Silent,
 }
 
-async fn probe(client: Client<'_>, addr: &str, own_cluster: u64) -> Standing {
+async fn probe(client: Client<'_>, addr: &str, own_cluster: u64) -> ProbeResult {
     let Ok(view) = client.probe(addr, own_cluster).await else {
-        return Standing::Silent;
+        return ProbeResult::Silent;
     };
     let PeerView { response, cluster_id, .. } = view;
     match response {
-        DiscoveryResponse::Empty(_) | DiscoveryResponse::Starting => Standing::Silent,
+        DiscoveryResponse::Empty(_) | DiscoveryResponse::Starting => ProbeResult::Silent,
         _ if cluster_id != 0 && cluster_id != own_cluster => {
-            Standing::Foreign { cluster_id, lists_name: response == DiscoveryResponse::OtherId }
+            ProbeResult::Foreign { cluster_id, lists_name: response == DiscoveryResponse::OtherId }
         }
-        DiscoveryResponse::Member { .. } => Standing::Member,
-        DiscoveryResponse::Unknown => Standing::Unknown,
-        DiscoveryResponse::OtherId => Standing::Replaced,
+        DiscoveryResponse::Member { .. } => ProbeResult::Member,
+        DiscoveryResponse::Unknown => ProbeResult::Unknown,
+        DiscoveryResponse::OtherId => ProbeResult::Replaced,
     }
 }
 
 /// True if the peers have removed this replica. One lagging peer may not know a new member yet.
-fn is_removed(peers: &[Standing]) -> bool {
-    let denying = peers.iter().filter(|peer| matches!(peer, Standing::Unknown | Standing::Replaced));
+fn is_removed(peers: &[ProbeResult]) -> bool {
+    let denying = peers.iter().filter(|peer| matches!(peer, ProbeResult::Unknown | ProbeResult::Replaced));
     denying.count() >= quorum(peers.len())
-        || (peers.contains(&Standing::Replaced) && !peers.contains(&Standing::Member))
+        || (peers.contains(&ProbeResult::Replaced) && !peers.contains(&ProbeResult::Member))
 }
 
 /// A voter that belongs to another cluster, with that cluster's id, if the remaining voters are no quorum. Vacant
 /// slots do not remain, because a claim needs a quorum.
-fn superseded_by<'a>(members: &[(&'a MemberStatus, Standing)]) -> Option<(&'a MemberStatus, u64)> {
+fn superseded_by<'a>(members: &[(&'a MemberStatus, ProbeResult)]) -> Option<(&'a MemberStatus, u64)> {
     let (mut voters, mut remaining, mut foreign) = (0, 0, None);
-    for (voter, standing) in members.iter().filter(|(member, _)| member.voter) {
+    for (voter, result) in members.iter().filter(|(member, _)| member.voter) {
         voters += 1;
-        match standing {
-            Standing::Foreign { cluster_id, .. } => foreign = Some((*voter, *cluster_id)),
-            Standing::Silent if voter.member.is_vacant() => {}
+        match result {
+            ProbeResult::Foreign { cluster_id, .. } => foreign = Some((*voter, *cluster_id)),
+            ProbeResult::Silent if voter.member.is_vacant() => {}
             _ => remaining += 1,
         }
     }
@@ -151,19 +151,19 @@ pub(crate) async fn check_directory(
     let Client { options, me, .. } = client;
     let peers: Vec<_> = options.initial.iter().filter(|peer| peer.name != me.member.name).collect();
     let probes = peers.iter().map(|peer| timeout(PROBE_TIMEOUT, probe(client, &peer.peer_addr, cluster_id)));
-    let standings: Vec<_> =
-        join_all(probes).await.into_iter().map(|it| it.unwrap_or(Standing::Silent)).collect();
-    if is_removed(&standings) {
+    let results: Vec<_> =
+        join_all(probes).await.into_iter().map(|it| it.unwrap_or(ProbeResult::Silent)).collect();
+    if is_removed(&results) {
         return Err(StartError::Refused(removed(options)));
     }
     let namesake =
-        standings.iter().position(|peer| matches!(peer, Standing::Foreign { lists_name: true, .. }));
-    match namesake.filter(|_| announces && !standings.contains(&Standing::Member)) {
+        results.iter().position(|peer| matches!(peer, ProbeResult::Foreign { lists_name: true, .. }));
+    match namesake.filter(|_| announces && !results.contains(&ProbeResult::Member)) {
         None => Ok(()),
         Some(peer) => Err(StartError::Refused(format!(
-            "{} is the data directory of member {:x} of the cluster {cluster_id:x}, but {} knows {} under another \
-             id: the directory belongs to another cluster. Set data-dir to the one of this replica, or \
-             cluster.initial to the replicas of its cluster",
+            "{} is the data directory of member {:x} of cluster {cluster_id:x}, but {} lists {} under another id, so \
+             the directory belongs to another cluster. Set data-dir to this replica's own directory, or set \
+             cluster.initial to the replicas of the directory's cluster",
             options.data_dir.display(),
             me.id,
             peers[peer].name,
@@ -172,11 +172,11 @@ pub(crate) async fn check_directory(
     }
 }
 
-/// What the operator of a removed member should know.
+/// Returns the error message for a removed member.
 fn removed(options: &RaftOptions) -> String {
     format!(
-        "{} was removed from the cluster: its data directory {} is of no use any more. To bring the replica back, delete \
-         the directory, add the member again and start it",
+        "{} was removed from the cluster, and its data directory {} can no longer be used. To rejoin, delete the \
+         directory, add the member again and start it",
         options.node_name,
         options.data_dir.display()
     )
@@ -184,10 +184,10 @@ fn removed(options: &RaftOptions) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::Standing::{Member, Replaced, Silent, Unknown};
+    use super::ProbeResult::{Member, Replaced, Silent, Unknown};
     use super::*;
 
-    const FOREIGN: Standing = Standing::Foreign { cluster_id: 9, lists_name: true };
+    const FOREIGN: ProbeResult = ProbeResult::Foreign { cluster_id: 9, lists_name: true };
 
     #[test]
     fn one_lagging_or_foreign_peer_does_not_remove_a_member() {
@@ -199,10 +199,10 @@ mod tests {
 
     #[test]
     fn another_cluster_stops_only_members_that_cannot_reach_a_quorum() {
-        let stops = |voters: [(&str, Standing); 3]| {
+        let stops = |voters: [(&str, ProbeResult); 3]| {
             let member = |name: &str| crate::Member { name: name.into(), ..Default::default() };
             let listed = voters.map(|(name, _)| MemberStatus { id: 1, member: member(name), voter: true });
-            let members: Vec<_> = listed.iter().zip(voters.map(|(_, standing)| standing)).collect();
+            let members: Vec<_> = listed.iter().zip(voters.map(|(_, result)| result)).collect();
             superseded_by(&members).is_some()
         };
         assert!(stops([("a", Member), ("b", FOREIGN), ("c", FOREIGN)]));

@@ -20,7 +20,7 @@ pub(crate) struct SlowDiskMonitor {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) raft: Raft,
     pub(crate) status: watch::Receiver<RaftStatus>,
-    /// A sync that takes longer is too slow for a leader.
+    /// A disk operation that takes longer than this triggers the transfer.
     pub(crate) limit: Duration,
 }
 
@@ -29,20 +29,20 @@ impl SlowDiskMonitor {
     pub(crate) async fn run(mut self) {
         while self.status.wait_for(RaftStatus::is_leader).await.is_ok() {
             tokio::time::sleep(self.limit / 2).await;
-            if !self.hangs() {
+            if !self.is_stalled() {
                 continue;
             }
             let Some(to) = successor(&self.raft) else { continue };
-            tracing::warn!(to, limit = ?self.limit, "the log's disk hangs; handing leadership over");
+            tracing::warn!(to, limit = ?self.limit, "disk write of the Raft log is stalled; transferring leadership");
             if self.raft.trigger().transfer_leader(to).await.is_err() {
                 return;
             }
-            // Time for the election, before another is asked.
+            // Let the election finish before trying another transfer.
             tokio::time::sleep(4 * self.limit).await;
         }
     }
 
-    fn hangs(&self) -> bool {
+    fn is_stalled(&self) -> bool {
         let since = self.times.since_us.load(Ordering::Relaxed);
         since != 0 && self.clock.now().saturating_sub(Duration::from_micros(since)) > self.limit
     }

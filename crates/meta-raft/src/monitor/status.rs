@@ -4,7 +4,7 @@
 //! has confirmed one read index and the local state has reached it.
 //!
 //! Leader and membership changes are published at once. Log positions change with every write, so they are
-//! published at most every [`POSITIONS`].
+//! published at most once per [`POSITION_INTERVAL`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,14 +25,14 @@ use crate::transport::peers::Peers;
 use crate::types::status::{MemberStatus, RaftStatus};
 use crate::types::{LogId, TypeConfig};
 
-/// A confirmation is asked for again after this long.
-const CONFIRM: Duration = Duration::from_secs(5);
+/// Timeout of one attempt to confirm a read index at startup.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How old the positions of a status may be. Less than openraft's tick, with which a leader's metrics change anyway: an idle
-/// replica has no timer for this.
-const POSITIONS: Duration = Duration::from_millis(15);
+/// Maximum staleness of the published log positions. It is shorter than openraft's tick, which changes a leader's
+/// metrics anyway, so an idle replica sets no timer for it.
+const POSITION_INTERVAL: Duration = Duration::from_millis(15);
 
-/// However the task ends: this replica serves no more.
+/// Clears `serving` when dropped, however the task ends.
 struct Closing(watch::Sender<RaftStatus>);
 
 impl Drop for Closing {
@@ -41,20 +41,20 @@ impl Drop for Closing {
     }
 }
 
-/// Returns once there is something to tell that was not told at `told`; false if openraft has ended.
+/// Waits until the status should be published again. Returns false if openraft has stopped.
 async fn changed(
     metrics: &mut WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     leadership: &mut WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
-    told: Instant,
+    published_at: Instant,
 ) -> bool {
-    // These hold all of the others and are sent after them.
+    // The full metrics include the server metrics, and are sent after them.
     if metrics.changed().await.is_err() {
         return false;
     }
     tokio::select! {
-        // An error is the end of openraft too: why it ended stands in the last of the metrics.
+        // An error also means that openraft has stopped. The final metrics contain the reason.
         _ = leadership.changed() => {}
-        () = tokio::time::sleep_until(told + POSITIONS) => {}
+        () = tokio::time::sleep_until(published_at + POSITION_INTERVAL) => {}
     }
     true
 }
@@ -86,25 +86,25 @@ impl StatusPublisher {
             status.failed = status.failed.or(verdict.take());
             let failed = status.failed.is_some();
             self.publish(status);
-            let told = Instant::now();
+            let published_at = Instant::now();
             if failed {
                 break;
             }
             tokio::select! {
-                running = changed(&mut metrics, &mut leadership, told) => if !running { break },
+                running = changed(&mut metrics, &mut leadership, published_at) => if !running { break },
                 () = &mut confirmed, if !serving => serving = true,
-                why = &mut failure => verdict = Some(why),
+                reason = &mut failure => verdict = Some(reason),
             }
         }
         self.proposer.close();
         self.reads.close();
     }
 
-    /// Returns once a leader confirmed this replica's log end, or never.
+    /// Waits until a leader has confirmed a read index and this replica has applied it. Retries without limit.
     async fn confirm(&self) {
         let mut backoff = retry::READ_INDEX.start_seeded(self.to.borrow().member_id);
-        while self.reads.read(self.state.applied(), CONFIRM).await.is_err() {
-            // A queue that is closed answers at once.
+        while self.reads.read(self.state.applied(), CONFIRM_TIMEOUT).await.is_err() {
+            // A closed queue fails immediately, so avoid a busy loop.
             tokio::time::sleep(backoff.next_delay()).await;
         }
     }
@@ -150,8 +150,8 @@ impl StatusPublisher {
             let members = status.members.iter().map(|m| (m.id, m.member.clone())).collect();
             self.discovery.set_cluster(self.cluster_id, members);
         }
-        if let Some(why) = &status.failed {
-            tracing::error!(why, "consensus has stopped; this replica serves nothing any more");
+        if let Some(reason) = &status.failed {
+            tracing::error!(reason, "Raft has stopped; this replica no longer serves requests");
         }
         self.to.send_if_modified(|known| {
             let changed = *known != status;

@@ -25,8 +25,8 @@ use crate::transport::message::Purpose;
 use crate::transport::peers::Peers;
 use crate::types::status::RaftStatus;
 
-/// Wait for a leader's confirmation. The caller's connect timeout must also cover the requests to the peers.
-const CONFIRM: Duration = Duration::from_millis(300);
+/// Timeout for a leader's confirmation. The caller's connect timeout must also cover the requests to the peers.
+const CONFIRM_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long a removed member keeps its connections, so that it receives the response to its own removal.
 const REMOVAL_GRACE: Duration = Duration::from_secs(2);
 
@@ -72,7 +72,7 @@ impl CallerCheck {
 
     async fn is_up_to_date(&self) -> bool {
         let serving = self.status.borrow().serving;
-        serving && self.reads.read(self.state.applied(), CONFIRM).await.is_ok()
+        serving && self.reads.read(self.state.applied(), CONFIRM_TIMEOUT).await.is_ok()
     }
 
     async fn a_peer_lists(&self, id: u64, name: &str) -> bool {
@@ -81,7 +81,7 @@ impl CallerCheck {
         let addresses = self.discovery.witnesses(me.member_id);
         let ask = |addr| {
             let hello = me.hello(Purpose::Discovery, 0);
-            admission::question(net.as_ref(), hello, addr, *connect_timeout, &request)
+            admission::call(net.as_ref(), hello, addr, *connect_timeout, &request)
         };
         let mut responses = FuturesUnordered::new();
         for addr in &addresses {

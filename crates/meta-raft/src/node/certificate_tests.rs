@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use super::forwarding_tests::{SOON, alone_on};
 use crate::bootstrap::discovery::Candidate;
 use crate::bootstrap::paxos::{self, Ballot};
-use crate::membership::admission::{AdmissionRequest, AdmissionResponse, question};
+use crate::membership::admission::{AdmissionRequest, AdmissionResponse, call};
 use crate::transport::frame::MAX_SHORT_BYTES;
 use crate::transport::link;
 use crate::transport::message::{Append, Hello, PROTOCOL, PROTOCOL_OF_FORMATION, Purpose, Request};
@@ -137,16 +137,17 @@ async fn only_a_certificate_for_its_name_and_host_probes_and_claims_a_slot() {
         [("r3", "r2", false), ("r3", "r3", false), ("r2", "r4", false), ("r2", "r2", true)]
     {
         *rig.caller.0.lock() = certificate;
-        let says = MemberV1 { name: claims.into(), peer_addr: "r2:1".into(), client_addr: String::new() };
-        let asker = Candidate { id: 5, member: says.clone(), initial: vec![] };
-        let old = link::ask(&mut rig.discovery(PROTOCOL).await, &asker).await;
+        let advertised =
+            MemberV1 { name: claims.into(), peer_addr: "r2:1".into(), client_addr: String::new() };
+        let caller = Candidate { id: 5, member: advertised.clone(), initial: vec![] };
+        let old = link::ask(&mut rig.discovery(PROTOCOL).await, &caller).await;
         // The encoding of `FormationRequest::Probe`.
         let new =
-            link::ask(&mut rig.discovery(PROTOCOL_OF_FORMATION).await, &(0u32, &asker, 0u64, 0u32)).await;
+            link::ask(&mut rig.discovery(PROTOCOL_OF_FORMATION).await, &(0u32, &caller, 0u64, 0u32)).await;
         assert_eq!([old.is_ok(), new.is_ok()], [certificate == claims; 2]);
-        let request = AdmissionRequest::Admit { nonce: 5, says, level: u32::MAX };
+        let request = AdmissionRequest::Admit { nonce: 5, advertised, level: u32::MAX };
         let response =
-            question(&TcpNet, rig.me.hello(Purpose::Discovery, 0), &rig.addr, SOON, &request).await.unwrap();
+            call(&TcpNet, rig.me.hello(Purpose::Discovery, 0), &rig.addr, SOON, &request).await.unwrap();
         assert_eq!(
             matches!(response, AdmissionResponse::Member { .. }),
             is_admitted,

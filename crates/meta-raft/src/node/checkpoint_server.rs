@@ -15,7 +15,8 @@ use crate::checkpoint::receive::{self, Receiver};
 use crate::checkpoint::send;
 use crate::checkpoint::store::{CheckpointData, Checkpoints};
 use crate::checkpoint::transfer::{
-    self, Done, Fetch, Fingerprint, Offer, Part, invalid, read_frame, with_keep_alives, write_message,
+    self, Fetch, Fingerprint, Offer, ReceiverMessage, SenderMessage, invalid, read_frame, with_keep_alives,
+    write_message,
 };
 use crate::seams::workers::blocking;
 use crate::transport::link::Stream;
@@ -47,10 +48,10 @@ impl Installer {
     pub(crate) async fn serve(&self, stream: Stream) -> io::Result<()> {
         let (mut reader, mut writer) = tokio::io::split(stream);
         let done = match self.receive_and_install(&mut reader, &mut writer).await {
-            Ok(vote) => Done::Installed(vote.into()),
+            Ok(vote) => ReceiverMessage::Installed(vote.into()),
             Err(error) => {
                 tracing::warn!(%error, "failed to receive the leader's checkpoint");
-                Done::Failed(error.to_string())
+                ReceiverMessage::Failed(error.to_string())
             }
         };
         write_message(&mut writer, &done).await
@@ -65,19 +66,23 @@ impl Installer {
         let offer = receive::read_offer(reader).await?.ok_or_else(no_vote)?;
         let vote = offer.start.vote().ok_or_else(no_vote)?;
         // Before anything is superseded, so that a deposed leader does not disturb its successor's transfer.
-        if let Some(vote) = with_keep_alives(writer, &Done::Working, self.unneeded(vote, &offer)).await? {
+        if let Some(vote) =
+            with_keep_alives(writer, &ReceiverMessage::Working, self.unneeded(vote, &offer)).await?
+        {
             return Ok(vote);
         }
         self.superseded.send_replace(());
         let mut superseded = self.superseded.subscribe();
-        let _busy = with_keep_alives(writer, &Done::Working, self.busy.lock()).await;
+        let _busy = with_keep_alives(writer, &ReceiverMessage::Working, self.busy.lock()).await;
         // The previous transfer may have completed meanwhile.
-        if let Some(vote) = with_keep_alives(writer, &Done::Working, self.unneeded(vote, &offer)).await? {
+        if let Some(vote) =
+            with_keep_alives(writer, &ReceiverMessage::Working, self.unneeded(vote, &offer)).await?
+        {
             return Ok(vote);
         }
         let superseded = async move { drop(superseded.changed().await) };
         let (data, meta) = self.receiver.receive(reader, writer, offer, superseded).await?;
-        with_keep_alives(writer, &Done::Working, self.install(vote, data, meta)).await
+        with_keep_alives(writer, &ReceiverMessage::Working, self.install(vote, data, meta)).await
     }
 
     /// Returns the vote to respond with if no records are needed: the sender is deposed, or this replica already
@@ -121,8 +126,9 @@ pub(crate) async fn serve_fetch(
     let request = read_frame(&mut stream, transfer::SILENCE).await?;
     let resumable = protocol == PROTOCOL_OF_RESUME;
     let fetch = if resumable { request.head()? } else { Fetch { at_least: request.head()?, partial: None } };
-    let Some(data) = with_keep_alives(&mut stream, &Part::Working, select(checkpoints, fetch)).await else {
-        return write_message(&mut stream, &Part::None).await;
+    let Some(data) = with_keep_alives(&mut stream, &SenderMessage::Working, select(checkpoints, fetch)).await
+    else {
+        return write_message(&mut stream, &SenderMessage::None).await;
     };
     if !resumable {
         let sent = send::write_whole(&mut stream, &*checkpoints.workers, None, &data);

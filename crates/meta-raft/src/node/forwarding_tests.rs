@@ -38,7 +38,7 @@ impl Rng for Fixed {
 }
 
 /// A cluster of one, and the address of its peer port.
-async fn alone() -> (RaftHandle, String) {
+async fn single_voter() -> (RaftHandle, String) {
     alone_on(TcpNet.bind("127.0.0.1:0").await.unwrap()).await
 }
 
@@ -79,7 +79,7 @@ fn put(seq: u64) -> (Command, u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_no_replica_could_apply_is_not_appended() {
-    let (handle, addr) = alone().await;
+    let (handle, addr) = single_voter().await;
     let status = handle.status().borrow().clone();
     let as_member = |member_id| {
         let me = LocalIdentity { cluster_id: status.cluster_id, cluster_name: "test".into(), member_id };

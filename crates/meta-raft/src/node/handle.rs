@@ -25,8 +25,8 @@ use crate::state::lease_clock::LeaseClock;
 use crate::types::member::{ChangeError, MemberChange};
 use crate::types::status::{MemberStatus, RaftStatus};
 
-/// The handle of a running replica's Raft part. [`RaftHandle::shutdown`] stops it in order; dropping the last one
-/// cuts it off.
+/// A handle to a running replica's Raft layer. [`RaftHandle::shutdown`] stops it gracefully; dropping the last clone
+/// aborts it.
 #[derive(Clone)]
 pub struct RaftHandle {
     pub(crate) inner: Arc<Inner>,
@@ -47,32 +47,32 @@ pub(crate) struct Inner {
     pub(crate) tasks: parking_lot::Mutex<Option<Tasks>>,
 }
 
-/// How long the log's syncs took.
+/// Latency statistics of the log's syncs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FlushReport {
-    /// Syncs since the start.
+    /// Number of syncs since startup.
     pub count: u64,
-    /// All of them together.
+    /// Total duration of those syncs.
     pub total: Duration,
-    /// The longest.
+    /// Duration of the longest sync.
     pub max: Duration,
-    /// Syncs by how long they took: up to 1 ms, 2 ms, 4 ms, ... 8192 ms, and longer.
+    /// Histogram of sync durations: up to 1 ms, 2 ms, 4 ms, ... 8192 ms, and longer.
     pub by_time: [u64; SYNC_TIMES],
 }
 
 impl FlushReport {
-    /// About how long the longest took of those since an `earlier` report; none if there were none.
+    /// Returns an upper bound of the longest sync since an `earlier` report, or `None` if there was no sync.
     pub fn longest_since(&self, earlier: &Self) -> Option<Duration> {
-        let place = (0..SYNC_TIMES).rfind(|place| self.by_time[*place] > earlier.by_time[*place])?;
-        // Those beyond the last bound took as long as the longest of all.
-        Some(if place + 1 == SYNC_TIMES { self.max } else { SHORTEST_SYNC * (1 << place) })
+        let bucket = (0..SYNC_TIMES).rfind(|bucket| self.by_time[*bucket] > earlier.by_time[*bucket])?;
+        // The last bucket has no bound, so use the overall maximum.
+        Some(if bucket + 1 == SYNC_TIMES { self.max } else { SHORTEST_SYNC * (1 << bucket) })
     }
 
-    /// The bounds of [`FlushReport::by_time`] in seconds, each with its syncs.
+    /// Returns the buckets of [`FlushReport::by_time`] as pairs of upper bound in seconds and count.
     pub fn buckets(&self) -> [(f64, u64); SYNC_TIMES] {
-        std::array::from_fn(|place| {
-            let bound = (SHORTEST_SYNC * (1 << place)).as_secs_f64();
-            (if place + 1 < SYNC_TIMES { bound } else { f64::INFINITY }, self.by_time[place])
+        std::array::from_fn(|bucket| {
+            let bound = (SHORTEST_SYNC * (1 << bucket)).as_secs_f64();
+            (if bucket + 1 < SYNC_TIMES { bound } else { f64::INFINITY }, self.by_time[bucket])
         })
     }
 }
@@ -84,9 +84,10 @@ impl std::fmt::Debug for RaftHandle {
 }
 
 impl RaftHandle {
-    /// Proposes a command and returns what became of it, as applied by this replica. Waits for a leader, and tries
-    /// again what a change of leaders lost, for at most `timeout`. The command must have passed
-    /// [`Core::validate`]. Begins when it is first polled; dropping the future gives up waiting, not the command.
+    /// Proposes a command and returns its outcome once this replica has applied it. Waits for a leader and retries
+    /// across leader changes, for at most `timeout`. The command must have passed [`Core::validate`].
+    ///
+    /// Nothing is sent until the future is polled. Dropping the future does not cancel a command that was already sent.
     pub fn propose<'a>(
         &'a self,
         command: &Command,
@@ -95,72 +96,72 @@ impl RaftHandle {
         self.inner.proposer.propose(command, timeout)
     }
 
-    /// Returns once this replica's state shows everything that was committed when this was called.
+    /// Waits until this replica's state includes everything that was committed when this was called.
     pub async fn read_index(&self, timeout: Duration) -> Result<(), ReadError> {
         self.inner.reads.read(self.inner.state.applied(), timeout).await
     }
 
-    /// Changes the membership, through whoever leads. The future may be dropped; the change may still be made then.
+    /// Changes the membership through the current leader. If the future is dropped, the change may still be applied.
     pub async fn change_members(&self, change: MemberChange, timeout: Duration) -> Result<(), ChangeError> {
         self.inner.members.change(&change, timeout).await
     }
 
-    /// The members as this replica's state has them: after [`read_index`](Self::read_index), the newest ones.
+    /// Returns the members in the applied state. Call [`read_index`](Self::read_index) first to get the latest.
     pub fn members(&self) -> Vec<MemberStatus> {
         MemberStatus::all(self.inner.state.membership.lock().membership())
     }
 
-    /// The state. Hold the lock for short steps only: applying waits for it.
+    /// Returns the state machine. Hold its lock only briefly, because it blocks applying entries.
     pub fn core(&self) -> Arc<RwLock<Core>> {
         self.inner.state.core.clone()
     }
 
-    /// Follows this replica's view of itself and the cluster.
+    /// Subscribes to this replica's view of itself and the cluster.
     pub fn status(&self) -> watch::Receiver<RaftStatus> {
         self.inner.status.clone()
     }
 
-    /// Follows the index of the last applied entry.
+    /// Subscribes to the index of the last applied entry.
     pub fn applied(&self) -> watch::Receiver<Option<u64>> {
         self.inner.state.applied()
     }
 
-    /// Lease time as this leader would stamp it now, with its term; none if this replica does not lead or has not
-    /// applied an entry of its term yet.
+    /// Returns the current lease time with the leader's term. Returns `None` if this replica is not the leader, or has
+    /// not applied an entry of its term yet.
     pub fn lease_stamp(&self) -> Option<LeaseStamp> {
         let leader = self.inner.raft.as_leader().ok()?;
         self.inner.lease_clock.stamp(leader.term())
     }
 
-    /// How long the log's syncs took.
+    /// Returns latency statistics of the log's syncs.
     pub fn flush_report(&self) -> FlushReport {
         let times = &self.inner.flush_times;
         FlushReport {
             count: times.count.load(Ordering::Relaxed),
             total: Duration::from_micros(times.total_us.load(Ordering::Relaxed)),
             max: Duration::from_micros(times.max_us.load(Ordering::Relaxed)),
-            by_time: std::array::from_fn(|place| times.by_time[place].load(Ordering::Relaxed)),
+            by_time: std::array::from_fn(|bucket| times.by_time[bucket].load(Ordering::Relaxed)),
         }
     }
 
-    /// Bytes written to the log since the start.
+    /// Returns the bytes written to the log since startup.
     pub fn log_bytes(&self) -> u64 {
         self.inner.flush_times.bytes.load(Ordering::Relaxed)
     }
 
-    /// Free and required space on this replica's disk, or `None` if the system does not report it.
+    /// Returns free and required space on this replica's disk, or `None` if the system does not report it.
     pub async fn disk_space(&self) -> Option<DiskSpace> {
         self.inner.disk.measure().await
     }
 
-    /// Asks the leader, if this replica is it, to hand over to a member. Watch the status for the outcome.
+    /// Starts a leadership transfer to member `to`, if this replica is the leader. Watch the status for the outcome.
     pub async fn transfer_leader(&self, to: u64) {
-        // Refused only by a replica that has stopped.
+        // Fails only if the replica has stopped.
         let _ = self.inner.raft.trigger().transfer_leader(to).await;
     }
 
-    /// Hands leadership to the member that is closest behind, before a planned stop. True once another leads; false
-    /// if this replica did not lead, or nobody took over in time.
+    /// Transfers leadership to the most up-to-date voter, before a planned stop. Returns true once another member is
+    /// the leader, and false if this replica was not the leader or the transfer timed out.
     pub async fn hand_over(&self, timeout: Duration) -> bool {
         let Some(to) = successor(&self.inner.raft) else { return false };
         self.transfer_leader(to).await;
@@ -170,8 +171,8 @@ impl RaftHandle {
         matches!(tokio::time::timeout(timeout, taken).await, Ok(Ok(_)))
     }
 
-    /// Stops: nothing is served, proposed or answered any more when this returns, and what was queued for the disk
-    /// is there.
+    /// Stops Raft and all background tasks. When this returns, no more requests are served and all queued log writes
+    /// are durable.
     pub async fn shutdown(&self) {
         self.inner.proposer.close();
         self.inner.reads.close();

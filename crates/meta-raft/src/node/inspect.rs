@@ -13,46 +13,45 @@ use super::handle::RaftHandle;
 use crate::types::EntryPayload;
 use crate::types::payload::{decode_batch, decode_entry};
 
-/// What consensus says of itself, all of one moment.
+/// A consistent view of a replica's Raft state at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Inspection {
-    /// This member.
+    /// This member's id.
     pub member_id: u64,
     /// The term of its vote.
     pub term: u64,
-    /// Whom it voted for, or takes for the leader that was elected.
+    /// The member that it voted for, or that it knows to be elected.
     pub voted_for: u64,
-    /// True if that one was elected.
+    /// True if `voted_for` won the election.
     pub elected: bool,
-    /// True if it was elected in `term` and has not stepped down.
+    /// True if this member was elected in `term` and has not stepped down.
     pub leads: bool,
-    /// Whom it takes for the leader.
+    /// The member that it believes to be the leader.
     pub leader: Option<u64>,
     /// Index of the last entry it knows to be committed.
     pub committed: Option<u64>,
     /// Index of the newest checkpoint.
     pub checkpoint: Option<u64>,
-    /// Index of the newest checkpoint of a peer that consensus was shown: from then on log, state and what is known
-    /// to be committed follow it one after the other.
+    /// Index of the newest peer checkpoint that was passed to openraft. The log, the state and the commit index then
+    /// advance to it one after another, not atomically.
     pub offered: Option<u64>,
-    /// True if consensus ended by itself, as it does when its disk fails. What it says of itself may then be ahead of
-    /// what it could write.
+    /// True if openraft stopped on an error, such as a disk failure. The other fields may then be ahead of the disk.
     pub ended: bool,
-    /// The voters it goes by; two sets while a change is under way.
+    /// The voters of the effective membership; two sets during joint consensus.
     pub voters: Vec<BTreeSet<u64>>,
 }
 
-/// What an entry of the log is for the state.
+/// A log entry as the state machine sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LoggedEntry {
-    /// Commands.
+    /// A batch of commands.
     Batch(Batch),
-    /// Nothing: a leader's first entry, or a membership.
+    /// An entry without commands: a leader's blank first entry, or a membership.
     Skipped,
 }
 
 impl LoggedEntry {
-    /// Reads the payload of an entry.
+    /// Decodes the payload of an entry.
     pub fn read(payload: Bytes) -> Result<Self, CodecError> {
         match decode_entry(0, 0, payload)?.payload {
             EntryPayload::Normal(proposal) => decode_batch(&proposal.0).map(Self::Batch),
@@ -62,12 +61,12 @@ impl LoggedEntry {
 }
 
 impl RaftHandle {
-    /// The log, to read.
+    /// Returns the write-ahead log, for reading only.
     pub fn log(&self) -> &Arc<Wal> {
         &self.inner.wal
     }
 
-    /// See [`Inspection`].
+    /// Captures the current Raft state for invariant checks.
     pub fn inspect(&self) -> Inspection {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();

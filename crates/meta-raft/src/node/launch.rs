@@ -43,7 +43,7 @@ use crate::transport::peers::Peers;
 use crate::types::member_record::MemberV1;
 use crate::types::status::RaftStatus;
 
-/// What is shared between the tasks.
+/// The components that openraft and the background tasks share.
 pub(crate) struct Parts {
     pub(crate) state: Arc<State>,
     pub(crate) checkpoints: Arc<Checkpoints>,
@@ -83,7 +83,7 @@ impl Parts {
     }
 }
 
-/// Everything but openraft itself.
+/// The inputs from which the background tasks are built.
 pub(crate) struct Launch {
     pub(crate) options: RaftOptions,
     pub(crate) join: JoinOptions,
@@ -96,7 +96,7 @@ pub(crate) struct Launch {
 }
 
 impl Launch {
-    /// Starts every task beside openraft.
+    /// Spawns the background tasks, opens the peer server to members, and returns the handle.
     pub(crate) fn run(
         self,
         raft: Raft,

@@ -51,25 +51,25 @@ use crate::seams::net::Listener;
 use crate::state::hook::ApplyHook;
 use crate::transport::peers::{LocalIdentity, Peers};
 
-/// Everything that runs.
+/// The running tasks and the resources that shutdown must release.
 pub(crate) struct Tasks {
     pub(crate) tasks: JoinSet<()>,
     pub(crate) flusher: Flusher,
     pub(crate) checkpoints: Arc<Checkpoints>,
-    /// See [`crate::maintenance::feature_level::FeatureLevelMarker`].
+    /// Held while [`crate::maintenance::feature_level::FeatureLevelMarker`] writes the identity file.
     pub(crate) identity: Arc<Mutex<()>>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) _lock: Arc<DirectoryLock>,
 }
 
 impl Tasks {
-    /// Stops all of it.
+    /// Stops the tasks and openraft, waits for disk writes to end, and then unlocks the data directory.
     pub(crate) async fn stop(self, raft: &Raft) {
         let Self { mut tasks, flusher, checkpoints, identity, peers, _lock } = self;
         tasks.shutdown().await;
         peers.close();
         if let Err(error) = raft.shutdown().await {
-            tracing::warn!(%error, "consensus did not stop cleanly");
+            tracing::warn!(%error, "Raft did not shut down cleanly");
         }
         checkpoints.stop().await;
         drop(identity.lock().await);
@@ -77,8 +77,8 @@ impl Tasks {
     }
 }
 
-/// Starts a replica's Raft part; returns when it is a member and runs. While it waits for peers to form a cluster
-/// with, or to be added to one, it logs what is missing; dropping the future gives up.
+/// Starts a replica's Raft layer, and returns once the replica is a running member. While it waits to form or join a
+/// cluster, it logs what is missing. Dropping the future cancels the start.
 pub async fn start(
     options: RaftOptions,
     seams: Seams,
@@ -97,11 +97,11 @@ pub async fn start_with(
     hook: Arc<dyn ApplyHook>,
 ) -> Result<RaftHandle, StartError> {
     let mut tasks = JoinSet::new();
-    // In a box: whoever waits for a replica would carry all of it along.
+    // Boxed, because this large future would otherwise inflate the future of every caller.
     match Box::pin(launch(options, join, seams, listener, hook, &mut tasks)).await {
         Ok((launch, raft, flusher, log)) => Ok(launch.run(raft, tasks, flusher, log)),
         Err(error) => {
-            // Whoever starts again after an error finds the port free.
+            // Close the peer port, so that the caller can retry.
             tasks.shutdown().await;
             Err(error)
         }
@@ -143,7 +143,8 @@ async fn launch(
         return Err(StartError::Disk {
             dir: options.data_dir.display().to_string(),
             why: format!(
-                "it has feature level {level} and this version of metastored knows {FEATURE_LEVEL}: use a newer one"
+                "it has feature level {level}, but this version of metastored supports only {FEATURE_LEVEL}: \
+                 use a newer version"
             ),
         });
     }
@@ -169,7 +170,7 @@ async fn launch(
     let raft = Raft::new(launch.disk.identity.member_id, config, transport, log.clone(), machine).await;
     let raft = raft.map_err(|e| StartError::Raft(e.to_string()))?;
     if let Some(formation) = formation {
-        found(&raft, &formation).await?;
+        initialize(&raft, &formation).await?;
     }
     Ok((launch, raft, flusher, log))
 }
@@ -193,9 +194,9 @@ async fn become_member(
     Ok(None)
 }
 
-async fn found(raft: &Raft, formation: &Formation) -> Result<(), StartError> {
+async fn initialize(raft: &Raft, formation: &Formation) -> Result<(), StartError> {
     match raft.initialize(formation.voters()).await {
-        // "Not allowed": it was initialised before, which is what we want.
+        // `NotAllowed` means that the log is already initialized.
         Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
         Err(error) => Err(StartError::Raft(error.to_string())),
     }

@@ -1,7 +1,7 @@
 //! Accepts peer connections, validates their hello and serves their requests.
 //!
 //! The port opens before this replica has a cluster, so that replicas can discover each other. Until openraft runs,
-//! only discovery requests are served. Appends on one connection are passed to openraft and answered in arrival
+//! only discovery requests are served. Appends on one connection are passed to openraft and acknowledged in arrival
 //! order; all other requests run concurrently.
 //!
 //! If the port's handshake yields a certificate, the caller may act only as the member that it names.
@@ -32,17 +32,17 @@ use crate::transport::frame::{self, Frame, Outgoing};
 use crate::transport::idle;
 use crate::transport::link::{BUFFER_BYTES, Call, Stream, progress_report, write_frames};
 use crate::transport::message::{
-    Forwarded, Hello, HelloReply, MAGIC, MembershipResponse, NotLeader, PROTOCOL, PROTOCOL_OF_FORMATION,
-    PROTOCOL_OF_QUESTIONS, PROTOCOL_OF_RESUME, Purpose, Reply, Request,
+    Forwarded, Hello, HelloReply, MAGIC, MembershipResponse, NotLeader, PROTOCOL, PROTOCOL_OF_ADMISSION,
+    PROTOCOL_OF_FORMATION, PROTOCOL_OF_RESUME, Purpose, Reply, Request,
 };
 use crate::types::{LogId, TypeConfig};
 
-/// A peer that says nothing for this long is gone; if it is not, it connects again.
+/// A connection that is idle for this long is closed. A live peer reconnects.
 const IDLE: Duration = Duration::from_secs(300);
-/// Requests of one connection under way, and answers waiting to be written.
-const MAX_UNDER_WAY: usize = 256;
+/// Per-connection limit on requests in flight, and on responses waiting to be written.
+const MAX_IN_FLIGHT: usize = 256;
 
-/// What a replica that runs offers its peers.
+/// The components that serve peers once openraft is running.
 pub(crate) struct Running {
     pub(crate) cluster_id: u64,
     pub(crate) member_id: u64,
@@ -51,12 +51,12 @@ pub(crate) struct Running {
     pub(crate) members: ChangeForwarder,
     pub(crate) checkpoints: Arc<Checkpoints>,
     pub(crate) installer: checkpoint_server::Installer,
-    /// Told whenever a connection from the leader ended.
+    /// Notified whenever a connection from the leader closes.
     pub(crate) leader_left: Arc<Notify>,
     pub(crate) callers: CallerCheck,
 }
 
-/// The server.
+/// The server on the peer port.
 pub(crate) struct PeerServer {
     pub(crate) cluster_name: String,
     pub(crate) discovery: Arc<Discovery>,
@@ -64,7 +64,7 @@ pub(crate) struct PeerServer {
 }
 
 impl PeerServer {
-    /// Runs until it is dropped.
+    /// Accepts connections until the future is dropped.
     pub(crate) async fn run(self: Arc<Self>, listener: Box<dyn Listener>) {
         let mut connections = JoinSet::new();
         let limiter = Limiter::new(ListenerKind::Peer);
@@ -75,7 +75,7 @@ impl PeerServer {
             connections.spawn(async move {
                 let served = Box::pin(server.serve(incoming, handshake, permit.activity()));
                 if let Some(Err(error)) = permit.run(HANDSHAKE_TIMEOUT, served).await {
-                    tracing::debug!(%error, "a peer connection failed");
+                    tracing::debug!(%error, "failed to serve a peer connection");
                 }
             });
         }
@@ -97,18 +97,18 @@ impl PeerServer {
         let hello = frame.head::<Hello>()?;
         let running = self.running.read().clone();
         let changes = self.discovery.subscribe();
-        let mut refusal = self.refuse(&hello, running.as_deref());
+        let mut rejection = self.check_hello(&hello, running.as_deref());
         // Discovery is open to replicas that are not members; its requests are checked one by one.
         let member = running.as_deref().zip(certificate).filter(|_| hello.purpose != Purpose::Discovery);
-        if let (None, Some((running, certificate))) = (&refusal, member) {
+        if let (None, Some((running, certificate))) = (&rejection, member) {
             let verified = running.callers.verify(hello.from, certificate).await;
-            refusal = verified.inspect_err(|why| certificate.log_rejection(why)).err();
+            rejection = verified.inspect_err(|reason| certificate.log_rejection(reason)).err();
         }
-        let answer = refusal.clone().map_or(HelloReply::Welcome, HelloReply::Refused);
-        frame::write(&mut stream, &Outgoing::new(&answer, vec![])?).await?;
+        let reply = rejection.clone().map_or(HelloReply::Welcome, HelloReply::Rejected);
+        frame::write(&mut stream, &Outgoing::new(&reply, vec![])?).await?;
         stream.flush().await?;
-        if let Some(why) = refusal {
-            tracing::debug!(from = hello.from, why, "refused a peer");
+        if let Some(reason) = rejection {
+            tracing::debug!(from = hello.from, reason, "rejected a peer connection");
             return Ok(());
         }
         // Discovery is one short exchange that its caller retries, so the handshake deadline covers all of it.
@@ -133,13 +133,13 @@ impl PeerServer {
         certificate: Option<&dyn MemberCertificate>,
     ) -> io::Result<()> {
         match (hello.purpose, running) {
-            (Purpose::Discovery, running) if hello.protocol == PROTOCOL_OF_QUESTIONS => {
+            (Purpose::Discovery, running) if hello.protocol == PROTOCOL_OF_ADMISSION => {
                 let cluster_id = running.as_ref().map_or(0, |running| running.cluster_id);
                 let members = running.as_ref().map(|running| &running.members);
-                admission::answer(&mut stream, cluster_id, members, certificate).await
+                admission::respond(&mut stream, cluster_id, members, certificate).await
             }
             (Purpose::Discovery, _) => {
-                discovery::answer(&mut stream, &self.discovery, hello.protocol, certificate).await
+                discovery::respond(&mut stream, &self.discovery, hello.protocol, certificate).await
             }
             (Purpose::Calls, Some(running)) => {
                 let served = serve_calls(stream, running.clone(), hello.from, certificate).await;
@@ -156,16 +156,20 @@ impl PeerServer {
         }
     }
 
-    fn refuse(&self, hello: &Hello, running: Option<&Running>) -> Option<String> {
+    fn check_hello(&self, hello: &Hello, running: Option<&Running>) -> Option<String> {
         if hello.magic != MAGIC {
             return Some("this port is for metastore replicas".into());
         }
-        let is_question = matches!(hello.protocol, PROTOCOL_OF_QUESTIONS | PROTOCOL_OF_FORMATION)
+        let is_discovery = matches!(hello.protocol, PROTOCOL_OF_ADMISSION | PROTOCOL_OF_FORMATION)
             && hello.purpose == Purpose::Discovery;
         let is_resumable = hello.protocol == PROTOCOL_OF_RESUME
             && matches!(hello.purpose, Purpose::Checkpoint | Purpose::FetchCheckpoint);
-        if hello.protocol != PROTOCOL && !is_question && !is_resumable {
-            return Some(format!("peer protocol {} where this replica speaks {PROTOCOL}", hello.protocol));
+        if hello.protocol != PROTOCOL && !is_discovery && !is_resumable {
+            // Peers match the prefix of this text: see `checkpoint::transfer::connect`.
+            return Some(format!(
+                "peer protocol {} is not supported; this replica uses {PROTOCOL}",
+                hello.protocol
+            ));
         }
         if hello.cluster_name != self.cluster_name {
             let (ours, theirs) = (&self.cluster_name, &hello.cluster_name);
@@ -177,7 +181,7 @@ impl PeerServer {
         let Some(running) = running else { return Some("this replica has not joined a cluster yet".into()) };
         if hello.cluster_id != running.cluster_id {
             return Some(format!(
-                "this replica belongs to the cluster {:x}, not {:x}",
+                "this replica belongs to cluster {:x}, not {:x}",
                 running.cluster_id, hello.cluster_id
             ));
         }
@@ -195,8 +199,8 @@ async fn serve_calls(
     certificate: Option<&dyn MemberCertificate>,
 ) -> io::Result<()> {
     let (mut reader, writer) = tokio::io::split(stream);
-    let (replies, to_writer) = mpsc::channel(MAX_UNDER_WAY);
-    let (appends, appended) = mpsc::channel(MAX_UNDER_WAY);
+    let (replies, to_writer) = mpsc::channel(MAX_IN_FLIGHT);
+    let (appends, appended) = mpsc::channel(MAX_IN_FLIGHT);
     let mut others = JoinSet::new();
     let read = async {
         let mut received = 0;
@@ -210,13 +214,13 @@ async fn serve_calls(
                 check_sender(&body, from, certificate)?;
             }
             if let Request::Append(append) = body {
-                let answer = start_append(&running.raft, append.join(frame.tail)?).await;
-                if appends.send((id, answer)).await.is_err() {
+                let pending = start_append(&running.raft, append.join(frame.tail)?).await;
+                if appends.send((id, pending)).await.is_err() {
                     break;
                 }
                 continue;
             }
-            while others.len() >= MAX_UNDER_WAY {
+            while others.len() >= MAX_IN_FLIGHT {
                 others.join_next().await;
             }
             while others.try_join_next().is_some() {}
@@ -231,11 +235,11 @@ async fn serve_calls(
     tokio::select! {
         read = read => read,
         written = write_frames(writer, to_writer, Some) => written,
-        () = answer_appends(appended, replies.clone()) => Ok(()),
+        () = respond_to_appends(appended, replies.clone()) => Ok(()),
     }
 }
 
-/// A member campaigns and announces only in its own name.
+/// Rejects an append, a vote request or an announcement in the name of another member.
 fn check_sender(request: &Request, from: u64, certificate: &dyn MemberCertificate) -> io::Result<()> {
     let sender = match request {
         Request::Append(append) => append.vote.member(),
@@ -249,12 +253,12 @@ fn check_sender(request: &Request, from: u64, certificate: &dyn MemberCertificat
     Err(reject(certificate, &format!("member {from:x} sent a request in the name of {sender:x}")))
 }
 
-type AppendAnswer = BoxFuture<'static, Reply>;
+type AppendResponse = BoxFuture<'static, Reply>;
 
-/// Hands an append to openraft before the next frame is read; its answer comes later.
-async fn start_append(raft: &Raft, rpc: AppendEntriesRequest<TypeConfig>) -> AppendAnswer {
+/// Passes an append to openraft before the next frame is read, and returns a future for its response.
+async fn start_append(raft: &Raft, rpc: AppendEntriesRequest<TypeConfig>) -> AppendResponse {
     let raft = raft.clone();
-    let mut answer: AppendAnswer = Box::pin(async move {
+    let mut pending: AppendResponse = Box::pin(async move {
         let prev = rpc.prev_log_id;
         let last: Option<LogId> = rpc.entries.last().map(|entry| entry.log_id).or(prev);
         match raft.append_entries(rpc).await {
@@ -262,55 +266,58 @@ async fn start_append(raft: &Raft, rpc: AppendEntriesRequest<TypeConfig>) -> App
             Err(_) => Reply::Stopped,
         }
     });
-    // The first poll puts it into openraft's queue. `unconstrained`: the runtime must not make it wait its turn.
+    // The first poll enqueues the append. `unconstrained` keeps tokio's cooperative budget from deferring that.
     let polled = tokio::task::unconstrained(std::future::poll_fn(|cx| {
-        std::task::Poll::Ready(answer.as_mut().poll(cx))
+        std::task::Poll::Ready(pending.as_mut().poll(cx))
     }));
     match polled.await {
         std::task::Poll::Ready(reply) => Box::pin(std::future::ready(reply)),
-        std::task::Poll::Pending => answer,
+        std::task::Poll::Pending => pending,
     }
 }
 
-async fn answer_appends(mut appended: mpsc::Receiver<(u64, AppendAnswer)>, replies: mpsc::Sender<Outgoing>) {
-    while let Some((id, answer)) = appended.recv().await {
-        send(&replies, id, answer.await).await;
+async fn respond_to_appends(
+    mut appended: mpsc::Receiver<(u64, AppendResponse)>,
+    replies: mpsc::Sender<Outgoing>,
+) {
+    while let Some((id, pending)) = appended.recv().await {
+        send(&replies, id, pending.await).await;
     }
-    // The reader ended first; leave the rest to it.
+    // The reader has ended, and its result ends the connection.
     std::future::pending().await
 }
 
 async fn send(replies: &mpsc::Sender<Outgoing>, id: u64, body: Reply) {
     match Outgoing::new(&Call { id, body }, vec![]) {
-        // A connection that broke meanwhile needs no answer.
+        // Sending fails only if the connection has closed.
         Ok(frame) => drop(replies.send(frame).await),
-        Err(error) => tracing::error!(%error, "an answer to a peer cannot be encoded"),
+        Err(error) => tracing::error!(%error, "failed to encode a response to a peer"),
     }
 }
 
 async fn handle(running: &Running, from: u64, request: Request, frame: Frame) -> Reply {
     let Running { raft, handler, members, .. } = running;
-    // A removed member is served no more, so that it finds out.
-    let not_for_it = || NotLeader { leader: None };
+    // Reject a removed member's writes and reads, so that it detects its removal.
+    let not_leader = || NotLeader { leader: None };
     let is_member = || members.status.borrow().member(from).is_some();
     let vote_reply = |response: VoteResponse<TypeConfig>| Reply::Vote(response.into());
     match request {
-        Request::Append(_) => unreachable!("appends are handled in order, before"),
+        Request::Append(_) => unreachable!("serve_calls handles appends itself, in order"),
         Request::Vote(rpc) => raft.vote(rpc.into()).await.map_or(Reply::Stopped, vote_reply),
         Request::PreVote(rpc) => raft.pre_vote(rpc.into()).await.map_or(Reply::Stopped, vote_reply),
         Request::TransferLeader(rpc) => match raft.handle_transfer_leader(rpc.into()).await {
             Ok(done) => Reply::TransferLeader(done.err().map(|e| e.to_string())),
             Err(_) => Reply::Stopped,
         },
-        Request::Forward if !is_member() => Reply::Forward(Forwarded::NotAppended(not_for_it())),
-        Request::ReadIndex if !is_member() => Reply::ReadIndex(Err(not_for_it())),
+        Request::Forward if !is_member() => Reply::Forward(Forwarded::NotAppended(not_leader())),
+        Request::ReadIndex if !is_member() => Reply::ReadIndex(Err(not_leader())),
         Request::Forward => match handler.propose_forwarded(BytesMut::from(frame.tail)).await {
             Some(forwarded) => Reply::Forward(forwarded),
-            // Whatever happens to a replica that stops: somebody else may commit it.
+            // This replica is stopping, but another leader may still commit the entry.
             None => Reply::Forward(Forwarded::Discarded),
         },
         Request::ReadIndex => match handler.read_index().await {
-            Ok(answer) => Reply::ReadIndex(answer),
+            Ok(index) => Reply::ReadIndex(index),
             Err(_) => Reply::ReadIndex(Err(NotLeader { leader: None })),
         },
         Request::Announce { id, member } => {
@@ -320,6 +327,6 @@ async fn handle(running: &Running, from: u64, request: Request, frame: Frame) ->
             })
         }
         Request::StateHashes => Reply::StateHashes(members.handler.state.hashes.newest()),
-        Request::Members(asked) => Reply::Members(members.handler.answer(&asked).await),
+        Request::Members(request) => Reply::Members(members.handler.handle(&request).await),
     }
 }

@@ -15,22 +15,22 @@ use tokio::sync::oneshot;
 use crate::config::ProposerOptions;
 use crate::error::NotSent;
 
-/// The number of the registration: an origin's first command.
+/// The sequence number of the registration, which is an origin's first command.
 pub(crate) const REGISTRATION: u64 = 1;
 
-/// Commands, and bytes of all there are, from which a batch is worth an entry beside others that are under way: an entry
-/// costs every replica a write, a sync, a message and an answer, whatever it carries.
-const WORTH_COMMANDS: usize = 32;
-const WORTH_BYTES: usize = 64 * 1024;
-/// Of so many callers one may be late: the others do not wait for it.
-const LATE: usize = 16;
+/// A batch is sent without lingering once this many commands are queued, or this many bytes are in flight. Smaller
+/// ones linger because each entry costs every replica a write, a sync, a request and a response, regardless of size.
+const LARGE_BATCH_COMMANDS: usize = 32;
+const LARGE_BATCH_BYTES: usize = 64 * 1024;
+/// A batch stops lingering once the callers that it still expects are at most 1/N of its commands.
+const STRAGGLER_RATIO: usize = 16;
 
-/// A command's answer: `None` if its entry was skipped by a checkpoint.
-pub(crate) type Answer = Option<Outcome>;
+/// The result that a caller receives: `None` if a checkpoint skipped the command's entry.
+pub(crate) type CommandResult = Option<Outcome>;
 
 struct Pending {
     command: Bytes,
-    answer: Option<oneshot::Sender<Answer>>,
+    responder: Option<oneshot::Sender<CommandResult>>,
     batch: Option<u64>,
     maybe_appended: bool,
 }
@@ -43,16 +43,16 @@ pub(crate) struct Taken {
     pub(crate) commands: Vec<(u64, Bytes)>,
 }
 
-/// Whether a batch ought to go.
+/// When the next batch should be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Due {
-    /// Nothing is queued, or enough is under way.
+    /// Nothing is queued, or the limit of batches in flight is reached.
     Nothing,
-    /// A small one, and another is under way: once that is back, those whom it answers may join.
+    /// The batch is small and another is in flight. Once that commits, its callers may add their next commands.
     Behind,
-    /// A small one, and those who were just answered are likely to ask again.
+    /// The batch is small, and callers that just got a response are likely to propose again.
     Soon,
-    /// At once.
+    /// The batch should be sent immediately.
     Now,
 }
 
@@ -63,23 +63,23 @@ pub(crate) struct InFlight {
     next_batch: u64,
     pending: BTreeMap<u64, Pending>,
     queued: BTreeSet<u64>,
-    /// Commands left in each batch under way.
+    /// Number of unsettled commands in each batch in flight.
     batches: HashMap<u64, usize>,
     bytes: usize,
     /// Commands in the last batch that was taken.
     last_taken: usize,
-    /// Callers who were answered and have not asked again.
-    answered: usize,
-    /// What is queued has waited long enough.
-    hurried: bool,
-    /// The number of the registration while it is not applied.
+    /// Number of callers that got a response and have not proposed again.
+    expected_callers: usize,
+    /// Set once the queued commands have lingered long enough.
+    linger_ended: bool,
+    /// The sequence number of the registration, until it is applied.
     registration: Option<u64>,
 }
 
 impl InFlight {
     /// Starts tracking a new origin. `registration` is its first command and is sent in a batch of its own.
     pub(crate) fn new(limits: ProposerOptions, registration: Bytes) -> Self {
-        let first = Pending { command: registration, answer: None, batch: None, maybe_appended: false };
+        let first = Pending { command: registration, responder: None, batch: None, maybe_appended: false };
         Self {
             limits,
             next_seq: REGISTRATION + 1,
@@ -89,14 +89,14 @@ impl InFlight {
             batches: HashMap::new(),
             bytes: 0,
             last_taken: 0,
-            answered: 0,
-            hurried: false,
+            expected_callers: 0,
+            linger_ended: false,
             registration: Some(REGISTRATION),
         }
     }
 
-    /// Enters a command.
-    pub(crate) fn add(&mut self, command: Bytes) -> Result<(u64, oneshot::Receiver<Answer>), NotSent> {
+    /// Queues a command. Returns its sequence number and the receiver of its result.
+    pub(crate) fn add(&mut self, command: Bytes) -> Result<(u64, oneshot::Receiver<CommandResult>), NotSent> {
         if self.pending.len() >= self.limits.max_commands
             || self.bytes + command.len() > self.limits.max_bytes
         {
@@ -104,47 +104,47 @@ impl InFlight {
         }
         let seq = self.next_seq;
         self.next_seq += 1;
-        self.answered = self.answered.saturating_sub(1);
+        self.expected_callers = self.expected_callers.saturating_sub(1);
         self.bytes += command.len();
-        let (answer, receiver) = oneshot::channel();
+        let (responder, receiver) = oneshot::channel();
         self.pending
-            .insert(seq, Pending { command, answer: Some(answer), batch: None, maybe_appended: false });
+            .insert(seq, Pending { command, responder: Some(responder), batch: None, maybe_appended: false });
         self.queued.insert(seq);
         Ok((seq, receiver))
     }
 
-    /// Every number below is settled.
+    /// Returns the lowest sequence number that is not settled.
     pub(crate) fn low_water(&self) -> u64 {
         self.pending.keys().next().copied().unwrap_or(self.next_seq)
     }
 
-    /// Whether more may come in a moment: not if there is one caller, whose command was alone the last time too.
-    pub(crate) fn is_shared(&self) -> bool {
+    /// Returns true if there are concurrent callers: several commands are pending, or the last batch had several.
+    pub(crate) fn has_concurrent_callers(&self) -> bool {
         self.pending.len() > 1 || self.last_taken > 1
     }
 
-    /// Whether the next batch ought to go.
+    /// Decides when the next batch should be sent.
     pub(crate) fn due(&self) -> Due {
-        let is_large = self.queued.len() >= WORTH_COMMANDS || self.bytes >= WORTH_BYTES;
+        let is_large = self.queued.len() >= LARGE_BATCH_COMMANDS || self.bytes >= LARGE_BATCH_BYTES;
         if self.batches.len() >= self.limits.max_batches || self.next_queued().is_none() {
             Due::Nothing
-        } else if is_large || self.hurried {
+        } else if is_large || self.linger_ended {
             Due::Now
         } else if !self.batches.is_empty() {
             Due::Behind
-        } else if self.answered > self.queued.len() / LATE {
+        } else if self.expected_callers > self.queued.len() / STRAGGLER_RATIO {
             Due::Soon
         } else {
             Due::Now
         }
     }
 
-    /// What is queued waits for nobody any more.
-    pub(crate) fn hurry(&mut self) {
-        (self.answered, self.hurried) = (0, true);
+    /// Makes the queued commands due without waiting for further callers.
+    pub(crate) fn end_linger(&mut self) {
+        (self.expected_callers, self.linger_ended) = (0, true);
     }
 
-    /// The next batch, unless none is due.
+    /// Cuts the next batch, unless none is due.
     pub(crate) fn take(&mut self) -> Option<Taken> {
         if self.due() == Due::Nothing {
             return None;
@@ -165,7 +165,7 @@ impl InFlight {
             return None;
         }
         self.last_taken = commands.len();
-        self.hurried = false;
+        self.linger_ended = false;
         let number = self.next_batch;
         self.next_batch += 1;
         for (seq, _) in &commands {
@@ -175,25 +175,25 @@ impl InFlight {
         Some(Taken { number, low_water: self.low_water(), commands })
     }
 
-    /// This replica applied a command of this origin.
+    /// Completes a command of this origin that this replica has applied.
     pub(crate) fn settle(&mut self, seq: u64, outcome: Outcome) {
         if self.registration == Some(seq) {
             self.registration = None;
         }
-        if let Some(answer) = self.remove(seq).and_then(|pending| pending.answer) {
-            // The caller may have stopped waiting in this moment.
-            let _ = answer.send(Some(outcome));
-            self.answered += 1;
+        if let Some(responder) = self.remove(seq).and_then(|pending| pending.responder) {
+            // The caller may have just stopped waiting.
+            let _ = responder.send(Some(outcome));
+            self.expected_callers += 1;
         }
     }
 
-    /// The caller stops waiting. True if the command may have been or may yet be carried out.
-    pub(crate) fn give_up(&mut self, seq: u64) -> bool {
+    /// Removes a command whose caller stopped waiting. Returns true if it may have been applied, or still may be.
+    pub(crate) fn abandon(&mut self, seq: u64) -> bool {
         self.remove(seq).is_some_and(|pending| pending.maybe_appended || pending.batch.is_some())
     }
 
-    /// A batch came back unapplied; `maybe_appended` unless it certainly entered no log.
-    pub(crate) fn returned(&mut self, number: u64, maybe_appended: bool) {
+    /// Requeues the commands of a failed batch. `maybe_appended` is false only if the batch certainly entered no log.
+    pub(crate) fn requeue(&mut self, number: u64, maybe_appended: bool) {
         if self.batches.remove(&number).is_none() {
             return;
         }
@@ -206,24 +206,24 @@ impl InFlight {
         }
     }
 
-    /// The leader changed: whatever is under way may be lost.
-    pub(crate) fn all_returned(&mut self) {
+    /// Requeues all batches in flight after a leader change, which may have lost them.
+    pub(crate) fn requeue_all(&mut self) {
         let numbers: Vec<u64> = self.batches.keys().copied().collect();
         for number in numbers {
-            self.returned(number, true);
+            self.requeue(number, true);
         }
     }
 
-    /// A checkpoint replaced the state: an entry that was skipped will never be seen here.
+    /// Fails the commands already sent, after a checkpoint replaced the state: their entries may never be applied here.
     pub(crate) fn skipped(&mut self) {
         let unsure = |p: &Pending| p.maybe_appended || p.batch.is_some();
         let lost: Vec<u64> = self.pending.iter().filter(|(_, p)| unsure(p)).map(|(seq, _)| *seq).collect();
         for seq in lost {
             let Some(pending) = self.remove(seq) else { continue };
-            if let Some(answer) = pending.answer {
-                let _ = answer.send(None);
+            if let Some(responder) = pending.responder {
+                let _ = responder.send(None);
             } else {
-                // The registration: doing it twice changes nothing, but a duplicate number would never be answered.
+                // The registration is idempotent, but it needs a new sequence number: a duplicate gets no outcome.
                 let again = Pending { batch: None, maybe_appended: false, ..pending };
                 self.pending.insert(self.next_seq, again);
                 self.queued.insert(self.next_seq);
@@ -233,7 +233,7 @@ impl InFlight {
         }
     }
 
-    /// Forgets everything: every caller hears that the replica stopped.
+    /// Drops all commands, so that every caller learns that the replica has stopped.
     pub(crate) fn close(&mut self) {
         self.pending.clear();
         self.queued.clear();
@@ -242,12 +242,12 @@ impl InFlight {
         self.limits.max_commands = 0;
     }
 
-    /// True after [`close`](Self::close).
+    /// Returns true after [`close`](Self::close).
     pub(crate) fn is_closed(&self) -> bool {
         self.limits.max_commands == 0
     }
 
-    /// The next command to go: the registration goes first and alone, whatever its number.
+    /// Returns the next command to send. The registration is sent first and alone, regardless of its sequence number.
     fn next_queued(&self) -> Option<u64> {
         match self.registration {
             Some(seq) => self.queued.contains(&seq).then_some(seq),
@@ -258,7 +258,7 @@ impl InFlight {
     fn remove(&mut self, seq: u64) -> Option<Pending> {
         let pending = self.pending.remove(&seq)?;
         self.queued.remove(&seq);
-        if pending.answer.is_some() {
+        if pending.responder.is_some() {
             self.bytes -= pending.command.len();
         }
         if let Some(number) = pending.batch
@@ -310,15 +310,15 @@ mod tests {
         in_flight.take();
         in_flight.settle(REGISTRATION, done());
         let (a, _a) = in_flight.add(Bytes::from_static(b"a")).unwrap();
-        assert!(!in_flight.is_shared());
+        assert!(!in_flight.has_concurrent_callers());
         let (b, _b) = in_flight.add(Bytes::from_static(b"b")).unwrap();
-        assert!(in_flight.is_shared());
+        assert!(in_flight.has_concurrent_callers());
         in_flight.take();
         [a, b].into_iter().for_each(|seq| in_flight.settle(seq, done()));
         in_flight.add(Bytes::from_static(b"c")).unwrap();
-        assert!(in_flight.is_shared(), "they were two a moment ago");
+        assert!(in_flight.has_concurrent_callers(), "they were two a moment ago");
         in_flight.take();
-        assert!(!in_flight.is_shared());
+        assert!(!in_flight.has_concurrent_callers());
     }
 
     #[test]
@@ -357,7 +357,7 @@ mod tests {
         assert_eq!(in_flight.due(), Due::Behind, "a small one does not go beside another");
         in_flight.settle(other - 2, done());
         assert_eq!(in_flight.due(), Due::Soon);
-        in_flight.hurry();
+        in_flight.end_linger();
         assert_eq!(in_flight.due(), Due::Now);
     }
 
@@ -368,14 +368,18 @@ mod tests {
         in_flight.take();
         in_flight.settle(REGISTRATION, done());
         let many = |in_flight: &mut InFlight| {
-            for _ in 0..WORTH_COMMANDS {
+            for _ in 0..LARGE_BATCH_COMMANDS {
                 in_flight.add(Bytes::from_static(b"a")).unwrap();
             }
         };
         many(&mut in_flight);
-        assert_eq!(in_flight.take().unwrap().commands.len(), WORTH_COMMANDS);
+        assert_eq!(in_flight.take().unwrap().commands.len(), LARGE_BATCH_COMMANDS);
         many(&mut in_flight);
-        assert_eq!(in_flight.take().unwrap().commands.len(), WORTH_COMMANDS, "it goes beside the first");
+        assert_eq!(
+            in_flight.take().unwrap().commands.len(),
+            LARGE_BATCH_COMMANDS,
+            "it goes beside the first"
+        );
         many(&mut in_flight);
         assert_eq!(in_flight.due(), Due::Nothing, "two are enough");
     }
@@ -388,12 +392,12 @@ mod tests {
         let (a, _a) = in_flight.add(Bytes::from_static(b"a")).unwrap();
         let (b, _b) = in_flight.add(Bytes::from_static(b"b")).unwrap();
         let number = in_flight.take().unwrap().number;
-        in_flight.returned(number, false);
-        assert!(!in_flight.give_up(a), "certainly not appended");
+        in_flight.requeue(number, false);
+        assert!(!in_flight.abandon(a), "certainly not appended");
         let again = in_flight.take().unwrap();
         assert_eq!((seqs(&again), again.low_water), (vec![b], b));
-        in_flight.returned(again.number, true);
-        assert!(in_flight.give_up(b), "some log may hold it");
+        in_flight.requeue(again.number, true);
+        assert!(in_flight.abandon(b), "some log may hold it");
         assert_eq!(in_flight.low_water(), b + 1);
     }
 
@@ -428,7 +432,7 @@ mod tests {
         let mut in_flight = in_flight(1);
         let (big, _rx) = in_flight.add(vec![0; 990].into()).unwrap();
         assert_eq!(in_flight.add(vec![0; 20].into()).unwrap_err(), NotSent::Overloaded);
-        assert!(!in_flight.give_up(big));
+        assert!(!in_flight.abandon(big));
         assert!(in_flight.add(vec![0; 20].into()).is_ok());
     }
 }

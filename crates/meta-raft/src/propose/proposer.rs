@@ -25,12 +25,12 @@ use meta_types::{Command, Origin, Outcome};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use super::in_flight::{Answer, InFlight, Taken};
+use super::in_flight::{CommandResult, InFlight, Taken};
 use crate::config::ProposerOptions;
 use crate::error::{NotSent, ProposeError};
 use crate::types::payload;
 
-/// Room for what a batch adds to a single command.
+/// Upper bound of the bytes that a batch adds to a single command.
 const COMMAND_OVERHEAD: usize = 1024;
 
 /// The origin of all commands that this boot of the replica proposes.
@@ -50,40 +50,40 @@ impl Proposer {
         }
     }
 
-    /// Proposes a command and waits until it is applied here. Begins when it is first polled.
+    /// Proposes a command and waits until this replica applies it. Nothing is sent until the future is polled.
     pub(crate) fn propose<'a>(
         &'a self,
         command: &Command,
         timeout: Duration,
     ) -> impl Future<Output = Result<Outcome, ProposeError>> + Send + use<'a> {
-        // Many wait at the same time: each carries the bytes, not the command too.
+        // Encode now, so that each of the many waiting futures holds only the bytes and not the command.
         let command = encode_body(command).ok();
         async move {
             let fits = |command: &Vec<u8>| command.len() + COMMAND_OVERHEAD <= payload::MAX_BATCH_ENTRY_BYTES;
             let command = command.filter(fits).ok_or(ProposeError::NotSent(NotSent::TooLarge))?;
-            let (waiting, answer) = self.enter(command.into())?;
-            match tokio::time::timeout(timeout, answer).await {
+            let (waiting, response) = self.enter(command.into())?;
+            match tokio::time::timeout(timeout, response).await {
                 Ok(Ok(Some(outcome))) => Ok(outcome),
                 Ok(Ok(None)) => Err(ProposeError::Unknown),
                 Ok(Err(_)) => Err(ProposeError::Stopped),
-                Err(_) if waiting.give_up() => Err(ProposeError::Unknown),
+                Err(_) if waiting.abandon() => Err(ProposeError::Unknown),
                 Err(_) => Err(ProposeError::NotSent(NotSent::NoLeader)),
             }
         }
     }
 
-    fn enter(&self, command: Bytes) -> Result<(Waiting<'_>, oneshot::Receiver<Answer>), ProposeError> {
+    fn enter(&self, command: Bytes) -> Result<(Waiting<'_>, oneshot::Receiver<CommandResult>), ProposeError> {
         let mut in_flight = self.in_flight.lock();
         if in_flight.is_closed() {
             return Err(ProposeError::Stopped);
         }
-        let (seq, answer) = in_flight.add(command).map_err(ProposeError::NotSent)?;
+        let (seq, response) = in_flight.add(command).map_err(ProposeError::NotSent)?;
         drop(in_flight);
         self.wake.notify_one();
-        Ok((Waiting { proposer: self, seq }, answer))
+        Ok((Waiting { proposer: self, seq }, response))
     }
 
-    /// A batch was applied here.
+    /// Delivers the outcomes of an applied batch to their callers, if the batch is from this origin.
     pub(crate) fn settle(&self, origin: Origin, outcomes: impl Iterator<Item = (u64, Outcome)>) {
         if origin != self.origin {
             return;
@@ -94,13 +94,13 @@ impl Proposer {
         self.wake.notify_one();
     }
 
-    /// A checkpoint replaced the state.
+    /// Reports an unknown outcome for the commands already sent, after a checkpoint replaced the state.
     pub(crate) fn skipped(&self) {
         self.in_flight.lock().skipped();
         self.wake.notify_one();
     }
 
-    /// Nothing will be applied here any more.
+    /// Fails all pending and future proposals because the replica has stopped.
     pub(crate) fn close(&self) {
         self.in_flight.lock().close();
     }
@@ -119,13 +119,13 @@ struct Waiting<'a> {
 }
 
 impl Waiting<'_> {
-    fn give_up(&self) -> bool {
-        self.proposer.in_flight.lock().give_up(self.seq)
+    fn abandon(&self) -> bool {
+        self.proposer.in_flight.lock().abandon(self.seq)
     }
 }
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        self.give_up();
+        self.abandon();
     }
 }

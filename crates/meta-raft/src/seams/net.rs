@@ -11,21 +11,21 @@ use connection_limits::configure_tcp;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
-/// A future in a box.
+/// A boxed future that can move between threads.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A byte stream between two replicas.
 pub trait Connection: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Connection for T {}
 
-/// An open port.
+/// A listening port.
 pub trait Listener: Send + Sync + 'static {
-    /// The next connection.
+    /// Waits for the next connection.
     fn accept(&self) -> BoxFuture<'_, io::Result<Box<dyn Connection>>>;
-    /// The address it listens on.
+    /// Returns the bound address.
     fn local_addr(&self) -> io::Result<SocketAddr>;
 
-    /// Like [`Self::accept`], with the connection's origin.
+    /// Like [`Self::accept`], but also returns the caller's address.
     fn accept_incoming(&self) -> BoxFuture<'_, io::Result<Incoming>> {
         Box::pin(async move { Ok(Incoming::new(self.accept().await?, None)) })
     }
@@ -36,15 +36,15 @@ pub trait Listener: Send + Sync + 'static {
     }
 }
 
-/// The seam: opens ports and connections. A simulator puts its own here.
+/// Opens ports and connections. The simulator provides its own implementation.
 pub trait Net: Send + Sync + 'static {
-    /// Opens a port.
+    /// Listens on `addr`.
     fn bind<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
     /// Connects to a peer address: `host:port`, or `https://host:port` for a member that is listed with TLS.
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Connection>>>;
 }
 
-/// TCP.
+/// The [`Net`] implementation over plain TCP.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct TcpNet;
 
@@ -90,12 +90,12 @@ pub struct Incoming {
     pub stream: Box<dyn Connection>,
     /// The caller's address, if the network has one.
     pub remote: Option<SocketAddr>,
-    /// Which address accepted it, if the port has several.
+    /// Index of the listen address that accepted the connection, if the port has several.
     pub address_index: usize,
 }
 
 impl Incoming {
-    /// A connection to a port's first address.
+    /// Wraps a connection to a port's first address.
     pub fn new(stream: Box<dyn Connection>, remote: Option<SocketAddr>) -> Self {
         Self { stream, remote, address_index: 0 }
     }
@@ -111,7 +111,7 @@ pub struct Secured {
 }
 
 impl Secured {
-    /// A stream, with the certificate that restricts its caller.
+    /// Pairs a stream with the certificate that restricts its caller.
     pub fn new(stream: Box<dyn Connection>, certificate: Option<Arc<dyn MemberCertificate>>) -> Self {
         Self { stream, certificate }
     }
@@ -125,12 +125,12 @@ pub trait Handshake: Send + Sync + 'static {
 
 /// A replica's verified certificate.
 pub trait MemberCertificate: Send + Sync + 'static {
-    /// The `node.name` that it was issued to.
+    /// Returns the `node.name` that the certificate was issued to.
     fn name(&self) -> &str;
-    /// True if it is valid for the host of a peer address.
+    /// Returns true if the certificate is valid for the host of a peer address.
     fn covers(&self, peer_addr: &str) -> bool;
-    /// True if the operator vouches for this name, so that it need not be in the membership.
+    /// Returns true if the operator has allowed this name, so that it need not be in the membership.
     fn is_trusted(&self) -> bool;
     /// Reports that the caller was rejected.
-    fn log_rejection(&self, why: &str);
+    fn log_rejection(&self, reason: &str);
 }

@@ -14,43 +14,43 @@ use tokio::sync::oneshot;
 
 use super::net::BoxFuture;
 
-/// How a thread of its own competes with the others.
+/// The scheduling priority of a dedicated thread.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Priority {
-    /// As they do.
+    /// The priority of the process.
     Normal,
-    /// It gives way to everything else.
+    /// The lowest priority (nice 19).
     Low,
 }
 
-/// Where work goes that would hold up the threads which serve others.
+/// Runs work that would block the async runtime's threads.
 pub trait Workers: Send + Sync + 'static {
-    /// Drives `work` to its end on a thread of its own; it may block for the disk between its waits.
+    /// Runs `work` to completion on a dedicated thread, where it may block on disk I/O.
     fn dedicated(&self, name: &str, priority: Priority, work: BoxFuture<'static, ()>) -> io::Result<()>;
 
     /// Runs `work` on a thread of a pool. [`blocking`] waits for its result.
     fn blocking(&self, work: Box<dyn FnOnce() + Send>);
 
-    /// What a step of disk work takes beyond its call: nothing on a real disk, whose calls take the time.
+    /// Returns the simulated latency of one disk operation. `None` for a real disk, where the call itself blocks.
     fn disk_time(&self) -> Option<BoxFuture<'static, ()>> {
         None
     }
 }
 
-/// Runs `work` off the threads that serve others. An error only if it panicked.
+/// Runs `work` off the async runtime's threads and returns its result. Fails only if `work` panicked.
 pub async fn blocking<T, F>(workers: &dyn Workers, work: F) -> io::Result<T>
 where
     T: Send + 'static,
     F: FnOnce() -> T + Send + 'static,
 {
     let (tx, done) = oneshot::channel();
-    // Whoever stopped waiting needs no result.
+    // Sending fails only if the caller has stopped waiting.
     workers.blocking(Box::new(move || drop(tx.send(work()))));
-    done.await.map_err(|_| io::Error::other("work that blocks did not end"))
+    done.await.map_err(|_| io::Error::other("a blocking task panicked or was cancelled"))
 }
 
-/// One thread that gives way to everything else, for what takes long and can wait. It starts with its first work and
-/// stays: each thread that ends leaves half-used pages with the allocator, and a replica would grow by them.
+/// A low-priority thread for long background work. It starts on first use and is then kept, because each thread that
+/// exits leaves partly used pages in the allocator, which would make the replica's memory grow.
 pub(crate) struct LowPriority {
     workers: Arc<dyn Workers>,
     name: &'static str,
@@ -62,7 +62,7 @@ impl LowPriority {
         Self { workers, name, queue: Mutex::new(None) }
     }
 
-    /// Runs `work` after what was given before. An error only if it panicked, or no thread could be started.
+    /// Runs `work` after all work submitted earlier. Fails only if `work` panicked or the thread failed to start.
     pub(crate) async fn run<T, F>(&self, work: F) -> io::Result<T>
     where
         T: Send + 'static,
@@ -74,35 +74,35 @@ impl LowPriority {
             if let Some(disk_time) = disk_time {
                 disk_time.await;
             }
-            // The thread outlives work that panics. What that held is dropped, as if the thread had ended with it.
+            // The thread survives a panic. Unwinding still drops everything that `work` held.
             if let Ok(done) = catch_unwind(AssertUnwindSafe(work)) {
                 drop(tx.send(done));
             }
         };
-        self.give(Box::pin(work))?;
-        done.await.map_err(|_| io::Error::other("it panicked"))
+        self.submit(Box::pin(work))?;
+        done.await.map_err(|_| io::Error::other("a background task panicked"))
     }
 
-    fn give(&self, work: BoxFuture<'static, ()>) -> io::Result<()> {
+    fn submit(&self, work: BoxFuture<'static, ()>) -> io::Result<()> {
         let mut queue = self.queue.lock();
         if let Some(open) = &*queue {
-            return open.send(work).map_err(|_| io::Error::other("its thread has ended"));
+            return open.send(work).map_err(|_| io::Error::other("the background thread has exited"));
         }
-        let (open, mut given) = unbounded_channel::<BoxFuture<'static, ()>>();
+        let (open, mut submitted) = unbounded_channel::<BoxFuture<'static, ()>>();
         let thread = async move {
-            while let Some(work) = given.recv().await {
+            while let Some(work) = submitted.recv().await {
                 work.await;
             }
         };
         self.workers.dedicated(self.name, Priority::Low, Box::pin(thread))?;
-        // Whoever is started now takes it.
+        // The thread that was just started holds the receiver.
         let _ = open.send(work);
         *queue = Some(open);
         Ok(())
     }
 }
 
-/// Real threads.
+/// The [`Workers`] implementation on operating system threads.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Threads;
 
@@ -111,7 +111,7 @@ impl Workers for Threads {
         let thread = std::thread::Builder::new().name(name.into());
         thread.spawn(move || {
             if priority == Priority::Low {
-                // On Linux priorities are per thread. Without the right to change it the work is done all the same.
+                // On Linux, priorities are per thread. If this is not permitted, the work runs at normal priority.
                 let _ = rustix::process::setpriority_process(None, 19);
             }
             drive(work);
@@ -137,7 +137,7 @@ impl Wake for Unpark {
     }
 }
 
-/// Polls a future on this thread until it ends, parked while it waits.
+/// Polls a future to completion on this thread, and parks the thread while the future is pending.
 fn drive(work: BoxFuture<'static, ()>) {
     let mut work = pin!(work);
     let waker = Waker::from(Arc::new(Unpark(std::thread::current())));

@@ -9,7 +9,7 @@ const STRIDE: u64 = 64;
 /// Hashes retained. Replicas that are further apart are compared once they have caught up.
 const KEPT: usize = 1024;
 /// Hashes sent in one response to a peer.
-const TOLD: usize = 256;
+const MAX_SENT: usize = 256;
 
 /// A log index and the hash of the state after that entry.
 pub(crate) type StateHash = (u64, u64);
@@ -24,11 +24,11 @@ impl HashHistory {
         if !index.is_multiple_of(STRIDE) {
             return;
         }
-        let mut notes = self.0.lock();
-        if notes.len() == KEPT {
-            notes.pop_front();
+        let mut hashes = self.0.lock();
+        if hashes.len() == KEPT {
+            hashes.pop_front();
         }
-        notes.push_back((index, hash()));
+        hashes.push_back((index, hash()));
     }
 
     /// Forgets all hashes, after a checkpoint replaced the state.
@@ -36,10 +36,10 @@ impl HashHistory {
         self.0.lock().clear();
     }
 
-    /// The newest hashes, oldest first.
+    /// Returns the most recent hashes, oldest first.
     pub(crate) fn newest(&self) -> Vec<StateHash> {
-        let notes = self.0.lock();
-        notes.iter().skip(notes.len().saturating_sub(TOLD)).copied().collect()
+        let hashes = self.0.lock();
+        hashes.iter().skip(hashes.len().saturating_sub(MAX_SENT)).copied().collect()
     }
 }
 
@@ -49,9 +49,9 @@ mod tests {
 
     #[test]
     fn notes_are_bounded() {
-        let notes = HashHistory::default();
-        (0..=STRIDE * 2 * KEPT as u64).for_each(|index| notes.applied(index, || index));
-        assert_eq!(notes.0.lock().len(), KEPT);
-        assert_eq!(notes.newest().last(), Some(&(STRIDE * 2 * KEPT as u64, STRIDE * 2 * KEPT as u64)));
+        let hashes = HashHistory::default();
+        (0..=STRIDE * 2 * KEPT as u64).for_each(|index| hashes.applied(index, || index));
+        assert_eq!(hashes.0.lock().len(), KEPT);
+        assert_eq!(hashes.newest().last(), Some(&(STRIDE * 2 * KEPT as u64, STRIDE * 2 * KEPT as u64)));
     }
 }

@@ -6,28 +6,28 @@ use meta_types::Revision;
 /// One applied batch.
 #[derive(Debug)]
 pub struct AppliedBatch {
-    /// Its entry.
+    /// The position of the batch's log entry.
     pub at: EntryPosition,
-    /// The store's revision after it.
+    /// The store's revision after the batch.
     pub revision: Revision,
-    /// The compact revision after it.
+    /// The compact revision after the batch.
     pub compact_revision: Revision,
     /// The revisions it wrote, ascending; empty if nothing changed.
     pub written: Vec<Written>,
 }
 
-/// Follows the state in log order. Called by one task, under no lock, after the state shows what is reported;
-/// must not block. Nothing is reported for the state a replica starts with.
+/// Observes changes to the state in log order. One task calls it, without holding a lock, once the changes are visible
+/// to readers. It must not block. The state that a replica starts with is not reported.
 pub trait ApplyHook: Send + Sync + 'static {
-    /// These batches were applied.
+    /// Reports batches that were applied.
     fn applied(&self, batches: Vec<AppliedBatch>);
 
-    /// The state was replaced by a peer's checkpoint: revisions between the last reported one and `revision` were
-    /// not reported. Those above `compact_revision` can be read from the state's history, the others are gone.
+    /// Reports that a peer's checkpoint replaced the state. The revisions between the last reported one and `revision`
+    /// were skipped. Those above `compact_revision` can be read from the state's history; the others are compacted.
     fn jumped(&self, revision: Revision, compact_revision: Revision);
 }
 
-/// For tests and tools that watch nothing.
+/// A hook that ignores all changes, for tests and tools.
 #[derive(Debug, Default)]
 pub struct NoHook;
 

@@ -20,7 +20,7 @@ struct Base {
     at: Duration,
 }
 
-/// Reads lease time in the terms this replica has applied entries of.
+/// Computes lease time for the latest term of which this replica has applied an entry.
 pub(crate) struct LeaseClock {
     clock: Arc<dyn Clock>,
     base: Mutex<Option<Base>>,
@@ -31,10 +31,10 @@ impl LeaseClock {
         Self { clock, base: Mutex::new(None) }
     }
 
-    /// An entry of `term` was applied, after which the state's lease time is `lease_time_ms`.
+    /// Records that an entry of `term` was applied, and that the state's lease time is now `lease_time_ms`.
     pub(crate) fn on_applied(&self, term: u64, lease_time_ms: u64) {
         let mut base = self.base.lock();
-        // Positive control: time goes on from the first entry this replica ever applied, leader or not.
+        // Injected bug: lease time runs from the first entry that this replica applied, even without a leader.
         if active(Control::LeaseTimeWithoutLeader)
             && let Some(running) = &mut *base
         {
@@ -45,7 +45,7 @@ impl LeaseClock {
         }
     }
 
-    /// The stamp for a batch that a leader proposes in `term`; none before it applied an entry of that term.
+    /// Returns the stamp for a batch proposed in `term`, or `None` until an entry of that term has been applied.
     pub(crate) fn stamp(&self, term: u64) -> Option<LeaseStamp> {
         let base = (*self.base.lock()).filter(|b| b.term == term)?;
         let elapsed = self.clock.now().saturating_sub(base.at).as_millis() as u64;

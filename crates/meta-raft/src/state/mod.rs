@@ -13,19 +13,19 @@ use tokio::sync::watch;
 use self::hashes::HashHistory;
 use crate::types::StoredMembership;
 
-/// The state. `membership` and `installs` change only while `core` is write-locked, so whoever holds that lock
-/// sees all three at one log position.
+/// The replicated state. `membership` and `installs` change only while `core` is write-locked, so a holder of that
+/// lock sees all three at the same log position.
 pub(crate) struct State {
     pub(crate) core: Arc<RwLock<Core>>,
     pub(crate) membership: Mutex<StoredMembership>,
-    /// How often a checkpoint replaced the state. A long walk over it checks that it is still the same one.
+    /// How many times a checkpoint has replaced the state. A long scan uses it to detect a replacement.
     installs: Mutex<u64>,
     /// Hashes of the state, to compare with other replicas.
     pub(crate) hashes: HashHistory,
-    /// Why this replica may serve no more, once that is known.
+    /// The reason why this replica must stop serving, once there is one.
     failure: watch::Sender<Option<String>>,
     applied: watch::Sender<Option<u64>>,
-    /// Positive control: the index that is on record apart from the data.
+    /// For an injected bug: an applied index that is recorded separately from the data.
     #[cfg(feature = "positive-controls")]
     pub(crate) recorded: Mutex<Option<meta_core::EntryPosition>>,
 }
@@ -45,7 +45,7 @@ impl State {
         }
     }
 
-    /// Puts another state in place of this one; returns the old.
+    /// Replaces the state and returns the previous one.
     pub(crate) fn replace(&self, core: Core, membership: StoredMembership) -> Core {
         let mut current = self.core.write();
         let index = core.applied().map(|at| at.index);
@@ -58,39 +58,39 @@ impl State {
         old
     }
 
-    /// This replica serves no more. The first reason is the one that is told.
-    pub(crate) fn mark_failed(&self, why: String) {
+    /// Takes this replica out of service. Only the first reason is reported.
+    pub(crate) fn mark_failed(&self, reason: String) {
         self.failure.send_if_modified(|known| {
             let first = known.is_none();
-            known.get_or_insert(why);
+            known.get_or_insert(reason);
             first
         });
     }
 
-    /// Returns once this replica may serve no more, with the reason.
+    /// Waits until this replica is taken out of service, and returns the reason.
     pub(crate) async fn failure(&self) -> String {
         let mut failure = self.failure.subscribe();
         // The sender lives as long as `self`.
-        let why = failure.wait_for(Option::is_some).await.map(|why| why.clone());
-        why.ok().flatten().unwrap_or_default()
+        let reason = failure.wait_for(Option::is_some).await.map(|reason| reason.clone());
+        reason.ok().flatten().unwrap_or_default()
     }
 
-    /// The cluster's feature level; 0 before it is described.
+    /// Returns the cluster's feature level, or 0 until the first `SetCluster` command is applied.
     pub(crate) fn feature_level(&self) -> u32 {
         self.core.read().cluster().map_or(0, |cluster| cluster.feature_level)
     }
 
-    /// How often the state was replaced.
+    /// Returns how many times the state has been replaced.
     pub(crate) fn installs(&self) -> u64 {
         *self.installs.lock()
     }
 
-    /// Readers may look: the state shows the entry.
+    /// Notifies readers that the entry at `index` is visible in the state.
     pub(crate) fn announce(&self, index: u64) {
         self.applied.send_replace(Some(index));
     }
 
-    /// Follows the applied index.
+    /// Subscribes to the applied index.
     pub(crate) fn applied(&self) -> watch::Receiver<Option<u64>> {
         self.applied.subscribe()
     }

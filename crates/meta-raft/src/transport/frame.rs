@@ -12,22 +12,22 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// Largest frame read or written: one largest entry beside an otherwise full append.
+/// Size limit of a frame: one entry of maximum size plus an otherwise full append.
 pub(crate) const MAX_FRAME_BYTES: usize = 2 * MAX_ENCODED_BYTES;
 /// Largest hello or discovery request. It bounds the memory of a caller that is not known to be a member.
 pub(crate) const MAX_SHORT_BYTES: usize = 64 * 1024;
 const HEADER: usize = 8;
 
-/// A message that came in.
+/// A received message.
 #[derive(Debug)]
 pub(crate) struct Frame {
     head: Bytes,
-    /// The raw bytes behind the message.
+    /// The raw payload that follows the head.
     pub(crate) tail: Bytes,
 }
 
 impl Frame {
-    /// The message itself.
+    /// Decodes the head.
     pub(crate) fn head<T: DeserializeOwned>(&self) -> io::Result<T> {
         decode_body(&self.head).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
     }
@@ -76,7 +76,7 @@ pub(crate) async fn write<W: AsyncWrite + Unpin>(to: &mut W, frame: &Outgoing) -
     Ok(())
 }
 
-/// Reads one frame; `None` at a clean end.
+/// Reads one frame. Returns `None` if the connection was closed between frames.
 pub(crate) async fn read<R: AsyncRead + Unpin>(from: &mut R) -> io::Result<Option<Frame>> {
     read_up_to(from, MAX_FRAME_BYTES).await
 }
@@ -92,14 +92,16 @@ async fn read_up_to<R: AsyncRead + Unpin>(from: &mut R, max_bytes: usize) -> io:
         return if e.kind() == io::ErrorKind::UnexpectedEof { Ok(None) } else { Err(e) };
     }
     if header.starts_with(b"HTTP/") {
-        return Err(invalid("an HTTP response: the port requires TLS, or is not a peer port".into()));
+        return Err(invalid(
+            "received an HTTP response: the port requires TLS, or is not a peer port".into(),
+        ));
     }
     let number = |at: usize| u32::from_le_bytes(header[at..at + 4].try_into().expect("four bytes"));
     let (len, crc) = (number(0) as usize, number(4));
     if !(4..=max_bytes).contains(&len) {
-        return Err(invalid(format!("a frame of {len} bytes")));
+        return Err(invalid(format!("invalid frame length of {len} bytes")));
     }
-    // Grown as bytes come, not reserved at once: the length is a stranger's word.
+    // The length is untrusted, so the buffer grows as bytes arrive instead of being allocated up front.
     let mut body = BytesMut::with_capacity(len.min(64 * 1024));
     let mut limited = from.take(len as u64);
     while body.len() < len {
@@ -109,18 +111,20 @@ async fn read_up_to<R: AsyncRead + Unpin>(from: &mut R, max_bytes: usize) -> io:
     }
     let mut body = body.freeze();
     if crc32c::crc32c(&body) != crc {
-        return Err(invalid("a frame with a wrong checksum".into()));
+        return Err(invalid("frame checksum mismatch".into()));
     }
     let head_len = u32::from_le_bytes(body[..4].try_into().expect("four bytes")) as usize;
     if head_len > len - 4 {
-        return Err(invalid(format!("a head of {head_len} bytes in a frame of {len}")));
+        return Err(invalid(format!(
+            "frame head of {head_len} bytes does not fit in a frame of {len} bytes"
+        )));
     }
     let tail = body.split_off(4 + head_len);
     Ok(Some(Frame { head: body.slice(4..), tail }))
 }
 
-fn invalid(why: String) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why)
+fn invalid(reason: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Reads frames with a bound on silence instead of on total time, because a frame's size and a link's bandwidth
-//! are both unknown.
+//! Reads frames with an idle timeout instead of a total deadline, because a frame's size and a link's bandwidth are
+//! both unknown.
 
 use std::io;
 use std::pin::{Pin, pin};
@@ -14,7 +14,7 @@ use super::frame::{self, Frame};
 /// A frame that takes this long to arrive is slow. Also the interval between two reports about it.
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Reads one frame; `None` at a clean end. Fails with `TimedOut` once no byte has arrived for `silence`.
+/// Reads one frame, or `None` if the connection was closed. Fails with `TimedOut` if no byte arrives for `silence`.
 pub(crate) async fn read<R: AsyncRead + Unpin>(from: &mut R, silence: Duration) -> io::Result<Option<Frame>> {
     read_reporting(from, silence, || {}).await
 }

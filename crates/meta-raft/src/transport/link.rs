@@ -5,9 +5,9 @@
 //! attempts, and calls in between fail immediately. A failed machine does not close its connections, so a connection
 //! with pending calls is dropped after [`SILENT`] without a response.
 //!
-//! A call's timeout bounds silence, not total time: it restarts with every response to an earlier call, and with
-//! every [`progress_report`] that the peer sends while this call or an earlier one is still arriving. A completed
-//! write is no sign of progress, because the kernel and proxies buffer megabytes for a frozen peer.
+//! A call's timeout is an idle timeout: it restarts with every response to an earlier call, and with every
+//! [`progress_report`] that the peer sends while this call or an earlier one is still arriving. A completed write does
+//! not count as progress, because the kernel and proxies buffer megabytes for a frozen peer.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,30 +28,30 @@ use super::message::{Hello, HelloReply, Reply, Request};
 use crate::retry;
 use crate::seams::net::{Connection, Net};
 
-/// Frames waiting for the writer; a full queue makes callers wait, in order.
+/// Capacity of the writer's queue, in frames. When it is full, callers wait in order.
 const WRITE_QUEUE: usize = 64;
-/// Read and write buffers.
+/// Size of the read buffer and of the write buffer.
 pub(crate) const BUFFER_BYTES: usize = 64 * 1024;
 
-/// Longer than any answer takes that is worth waiting for.
+/// How long a connection with pending calls may go without a response. It exceeds the latency of any healthy call.
 const SILENT: Duration = Duration::from_secs(6);
 /// Set in the id of a progress report. The other bits are the id of the last call that has arrived completely.
 const PROGRESS: u64 = 1 << 63;
 
-/// Why a call has no answer.
+/// The reason why a call got no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LinkError {
-    /// Never sent.
-    #[error("cannot reach {addr}: {why}")]
+    /// The request was never sent.
+    #[error("cannot reach {addr}: {reason}")]
     Unreachable {
         /// The peer's address.
         addr: String,
-        /// What happened.
-        why: String,
+        /// The cause of the failure.
+        reason: String,
     },
-    /// Sent, and then the connection broke or the time was up.
-    #[error("no answer from the peer: {0}")]
-    NoAnswer(String),
+    /// The request was sent, and then the connection broke or the call timed out.
+    #[error("no response from the peer: {0}")]
+    NoResponse(String),
 }
 
 /// A call's head on the wire.
@@ -79,7 +79,7 @@ struct Waiting {
     /// Ids ascend in the order in which the calls are written.
     calls: BTreeMap<u64, InFlight>,
     last_id: u64,
-    /// Start of the current silence.
+    /// When the last frame arrived, or the first pending call was added.
     since: Instant,
     /// [`SILENT`] after the last progress report.
     slow_until: Option<Instant>,
@@ -87,7 +87,7 @@ struct Waiting {
 
 struct InFlight {
     response: oneshot::Sender<Reply>,
-    /// The last sign that this call is advancing.
+    /// When this call last made progress.
     progress_at: Instant,
     /// The call does not time out before this. A link that is known to be slow delivers in bursts, with pauses
     /// that can exceed a call's timeout.
@@ -126,7 +126,7 @@ impl Waiting {
     }
 }
 
-/// How to reach a peer.
+/// A client for one peer address that reconnects on demand.
 pub(crate) struct Link {
     net: Arc<dyn Net>,
     hello: Hello,
@@ -156,13 +156,13 @@ impl Pending {
         let mut left = timeout;
         while !left.is_zero() {
             if let Ok(response) = tokio::time::timeout(left, &mut self.response).await {
-                return response.map_err(|_| LinkError::NoAnswer("the connection broke".into()));
+                return response.map_err(|_| LinkError::NoResponse("connection lost".into()));
             }
             let deadline =
                 self.conn.upgrade().and_then(|conn| conn.waiting.lock().deadline(self.id, timeout));
             left = deadline.map_or(Duration::ZERO, |deadline| deadline.duration_since(Instant::now()));
         }
-        self.response.try_recv().map_err(|_| LinkError::NoAnswer(format!("no progress for {timeout:?}")))
+        self.response.try_recv().map_err(|_| LinkError::NoResponse(format!("no progress for {timeout:?}")))
     }
 }
 
@@ -173,7 +173,7 @@ impl Link {
         Self { net, hello, addr, connect_timeout, state }
     }
 
-    /// Sends a request; the answer is waited for apart, so that calls can be pipelined.
+    /// Sends a request without waiting for its response, so that calls can be pipelined.
     pub(crate) async fn start(
         &self,
         request: Request,
@@ -182,8 +182,8 @@ impl Link {
         let conn = self.connection().await?;
         let permit = loop {
             match tokio::time::timeout(SILENT, conn.to_writer.reserve()).await {
-                Ok(permit) => break permit.map_err(|_| self.unreachable("the connection broke"))?,
-                Err(_) if conn.is_silent() => return Err(self.unreachable("the connection is stuck")),
+                Ok(permit) => break permit.map_err(|_| self.unreachable("connection lost"))?,
+                Err(_) if conn.is_silent() => return Err(self.unreachable("timed out waiting to send")),
                 Err(_) => {}
             }
         };
@@ -193,14 +193,14 @@ impl Link {
         let (tx, response) = oneshot::channel();
         // The reader clears the table after it set `broken`, so a call is either cleared or never added.
         if conn.broken.load(Ordering::SeqCst) {
-            return Err(self.unreachable("the connection broke"));
+            return Err(self.unreachable("connection lost"));
         }
         waiting.add(id, tx);
         permit.send((id, frame));
         Ok(Pending { id, conn: Arc::downgrade(&conn), response })
     }
 
-    /// Sends a request and waits.
+    /// Sends a request and waits for its response.
     pub(crate) async fn call(
         &self,
         request: Request,
@@ -208,7 +208,7 @@ impl Link {
         timeout: Duration,
     ) -> Result<Reply, LinkError> {
         let started = tokio::time::timeout(timeout, self.start(request, tail)).await;
-        let pending = started.map_err(|_| self.unreachable("the connection is stuck"))??;
+        let pending = started.map_err(|_| self.unreachable("timed out waiting to send"))??;
         pending.wait(timeout).await
     }
 
@@ -220,10 +220,10 @@ impl Link {
             }
             state.open = None;
         }
-        if let Some((at, why)) = &state.retry_at
+        if let Some((at, reason)) = &state.retry_at
             && Instant::now() < *at
         {
-            return Err(self.unreachable(why));
+            return Err(self.unreachable(reason));
         }
         match open(self.net.as_ref(), &self.hello, &self.addr, self.connect_timeout).await {
             Ok(stream) => {
@@ -240,15 +240,15 @@ impl Link {
         }
     }
 
-    fn unreachable(&self, why: impl ToString) -> LinkError {
-        LinkError::Unreachable { addr: self.addr.clone(), why: why.to_string() }
+    fn unreachable(&self, reason: impl ToString) -> LinkError {
+        LinkError::Unreachable { addr: self.addr.clone(), reason: reason.to_string() }
     }
 }
 
-/// A connection past its hello, buffered.
+/// A buffered connection that has completed the hello exchange.
 pub(crate) type Stream = BufReader<Box<dyn Connection>>;
 
-/// Connects and says hello.
+/// Connects and performs the hello exchange. A rejection is returned as `PermissionDenied`.
 pub(crate) async fn open(net: &dyn Net, hello: &Hello, addr: &str, timeout: Duration) -> io::Result<Stream> {
     let opened = tokio::time::timeout(timeout, async {
         let stream = net.connect(addr).await?;
@@ -257,9 +257,9 @@ pub(crate) async fn open(net: &dyn Net, hello: &Hello, addr: &str, timeout: Dura
         stream.flush().await?;
         match frame::read(&mut stream).await? {
             None => Err(io::ErrorKind::UnexpectedEof.into()),
-            Some(answer) => match answer.head::<HelloReply>()? {
+            Some(reply) => match reply.head::<HelloReply>()? {
                 HelloReply::Welcome => Ok(stream),
-                HelloReply::Refused(why) => Err(io::Error::new(io::ErrorKind::PermissionDenied, why)),
+                HelloReply::Rejected(reason) => Err(io::Error::new(io::ErrorKind::PermissionDenied, reason)),
             },
         }
     });
@@ -304,7 +304,7 @@ impl Conn {
             let Call { id, body } = frame.head::<Call<Reply>>()?;
             let waiting = self.waiting.lock().on_frame(id);
             if let Some(response) = waiting {
-                // A caller that stopped waiting is no error.
+                // The caller may have stopped waiting.
                 let _ = response.send(body);
             }
         }
@@ -320,7 +320,7 @@ pub(crate) async fn write_frames<T>(
 ) -> io::Result<()> {
     let mut writer = BufWriter::with_capacity(BUFFER_BYTES, writer);
     while let Some(first) = queue.recv().await {
-        // Those that are about to come go with it.
+        // Yield, so that frames that are about to be queued share this flush.
         tokio::task::yield_now().await;
         let mut next = Some(first);
         while let Some(item) = next {
@@ -336,13 +336,13 @@ pub(crate) async fn write_frames<T>(
 
 fn log_end(result: io::Result<()>) {
     if let Err(error) = result {
-        tracing::debug!(%error, "a peer connection broke");
+        tracing::debug!(%error, "peer connection closed with an error");
     }
 }
 
 /// Sends one request and reads its response, on a connection that carries a single exchange.
-pub(crate) async fn ask<T: serde::Serialize>(stream: &mut Stream, question: &T) -> io::Result<Frame> {
-    frame::write(stream, &Outgoing::new(question, vec![])?).await?;
+pub(crate) async fn ask<T: serde::Serialize>(stream: &mut Stream, request: &T) -> io::Result<Frame> {
+    frame::write(stream, &Outgoing::new(request, vec![])?).await?;
     stream.flush().await?;
     frame::read(stream).await?.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
 }

@@ -15,13 +15,13 @@ use crate::types::member::{ChangeRefusal, MemberChange};
 use crate::types::member_record::MemberV1;
 use crate::types::{LogId, TypeConfig, Vote};
 
-/// First bytes of a connection, so that a stranger on the port is told apart from a peer.
+/// Starts every hello, to tell a peer from an unrelated client.
 pub(crate) const MAGIC: u32 = 0x4d53_5052;
-/// Version of everything below. What was appended to requests and replies since is for clusters of feature level 2.
+/// Version of the messages in this module. `Members` and `StateHashes` require feature level 2.
 pub(crate) const PROTOCOL: u32 = 1;
-/// Version of the questions on a `Discovery` connection that replicas of feature level 1 do not know: see
+/// Version of the admission requests on a `Discovery` connection, which replicas of feature level 1 reject: see
 /// `membership::admission`.
-pub(crate) const PROTOCOL_OF_QUESTIONS: u32 = 2;
+pub(crate) const PROTOCOL_OF_ADMISSION: u32 = 2;
 /// Version of `Checkpoint` and `FetchCheckpoint` connections that can resume a transfer: see `checkpoint::transfer`.
 pub(crate) const PROTOCOL_OF_RESUME: u32 = 3;
 /// Version of the probes and formation votes on a `Discovery` connection: see `bootstrap::discovery`.
@@ -30,48 +30,48 @@ pub(crate) const PROTOCOL_OF_FORMATION: u32 = 4;
 /// What a connection is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Purpose {
-    /// Requests and replies.
+    /// Requests and responses.
     Calls,
     /// A checkpoint sent by a leader.
     Checkpoint,
-    /// A checkpoint asked for by a replica that has no state to start from.
+    /// A checkpoint requested by a replica that has no usable state.
     FetchCheckpoint,
-    /// A replica that has no cluster yet asks what there is.
+    /// A discovery or admission request. The sender need not be a member.
     Discovery,
 }
 
-/// Opens a connection.
+/// The first message on a connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hello {
-    /// [`MAGIC`].
+    /// Always [`MAGIC`].
     pub(crate) magic: u32,
-    /// [`PROTOCOL`].
+    /// [`PROTOCOL`], or a later version that applies to this purpose.
     pub(crate) protocol: u32,
-    /// What for.
+    /// The kind of traffic that follows.
     pub(crate) purpose: Purpose,
-    /// The sender's cluster; 0 while it has none.
+    /// The sender's cluster id; 0 while it has none.
     pub(crate) cluster_id: u64,
-    /// Its name.
+    /// The sender's cluster name.
     pub(crate) cluster_name: String,
-    /// The sender.
+    /// The sender's member id.
     pub(crate) from: u64,
-    /// Whom the sender means to reach; 0 while it does not know.
+    /// The intended receiver's member id; 0 if unknown.
     pub(crate) to: u64,
 }
 
-/// Answers a hello. After anything but `Welcome` the connection ends.
+/// The response to a hello.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum HelloReply {
-    /// Go on.
+    /// The connection is accepted.
     Welcome,
-    /// Not here; the reason for a person.
-    Refused(String),
+    /// The connection is rejected with a human-readable reason, and then closed.
+    Rejected(String),
 }
 
-/// A request on a `Calls` connection. Its tail is named where it has one.
+/// A request on a `Calls` connection. A variant has a tail only if its comment says so.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// Entries, or a heartbeat. Tail: the payloads of `entries`, one behind the other.
+    /// Entries, or a heartbeat. Tail: the concatenated payloads of `entries`.
     Append(Append),
     /// A candidate asks for a vote.
     Vote(WireVoteRequest),
@@ -81,59 +81,59 @@ pub(crate) enum Request {
     TransferLeader(WireTransferLeader),
     /// A batch for the leader to stamp and propose. Tail: the batch.
     Forward,
-    /// A follower asks the leader how far a read that arrived by now must see.
+    /// A follower asks the leader for the index that its waiting reads must observe.
     ReadIndex,
-    /// A member asks the leader to note its new addresses.
+    /// A member asks the leader to record its new addresses.
     Announce {
-        /// The member.
+        /// The member's id.
         id: u64,
         /// Its name and addresses.
         member: MemberV1,
     },
-    /// Members join, leave or change: for the leader.
+    /// A membership request for the leader.
     Members(MembershipRequest),
-    /// The hashes of the receiver's state.
+    /// Requests the receiver's recent state hashes.
     StateHashes,
 }
 
-/// Answers a request.
+/// The response to a [`Request`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Reply {
-    /// How far the follower's log agrees now, or what it holds against it.
+    /// The follower's last matching entry, or why it rejected the append.
     Append(WireAppendResult),
-    /// Of a vote or a pre-vote.
+    /// The result of a vote or a pre-vote.
     Vote(WireVoteResponse),
-    /// Of a transfer: why not, if not.
+    /// The error of a leadership transfer, or `None` on success.
     TransferLeader(Option<String>),
-    /// Of a forwarded batch.
+    /// The outcome of a forwarded batch.
     Forward(Forwarded),
-    /// The index a read must see, or who leads instead.
+    /// The index that a read must observe, or a hint at the leader.
     ReadIndex(Result<u64, NotLeader>),
-    /// Of an announcement: why not, if not.
+    /// The error of an announcement, or `None` on success.
     Announce(Option<String>),
     /// The receiver has stopped.
     Stopped,
-    /// Of what is asked about members.
+    /// The result of a membership request.
     Members(MembershipResponse),
-    /// Hashes of the state, each with the entry after which it had it.
+    /// Recent state hashes, each with its log index.
     StateHashes(Vec<StateHash>),
 }
 
-/// What became of a batch at the leader.
+/// The outcome of a batch at the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Forwarded {
-    /// Applied there.
+    /// The leader has applied the batch.
     Applied,
-    /// Not appended: it may be proposed elsewhere without a doubt.
+    /// The batch entered no log, so it can be proposed elsewhere.
     NotAppended(NotLeader),
-    /// Appended and then discarded: another leader may still commit it.
+    /// The batch was appended and then discarded. Another leader may still commit it.
     Discarded,
 }
 
-/// The receiver does not lead.
+/// The receiver is not the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NotLeader {
-    /// Who does, as far as it knows.
+    /// The leader, if the receiver knows one.
     pub(crate) leader: Option<u64>,
 }
 
@@ -143,11 +143,11 @@ pub(crate) enum MembershipRequest {
     /// Apply a change.
     Change(MemberChange),
     /// A replica with an empty data directory claims its member slot.
-    Place {
+    Claim {
         /// The temporary id that the replica generated.
         nonce: u64,
         /// Its name and addresses.
-        says: MemberV1,
+        advertised: MemberV1,
     },
 }
 
@@ -157,13 +157,13 @@ pub(crate) enum MembershipResponse {
     /// The change is applied, by this request or an earlier one.
     Done,
     /// The result of a claim.
-    Place(Admission),
+    Claim(Admission),
     /// The change was rejected.
-    Refused(ChangeRefusal),
+    Rejected(ChangeRefusal),
     /// Nothing was changed: the receiver is not the leader.
     NotLeader(NotLeader),
     /// The entry was appended; whether it commits is unknown.
-    Doubtful,
+    OutcomeUnknown,
 }
 
 /// The result of claiming a member slot.
@@ -172,9 +172,9 @@ pub(crate) enum Admission {
     /// The replica is now the member with this id.
     Member(u64),
     /// No slot has been added for it yet.
-    NoPlace,
+    NoSlot,
     /// It is rejected, for this reason.
-    Refused(String),
+    Rejected(String),
 }
 
 /// An append without its payloads.
@@ -195,7 +195,7 @@ struct EntryHead {
 }
 
 impl Append {
-    /// Takes a request apart into its head and the payloads behind it.
+    /// Splits a request into its head and its entries' payloads.
     pub(crate) fn split(rpc: AppendEntriesRequest<TypeConfig>) -> std::io::Result<(Self, Vec<bytes::Bytes>)> {
         let mut payloads = Vec::with_capacity(rpc.entries.len());
         let mut entries = Vec::with_capacity(rpc.entries.len());
@@ -213,12 +213,12 @@ impl Append {
         Ok((Self { vote: rpc.vote.into(), prev, commit, entries }, payloads))
     }
 
-    /// Puts it together again; payloads share `tail`.
+    /// Reassembles a request. The payloads share the memory of `tail`.
     pub(crate) fn join(self, mut tail: bytes::Bytes) -> std::io::Result<AppendEntriesRequest<TypeConfig>> {
         let mut entries = Vec::with_capacity(self.entries.len());
         for head in self.entries {
             if (head.bytes as usize) > tail.len() {
-                return Err(invalid("an append with fewer bytes than its entries say"));
+                return Err(invalid("truncated append: the payload is shorter than its entries"));
             }
             let payload = tail.split_to(head.bytes as usize);
             entries
@@ -243,6 +243,6 @@ fn valid_commit(vote: &Vote, commit: Option<LogId>) -> Option<LogId> {
     commit.filter(|commit| crate::types::term_of(commit) <= vote.leader_id.term)
 }
 
-fn invalid(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> std::io::Error {
-    std::io::Error::new(std::io::ErrorKind::InvalidData, why)
+fn invalid(reason: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> std::io::Error {
+    std::io::Error::new(std::io::ErrorKind::InvalidData, reason)
 }

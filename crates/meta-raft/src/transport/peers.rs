@@ -16,7 +16,7 @@ use crate::seams::net::Net;
 use crate::types::Membership;
 use crate::types::status::RaftStatus;
 
-/// Who this replica is to its peers.
+/// The ids and cluster name with which this replica identifies itself to peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LocalIdentity {
     pub(crate) cluster_id: u64,
@@ -25,7 +25,7 @@ pub(crate) struct LocalIdentity {
 }
 
 impl LocalIdentity {
-    /// The hello for a connection to member `to`.
+    /// Returns the hello for a connection to member `to`.
     pub(crate) fn hello(&self, purpose: Purpose, to: u64) -> Hello {
         Hello {
             magic: MAGIC,
@@ -43,11 +43,11 @@ impl LocalIdentity {
 pub(crate) struct PeerLinks {
     pub(crate) addr: String,
     failed: AtomicBool,
-    /// Entries.
+    /// Carries log entries.
     pub(crate) appends: Arc<Link>,
-    /// Heartbeats and read confirmations.
+    /// Carries heartbeats and read confirmations.
     pub(crate) heartbeats: Arc<Link>,
-    /// Votes, transfers, forwarded batches, read indexes.
+    /// Carries votes, leadership transfers, forwarded batches and read index requests.
     pub(crate) control: Arc<Link>,
 }
 
@@ -60,13 +60,13 @@ impl PeerLinks {
 
 /// How to reach a member.
 pub(crate) enum Route {
-    /// It is this replica.
+    /// The member is this replica.
     Local,
-    /// Behind these connections.
+    /// The member is reached over these connections.
     Remote(Arc<PeerLinks>),
 }
 
-/// All peers.
+/// The connection pool for all peers.
 pub(crate) struct Peers {
     pub(crate) net: Arc<dyn Net>,
     pub(crate) me: LocalIdentity,
@@ -97,7 +97,7 @@ impl Peers {
         known.links.retain(|id, _| newest.get_node(id).is_some());
     }
 
-    /// The connections to member `id`. `fallback` is its address until [`Self::set_members`] has listed it.
+    /// Returns the connections to member `id`. `fallback` is its address until [`Self::set_members`] has listed it.
     pub(crate) fn links(&self, id: u64, fallback: &str) -> Arc<PeerLinks> {
         let Known { addresses, links } = &mut *self.known.lock();
         let open = links.get(&id);

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{LogId, TypeConfig, Vote, log_id, term_of};
 
-/// A vote.
+/// The wire form of openraft's vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WireVote {
     term: u64,
@@ -18,7 +18,7 @@ pub(crate) struct WireVote {
 }
 
 impl WireVote {
-    /// The member that it is for.
+    /// Returns the member that the vote is for.
     pub(crate) fn member(&self) -> u64 {
         // No member has id 0.
         self.voted_for.unwrap_or(0)

@@ -5,34 +5,34 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// Members of a cluster, learners included: every one of them costs the leader a copy of all it writes.
+/// Maximum number of members, including learners. The leader sends a copy of every entry to each of them.
 pub const MAX_MEMBERS: usize = 16;
 
-/// The prefix of a member's address that is reached over TLS whatever the caller's configuration.
+/// The prefix of a member address that requires TLS, regardless of the caller's configuration.
 pub const HTTPS: &str = "https://";
 
-/// The `host:port` of a member's address.
+/// Returns the `host:port` part of a member address.
 pub fn without_scheme(address: &str) -> &str {
     address.strip_prefix(HTTPS).unwrap_or(address)
 }
 
-/// What every member knows of a member. Part of the replicated membership.
+/// A member's entry in the replicated membership.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Member {
-    /// Its name, unique in the cluster. Empty until the member was started for the first time.
+    /// The member's name, unique in the cluster. Empty until the member has started for the first time.
     pub name: String,
-    /// Where its peers reach it: `host:port`, possibly after [`HTTPS`].
+    /// The address for peers: `host:port`, optionally prefixed with [`HTTPS`].
     pub peer_addr: String,
-    /// Where clients reach it, in the same form.
+    /// The address for clients, in the same form.
     pub client_addr: String,
-    /// Who took the place: the id that an empty directory had minted before. 0 for a founder, and while nobody has.
+    /// The temporary id of the data directory that claimed this slot. 0 for a founder and for a vacant slot.
     pub claim: u64,
-    /// It was added as a learner: only an operator makes it a voter.
+    /// True if the member was added as a learner, so that it is not promoted automatically.
     pub stays_learner: bool,
 }
 
 impl Member {
-    /// True for a place that nobody has taken yet.
+    /// Returns true for a member slot that no replica has claimed yet.
     pub fn is_vacant(&self) -> bool {
         self.name.is_empty()
     }
@@ -44,76 +44,76 @@ impl fmt::Display for Member {
     }
 }
 
-/// A change of the membership. Asked for again, it changes nothing more.
+/// A membership change. Repeating it has no further effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberChange {
-    /// Makes a place for a replica that will start with an empty directory.
+    /// Creates a member slot for a replica that will start with an empty data directory.
     Add {
-        /// Its id: random, never used before.
+        /// The new member's id. It must be random and never used before.
         id: u64,
-        /// Where its peers will reach it.
+        /// The new member's peer address.
         peer_addr: String,
-        /// It stays a learner until it is promoted.
+        /// If true, the member stays a learner until an operator promotes it.
         learner: bool,
     },
-    /// Takes a member out for good.
+    /// Removes a member permanently.
     Remove {
-        /// Which.
+        /// The id of the member to remove.
         id: u64,
     },
-    /// Notes another peer address.
+    /// Changes a member's peer address.
     Update {
-        /// Of whom.
+        /// The id of the member to update.
         id: u64,
-        /// Where its peers will reach it.
+        /// The new peer address.
         peer_addr: String,
     },
     /// Makes a learner a voter.
     Promote {
-        /// Which.
+        /// The id of the learner to promote.
         id: u64,
     },
 }
 
-/// Why a change was refused. Nothing was changed.
+/// The reason why a membership change was rejected. The membership is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum ChangeRefusal {
-    /// There is no such member.
-    #[error("there is no such member")]
+    /// No member has the given id.
+    #[error("member not found")]
     NotFound,
     /// Another member has the peer address.
     #[error("another member has that peer address")]
     AddressTaken,
     /// Only a learner can be promoted.
-    #[error("it votes already")]
+    #[error("the member is already a voter")]
     NotLearner,
-    /// The learner does not keep up with the leader.
+    /// The learner is unreachable or lags too far behind the leader.
     #[error("the learner is not in sync with the leader")]
     NotInSync,
-    /// There are as many learners as allowed.
-    #[error("there are as many learners as allowed")]
+    /// The cluster already has `cluster.max-learners` learners.
+    #[error("too many learners")]
     TooManyLearners,
-    /// There are as many members as allowed.
+    /// The cluster already has [`MAX_MEMBERS`] members.
     #[error("a cluster has at most {MAX_MEMBERS} members")]
     TooManyMembers,
-    /// Those who stay, as far as they can be reached, would not be a majority.
-    #[error("the members that remain and can be reached are no majority")]
+    /// After the change, the reachable voters would not form a quorum.
+    #[error("the reachable voters would not form a quorum after the change")]
     LosesMajority,
-    /// A member runs a binary that knows no such change.
-    #[error("a member runs an older version: upgrade all of them first")]
+    /// The cluster's feature level is too low for this change.
+    #[error("a member runs an older version: upgrade all members first")]
     OldMember,
 }
 
-/// Why a change has no outcome to show.
+/// The reason why a membership change did not report success.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ChangeError {
-    /// It was refused.
+    /// The leader rejected the change.
     #[error(transparent)]
     Refused(#[from] ChangeRefusal),
-    /// No leader took it in time: it was not and will not be made.
-    #[error("no leader was found in time")]
+    /// No leader accepted the change before the deadline. It was not applied and never will be.
+    #[error("timed out waiting for a leader")]
     NoLeader,
-    /// It may have been made: ask for the members.
-    #[error("the outcome is unknown: the list of members tells")]
+    /// The change may have been applied. List the members to find out.
+    #[error("outcome unknown: check the member list to see whether the change was applied")]
     Unknown,
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::Membership;
 use super::member::Member;
 
-/// A member as replicas of feature level 1 know it; also what replicas tell of themselves.
+/// A member in the format of feature level 1. Replicas also use it to advertise their name and addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct MemberV1 {
     pub(crate) name: String,
@@ -19,7 +19,7 @@ pub(crate) struct MemberV1 {
     pub(crate) client_addr: String,
 }
 
-/// With the story of how it joined.
+/// A member with its slot claim and learner flag.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MemberV2 {
     at: MemberV1,
@@ -27,16 +27,16 @@ pub(crate) struct MemberV2 {
     stays_learner: bool,
 }
 
-/// A membership whose members are told as `M`.
+/// A membership whose members are encoded as `M`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MembershipOf<M> {
-    /// Voters; two sets while a change is under way.
+    /// The voters; two sets during joint consensus.
     configs: Vec<BTreeSet<u64>>,
     /// Every member, learners included.
     nodes: BTreeMap<u64, M>,
 }
 
-/// A membership in the oldest form that says everything.
+/// A membership in the oldest format that can represent it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Record {
     V1(MembershipOf<MemberV1>),
@@ -72,14 +72,14 @@ impl From<&Membership> for Record {
     fn from(membership: &Membership) -> Self {
         let plain = |member: &Member| Member::from(MemberV1::from(member)) == *member && !member.is_vacant();
         if membership.nodes().all(|(_, member)| plain(member)) {
-            Self::V1(told(membership))
+            Self::V1(to_record(membership))
         } else {
-            Self::V2(told(membership))
+            Self::V2(to_record(membership))
         }
     }
 }
 
-fn told<M: for<'a> From<&'a Member>>(membership: &Membership) -> MembershipOf<M> {
+fn to_record<M: for<'a> From<&'a Member>>(membership: &Membership) -> MembershipOf<M> {
     let nodes = membership.nodes().map(|(id, member)| (*id, M::from(member))).collect();
     MembershipOf { configs: membership.get_joint_config().clone(), nodes }
 }

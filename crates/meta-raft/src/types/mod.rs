@@ -16,7 +16,7 @@ use self::member::Member;
 pub type Runtime = openraft::impls::TokioRuntime;
 
 openraft::declare_raft_types!(
-    /// The one instance of openraft's type parameters.
+    /// The type parameters with which this crate instantiates openraft.
     pub TypeConfig:
         D = Proposal,
         R = (),
@@ -27,7 +27,7 @@ openraft::declare_raft_types!(
         AsyncRuntime = Runtime,
 );
 
-/// An encoded [`meta_types::Batch`] (see [`crate::types::payload`]). Cloning counts, it does not copy.
+/// An encoded [`meta_types::Batch`] (see [`crate::types::payload`]). Clones share the bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proposal(pub Bytes);
 
@@ -46,12 +46,12 @@ pub(crate) type Membership = openraft::Membership<u64, Member>;
 pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
 
-/// The log id of `index` in `term`. In standard Raft a term has one leader, so the term says it all.
+/// Returns the log id of `index` in `term`. In standard Raft a term has one leader, so the term identifies it.
 pub(crate) fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(CommittedLeaderId::new(term), index)
 }
 
-/// The term of a log id.
+/// Returns the term of a log id.
 pub(crate) fn term_of(id: &LogId) -> u64 {
     id.committed_leader_id().term
 }

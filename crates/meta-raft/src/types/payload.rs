@@ -23,10 +23,10 @@ const BLANK: u8 = 0;
 const BATCH: u8 = 1;
 const MEMBERSHIP_V1: u8 = 2;
 const MEMBERSHIP_V2: u8 = 3;
-/// Version, kind, stamp.
+/// Bytes of the version, the kind and the stamp.
 const BATCH_HEADER: usize = 2 + 1 + 8 + 8;
 
-/// Puts a batch together from commands that are encoded already. Not stamped yet.
+/// Builds an unstamped batch from commands that are already encoded.
 pub(crate) fn batch<'a>(
     origin: Origin,
     low_water: u64,
@@ -40,7 +40,7 @@ pub(crate) fn batch<'a>(
     out.put_u64_le(origin.member);
     out.put_u64_le(origin.boot);
     out.put_u64_le(low_water);
-    out.put_u8(0); // The stamp inside is always absent: it stands in the header.
+    out.put_u8(0); // The batch's own stamp field is always `None`: the stamp is in the header.
     out.put_u64_le(commands.len() as u64);
     for (seq, command) in commands {
         out.put_u64_le(seq);
@@ -49,7 +49,7 @@ pub(crate) fn batch<'a>(
     out
 }
 
-/// Puts `stamp` on a batch. False if these are not a batch's bytes.
+/// Writes `stamp` into the header of an encoded batch. Returns false if the bytes are not a batch.
 #[must_use]
 pub(crate) fn stamp(batch: &mut [u8], stamp: Option<LeaseStamp>) -> bool {
     if batch.len() < BATCH_HEADER || batch[0] != VERSION || batch[1] != BATCH {
@@ -62,7 +62,7 @@ pub(crate) fn stamp(batch: &mut [u8], stamp: Option<LeaseStamp>) -> bool {
     true
 }
 
-/// Reads a batch back.
+/// Decodes a batch, including the stamp in its header.
 pub(crate) fn decode_batch(bytes: &[u8]) -> Result<Batch, CodecError> {
     if bytes.len() < BATCH_HEADER {
         return Err(CodecError::Short { have: bytes.len(), need: BATCH_HEADER });
@@ -79,7 +79,7 @@ pub(crate) fn decode_batch(bytes: &[u8]) -> Result<Batch, CodecError> {
     Ok(batch)
 }
 
-/// The stored form of an entry's payload; a batch's bytes are shared, not copied.
+/// Encodes an entry's payload for storage. A batch's bytes are shared, not copied.
 pub(crate) fn encode_entry(payload: &EntryPayload) -> Result<Bytes, CodecError> {
     Ok(match payload {
         EntryPayload::Blank => Bytes::from_static(&[VERSION, BLANK]),
@@ -97,7 +97,7 @@ pub(crate) fn encode_entry(payload: &EntryPayload) -> Result<Bytes, CodecError> 
     })
 }
 
-/// Reads an entry back from its stored form.
+/// Decodes a stored entry.
 pub(crate) fn decode_entry(term: u64, index: u64, bytes: Bytes) -> Result<Entry, CodecError> {
     if bytes.len() < 2 {
         return Err(CodecError::Short { have: bytes.len(), need: 2 });
@@ -115,7 +115,7 @@ pub(crate) fn decode_entry(term: u64, index: u64, bytes: Bytes) -> Result<Entry,
     Ok(Entry { log_id: log_id(term, index), payload })
 }
 
-/// Largest batch that may enter a log: the codec reads nothing larger back, and the log adds a few bytes.
+/// Size limit of a batch in the log. The codec decodes nothing above `MAX_ENCODED_BYTES`, and the log adds a header.
 pub(crate) const MAX_BATCH_ENTRY_BYTES: usize = MAX_ENCODED_BYTES - 1024;
 
 #[cfg(test)]

@@ -5,19 +5,19 @@ use std::collections::BTreeSet;
 use super::Membership;
 use super::member::Member;
 
-/// A member as the status shows it.
+/// A member with its id and role.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// Its id.
+    /// The member id.
     pub id: u64,
     /// Name and addresses.
     pub member: Member,
-    /// True if it votes; false for a learner.
+    /// True for a voter, false for a learner.
     pub voter: bool,
 }
 
 impl MemberStatus {
-    /// All of a membership, by id.
+    /// Lists all members of a membership, ordered by id.
     pub(crate) fn all(membership: &Membership) -> Vec<Self> {
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         let member = |(id, member): (&u64, &Member)| Self {
@@ -29,7 +29,7 @@ impl MemberStatus {
     }
 }
 
-/// A replica's view. It may lag behind the cluster; use it for display and routing, never for safety.
+/// A replica's view of the cluster. It may be stale: use it for display and routing, never for safety.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RaftStatus {
     /// This member's id.
@@ -42,44 +42,44 @@ pub struct RaftStatus {
     pub term: u64,
     /// Index of the last entry known to be committed.
     pub committed: u64,
-    /// Index of the last entry in the state.
+    /// Index of the last entry applied to the state.
     pub applied: u64,
     /// Index of the last entry in the log.
     pub last_log: u64,
-    /// Index of the last entry that was purged from the log, once one was.
+    /// Index of the last entry purged from the log, if any.
     pub purged: Option<u64>,
-    /// Index of the newest checkpoint, once there is one.
+    /// Index of the newest checkpoint, if any.
     pub checkpoint: Option<u64>,
-    /// The members.
+    /// The members of the newest membership, which may be uncommitted.
     pub members: Vec<MemberStatus>,
-    /// False until a leader confirmed this replica's log end after the start, and again once it stopped.
+    /// True once the replica has applied a read index that a leader confirmed after startup, and until it stops.
     pub serving: bool,
-    /// Why consensus stopped for good, if it did: a disk that fails ends a replica.
+    /// The reason why Raft stopped permanently, if it did, for example a disk failure.
     pub failed: Option<String>,
 }
 
 impl RaftStatus {
-    /// True if this member leads, as far as it knows.
+    /// Returns true if this member believes that it is the leader.
     pub fn is_leader(&self) -> bool {
         self.leader == Some(self.member_id)
     }
 
-    /// The leader and its term.
+    /// Returns the leader and the current term.
     pub fn leadership(&self) -> (Option<u64>, u64) {
         (self.leader, self.term)
     }
 
-    /// What is known of a member.
+    /// Looks up a member by id.
     pub fn member(&self, id: u64) -> Option<&MemberStatus> {
         self.members.iter().find(|member| member.id == id)
     }
 
-    /// True if this member does not vote.
+    /// Returns true if this member is listed and does not vote.
     pub fn is_learner(&self) -> bool {
         self.member(self.member_id).is_some_and(|me| !me.voter)
     }
 
-    /// True until this member has the role that it was added with: a new voter catches up as a learner first.
+    /// Returns true until this member has the role that it was added with: a new voter first catches up as a learner.
     pub fn is_joining(&self) -> bool {
         self.member(self.member_id).is_none_or(|me| !me.voter && !me.member.stays_learner)
     }

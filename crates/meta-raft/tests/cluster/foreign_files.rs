@@ -60,7 +60,7 @@ async fn files_of_another_cluster_are_rejected() {
         rejects(node, "identity", Some(&other_old.path("identity")), "the identity file belongs to").await;
         rejects(node, "log", Some(&other_young.path("log")), "the log belongs to cluster").await;
         rejects(node, "identity", None, "no identity file").await;
-        rejects(node, "log", None, "its log is gone").await;
+        rejects(node, "log", None, "its Raft log is missing").await;
     }
     rejects(&mut old.nodes[0], "log", Some(&other_old.path("log")), "belongs to another cluster").await;
     for mut cluster in [old, young] {

@@ -26,12 +26,12 @@ pub(super) enum Round<'a> {
     Claim(Vec<&'a InitialMember>),
     /// Propose a formation.
     Propose(Majority<'a>),
-    /// Too few members form by majority for that to succeed: use the rule of the others.
+    /// Too few members form by majority for that to succeed, so wait for all members as they do.
     RequireAll,
     /// Wait, for this reason.
     Wait(String),
     /// Fail, for this reason.
-    Refused(String),
+    Rejected(String),
 }
 
 /// A majority that can form a cluster.
@@ -74,9 +74,9 @@ fn join_existing<'a>(me: &Candidate, local: &AcceptorState, views: &Views<'a>) -
         }
     }
     let wiped = |peer| {
-        Round::Refused(format!(
-            "{} is a member of the cluster with another id, and this data directory is empty: what it promised is \
-             lost. Remove it from the cluster and re-add it (asked {peer})",
+        Round::Rejected(format!(
+            "{} is already a member of the cluster under another id, but this data directory is empty, so its votes \
+             and acknowledged entries are lost. Remove it from the cluster and re-add it (reported by {peer})",
             me.member.name
         ))
     };
@@ -93,7 +93,7 @@ fn form<'a>(me: &Candidate, local: &AcceptorState, views: &Views<'a>) -> Round<'
     let mut founders = BTreeMap::from([(me.id, Founder { member: me.member.clone(), level: FEATURE_LEVEL })]);
     let (mut acceptors, mut absent, mut missing) = (BTreeMap::new(), Vec::new(), String::new());
     for (peer, view) in views {
-        let why = match view {
+        let reason = match view {
             Ok(PeerView { response: DiscoveryResponse::Empty(other), by_majority, level, .. })
                 if other.initial == me.initial =>
             {
@@ -101,8 +101,8 @@ fn form<'a>(me: &Candidate, local: &AcceptorState, views: &Views<'a>) -> Round<'
                     .insert(other.id, Founder { member: other.member.clone(), level: *level })
                     .is_some()
                 {
-                    return Round::Refused(
-                        "two replicas of cluster.initial answer with the same id: copy no data directories"
+                    return Round::Rejected(
+                        "two replicas in cluster.initial have the same member id: do not copy data directories"
                             .into(),
                     );
                 }
@@ -111,10 +111,10 @@ fn form<'a>(me: &Candidate, local: &AcceptorState, views: &Views<'a>) -> Round<'
                 }
                 continue;
             }
-            Ok(_) => format!("; {} has another cluster.initial", peer.name),
+            Ok(_) => format!("; {} has a different cluster.initial", peer.name),
             Err(error) => format!("; {} at {}: {error}", peer.name, peer.peer_addr),
         };
-        missing.push_str(&why);
+        missing.push_str(&reason);
         absent.push(*peer);
     }
     let (name, needed) = (&me.member.name, quorum(me.initial.len()));
@@ -134,7 +134,7 @@ fn form<'a>(me: &Candidate, local: &AcceptorState, views: &Views<'a>) -> Round<'
         // That peer may form a cluster with others at any moment.
         (Some(peer), _) => Round::Wait(format!("waiting for {}, which forms by majority", peer.name)),
         (None, Some((first, _))) if first != name => {
-            Round::Wait(format!("waiting for {first} to initialise it"))
+            Round::Wait(format!("waiting for {first} to initialize the cluster"))
         }
         (None, _) => Round::FoundWithAll(founders),
     }

@@ -67,7 +67,7 @@ impl Fixture {
         let (mut sent, mut responses) = (Vec::new(), Vec::new());
         for key in keys {
             let block = vec![1, 0, 0, 0, 0, 0, 0, 0, *key];
-            frame::write(&mut sent, &Outgoing::new(&Part::Records, vec![block.into()]).unwrap())
+            frame::write(&mut sent, &Outgoing::new(&SenderMessage::Records, vec![block.into()]).unwrap())
                 .await
                 .unwrap();
         }
@@ -76,7 +76,7 @@ impl Fixture {
             self.receiver.receive(&mut sent, &mut responses, offer, std::future::pending()).await.is_err()
         );
         match read_frame(&mut responses.as_slice(), SILENCE).await.unwrap().head().unwrap() {
-            Done::Resume(records) => records,
+            ReceiverMessage::Resume(records) => records,
             other => panic!("{other:?}"),
         }
     }

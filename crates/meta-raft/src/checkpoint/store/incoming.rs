@@ -11,7 +11,7 @@ use crate::checkpoint::transfer::{Fingerprint, Progress, RESUME_WINDOW};
 use crate::seams::workers::blocking;
 use crate::types::SnapshotMeta;
 
-/// A peer's checkpoint on its way to the disk. Dropped before its end, it leaves nothing behind.
+/// A peer's checkpoint that is being written to disk. Dropping it before it is finished removes its files.
 pub(crate) struct IncomingCheckpoint {
     checkpoints: Arc<Checkpoints>,
     writer: Box<dyn GenerationWriter>,
@@ -91,7 +91,7 @@ impl Checkpoints {
         blocking(&*self.workers, begin).await.map_err(CheckpointError::Thread)?
     }
 
-    /// The checkpoint that an interrupted transfer left a part of, and how much.
+    /// Returns the fingerprint and progress of the interrupted transfer, if there is one.
     pub(crate) fn partial(&self) -> Option<(Fingerprint, Progress)> {
         self.partial.lock().as_ref().map(|partial| (partial.fingerprint, partial.progress))
     }
@@ -101,7 +101,7 @@ impl Checkpoints {
         drop(partial);
     }
 
-    /// Decodes what was received.
+    /// Decodes a received generation, and removes it if that fails.
     fn received(&self, generation: Generation) -> Result<(CheckpointData, SnapshotMeta), CheckpointError> {
         match load(&*self.generations, &generation) {
             Ok((core, membership)) => {

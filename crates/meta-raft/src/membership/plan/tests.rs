@@ -51,17 +51,17 @@ fn a_member_is_added_takes_its_place_and_votes() {
         Err(ChangeRefusal::AddressTaken)
     );
 
-    let says = MemberV1 { name: "d".into(), peer_addr: "new4:1".into(), client_addr: "d:2".into() };
-    let Claim::Free(4, details) = claim(&added, 77, &says) else { panic!("the place is free") };
+    let advertised = MemberV1 { name: "d".into(), peer_addr: "new4:1".into(), client_addr: "d:2".into() };
+    let Claim::Free(4, details) = claim(&added, 77, &advertised) else { panic!("the place is free") };
     let mut nodes = nodes(&added);
     nodes.insert(4, details);
     let taken = Membership::new(vec![voters(&added)], nodes).unwrap();
-    assert_eq!(claim(&taken, 77, &says), Claim::Taken(4), "the same directory, asked again");
+    assert_eq!(claim(&taken, 77, &advertised), Claim::Taken(4), "the same directory, asked again");
     assert!(
-        matches!(claim(&taken, 78, &says), Claim::Refused(why) if why.contains("another data directory"))
+        matches!(claim(&taken, 78, &advertised), Claim::Rejected(why) if why.contains("another data directory"))
     );
-    let elsewhere = MemberV1 { peer_addr: "x:1".into(), ..says };
-    assert_eq!(claim(&taken, 79, &elsewhere), Claim::NoPlace);
+    let elsewhere = MemberV1 { peer_addr: "x:1".into(), ..advertised };
+    assert_eq!(claim(&taken, 79, &elsewhere), Claim::NoSlot);
 
     let promoted = after(&taken, &MemberChange::Promote { id: 4 });
     assert_eq!(voters(&promoted), [1, 2, 3, 4].into());
@@ -75,8 +75,8 @@ fn a_member_is_added_takes_its_place_and_votes() {
 #[test]
 fn a_name_is_held_by_one_member() {
     let added = after(&three(), &add(4, false));
-    let says = MemberV1 { name: "b".into(), peer_addr: "new4:1".into(), client_addr: "d:2".into() };
-    assert!(matches!(claim(&added, 77, &says), Claim::Refused(why) if why.contains("node.name")));
+    let advertised = MemberV1 { name: "b".into(), peer_addr: "new4:1".into(), client_addr: "d:2".into() };
+    assert!(matches!(claim(&added, 77, &advertised), Claim::Rejected(why) if why.contains("node.name")));
 }
 
 #[test]
@@ -105,8 +105,8 @@ fn nobody_is_removed_on_whom_the_majority_depends() {
     assert_eq!(step(&three(), &remove(3), &without_two), Err(ChangeRefusal::LosesMajority));
     assert!(matches!(step(&three(), &remove(2), &without_two), Ok(Step::Members(_))), "the dead one may go");
     assert_eq!(step(&three(), &remove(1), &all_reachable()), Ok(Step::HandOver), "the leader goes last");
-    let alone = Membership::new(vec![[1].into()], BTreeMap::from([(1, member("a"))])).unwrap();
-    assert_eq!(step(&alone, &remove(1), &all_reachable()), Err(ChangeRefusal::LosesMajority));
+    let single_voter = Membership::new(vec![[1].into()], BTreeMap::from([(1, member("a"))])).unwrap();
+    assert_eq!(step(&single_voter, &remove(1), &all_reachable()), Err(ChangeRefusal::LosesMajority));
 }
 
 #[test]
@@ -117,6 +117,6 @@ fn there_are_so_many_members_at_most() {
 
 #[test]
 fn a_member_cannot_announce_the_address_of_another() {
-    let says = MemberV1 { peer_addr: "b:1".into(), ..MemberV1::from(&member("a")) };
-    assert_eq!(announce(&three(), 1, &says), Err(ChangeRefusal::AddressTaken));
+    let advertised = MemberV1 { peer_addr: "b:1".into(), ..MemberV1::from(&member("a")) };
+    assert_eq!(announce(&three(), 1, &advertised), Err(ChangeRefusal::AddressTaken));
 }

@@ -41,7 +41,7 @@ fn by_default_the_first_by_name_forms_once_all_are_empty() {
     assert!(matches!(decide(0, false, [empty(1, false), None]), Round::Wait(_)));
     let other_list = Some(DiscoveryResponse::Empty(candidate(3, "c", &["c"])).into());
     assert!(matches!(decide(0, false, [empty(1, false), other_list]), Round::Wait(_)));
-    assert!(matches!(decide(0, false, [empty(1, false), empty(1, false)]), Round::Refused(_)));
+    assert!(matches!(decide(0, false, [empty(1, false), empty(1, false)]), Round::Rejected(_)));
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn a_peer_with_a_cluster_prevents_another_formation() {
     assert_eq!(round(DiscoveryResponse::Member { cluster_id: 9 }), Round::Join(9));
     assert_eq!(round(DiscoveryResponse::Unknown), Round::Claim(vec![&PEERS[2]]));
     assert!(matches!(round(DiscoveryResponse::Starting), Round::Wait(_)));
-    assert!(matches!(round(DiscoveryResponse::OtherId), Round::Refused(why) if why.contains("re-add")));
+    assert!(matches!(round(DiscoveryResponse::OtherId), Round::Rejected(why) if why.contains("re-add")));
 }
 
 #[test]
