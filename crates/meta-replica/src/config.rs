@@ -87,11 +87,17 @@ process_kit::config! {
         /// Memory budget for large responses (1 MiB or more) that clients are still reading. A request that gets no
         /// share before its deadline fails with "too many requests". A response larger than the budget is sent alone.
         "limits.answer-bytes" => answer_bytes: ByteSize = ByteSize(256 << 20),
-        /// Between two heartbeats of the leader.
+        /// Interval between the leader's heartbeats. Must be less than `raft.election.min`. A shorter interval
+        /// tolerates more lost heartbeats, but costs more CPU on an idle replica.
         "raft.heartbeat" => heartbeat: Duration = Timing::default().heartbeat,
-        /// Shortest time without a leader before a replica stands for election.
+        /// Lower bound of the random election timeout. Must be less than `raft.election.max`. The timeout starts only
+        /// when the leader's lease has expired, so a follower campaigns at the earliest `raft.election.max` plus this
+        /// after the last heartbeat: 1.3 s by default.
         "raft.election.min" => election_min: Duration = Timing::default().election_min,
-        /// Longest such time.
+        /// Upper bound of the random election timeout, and the duration of the leader's lease. A follower waits for
+        /// both, so it campaigns up to twice this after the last heartbeat: 1.6 s by default. Lower values shorten
+        /// failover when the leader's machine fails, but cause needless elections on a busy machine or network. A
+        /// leader whose disk stalls for longer than this transfers its leadership.
         "raft.election.max" => election_max: Duration = Timing::default().election_max,
         /// Log growth that triggers a store checkpoint. If the last checkpoint is larger, its size applies instead. A
         /// higher value means fewer checkpoints, but more disk space and a longer log replay at startup.
