@@ -1,19 +1,21 @@
-//! Carrying out a guarded transaction to a definite end, though answers get lost.
+//! Commits a guarded transaction and determines its outcome, even if responses are lost.
 //!
-//! A *guarded* transaction breaks its own guards: among its compares is one on a key that it writes (unchanged since
-//! it was read, or absent). So it takes place at most once however often it is sent: a late first copy finds the
-//! guard broken by the second, and the other way round. (A guard "absent" holds again once the key is deleted; a copy
-//! would have to stay on its way for all of that, past its own deadline at the server. Where that matters a planner
-//! guards a revision too: an epoch, an incarnation, a tombstone.) Sending the same one again is therefore safe, and
-//! after an unknown outcome that is what [`commit`] does:
+//! A *guarded* transaction invalidates its own preconditions: it compares a key that it also writes, requiring that the
+//! key is unchanged or absent. It is therefore applied at most once, however often it is sent.
 //!
-//! * it succeeds now: it took place now, and no earlier copy did or will;
-//! * its guards fail, and every key it puts holds exactly our bytes, all from one revision above the one that was
-//!   planned on: the earlier copy took place at that revision (records name their writer where it matters, so equal
-//!   bytes are an equal effect);
-//! * its guards fail otherwise: either somebody else was first, or our effect has been written over since. This is
-//!   a [`Commit::Conflict`]: the caller plans again on a fresh view. Planners recognise their own effect, so a plan
-//!   that did take place leads to the same answer.
+//! The precondition "absent" holds again if the key is later deleted. A duplicate would have to be delayed until then,
+//! beyond its deadline at the server. Where that matters, planners also compare an epoch, an incarnation or a
+//! tombstone.
+//!
+//! After an unknown outcome, [`commit`] sends the same transaction again. There are three cases:
+//!
+//! * It succeeds. It was applied now, and no earlier duplicate was or will be.
+//! * A precondition fails, and every key that it puts holds exactly its bytes, all written at one revision after the
+//!   plan was read. An earlier send was applied at that revision. Records name their writer where it matters, so equal
+//!   bytes mean an equal effect.
+//! * A precondition fails in any other way. Either another writer came first, or the effect has been overwritten. The
+//!   result is [`Commit::Conflict`], and the caller plans again on a fresh view. Planners recognize their own effect,
+//!   so a plan that was applied leads to the same result.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
@@ -24,22 +26,22 @@ use retry_policy::Policy;
 
 use crate::kv::{Kv, KvError};
 
-/// How often one guarded transaction is sent before its outcome is given up as it is.
+/// The maximum number of times that [`commit`] sends a transaction before it returns the error.
 pub const MAX_SENDS: u32 = 8;
 /// Backoff between two sends. With [`MAX_SENDS`], the delays add up to between one and two seconds.
 const RESEND: Policy = Policy::new(Duration::from_millis(20), Duration::from_millis(640));
 
-/// What became of a guarded transaction.
+/// The outcome of a guarded transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Commit {
-    /// It took place, at this revision.
+    /// The transaction was applied at this revision.
     Done(Revision),
-    /// A guard failed: read again and plan again.
+    /// A precondition failed. Read and plan again.
     Conflict,
 }
 
-/// Sends a guarded transaction, planned on what was read at `read_at`, until its outcome is known, as the module
-/// says. Fails with the last error if the store stays away: [`KvError::NotSent`] only if no copy was ever sent.
+/// Sends a guarded transaction, planned on the state at `read_at`, until its outcome is known. If the store stays
+/// unavailable it returns the last error, which is [`KvError::NotSent`] only if no send can have been applied.
 pub async fn commit(kv: &dyn Kv, txn: &Txn, read_at: Revision) -> Result<Commit, KvError> {
     let keys: Vec<_> = put_keys(txn).collect();
     let mut sent = txn.clone();
@@ -58,7 +60,7 @@ pub async fn commit(kv: &dyn Kv, txn: &Txn, read_at: Revision) -> Result<Commit,
         }
         tokio::time::sleep(backoff.next_delay()).await;
     }
-    Err(unknown.unwrap_or_else(|| KvError::NotSent("every attempt was turned away".into())))
+    Err(unknown.unwrap_or_else(|| KvError::NotSent("no attempt could be sent".into())))
 }
 
 /// Derives the jitter from the transaction, because [`Kv`] has no source of randomness and simulations must stay
@@ -70,7 +72,7 @@ fn jitter_seed(keys: &[(&Bytes, &Bytes)], read_at: Revision) -> u64 {
     hasher.finish()
 }
 
-/// Decides from what lies under the keys now whether an earlier copy took place.
+/// Decides from the keys' current values whether an earlier send was applied.
 fn read_back(keys: &[(&Bytes, &Bytes)], replies: &[OpReply], read_at: Revision) -> Commit {
     let mut at = None;
     for ((_, ours), reply) in keys.iter().zip(replies) {

@@ -1,4 +1,4 @@
-//! Typed keys: a key's string form is pinned by its type, and says what record lies under it.
+//! Defines typed keys, whose type determines both their string form and the record that is stored under them.
 
 use std::fmt::Debug;
 
@@ -10,32 +10,32 @@ use crate::record::{Record, RecordError, from_bytes};
 pub trait TypedKey:
     Sized + Clone + Debug + PartialEq + Eq + PartialOrd + Ord + Send + Sync + 'static
 {
-    /// What lies under the key.
+    /// The record that is stored under the key.
     type Value: Record;
-    /// What all keys of the kind start with.
+    /// The common prefix of all keys of this kind.
     const PREFIX: &'static str;
 
-    /// The string form.
+    /// Returns the key as it is stored.
     fn encode(&self) -> String;
-    /// Reads a string form; `None` if it is not a key of this kind.
+    /// Parses a stored key. Returns `None` if it is not a key of this kind.
     fn decode(key: &str) -> Option<Self>;
 }
 
-/// A record as it was read: the value and the revisions that guards are made of.
+/// A record as it was read, with the revisions that preconditions compare.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stored<T> {
-    /// The record.
+    /// The parsed record.
     pub value: T,
-    /// When this generation of the key was created: an owner's epoch, a node's incarnation.
+    /// The revision at which the key was created. It serves as an owner's epoch or a node's incarnation.
     pub create_revision: Revision,
-    /// When it was last written.
+    /// The revision at which the key was last written.
     pub mod_revision: Revision,
-    /// The lease it hangs on; 0 = none.
+    /// The lease that the key is attached to, or 0.
     pub lease: LeaseId,
 }
 
 impl<T: Record> Stored<T> {
-    /// Reads the record of a key-value pair.
+    /// Parses the record in a key-value pair.
     pub fn read(kv: &KeyValue) -> Result<Self, RecordError> {
         Ok(Self {
             value: from_bytes(&kv.value)?,

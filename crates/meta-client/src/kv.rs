@@ -1,5 +1,5 @@
-//! The store as a client sees it. Implemented by the network client and by an in-memory model; one suite runs over
-//! every implementation.
+//! Defines [`Kv`], the client's interface to the store. The network client and an in-memory model implement it, and one
+//! conformance suite tests both.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,42 +13,42 @@ use meta_types::{
 use thiserror::Error;
 use tokio::sync::Notify;
 
-/// An answer and the store's revision at its linearization point.
+/// A response and the store's revision at its linearization point.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Revisioned<T> {
     /// The store's revision.
     pub revision: Revision,
-    /// The answer.
+    /// The response.
     pub value: T,
 }
 
-/// Why a call failed. `Unknown` is the default: an unanswered write may have been carried out.
+/// Why a call failed. When in doubt it is `Unknown`, because a write without a response may have been applied.
 #[derive(Debug, Clone, Error)]
 pub enum KvError {
-    /// The store said no; nothing was changed. `code` is the gRPC code's number.
+    /// The store rejected the request and changed nothing.
     #[error("{message}")]
     Rejected {
-        /// gRPC code.
+        /// The gRPC status code.
         code: i32,
-        /// The store's words.
+        /// The store's error message.
         message: String,
     },
-    /// History below the compact revision was asked for.
+    /// The requested revision has been compacted.
     #[error("etcdserver: mvcc: required revision has been compacted (compact revision {compact_revision})")]
     Compacted {
-        /// The compact revision.
+        /// The oldest revision that is still available.
         compact_revision: Revision,
     },
-    /// The request never left, or the store says it did nothing (no leader, overload): safe to send again.
+    /// The request was not sent, or the store did not process it (no leader, overload). It is safe to retry.
     #[error("the store is unavailable: {0}")]
     NotSent(String),
-    /// The request left and no answer came: it may have been carried out.
-    #[error("no answer from the store, the request may have been carried out: {0}")]
+    /// The request was sent but got no response, so it may have been applied.
+    #[error("no response from the store; the request may have been applied: {0}")]
     Unknown(String),
 }
 
 impl KvError {
-    /// True if sending the same request again cannot do anything twice.
+    /// True if the error is transient and a retry cannot apply the request twice.
     pub fn is_safe_to_resend(&self) -> bool {
         match self {
             Self::NotSent(_) => true,
@@ -60,60 +60,62 @@ impl KvError {
 /// A granted lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseGranted {
-    /// Its id.
+    /// The lease id.
     pub id: LeaseId,
-    /// Its time to live, possibly raised to the store's minimum.
+    /// The granted TTL, which the store may have raised to its minimum.
     pub ttl: Duration,
 }
 
-/// What to watch.
+/// The parameters of a watch.
 #[derive(Debug, Clone, Default)]
 pub struct WatchRequest {
-    /// Which keys.
+    /// The keys to watch.
     pub range: KeyRange,
-    /// First revision to deliver; 0 = from now on.
+    /// The first revision to deliver. 0 starts after the current revision.
     pub start_revision: Revision,
-    /// Deliver the version before each change too.
+    /// Whether each event includes the previous key-value pair.
     pub prev_kv: bool,
 }
 
-/// Events of one or more whole revisions, in order; or, with no events, word that all up to `revision` was seen.
+/// The events of one or more whole revisions, in order. A batch without events is a progress notification.
 #[derive(Debug, Clone)]
 pub struct WatchBatch {
     /// Everything up to this revision has been delivered.
     pub revision: Revision,
-    /// The events.
+    /// The events, in revision order.
     pub events: Vec<Event>,
 }
 
-/// A running watch. It resumes by itself across replicas without gap or repeat; its end is an error.
+/// A running watch. It resumes on another replica without losing or repeating events, and ends only with an error.
 pub struct Watcher {
     /// The store's revision when the watch was created: every later change is delivered.
     pub created_at: Revision,
-    /// The batches. `Compacted` means: read the state again and start a new watch behind it.
+    /// The stream of batches. After `Compacted`, read the state again and start a new watch from that revision.
     pub batches: BoxStream<'static, Result<WatchBatch, KvError>>,
-    /// Asks how far the store is; see [`Progress`].
+    /// Requests progress notifications.
     pub progress: Progress,
 }
 
-/// Asks a watch how far its replica is. The answer is a batch without events, unless what is delivered anyway says
-/// so; or none, as of a store that is busy catching up: who waits asks again. Clones ask the same watch.
+/// Requests a progress notification from a watch. Clones refer to the same watch.
+///
+/// The response is a batch without events, unless other batches already show the progress. A replica that is catching
+/// up may not respond, so a caller that waits must repeat the request.
 #[derive(Debug, Clone, Default)]
 pub struct Progress(Arc<Notify>);
 
 impl Progress {
-    /// Asks. Questions that were not passed on yet are one.
+    /// Requests a notification. Requests that are not yet forwarded are coalesced.
     pub fn ask(&self) {
         self.0.notify_one();
     }
 
-    /// Waits until somebody asks.
+    /// Waits for a call of [`Self::ask`].
     pub async fn asked(&self) {
         self.0.notified().await;
     }
 }
 
-/// The store. Reads are linearizable unless the request says `serializable`; every call has a deadline.
+/// A client of the store. Reads are linearizable unless the request sets `serializable`. Every call has a deadline.
 #[async_trait]
 pub trait Kv: Send + Sync + 'static {
     /// Reads a range.
@@ -127,20 +129,20 @@ pub trait Kv: Send + Sync + 'static {
     ) -> Result<Revisioned<DeleteRangeReply>, KvError>;
     /// Runs a transaction.
     async fn txn(&self, txn: Txn) -> Result<Revisioned<TxnReply>, KvError>;
-    /// Forgets history below `revision`.
+    /// Discards the history before `revision`.
     async fn compact(&self, revision: Revision) -> Result<(), KvError>;
-    /// Makes a lease; `id` 0 lets the store choose.
+    /// Grants a lease. If `id` is 0, an unused id is chosen.
     async fn lease_grant(&self, id: LeaseId, ttl: Duration) -> Result<LeaseGranted, KvError>;
-    /// Renews a lease; `None` if it is gone.
+    /// Renews a lease and returns its TTL, or `None` if it has expired or was revoked.
     async fn lease_keep_alive(&self, id: LeaseId) -> Result<Option<Duration>, KvError>;
     /// Revokes a lease and deletes its keys. Revoking an unknown lease is `Rejected` with code 5.
     async fn lease_revoke(&self, id: LeaseId) -> Result<(), KvError>;
-    /// What is left of a lease; `None` if it is gone.
+    /// Returns a lease's remaining TTL, or `None` if it has expired or was revoked.
     async fn lease_time_to_live(&self, id: LeaseId) -> Result<Option<Duration>, KvError>;
     /// Watches a range.
     async fn watch(&self, request: WatchRequest) -> Result<Watcher, KvError>;
-    /// A client of its own for the runtime that calls this, where the connections of `self` are driven by the runtime
-    /// they were made in: for what must get through while that one is busy. `None` if `self` does as well.
+    /// Returns a client with its own connections, driven by the calling runtime, for calls that must succeed while the
+    /// runtime of `self` is busy. Returns `None` if the implementation has no such client; use `self` then.
     fn apart(&self) -> Option<Arc<dyn Kv>> {
         None
     }

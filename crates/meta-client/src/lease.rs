@@ -1,9 +1,9 @@
-//! Keeping a lease alive, and knowing how long one may trust it.
+//! Keeps a lease alive, and reports until when it is certain to be valid.
 //!
-//! The store counts a lease from the moment it receives a renewal, so whoever counts from the moment it *sent* the
-//! last renewal that was answered is always the earlier one to stop: until `acknowledged + TTL` nobody else can have
-//! got what hangs on the lease, as long as both clocks run at about the same rate. That moment, on the caller's
-//! monotonic clock, is what a keeper reports.
+//! The store counts the TTL from when it receives a renewal. The client counts from when it *sent* the last
+//! acknowledged renewal, so its deadline comes first, provided that both clocks run at about the same rate. Until that
+//! deadline, no other process can acquire the keys attached to the lease. [`LeaseKeeper`] reports the deadline on the
+//! caller's monotonic clock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,22 +14,22 @@ use tokio::sync::watch;
 
 use crate::kv::{Kv, KvError, LeaseGranted};
 
-/// A lease is renewed so many times within its TTL.
+/// The number of renewals per TTL.
 pub const RENEWALS_PER_TTL: u32 = 5;
 
-/// What is known of a lease.
+/// The state of a lease, as far as the client knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaseState {
-    /// It stands at least until this moment of the keeper's clock.
+    /// The lease is valid at least until this time on the keeper's clock.
     Held {
-        /// Send time of the last renewal that was answered, plus the TTL.
+        /// The send time of the last acknowledged renewal, plus the TTL.
         until: Duration,
     },
-    /// The store says it is gone.
+    /// The lease has expired or was revoked.
     Lost,
 }
 
-/// A granted lease and what is known of it.
+/// Renews a granted lease and publishes its state.
 #[derive(Clone)]
 pub struct LeaseKeeper {
     kv: Arc<dyn Kv>,
@@ -52,18 +52,18 @@ impl LeaseKeeper {
         self.lease.id
     }
 
-    /// Its time to live.
+    /// Returns the granted TTL.
     pub fn ttl(&self) -> Duration {
         self.lease.ttl
     }
 
-    /// What is known of it; woken by each renewal and by the loss.
+    /// Subscribes to the lease's state, which changes at each renewal and when the lease is lost.
     pub fn state(&self) -> watch::Receiver<LeaseState> {
         self.state.subscribe()
     }
 
-    /// Renews until the store says the lease is gone. Where other work must not delay it, run it on a thread of its
-    /// own with a runtime and a client of its own.
+    /// Renews the lease until the store reports that it has expired. If other work must not delay the renewals, run
+    /// this on a dedicated thread with its own runtime and client.
     pub async fn run(&self) {
         let every = self.lease.ttl / RENEWALS_PER_TTL;
         loop {
@@ -74,7 +74,7 @@ impl LeaseKeeper {
         }
     }
 
-    /// One renewal, tried for at most `limit`; false if the lease is gone.
+    /// Attempts one renewal within `limit`. Returns false only if the lease has expired or was revoked.
     pub async fn renew(&self, limit: Duration) -> bool {
         let sent = self.clock.now();
         match tokio::time::timeout(limit, self.kv.lease_keep_alive(self.lease.id)).await {
@@ -87,14 +87,14 @@ impl LeaseKeeper {
                 false
             }
             Ok(Err(error)) => {
-                tracing::debug!(%error, lease = self.lease.id, "the lease was not renewed, trying again");
+                tracing::debug!(%error, lease = self.lease.id, "failed to renew the lease; retrying");
                 true
             }
             Err(_) => true,
         }
     }
 
-    /// Gives the lease back: what hangs on it goes at once.
+    /// Revokes the lease, which deletes the keys attached to it. An expired lease is not an error.
     pub async fn revoke(&self) -> Result<(), KvError> {
         self.state.send_replace(LeaseState::Lost);
         match self.kv.lease_revoke(self.lease.id).await {
@@ -104,5 +104,5 @@ impl LeaseKeeper {
     }
 }
 
-/// gRPC's code for "no such lease".
+/// The gRPC status code for an unknown lease.
 const NOT_FOUND: i32 = 5;

@@ -1,5 +1,5 @@
-//! The client side of the store: trait [`Kv`], typed keys, guarded transactions, the network client, watch resume,
-//! keep-alive.
+//! Provides the client of the store: the trait [`Kv`] with a network and an in-memory implementation, typed keys,
+//! guarded transactions, watches that resume, and lease keep-alive.
 
 pub mod commit;
 pub mod etcd;

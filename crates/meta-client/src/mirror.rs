@@ -1,5 +1,6 @@
-//! A copy of some ranges, kept up to date by one watch: what reconcilers and nodes are woken by and decide on. It is
-//! behind the store by a moment, so what is decided on it is guarded by transactions.
+//! Keeps a local copy of some key ranges up to date with one watch. This is the basis of the watch cache.
+//!
+//! The copy lags behind the store, so a write that is based on it needs preconditions.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -11,62 +12,64 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use crate::kv::{Kv, KvError, Progress, WatchRequest};
 use crate::snapshot::Snapshot;
 
-/// A watch that was silent for so long is not trusted: everything is read again.
+/// If a watch delivers nothing for this long, [`follow`] returns so that the caller reloads the ranges.
 pub const MAX_SILENCE: Duration = Duration::from_secs(30);
 
-/// What is mirrored.
+/// The options of [`follow`].
 #[derive(Debug, Clone)]
 pub struct Mirrored {
-    /// What is kept.
+    /// The ranges to cache.
     pub kept: Vec<KeyRange>,
-    /// One range around all of it, so that one watch sees the changes in one order; other keys in it are passed over.
+    /// One range that covers all of `kept`, so that a single watch sees the changes in order. Other keys are ignored.
     pub watched: KeyRange,
-    /// After a state was shown, changes within so long are shown as one. The first after a quiet time is shown at once.
+    /// The minimum interval between two published snapshots. The first change after a quiet period is not delayed.
     pub coalesce: Duration,
-    /// Whoever wants to know how far the store is asks here; a state that changed nothing but its revision is shown.
+    /// Requests progress notifications. Each publishes a snapshot, even if only the revision has advanced.
     pub progress: Progress,
 }
 
-/// Reads what is mirrored, shows it, and follows it: `show` gets each state, in order of revisions, until it breaks.
-/// Also returns when the watch ended or was silent for [`MAX_SILENCE`]; the caller then calls again.
+/// Loads the ranges and follows their changes, passing each snapshot to `publish` in revision order.
+///
+/// Returns when `publish` breaks, when the watch ends, or when it was silent for [`MAX_SILENCE`]. In the last two
+/// cases, call it again.
 ///
 /// # Errors
-/// What the store says when it can neither be read nor watched.
+/// Returns the store's error if the read or the watch fails.
 pub async fn follow(
     kv: &dyn Kv,
-    mirrored: &Mirrored,
-    mut show: impl FnMut(&Snapshot) -> ControlFlow<()> + Send,
+    options: &Mirrored,
+    mut publish: impl FnMut(&Snapshot) -> ControlFlow<()> + Send,
 ) -> Result<(), KvError> {
-    let mut mirror = Snapshot::load(kv, mirrored.kept.clone()).await?;
-    let start_revision = mirror.revision() + 1;
-    let request = WatchRequest { range: mirrored.watched.clone(), start_revision, prev_kv: false };
+    let mut snapshot = Snapshot::load(kv, options.kept.clone()).await?;
+    let start_revision = snapshot.revision() + 1;
+    let request = WatchRequest { range: options.watched.clone(), start_revision, prev_kv: false };
     let mut watcher = kv.watch(request).await?;
-    if show(&mirror).is_break() {
+    if publish(&snapshot).is_break() {
         return Ok(());
     }
-    let mut shown_at = Instant::now();
-    let mut heard_at = Instant::now();
+    let mut published_at = Instant::now();
+    let mut received_at = Instant::now();
     loop {
         let batch = tokio::select! {
-            () = mirrored.progress.asked() => {
+            () = options.progress.asked() => {
                 watcher.progress.ask();
                 continue;
             }
-            batch = timeout_at(heard_at + MAX_SILENCE, watcher.batches.next()) => batch,
+            batch = timeout_at(received_at + MAX_SILENCE, watcher.batches.next()) => batch,
         };
         let Ok(Some(batch)) = batch else { return Ok(()) };
-        heard_at = Instant::now();
+        received_at = Instant::now();
         let batch = batch?;
-        mirror.advance(batch.revision, &batch.events);
-        // A burst is shown seldom: whoever looks at it is woken each time.
-        sleep_until(shown_at + mirrored.coalesce).await;
+        snapshot.advance(batch.revision, &batch.events);
+        // Coalesce a burst of changes, because each published snapshot wakes all readers.
+        sleep_until(published_at + options.coalesce).await;
         while let Some(Some(batch)) = watcher.batches.next().now_or_never() {
             let batch = batch?;
-            mirror.advance(batch.revision, &batch.events);
+            snapshot.advance(batch.revision, &batch.events);
         }
-        if show(&mirror).is_break() {
+        if publish(&snapshot).is_break() {
             return Ok(());
         }
-        shown_at = Instant::now();
+        published_at = Instant::now();
     }
 }

@@ -1,12 +1,14 @@
-//! Values as JSON with `"v"`: written with the record's version, read back only if the version is one we know;
-//! fields we do not know are kept by the record's own flattened `extra` and so survive a rewrite.
+//! Encodes records as JSON with a version field `"v"`.
+//!
+//! A record of a newer version is not read. Unknown fields are kept in the record's flattened `extra`, so they survive
+//! a rewrite.
 
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 
-/// Fields of a record that this binary does not know, carried through a rewrite.
+/// The fields of a record that this binary does not know. They are preserved when the record is rewritten.
 pub type Extra = serde_json::Map<String, serde_json::Value>;
 
 /// A value of the store. Each record has a `#[serde(flatten)] extra: Extra` field.
@@ -18,15 +20,15 @@ pub trait Record: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
 /// Why a value could not be read.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum RecordError {
-    /// A newer writer made it: rewriting it would lose what we cannot see.
-    #[error("record version {found} where this binary reads {supported}: use a newer binary")]
+    /// The record has a newer version, so rewriting it could lose data.
+    #[error("record version {found} is newer than the supported version {supported}: use a newer binary")]
     Newer {
-        /// Version found.
+        /// The record's version.
         found: u32,
-        /// Newest version known.
+        /// The newest version that this binary reads.
         supported: u32,
     },
-    /// Not such a record at all.
+    /// The value is not a valid record of this kind.
     #[error("not a readable record: {0}")]
     Malformed(String),
 }
@@ -38,15 +40,16 @@ struct Versioned<'a, T> {
     record: &'a T,
 }
 
-/// Writes a record.
+/// Encodes a record with its version.
 pub fn to_bytes<T: Record>(record: &T) -> Bytes {
     // Records are plain structs with string keys: serialization cannot fail, and a value that cannot be written is
     // a bug that must not become an empty record.
-    let text = serde_json::to_vec(&Versioned { v: T::VERSION, record }).expect("a record is always JSON");
+    let text =
+        serde_json::to_vec(&Versioned { v: T::VERSION, record }).expect("a record always serializes to JSON");
     Bytes::from(text)
 }
 
-/// Reads a record.
+/// Decodes a record, and fails if its version is newer than [`Record::VERSION`].
 pub fn from_bytes<T: Record>(bytes: &[u8]) -> Result<T, RecordError> {
     let malformed = |e: serde_json::Error| RecordError::Malformed(e.to_string());
     let mut fields: Extra = serde_json::from_slice(bytes).map_err(malformed)?;
@@ -54,7 +57,7 @@ pub fn from_bytes<T: Record>(bytes: &[u8]) -> Result<T, RecordError> {
     match v {
         Some(found) if found > T::VERSION => return Err(RecordError::Newer { found, supported: T::VERSION }),
         Some(_) => {}
-        None => return Err(RecordError::Malformed("it has no version \"v\"".into())),
+        None => return Err(RecordError::Malformed("the version field \"v\" is missing".into())),
     }
     serde_json::from_value(serde_json::Value::Object(fields)).map_err(malformed)
 }

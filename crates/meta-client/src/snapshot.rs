@@ -1,4 +1,4 @@
-//! A consistent piece of the store at one revision, cheap to clone: what planners look at.
+//! Holds a consistent copy of some key ranges at one revision. It is cheap to clone, and is the input of planners.
 
 use std::sync::Arc;
 
@@ -15,11 +15,11 @@ pub struct Snapshot {
     keys: KeyMap,
 }
 
-/// A key before and after: absent on one side if it came or went.
+/// A key's old and new value. The old one is `None` if the key was created, and the new one if it was deleted.
 pub type Change<'a> = (Option<&'a Arc<KeyValue>>, Option<&'a Arc<KeyValue>>);
 
 impl Snapshot {
-    /// Makes a snapshot from what was read.
+    /// Creates a snapshot from the key-value pairs that were read from the ranges `covers`.
     pub fn new(
         revision: Revision,
         covers: Vec<KeyRange>,
@@ -41,22 +41,22 @@ impl Snapshot {
         Ok(Self::new(reply.revision, ranges, kvs))
     }
 
-    /// The revision all of it is of.
+    /// Returns the store revision that the snapshot reflects.
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// The ranges that were read: outside them nothing is known.
+    /// Returns the ranges that were read. The snapshot has no information about other keys.
     pub fn covers(&self) -> &[KeyRange] {
         &self.covers
     }
 
-    /// True if `key` lies in what was read, so that its absence means something.
+    /// True if `key` is within the ranges, so that its absence from the snapshot means that it does not exist.
     pub fn covers_key(&self, key: &[u8]) -> bool {
         self.covers.iter().any(|range| range.contains(key))
     }
 
-    /// True if every key with this prefix lies in what was read.
+    /// True if every key with this prefix is within one of the ranges.
     pub fn covers_prefix(&self, prefix: &[u8]) -> bool {
         let end = meta_types::kv::prefix_end(prefix);
         self.covers.iter().any(|range| {
@@ -66,33 +66,34 @@ impl Snapshot {
         })
     }
 
-    /// One key.
+    /// Returns a key-value pair, or `None` if the key is absent or outside the ranges.
     pub fn get(&self, key: &[u8]) -> Option<&Arc<KeyValue>> {
         self.keys.get(key)
     }
 
-    /// Every key with the prefix, ascending.
+    /// Iterates over the keys with the prefix, in ascending order.
     pub fn scan<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = &'a Arc<KeyValue>> + 'a {
         self.keys.from(prefix).take_while(move |kv| kv.key.starts_with(prefix))
     }
 
-    /// Every key, ascending.
+    /// Iterates over all keys, in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<KeyValue>> {
         self.keys.iter()
     }
 
-    /// What is another than in an earlier snapshot, among the keys with the prefix: what was there, what is there
-    /// now. Costs as much as what changed, if this one was made from that one by [`Snapshot::advance`].
+    /// Returns the changes since `before` among the keys with the prefix. If this snapshot was derived from `before` by
+    /// [`Snapshot::advance`], the cost is proportional to the changes.
     pub fn differences<'a>(&'a self, before: &'a Self, prefix: &[u8]) -> Vec<Change<'a>> {
         self.keys.differences(&before.keys, prefix)
     }
 
-    /// True if every key is the same version of it in both, whatever their revisions.
+    /// True if both snapshots have the same keys with the same mod revisions, even if they were taken at different
+    /// revisions.
     pub fn is_same_as(&self, other: &Self) -> bool {
         self.differences(other, b"").is_empty()
     }
 
-    /// Moves on to `revision`. Clones stay as they are and share what did not change.
+    /// Applies watch events and advances to `revision`. Clones are not affected, and share the unchanged keys.
     pub fn advance(&mut self, revision: Revision, events: &[Event]) {
         for event in events.iter().filter(|event| event.kv.mod_revision > self.revision) {
             if !self.covers_key(&event.kv.key) {

@@ -1,4 +1,4 @@
-//! Notices that a response is still arriving, so that a call's timeout bounds silence and not the response's size.
+//! Detects that a response is still arriving, so that a call's timeout limits idle time and not the response's size.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};

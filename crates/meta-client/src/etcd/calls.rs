@@ -1,4 +1,4 @@
-//! The calls, each a message and back.
+//! Implements [`Kv`] for [`EtcdKv`] with etcd's gRPC calls.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::kv::{Kv, KvError, LeaseGranted, Revisioned, WatchRequest, Watcher};
 
 /// gRPC's NOT_FOUND.
 const NOT_FOUND: i32 = 5;
-/// gRPC's FAILED_PRECONDITION: etcd's code for a lease that exists.
+/// gRPC's FAILED_PRECONDITION, which etcd returns if a lease already exists.
 const FAILED_PRECONDITION: i32 = 9;
 
 fn kv_client(channel: Line) -> KvClient<Line> {
@@ -38,8 +38,8 @@ fn revision(header: Option<&pb::ResponseHeader>) -> Revision {
     header.map_or(0, |header| header.revision)
 }
 
-/// An answer of a server that does not keep to the protocol: what it did is not known.
-fn bad_answer(error: convert::BadAnswer) -> KvError {
+/// Maps a response that violates the protocol to an unknown outcome.
+fn bad_response(error: convert::BadAnswer) -> KvError {
     KvError::Unknown(error.to_string())
 }
 
@@ -99,7 +99,7 @@ impl Kv for EtcdKv {
         };
         let reply = self.connections.call_observed(repeat, &activity, call).await?.into_inner();
         let revision = revision(reply.header.as_ref());
-        let value = convert::txn_reply_from_wire(reply).map_err(bad_answer)?;
+        let value = convert::txn_reply_from_wire(reply).map_err(bad_response)?;
         Ok(Revisioned { revision, value })
     }
 
@@ -112,7 +112,7 @@ impl Kv for EtcdKv {
     }
 
     async fn lease_grant(&self, id: LeaseId, ttl: Duration) -> Result<LeaseGranted, KvError> {
-        // With an id of our own the grant can be repeated: "exists" after an unknown outcome is the first one.
+        // Choosing the id here makes the grant safe to retry: "lease already exists" means that an attempt succeeded.
         let chosen = if id != 0 { id } else { (self.connections.rng().next_u64() >> 1).max(1) as LeaseId };
         let message = pb::LeaseGrantRequest { ttl: ttl.as_secs() as i64, id: chosen };
         let call = |channel: Line, limit| {
@@ -127,7 +127,7 @@ impl Kv for EtcdKv {
             }
             Err(KvError::Rejected { code: FAILED_PRECONDITION, .. }) if id == 0 => {
                 let left = self.lease_keep_alive(chosen).await?;
-                let gone = || KvError::Unknown("the lease was granted and is gone".into());
+                let gone = || KvError::Unknown("the lease was granted but has already expired".into());
                 Ok(LeaseGranted { id: chosen, ttl: left.ok_or_else(gone)? })
             }
             Err(error) => Err(error),
@@ -137,9 +137,9 @@ impl Kv for EtcdKv {
     async fn lease_keep_alive(&self, id: LeaseId) -> Result<Option<Duration>, KvError> {
         let call = |channel: Line, limit| async move {
             let requests = tokio_stream::once(pb::LeaseKeepAliveRequest { id });
-            let mut answers =
+            let mut responses =
                 LeaseClient::new(channel).lease_keep_alive(timed(requests, limit)).await?.into_inner();
-            answers.message().await?.ok_or_else(|| Status::unavailable("the keep-alive stream ended"))
+            responses.message().await?.ok_or_else(|| Status::unavailable("the keep-alive stream ended"))
         };
         let reply = self.connections.call(Repeat::Always, call).await?;
         Ok((reply.ttl > 0).then(|| Duration::from_secs(reply.ttl as u64)))
@@ -154,7 +154,7 @@ impl Kv for EtcdKv {
         };
         match self.connections.call(Repeat::Always, call).await {
             Ok(_) => Ok(()),
-            // An earlier try that was not answered may have done it; either way the lease is gone.
+            // An earlier attempt whose response was lost may have revoked it. Either way, the lease is gone.
             Err(KvError::Rejected { code: NOT_FOUND, .. }) if tries > 1 => Ok(()),
             Err(error) => Err(error),
         }

@@ -24,7 +24,7 @@ pub fn channel(name: &str, options: &EtcdOptions, connector: &Connector) -> Resu
         return Ok(endpoint(name, options)?.connect_lazy());
     }
     let origin =
-        name.parse().map_err(|error| KvError::NotSent(format!("{name} is not an endpoint: {error}")))?;
+        name.parse().map_err(|error| KvError::NotSent(format!("{name} is not a valid endpoint: {error}")))?;
     let endpoint = endpoint(&name[HTTPS.len()..], options)?.origin(origin);
     // TLS 1.2 adds two round trips to that of TCP.
     let endpoint = endpoint.connect_timeout(options.connect_timeout.saturating_mul(3));

@@ -1,4 +1,4 @@
-//! Endpoints, the rotation among them, and one loop that every call goes through.
+//! Manages the connections to the endpoints, and implements the retry and failover loop that every call uses.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -18,19 +18,19 @@ use super::channel::{channel, is_https};
 use super::login::{Line, Login, Token};
 use crate::kv::KvError;
 
-/// How a client behaves.
+/// The timeouts and credentials of a client.
 #[derive(Debug, Clone)]
 pub struct EtcdOptions {
-    /// How long a call may take in all, retries included. A response that is still arriving is not cut off.
+    /// The total timeout of a call, including retries. A response that is still arriving is not cut off.
     pub call_timeout: Duration,
     /// How long one attempt of a repeatable call may receive nothing before another endpoint is tried. It doubles
     /// within a call once every endpoint has exceeded it.
     pub try_timeout: Duration,
-    /// How long making a connection may take.
+    /// The timeout for establishing a connection.
     pub connect_timeout: Duration,
-    /// Who the client is, for a store that asks.
+    /// The credentials for a store that requires authentication.
     pub login: Option<Login>,
-    /// How often a silent connection is probed; one that does not answer for as long again is given up.
+    /// The interval between HTTP/2 pings on an idle connection. It is also the timeout for the response to a ping.
     pub probe_interval: Duration,
 }
 
@@ -46,21 +46,21 @@ impl Default for EtcdOptions {
     }
 }
 
-/// gRPC's code for a store without room.
+/// The gRPC status code for a store that is out of space.
 const RESOURCE_EXHAUSTED: i32 = 8;
-/// How often one call logs in: the password may change in between.
-const LOGINS: usize = 2;
+/// The maximum number of logins per call. A second one is needed if a password change invalidates the new token.
+const MAX_LOGINS: usize = 2;
 
 /// Whether a call may be sent again when its outcome is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Repeat {
-    /// It changes nothing, or nothing more the second time.
+    /// The call is read-only or idempotent.
     Always,
-    /// Only if it is known not to have been carried out.
+    /// The call is retried only if it is known not to have been applied.
     IfNotSent,
 }
 
-/// The process' randomness.
+/// Draws from the thread's random number generator.
 struct ProcessRng;
 
 impl Rng for ProcessRng {
@@ -69,7 +69,7 @@ impl Rng for ProcessRng {
     }
 }
 
-/// An endpoint (`HOST:PORT` or `http://HOST:PORT`) with a client's bounds, to be connected to.
+/// Configures an endpoint (`HOST:PORT` or `http://HOST:PORT`) with the client's timeouts, without connecting.
 pub fn endpoint(name: &str, options: &EtcdOptions) -> Result<Endpoint, KvError> {
     // tonic would connect in plain text.
     if is_https(name) {
@@ -77,7 +77,7 @@ pub fn endpoint(name: &str, options: &EtcdOptions) -> Result<Endpoint, KvError> 
     }
     let uri = if name.contains("://") { name.to_owned() } else { format!("http://{name}") };
     let endpoint = Endpoint::from_shared(uri)
-        .map_err(|e| KvError::NotSent(format!("{name} is not an endpoint: {e}")))?
+        .map_err(|e| KvError::NotSent(format!("{name} is not a valid endpoint: {e}")))?
         .connect_timeout(options.connect_timeout)
         .tcp_nodelay(true)
         .http2_keep_alive_interval(options.probe_interval)
@@ -93,7 +93,7 @@ pub(super) struct Connections {
     rng: Arc<dyn Rng>,
     token: Token,
     has_logged_in: AtomicBool,
-    /// Set if the channels were made here, from their names.
+    /// `None` if the caller supplied the channels, which then cannot be created again.
     connector: Option<Connector>,
 }
 
@@ -111,7 +111,7 @@ impl Connections {
         Ok(Self { connector: Some(connector), ..Self::over(channels, options, Arc::new(ProcessRng))? })
     }
 
-    /// Connections of their own to the same endpoints, driven by the current runtime.
+    /// Creates separate connections to the same endpoints, driven by the current runtime.
     pub fn apart(&self) -> Option<Self> {
         let names = self.channels.iter().map(|(name, _)| name);
         Self::new(names, self.options.clone(), self.connector.clone()?).ok()
@@ -123,9 +123,9 @@ impl Connections {
         rng: Arc<dyn Rng>,
     ) -> Result<Self, KvError> {
         if channels.is_empty() {
-            return Err(KvError::NotSent("no endpoint is given".into()));
+            return Err(KvError::NotSent("no endpoint is configured".into()));
         }
-        // Clients spread over the endpoints from the start.
+        // Start at a random endpoint, so that clients spread out.
         let current = AtomicUsize::new((rng.next_u64() % channels.len() as u64) as usize);
         Ok(Self {
             channels,
@@ -155,13 +155,13 @@ impl Connections {
         &self.channels[self.current.load(Ordering::Relaxed)].0
     }
 
-    /// The current endpoint, by number.
+    /// Returns the index and the channel of the current endpoint.
     pub fn current(&self) -> (usize, Line) {
         let at = self.current.load(Ordering::Relaxed);
         (at, self.token.on(self.channels[at].1.clone()))
     }
 
-    /// Logs in at an endpoint that does not know the caller.
+    /// Obtains a new token from the endpoint with index `at`.
     async fn log_in(&self, at: usize, limit: Duration) -> Result<(), Status> {
         let Some(login) = &self.options.login else { return Ok(()) };
         self.token.renew(login, self.channels[at].1.clone(), limit).await?;
@@ -178,18 +178,18 @@ impl Connections {
         let result = Box::pin(tokio::time::timeout(limit, self.log_in(at, limit))).await;
         let result = result.unwrap_or_else(|_| Err(Status::deadline_exceeded("the login timed out")));
         result.map_err(|status| match error_of(&status) {
-            KvError::Unknown(why) => KvError::NotSent(why),
+            KvError::Unknown(reason) => KvError::NotSent(reason),
             error => error,
         })
     }
 
-    /// Turns to the next endpoint, unless another call did so already.
-    pub fn leave(&self, at: usize) {
+    /// Fails over to the endpoint after `at`, unless another call has already done so.
+    pub fn fail_over(&self, at: usize) {
         let next = (at + 1) % self.channels.len();
         let _ = self.current.compare_exchange(at, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    /// Calls until there is a definite answer, or the deadline; `call` gets a channel and what is left for one try.
+    /// Retries `call` until it has a definite result or the deadline passes. `call` gets a channel and its timeout.
     pub async fn call<T, F>(
         &self,
         repeat: Repeat,
@@ -216,7 +216,7 @@ impl Connections {
         let (mut tries, mut timeouts) = (0, 0);
         let mut try_timeout = self.options.try_timeout;
         let mut unknown = None;
-        let mut logins = if self.options.login.is_some() { LOGINS } else { 0 };
+        let mut logins = if self.options.login.is_some() { MAX_LOGINS } else { 0 };
         loop {
             let (at, channel) = self.current();
             let left = deadline.saturating_duration_since(Instant::now());
@@ -228,8 +228,8 @@ impl Connections {
             };
             let error = match attempt {
                 Err(error) => error,
-                Ok(Some(Ok(answer))) => return Ok(answer),
-                // It was refused before anything was done.
+                Ok(Some(Ok(response))) => return Ok(response),
+                // The store rejected the call before executing it, so it is safe to send again.
                 Ok(Some(Err(status))) if logins > 0 && self.token.needs_renewal(&status) => {
                     logins -= 1;
                     match self.log_in(at, limit).await {
@@ -238,7 +238,7 @@ impl Connections {
                     }
                 }
                 Ok(Some(Err(status))) => error_of(&status),
-                Ok(None) => KvError::Unknown(format!("no answer within {} ms", limit.as_millis())),
+                Ok(None) => KvError::Unknown(format!("no response within {} ms", limit.as_millis())),
             };
             // If every endpoint times out, the response may just take long to prepare.
             if began.elapsed() >= limit {
@@ -250,25 +250,25 @@ impl Connections {
             let again = match &error {
                 KvError::NotSent(_) => true,
                 KvError::Unknown(_) => repeat == Repeat::Always,
-                // There is no room now: that says nothing of an earlier try that was not answered.
+                // A full store rejected this attempt, but an earlier one without a response may have been applied.
                 KvError::Rejected { code: RESOURCE_EXHAUSTED, .. } => return Err(unknown.unwrap_or(error)),
                 KvError::Rejected { .. } | KvError::Compacted { .. } => return Err(error),
             };
-            self.leave(at);
+            self.fail_over(at);
             let error = self.named(at, error);
             if matches!(error, KvError::Unknown(_)) {
                 unknown = Some(error.clone());
             }
             tries += 1;
-            // A whole round failed: the cluster may be electing a leader.
+            // Back off once every endpoint has failed: the cluster may be electing a leader.
             let wait = if tries % self.channels.len() == 0 {
                 backoff.get_or_insert_with(|| self.backoff()).next_delay()
             } else {
                 Duration::ZERO
             };
             // A try cut short by the deadline would turn "not sent" into "unknown".
-            let worth_it = Instant::now() + wait + self.options.call_timeout / 10 < deadline;
-            if !again || !worth_it {
+            let has_time = Instant::now() + wait + self.options.call_timeout / 10 < deadline;
+            if !again || !has_time {
                 return Err(unknown.unwrap_or(error));
             }
             if !wait.is_zero() {
@@ -293,7 +293,7 @@ pub fn requires_tls(status: &Status) -> bool {
     status.code() == tonic::Code::PermissionDenied && status.message().starts_with("h2 protocol error")
 }
 
-/// What a status means to the caller.
+/// Converts a gRPC status to the error for the caller.
 pub(super) fn error_of(status: &Status) -> KvError {
     if requires_tls(status) {
         return KvError::NotSent(
@@ -309,7 +309,7 @@ pub(super) fn error_of(status: &Status) -> KvError {
     }
 }
 
-/// A request that tells the server how long the client waits.
+/// Wraps `message` in a request that carries the client's timeout to the server.
 pub(super) fn timed<T>(message: T, limit: Duration) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(limit);

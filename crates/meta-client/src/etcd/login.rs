@@ -1,4 +1,4 @@
-//! Who a client is: its token goes with every call, and is asked for anew when the store does not know it any more.
+//! Authenticates a client: attaches its token to every call, and obtains a new token when the store rejects it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,15 +15,15 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-/// A channel whose calls say who makes them.
+/// A channel that attaches the client's token to every call.
 pub type Line = InterceptedService<Channel, Token>;
 
-/// A user and its password.
+/// A user name and a password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Login {
     /// The user's name.
     pub user: String,
-    /// Its password.
+    /// The user's password.
     pub password: String,
 }
 
@@ -52,7 +52,7 @@ impl fmt::Debug for Login {
     }
 }
 
-/// The token that a client has now. Clones share it.
+/// The client's current authentication token. Clones share it.
 #[derive(Clone, Default)]
 pub struct Token(Arc<Mutex<Option<AsciiMetadataValue>>>);
 
@@ -72,7 +72,7 @@ impl Interceptor for Token {
 }
 
 impl Token {
-    /// A channel whose calls carry it.
+    /// Wraps `channel` so that its calls carry this token.
     pub fn on(&self, channel: Channel) -> Line {
         InterceptedService::new(channel, self.clone())
     }
@@ -83,7 +83,7 @@ impl Token {
         wants_login(status) || (status.code() == Code::PermissionDenied && self.0.lock().is_none())
     }
 
-    /// Asks for a token and keeps it. A store that asks nobody gives none, and needs none.
+    /// Obtains and stores a new token. If authentication is disabled, the token is cleared.
     ///
     /// A rejected password is tried again without a byte order mark and whitespace around it, if it has any.
     pub async fn renew(&self, login: &Login, channel: Channel, limit: Duration) -> Result<(), Status> {
@@ -106,28 +106,31 @@ impl Token {
     ) -> Result<(), Status> {
         let mut request = Request::new(request);
         request.set_timeout(limit);
-        let token = match AuthClient::new(channel).authenticate(request).await {
-            Ok(answer) => {
-                let token = answer.into_inner().token.parse();
-                Some(token.map_err(|_| Status::unauthenticated("the store's token is no header"))?)
-            }
-            Err(status) if status.message() == AuthRefusal::NotEnabled.to_string() => None,
-            Err(status) => return Err(status),
-        };
+        let token =
+            match AuthClient::new(channel).authenticate(request).await {
+                Ok(response) => {
+                    let token = response.into_inner().token.parse();
+                    Some(token.map_err(|_| {
+                        Status::unauthenticated("the store's token is not a valid header value")
+                    })?)
+                }
+                Err(status) if status.message() == AuthRefusal::NotEnabled.to_string() => None,
+                Err(status) => return Err(status),
+            };
         *self.0.lock() = token;
         Ok(())
     }
 }
 
-/// True if the store would do it for somebody it knows.
+/// True if the store rejected the call for a missing or invalid token.
 fn wants_login(status: &Status) -> bool {
     status.code() == Code::Unauthenticated || status.message() == AuthRefusal::NoUser.to_string()
 }
 
-/// Why a watch was refused, from the text that is all that a server says of it.
-pub(super) fn watch_refusal(reason: &str) -> Option<Status> {
-    let of = |code, refusal: AuthRefusal| {
-        reason.ends_with(&refusal.to_string()).then(|| Status::new(code, refusal.to_string()))
+/// Recognizes an authentication error in a watch's cancel reason, which has no status code.
+pub(super) fn watch_rejection(reason: &str) -> Option<Status> {
+    let of = |code, rejection: AuthRefusal| {
+        reason.ends_with(&rejection.to_string()).then(|| Status::new(code, rejection.to_string()))
     };
     of(Code::Unauthenticated, AuthRefusal::InvalidToken)
         .or_else(|| of(Code::InvalidArgument, AuthRefusal::NoUser))

@@ -1,16 +1,15 @@
-//! [`EtcdKv`]: the store over the network, by etcd's client protocol: any of its endpoints will do.
+//! Provides [`EtcdKv`], the network client. It speaks etcd's gRPC protocol to any of the store's endpoints.
 //!
-//! A call goes to the current endpoint. What happens when it fails depends on what is known ([`KvError`]):
+//! A call goes to the current endpoint. Until its deadline, a failure is handled according to its [`KvError`]:
 //!
 //! | outcome | reads, keep-alives | writes |
 //! |---|---|---|
-//! | not sent (no connection, no leader, overload) | next endpoint | next endpoint |
-//! | unknown (no answer, time-out) | next endpoint | told to the caller: it may have been carried out |
-//! | rejected, compacted | told to the caller | told to the caller |
+//! | not sent (no connection, no leader, overload) | retried on the next endpoint | retried on the next endpoint |
+//! | unknown (no response, timeout) | retried on the next endpoint | returned: the write may have been applied |
+//! | rejected, compacted | returned | returned |
 //!
-//! until the call's deadline. Grants, revokes and compactions can be told apart from their own repetition, so they
-//! are repeated too. A range, a delete or a transaction outlives its deadline for as long as its response keeps
-//! arriving.
+//! Lease revocations, and grants for which the client chooses the id, are retried like reads, because a duplicate can
+//! be recognized. A range, a delete or a transaction outlives its deadline for as long as its response keeps arriving.
 
 mod activity;
 mod calls;
@@ -40,8 +39,8 @@ pub struct EtcdKv {
 }
 
 impl EtcdKv {
-    /// Makes a client of these endpoints (`HOST:PORT` or a URL). Connects when it is first used, so it
-    /// succeeds while no replica is up; must be called inside of a runtime, which then drives the connections.
+    /// Creates a client of these endpoints (`HOST:PORT` or a URL). It connects at first use, so this succeeds even if
+    /// no replica is up. It must be called within a Tokio runtime, which then drives the connections.
     pub fn connect(
         endpoints: impl IntoIterator<Item = impl AsRef<str>>,
         options: EtcdOptions,
@@ -58,8 +57,8 @@ impl EtcdKv {
         Ok(Self { connections: Arc::new(Connections::new(endpoints, options, connector)?) })
     }
 
-    /// A client over channels to named endpoints that were made elsewhere, say in a simulated network, with its own
-    /// chance. [`endpoint`] gives a channel the bounds of this client.
+    /// Creates a client from existing named channels and a source of randomness, as a simulation needs. Use
+    /// [`endpoint`] to configure the channels with the client's timeouts.
     pub fn over(
         channels: Vec<(String, Channel)>,
         options: EtcdOptions,

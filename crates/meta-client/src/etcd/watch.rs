@@ -1,6 +1,8 @@
-//! A watch that outlives its replica. It remembers the next revision it owes; when the stream breaks it goes on from
-//! there at another replica, so there is no gap, and drops what it delivered before, so there is no repeat. It ends
-//! only when history it owes is compacted away, or when nobody listens.
+//! Implements a watch that survives the failure of its replica.
+//!
+//! It tracks the next revision to deliver. When the stream breaks, it resumes from that revision on another replica and
+//! drops events that it has already delivered, so none is lost or repeated. It ends only if that revision was
+//! compacted, the store rejects the watch, or the receiver is dropped.
 
 use std::sync::Arc;
 
@@ -16,23 +18,23 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Status, Streaming};
 
 use super::connection::{Connections, Repeat, error_of};
-use super::login::watch_refusal;
+use super::login::watch_rejection;
 use crate::kv::{KvError, Progress, WatchBatch, WatchRequest, Watcher};
 
-/// Batches that wait for a slow listener; beyond that the stream itself stands still.
+/// The number of batches buffered for a slow receiver. Beyond that, backpressure reaches the stream.
 const BACKLOG: usize = 64;
 
-/// One stream to one replica.
-struct Open {
+/// An open watch stream to one replica.
+struct OpenStream {
     at: usize,
-    answers: Streaming<pb::WatchResponse>,
+    responses: Streaming<pb::WatchResponse>,
     created_at: Revision,
-    /// The server ends the watch when we stop sending.
+    /// Kept open, because the server ends the watch when the request stream closes.
     requests: mpsc::Sender<pb::WatchRequest>,
 }
 
 pub(super) async fn start(connections: Arc<Connections>, request: WatchRequest) -> Result<Watcher, KvError> {
-    let first = open_somewhere(&connections, &request).await?;
+    let first = open_with_failover(&connections, &request).await?;
     let created_at = first.created_at;
     let next = if request.start_revision > 0 { request.start_revision } else { created_at + 1 };
     let (sender, receiver) = mpsc::channel(BACKLOG);
@@ -42,8 +44,11 @@ pub(super) async fn start(connections: Arc<Connections>, request: WatchRequest) 
     Ok(Watcher { created_at, batches: ReceiverStream::new(receiver).boxed(), progress })
 }
 
-/// Opens a watch at the first replica that takes it, within one call's time.
-async fn open_somewhere(connections: &Connections, request: &WatchRequest) -> Result<Open, KvError> {
+/// Opens a watch on the first replica that accepts it, within the call timeout.
+async fn open_with_failover(
+    connections: &Connections,
+    request: &WatchRequest,
+) -> Result<OpenStream, KvError> {
     let call = |_, _| open(connections, request);
     match connections.call(Repeat::Always, call).await? {
         Ok(open) => Ok(open),
@@ -51,8 +56,11 @@ async fn open_somewhere(connections: &Connections, request: &WatchRequest) -> Re
     }
 }
 
-/// Opens a watch at the current replica; an inner error is final.
-async fn open(connections: &Connections, request: &WatchRequest) -> Result<Result<Open, KvError>, Status> {
+/// Opens a watch on the current replica. The inner error is final, and the outer one may be retried.
+async fn open(
+    connections: &Connections,
+    request: &WatchRequest,
+) -> Result<Result<OpenStream, KvError>, Status> {
     let (at, channel) = connections.current();
     let (requests, outgoing) = mpsc::channel(1);
     let create = pb::WatchCreateRequest {
@@ -63,33 +71,34 @@ async fn open(connections: &Connections, request: &WatchRequest) -> Result<Resul
         ..pb::WatchCreateRequest::default()
     };
     let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    requests.send(create).await.map_err(|_| Status::internal("the watch's own queue is closed"))?;
+    requests.send(create).await.map_err(|_| Status::internal("the watch's request queue is closed"))?;
     let mut outgoing = Request::new(ReceiverStream::new(outgoing));
-    // A replica without a leader would stay silent for ever; this asks it to end the watch instead.
+    // Ask a replica without a leader to end the watch, which would otherwise stay silent indefinitely.
     outgoing.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
     let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
-    let mut answers = client.watch(outgoing).await?.into_inner();
-    let answer = answers.message().await?.ok_or_else(|| Status::unavailable("the watch stream ended"))?;
-    if let Some(refused) = answer.canceled.then(|| watch_refusal(&answer.cancel_reason)).flatten() {
-        return Err(refused);
+    let mut responses = client.watch(outgoing).await?.into_inner();
+    let response = responses.message().await?.ok_or_else(|| Status::unavailable("the watch stream ended"))?;
+    if let Some(rejected) = response.canceled.then(|| watch_rejection(&response.cancel_reason)).flatten() {
+        return Err(rejected);
     }
-    if answer.canceled {
-        return canceled(&answer).map_or_else(
-            || Err(Status::unavailable(format!("the watch was canceled: {}", answer.cancel_reason))),
+    if response.canceled {
+        return canceled(&response).map_or_else(
+            || Err(Status::unavailable(format!("the watch was canceled: {}", response.cancel_reason))),
             |error| Ok(Err(error)),
         );
     }
-    let created_at = answer.header.as_ref().map_or(0, |header| header.revision);
-    Ok(Ok(Open { at, answers, created_at, requests }))
+    let created_at = response.header.as_ref().map_or(0, |header| header.revision);
+    Ok(Ok(OpenStream { at, responses, created_at, requests }))
 }
 
-fn how_far() -> pb::WatchRequest {
+fn progress_request() -> pb::WatchRequest {
     pb::WatchRequest { request_union: Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})) }
 }
 
-/// The final error in a cancellation, if it is one.
-fn canceled(answer: &pb::WatchResponse) -> Option<KvError> {
-    (answer.compact_revision > 0).then_some(KvError::Compacted { compact_revision: answer.compact_revision })
+/// Returns the final error if the watch was cancelled because of a compaction.
+fn canceled(response: &pb::WatchResponse) -> Option<KvError> {
+    (response.compact_revision > 0)
+        .then_some(KvError::Compacted { compact_revision: response.compact_revision })
 }
 
 struct Follower {
@@ -102,27 +111,31 @@ struct Follower {
 
 /// Why one stream is no longer followed.
 enum Stopped {
-    /// Nobody listens.
-    Unheard,
-    /// It cannot go on anywhere.
+    /// The receiver was dropped.
+    ReceiverDropped,
+    /// No replica can continue the watch.
     Final(KvError),
-    /// It broke; another replica may go on.
+    /// The stream failed, and another replica may continue the watch.
     Broken(String),
 }
 
 impl Follower {
-    async fn run(mut self, first: Open) {
+    async fn run(mut self, first: OpenStream) {
         let mut open = Some(first);
         let mut backoff = self.connections.backoff();
         loop {
             if let Some(stream) = open.take() {
                 let (at, before) = (stream.at, self.next);
                 match self.follow(stream).await {
-                    Stopped::Unheard => return,
+                    Stopped::ReceiverDropped => return,
                     Stopped::Final(error) => return drop(self.sender.send(Err(error)).await),
-                    Stopped::Broken(why) => {
-                        tracing::debug!(next = self.next, why, "watch broke, going on elsewhere");
-                        self.connections.leave(at);
+                    Stopped::Broken(reason) => {
+                        tracing::debug!(
+                            next = self.next,
+                            reason,
+                            "watch stream failed; resuming on the next endpoint"
+                        );
+                        self.connections.fail_over(at);
                         if self.next > before {
                             backoff.reset();
                         }
@@ -134,7 +147,7 @@ impl Follower {
                 () = tokio::time::sleep(backoff.next_delay()) => {}
             }
             let request = WatchRequest { start_revision: self.next, ..self.request.clone() };
-            match open_somewhere(&self.connections, &request).await {
+            match open_with_failover(&self.connections, &request).await {
                 Ok(stream) => open = Some(stream),
                 Err(error @ (KvError::Compacted { .. } | KvError::Rejected { .. })) => {
                     return drop(self.sender.send(Err(error)).await);
@@ -144,56 +157,56 @@ impl Follower {
         }
     }
 
-    async fn follow(&mut self, mut open: Open) -> Stopped {
+    async fn follow(&mut self, mut open: OpenStream) -> Stopped {
         loop {
-            let answer = tokio::select! {
-                () = self.sender.closed() => return Stopped::Unheard,
+            let response = tokio::select! {
+                () = self.sender.closed() => return Stopped::ReceiverDropped,
                 () = self.progress.asked() => {
-                    // A queue that is full holds the same question.
-                    let _ = open.requests.try_send(how_far());
+                    // If the queue is full, it already holds a progress request.
+                    let _ = open.requests.try_send(progress_request());
                     continue;
                 }
-                answer = open.answers.message() => answer,
+                response = open.responses.message() => response,
             };
-            let answer = match answer {
-                Ok(Some(answer)) => answer,
+            let response = match response {
+                Ok(Some(response)) => response,
                 Ok(None) => return Stopped::Broken("the stream ended".into()),
                 Err(status) => match error_of(&status) {
                     error @ KvError::Compacted { .. } => return Stopped::Final(error),
                     error => return Stopped::Broken(error.to_string()),
                 },
             };
-            if answer.canceled {
-                return canceled(&answer).map_or(Stopped::Broken(answer.cancel_reason), Stopped::Final);
+            if response.canceled {
+                return canceled(&response).map_or(Stopped::Broken(response.cancel_reason), Stopped::Final);
             }
-            match self.batch(answer) {
+            match self.batch(response) {
                 Ok(Some(batch)) => {
                     if self.sender.send(Ok(batch)).await.is_err() {
-                        return Stopped::Unheard;
+                        return Stopped::ReceiverDropped;
                     }
                 }
                 Ok(None) => {}
-                Err(why) => return Stopped::Broken(why),
+                Err(reason) => return Stopped::Broken(reason),
             }
         }
     }
 
-    /// What is new in an answer, and with it the next revision owed.
-    fn batch(&mut self, answer: pb::WatchResponse) -> Result<Option<WatchBatch>, String> {
-        if answer.events.is_empty() {
-            if answer.created {
+    /// Extracts the undelivered events of a response, and advances the next revision.
+    fn batch(&mut self, response: pb::WatchResponse) -> Result<Option<WatchBatch>, String> {
+        if response.events.is_empty() {
+            if response.created {
                 return Ok(None);
             }
-            // Progress: all up to the header's revision was delivered.
-            let revision = answer.header.map_or(0, |header| header.revision);
+            // A progress notification: everything up to the header's revision was delivered.
+            let revision = response.header.map_or(0, |header| header.revision);
             if revision < self.next {
                 return Ok(None);
             }
             self.next = revision + 1;
             return Ok(Some(WatchBatch { revision, events: Vec::new() }));
         }
-        let mut events = Vec::with_capacity(answer.events.len());
-        for event in answer.events {
+        let mut events = Vec::with_capacity(response.events.len());
+        for event in response.events {
             let event = event_from_wire(event).map_err(|e| e.to_string())?;
             if event.kv.mod_revision >= self.next {
                 events.push(event);

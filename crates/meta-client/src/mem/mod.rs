@@ -1,5 +1,5 @@
-//! [`MemKv`]: the store in memory, for tests: as simple as it can be, with the whole history, watches from any
-//! revision, and leases on a clock that only the test moves.
+//! Provides [`MemKv`], a deliberately simple in-memory store for tests. It keeps the whole history, serves watches from
+//! any revision, and expires leases on a clock that only the test advances.
 
 mod read;
 mod state;
@@ -33,12 +33,12 @@ impl MemKv {
         Self::default()
     }
 
-    /// Moves the clock; leases that are due by then are revoked, each in a revision of its own.
+    /// Advances the clock, and revokes each lease that has expired in a separate revision.
     pub fn advance(&self, by: Duration) {
         self.state.lock().advance(by);
     }
 
-    /// The clock.
+    /// Returns the time on the simulated clock.
     pub fn now(&self) -> Duration {
         self.state.lock().now
     }
@@ -48,30 +48,30 @@ impl MemKv {
         self.state.lock().revision
     }
 
-    /// Everything, now.
+    /// Returns all keys at the current revision.
     pub fn snapshot(&self) -> Snapshot {
         let state = self.state.lock();
         Snapshot::new(state.revision, vec![meta_types::KeyRange::prefix("")], state.keys.values().cloned())
     }
 
-    /// A transaction, without waiting: for tests that need no runtime.
+    /// Applies a transaction synchronously, for tests without a runtime.
     pub fn apply_txn(&self, txn: &Txn) -> Result<Revisioned<TxnReply>, KvError> {
         let mut state = self.state.lock();
         let value = state.txn(txn).map_err(rejected)?;
         Ok(Revisioned { revision: state.revision, value })
     }
 
-    /// Grants a lease, without waiting.
+    /// Grants a lease synchronously.
     pub fn grant(&self, ttl: Duration) -> LeaseGranted {
-        self.state.lock().grant(0, ttl).expect("a chosen id is free")
+        self.state.lock().grant(0, ttl).expect("a generated lease id is unused")
     }
 
-    /// Renews a lease, without waiting; false if it is gone.
+    /// Renews a lease synchronously. Returns false if it does not exist.
     pub fn keep_alive(&self, id: LeaseId) -> bool {
         self.state.lock().keep_alive(id).is_some()
     }
 
-    /// Revokes a lease, without waiting; false if it is gone.
+    /// Revokes a lease synchronously. Returns false if it does not exist.
     pub fn revoke(&self, id: LeaseId) -> bool {
         self.state.lock().revoke(id).is_ok()
     }
@@ -81,13 +81,13 @@ impl MemKv {
         let value = reply.value.replies.into_iter().next();
         value
             .map(|value| Revisioned { revision: reply.revision, value })
-            .ok_or_else(|| KvError::Unknown("no reply".into()))
+            .ok_or_else(|| KvError::Unknown("the transaction returned no response".into()))
     }
 }
 
-/// A refusal as a client of the network sees it.
-fn rejected(refusal: Refusal) -> KvError {
-    match classify(&refusal_to_status(&refusal)) {
+/// Converts a rejection to the error that the network client would return.
+fn rejected(rejection: Refusal) -> KvError {
+    match classify(&refusal_to_status(&rejection)) {
         ErrorClass::Rejected { code, message } => KvError::Rejected { code, message },
         ErrorClass::Compacted { compact_revision } => KvError::Compacted { compact_revision },
         ErrorClass::NotSent(message) => KvError::NotSent(message),
@@ -96,7 +96,7 @@ fn rejected(refusal: Refusal) -> KvError {
 }
 
 fn wrong_reply() -> KvError {
-    KvError::Unknown("a reply of another kind".into())
+    KvError::Unknown("the response has an unexpected type".into())
 }
 
 #[async_trait]
@@ -159,7 +159,7 @@ impl Kv for MemKv {
     }
 }
 
-/// A watch that is listened to. It does not keep the store alive.
+/// The receiving side of a watch. It does not keep the store alive.
 struct Following {
     store: Weak<Mutex<State>>,
     delivery: Delivery,
@@ -173,7 +173,7 @@ impl Following {
                 batch = self.delivery.receiver.recv() => return batch.map(|batch| (batch, self)),
                 () = self.progress.asked() => {
                     if let Some(store) = self.store.upgrade() {
-                        store.lock().tell_progress(&self.delivery);
+                        store.lock().notify_progress(&self.delivery);
                     }
                 }
             }

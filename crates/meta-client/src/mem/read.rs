@@ -1,4 +1,4 @@
-//! Reads and compares. A read of the past replays the whole history: slow, and plainly right.
+//! Evaluates reads and compares. A read at a past revision replays the history, which is slow but obviously correct.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -23,8 +23,8 @@ impl State {
         Ok(())
     }
 
-    /// Answers a readable range.
-    pub fn answer(&self, request: &RangeRequest) -> RangeReply {
+    /// Evaluates a range request whose revision has passed `check_readable`.
+    pub fn range(&self, request: &RangeRequest) -> RangeReply {
         let mut found = if request.revision > 0 && request.revision < self.revision {
             self.at(request.revision).into_values().collect()
         } else {

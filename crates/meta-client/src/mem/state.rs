@@ -1,4 +1,4 @@
-//! What the store holds: current keys, all events ever, leases, watchers.
+//! Holds the state of the in-memory store: current keys, all past events, leases and watchers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,10 +16,10 @@ pub(super) struct Lease {
     pub ends: Duration,
 }
 
-/// What a watch delivers.
+/// The channel of one watch.
 pub(super) struct Delivery {
     pub receiver: mpsc::UnboundedReceiver<WatchBatch>,
-    /// The way in, as long as the store is there.
+    /// Sends progress notifications. It is weak, so that the channel closes when the store is dropped.
     sender: mpsc::WeakUnboundedSender<WatchBatch>,
 }
 
@@ -55,20 +55,20 @@ impl Default for State {
 }
 
 impl State {
-    /// Ends a write: its events become the next revision, if there are any.
+    /// Commits the events of a write as the next revision. A write without events takes no revision.
     pub fn commit(&mut self, events: Vec<Event>) {
         if events.is_empty() {
             return;
         }
         self.revision += 1;
         for watcher in &self.watchers {
-            tell(watcher, self.revision, &events);
+            notify(watcher, self.revision, &events);
         }
         self.watchers.retain(|watcher| !watcher.sender.is_closed());
         self.history.push((self.revision, events));
     }
 
-    /// Starts a watch; what it missed is delivered at once.
+    /// Starts a watch, and immediately queues the past events from its start revision.
     pub fn watch(&mut self, request: WatchRequest) -> Result<Delivery, Refusal> {
         let from = if request.start_revision > 0 { request.start_revision } else { self.revision + 1 };
         if from < self.compact_revision {
@@ -77,15 +77,15 @@ impl State {
         let (sender, receiver) = mpsc::unbounded_channel();
         let watcher = MemWatcher { request: WatchRequest { start_revision: from, ..request }, sender };
         for (revision, events) in &self.history {
-            tell(&watcher, *revision, events);
+            notify(&watcher, *revision, events);
         }
         let delivery = Delivery { sender: watcher.sender.downgrade(), receiver };
         self.watchers.push(watcher);
         Ok(delivery)
     }
 
-    /// Puts word of how far the store is behind the events that it speaks of.
-    pub fn tell_progress(&self, delivery: &Delivery) {
+    /// Queues a progress notification after the events that it covers.
+    pub fn notify_progress(&self, delivery: &Delivery) {
         if let Some(sender) = delivery.sender.upgrade() {
             let _ = sender.send(WatchBatch { revision: self.revision, events: Vec::new() });
         }
@@ -115,7 +115,7 @@ impl State {
         Ok(LeaseGranted { id, ttl })
     }
 
-    /// Never the id of a lease that was: what still names it must not come to life again.
+    /// Never reuses an id, so that a stale reference cannot match a new lease.
     fn free_lease_id(&mut self) -> LeaseId {
         self.last_lease += 1;
         while self.leases.contains_key(&self.last_lease) {
@@ -152,12 +152,12 @@ impl State {
             self.leases.iter().filter(|(_, lease)| lease.ends <= self.now).map(|(id, _)| *id).collect();
         for id in due {
             let gone = self.revoke(id);
-            debug_assert!(gone.is_ok(), "it was there a line ago");
+            debug_assert!(gone.is_ok(), "an expired lease exists until it is revoked");
         }
     }
 }
 
-fn tell(watcher: &MemWatcher, revision: Revision, events: &[Event]) {
+fn notify(watcher: &MemWatcher, revision: Revision, events: &[Event]) {
     if revision < watcher.request.start_revision {
         return;
     }
@@ -166,7 +166,7 @@ fn tell(watcher: &MemWatcher, revision: Revision, events: &[Event]) {
         .map(|event| Event { prev: event.prev.clone().filter(|_| watcher.request.prev_kv), ..event.clone() })
         .collect();
     if !events.is_empty() {
-        // A watcher that nobody listens to any more is swept at the next commit.
+        // A watcher whose receiver was dropped is removed at the next commit.
         let _ = watcher.sender.send(WatchBatch { revision, events });
     }
 }

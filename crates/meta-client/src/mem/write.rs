@@ -1,4 +1,4 @@
-//! Writes: one transaction is one revision, checked whole before anything changes.
+//! Applies transactions. Each is validated completely before anything changes, and takes at most one revision.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ impl State {
         Ok(reply)
     }
 
-    /// Chooses every branch, parents before what is nested in them, and checks what will run.
+    /// Selects the branch of every transaction, outer ones first, and validates the operations that will run.
     fn decide(&self, txn: &Txn, decided: &mut VecDeque<bool>) -> Result<(), Refusal> {
         let succeeded = txn.compare.iter().all(|compare| self.holds(compare));
         decided.push_back(succeeded);
@@ -44,7 +44,7 @@ impl State {
         let mut replies = Vec::new();
         for op in txn.branch(succeeded) {
             replies.push(match op {
-                Op::Range(request) => OpReply::Range(self.answer(request)),
+                Op::Range(request) => OpReply::Range(self.range(request)),
                 Op::Put(request) => OpReply::Put(self.put(request, at, events)),
                 Op::DeleteRange(request) => OpReply::DeleteRange(self.delete(request, at, events)),
                 Op::Txn(inner) => OpReply::Txn(self.run(inner, decided, at, events)),
@@ -107,7 +107,7 @@ impl State {
         DeleteRangeReply { deleted, prev_kvs }
     }
 
-    /// Removes a key and answers the event of it.
+    /// Removes a key and returns the delete event.
     pub fn remove(&mut self, key: &Bytes, at: Revision) -> Option<Event> {
         let prev = self.keys.remove(key)?;
         let kv = Arc::new(KeyValue { key: key.clone(), mod_revision: at, ..KeyValue::default() });
@@ -116,7 +116,7 @@ impl State {
 }
 
 fn check_txn(txn: &Txn) -> Result<(), Refusal> {
-    check_room(txn, MAX_TXN_OPS)?;
+    check_op_count(txn, MAX_TXN_OPS)?;
     let leaves = txn.leaves();
     leaves.iter().try_for_each(|leaf| check_shape(leaf.op))?;
     let put_bytes = leaves.iter().map(|leaf| match leaf.op {
@@ -126,22 +126,22 @@ fn check_txn(txn: &Txn) -> Result<(), Refusal> {
     if put_bytes.sum::<usize>() > MAX_REQUEST_BYTES {
         return Err(Refusal::RequestTooLarge);
     }
-    let together = |(place, one): (usize, &Leaf<'_>)| {
-        leaves[place + 1..].iter().any(|other| one.runs_with(other) && is_clash(one.op, other.op))
+    let together = |(index, one): (usize, &Leaf<'_>)| {
+        leaves[index + 1..].iter().any(|other| one.runs_with(other) && is_clash(one.op, other.op))
     };
     if leaves.iter().enumerate().any(together) { Err(Refusal::DuplicateKey) } else { Ok(()) }
 }
 
-fn check_room(txn: &Txn, room: usize) -> Result<(), Refusal> {
+fn check_op_count(txn: &Txn, max_ops: usize) -> Result<(), Refusal> {
     let most = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
-    if most > room {
+    if most > max_ops {
         return Err(Refusal::TooManyOps);
     }
     if txn.compare.iter().any(|compare| compare.range.key.is_empty()) {
         return Err(Refusal::EmptyKey);
     }
     txn.ops().try_for_each(|op| match op {
-        Op::Txn(inner) => check_room(inner, room - most),
+        Op::Txn(inner) => check_op_count(inner, max_ops - most),
         Op::Range(_) | Op::Put(_) | Op::DeleteRange(_) => Ok(()),
     })
 }
@@ -157,7 +157,7 @@ fn check_shape(op: &Op) -> Result<(), Refusal> {
     }
 }
 
-/// A key put twice, or put and deleted.
+/// True if both operations put the same key, or if one puts a key that the other deletes.
 fn is_clash(one: &Op, other: &Op) -> bool {
     match (one, other) {
         (Op::Put(one), Op::Put(other)) => one.key == other.key,

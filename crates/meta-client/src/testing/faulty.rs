@@ -1,4 +1,4 @@
-//! A store whose transactions meet with accidents, as a script says, and whose watches can be held up.
+//! Wraps a store to inject scripted faults into transactions, and to delay watches.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,22 +15,22 @@ use tokio::sync::watch;
 use crate::kv::{Kv, KvError, LeaseGranted, Revisioned, WatchRequest, Watcher};
 use crate::mem::MemKv;
 
-/// What happens to one writing transaction.
+/// The fault injected into one write transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Accident {
-    /// Nothing.
+    /// No fault.
     None,
-    /// It never leaves.
+    /// The request is not sent.
     NotSent,
-    /// It is carried out, the answer is lost.
+    /// The transaction is applied, but the response is lost.
     AnswerLost,
-    /// It is lost on its way; nobody knows.
+    /// The request is lost. The client sees an unknown outcome.
     RequestLost,
-    /// Nobody knows; it arrives later, with [`Faulty::arrive`].
+    /// The client sees an unknown outcome, and the request is applied later by [`Faulty::arrive`].
     Late,
 }
 
-/// A [`MemKv`] with accidents.
+/// A [`MemKv`] with fault injection.
 pub struct Faulty {
     inner: MemKv,
     script: Mutex<VecDeque<Accident>>,
@@ -39,7 +39,7 @@ pub struct Faulty {
 }
 
 impl Faulty {
-    /// The script's accidents happen to the next writing transactions, then none.
+    /// Injects the faults of `script` into the next write transactions, one each.
     pub fn new(inner: MemKv, script: impl IntoIterator<Item = Accident>) -> Self {
         Self {
             inner,
@@ -49,20 +49,20 @@ impl Faulty {
         }
     }
 
-    /// Watches deliver nothing until they are let go: what happened meanwhile comes then.
+    /// Pauses or resumes watch delivery. Events from the pause are delivered afterwards.
     pub fn hold_watches(&self, held: bool) {
         self.held.send_replace(held);
     }
 
-    /// The late ones arrive; answers how many of them still took place.
+    /// Delivers the delayed transactions, and returns how many of them succeeded.
     pub fn arrive(&self) -> usize {
         let late = std::mem::take(&mut *self.late.lock());
         late.iter().filter(|txn| self.inner.apply_txn(txn).is_ok_and(|reply| reply.value.succeeded)).count()
     }
 }
 
-fn nobody_knows() -> KvError {
-    KvError::Unknown("the answer is lost".into())
+fn unknown_outcome() -> KvError {
+    KvError::Unknown("the response was lost".into())
 }
 
 #[async_trait]
@@ -75,14 +75,14 @@ impl Kv for Faulty {
         match accident {
             Accident::None => self.inner.txn(txn).await,
             Accident::NotSent => Err(KvError::NotSent("no leader".into())),
-            Accident::RequestLost => Err(nobody_knows()),
+            Accident::RequestLost => Err(unknown_outcome()),
             Accident::AnswerLost => {
                 let _ = self.inner.txn(txn).await;
-                Err(nobody_knows())
+                Err(unknown_outcome())
             }
             Accident::Late => {
                 self.late.lock().push(txn);
-                Err(nobody_knows())
+                Err(unknown_outcome())
             }
         }
     }

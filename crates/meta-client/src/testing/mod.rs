@@ -1,5 +1,5 @@
-//! For tests: one suite that every [`crate::Kv`] must pass, a store that loses answers, and a small server that puts
-//! [`crate::MemKv`] on the wire.
+//! Provides test support: a conformance suite for every [`crate::Kv`], a store with fault injection, and a gRPC server
+//! for [`crate::MemKv`].
 
 pub mod faulty;
 pub mod server;

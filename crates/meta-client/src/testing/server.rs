@@ -1,5 +1,5 @@
-//! [`MemKv`] on the wire: a replica without a cluster, for tests of the network client. Several servers may share one
-//! store; each can be cut off.
+//! Serves a [`MemKv`] over gRPC, for tests of the network client. Several servers can share one store, and each can be
+//! stopped separately.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -22,24 +22,24 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use crate::kv::{Kv, KvError, WatchRequest};
 use crate::mem::MemKv;
 
-/// How often, and after which pause, it is looked at whether a stopped server still listens.
-const LOOKS: u32 = 1000;
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+/// How many times, and at which interval, `stop` checks whether the server is still listening.
+const MAX_POLLS: u32 = 1000;
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What a test tells a server to do.
+/// The faults that a test can inject into a server.
 #[derive(Default)]
 pub struct Switches {
-    /// Answers everything with "no leader".
+    /// Rejects requests with "no leader".
     pub no_leader: AtomicBool,
-    /// Carries writes out and hangs up without an answer, so many times.
+    /// The number of upcoming writes that are applied but fail with an unknown outcome.
     pub lose_answers: AtomicUsize,
 }
 
-/// A running server, on a runtime of its own: when that ends, every connection breaks.
+/// A running server. It has its own runtime, so stopping it breaks every connection.
 pub struct TestServer {
-    /// Where it listens.
+    /// The listen address.
     pub address: SocketAddr,
-    /// What it is told to do.
+    /// The injected faults.
     pub switches: Arc<Switches>,
     runtime: Option<Runtime>,
 }
@@ -66,16 +66,16 @@ impl TestServer {
         Self { address, switches, runtime: Some(runtime) }
     }
 
-    /// Cuts it off: connections break, nothing listens any more.
+    /// Breaks all connections, and waits until the port is closed.
     pub fn stop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
-            // The runtime ends in its own time; until then the kernel takes connections that nobody will serve.
-            for _ in 0..LOOKS {
+            // The runtime shuts down asynchronously. Until then the kernel accepts connections that are never served.
+            for _ in 0..MAX_POLLS {
                 if std::net::TcpStream::connect(self.address).is_err() {
                     return;
                 }
-                std::thread::sleep(LOOK_AGAIN);
+                std::thread::sleep(POLL_INTERVAL);
             }
         }
     }
@@ -103,8 +103,8 @@ impl Service {
         Ok(())
     }
 
-    /// The answer of a write, unless it is to be lost.
-    fn answer<T>(&self, reply: T) -> Result<Response<T>, Status> {
+    /// Returns the response to a write, unless it is to be lost.
+    fn respond<T>(&self, reply: T) -> Result<Response<T>, Status> {
         let lose = |left: usize| left.checked_sub(1);
         match self.switches.lose_answers.fetch_update(Ordering::SeqCst, Ordering::SeqCst, lose) {
             Ok(_) => Err(Status::unavailable("connection reset")),
@@ -143,14 +143,14 @@ impl KvService for Service {
         &self,
         _: Request<pb::RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        Err(Status::unimplemented("not for tests"))
+        Err(Status::unimplemented("not implemented by the test server"))
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
         self.lead()?;
         let reply =
             self.kv.put(convert::put_request_from_wire(request.into_inner())).await.map_err(status)?;
-        self.answer(convert::put_reply_to_wire(&reply.value, header(reply.revision)))
+        self.respond(convert::put_reply_to_wire(&reply.value, header(reply.revision)))
     }
 
     async fn delete_range(
@@ -160,7 +160,7 @@ impl KvService for Service {
         self.lead()?;
         let request = convert::delete_request_from_wire(request.into_inner());
         let reply = self.kv.delete_range(request).await.map_err(status)?;
-        self.answer(convert::delete_reply_to_wire(&reply.value, header(reply.revision)))
+        self.respond(convert::delete_reply_to_wire(&reply.value, header(reply.revision)))
     }
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
@@ -168,8 +168,8 @@ impl KvService for Service {
         let txn = convert::txn_from_wire(request.into_inner(), MAX_TXN_OPS)?;
         let read_only = txn.is_read_only();
         let reply = self.kv.txn(txn).await.map_err(status)?;
-        let answer = convert::txn_reply_to_wire(&reply.value, reply.revision, header(reply.revision));
-        if read_only { Ok(Response::new(answer)) } else { self.answer(answer) }
+        let response = convert::txn_reply_to_wire(&reply.value, reply.revision, header(reply.revision));
+        if read_only { Ok(Response::new(response)) } else { self.respond(response) }
     }
 
     async fn compact(
@@ -195,7 +195,7 @@ impl LeaseService for Service {
         let request = request.into_inner();
         let ttl = Duration::from_secs(request.ttl.max(0) as u64);
         let granted = self.kv.lease_grant(request.id, ttl).await.map_err(status)?;
-        self.answer(pb::LeaseGrantResponse {
+        self.respond(pb::LeaseGrantResponse {
             header: header(self.kv.revision()),
             id: granted.id,
             ttl: granted.ttl.as_secs() as i64,
@@ -209,7 +209,7 @@ impl LeaseService for Service {
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
         self.lead()?;
         self.kv.lease_revoke(request.into_inner().id).await.map_err(status)?;
-        self.answer(pb::LeaseRevokeResponse { header: header(self.kv.revision()) })
+        self.respond(pb::LeaseRevokeResponse { header: header(self.kv.revision()) })
     }
 
     async fn lease_keep_alive(
@@ -218,7 +218,7 @@ impl LeaseService for Service {
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         self.lead()?;
         let kv = self.kv.clone();
-        let answers = request.into_inner().then(move |request| {
+        let responses = request.into_inner().then(move |request| {
             let kv = kv.clone();
             async move {
                 let id = request?.id;
@@ -227,7 +227,7 @@ impl LeaseService for Service {
                 Ok(pb::LeaseKeepAliveResponse { header: header(kv.revision()), id, ttl })
             }
         });
-        Ok(Response::new(answers.boxed()))
+        Ok(Response::new(responses.boxed()))
     }
 
     async fn lease_time_to_live(
@@ -249,7 +249,7 @@ impl LeaseService for Service {
         &self,
         _: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
-        Err(Status::unimplemented("not for tests"))
+        Err(Status::unimplemented("not implemented by the test server"))
     }
 }
 
@@ -265,7 +265,7 @@ impl WatchService for Service {
         let mut requests = request.into_inner();
         let first = requests.message().await?.and_then(|request| request.request_union);
         let Some(RequestUnion::CreateRequest(create)) = first else {
-            return Err(Status::invalid_argument("the first request makes the watch"));
+            return Err(Status::invalid_argument("the first request must create the watch"));
         };
         let prev_kv = create.prev_kv;
         let request = WatchRequest {
@@ -290,14 +290,14 @@ impl WatchService for Service {
             let events = batch.events.iter().map(|event| convert::event_to_wire(event, prev_kv)).collect();
             Ok(pb::WatchResponse { header: header(batch.revision), events, ..Default::default() })
         });
-        // The client's side is held open by being read until its end. What comes there is a question of how far it is.
+        // Read the client's stream until it ends, to keep it open. Every further message is a progress request.
         let progress = watcher.progress;
         let closed = Box::pin(async move {
             while let Ok(Some(_)) = requests.message().await {
                 progress.ask();
             }
         });
-        let answers = tokio_stream::once(Ok(made)).chain(batches).take_until(closed);
-        Ok(Response::new(answers.boxed()))
+        let responses = tokio_stream::once(Ok(made)).chain(batches).take_until(closed);
+        Ok(Response::new(responses.boxed()))
     }
 }

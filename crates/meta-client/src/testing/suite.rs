@@ -1,5 +1,5 @@
-//! What every store must do, asked through [`Kv`]. Each case keeps to keys of its own, so that the suite can run
-//! against a store that others use too; the compaction comes last.
+//! Tests that a [`Kv`] implementation conforms. Each case uses its own keys, so the suite can run against a shared
+//! store. The compaction case runs last.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use meta_types::{
 
 use crate::kv::{Kv, KvError, WatchRequest, Watcher};
 
-/// Longest wait for anything.
+/// The timeout of every wait.
 const LIMIT: Duration = Duration::from_secs(20);
 
 /// Runs every case; panics at the first that fails.
@@ -138,7 +138,7 @@ async fn transactions(case: Case) {
 
 async fn nested_transactions(case: Case) {
     let (a, b, c) = (case.key("a"), case.key("b"), case.key("c"));
-    // Both compares look at what was there before, though the put between them changes it.
+    // Both compares see the state before the transaction, although the put between them changes it.
     let inner = Txn {
         compare: vec![Compare::absent(a.clone())],
         success: vec![Op::put(b.clone(), "1"), Op::get(a.clone())],
@@ -263,7 +263,7 @@ async fn leases(case: Case) {
     assert_eq!(rejected(case.kv.lease_revoke(lease.id).await).0, 5);
 }
 
-/// The next `count` events.
+/// Collects the next `count` events.
 pub async fn next_events(watcher: &mut Watcher, count: usize) -> Vec<Event> {
     let mut found: Vec<Event> = Vec::new();
     while found.len() < count {
@@ -296,7 +296,7 @@ async fn watches(case: Case) {
     let seen = next_events(&mut now, 2).await;
     assert!(seen.iter().all(|event| event.prev.is_none() && event.kv.mod_revision > second));
 
-    // A start in the future waits for it.
+    // A watch with a future start revision waits for that revision.
     let ahead = now.created_at + 3;
     let mut future =
         case.kv.watch(WatchRequest { range, start_revision: ahead, prev_kv: false }).await.unwrap();
@@ -304,7 +304,7 @@ async fn watches(case: Case) {
     assert_eq!(next_events(&mut future, 1).await[0].kv.mod_revision, ahead);
 }
 
-/// A watch that is asked says how far the store is, behind the events up to there, though nothing it watches changed.
+/// A progress request yields the store's revision, after all earlier events, even if no watched key has changed.
 async fn progress(case: Case) {
     let range = KeyRange::one(case.key("watched"));
     let mut watcher = case.kv.watch(WatchRequest { range, ..WatchRequest::default() }).await.unwrap();
@@ -318,7 +318,7 @@ async fn progress(case: Case) {
             assert!(asks < 100, "it is asked and asked");
             asks += 1;
             watcher.progress.ask();
-            // A store may pass a question over.
+            // A store may drop a progress request.
             let word = tokio::time::timeout(Duration::from_secs(1), watcher.batches.next()).await;
             let Ok(word) = word else { continue };
             let batch = word.expect("the watch goes on").expect("no error");
@@ -340,7 +340,7 @@ async fn compaction(case: Case) {
     assert!(matches!(case.kv.compact(second).await, Err(KvError::Compacted { .. })));
     assert_eq!(case.value("a", third).await.as_deref(), Some("2"), "the compact revision itself can be read");
     let request = WatchRequest { range: KeyRange::one(case.key("a")), start_revision: first, prev_kv: false };
-    // Some stores say so when the watch is made, some by its first word.
+    // Some stores report the compaction when the watch is created, and others in its first response.
     let error = match case.kv.watch(request).await {
         Err(error) => error,
         Ok(mut watcher) => tokio::time::timeout(LIMIT, watcher.batches.next())

@@ -53,7 +53,7 @@ async fn a_run_whose_records_cannot_be_read_stops_no_other() {
     let runs = left_aside(&cluster, "runs", "/run/A-newer").await;
     assert_eq!(
         runs["/run/A-newer"],
-        format!("/job/{newer}: record version 99 where this binary reads 1: use a newer binary")
+        format!("/job/{newer}: record version 99 is newer than the supported version 1: use a newer binary")
     );
     assert!(runs["/run/0"].as_str().unwrap().starts_with("not a readable record"), "{runs}");
     let placement = left_aside(&cluster, "placement", &format!("/job/{cancelled}")).await;
