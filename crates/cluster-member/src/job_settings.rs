@@ -5,7 +5,7 @@ use std::str::FromStr;
 /// When a job that runs as a process counts as created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum CreatedBy {
-    /// Alive after 1 s, or exit 0 before.
+    /// The process is alive after 1 s, or has exited with 0.
     #[default]
     Started,
     /// The program creates the file `$JOB_CREATED_FILE`.
@@ -19,7 +19,7 @@ impl FromStr for CreatedBy {
         match text.trim() {
             "started" => Ok(Self::Started),
             "signal" => Ok(Self::Signal),
-            other => Err(format!("engine.process.created = {other:?}: wants \"started\" or \"signal\"")),
+            other => Err(format!("engine.process.created = {other:?}: expected \"started\" or \"signal\"")),
         }
     }
 }

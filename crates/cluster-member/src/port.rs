@@ -45,8 +45,8 @@ impl PortSecurity {
         if !advertised.trim().is_empty() {
             self.security.check_host(&host_of(advertised))
         } else if ip.is_unspecified() && self.security.is_enabled() {
-            let why = format!("must be set to a name in tls.cert-file, because the port listens on {ip}");
-            Err(ConfigError::invalid(key, why))
+            let reason = format!("must be set to a name in tls.cert-file, because the port listens on {ip}");
+            Err(ConfigError::invalid(key, reason))
         } else {
             self.security.check_host(&ip.to_string())
         }

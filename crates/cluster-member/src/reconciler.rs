@@ -94,7 +94,7 @@ pub async fn run<R: Reconciler>(
         round.finish(&history, error.as_deref());
         match error {
             Some(error) => {
-                tracing::warn!(reconciler = R::NAME, error, "round failed; it is repeated");
+                tracing::warn!(reconciler = R::NAME, error, "reconciler round failed; retrying");
                 sleep(backoff.next_delay()).await;
             }
             None => backoff.reset(),

@@ -14,28 +14,28 @@ use super::{declared_length, form_error};
 /// Bytes that a form may have besides its file: boundaries, part headers and a JSON part of 1 MiB.
 const FORM_OVERHEAD_BYTES: u64 = 2 << 20;
 
-/// An uploaded file on this machine's disk. It has no name there, so its space is free again with the last one who
-/// reads it, also when the process is killed, and no other dispatcher on this machine can take it for a leftover.
+/// An uploaded file on the local disk. It is unlinked, so its space is freed when the last reader closes it, even if
+/// the process is killed, and another dispatcher on the host cannot mistake it for a leftover.
 #[derive(Debug)]
 pub struct SpooledFile {
     file: File,
-    /// Its name as the client gave it.
+    /// The file name that the client sent.
     pub name: String,
-    /// Its size.
+    /// The size in bytes.
     pub bytes: u64,
-    /// BLAKE3 of its bytes, hex.
+    /// BLAKE3 of the content, in hex.
     pub digest: String,
 }
 
 impl SpooledFile {
-    /// Opens it for reading, from its start.
+    /// Opens the file for reading from the start.
     pub fn open(&self) -> std::io::Result<File> {
         // A clone of the descriptor would share its position with the other readers.
         File::open(format!("/proc/self/fd/{}", self.file.as_raw_fd()))
     }
 }
 
-/// Where uploads wait for a node to take them.
+/// The directory that holds uploads until they are sent to a node.
 #[derive(Debug, Clone)]
 pub struct Spool {
     directory: PathBuf,
@@ -43,13 +43,14 @@ pub struct Spool {
 }
 
 impl Spool {
-    /// Makes the directory if there is none.
+    /// Creates the directory if it is missing. `max_bytes` limits the size of each file.
     pub fn open(directory: PathBuf, max_bytes: u64) -> std::io::Result<Self> {
         std::fs::create_dir_all(&directory)?;
         Ok(Self { directory, max_bytes })
     }
 
-    /// Returns 413 if a form declares a length that no acceptable file explains. Call it before reading the body.
+    /// Returns 413 if a form's declared length exceeds the file size limit plus overhead. Call it before reading the
+    /// body.
     pub fn check_declared(&self, headers: &HeaderMap) -> Result<(), RestError> {
         match declared_length(headers) {
             Some(bytes) if bytes > self.max_bytes.saturating_add(FORM_OVERHEAD_BYTES) => {
@@ -77,11 +78,11 @@ impl Spool {
         Ok(SpooledFile { file: file.into_std().await, name, bytes, digest })
     }
 
-    /// Somebody's cleaner may have taken the directory from under the server: it is made anew.
+    /// Creates the temporary file. Recreates the directory if something, such as a cleaner of `/tmp`, has deleted it.
     fn create(&self) -> std::io::Result<File> {
         match tempfile::tempfile_in(&self.directory) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                tracing::warn!(directory = %self.directory.display(), "the spool directory is gone; it is made anew");
+                tracing::warn!(directory = %self.directory.display(), "the spool directory is missing; recreating it");
                 std::fs::create_dir_all(&self.directory)?;
                 tempfile::tempfile_in(&self.directory)
             }
@@ -98,7 +99,7 @@ impl Spool {
     }
 
     fn disk_error(&self, error: &std::io::Error) -> RestError {
-        tracing::error!(directory = %self.directory.display(), %error, "an upload could not be written");
+        tracing::error!(directory = %self.directory.display(), %error, "failed to write an upload to disk");
         let text = format!("the upload could not be written to the dispatcher's disk: {error}");
         RestError::new(StatusCode::INSUFFICIENT_STORAGE, text)
     }

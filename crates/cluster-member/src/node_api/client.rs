@@ -35,7 +35,7 @@ pub const DEPLOY_DEADLINE: Duration = Duration::from_secs(300);
 const FORWARD_DEADLINE: Duration = Duration::from_secs(3600 + 300);
 /// Above this declared length, the node gets [`CONTINUE_DELAY`] to reject an upload before the client sends it.
 const LARGE_UPLOAD_BYTES: u64 = 256 << 20;
-/// Below the second for which curl waits for `100 Continue`.
+/// Shorter than the one second for which curl waits for `100 Continue`.
 const CONTINUE_DELAY: Duration = Duration::from_millis(800);
 
 /// The start of a TLS port's response to plain text.
@@ -44,20 +44,20 @@ const PLAIN_TEXT_HINT: &str = "this port requires TLS";
 /// Why a request to a node got no response.
 #[derive(Debug, Error)]
 pub enum NodeError {
-    /// It was never reached: nothing happened there, another node may be asked.
+    /// The request was not delivered, so it is safe to try another node.
     #[error("{address} cannot be reached: {why}")]
     NotReached {
-        /// Its address.
+        /// The node's address.
         address: String,
-        /// What happened.
+        /// The underlying error.
         why: String,
     },
-    /// The connection broke: it may go on there.
-    #[error("{address} gave no answer: {why}")]
+    /// The request was sent but got no usable response. The node may still be executing it.
+    #[error("{address} did not complete the request: {why}")]
     Lost {
-        /// Its address.
+        /// The node's address.
         address: String,
-        /// What happened.
+        /// The underlying error.
         why: String,
     },
 }
@@ -68,13 +68,13 @@ impl From<NodeError> for RestError {
     }
 }
 
-/// Why a caller's body did not get to a node.
+/// Why forwarding a client's request body to a node failed.
 #[derive(Debug, Error)]
 pub enum ForwardError {
-    /// The caller's own connection.
+    /// Reading the body from the client failed.
     #[error("the upload was interrupted: {0}")]
     Body(String),
-    /// The node.
+    /// The request to the node failed.
     #[error(transparent)]
     Node(#[from] NodeError),
 }
@@ -91,22 +91,22 @@ impl From<ForwardError> for RestError {
 /// A node's response.
 #[derive(Debug)]
 pub struct NodeResponse {
-    /// Its status.
+    /// The HTTP status.
     pub status: StatusCode,
-    /// Its body.
+    /// The body as JSON, or as a string if it is not JSON.
     pub body: Value,
 }
 
-/// How a package is to be deployed, as the query of the node API.
+/// The query parameters with which a package is deployed.
 #[derive(Debug, Clone)]
 pub struct Deploy {
-    /// `icp`, `jar` or `private`.
+    /// The package's origin: `icp`, `jar` or `private`.
     pub origin: &'static str,
-    /// Number of nodes that must hold it.
+    /// The number of nodes that must hold the package.
     pub copies: usize,
 }
 
-/// The client; clones share its connections.
+/// A client of the node API. Clones share connections.
 #[derive(Clone)]
 pub struct NodeClient {
     http: reqwest::Client,
@@ -156,7 +156,7 @@ impl NodeClient {
         path: &str,
         actor: &Actor,
     ) -> Result<NodeResponse, NodeError> {
-        // Say, too many open files here: nothing was sent.
+        // Opening can fail, for example with too many open files. Nothing has been sent at that point.
         let not_sent = |error: std::io::Error| NodeError::NotReached {
             address: address.to_owned(),
             why: format!("the dispatcher cannot read the upload: {error}"),
@@ -173,7 +173,7 @@ impl NodeClient {
         self.send(address, request).await
     }
 
-    /// Passes a caller's own body on to the node that is to take it, with what its headers say of it.
+    /// Streams a client's request body to a node, with its `Content-Type` and `Content-Length`.
     pub async fn put_body(
         &self,
         address: &str,
@@ -181,10 +181,10 @@ impl NodeClient {
         request: Request,
     ) -> Result<NodeResponse, ForwardError> {
         let (parts, body) = request.into_parts();
-        let broke = Arc::new(OnceLock::new());
-        let breaks = broke.clone();
+        let body_error = Arc::new(OnceLock::new());
+        let error_slot = body_error.clone();
         let body = body.into_data_stream().inspect_err(move |error| {
-            let _ = breaks.set(error.to_string());
+            let _ = error_slot.set(error.to_string());
         });
         // Reading the body sends `100 Continue`. Only the node knows the free space and the listed size.
         let delays = parts.headers.contains_key(header::EXPECT)
@@ -201,7 +201,7 @@ impl NodeClient {
                 .headers(parts.headers.get(&name).map(|value| (name, value.clone())).into_iter().collect());
         }
         let put = put.body(reqwest::Body::wrap_stream(body.flatten_stream())).timeout(FORWARD_DEADLINE);
-        self.send(address, put).await.map_err(|error| match broke.get() {
+        self.send(address, put).await.map_err(|error| match body_error.get() {
             Some(why) => ForwardError::Body(why.clone()),
             None => error.into(),
         })
@@ -214,7 +214,7 @@ impl NodeClient {
         self.send(address, request.timeout(DEPLOY_DEADLINE)).await
     }
 
-    /// Makes the node the coordinator of a register, which takes `within` at most.
+    /// Makes the node the coordinator of a register operation that may take up to `within`.
     pub async fn post_register(
         &self,
         address: &str,
@@ -226,7 +226,7 @@ impl NodeClient {
         self.send(address, self.http.post(url).timeout(within + NODE_RESPONSE_TIMEOUT)).await
     }
 
-    /// Asks for something that takes up to `limit`; the answer is the node's, whatever it says.
+    /// Sends a POST without a body and waits up to `limit`. An error status is returned as a response.
     pub async fn post(
         &self,
         address: &str,
@@ -237,27 +237,27 @@ impl NodeClient {
         self.send(address, request).await
     }
 
-    /// A node's answer, for as long as the node lives: the connection of one that is frozen stays open.
+    /// Sends a request, and fails if the node's registration expires first: a frozen node keeps its connection open.
     async fn send(&self, address: &str, request: reqwest::RequestBuilder) -> Result<NodeResponse, NodeError> {
         tokio::select! {
             response = send(address, request) => response,
-            () = self.gone(address) => {
-                let why = "its registration has ended".to_owned();
+            () = self.until_deregistered(address) => {
+                let why = "its registration has expired".to_owned();
                 Err(NodeError::Lost { address: address.to_owned(), why })
             }
         }
     }
 
-    /// Returns when no live node has this address any more. A view from before its registration says nothing.
-    async fn gone(&self, address: &str) {
+    /// Returns when the node at this address loses its registration. Views from before it registered are ignored.
+    async fn until_deregistered(&self, address: &str) {
         let mut views = self.views.clone();
-        let came = views.wait_for(|view| is_listed(view, address)).await.is_ok();
-        if !came || views.wait_for(|view| !is_listed(view, address)).await.is_err() {
+        let registered = views.wait_for(|view| is_listed(view, address)).await.is_ok();
+        if !registered || views.wait_for(|view| !is_listed(view, address)).await.is_err() {
             std::future::pending().await
         }
     }
 
-    /// A small JSON answer.
+    /// Fetches a small JSON document. An error status is returned as [`NodeError::Lost`].
     pub async fn get_json(&self, address: &str, path: &str) -> Result<Value, NodeError> {
         self.get_json_from(address, &self.transport.url(address, path)).await
     }
@@ -269,10 +269,10 @@ impl NodeClient {
         if response.status.is_success() {
             return Ok(response.body);
         }
-        Err(NodeError::Lost { address: address.to_owned(), why: format!("it says {}", response.status) })
+        Err(NodeError::Lost { address: address.to_owned(), why: format!("HTTP status {}", response.status) })
     }
 
-    /// Passes a node's answer to a GET on as it comes.
+    /// Sends a GET and streams the node's response through.
     pub async fn pass_get(
         &self,
         address: &str,
@@ -281,7 +281,7 @@ impl NodeClient {
         self.pass_get_with(address, path_and_query, HeaderMap::new()).await
     }
 
-    /// The same with headers of the caller.
+    /// Like [`Self::pass_get`], with additional request headers.
     pub async fn pass_get_with(
         &self,
         address: &str,
@@ -292,7 +292,7 @@ impl NodeClient {
         let response = match tokio::time::timeout(NODE_RESPONSE_TIMEOUT, sent).await {
             Ok(sent) => sent.map_err(|error| classify(address, &error))?,
             Err(_) => {
-                let why = format!("nothing within {NODE_RESPONSE_TIMEOUT:?}");
+                let why = format!("no response within {NODE_RESPONSE_TIMEOUT:?}");
                 return Err(NodeError::Lost { address: address.to_owned(), why });
             }
         };
@@ -329,7 +329,7 @@ async fn send(address: &str, request: reqwest::RequestBuilder) -> Result<NodeRes
 
 fn is_listed(view: &View, address: &str) -> bool {
     let has_it = |(_, node): &(_, Stored<Node>)| node.node_address.as_deref() == Some(address);
-    // Of a record that cannot be read nobody knows.
+    // If the records cannot be read, assume that the node is alive.
     live_servers(view).map_or(true, |servers| servers.iter().any(has_it))
 }
 

@@ -1,4 +1,4 @@
-//! Defines what server nodes and their callers agree on in the node API (`docs/internals/node-api.md`), and a client for it.
+//! Defines the shared types of the node API (`docs/internals/node-api.md`), and a client for it.
 
 mod actor;
 mod client;

@@ -3,15 +3,15 @@
 use icp_store::FileState;
 use serde::{Deserialize, Serialize};
 
-/// Stands for the whole package in a row.
+/// The file name in a [`VerifiedFile`] that stands for the whole package.
 pub const WHOLE: &str = "*";
 
 /// The result of verifying one node's copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verified {
-    /// The operation whose copy was read.
+    /// The operation id of the verified copy.
     pub op: String,
-    /// Files of the package.
+    /// The number of files in the package.
     pub files: usize,
     /// The damaged files; empty if the copy is intact.
     pub rows: Vec<VerifiedFile>,
@@ -36,9 +36,9 @@ pub struct VerifiedFile {
 /// The state of the repair of a damaged copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Repair {
-    /// BEGUN; WAITING for running uses to end; NONE if the copy's record said before that it cannot be used, so that
-    /// the node works on it anyway.
+    /// `BEGUN`; `WAITING` until the running uses end; or `NONE` if the copy was already recorded as unusable, so that
+    /// the node is repairing it anyway.
     pub state: String,
-    /// Uses that run on the copy.
+    /// The number of running uses of the copy.
     pub uses: usize,
 }

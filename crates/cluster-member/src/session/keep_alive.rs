@@ -48,8 +48,8 @@ impl KeepAlive {
                     continue;
                 }
                 Ok(Ok(None) | Err(KvError::Rejected { code: LEASE_NOT_FOUND, .. })) => return,
-                Ok(Err(error)) => tracing::warn!(%error, "the lease was not renewed; trying again"),
-                Err(_) => tracing::warn!("no answer to a renewal of the lease; trying again"),
+                Ok(Err(error)) => tracing::warn!(%error, "failed to renew the node lease; retrying"),
+                Err(_) => tracing::warn!("timed out renewing the node lease; retrying"),
             }
             next = Instant::now() + backoff.next_delay();
         }

@@ -78,7 +78,7 @@ impl<'a> Registration<'a> {
                 Ok(registered) => return registered,
                 Err(error) => {
                     waiting(&error.to_string());
-                    tracing::warn!(node = self.name, %error, "not registered yet; trying again");
+                    tracing::warn!(node = self.name, %error, "failed to register the node; retrying");
                 }
             }
             tokio::time::sleep(backoff.next_delay()).await;
@@ -122,7 +122,7 @@ impl<'a> Registration<'a> {
         let Some(held) = ours else { return Ok(()) };
         match self.kv.lease_revoke(held.lease).await {
             Ok(()) | Err(KvError::Rejected { code: LEASE_NOT_FOUND, .. }) => {
-                tracing::info!(node = self.name, "took over from the boot before this one");
+                tracing::info!(node = self.name, "revoked the lease of this node's previous process");
                 Ok(())
             }
             Err(error) => Err(error.into()),
@@ -138,12 +138,12 @@ pub async fn until_free(kv: &dyn Kv, name: &str, node: &Node, waiting: impl Fn(&
     loop {
         let scope = Scope::registration();
         let view = View::load(kv, scope.clone()).await?;
-        let Err(refusal) = register(&view, &request) else { return Ok(()) };
-        let why = refusal.to_string();
-        waiting(&why);
-        if logged != why {
-            tracing::warn!(node = name, why, "not registered yet; waiting");
-            logged = why;
+        let Err(rejection) = register(&view, &request) else { return Ok(()) };
+        let reason = rejection.to_string();
+        waiting(&reason);
+        if logged != reason {
+            tracing::warn!(node = name, reason, "cannot register the node yet; waiting");
+            logged = reason;
         }
         let _ = tokio::time::timeout(POLL_INTERVAL, change_after(kv, &scope, view.revision())).await;
     }

@@ -82,7 +82,7 @@ impl WatchCache {
         readiness: Readiness,
         shutdown: &Shutdown,
     ) -> Self {
-        readiness.waiting(STORE, "not read yet");
+        readiness.waiting(STORE, "the watch cache is not loaded yet");
         let (views_in, views) = watch::channel(View::default());
         let (reached_in, reached) = watch::channel(0);
         let progress = Progress::default();
@@ -140,7 +140,7 @@ impl Updater {
             }
             if let Err(error) = &outcome {
                 self.readiness.waiting(STORE, error.to_string());
-                tracing::warn!(%error, "the store cannot be followed; trying again");
+                tracing::warn!(%error, "failed to read or watch the store; retrying");
             }
             if outcome.is_err() || self.options.back_off_after_end {
                 sleep(backoff.next_delay()).await;

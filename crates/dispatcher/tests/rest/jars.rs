@@ -56,7 +56,7 @@ async fn an_upload_to_a_frozen_node_ends_with_its_registration() {
     };
     let (answer, ()) = tokio::join!(upload, death);
     assert_eq!(answer.status, 502);
-    assert!(answer.error().contains("its registration has ended"), "{}", answer.text);
+    assert!(answer.error().contains("its registration has expired"), "{}", answer.text);
     cluster.stop().await;
 }
 
