@@ -62,7 +62,7 @@ pub fn selection(scope: &Scope) -> String {
 
 /// Parses a [`selection`], and rejects keys that are not exported.
 pub fn parse_selection(text: &str) -> Result<Scope, Refusal> {
-    let bad = |why: String| Refusal::new(Class::BadRequest, format!("select: {why}"));
+    let bad = |reason: String| Refusal::new(Class::BadRequest, format!("select: {reason}"));
     let mut items: Vec<&str> = text.split(',').map(str::trim).collect();
     if items.len() > MAX_SELECTED {
         return Err(bad(format!("expected at most {MAX_SELECTED} keys and prefixes, found {}", items.len())));

@@ -1,5 +1,7 @@
-//! A cluster restored from a snapshot is frozen: what its records say of runs and jobs is as old as the snapshot. Nobody
-//! registers in it, so nothing is placed, adopted or swept, until an operator has looked and unfreezes it.
+//! Checks and lifts the freeze of a cluster that was restored from a snapshot.
+//!
+//! The restored run and job records are as old as the snapshot. Until an operator has reviewed them and unfreezes the
+//! cluster, no process can register, so nothing is placed, adopted or garbage collected.
 
 use meta_client::{Stored, TypedKey as _};
 
@@ -10,28 +12,28 @@ use crate::record::{Exit, Frozen, JobState};
 use crate::refusal::{Class, Refusal};
 use crate::view::View;
 
-/// What says that the cluster is frozen. Scope: every [`FrozenKey`].
+/// Returns the freeze marker, if there is a readable one. Scope: every [`FrozenKey`].
 pub fn frozen(view: &View) -> Result<Option<(FrozenKey, Stored<Frozen>)>, Refusal> {
     Ok(view.all::<FrozenKey>()?.into_iter().next())
 }
 
-/// [`Class::Frozen`] in a frozen cluster, also if its record cannot be read. Scope: every [`FrozenKey`].
+/// Fails with [`Class::Frozen`] if a freeze marker exists, even an unreadable one. Scope: every [`FrozenKey`].
 pub fn refuse_if_frozen(view: &View) -> Result<(), Refusal> {
     if view.count(FrozenKey::PREFIX)? == 0 {
         return Ok(());
     }
     Err(Refusal::new(
         Class::Frozen,
-        "the cluster was restored from a snapshot and is frozen: look at what was under way, and let it go on, with \
+        "the cluster was restored from a snapshot and is frozen: review the restored runs and jobs, then run \
          metactl cluster unfreeze",
     ))
 }
 
-/// Lets processes register. Scope: every [`FrozenKey`].
+/// Deletes the freeze markers, so that processes can register. Scope: every [`FrozenKey`].
 pub fn unfreeze(view: &View) -> Result<Plan<()>, Refusal> {
     let markers = view.all::<FrozenKey>()?;
     if markers.is_empty() {
-        // None, or one that a newer binary wrote: that one unfreezes.
+        // Either there is no marker, or only the newer binary that wrote it can read and delete it.
         return refuse_if_frozen(view).map(|()| Plan::already(()));
     }
     let gone =
@@ -39,28 +41,34 @@ pub fn unfreeze(view: &View) -> Result<Plan<()>, Refusal> {
     Ok(markers.iter().fold(Steps::new(), gone).answer(()))
 }
 
-/// Ends a job that was under way when the snapshot was made: nobody knows what became of it since. One that a host may
-/// still run (it is kept when the store is lost) is cancelled by force; any other is FAILED, and its run fails with it
-/// if it was not created yet. Scope: the job and the nodes.
-pub fn give_up(view: &View, wish: &Cancel) -> Result<Plan<JobState>, Refusal> {
-    let key = JobKey::new(&wish.job);
+/// Ends a job that was active when the snapshot was taken, because its outcome is unknown. A job that a node may still
+/// be running (`on-lost-store: keep`) is cancelled by force. Any other job becomes FAILED, and its run fails too if the
+/// job was not yet created. Scope: the job and the nodes.
+pub fn give_up(view: &View, request: &Cancel) -> Result<Plan<JobState>, Refusal> {
+    let key = JobKey::new(&request.job);
     let Some(found) = view.get(&key)? else {
-        return Err(Refusal::not_found(format!("Job {} not found", wish.job)));
+        return Err(Refusal::not_found(format!("Job {} not found", request.job)));
     };
     if found.state.is_terminal() {
         return Ok(Plan::already(found.state));
     }
-    let owner = JobOwnerKey::new(&wish.job);
+    let owner = JobOwnerKey::new(&request.job);
     if view.get(&owner)?.is_some() {
         let state = found.state;
-        let canceled = move |answer| match answer {
+        let canceled = move |outcome| match outcome {
             CancelAnswer::Canceled => JobState::Canceled,
             CancelAnswer::Asked => state,
         };
-        return Ok(jobs::cancel_by_force(view, wish)?.map(canceled));
+        return Ok(jobs::cancel_by_force(view, request)?.map(canceled));
     }
-    let exit = Exit { class: Some("RESTORED".into()), text: wish.reason.clone(), code: None, signal: None };
-    let end =
-        End { state: JobState::Failed, exit, created: false, retention: wish.retention, now_ms: wish.now_ms };
-    Ok(terminate(Steps::new().absent(&owner), &wish.job, &found, end).answer(JobState::Failed))
+    let exit =
+        Exit { class: Some("RESTORED".into()), text: request.reason.clone(), code: None, signal: None };
+    let end = End {
+        state: JobState::Failed,
+        exit,
+        created: false,
+        retention: request.retention,
+        now_ms: request.now_ms,
+    };
+    Ok(terminate(Steps::new().absent(&owner), &request.job, &found, end).answer(JobState::Failed))
 }

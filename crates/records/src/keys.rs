@@ -1,5 +1,7 @@
-//! The keys, with their pinned string forms. Every segment is percent-encoded, so that a trigger id with a `/` is
-//! one segment; package, version and node names consist of characters that stay as they are.
+//! Defines the keys of the records. Their string forms are stored, so they must not change.
+//!
+//! Every segment is percent-encoded, so a trigger id that contains `/` is still one segment. Encoding leaves package,
+//! version and node names unchanged.
 
 use std::str::FromStr;
 
@@ -12,10 +14,10 @@ use crate::record::{
     NodeDrain, Pin, Req, Run, RunOwner, RunToken, Token, Unit, Use,
 };
 
-/// Characters kept as they are: those of names, versions and of RFC 3986's unreserved set.
+/// The characters to escape in a segment: all but RFC 3986's unreserved set and `+`, which versions contain.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'+');
 
-/// The same of a value in a query.
+/// The characters to escape in a query value.
 const ESCAPED_VALUE: &AsciiSet = &ESCAPED.add(b'+');
 
 /// Percent-encodes one segment of a key or path.
@@ -23,12 +25,12 @@ pub fn encode_segment(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
 }
 
-/// Percent-encodes one value of a query string, where a bare `+` is a blank.
+/// Percent-encodes one value of a query string, where a bare `+` means a space.
 pub fn encode_value(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED_VALUE).to_string()
 }
 
-/// Reads one segment back; `None` unless it is exactly what [`encode_segment`] makes.
+/// Decodes one segment. Returns `None` unless `text` is exactly the form that [`encode_segment`] produces.
 pub fn decode_segment(text: &str) -> Option<String> {
     let plain = percent_decode_str(text).decode_utf8().ok()?.into_owned();
     (encode_segment(&plain) == text).then_some(plain)
@@ -88,8 +90,8 @@ macro_rules! keys {
         pub struct $name { $(pub $field: $part),+ }
 
         impl $name {
-            /// Makes the key.
-            // A node's or holder's name is a `String` like any other part: one macro for all.
+            /// Creates the key from its parts.
+            // The macro takes every part by reference, including those that are a `String`.
             #[allow(clippy::ptr_arg)]
             pub fn new($($field: &$part),+) -> Self {
                 Self { $($field: $field.clone()),+ }
@@ -119,9 +121,9 @@ macro_rules! keys {
 }
 
 keys! {
-    /// A live process; its create revision is the node's incarnation.
+    /// The registration of a live process. Its create revision is the node's incarnation.
     NodeKey("/node/", node: String) => Node;
-    /// An operator's drain.
+    /// An operator's request to drain a node.
     NodeDrainKey("/node-drain/", node: String) => NodeDrain;
     /// A package in the cluster.
     UnitKey("/icp/unit/", unit: UnitId) => Unit;
@@ -129,29 +131,29 @@ keys! {
     CopyKey("/icp/node/", unit: UnitId, node: String) => Copy;
     /// A running use of a node's copy.
     UseKey("/icp/use/", unit: UnitId, node: String, holder: String) => Use;
-    /// An admitted job's hold on a package.
+    /// An admitted job's pin on a package, which delays the package's removal.
     PinKey("/icp/pin/", unit: UnitId, job: JobId) => Pin;
-    /// The holder of a name, by the name in lower case.
+    /// The exact spelling of a package name, keyed by the name in lower case.
     NameKey("/icp/name/", lower: String) => NameHolder;
-    /// A package's files.
+    /// A package's file list, keyed by its digest.
     ManifestKey("/icp/manifest/", digest: String) => Manifest;
-    /// A request's outcome.
+    /// The outcome of a package request, keyed by the client's request id.
     ReqKey("/icp/req/", request: String) => Req;
-    /// Flink's jar id.
+    /// An uploaded JAR, keyed by Flink's JAR id.
     JarKey("/jar/", jar: String) => Jar;
-    /// A run.
+    /// A run, keyed by its trigger id.
     RunKey("/run/", trigger: TriggerId) => Run;
-    /// Who drives a run; its create revision is the epoch.
+    /// The dispatcher that owns a run. Its create revision is the epoch.
     RunOwnerKey("/run-owner/", trigger: TriggerId) => RunOwner;
-    /// What a finished or deleted run was.
+    /// The outcome of a completed or deleted run, which keeps its trigger id in use.
     RunTokenKey("/run-token/", trigger: TriggerId) => RunToken;
-    /// A job.
+    /// A job's specification, state and attempts.
     JobKey("/job/", job: JobId) => Job;
-    /// Who runs a job; its create revision is the epoch.
+    /// The node that owns a job. Its create revision is the epoch.
     JobOwnerKey("/job-owner/", job: JobId) => JobOwner;
-    /// Somebody wants the job gone.
+    /// A pending request to cancel a job.
     JobCancelKey("/job-cancel/", job: JobId) => CancelIntent;
-    /// What a Flink cluster was asked for.
+    /// An asynchronous operation that was forwarded to a Flink cluster.
     FlinkOperationKey("/flink-operation/", job: JobId, trigger: String) => FlinkOperation;
     /// A savepoint that a Flink cluster is to delete.
     FlinkDisposalKey("/flink-disposal/", trigger: String) => FlinkOperation;
@@ -159,18 +161,18 @@ keys! {
     FlinkJobKey("/flink-job/", job: JobId) => FlinkJob;
     /// A bearer token of the REST API. Server nodes never read this prefix.
     TokenKey("/token/", id: String) => Token;
-    /// The store was restored and nobody has looked yet.
+    /// Marks a restored cluster that an operator has not yet unfrozen.
     FrozenKey("/cluster-frozen/", cluster: String) => Frozen;
 }
 
 impl NameKey {
-    /// The key that guards `name`.
+    /// Returns the key that reserves `name`, in any letter case.
     pub fn of(name: &str) -> Self {
         Self { lower: name.to_ascii_lowercase() }
     }
 }
 
-/// Prefix of all keys of `prefix` below one package: `below(CopyKey::PREFIX, unit)`.
+/// Returns the prefix of one package's keys of a kind, as in `below(CopyKey::PREFIX, unit)`.
 pub fn below(prefix: &str, unit: &UnitId) -> String {
     format!("{prefix}{}/{}/", encode_segment(&unit.name), encode_segment(&unit.version))
 }

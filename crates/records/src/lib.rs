@@ -1,9 +1,13 @@
-//! What dispatchers, nodes and `metactl` write into the store: records, their keys, and **pure planners**.
+//! Defines the records that dispatchers, nodes and `metactl` keep in the store, their keys, and the planners that
+//! change them.
 //!
-//! A planner takes a [`View`] (records of one revision) and a request, and answers a [`Plan`] (one guarded
-//! transaction and what to say when it took place) or a [`Refusal`]. It does no I/O, knows no clock and no chance:
-//! times, ids and leases come in with the request. [`carry_out`] loads, plans, commits, and plans anew while guards
-//! fail. Planners recognise their own effect, so that an answer that was lost is found by planning again.
+//! A *planner* is a pure function. It takes a [`View`] (the records at one revision) and a request, and returns a
+//! [`Plan`] (one transaction with preconditions, and the result if it commits) or a [`Refusal`]. It does no I/O and
+//! uses no clock or randomness: times, ids and leases are part of the request. The line `Scope:` in its documentation
+//! names the records that the view must contain.
+//!
+//! [`carry_out`] loads a view, plans and commits, and plans again if a precondition fails. Planners are idempotent:
+//! they recognize their own effect, so planning again recovers the result after a lost response.
 
 pub mod damaged;
 pub mod export;

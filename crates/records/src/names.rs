@@ -1,4 +1,4 @@
-//! Names and ids: what is allowed, and a sentence that says so when it is not.
+//! Defines and validates package names, node names, trigger ids and job ids.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,26 +7,26 @@ use serde::{Deserialize, Serialize};
 
 use crate::refusal::Refusal;
 
-/// Longest package name.
+/// The maximum length of a package or node name, in bytes.
 pub const MAX_NAME: usize = 128;
-/// Longest package version.
+/// The maximum length of a package version, in bytes.
 pub const MAX_VERSION: usize = 64;
-/// Longest trigger id.
+/// The maximum length of a trigger id, in bytes.
 pub const MAX_TRIGGER: usize = 64;
 /// The version that means "the newest release" in a request, and never names a package.
 pub const LATEST: &str = "latest";
 
-/// A package: name and version.
+/// Identifies a package, written as `NAME:VERSION`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct UnitId {
-    /// Its name.
+    /// The package name.
     pub name: String,
-    /// Its version.
+    /// The package version.
     pub version: String,
 }
 
 impl UnitId {
-    /// Checks and makes one.
+    /// Validates `name` and `version`, and returns the id.
     pub fn new(name: &str, version: &str) -> Result<Self, Refusal> {
         check_name(name)?;
         check_version(version)?;
@@ -50,17 +50,17 @@ impl FromStr for UnitId {
     }
 }
 
-/// The id a client gives a run so that it can be retried.
+/// A run's idempotency key, which lets a client retry the request.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct TriggerId(String);
 
 impl TriggerId {
-    /// The text.
+    /// Returns the id as the client gave it.
     pub fn as_str(&self) -> &str {
         &self.0
     }
-    /// Makes one from 128 random bits, as the server does when the client gives none.
+    /// Creates an id from 128 random bits, for a request that has none.
     pub fn from_random(bits: u128) -> Self {
         Self(format!("{bits:032x}"))
     }
@@ -80,7 +80,7 @@ impl FromStr for TriggerId {
             return Err(Refusal::bad_request(format!(
                 "a triggerId is 1 to {MAX_TRIGGER} visible ASCII characters without spaces, and not \".\" or \"..\"; \
                  got \"{}\"",
-                shown(text)
+                printable(text)
             )));
         }
         Ok(Self(text.into()))
@@ -93,11 +93,11 @@ impl FromStr for TriggerId {
 pub struct JobId(String);
 
 impl JobId {
-    /// The text.
+    /// Returns the hexadecimal digits.
     pub fn as_str(&self) -> &str {
         &self.0
     }
-    /// Makes one from 128 random bits.
+    /// Creates an id from 128 random bits.
     pub fn from_random(bits: u128) -> Self {
         Self(format!("{bits:032x}"))
     }
@@ -115,20 +115,20 @@ impl FromStr for JobId {
         if text.len() != 32 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(Refusal::bad_request(format!(
                 "a job id is 32 hexadecimal digits; got \"{}\"",
-                shown(text)
+                printable(text)
             )));
         }
         Ok(Self(text.to_ascii_lowercase()))
     }
 }
 
-/// Checks a package name.
+/// Validates a package name.
 pub fn check_name(name: &str) -> Result<(), Refusal> {
     if !is_word(name, MAX_NAME, b"._-") {
         return Err(Refusal::bad_request(format!(
-            "a package name starts with a letter or digit, goes on with letters, digits, '.', '_' or '-', and has at \
+            "a package name starts with a letter or digit, contains only letters, digits, '.', '_' or '-', and has at \
              most {MAX_NAME} characters; got \"{}\"",
-            shown(name)
+            printable(name)
         )));
     }
     if is_device(name) {
@@ -137,16 +137,16 @@ pub fn check_name(name: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Checks a package version.
+/// Validates a package version.
 pub fn check_version(version: &str) -> Result<(), Refusal> {
     if version == LATEST {
         return Err(Refusal::bad_request("\"latest\" means the newest release and cannot be a version"));
     }
     if !is_word(version, MAX_VERSION, b"._+-") {
         return Err(Refusal::bad_request(format!(
-            "a package version starts with a letter or digit, goes on with letters, digits, '.', '_', '+' or '-', and \
+            "a package version starts with a letter or digit, contains only letters, digits, '.', '_', '+' or '-', and \
              has at most {MAX_VERSION} characters; got \"{}\"",
-            shown(version)
+            printable(version)
         )));
     }
     if is_device(version) {
@@ -157,15 +157,15 @@ pub fn check_version(version: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Checks a node name (it becomes part of keys and directories).
+/// Validates a node name, which becomes part of keys and directory names.
 pub fn check_node(name: &str) -> Result<(), Refusal> {
     if is_word(name, MAX_NAME, b"._-") {
         return Ok(());
     }
     Err(Refusal::bad_request(format!(
-        "a node name starts with a letter or digit, goes on with letters, digits, '.', '_' or '-', and has at most \
+        "a node name starts with a letter or digit, contains only letters, digits, '.', '_' or '-', and has at most \
          {MAX_NAME} characters; got \"{}\"",
-        shown(name)
+        printable(name)
     )))
 }
 
@@ -175,7 +175,7 @@ fn is_word(text: &str, max: usize, also: &[u8]) -> bool {
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || also.contains(&byte))
 }
 
-/// Windows takes these, whatever extension follows, as devices; a directory of that name cannot be made there.
+/// Windows reserves these names for devices, with any extension, so a directory cannot have such a name there.
 fn is_device(name: &str) -> bool {
     let stem = name.split('.').next().unwrap_or(name).to_ascii_lowercase();
     match stem.as_str() {
@@ -187,8 +187,8 @@ fn is_device(name: &str) -> bool {
     }
 }
 
-/// What is shown of a wrong text: short and printable.
-fn shown(text: &str) -> String {
+/// Truncates and escapes invalid input for an error message.
+fn printable(text: &str) -> String {
     let short: String = text.chars().take(80).collect();
     let more = if short.len() < text.len() { "..." } else { "" };
     format!("{}{more}", short.escape_debug())

@@ -1,6 +1,8 @@
-//! Following views without looking at everything in each: [`Changes`] answers which records of a kind changed since
-//! the last view, [`Parsed`] keeps them all parsed. Both cost as much as what changed, for views that a mirror made
-//! one from another; for others they compare revisions.
+//! Processes a sequence of views incrementally.
+//!
+//! [`Changes`] reports which records of a kind changed since the previous view, and [`Parsed`] caches the parsed
+//! records. For successive views of a watch cache, the cost is proportional to the changes. For unrelated views, both
+//! compare the revision of every key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,10 +13,10 @@ use meta_types::{KeyValue, Revision};
 
 use crate::view::View;
 
-/// A record as it is now; `None` if it is gone.
+/// The current value of a record, or `None` if it was deleted.
 pub type Now<K> = Result<Option<Stored<<K as TypedKey>::Value>>, RecordError>;
 
-/// What changed among the records of one kind since the last look.
+/// Tracks which records of one kind changed since the previous call.
 pub struct Changes<K> {
     last: Snapshot,
     kind: std::marker::PhantomData<fn() -> K>,
@@ -27,7 +29,7 @@ impl<K: TypedKey> Default for Changes<K> {
 }
 
 impl<K: TypedKey> Changes<K> {
-    /// Keys that are another record than at the last look, and that record. At the first look: all there are.
+    /// Returns the keys that changed since the previous call, with their current records. The first call returns all.
     pub fn since(&mut self, view: &View) -> Vec<(K, Now<K>)> {
         let found = differing::<K>(view, &self.last)
             .filter_map(|(key, now)| {
@@ -39,7 +41,7 @@ impl<K: TypedKey> Changes<K> {
         found
     }
 
-    /// The same without reading the records: true = it is there.
+    /// Like [`Self::since`], without parsing the records. The flag is true if the key exists.
     pub fn keys_since(&mut self, view: &View) -> Vec<(K, bool)> {
         let found = differing::<K>(view, &self.last)
             .filter_map(|(key, now)| Some((K::decode(std::str::from_utf8(&key).ok()?)?, now.is_some())))
@@ -59,7 +61,7 @@ fn differing<'a, K: TypedKey>(
 
 type Shared<K> = Arc<Stored<<K as TypedKey>::Value>>;
 
-/// The records of one kind as of the last view, by key.
+/// A cache of the parsed records of one kind, as of the last [`Parsed::update`].
 pub struct Parsed<K: TypedKey> {
     changes: Changes<K>,
     records: BTreeMap<Bytes, (K, Shared<K>)>,
@@ -73,7 +75,7 @@ impl<K: TypedKey> Default for Parsed<K> {
 }
 
 impl<K: TypedKey + Clone> Parsed<K> {
-    /// Takes over what a view has; answers the keys that changed. Records that cannot be read are kept apart.
+    /// Updates the cache to `view` and returns the keys that changed. Unreadable records are listed separately.
     pub fn update(&mut self, view: &View) -> Vec<K> {
         let mut changed = Vec::new();
         for (key, record) in self.changes.since(view) {
@@ -96,23 +98,23 @@ impl<K: TypedKey + Clone> Parsed<K> {
         changed
     }
 
-    /// All of them, by key.
+    /// Iterates over the readable records in key order.
     pub fn iter(&self) -> impl Iterator<Item = (&K, &Shared<K>)> {
         self.records.values().map(|(key, record)| (key, record))
     }
 
-    /// Keys whose records cannot be read, and why.
+    /// Iterates over the keys of unreadable records, with the error of each.
     pub fn unreadable(&self) -> impl Iterator<Item = (&str, &RecordError)> {
         self.unreadable.iter().map(|(key, error)| (key.as_str(), error))
     }
 
-    /// One of them.
+    /// Returns a record, or `None` if it is absent or unreadable.
     pub fn get(&self, key: &K) -> Option<&Shared<K>> {
         self.records.get(key.encode().as_bytes()).map(|(_, record)| record)
     }
 }
 
-/// When a key was last written in a view; 0 = it is absent.
+/// Returns the revision at which a key was last written, or 0 if it is absent.
 pub fn mod_revision<K: TypedKey>(view: &View, key: &K) -> Revision {
     view.snapshot().get(key.encode().as_bytes()).map_or(0, |kv| kv.mod_revision)
 }

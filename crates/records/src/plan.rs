@@ -1,4 +1,4 @@
-//! What a planner answers: a guarded transaction and what to say when it took place.
+//! Builds and executes plans. A plan is a transaction with preconditions, and the result to return if it commits.
 
 use std::fmt;
 
@@ -10,16 +10,16 @@ use thiserror::Error;
 use crate::refusal::Refusal;
 use crate::view::{Scope, View};
 
-/// How often a plan is made anew because a guard failed.
+/// The number of planning attempts after which [`carry_out`] gives up on failing preconditions.
 pub const MAX_REPLANS: u32 = 32;
 
-/// Values that are put together by steps that share a transaction: far below the store's largest request.
+/// The maximum size of the values in a batched transaction. It is far below the store's request size limit.
 pub const MAX_SHARED_BYTES: usize = 256 << 10;
 
-/// A guarded transaction and the answer if it takes place. Empty = nothing to write, the answer stands as it is.
+/// A transaction with preconditions, and the result if it commits. An empty plan writes nothing and only has a result.
 pub struct Plan<T> {
     txn: Txn,
-    answer: Box<dyn FnOnce(Revision) -> T + Send>,
+    result: Box<dyn FnOnce(Revision) -> T + Send>,
 }
 
 impl<T> fmt::Debug for Plan<T> {
@@ -29,14 +29,14 @@ impl<T> fmt::Debug for Plan<T> {
 }
 
 impl<T: Send + 'static> Plan<T> {
-    /// Nothing to write: the view already says so.
-    pub fn already(answer: T) -> Self {
-        Self { txn: Txn::default(), answer: Box::new(move |_| answer) }
+    /// Returns an empty plan, for a view that is already in the requested state.
+    pub fn already(result: T) -> Self {
+        Self { txn: Txn::default(), result: Box::new(move |_| result) }
     }
 }
 
 impl<T> Plan<T> {
-    /// The transaction.
+    /// Returns the transaction to commit.
     pub fn txn(&self) -> &Txn {
         &self.txn
     }
@@ -46,46 +46,46 @@ impl<T> Plan<T> {
         self.txn.success.is_empty()
     }
 
-    /// The answer, once the transaction took place at `revision` (for an empty plan: the view's revision).
+    /// Returns the result, given the revision at which the transaction committed. For an empty plan, pass the view's.
     pub fn answer(self, revision: Revision) -> T {
-        (self.answer)(revision)
+        (self.result)(revision)
     }
 
-    /// The same plan with another answer.
+    /// Transforms the result and keeps the transaction.
     pub fn map<U>(self, change: impl FnOnce(T) -> U + Send + 'static) -> Plan<U>
     where
         T: 'static,
     {
-        let answer = self.answer;
-        Plan { txn: self.txn, answer: Box::new(move |revision| change(answer(revision))) }
+        let result = self.result;
+        Plan { txn: self.txn, result: Box::new(move |revision| change(result(revision))) }
     }
 }
 
-/// Builds a guarded transaction.
+/// Builds a transaction from preconditions and effects.
 #[derive(Debug, Clone, Default)]
 pub struct Steps {
     txn: Txn,
 }
 
 impl Steps {
-    /// Starts with nothing.
+    /// Creates an empty transaction.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Guard: the key is absent.
+    /// Precondition: the key is absent.
     pub fn absent<K: TypedKey>(mut self, key: &K) -> Self {
         self.txn.compare.push(Compare::absent(key.encode()));
         self
     }
 
-    /// Guard: the record is the one that was read.
+    /// Precondition: the record has not changed since it was read.
     pub fn unchanged<K: TypedKey>(mut self, key: &K, read: &Stored<K::Value>) -> Self {
         self.txn.compare.push(Compare::unchanged(key.encode(), read.mod_revision));
         self
     }
 
-    /// Guard: the key is as it was read, there or not.
+    /// Precondition: the key has not changed since it was read, or is still absent.
     pub fn as_read<K: TypedKey>(self, key: &K, read: Option<&Stored<K::Value>>) -> Self {
         match read {
             Some(read) => self.unchanged(key, read),
@@ -99,25 +99,25 @@ impl Steps {
         self
     }
 
-    /// Guard: this generation of the key still stands (an epoch, an incarnation).
+    /// Precondition: the key still has this create revision, such as an epoch or an incarnation.
     pub fn stands<K: TypedKey>(mut self, key: &K, generation: Revision) -> Self {
         self.txn.compare.push(Compare::created_at(key.encode(), generation));
         self
     }
 
-    /// Guard: this generation of the key is gone.
+    /// Precondition: the key is absent or has another create revision.
     pub fn gone<K: TypedKey>(mut self, key: &K, generation: Revision) -> Self {
         self.txn.compare.push(Compare::not_created_at(key.encode(), generation));
         self
     }
 
-    /// Guard: no key starts with the prefix.
+    /// Precondition: no key starts with the prefix.
     pub fn empty(mut self, prefix: &str) -> Self {
         self.txn.compare.push(Compare::empty_prefix(prefix.to_owned()));
         self
     }
 
-    /// Guard: no key starts with the prefix, `except` aside.
+    /// Precondition: no key other than `except` starts with the prefix.
     pub fn empty_except(mut self, prefix: &str, except: &str) -> Self {
         let end = meta_types::kv::prefix_end(prefix.as_bytes());
         for range in [
@@ -142,7 +142,7 @@ impl Steps {
         self.put_leased(key, record, 0)
     }
 
-    /// Effect: put the record on a lease.
+    /// Effect: put the record and attach it to a lease.
     pub fn put_leased<K: TypedKey>(mut self, key: &K, record: &K::Value, lease: LeaseId) -> Self {
         let value = meta_client::record::to_bytes(record);
         self.txn.success.push(Op::put_leased(key.encode(), value, lease));
@@ -167,7 +167,7 @@ impl Steps {
         self.txn.success.is_empty()
     }
 
-    /// True if one transaction has room for both, by the store's limit of operations and [`MAX_SHARED_BYTES`].
+    /// True if both fit into one transaction, within the store's operation limit and [`MAX_SHARED_BYTES`].
     pub fn has_room_for(&self, other: &Self) -> bool {
         let most = |part: fn(&Txn) -> usize| part(&self.txn) + part(&other.txn) <= MAX_TXN_OPS;
         most(|txn| txn.compare.len())
@@ -175,7 +175,7 @@ impl Steps {
             && put_bytes(&self.txn) + put_bytes(&other.txn) <= MAX_SHARED_BYTES
     }
 
-    /// These steps and others, which write other keys: all take place or none does.
+    /// Merges `other`, which must write different keys, into one atomic transaction.
     pub fn and(mut self, other: Self) -> Self {
         self.txn.compare.extend(other.txn.compare);
         self.txn.success.extend(other.txn.success);
@@ -187,28 +187,28 @@ impl Steps {
         if condition { change(self) } else { self }
     }
 
-    /// The plan with a fixed answer.
-    pub fn answer<T: Send + 'static>(self, answer: T) -> Plan<T> {
-        self.answer_at(move |_| answer)
+    /// Finishes the plan with a fixed result.
+    pub fn answer<T: Send + 'static>(self, result: T) -> Plan<T> {
+        self.answer_at(move |_| result)
     }
 
-    /// The plan whose answer needs the revision it takes place at.
-    pub fn answer_at<T>(self, answer: impl FnOnce(Revision) -> T + Send + 'static) -> Plan<T> {
-        Plan { txn: self.txn, answer: Box::new(answer) }
+    /// Finishes the plan with a result that depends on the commit revision.
+    pub fn answer_at<T>(self, result: impl FnOnce(Revision) -> T + Send + 'static) -> Plan<T> {
+        Plan { txn: self.txn, result: Box::new(result) }
     }
 }
 
-/// Bytes of all values that a transaction puts.
+/// Returns the total size of the values that a transaction puts.
 fn put_bytes(txn: &Txn) -> usize {
     let bytes = txn.success.iter().map(|op| match op {
         Op::Put(put) => put.value.len(),
-        // Plans are flat.
+        // Plans contain no nested transactions.
         Op::Range(_) | Op::DeleteRange(_) | Op::Txn(_) => 0,
     });
     bytes.sum()
 }
 
-/// Puts a record under a key, keeping the lease it hangs on.
+/// Adds a put that keeps the record attached to its current lease.
 pub fn put_kept<K: TypedKey>(steps: Steps, key: &K, read: &Stored<K::Value>, record: &K::Value) -> Steps
 where
     K::Value: Record,
@@ -216,24 +216,24 @@ where
     steps.put_leased(key, record, read.lease)
 }
 
-/// Why something was not carried out.
+/// Why [`carry_out`] failed.
 #[derive(Debug, Clone, Error)]
 pub enum Failure {
-    /// The planner said no.
+    /// The planner rejected the request.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// The store did not take it; its error knows whether it may have been carried out.
+    /// A call to the store failed. The error tells whether the outcome is unknown.
     #[error(transparent)]
     Store(#[from] KvError),
-    /// Others were faster, again and again.
-    #[error("gave up after {MAX_REPLANS} tries: others kept changing the same records")]
+    /// Concurrent writers invalidated the plan [`MAX_REPLANS`] times.
+    #[error("gave up after {MAX_REPLANS} attempts: concurrent writes kept changing the same records")]
     Contended,
 }
 
-/// An answer and the revision it holds at.
+/// The result of an executed plan, and the revision at which it holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Carried<T> {
-    /// The plan's answer.
+    /// The plan's result.
     pub answer: T,
     /// The revision of its transaction, or of the view if there was nothing to write.
     pub revision: Revision,
@@ -241,7 +241,7 @@ pub struct Carried<T> {
     pub wrote: bool,
 }
 
-/// Loads the scope, plans, commits; plans anew on a fresh view while guards fail.
+/// Loads the scope, plans and commits. If a precondition fails, it plans again on a fresh view.
 pub async fn carry_out<T: Send>(
     kv: &dyn Kv,
     scope: &Scope,

@@ -1,15 +1,15 @@
-//! Why a planner says no: a class that front ends turn into a code, and a sentence for the user.
+//! Defines the error with which a planner rejects a request: a class for programs and a message for users.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// What kind of "no" it is. The code is stable; front ends map it to HTTP and exit codes.
+/// The class of a rejection. Its code is stable, and callers map it to an HTTP status or an exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum Class {
-    /// The request itself is wrong.
+    /// The request is invalid.
     BadRequest,
-    /// There is no such thing.
+    /// The run, job, package or node does not exist.
     NotFound,
     /// A package of this name and version exists with other content.
     Exists,
@@ -19,9 +19,9 @@ pub enum Class {
     Removing,
     /// A package whose name differs only in case exists.
     NameCase,
-    /// Code may not start on this package now.
+    /// The package is not in a state in which a job may start on it.
     UnitNotReady,
-    /// The package became another, or was removed, while its copies were checked.
+    /// The package was replaced or removed while its copies were being verified.
     ChangedDuringCheck,
     /// The same id was used for a different request.
     Different,
@@ -29,11 +29,12 @@ pub enum Class {
     Deleted,
     /// The job id is in use.
     JobIdInUse,
-    /// The state does not allow it (a finished job cannot be cancelled).
+    /// The current state does not allow the request, such as cancelling a finished job.
     WrongState,
-    /// The writer lost its right to write: another owner, epoch, operation or incarnation stands.
+    /// The writer is fenced: its ownership, epoch, operation or incarnation was superseded.
     Fenced,
-    /// Not yet: something is still in the way (holders, other rows, grace, slots). Try again when the view changes.
+    /// A temporary condition blocks the request, such as a package in use or too few slots. Retry when the view
+    /// changes.
     NotYet,
     /// No live server node.
     NoServerNode,
@@ -41,12 +42,12 @@ pub enum Class {
     Frozen,
     /// A record cannot be read by this binary.
     Unreadable,
-    /// The planner was given too small a view: a bug.
+    /// A bug: the planner read a key outside its view.
     Internal,
 }
 
 impl Class {
-    /// The HTTP status that fits.
+    /// Returns the HTTP status for this class.
     pub fn http_status(self) -> u16 {
         match self {
             Self::BadRequest => 400,
@@ -67,7 +68,7 @@ impl Class {
         }
     }
 
-    /// The stable code, as in answers: `UNIT_NOT_READY`.
+    /// Returns the stable error code of responses, such as `UNIT_NOT_READY`.
     pub fn code(self) -> &'static str {
         match self {
             Self::BadRequest => "BAD_REQUEST",
@@ -92,45 +93,45 @@ impl Class {
     }
 }
 
-/// A definite "no": nothing was or will be written.
+/// A definite rejection: the request has written nothing, and will not.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{text}")]
 pub struct Refusal {
-    /// The kind.
+    /// The class, which determines the error code.
     pub class: Class,
-    /// The sentence.
+    /// The message for the user.
     pub text: String,
-    /// True if the state will change by itself soon: a caller with time left waits for the view to change.
+    /// True if the cause is expected to clear soon. A caller with time left waits for the view to change.
     pub transient: bool,
 }
 
 impl Refusal {
-    /// Makes one.
+    /// Creates a rejection. It is transient only if the class is [`Class::NotYet`].
     pub fn new(class: Class, text: impl Into<String>) -> Self {
         Self { class, text: text.into(), transient: class == Class::NotYet }
     }
-    /// The same, and the state will change by itself soon.
+    /// Marks the rejection as transient.
     pub fn for_now(mut self) -> Self {
         self.transient = true;
         self
     }
-    /// The request is wrong.
+    /// Rejects an invalid request.
     pub fn bad_request(text: impl Into<String>) -> Self {
         Self::new(Class::BadRequest, text)
     }
-    /// There is no such thing.
+    /// Rejects a request for something that does not exist.
     pub fn not_found(text: impl Into<String>) -> Self {
         Self::new(Class::NotFound, text)
     }
-    /// The writer lost its right to write.
+    /// Rejects a writer that was superseded.
     pub fn fenced(text: impl Into<String>) -> Self {
         Self::new(Class::Fenced, text)
     }
-    /// Something is still in the way.
+    /// Rejects a request that a temporary condition blocks.
     pub fn not_yet(text: impl Into<String>) -> Self {
         Self::new(Class::NotYet, text)
     }
-    /// The state does not allow it.
+    /// Rejects a request that the current state does not allow.
     pub fn wrong_state(text: impl Into<String>) -> Self {
         Self::new(Class::WrongState, text)
     }

@@ -1,4 +1,4 @@
-//! What planners look at: records of one revision, with the revisions that guards are made of.
+//! Provides the input of planners: a [`View`] of the records at one revision, and the [`Scope`] that selects them.
 
 use std::sync::Arc;
 
@@ -12,10 +12,11 @@ use crate::keys::{
 use crate::names::{JobId, TriggerId, UnitId};
 use crate::refusal::{Class, Refusal};
 
-/// Keys of one kind and their records, by key.
+/// The records of one kind, in key order.
 pub type Found<K> = Vec<(K, Stored<<K as TypedKey>::Value>)>;
 
-/// Records at one revision. What was not loaded is not taken for absent: reading it is [`Class::Internal`].
+/// The records of a scope at one revision. Reading a key outside the scope fails with [`Class::Internal`], so a record
+/// that was not loaded is never mistaken for an absent one.
 #[derive(Debug, Clone, Default)]
 pub struct View {
     snapshot: Snapshot,
@@ -33,30 +34,30 @@ impl View {
         Ok(Snapshot::load(kv, scope.ranges).await?.into())
     }
 
-    /// The revision all of it is of.
+    /// Returns the store revision that the view reflects.
     pub fn revision(&self) -> Revision {
         self.snapshot.revision()
     }
 
-    /// The keys and values behind it.
+    /// Returns the raw keys and values.
     pub fn snapshot(&self) -> &Snapshot {
         &self.snapshot
     }
 
-    /// One record; `None` if the key is absent.
+    /// Returns a record, or `None` if the key is absent. Fails if the record is unreadable.
     pub fn get<K: TypedKey>(&self, key: &K) -> Result<Option<Stored<K::Value>>, Refusal> {
         let text = key.encode();
         let Some(kv) = self.find(&text)? else { return Ok(None) };
         Stored::read(kv).map(Some).map_err(|e| Refusal::new(Class::Unreadable, format!("{text}: {e}")))
     }
 
-    /// One record; `None` if it is absent or unreadable. For lists, which one bad record must not fail. A planner that
-    /// acts on the absence of a record uses [`Self::get`].
+    /// Returns a record, or `None` if it is absent or unreadable. Use it for listings, which one bad record must not
+    /// break. A planner that acts on the absence of a record uses [`Self::get`].
     pub fn readable<K: TypedKey>(&self, key: &K) -> Result<Option<Stored<K::Value>>, Refusal> {
         Ok(self.find(&key.encode())?.and_then(|kv| Stored::read(kv).ok()))
     }
 
-    /// Why a record cannot be read; `None` if it can, or if it is absent.
+    /// Returns the error of an unreadable record, or `None` if the record is readable or absent.
     pub fn read_error<K: TypedKey>(&self, key: &K) -> Result<Option<RecordError>, Refusal> {
         Ok(self.find(&key.encode())?.and_then(|kv| Stored::<K::Value>::read(kv).err()))
     }
@@ -66,19 +67,19 @@ impl View {
         Ok(matches!(self.read_error(key)?, Some(RecordError::Malformed(_))))
     }
 
-    /// When a key was created, for who need not read its record; `None` if it is absent.
+    /// Returns a key's create revision without parsing its record, or `None` if the key is absent.
     pub fn created_at<K: TypedKey>(&self, key: &K) -> Result<Option<Revision>, Refusal> {
         Ok(self.find(&key.encode())?.map(|kv| kv.create_revision))
     }
 
     fn find(&self, key: &str) -> Result<Option<&Arc<KeyValue>>, Refusal> {
         if !self.snapshot.covers_key(key.as_bytes()) {
-            return Err(Refusal::new(Class::Internal, format!("{key} is outside of the view")));
+            return Err(Refusal::new(Class::Internal, format!("{key} is outside the loaded view")));
         }
         Ok(self.snapshot.get(key.as_bytes()))
     }
 
-    /// Every readable record of a kind, by key. Unreadable ones are left to the invariant that names them.
+    /// Returns every readable record of a kind, in key order. Invariant I1 reports the unreadable ones.
     pub fn all<K: TypedKey>(&self) -> Result<Found<K>, Refusal> {
         self.under(K::PREFIX)
     }
@@ -110,11 +111,11 @@ impl View {
         if self.snapshot.covers_prefix(prefix.as_bytes()) {
             return Ok(());
         }
-        Err(Refusal::new(Class::Internal, format!("{prefix} is outside of the view")))
+        Err(Refusal::new(Class::Internal, format!("{prefix} is outside the loaded view")))
     }
 }
 
-/// What to load for a planner; scopes add up.
+/// The key ranges to load into a view. The `and_*` methods extend a scope.
 #[derive(Debug, Clone, Default)]
 pub struct Scope {
     ranges: Vec<KeyRange>,
@@ -125,7 +126,7 @@ impl Scope {
         Self { ranges }
     }
 
-    /// Every record there is: what reconcilers mirror, what the placement and the invariants look at.
+    /// Selects all package, JAR, run, job and node records, as the watch cache and the invariant checks need them.
     pub fn everything() -> Self {
         let prefixes = [
             NodeKey::PREFIX,
@@ -142,17 +143,17 @@ impl Scope {
         Self { ranges: prefixes.iter().map(|prefix| KeyRange::prefix(*prefix)).collect() }
     }
 
-    /// Every live node and drain.
+    /// Selects the live nodes and the drain requests.
     pub fn nodes() -> Self {
         Self { ranges: vec![KeyRange::prefix(NodeKey::PREFIX), KeyRange::prefix(NodeDrainKey::PREFIX)] }
     }
 
-    /// What [`crate::nodes::register`] looks at: the live nodes, and whether the cluster is frozen.
+    /// Selects the input of [`crate::nodes::register`]: the nodes and the freeze markers.
     pub fn registration() -> Self {
         Self::nodes().and_all::<FrozenKey>()
     }
 
-    /// All that belongs to one package, its name and the live nodes.
+    /// Selects one package's records, the other versions of its name, and the nodes.
     pub fn package(unit: &UnitId) -> Self {
         let mut scope = Self::nodes();
         scope.ranges.extend([
@@ -165,7 +166,7 @@ impl Scope {
         scope
     }
 
-    /// Every package, copy, use, pin, name and the live nodes.
+    /// Selects every package, copy, use, pin and name, and the nodes.
     pub fn packages() -> Self {
         let mut scope = Self::nodes();
         let prefixes = [UnitKey::PREFIX, CopyKey::PREFIX, UseKey::PREFIX, PinKey::PREFIX, NameKey::PREFIX];
@@ -173,23 +174,23 @@ impl Scope {
         scope
     }
 
-    /// Also every version of a name.
+    /// Adds every version of a package name.
     pub fn and_versions(mut self, name: &str) -> Self {
         self.ranges.push(KeyRange::prefix(versions(name)));
         self
     }
 
-    /// Also one manifest.
+    /// Adds the manifest with this digest.
     pub fn and_manifest(self, digest: &str) -> Self {
         self.and_key(&ManifestKey { digest: digest.into() })
     }
 
-    /// Also one request's outcome.
+    /// Adds the outcome of one package request.
     pub fn and_request(self, request: &str) -> Self {
         self.and_key(&ReqKey { request: request.into() })
     }
 
-    /// A run, its owner and its token.
+    /// Selects a run, its owner and its token.
     pub fn run(trigger: &TriggerId) -> Self {
         Self::default()
             .and_key(&RunKey::new(trigger))
@@ -197,43 +198,44 @@ impl Scope {
             .and_key(&RunTokenKey::new(trigger))
     }
 
-    /// Also a job, its owner and a wish to cancel it.
+    /// Adds a job, its owner and its cancel request.
     pub fn and_job(self, job: &JobId) -> Self {
         self.and_key(&JobKey::new(job)).and_key(&JobOwnerKey::new(job)).and_key(&JobCancelKey::new(job))
     }
 
-    /// What [`crate::jobs::start_attempt`] looks at: the job and its uses on a node.
+    /// Selects the input of [`crate::jobs::start_attempt`]: the job and its package uses on a node.
     pub fn start(job: &JobId, packages: &[crate::record::PackageRef], node: &str) -> Self {
         packages.iter().fold(Self::default().and_job(job), |scope, package| {
             scope.and_key(&UseKey::new(&package.unit, &node.to_owned(), &job.to_string()))
         })
     }
 
-    /// What [`crate::jobs::claim`] looks at: the job, and every owner, who says how many slots he takes. No other job:
-    /// there may be very many that wait, and more on a node than a transaction may read one by one.
+    /// Selects the input of [`crate::jobs::claim`]: the job, the nodes, and every owner key, which records the slots
+    /// that its job takes. Other jobs are left out: very many may be waiting, and a node can have more than one
+    /// transaction may read key by key.
     pub fn claim(job: &JobId) -> Self {
         Self::nodes().and_job(job).and_all::<JobOwnerKey>()
     }
 
-    /// Also the live nodes and drains.
+    /// Adds the live nodes and the drain requests.
     pub fn and_nodes(mut self) -> Self {
         self.ranges.extend(Self::nodes().ranges);
         self
     }
 
-    /// Also one key.
+    /// Adds a single key.
     pub fn and_key<K: TypedKey>(mut self, key: &K) -> Self {
         self.ranges.push(KeyRange::one(key.encode()));
         self
     }
 
-    /// Also every key of one kind.
+    /// Adds every key of one kind.
     pub fn and_all<K: TypedKey>(mut self) -> Self {
         self.ranges.push(KeyRange::prefix(K::PREFIX));
         self
     }
 
-    /// All jobs, owners, wishes to cancel and live nodes: what the placement looks at.
+    /// Selects the input of placement: all jobs, owners, cancel requests and nodes.
     pub fn jobs() -> Self {
         Self::nodes().and_all::<JobKey>().and_all::<JobOwnerKey>().and_all::<JobCancelKey>()
     }

@@ -153,7 +153,7 @@ async fn a_check_names_the_damaged_file_on_its_node_and_a_repair_mends_it() {
     let states: Vec<_> = found["rows"].as_array().unwrap().iter().map(|row| &row["state"]).collect();
     assert_eq!(states, ["UNREACHABLE", "OK", "UNREACHABLE"], "{found}");
     assert_eq!(found["rows"][0]["detail"], "the node is not alive");
-    assert!(found["rows"][2]["detail"].as_str().unwrap().contains("gave no answer"), "{found}");
+    assert!(found["rows"][2]["detail"].as_str().unwrap().contains("did not complete the request"), "{found}");
     n2.stop().await;
     cluster.stop().await;
 }
@@ -263,7 +263,7 @@ async fn d6_a_name_that_differs_in_case_is_another_one_and_refused() {
     let headers = [("content-type", content_type.as_str())];
     let refused = cluster.send(0, "PUT", "/icp/LIB/2.0.0", &headers, body).await;
     assert_eq!(refused.status, 409, "{}", refused.text);
-    assert!(refused.error().contains("differs from it only in upper and lower case"), "{}", refused.text);
+    assert!(refused.error().contains("differs from it only in letter case"), "{}", refused.text);
     assert_eq!(cluster.get(0, "/icp/LIB/1.0.0").await.status, 404);
     assert_eq!(cluster.get(0, "/icp/lib/1.0.0").await.status, 200);
     n1.stop().await;

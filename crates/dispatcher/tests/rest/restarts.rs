@@ -91,10 +91,10 @@ async fn a_strategy_that_is_none_is_refused_before_anything_is_stored() {
         (
             "restart-strategy",
             "fixed-dealy",
-            "wants none, fixed-delay, exponential-delay or on-container-loss",
+            "expected none, fixed-delay, exponential-delay or on-container-loss",
         ),
         ("restart-strategy.type", "failure-rate", "restart-strategy.type = \"failure-rate\""),
-        ("on-lost-store", "stay", "on-lost-store = \"stay\": wants kill or keep"),
+        ("on-lost-store", "stay", "on-lost-store = \"stay\": expected kill or keep"),
         ("engine", "fink", "engine = \"fink\": wants process or flink"),
     ] {
         let body = json!({ "triggerId": "T1", "jarId": jar, "flinkConfiguration": { key: value } });

@@ -163,7 +163,7 @@ async fn cancelled_by_force_it_is_over_at_once_and_killed_when_its_node_is_back(
     s.force().await;
     let (state, exit, _) = s.cluster.until_over(&s.keep).await;
     assert_eq!(state, JobState::Canceled);
-    assert!(exit.text.contains("node a was away"), "{}", exit.text);
+    assert!(exit.text.contains("node a was unreachable"), "{}", exit.text);
     assert!(s.lives(&s.keep), "nobody can have told it");
     let back = Instant::now();
     s.reach();

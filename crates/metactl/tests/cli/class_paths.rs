@@ -52,7 +52,7 @@ async fn d6_names_that_can_be_none_are_usage_errors() {
     }
     let other_case = create(&site, "LIB:2.0").await;
     assert_eq!(other_case.code, 4, "{other_case:?}");
-    assert!(other_case.err.contains("only in upper and lower case"), "{other_case:?}");
+    assert!(other_case.err.contains("only in letter case"), "{other_case:?}");
     site.fails("icp status LIB:1.0", 5, "there is no package LIB:1.0").await;
     site.fails("icp remove LIB:1.0", 5, "there is no package LIB:1.0").await;
     assert!(site.ok("icp status lib:1.0").await.starts_with("lib:1.0 READY"));

@@ -57,7 +57,7 @@ fn restore_owner(view: &View, steps: Steps, key: &JobOwnerKey, job: &Job) -> Res
     let started = job.attempts.last().filter(|attempt| Some(attempt.epoch) == epoch);
     let placed = job.placed.as_ref().map(|at| NodeRef { node: at.node.clone(), incarnation: at.incarnation });
     let Some(NodeRef { node, incarnation }) = started.map(|attempt| attempt.owner.clone()).or(placed) else {
-        // A job that is placed nowhere was not claimed.
+        // A job without a placement cannot have been claimed.
         return Ok(steps.delete(key));
     };
     let node_key = NodeKey::new(&node);
@@ -65,7 +65,7 @@ fn restore_owner(view: &View, steps: Steps, key: &JobOwnerKey, job: &Job) -> Res
     let lease = match &registration {
         _ if started.is_some() && job.spec.on_lost_store == OnLostStore::Keep => 0,
         Some(registration) if registration.create_revision == incarnation => registration.lease,
-        // The key would have expired with that boot's lease.
+        // The key would have expired with that incarnation's lease.
         _ => return Ok(steps.gone(&node_key, incarnation).delete(key)),
     };
     let work_dir = registration.and_then(|registration| registration.value.work_dir);

@@ -52,7 +52,7 @@ fn placeholder(view: &View, unit: &UnitId) -> Result<Unit, Refusal> {
         policy: Policy::All,
         targets: Vec::new(),
         error: Some("removed; its record was damaged".into()),
-        // Only a job proves that it was READY. Without that, unconfirmed registered files stay their owner's.
+        // Only a job proves that the package was READY. Otherwise nodes must not delete registered files.
         aborted: !is_held,
         request: None,
         created_at_ms: 0,

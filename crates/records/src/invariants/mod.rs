@@ -1,33 +1,36 @@
-//! What is true of the records at every revision, whoever crashed in between. Each invariant has a number and one
-//! function; tests check them after every transaction, `metactl doctor` on a live cluster.
+//! Checks the invariants that the records satisfy at every revision, regardless of crashes.
 //!
-//! | | |
+//! Each invariant has a number and one function. Tests check them after every transaction, and `metactl doctor` checks
+//! them on a live cluster. A job is *active* until it reaches a terminal state. P3 to P5 are defined in
+//! `docs/internals/guarantees.md`.
+//!
+//! | | invariant |
 //! |---|---|
-//! | I1 | every key of ours is of a known form and its record can be read |
-//! | I2 | a package's lower-case name is held by its exact name, and a held name has a package |
-//! | I3 | a node's copy belongs to a package of the same operation |
-//! | I4 | a running use is of a package of the same operation, on the lease of a node that lives |
-//! | I5 | a pin is of a job that is not over, on a package of the same operation that is READY or REMOVING (P4) |
-//! | I6 | a job that is not over has pinned each of its packages, those removed by force aside (P4) |
-//! | I7 | a trigger id has made the one job that its run names, and no other since (P3) |
-//! | I8 | a run has a result exactly when it is COMPLETED; until then its job's record is there |
-//! | I9 | a run's owner lives and drives a run in progress |
-//! | I10 | a job's owner owns a job that is not over, and lives or keeps an attempt of its epoch (P5) |
-//! | I11 | a job that is over has an exit; one that is not has none |
-//! | I12 | a wish to cancel is for a job that is not over |
-//! | I13 | a deleted run is gone; a completed one is remembered as it ended (P3) |
-//! | I14 | a READY package has content, and a manifest and its packages name each other |
-//! | I15 | a boot owns no more parallelism than it has slots |
-//! | I16 | a job's attempts are numbered up, one an epoch, each epoch newer; at most one if main() may start once (P5) |
-//! | I17 | a started attempt of a live boot holds a use of each package on its node, those removed by force aside (P4) |
-//! | I18 | main() restarts no more often than its strategy allows; a job that pauses has no owner and no place |
+//! | I1 | every key under a known prefix is well formed, and its record is readable |
+//! | I2 | every package has a name record with its exact spelling, and every name record has a package |
+//! | I3 | a copy belongs to a package with the same operation id |
+//! | I4 | a use belongs to a package with the same operation id, and is attached to a live node's lease |
+//! | I5 | a pin belongs to an active job and to a READY or REMOVING package with the same operation id (P4) |
+//! | I6 | an active job has pinned each of its packages, except those removed by force (P4) |
+//! | I7 | a trigger id has created only the job that its run names (P3) |
+//! | I8 | a run has a result if and only if it is COMPLETED; until then, its job's record exists |
+//! | I9 | a run's owner is alive, and the run is in progress |
+//! | I10 | an owner key belongs to an active job, and names a live node or a kept attempt of its epoch (P5) |
+//! | I11 | a job has an exit if and only if it has ended |
+//! | I12 | a cancel request belongs to an active job |
+//! | I13 | a deleted run has no record, and a completed run has a token with the same result (P3) |
+//! | I14 | a READY package has a manifest, and manifests and packages refer to each other |
+//! | I15 | the jobs that a node owns take no more slots than it has |
+//! | I16 | attempt numbers are consecutive and their epochs increase; strategy `none` starts main() at most once (P5) |
+//! | I17 | a started attempt on a live node holds a use of each package there, except those removed by force (P4) |
+//! | I18 | restarts stay within the strategy's limit, and a job in a restart delay is neither owned nor placed |
 
 /// Unwraps a read, or continues the enclosing loop if the record is unreadable: I1 reports it, and it must not hide
 /// violations of other records.
 macro_rules! or_skip {
     ($read:expr) => {
         match $read {
-            Err(refusal) if refusal.class == crate::Class::Unreadable => continue,
+            Err(rejection) if rejection.class == crate::Class::Unreadable => continue,
             read => read?,
         }
     };
@@ -45,12 +48,12 @@ use crate::view::View;
 
 pub use step::step_violations;
 
-/// Something that must not be.
+/// A violation of an invariant by one record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// The invariant: `I7`.
+    /// The invariant's number, such as `I7`.
     pub invariant: &'static str,
-    /// The key it was seen at.
+    /// The key of the offending record.
     pub key: String,
     /// What is wrong, in one sentence.
     pub text: String,
@@ -86,12 +89,12 @@ const CHECKS: [(&str, Check); 18] = [
     ("I18", jobs::restarts),
 ];
 
-/// Everything that is wrong. Scope: [`crate::Scope::everything`].
+/// Checks every invariant and returns the violations. Scope: [`crate::Scope::everything`].
 pub fn invariants(view: &View) -> Vec<Violation> {
     let mut found = Vec::new();
     for (invariant, check) in CHECKS {
-        if let Err(refusal) = check(view, &mut found) {
-            found.push(Violation { invariant, key: String::new(), text: refusal.text });
+        if let Err(rejection) = check(view, &mut found) {
+            found.push(Violation { invariant, key: String::new(), text: rejection.text });
         }
     }
     found
@@ -105,7 +108,7 @@ pub fn unreadable(view: &View) -> Vec<Violation> {
     found
 }
 
-/// Notes a violation.
+/// Adds a violation to `found`.
 fn note(
     found: &mut Vec<Violation>,
     invariant: &'static str,

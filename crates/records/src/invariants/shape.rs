@@ -1,4 +1,4 @@
-//! I1: keys and records can be read.
+//! Checks that keys and records can be parsed (I1).
 
 use meta_client::{Stored, TypedKey};
 use meta_types::KeyValue;
@@ -13,11 +13,11 @@ use crate::refusal::Refusal;
 use crate::tokens::is_token_key;
 use crate::view::View;
 
-/// I1: every key of ours is of a known form and its record can be read.
+/// I1: every key under a known prefix is well formed, and its record is readable.
 pub(super) fn readable(view: &View, found: &mut Vec<Violation>) -> Result<(), Refusal> {
     for kv in view.snapshot().iter() {
-        if let Err(why) = read(kv) {
-            note(found, "I1", String::from_utf8_lossy(&kv.key), why);
+        if let Err(error) = read(kv) {
+            note(found, "I1", String::from_utf8_lossy(&kv.key), error);
         }
     }
     Ok(())
@@ -48,8 +48,8 @@ fn read(kv: &KeyValue) -> Result<(), String> {
         token,
     ];
     readers.iter().find_map(|reader| reader(key, kv)).unwrap_or_else(|| match key.starts_with("/icp/") {
-        true => Err("not a key of a known kind".into()),
-        // Other applications may keep keys beside ours.
+        true => Err("unknown kind of key".into()),
+        // Other applications may store their own keys in the same store.
         false => Ok(()),
     })
 }
@@ -63,7 +63,7 @@ fn of<K: TypedKey>(key: &str, kv: &KeyValue) -> Option<Result<(), String>> {
         return None;
     }
     if K::decode(key).is_none() {
-        return Some(Err(format!("not a key of the kind {}", K::PREFIX)));
+        return Some(Err(format!("malformed key under {}", K::PREFIX)));
     }
     Some(Stored::<K::Value>::read(kv).map(drop).map_err(|e| e.to_string()))
 }

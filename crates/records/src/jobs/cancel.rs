@@ -1,5 +1,7 @@
-//! A wish to cancel. Without an owner the job ends here; with one the wish waits under a key of its own until the
-//! owner confirms the kill, or is lost and a dispatcher ends the job.
+//! Cancels a job.
+//!
+//! A job without an owner ends immediately. Otherwise the request is stored under `/job-cancel/<job>` until the owner
+//! has stopped the job, or until the owner is lost and a dispatcher ends it.
 
 use meta_client::Stored;
 use meta_types::LeaseId;
@@ -12,46 +14,46 @@ use crate::record::{CancelIntent, Job, JobState};
 use crate::refusal::Refusal;
 use crate::view::View;
 
-/// A wish to cancel a job.
+/// A request to cancel a job.
 #[derive(Debug, Clone)]
 pub struct Cancel {
-    /// The job.
+    /// The job to cancel.
     pub job: JobId,
-    /// Why.
+    /// The reason, which becomes the text of the job's exit.
     pub reason: String,
-    /// The lease the record lives on if this ends the job; 0 = for ever.
+    /// The retention lease for the job's record, if this request ends the job. 0 keeps the record forever.
     pub retention: LeaseId,
-    /// Wall clock, shown only.
+    /// The wall-clock time, for display only.
     pub now_ms: u64,
 }
 
-/// What became of the wish.
+/// The result of a cancel request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CancelAnswer {
-    /// The owner was told.
+    /// The request is stored, and the owner will stop the job.
     Asked,
-    /// Nothing of it runs: it is CANCELED.
+    /// The job is CANCELED.
     Canceled,
 }
 
-/// Cancels. 404 for an unknown job, 409 for one that FINISHED or FAILED.
-/// Scope: the job ([`crate::Scope::and_job`]).
-pub fn request_cancel(view: &View, wish: &Cancel) -> Result<Plan<CancelAnswer>, Refusal> {
-    ask(view, wish, false)
+/// Cancels a job. Fails with 404 if it is unknown, and with 409 if it is FINISHED or FAILED. Scope: the job
+/// ([`crate::Scope::and_job`]).
+pub fn request_cancel(view: &View, request: &Cancel) -> Result<Plan<CancelAnswer>, Refusal> {
+    plan_cancel(view, request, false)
 }
 
-/// The same; `force` says that the wish is not to wait for a host that is away.
-pub(super) fn ask(view: &View, wish: &Cancel, force: bool) -> Result<Plan<CancelAnswer>, Refusal> {
-    let found = view.get(&JobKey::new(&wish.job))?;
-    let found = found.ok_or_else(|| Refusal::not_found(format!("Job {} not found", wish.job)))?;
+/// Like [`request_cancel`]. With `force`, the stored request does not wait for a node that becomes unreachable.
+pub(super) fn plan_cancel(view: &View, request: &Cancel, force: bool) -> Result<Plan<CancelAnswer>, Refusal> {
+    let found = view.get(&JobKey::new(&request.job))?;
+    let found = found.ok_or_else(|| Refusal::not_found(format!("Job {} not found", request.job)))?;
     match found.state {
         JobState::Canceled => Ok(Plan::already(CancelAnswer::Canceled)),
         state if state.is_terminal() => {
-            Err(Refusal::wrong_state(format!("Job {} is already {}", wish.job, state.as_str())))
+            Err(Refusal::wrong_state(format!("Job {} is already {}", request.job, state.as_str())))
         }
         _ => {
-            let key = JobCancelKey::new(&wish.job);
-            let is_owned = view.created_at(&JobOwnerKey::new(&wish.job))?.is_some();
+            let key = JobCancelKey::new(&request.job);
+            let is_owned = view.created_at(&JobOwnerKey::new(&request.job))?.is_some();
             match view.get(&key)?.filter(|_| is_owned) {
                 Some(intent) if force && !intent.force => {
                     let stronger = CancelIntent { force, ..intent.value.clone() };
@@ -60,36 +62,40 @@ pub(super) fn ask(view: &View, wish: &Cancel, force: bool) -> Result<Plan<Cancel
                 }
                 Some(_) => Ok(Plan::already(CancelAnswer::Asked)),
                 None => {
-                    let (steps, answer) = cancel_live(view, Steps::new(), &found, wish, force)?;
-                    Ok(steps.answer(answer))
+                    let (steps, outcome) = cancel_live(view, Steps::new(), &found, request, force)?;
+                    Ok(steps.answer(outcome))
                 }
             }
         }
     }
 }
 
-/// Adds the cancelling of a job that is not over to the steps.
+/// Adds the cancellation of an active job to `steps`.
 pub(crate) fn cancel_live(
     view: &View,
     steps: Steps,
     found: &Stored<Job>,
-    wish: &Cancel,
+    request: &Cancel,
     force: bool,
 ) -> Result<(Steps, CancelAnswer), Refusal> {
-    let owner_key = JobOwnerKey::new(&wish.job);
+    let owner_key = JobOwnerKey::new(&request.job);
     let Some(owner) = view.get(&owner_key)? else {
-        let end = End::canceled(&wish.reason, wish.retention, wish.now_ms);
-        return Ok((terminate(steps.absent(&owner_key), &wish.job, found, end), CancelAnswer::Canceled));
+        let end = End::canceled(&request.reason, request.retention, request.now_ms);
+        return Ok((terminate(steps.absent(&owner_key), &request.job, found, end), CancelAnswer::Canceled));
     };
-    let key = JobCancelKey::new(&wish.job);
+    let key = JobCancelKey::new(&request.job);
     if view.get(&key)?.is_some() {
         return Ok((steps, CancelAnswer::Asked));
     }
-    let intent =
-        CancelIntent { reason: wish.reason.clone(), at_ms: wish.now_ms, force, extra: Default::default() };
+    let intent = CancelIntent {
+        reason: request.reason.clone(),
+        at_ms: request.now_ms,
+        force,
+        extra: Default::default(),
+    };
     let steps = steps
         .stands(&owner_key, owner.create_revision)
-        .unchanged(&JobKey::new(&wish.job), found)
+        .unchanged(&JobKey::new(&request.job), found)
         .absent(&key)
         .put(&key, &intent);
     Ok((steps, CancelAnswer::Asked))

@@ -21,7 +21,7 @@ pub fn capable_nodes<'a>(
     Cow::Owned(capable.map(|(node, slots)| (node.clone(), slots.clone())).collect())
 }
 
-/// Returns true if this boot of the node advertises all of `required`.
+/// Returns true if this incarnation of the node advertises all of `required`.
 pub(super) fn is_capable(view: &View, node: &NodeRef, required: &Capabilities) -> bool {
     let record = view.get(&NodeKey::new(&node.node)).ok().flatten();
     record.is_some_and(|record| {
@@ -36,5 +36,5 @@ pub(super) fn no_capable_node(required: &Capabilities) -> String {
     } else {
         "upgrade a node"
     };
-    format!("waits for a server node with the capabilities {required}: {advice} (see metactl node list)")
+    format!("waiting for a server node with the capabilities {required}: {advice} (see metactl node list)")
 }

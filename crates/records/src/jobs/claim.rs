@@ -1,5 +1,5 @@
-//! Claiming: the placed boot puts `/job-owner/<job>` on its lease. The create revision of that key is the epoch that
-//! fences all that was or will be owner before and after.
+//! Lets a node claim a job that is placed on it, by putting `/job-owner/<job>` under its lease. The key's create
+//! revision is the epoch, which fences all other owners.
 
 use meta_client::Stored;
 use meta_types::{LeaseId, Revision};
@@ -14,22 +14,22 @@ use crate::record::{Job, JobOwner, NodeRef};
 use crate::refusal::{Class, Refusal};
 use crate::view::View;
 
-/// Jobs placed on this boot that nobody owns, oldest first. Scope: [`crate::Scope::jobs`].
+/// Returns the jobs that are placed on `me` and have no owner, oldest first. Scope: [`crate::Scope::jobs`].
 pub fn claimable(view: &View, me: &NodeRef) -> Result<Vec<(JobId, Stored<Job>)>, Refusal> {
     let mut jobs = super::ownerless(view)?;
     jobs.retain(|(_, job)| is_placed_on(job, me));
     Ok(jobs)
 }
 
-/// True if this boot may try to claim the job: it is placed here and not over.
+/// True if `me` may try to claim the job: it is placed there and has not ended.
 pub fn is_claimable(job: &Job, me: &NodeRef) -> bool {
     !job.state.is_terminal() && is_placed_on(job, me)
 }
 
-/// Claims a job; answers the epoch. A node claims one job at a time, so that its own slots are not promised twice;
-/// what is placed on it and not claimed takes none of them, so two jobs that were placed on the same slot do not
-/// wait for each other. A node that is being drained or is stopping claims nothing.
-/// Scope: [`crate::Scope::claim`].
+/// Claims a job and returns the epoch. A node that is draining or stopping claims nothing.
+///
+/// A node must claim one job at a time, so that it does not allocate a slot twice. Unclaimed placements take no slots
+/// here, so two jobs that were placed on the same slot do not block each other. Scope: [`crate::Scope::claim`].
 pub fn claim(view: &View, job: &JobId, me: &NodeRef, lease: LeaseId) -> Result<Plan<Revision>, Refusal> {
     let key = JobKey::new(job);
     let owner_key = JobOwnerKey::new(job);
@@ -44,7 +44,10 @@ pub fn claim(view: &View, job: &JobId, me: &NodeRef, lease: LeaseId) -> Result<P
         return Err(Refusal::wrong_state(format!("job {job} is {}", found.state.as_str())));
     }
     if !nodes::is_alive(view, me)? {
-        return Err(Refusal::fenced(format!("node {}: this boot's registration is gone", me.node)));
+        return Err(Refusal::fenced(format!(
+            "node {}: its registration has expired or was replaced",
+            me.node
+        )));
     }
     if !is_placed_on(&found, me) {
         return Err(Refusal::fenced(format!("job {job} is not placed on node {}", me.node)));
@@ -67,7 +70,7 @@ pub fn claim(view: &View, job: &JobId, me: &NodeRef, lease: LeaseId) -> Result<P
     if needed > 0 && free < i64::from(needed) {
         return Err(Refusal::new(
             Class::NotYet,
-            format!("job {job} needs {needed} slots, {} are free here", free.max(0)),
+            format!("job {job} needs {needed} slots, but this node has {} free", free.max(0)),
         ));
     }
     let record = JobOwner {
@@ -87,7 +90,7 @@ pub fn claim(view: &View, job: &JobId, me: &NodeRef, lease: LeaseId) -> Result<P
         .answer_at(|epoch| epoch))
 }
 
-/// What a boot offers minus what its jobs take, also those that an earlier boot kept.
+/// Returns the node's slots minus those of its jobs, including the kept jobs of an earlier incarnation.
 fn own_free_slots(view: &View, me: &NodeRef) -> Result<i64, Refusal> {
     let node = view.get(&NodeKey::new(&me.node))?.filter(|node| node.create_revision == me.incarnation);
     let offered = node.map_or(0, |node| i64::from(node.slots));
@@ -97,7 +100,7 @@ fn own_free_slots(view: &View, me: &NodeRef) -> Result<i64, Refusal> {
     Ok(offered - own.map(|owner| i64::from(owner.slots)).sum::<i64>())
 }
 
-/// True if the job is placed on this boot.
+/// True if the job is placed on this incarnation of the node.
 pub(super) fn is_placed_on(job: &Job, me: &NodeRef) -> bool {
     job.placed.as_ref().is_some_and(|placed| placed.node == me.node && placed.incarnation == me.incarnation)
 }

@@ -1,5 +1,7 @@
-//! What dispatchers do for a job nobody owns: end it if it was cancelled or may not start again, else place it. The
-//! placement is a hint, the claim decides, so two dispatchers that place at once do no harm.
+//! Plans a dispatcher's next step for a job without an owner: ends it if it was cancelled or may not start again, and
+//! otherwise places it on a node.
+//!
+//! Placement is only a hint and the claim decides, so several dispatchers can safely place concurrently.
 
 use std::collections::BTreeMap;
 
@@ -11,48 +13,47 @@ use super::claim::is_placed_on;
 use super::{End, NodeSlots, free_slots, terminate};
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, NodeKey};
 use crate::names::JobId;
-use crate::packages::no_server_node;
 use crate::plan::{Plan, Steps};
 use crate::record::{Engine, Exit, Job, JobState, NodeRef, Placed};
 use crate::refusal::Refusal;
 use crate::view::View;
 
-/// A step for an ownerless job.
+/// A request to plan the next step for a job without an owner.
 #[derive(Debug, Clone)]
 pub struct Drive {
-    /// The job.
+    /// The job to place or end.
     pub job: JobId,
-    /// How long the caller has seen the job, without an owner, as it is now: what a pause is counted against.
+    /// How long the caller has seen the job unchanged and without an owner. It is compared with the restart delay.
     pub waited_ms: u64,
-    /// A boot that did not claim it in time: placed elsewhere if there is another.
+    /// A node that did not claim the job in time. The job is placed elsewhere if possible.
     pub give_up_on: Option<NodeRef>,
-    /// The lease the record lives on if this ends the job; 0 = for ever.
+    /// The retention lease for the job's record, if this step ends the job. 0 keeps the record forever.
     pub retention: LeaseId,
-    /// Wall clock, shown only.
+    /// The wall-clock time, for display only.
     pub now_ms: u64,
 }
 
-/// What became of it.
+/// The result of [`drive()`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Driven {
-    /// It has an owner, or is over: nothing to do.
+    /// There is nothing to do: the job has an owner, has ended or does not exist.
     Settled,
-    /// It was ended here, in this state.
+    /// This step ended the job in the given state.
     Ended(JobState),
-    /// It is placed there: that node may claim it.
+    /// The job is placed on this node, which may claim it.
     Placed(NodeRef),
-    /// main() failed, and its next start is not due yet.
+    /// The job's restart delay has not elapsed.
     Pausing,
-    /// No node can take it now, and why.
+    /// No node can take the job now, for the given reason.
     Waiting(String),
 }
 
-/// A step that was thought out and not carried out yet.
+/// A planned step that is not yet committed.
 #[derive(Debug)]
 pub struct Step {
-    /// What becomes of the job, once `writes` took place.
+    /// The result once `writes` are committed.
     pub driven: Driven,
-    /// What it takes; empty if the records say so already.
+    /// The required writes. Empty if the records are already up to date.
     pub writes: Steps,
 }
 
@@ -62,7 +63,7 @@ impl Step {
     }
 }
 
-/// Jobs that are not over and have no owner, oldest first. Scope: [`crate::Scope::jobs`].
+/// Returns the active jobs without an owner, oldest first. Scope: [`crate::Scope::jobs`].
 pub fn ownerless(view: &View) -> Result<Vec<(JobId, Stored<Job>)>, Refusal> {
     let mut found = Vec::new();
     for (key, job) in view.all::<JobKey>()? {
@@ -74,57 +75,69 @@ pub fn ownerless(view: &View) -> Result<Vec<(JobId, Stored<Job>)>, Refusal> {
     Ok(found)
 }
 
-/// Takes the step. Scope: [`crate::Scope::jobs`].
-pub fn drive(view: &View, wish: &Drive) -> Result<Plan<Driven>, Refusal> {
-    let Step { driven, writes } = drive_among(view, &free_slots(view, None)?, wish)?;
+/// Places or ends a job without an owner. Scope: [`crate::Scope::jobs`].
+pub fn drive(view: &View, request: &Drive) -> Result<Plan<Driven>, Refusal> {
+    let Step { driven, writes } = drive_among(view, &free_slots(view, None)?, request)?;
     Ok(writes.answer(driven))
 }
 
-/// Takes the step among these free slots (this job's own placement counted), which a caller that drives many jobs
-/// counts once and keeps up to date as it places. Scope: [`crate::Scope::jobs`].
-pub fn drive_among(view: &View, slots: &BTreeMap<NodeRef, NodeSlots>, wish: &Drive) -> Result<Step, Refusal> {
-    let key = JobKey::new(&wish.job);
-    let owner = JobOwnerKey::new(&wish.job);
+/// Like [`drive()`], for a caller that handles many jobs, counts the free slots once and updates them as it places.
+/// `slots` must account for this job's own placement. Scope: [`crate::Scope::jobs`].
+pub fn drive_among(
+    view: &View,
+    slots: &BTreeMap<NodeRef, NodeSlots>,
+    request: &Drive,
+) -> Result<Step, Refusal> {
+    let key = JobKey::new(&request.job);
+    let owner = JobOwnerKey::new(&request.job);
     let Some(found) = view.get(&key)? else { return Ok(Step::already(Driven::Settled)) };
     if found.state.is_terminal() || view.get(&owner)?.is_some() {
         return Ok(Step::already(Driven::Settled));
     }
     let steps = Steps::new().absent(&owner);
-    let cancel_key = JobCancelKey::new(&wish.job);
+    let cancel_key = JobCancelKey::new(&request.job);
     if let Some(intent) = view.get(&cancel_key)? {
-        let end = End::canceled(&intent.reason, wish.retention, wish.now_ms);
-        let writes = terminate(steps, &wish.job, &found, end);
+        let end = End::canceled(&intent.reason, request.retention, request.now_ms);
+        let writes = terminate(steps, &request.job, &found, end);
         return Ok(Step { driven: Driven::Ended(JobState::Canceled), writes });
     }
     if !found.may_start() {
-        let end = owner_lost(&found, wish);
-        let writes = terminate(steps, &wish.job, &found, end);
+        let end = owner_lost(&found, request);
+        let writes = terminate(steps, &request.job, &found, end);
         return Ok(Step { driven: Driven::Ended(JobState::Failed), writes });
     }
-    if found.pause_ms.is_some_and(|pause_ms| wish.waited_ms < pause_ms) {
+    if found.pause_ms.is_some_and(|pause_ms| request.waited_ms < pause_ms) {
         return Ok(Step::already(Driven::Pausing));
     }
-    Ok(place(view, slots, wish, steps.absent(&cancel_key), &key, &found))
+    Ok(place(view, slots, request, steps.absent(&cancel_key), &key, &found))
 }
 
-/// main() was started once and its owner is gone; it may not be started again.
-fn owner_lost(found: &Job, wish: &Drive) -> End {
+/// Fails a job that lost its owner after main() had started, and that may not start again.
+fn owner_lost(found: &Job, request: &Drive) -> End {
     let on = found.attempts.last().map_or_else(String::new, |attempt| format!(" {}", attempt.owner.node));
     let text = match found.waiting.as_ref().filter(|_| found.ended_cleanly()) {
-        Some(why) => format!("main() was stopped: {why}; restart-strategy none starts main() at most once"),
+        Some(reason) => {
+            format!("main() was stopped: {reason}; restart-strategy none starts main() at most once")
+        }
         None => format!(
-            "the node{on} that ran main() was lost; restart-strategy none starts main() at most once, so whether it \
-             had an effect is not known"
+            "the node{on} that ran main() was lost; restart-strategy none starts main() at most once, and its \
+             outcome is unknown"
         ),
     };
     let exit = Exit { class: Some("OWNER_LOST".into()), text, code: None, signal: None };
-    End { state: JobState::Failed, exit, created: false, retention: wish.retention, now_ms: wish.now_ms }
+    End {
+        state: JobState::Failed,
+        exit,
+        created: false,
+        retention: request.retention,
+        now_ms: request.now_ms,
+    }
 }
 
 fn place(
     view: &View,
     all: &BTreeMap<NodeRef, NodeSlots>,
-    wish: &Drive,
+    request: &Drive,
     steps: Steps,
     key: &JobKey,
     found: &Stored<Job>,
@@ -133,7 +146,7 @@ fn place(
     let slots = capable_nodes(view, all, &required);
     if let Some(placed) = &found.placed {
         let node = NodeRef { node: placed.node.clone(), incarnation: placed.incarnation };
-        let given_up = wish.give_up_on.as_ref() == Some(&node);
+        let given_up = request.give_up_on.as_ref() == Some(&node);
         let takes_it = slots.get(&node).is_some_and(|slots| !slots.closed);
         if !given_up && takes_it {
             return Step::already(Driven::Placed(node));
@@ -144,38 +157,44 @@ fn place(
         record.state = JobState::Restarting;
     }
     let steps = steps.unchanged(key, found);
-    let chosen = choose(&slots, wish, found).map_err(|why| match slots.len() {
-        capable if capable == all.len() => why,
+    let chosen = choose(&slots, request, found).map_err(|reason| match slots.len() {
+        capable if capable == all.len() => reason,
         0 => no_capable_node(&required),
-        _ => format!("{why}, among the nodes with the capabilities {required}"),
+        _ => format!("{reason}, among the nodes with the capabilities {required}"),
     });
     match chosen {
-        // None is better than where it is: what is written anew would only meet the claim that is on its way.
+        // There is no better node. Rewriting the record would only conflict with a claim in flight.
         Ok(node) if is_placed_on(found, &node) => Step::already(Driven::Placed(node)),
         Ok(node) => {
-            // No other is left: each gets another chance, in turn.
+            // Only nodes that failed to start the job are left. Clear the list, so that each is tried again.
             if record.unfit.contains(&node) {
                 record.unfit.clear();
             }
-            record.placed =
-                Some(Placed { node: node.node.clone(), incarnation: node.incarnation, at_ms: wish.now_ms });
+            record.placed = Some(Placed {
+                node: node.node.clone(),
+                incarnation: node.incarnation,
+                at_ms: request.now_ms,
+            });
             record.waiting = None;
             let steps = steps.stands(&NodeKey::new(&node.node), node.incarnation);
             Step { driven: Driven::Placed(node), writes: steps.put(key, &record) }
         }
-        Err(why) => {
+        Err(reason) => {
             record.placed = None;
-            record.waiting = Some(why.clone());
+            record.waiting = Some(reason.clone());
             if record == found.value {
-                return Step::already(Driven::Waiting(why));
+                return Step::already(Driven::Waiting(reason));
             }
-            Step { driven: Driven::Waiting(why), writes: steps.put(key, &record) }
+            Step { driven: Driven::Waiting(reason), writes: steps.put(key, &record) }
         }
     }
 }
 
-/// The node with most free slots; among equals one that depends on the job, so that jobs spread.
-fn choose(slots: &BTreeMap<NodeRef, NodeSlots>, wish: &Drive, found: &Job) -> Result<NodeRef, String> {
+/// Chooses the node with the most free slots. A hash of job and node breaks ties, so that jobs spread out.
+///
+/// Do not reword the wait reasons. Each dispatcher overwrites a stored reason that differs from its own, so during an
+/// upgrade two releases would keep rewriting the record.
+fn choose(slots: &BTreeMap<NodeRef, NodeSlots>, request: &Drive, found: &Job) -> Result<NodeRef, String> {
     let needed = i64::from(found.spec.slots());
     let is_for_flink = found.spec.engine == Engine::Flink;
     if is_for_flink && !slots.values().any(|slots| slots.has_flink) {
@@ -183,35 +202,38 @@ fn choose(slots: &BTreeMap<NodeRef, NodeSlots>, wish: &Drive, found: &Job) -> Re
             "no server node knows a Flink cluster: set engine.flink.rest and engine.flink.home".into()
         );
     }
-    // Where the job is placed, its own slots are free to it.
+    // On the node where the job is already placed, its own slots count as free.
     let free =
         |node: &NodeRef, slots: &NodeSlots| slots.free + if is_placed_on(found, node) { needed } else { 0 };
     let open = || slots.iter().filter(|(_, slots)| !slots.closed && (slots.has_flink || !is_for_flink));
-    // One that did not claim in time, or could not start it.
-    let is_poor = |node: &NodeRef| wish.give_up_on.as_ref() == Some(node) || found.unfit.contains(node);
-    let fits = |poor_too: bool| {
+    // A node that did not claim the job in time, or failed to start it.
+    let is_last_resort =
+        |node: &NodeRef| request.give_up_on.as_ref() == Some(node) || found.unfit.contains(node);
+    let fits = |with_last_resort: bool| {
         open()
             .filter(|(node, slots)| needed == 0 || free(node, slots) >= needed)
-            .filter(|(node, _)| poor_too || !is_poor(node))
-            .max_by_key(|(node, slots)| (free(node, slots), mix(&wish.job, &node.node)))
+            .filter(|(node, _)| with_last_resort || !is_last_resort(node))
+            .max_by_key(|(node, slots)| (free(node, slots), placement_hash(&request.job, &node.node)))
             .map(|(node, _)| node.clone())
     };
-    // Such a one is taken only if there is no other.
+    // Such a node is the last resort.
     if let Some(node) = fits(false).or_else(|| fits(true)) {
         return Ok(node);
     }
     let largest = open().map(|(_, slots)| i64::from(slots.slots)).max();
-    let freest = open().map(|(node, slots)| free(node, slots)).max().unwrap_or(0).max(0);
+    let most_free = open().map(|(node, slots)| free(node, slots)).max().unwrap_or(0).max(0);
     Err(match largest {
-        None if slots.is_empty() => no_server_node().text,
+        None if slots.is_empty() => {
+            "no server node lives: start a jobmaster or set single.enable=false".into()
+        }
         None => "every server node is being drained, is stopping or has no Java".into(),
         Some(largest) if largest < needed => format!("needs {needed} slots, largest node has {largest}"),
-        Some(_) => format!("needs {needed} free slots, the freest node has {freest}"),
+        Some(_) => format!("needs {needed} free slots, the freest node has {most_free}"),
     })
 }
 
-/// A cheap mixing of job and node, the same everywhere.
-fn mix(job: &JobId, node: &str) -> u64 {
+/// A cheap hash of job and node that is the same in every process.
+fn placement_hash(job: &JobId, node: &str) -> u64 {
     let bytes = job.as_str().bytes().chain(node.bytes());
     bytes.fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3).rotate_left(17)

@@ -23,7 +23,7 @@ const RESERVED: [&str; 8] = [
     "JOB_RESTORE_MODE",
     "JOB_SAVEPOINT_PATH",
 ];
-/// Prefixes of the variables that mark a job's processes and configure its guard.
+/// Prefixes of the variables that mark a job's processes and configure its job guard.
 const RESERVED_PREFIXES: [&str; 2] = ["METASTORE_", "JOB_GUARD_"];
 /// The variables through which engine `flink` configures Flink's client.
 const RESERVED_BY_FLINK: [&str; 2] = ["FLINK_CONF_DIR", "JVM_ARGS"];
@@ -46,7 +46,7 @@ impl LaunchSettings {
         let mut settings = Self::default();
         let mut ranked = BTreeMap::new();
         for (key, value) in configuration {
-            let invalid = |why: String| Refusal::bad_request(format!("{key}: {why}"));
+            let invalid = |reason: String| Refusal::bad_request(format!("{key}: {reason}"));
             match LaunchKey::of(key, engine) {
                 None => {}
                 Some(LaunchKey::NoEffect) => settings.warnings.push(no_effect(key, engine)),
@@ -112,7 +112,7 @@ fn check_size(what: &str, bytes: usize, limit: usize) -> Result<(), Refusal> {
 }
 
 fn no_effect(key: &str, engine: Engine) -> String {
-    let why = match engine {
+    let reason = match engine {
         Engine::Process => {
             "set JVM options with env.java.opts.all, and the JVM with engine.process.java on the node"
         }
@@ -121,5 +121,5 @@ fn no_effect(key: &str, engine: Engine) -> String {
              Flink cluster"
         }
     };
-    format!("{key} has no effect under engine {}: {why}", engine.as_str())
+    format!("{key} has no effect under engine {}: {reason}", engine.as_str())
 }

@@ -1,4 +1,4 @@
-//! What users see of jobs.
+//! Joins jobs with their owners and cancel requests, for display.
 
 use std::sync::Arc;
 
@@ -14,22 +14,22 @@ use crate::view::View;
 /// A job joined with its owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JobView {
-    /// Its id.
+    /// The job id.
     pub id: JobId,
-    /// The record.
+    /// The job's record.
     pub job: Arc<Stored<Job>>,
-    /// Who owns it now.
+    /// The current owner, if any.
     pub owner: Option<NodeRef>,
-    /// True if the owner hangs on no lease: see [`super::is_kept`].
+    /// True if the owner key has no lease: see [`super::is_kept`].
     pub is_kept: bool,
     /// The owner's epoch.
     pub epoch: Option<Revision>,
-    /// True if somebody wants it gone.
+    /// True if a cancel request is pending.
     pub cancel_wished: bool,
 }
 
 impl JobView {
-    /// Its state as users see it: a wish to cancel shows at once.
+    /// Returns the state to show. A job with a pending cancel request is CANCELLING even before its owner reacts.
     pub fn state(&self) -> JobState {
         if self.cancel_wished && !self.job.state.is_terminal() {
             JobState::Cancelling
@@ -39,25 +39,24 @@ impl JobView {
     }
 }
 
-/// One job; `None` if there is none. Scope: the job ([`crate::Scope::and_job`]).
+/// Returns one job, or `None` if it does not exist. Scope: the job ([`crate::Scope::and_job`]).
 pub fn job(view: &View, id: &JobId) -> Result<Option<JobView>, Refusal> {
     let Some(found) = view.get(&JobKey::new(id))? else { return Ok(None) };
     join(view, id.clone(), Arc::new(found)).map(Some)
 }
 
-/// One job; `None` if there is none or its record is unreadable. Scope: the job ([`crate::Scope::and_job`]).
+/// Returns one job, or `None` if it does not exist or is unreadable. Scope: the job ([`crate::Scope::and_job`]).
 pub fn readable_job(view: &View, id: &JobId) -> Result<Option<JobView>, Refusal> {
     view.readable(&JobKey::new(id))?.map(|found| join(view, id.clone(), Arc::new(found))).transpose()
 }
 
-/// Every job whose record is readable, oldest first.
-/// Scope: [`crate::Scope::jobs`].
+/// Returns every readable job, oldest first. Scope: [`crate::Scope::jobs`].
 pub fn jobs(view: &View) -> Result<Vec<JobView>, Refusal> {
     let found = view.all::<JobKey>()?;
     jobs_among(view, found.into_iter().map(|(key, found)| (key.job, Arc::new(found))))
 }
 
-/// The same for a caller that has the view's jobs parsed. Scope: [`crate::Scope::jobs`].
+/// Like [`jobs`], for a caller that has already parsed the view's jobs. Scope: [`crate::Scope::jobs`].
 pub fn jobs_among(
     view: &View,
     parsed: impl Iterator<Item = (JobId, Arc<Stored<Job>>)>,

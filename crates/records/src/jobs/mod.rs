@@ -1,19 +1,19 @@
-//! Jobs: placing, claiming, starting, ending. One writer at a time:
+//! Plans the life cycle of jobs: placing, claiming, starting and ending. A job's record has one writer at a time:
 //!
-//! * while `/job-owner/<job>` exists, only its holder writes `/job` state, guarded by the key's create revision: the
-//!   **epoch**. The key hangs on the node's lease, so a dead node's epoch ends by itself;
-//! * while it does not exist, dispatchers write under the guard "owner key absent": [`drive()`] places the job, or ends
-//!   it when it was cancelled or may not start again;
-//! * the owner key of a job that is kept (`on-lost-store: keep`) hangs on no lease once main() was started: it outlives
-//!   the node's lease, and nobody places or claims the job while nobody knows what runs there;
-//! * everybody else writes a wish: `/job-cancel/<job>`.
+//! * While `/job-owner/<job>` exists, only the owner writes the record. The precondition is that key's create revision,
+//!   the **epoch**. The key is attached to the node's lease, so a dead node's epoch ends when the lease expires.
+//! * While the owner key is absent, dispatchers write, with that absence as the precondition. [`drive()`] places the
+//!   job, or ends it if it was cancelled or may not start again.
+//! * With `on-lost-store: keep`, the owner key has no lease once main() has started. The job is then neither placed nor
+//!   claimed while its attempt may still be running.
+//! * Other processes write only a cancel request, `/job-cancel/<job>`.
 //!
 //! ```text
 //! INITIALIZING -claim, start_attempt, created-> RUNNING -ended-> FINISHED | FAILED | CANCELED
 //!      ^  owner lost before created     |  owner lost, or main() failed and its strategy has a restart left
 //!      +--------------------------------+--> RESTARTING -> (next attempt) RUNNING
 //! ```
-//! The txn that makes a job terminal also removes its pins, its owner key and any wish to cancel it.
+//! The transaction that ends a job also deletes its pins, its owner key and its cancel request.
 
 mod cancel;
 mod capable;

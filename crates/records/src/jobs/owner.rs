@@ -1,4 +1,4 @@
-//! What the owner of a job writes, each under the guard of its epoch: a deposed owner is refused by the store.
+//! Plans the writes of a job's owner. Each has the epoch as a precondition, so the store rejects a former owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,31 +14,33 @@ use crate::record::{Attempt, Engine, Exit, Job, JobOwner, JobState, NodeRef, OnL
 use crate::refusal::{Class, Refusal};
 use crate::view::View;
 
-/// How the owner saw the job end.
+/// The end of a job, as its owner reports it.
 #[derive(Debug, Clone)]
 pub struct Ending {
     /// FINISHED, FAILED or CANCELED.
     pub state: JobState,
-    /// The exit.
+    /// The exit status and message.
     pub exit: Exit,
-    /// True if main() made it a job before it ended; otherwise its run fails with the exit as cause.
+    /// True if main() created the job before it ended. Otherwise the run fails, with the exit as the cause.
     pub created: bool,
-    /// The lease the record lives on from now on; 0 = for ever.
+    /// The retention lease for the job's record. 0 keeps the record forever.
     pub retention: LeaseId,
-    /// Wall clock, shown only.
+    /// The wall-clock time, for display only.
     pub now_ms: u64,
 }
 
-/// Before main() is started: counts the attempt and answers its number. One attempt an epoch. While this is not
-/// written nothing may be started. Each package must be in use ([`crate::packages::begin_use`] with the job's id as
-/// holder) on the owner's node: the guard on those keys ties the start to packages that are READY or pinned.
+/// Records a new attempt and returns its number. An epoch has at most one attempt. The owner must not start main()
+/// before this has committed.
+///
+/// The job must hold a use of each package on the owner's node ([`crate::packages::begin_use`], with the job id as the
+/// holder). Those uses are preconditions, so the attempt starts only on packages that are READY or pinned.
 /// Scope: [`crate::Scope::start`].
 pub fn start_attempt(view: &View, job: &JobId, epoch: Revision, now_ms: u64) -> Result<Plan<u32>, Refusal> {
     begin(view, job, epoch, |attempt| attempt.started_at_ms = now_ms)
 }
 
-/// The same before a job is submitted to a Flink cluster: main() runs where it is submitted. From then on whoever
-/// submits it again must know what became of this. Scope: [`crate::Scope::start`].
+/// Like [`start_attempt`], before the job is submitted to a Flink cluster, which runs main(). A later owner must
+/// determine the outcome of this submission before it submits again. Scope: [`crate::Scope::start`].
 pub fn submit(
     view: &View,
     job: &JobId,
@@ -52,8 +54,8 @@ pub fn submit(
     })
 }
 
-/// The same for a job that a Flink cluster has already: main() is not started again, and the node needs none of its
-/// packages. Scope: the job ([`crate::Scope::and_job`]).
+/// Like [`start_attempt`], for a job that the Flink cluster already has. main() is not started again, so the node needs
+/// none of the packages. Scope: the job ([`crate::Scope::and_job`]).
 pub fn adopt(view: &View, job: &JobId, epoch: Revision, now_ms: u64) -> Result<Plan<u32>, Refusal> {
     begin(view, job, epoch, |attempt| {
         attempt.started_at_ms = now_ms;
@@ -78,7 +80,7 @@ fn begin(
         return Err(being_cancelled(job));
     }
     if !owned.found.may_start() {
-        return Err(Refusal::wrong_state(format!("job {job} may be started once only")));
+        return Err(Refusal::wrong_state(format!("job {job} may be started only once")));
     }
     let mut record = owned.found.value.clone();
     record.attempt += 1;
@@ -95,15 +97,16 @@ fn begin(
     let surplus = record.attempts.len().saturating_sub(Job::MAX_ATTEMPTS_KEPT);
     record.attempts.drain(..surplus);
     let number = record.attempt;
-    // From now on only who knows what became of it takes the owner away. A node whose work directory has no name could
-    // not show that it is back.
+    // Detach a kept job's owner key from the lease, so that only a node that knows the attempt's outcome deletes it.
+    // This needs a work directory id, without which a returning node cannot be recognized.
     let is_kept = record.spec.on_lost_store == OnLostStore::Keep && owned.owner.work_dir.is_some();
     let steps = steps.when(is_kept, |steps| steps.put(&owned.owner_key, &owned.owner.value));
     Ok(steps.absent(&cancel).put(&owned.key, &record).answer(number))
 }
 
-/// main() made it a job: RUNNING, and its run is a success. Refused while somebody wants it gone, so that a run is
-/// either deleted without a job or completed with one. Scope: the job ([`crate::Scope::and_job`]).
+/// Records that main() has created the job: it becomes RUNNING, and its run succeeds. Fails while a cancel request is
+/// pending, so that a run is either deleted without a job or completed with one. Scope: the job
+/// ([`crate::Scope::and_job`]).
 pub fn created(view: &View, job: &JobId, epoch: Revision, now_ms: u64) -> Result<Plan<()>, Refusal> {
     let owned = owned(view, job, epoch)?;
     if owned.found.is_created() && owned.found.state == JobState::Running {
@@ -120,22 +123,22 @@ pub fn created(view: &View, job: &JobId, epoch: Revision, now_ms: u64) -> Result
     Ok(owned.steps().absent(&cancel).put(&owned.key, &record).answer(()))
 }
 
-/// What the owner waits for, in words; none: it goes on. Scope: the job ([`crate::Scope::and_job`]).
+/// Records what the owner is waiting for. `None` clears the reason. Scope: the job ([`crate::Scope::and_job`]).
 pub fn say_waiting(
     view: &View,
     job: &JobId,
     epoch: Revision,
-    why: Option<&str>,
+    reason: Option<&str>,
 ) -> Result<Plan<()>, Refusal> {
     let owned = owned(view, job, epoch)?;
-    if owned.found.waiting.as_deref() == why {
+    if owned.found.waiting.as_deref() == reason {
         return Ok(Plan::already(()));
     }
-    let record = Job { waiting: why.map(Into::into), ..owned.found.value.clone() };
+    let record = Job { waiting: reason.map(Into::into), ..owned.found.value.clone() };
     Ok(owned.steps().put(&owned.key, &record).answer(()))
 }
 
-/// The owner kills it because somebody wants it gone. Scope: the job ([`crate::Scope::and_job`]).
+/// Records that the owner is stopping the job after a cancel request. Scope: the job ([`crate::Scope::and_job`]).
 pub fn cancelling(view: &View, job: &JobId, epoch: Revision) -> Result<Plan<()>, Refusal> {
     let owned = owned(view, job, epoch)?;
     if owned.found.state == JobState::Cancelling {
@@ -146,11 +149,11 @@ pub fn cancelling(view: &View, job: &JobId, epoch: Revision) -> Result<Plan<()>,
     Ok(owned.steps().put(&owned.key, &record).answer(()))
 }
 
-/// The job is over and nothing of it runs any more: state, exit, pins, uses, owner key and wishes in one transaction.
-/// Scope: the job ([`crate::Scope::and_job`]).
+/// Ends a job that has no process left. One transaction writes its state and exit, and deletes its pins, uses, owner
+/// key and cancel request. Scope: the job ([`crate::Scope::and_job`]).
 pub fn ended(view: &View, job: &JobId, epoch: Revision, ending: &Ending) -> Result<Plan<JobState>, Refusal> {
     if !ending.state.is_terminal() {
-        return Err(Refusal::bad_request(format!("{} is not the end of a job", ending.state.as_str())));
+        return Err(Refusal::bad_request(format!("{} is not a terminal job state", ending.state.as_str())));
     }
     if let Some(found) = view.get(&JobKey::new(job))?
         && found.state.is_terminal()
@@ -161,7 +164,7 @@ pub fn ended(view: &View, job: &JobId, epoch: Revision, ending: &Ending) -> Resu
     let owned = owned(view, job, epoch)?;
     let cancel_key = JobCancelKey::new(job);
     let cancel = view.get(&cancel_key)?;
-    // Deleted or cancelled before main() made it a job: it did not become one, however the process ended.
+    // A job that is cancelled before it is created does not count as created, regardless of how its process ended.
     let created = ending.created && (cancel.is_none() || owned.found.is_created());
     let state = if cancel.is_some() && !owned.found.is_created() { JobState::Canceled } else { ending.state };
     if state == JobState::Finished && !created && !owned.found.is_created() {
@@ -174,27 +177,27 @@ pub fn ended(view: &View, job: &JobId, epoch: Revision, ending: &Ending) -> Resu
     Ok(terminate(steps, job, &owned.found, end).delete(&owned.owner_key).answer(state))
 }
 
-/// The owner gives the job back, with nothing of it running any more (shutdown, drain, a package that cannot be
-/// fetched here): its uses end and another node may claim it. Scope: the job ([`crate::Scope::and_job`]).
-pub fn release(view: &View, job: &JobId, epoch: Revision, why: &str) -> Result<Plan<()>, Refusal> {
+/// Releases a job that has no process left, so that another node can claim it, and ends its uses. The owner does this
+/// at shutdown, for a drain, or if it cannot fetch a package. Scope: the job ([`crate::Scope::and_job`]).
+pub fn release(view: &View, job: &JobId, epoch: Revision, reason: &str) -> Result<Plan<()>, Refusal> {
     match view.get(&JobOwnerKey::new(job))? {
         Some(owner) if owner.create_revision == epoch => {}
         _ => return Ok(Plan::already(())),
     }
     let owned = owned(view, job, epoch)?;
-    let mut record = owned.given_back(epoch);
-    record.waiting = Some(why.into());
-    Ok(owned.give_back(job, &record).answer(()))
+    let mut record = owned.released_record(epoch);
+    record.waiting = Some(reason.into());
+    Ok(owned.release_steps(job, &record).answer(()))
 }
 
-/// The same of an owner that certainly did not start main(): if it has counted an attempt, that one does not count
-/// where main() may start once only, and other nodes come first from now on. It is placed again after the pause:
-/// meanwhile it takes no slots from others, and says why it waits. Scope: the job ([`crate::Scope::and_job`]).
+/// Like [`release`], for an owner that is certain that it did not start main(). An attempt that it has recorded does
+/// not count against strategy `none`, and placement prefers other nodes from now on. The job is placed again after
+/// `pause_ms`; until then it takes no slots and shows the reason. Scope: the job ([`crate::Scope::and_job`]).
 pub fn release_unstarted(
     view: &View,
     job: &JobId,
     epoch: Revision,
-    why: &str,
+    reason: &str,
     pause_ms: Option<u64>,
 ) -> Result<Plan<()>, Refusal> {
     match view.get(&JobOwnerKey::new(job))? {
@@ -202,8 +205,8 @@ pub fn release_unstarted(
         _ => return Ok(Plan::already(())),
     }
     let owned = owned(view, job, epoch)?;
-    let mut record = owned.given_back(epoch);
-    record.waiting = Some(why.into());
+    let mut record = owned.released_record(epoch);
+    record.waiting = Some(reason.into());
     record.pause_ms = pause_ms;
     if let Some(last) = record.attempts.last_mut().filter(|last| last.epoch == epoch) {
         last.not_started = true;
@@ -214,7 +217,7 @@ pub fn release_unstarted(
     }
     let surplus = record.unfit.len().saturating_sub(Job::MAX_UNFIT_KEPT);
     record.unfit.drain(..surplus);
-    Ok(owned.give_back(job, &record).answer(()))
+    Ok(owned.release_steps(job, &record).answer(()))
 }
 
 pub(super) struct Owned {
@@ -226,12 +229,12 @@ pub(super) struct Owned {
 }
 
 impl Owned {
-    /// The guards of every write of an owner.
+    /// Returns the preconditions of every write by the owner.
     pub(super) fn steps(&self) -> Steps {
         Steps::new().stands(&self.owner_key, self.epoch).unchanged(&self.key, &self.found)
     }
 
-    /// The guards of an owner, and that each package is in use by the job on the owner's node.
+    /// Returns the owner's preconditions, plus one for the job's use of each package on the owner's node.
     pub(super) fn packages_in_use(&self, view: &View, job: &JobId) -> Result<Steps, Refusal> {
         let packages: BTreeMap<_, _> =
             self.found.packages().map(|package| (package.unit.clone(), package)).collect();
@@ -255,17 +258,17 @@ impl Owned {
         Ok(steps)
     }
 
-    /// The record of a job that its owner gives back, with nothing of it running any more.
-    pub(super) fn given_back(&self, epoch: Revision) -> Job {
+    /// Returns the job's record as it is after a release.
+    pub(super) fn released_record(&self, epoch: Revision) -> Job {
         Job { placed: None, released_epoch: Some(epoch), ..self.found.value.clone() }
     }
 
-    /// Writes it, and ends what was the owner's.
-    pub(super) fn give_back(&self, job: &JobId, record: &Job) -> Steps {
+    /// Writes the released record, and deletes the uses and the owner key.
+    pub(super) fn release_steps(&self, job: &JobId, record: &Job) -> Steps {
         self.end_uses(self.steps(), job).put(&self.key, record).delete(&self.owner_key)
     }
 
-    /// Nothing of the job runs on the owner's node any more.
+    /// Deletes the job's uses on the owner's node.
     pub(super) fn end_uses(&self, steps: Steps, job: &JobId) -> Steps {
         let holder = job.to_string();
         let uses: BTreeSet<UseKey> = self
@@ -287,8 +290,9 @@ impl Owned {
 pub(super) fn owned(view: &View, job: &JobId, epoch: Revision) -> Result<Owned, Refusal> {
     let (key, owner_key) = (JobKey::new(job), JobOwnerKey::new(job));
     let owner = view.get(&owner_key)?.filter(|owner| owner.create_revision == epoch);
-    let owner = owner.ok_or_else(|| Refusal::fenced(format!("job {job}: epoch {epoch} is over")))?;
-    let found = view.get(&key)?.ok_or_else(|| Refusal::fenced(format!("job {job} is gone")))?;
+    let owner =
+        owner.ok_or_else(|| Refusal::fenced(format!("job {job}: epoch {epoch} is no longer current")))?;
+    let found = view.get(&key)?.ok_or_else(|| Refusal::fenced(format!("job {job} no longer exists")))?;
     if found.state.is_terminal() {
         return Err(Refusal::fenced(format!("job {job} is {}", found.state.as_str())));
     }

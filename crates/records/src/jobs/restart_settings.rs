@@ -1,4 +1,4 @@
-//! Restart strategies as users write them: Flink's keys, values and durations.
+//! Parses a restart strategy from Flink's configuration keys, values and duration syntax.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use crate::refusal::Refusal;
 
 /// The key that names the strategy.
 pub const STRATEGY_TYPE: &str = "restart-strategy.type";
-/// What it was called in older versions of Flink.
+/// The name of that key in older Flink versions.
 const OLD_STRATEGY_TYPE: &str = "restart-strategy";
 const ATTEMPTS: &str = "restart-strategy.fixed-delay.attempts";
 const DELAY: &str = "restart-strategy.fixed-delay.delay";
@@ -16,15 +16,15 @@ const MAX: &str = "restart-strategy.exponential-delay.max-backoff";
 const MULTIPLIER: &str = "restart-strategy.exponential-delay.backoff-multiplier";
 const RESET: &str = "restart-strategy.exponential-delay.reset-backoff-threshold";
 const JITTER: &str = "restart-strategy.exponential-delay.jitter-factor";
-const IN_A_ROW: &str = "restart-strategy.exponential-delay.attempts-before-reset-backoff";
+const ATTEMPTS_BEFORE_RESET: &str = "restart-strategy.exponential-delay.attempts-before-reset-backoff";
 
-/// The longest pause or threshold: more is a mistake in the unit.
-const LONGEST_MS: u64 = 365 * 24 * 3600 * 1000;
-/// A pause of at least a millisecond grows from one to the longest in so few steps that a larger factor means nothing.
-const LARGEST_MULTIPLIER: f64 = 1000.0;
+/// The maximum delay or threshold. A larger value is most likely a wrong time unit.
+const MAX_DURATION_MS: u64 = 365 * 24 * 3600 * 1000;
+/// At this factor any delay reaches the maximum within a few failures, so a larger one is pointless.
+const MAX_MULTIPLIER: f64 = 1000.0;
 
-/// The strategy that a job's own configuration asks for, with `defaults` for what it leaves open and Flink's own
-/// defaults for what they do. A value that cannot be is refused with its key and what would fit.
+/// Reads the restart strategy from a run's configuration. A key that is not set there comes from `defaults`, and then
+/// from Flink's defaults. An error names the key and the valid values.
 pub fn restart_strategy(
     configuration: &BTreeMap<String, String>,
     defaults: &BTreeMap<String, String>,
@@ -37,8 +37,8 @@ pub fn restart_strategy(
         "fixed-delay" | "fixeddelay" => settings.fixed_delay(),
         "exponential-delay" | "exponentialdelay" => settings.exponential_delay(),
         _ => {
-            let wants = "none, fixed-delay, exponential-delay or on-container-loss";
-            Err(unfit(key, name, wants))
+            let expected = "none, fixed-delay, exponential-delay or on-container-loss";
+            Err(invalid_value(key, name, expected))
         }
     }
 }
@@ -53,7 +53,7 @@ impl<'a> Settings<'a> {
         self.configuration.get(key).or_else(|| self.defaults.get(key)).map(|text| text.trim())
     }
 
-    /// The job's own word comes before any default, under whichever key.
+    /// The run's setting takes precedence over the default, whichever of the two key names each uses.
     fn strategy(&self) -> Option<(&'static str, &'a str)> {
         let named = |settings: &'a BTreeMap<String, String>| {
             let keys = [STRATEGY_TYPE, OLD_STRATEGY_TYPE];
@@ -63,7 +63,7 @@ impl<'a> Settings<'a> {
     }
 
     fn fixed_delay(&self) -> Result<RestartStrategy, Refusal> {
-        let attempts = self.whole(ATTEMPTS)?.unwrap_or(1);
+        let attempts = self.integer(ATTEMPTS)?.unwrap_or(1);
         Ok(RestartStrategy::FixedDelay { attempts, delay_ms: self.duration(DELAY, 0, 1000)? })
     }
 
@@ -71,27 +71,27 @@ impl<'a> Settings<'a> {
         let initial_ms = self.duration(INITIAL, 1, 1000)?;
         let max_ms = self.duration(MAX, 1, 60_000)?;
         if max_ms < initial_ms {
-            let wants = format!("at least {INITIAL}, which is {initial_ms} ms");
-            return Err(unfit(MAX, self.get(MAX).unwrap_or("1 min"), &wants));
+            let expected = format!("at least {INITIAL}, which is {initial_ms} ms");
+            return Err(invalid_value(MAX, self.get(MAX).unwrap_or("1 min"), &expected));
         }
         let backoff = Backoff {
             initial_ms,
             max_ms,
-            multiplier_permille: self.permille(MULTIPLIER, 1.0, LARGEST_MULTIPLIER, 1.5)?,
+            multiplier_permille: self.permille(MULTIPLIER, 1.0, MAX_MULTIPLIER, 1.5)?,
             reset_ms: self.duration(RESET, 1, 3_600_000)?,
             jitter_permille: self.permille(JITTER, 0.0, 1.0, 0.1)?,
-            attempts: match self.get(IN_A_ROW) {
+            attempts: match self.get(ATTEMPTS_BEFORE_RESET) {
                 Some("infinite") => None,
-                _ => self.whole(IN_A_ROW)?,
+                _ => self.integer(ATTEMPTS_BEFORE_RESET)?,
             },
         };
         Ok(RestartStrategy::ExponentialDelay(backoff))
     }
 
-    fn whole(&self, key: &str) -> Result<Option<u32>, Refusal> {
+    fn integer(&self, key: &str) -> Result<Option<u32>, Refusal> {
         let Some(text) = self.get(key) else { return Ok(None) };
         let number = text.parse().ok().filter(|number| i32::try_from(*number).is_ok());
-        number.map(Some).ok_or_else(|| unfit(key, text, "a whole number from 0 to 2147483647"))
+        number.map(Some).ok_or_else(|| invalid_value(key, text, "a whole number from 0 to 2147483647"))
     }
 
     fn permille(&self, key: &str, least: f64, most: f64, default: f64) -> Result<u32, Refusal> {
@@ -99,7 +99,7 @@ impl<'a> Settings<'a> {
         let number = text.map_or(Some(default), |text| text.parse().ok());
         let fits = number.filter(|number| (least..=most).contains(number));
         let number = fits.ok_or_else(|| {
-            unfit(key, text.unwrap_or_default(), &format!("a number from {least} to {most}"))
+            invalid_value(key, text.unwrap_or_default(), &format!("a number from {least} to {most}"))
         })?;
         Ok((number * 1000.0).round() as u32)
     }
@@ -109,22 +109,22 @@ impl<'a> Settings<'a> {
         let as_config_value = || u64::try_from(meta_types::duration::parse(text).ok()?.as_millis()).ok();
         let millis = duration_ms(text)
             .or_else(as_config_value)
-            .filter(|millis| (least_ms..=LONGEST_MS).contains(millis));
+            .filter(|millis| (least_ms..=MAX_DURATION_MS).contains(millis));
         millis.ok_or_else(|| {
-            let wants = format!(
+            let expected = format!(
                 "a duration of {least_ms} ms to 365 d such as 10 s, 500 ms or 1 min (d, h, min, s, ms; a number \
                  alone is milliseconds)"
             );
-            unfit(key, text, &wants)
+            invalid_value(key, text, &expected)
         })
     }
 }
 
-fn unfit(key: &str, text: &str, wants: &str) -> Refusal {
-    Refusal::bad_request(format!("{key} = \"{text}\": wants {wants}"))
+fn invalid_value(key: &str, text: &str, expected: &str) -> Refusal {
+    Refusal::bad_request(format!("{key} = \"{text}\": expected {expected}"))
 }
 
-/// A duration as Flink writes it, in milliseconds.
+/// Parses a duration in Flink's syntax into milliseconds.
 fn duration_ms(text: &str) -> Option<u64> {
     let text = text.trim();
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
@@ -190,7 +190,7 @@ mod tests {
             (MULTIPLIER, "2.5"),
             (RESET, "1 d"),
             (JITTER, "0"),
-            (IN_A_ROW, "4"),
+            (ATTEMPTS_BEFORE_RESET, "4"),
         ];
         let growing = Backoff {
             initial_ms: 10,
@@ -209,9 +209,9 @@ mod tests {
         let fixed = (STRATEGY_TYPE, "fixed-delay");
         let growing = (STRATEGY_TYPE, "exponential-delay");
         for (settings, says) in [
-            ([(STRATEGY_TYPE, "failure-rate"), fixed], "wants none, fixed-delay, exponential-delay"),
+            ([(STRATEGY_TYPE, "failure-rate"), fixed], "expected none, fixed-delay, exponential-delay"),
             ([(STRATEGY_TYPE, "fixed-dealy"), fixed], "restart-strategy.type = \"fixed-dealy\""),
-            ([fixed, (ATTEMPTS, "-1")], "fixed-delay.attempts = \"-1\": wants a whole number"),
+            ([fixed, (ATTEMPTS, "-1")], "fixed-delay.attempts = \"-1\": expected a whole number"),
             ([fixed, (ATTEMPTS, "2147483648")], "2147483647"),
             ([fixed, (DELAY, "1 fortnight")], "such as 10 s"),
             ([fixed, (DELAY, "99999999999999999 d")], "365 d"),
@@ -221,7 +221,7 @@ mod tests {
             ([growing, (MULTIPLIER, "0.9")], "a number from 1 to 1000"),
             ([growing, (MULTIPLIER, "NaN")], "a number from 1 to 1000"),
             ([growing, (JITTER, "1.1")], "a number from 0 to 1"),
-            ([growing, (IN_A_ROW, "many")], "a whole number"),
+            ([growing, (ATTEMPTS_BEFORE_RESET, "many")], "a whole number"),
         ] {
             // The first of two equal keys counts.
             let settings: Vec<_> = settings.into_iter().rev().collect();

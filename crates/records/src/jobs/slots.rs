@@ -1,4 +1,4 @@
-//! Free slots: what a node offers minus what the live jobs take that are on it or placed there.
+//! Counts free slots: a node's slots minus those of the active jobs that it owns or that are placed on it.
 
 use std::collections::BTreeMap;
 
@@ -13,31 +13,31 @@ use crate::view::View;
 /// A live server node's slots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeSlots {
-    /// What it offers.
+    /// The node's total slots.
     pub slots: u32,
-    /// What is left; below 0 if its slots were lowered under running jobs.
+    /// The free slots. Negative if the node has fewer slots than its jobs take.
     pub free: i64,
-    /// True if no new jobs go there: an operator drains it, it is stopping, or it has no Java and another node has.
+    /// True if the node takes no new jobs: it is draining or stopping, or it lacks Java while another node has it.
     pub closed: bool,
     /// True if it can submit jobs to a Flink cluster.
     pub has_flink: bool,
 }
 
-/// The slots of every live server node, not counting `except`. Scope: [`crate::Scope::jobs`].
+/// Returns the slots of every live server node, without counting the job `except`. Scope: [`crate::Scope::jobs`].
 pub fn free_slots(view: &View, except: Option<&JobId>) -> Result<BTreeMap<NodeRef, NodeSlots>, Refusal> {
     let jobs = view.all::<JobKey>()?;
     let counted = jobs.iter().filter(|(key, _)| Some(&key.job) != except);
     count_slots(view, counted.map(|(key, job)| (&key.job, &job.value)))
 }
 
-/// The same for a caller that has the view's jobs parsed. Scope: nodes, drains and job owners.
+/// Like [`free_slots`], for a caller that has already parsed the view's jobs. Scope: nodes, drains and job owners.
 pub fn count_slots<'a>(
     view: &View,
     jobs: impl Iterator<Item = (&'a JobId, &'a Job)>,
 ) -> Result<BTreeMap<NodeRef, NodeSlots>, Refusal> {
     let mut slots = BTreeMap::new();
     let servers = nodes::live_servers(view)?;
-    // Where nobody has one the job is to hear of it, from the node that it is placed on.
+    // If no node has Java, the job is placed anyway, so that its node reports the error.
     let java_is_needed = servers.iter().any(|(_, record)| record.java.is_some());
     for (node, record) in servers {
         let has_no_java = java_is_needed && record.java.is_none();
@@ -48,7 +48,7 @@ pub fn count_slots<'a>(
     let mut owners: BTreeMap<JobId, NodeRef> = BTreeMap::new();
     for (key, owner) in view.all::<JobOwnerKey>()? {
         let of = NodeRef { node: owner.node.clone(), incarnation: owner.incarnation };
-        // What an earlier boot kept takes slots of the boot that goes on with it.
+        // A kept job of an earlier incarnation takes slots of the current one, which resumes it.
         let now = if is_kept(&owner) { nodes::current(view, &owner.node)? } else { None };
         owners.insert(key.job, now.unwrap_or(of));
     }

@@ -1,4 +1,4 @@
-//! The last write of a job's life: state, exit, pins, owner and wishes in one transaction.
+//! Builds the final write of a job, which sets its state and exit and deletes its pins and cancel request.
 
 use std::collections::BTreeSet;
 
@@ -15,25 +15,25 @@ use crate::record::{Exit, Job, JobState};
 pub(crate) struct End {
     /// A terminal state.
     pub state: JobState,
-    /// The exit.
+    /// The exit status and message.
     pub exit: Exit,
-    /// Set if main() made it a job in the same moment.
+    /// True if this write also marks the job as created.
     pub created: bool,
-    /// The lease the record lives on from now on; 0 = for ever.
+    /// The retention lease for the job's record. 0 keeps the record forever.
     pub retention: LeaseId,
-    /// Wall clock, shown only.
+    /// The wall-clock time, for display only.
     pub now_ms: u64,
 }
 
 impl End {
-    /// Nobody runs it, and nobody will.
+    /// Returns the end of a job that is cancelled without its owner's involvement.
     pub fn canceled(reason: &str, retention: LeaseId, now_ms: u64) -> Self {
         let exit = Exit { class: Some("CANCELED".into()), text: reason.into(), code: None, signal: None };
         Self { state: JobState::Canceled, exit, created: false, retention, now_ms }
     }
 }
 
-/// Adds the job's end to the steps; the caller adds the guard of its right to write.
+/// Adds the job's end to `steps`. The caller adds the precondition that entitles it to write.
 pub(crate) fn terminate(steps: Steps, job: &JobId, found: &Stored<Job>, end: End) -> Steps {
     let key = JobKey::new(job);
     let mut record = found.value.clone();

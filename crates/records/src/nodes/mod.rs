@@ -1,4 +1,4 @@
-//! Nodes: registering under a lease, who is alive, draining.
+//! Registers and drains nodes, and reports which are alive.
 
 mod register;
 
@@ -11,18 +11,18 @@ use crate::view::View;
 
 pub use register::{Register, cancel_drain, drain, register, say_stopping, update};
 
-/// True if this boot of the node still holds its key.
+/// True if this incarnation of the node is still registered.
 pub fn is_alive(view: &View, node: &NodeRef) -> Result<bool, Refusal> {
     Ok(view.created_at(&NodeKey::new(&node.node))? == Some(node.incarnation))
 }
 
-/// The boot that holds the node's key now.
+/// Returns the node's current incarnation, or `None` if it is not registered.
 pub fn current(view: &View, node: &str) -> Result<Option<NodeRef>, Refusal> {
     let incarnation = view.created_at(&NodeKey { node: node.into() })?;
     Ok(incarnation.map(|incarnation| NodeRef { node: node.into(), incarnation }))
 }
 
-/// Every live process.
+/// Returns every registered process.
 pub fn live(view: &View) -> Result<Vec<(NodeRef, Stored<Node>)>, Refusal> {
     let all = view.all::<NodeKey>()?;
     let named = |(key, node): (NodeKey, Stored<Node>)| {
@@ -31,19 +31,19 @@ pub fn live(view: &View) -> Result<Vec<(NodeRef, Stored<Node>)>, Refusal> {
     Ok(all.into_iter().map(named).collect())
 }
 
-/// Every live server node: has a package directory and can run code.
+/// Returns every registered server node.
 pub fn live_servers(view: &View) -> Result<Vec<(NodeRef, Stored<Node>)>, Refusal> {
     let mut nodes = live(view)?;
     nodes.retain(|(_, node)| node.is_server());
     Ok(nodes)
 }
 
-/// True if a process of that name lives and is a server node.
+/// True if a server node with this name is registered.
 pub fn is_server(view: &View, node: &str) -> Result<bool, Refusal> {
     Ok(view.get(&NodeKey { node: node.into() })?.is_some_and(|node| node.is_server()))
 }
 
-/// The live server nodes in one line, for who named another.
+/// Lists the live server nodes in one line, for an error about an unknown node.
 pub fn servers_line(view: &View) -> Result<String, Refusal> {
     let names: Vec<String> = live_servers(view)?.into_iter().map(|(of, _)| of.node).collect();
     Ok(match names.as_slice() {
@@ -52,13 +52,13 @@ pub fn servers_line(view: &View) -> Result<String, Refusal> {
     })
 }
 
-/// True if this boot begins to stop.
+/// True if this incarnation of the node has begun to shut down.
 pub fn is_leaving(view: &View, node: &NodeRef) -> Result<bool, Refusal> {
     let found = view.get(&NodeKey::new(&node.node))?;
     Ok(found.is_some_and(|found| found.create_revision == node.incarnation && found.stopping))
 }
 
-/// True if an operator wants no new jobs there.
+/// True if an operator has requested a drain of the node.
 pub fn is_draining(view: &View, node: &str) -> Result<bool, Refusal> {
     Ok(view.created_at(&NodeDrainKey { node: node.into() })?.is_some())
 }

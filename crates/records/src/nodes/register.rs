@@ -1,5 +1,7 @@
-//! Registering a process: `/node/<node>` on the process's lease. The create revision of the key is the boot's
-//! incarnation; it goes with the lease, and with it every right of that boot.
+//! Registers a process as `/node/<node>`, attached to its lease, and records drain requests.
+//!
+//! The key's create revision is the node's incarnation. When the lease expires the key is deleted, which fences every
+//! write of that incarnation.
 
 use meta_client::TypedKey as _;
 use meta_types::LeaseId;
@@ -13,19 +15,19 @@ use crate::record::{Node, NodeDrain, NodeRef};
 use crate::refusal::{Class, Refusal};
 use crate::view::View;
 
-/// A wish to register.
+/// A request to register a process.
 #[derive(Debug, Clone)]
 pub struct Register {
     /// The node's name.
     pub name: String,
-    /// What it is; `boot` is drawn anew at each start.
+    /// The record to store. Its `boot` must be new for each process start.
     pub node: Node,
-    /// The lease it lives on.
+    /// The lease to attach the record to.
     pub lease: LeaseId,
 }
 
-/// Registers a boot; answers its incarnation. While another boot holds the name: [`Class::NotYet`]; in a frozen
-/// cluster: [`Class::Frozen`]. Scope: [`crate::Scope::registration`].
+/// Registers a process and returns its incarnation. Fails with [`Class::NotYet`] while another process holds the name,
+/// and with [`Class::Frozen`] in a frozen cluster. Scope: [`crate::Scope::registration`].
 pub fn register(view: &View, request: &Register) -> Result<Plan<NodeRef>, Refusal> {
     check_node(&request.name)?;
     refuse_if_frozen(view)?;
@@ -38,8 +40,8 @@ pub fn register(view: &View, request: &Register) -> Result<Plan<NodeRef>, Refusa
         Some(_) => Err(Refusal::new(
             Class::NotYet,
             format!(
-                "a process named {name} is registered: it runs, or its lease has not run out yet; each process \
-                 needs a node.name of its own"
+                "a process named {name} is registered: it is running, or its lease has not expired yet; each process \
+                 needs a unique node.name"
             ),
         )),
         None => Ok(Steps::new()
@@ -50,7 +52,7 @@ pub fn register(view: &View, request: &Register) -> Result<Plan<NodeRef>, Refusa
     }
 }
 
-/// Rewrites what a boot says about itself, keeping lease and incarnation. Scope: [`crate::Scope::nodes`].
+/// Replaces a node's own record, keeping its lease and incarnation. Scope: [`crate::Scope::nodes`].
 pub fn update(view: &View, me: &NodeRef, node: &Node) -> Result<Plan<()>, Refusal> {
     let key = NodeKey::new(&me.node);
     match view.get(&key)? {
@@ -60,23 +62,23 @@ pub fn update(view: &View, me: &NodeRef, node: &Node) -> Result<Plan<()>, Refusa
             }
             Ok(put_kept(Steps::new().unchanged(&key, &held), &key, &held, node).answer(()))
         }
-        _ => Err(Refusal::fenced(format!("node {}: this boot's registration is gone", me.node))),
+        _ => Err(Refusal::fenced(format!("node {}: its registration has expired or was replaced", me.node))),
     }
 }
 
-/// Says that this boot begins to stop, so that what it gives back is not placed on it again.
+/// Marks the node as stopping, so that the jobs that it releases are not placed on it again.
 /// Scope: [`crate::Scope::nodes`].
 pub fn say_stopping(view: &View, me: &NodeRef) -> Result<Plan<()>, Refusal> {
     match view.get(&NodeKey::new(&me.node))? {
         Some(held) if held.create_revision == me.incarnation => {
             update(view, me, &Node { stopping: true, ..held.value })
         }
-        _ => Err(Refusal::fenced(format!("node {}: this boot's registration is gone", me.node))),
+        _ => Err(Refusal::fenced(format!("node {}: its registration has expired or was replaced", me.node))),
     }
 }
 
-/// Wishes that a node takes no new jobs and gives back those that may move; a job whose main() may start once only
-/// stays until it ends. Scope: [`crate::Scope::nodes`].
+/// Requests that a node take no new jobs and release those that may move. A job whose main() may start only once stays
+/// until it ends. Scope: [`crate::Scope::nodes`].
 pub fn drain(view: &View, node: &str, now_ms: u64) -> Result<Plan<()>, Refusal> {
     let key = NodeDrainKey { node: node.into() };
     if view.created_at(&key)?.is_some() {
@@ -97,7 +99,7 @@ pub fn drain(view: &View, node: &str, now_ms: u64) -> Result<Plan<()>, Refusal> 
     Ok(Steps::new().absent(&key).put(&key, &record).answer(()))
 }
 
-/// Takes the wish back. Scope: [`crate::Scope::nodes`].
+/// Deletes a node's drain request, if there is one. Scope: [`crate::Scope::nodes`].
 pub fn cancel_drain(view: &View, node: &str) -> Result<Plan<()>, Refusal> {
     let key = NodeDrainKey { node: node.into() };
     if view.is_damaged(&key)? {

@@ -1,5 +1,5 @@
-//! N1 to N3: what a node writes about its own copy. A row is written only by the boot of the node it names, and only
-//! while the package's operation is the one the node works for.
+//! Plans a node's writes to the record of its own copy (N1 to N3). Only the node's current incarnation may write it,
+//! and only while the package has the operation id that the node is working on.
 
 use meta_client::{Stored, TypedKey};
 
@@ -12,47 +12,51 @@ use crate::record::{Copy, CopyState, NodeRef, Unit, UnitState};
 use crate::refusal::{Class, Refusal};
 use crate::view::View;
 
-/// Who reports about which copy.
+/// Identifies a copy and the node that reports on it.
 #[derive(Debug, Clone)]
 pub struct CopyReport {
-    /// The package.
+    /// The package's name and version.
     pub unit: UnitId,
-    /// The operation the copy belongs to.
+    /// The operation id that the copy belongs to.
     pub op: String,
-    /// The reporting boot.
+    /// The reporting node.
     pub me: NodeRef,
-    /// The pinned job the copy is fetched for: allows fetching while REMOVING.
+    /// The job that the copy is fetched for. Its pin allows fetching while the package is REMOVING.
     pub for_job: Option<JobId>,
 }
 
-/// N1: the node fetches. Allowed to targets while CREATING, to every server node while READY, and for a pinned job
-/// while REMOVING. Scope: [`crate::Scope::package`].
+/// N1: records that the node is fetching its copy. Allowed for targets while CREATING, for every server node while
+/// READY, and for a pinned job while REMOVING. Scope: [`crate::Scope::package`].
 pub fn fetching(view: &View, report: &CopyReport, bytes_done: u64) -> Result<Plan<()>, Refusal> {
-    write(view, report, Says { bytes_done, ..Says::new(CopyState::Fetching) })
+    write(view, report, CopyUpdate { bytes_done, ..CopyUpdate::new(CopyState::Fetching) })
 }
 
-/// N1: the copy is verified, published and durable. Scope: [`crate::Scope::package`].
+/// N1: records that the copy is verified, published and durable. Scope: [`crate::Scope::package`].
 pub fn present(view: &View, report: &CopyReport, bytes: u64) -> Result<Plan<()>, Refusal> {
-    write(view, report, Says { bytes_done: bytes, ..Says::new(CopyState::Present) })
+    write(view, report, CopyUpdate { bytes_done: bytes, ..CopyUpdate::new(CopyState::Present) })
 }
 
-/// N1: the copy could not be made. Scope: [`crate::Scope::package`].
+/// N1: records that the node failed to fetch its copy. Scope: [`crate::Scope::package`].
 pub fn failed(view: &View, report: &CopyReport, error: &str) -> Result<Plan<()>, Refusal> {
-    write(view, report, Says { error: Some(error), ..Says::new(CopyState::Failed) })
+    write(view, report, CopyUpdate { error: Some(error), ..CopyUpdate::new(CopyState::Failed) })
 }
 
-/// The same for the one reason that its users tell apart: there is no room for it. Scope: [`crate::Scope::package`].
+/// Like [`failed`], for a full disk, which clients report separately. Scope: [`crate::Scope::package`].
 pub fn disk_full(view: &View, report: &CopyReport, error: &str) -> Result<Plan<()>, Refusal> {
-    write(view, report, Says { error: Some(error), disk_full: true, ..Says::new(CopyState::Failed) })
+    write(
+        view,
+        report,
+        CopyUpdate { error: Some(error), disk_full: true, ..CopyUpdate::new(CopyState::Failed) },
+    )
 }
 
-/// A published copy was found damaged. Scope: [`crate::Scope::package`].
+/// Records that a published copy was found damaged. Scope: [`crate::Scope::package`].
 pub fn corrupt(view: &View, report: &CopyReport, error: &str) -> Result<Plan<()>, Refusal> {
-    write(view, report, Says { error: Some(error), ..Says::new(CopyState::Corrupt) })
+    write(view, report, CopyUpdate { error: Some(error), ..CopyUpdate::new(CopyState::Corrupt) })
 }
 
-/// What a row says.
-pub(super) struct Says<'a> {
+/// The fields that a report writes to the copy record.
+pub(super) struct CopyUpdate<'a> {
     pub(super) state: CopyState,
     pub(super) bytes_done: u64,
     pub(super) digest: Option<&'a str>,
@@ -60,25 +64,25 @@ pub(super) struct Says<'a> {
     pub(super) disk_full: bool,
 }
 
-impl Says<'_> {
+impl CopyUpdate<'_> {
     pub(super) const fn new(state: CopyState) -> Self {
         Self { state, bytes_done: 0, digest: None, error: None, disk_full: false }
     }
 }
 
-pub(super) fn write(view: &View, report: &CopyReport, says: Says<'_>) -> Result<Plan<()>, Refusal> {
+pub(super) fn write(view: &View, report: &CopyReport, update: CopyUpdate<'_>) -> Result<Plan<()>, Refusal> {
     let (steps, row) = begin(view, report)?;
     let (unit_key, unit) = unit_of_op(view, &report.unit, &report.op)?;
     let steps = may_hold(view, steps, report, &unit_key, &unit)?;
     let record = Copy {
         op: report.op.clone(),
-        state: says.state,
+        state: update.state,
         incarnation: report.me.incarnation,
-        bytes_done: says.bytes_done,
-        digest: says.digest.map(Into::into),
+        bytes_done: update.bytes_done,
+        digest: update.digest.map(Into::into),
         uses: 0,
-        error: says.error.map(Into::into),
-        disk_full: says.disk_full,
+        error: update.error.map(Into::into),
+        disk_full: update.disk_full,
         extra: row.as_ref().map(|row| row.extra.clone()).unwrap_or_default(),
     };
     if row.as_ref().is_some_and(|row| row.value == record) {
@@ -88,21 +92,27 @@ pub(super) fn write(view: &View, report: &CopyReport, says: Says<'_>) -> Result<
     Ok(steps.as_read(&key, row.as_ref()).put(&key, &record).answer(()))
 }
 
-/// The guard of every report: this boot is alive, and a row of another operation is not touched.
+/// Checks what every report requires: the node is still registered, and any copy record has the same operation id.
 fn begin(view: &View, report: &CopyReport) -> Result<(Steps, Option<Stored<Copy>>), Refusal> {
     if !nodes::is_alive(view, &report.me)? {
-        return Err(Refusal::fenced(format!("node {}: this boot's registration is gone", report.me.node)));
+        return Err(Refusal::fenced(format!(
+            "node {}: its registration has expired or was replaced",
+            report.me.node
+        )));
     }
     let row = view.get(&CopyKey::new(&report.unit, &report.me.node))?;
     if let Some(row) = &row
         && row.op != report.op
     {
-        return Err(Refusal::fenced(format!("{}: the row is of operation {}", report.unit, row.op)));
+        return Err(Refusal::fenced(format!(
+            "{}: the copy record belongs to operation {}",
+            report.unit, row.op
+        )));
     }
     Ok((Steps::new().stands(&NodeKey::new(&report.me.node), report.me.incarnation), row))
 }
 
-/// Whether the node may hold a copy in the package's state, with the guard that keeps it so.
+/// Checks that the package's state allows the node to hold a copy, and adds that state as a precondition.
 fn may_hold(
     view: &View,
     steps: Steps,
@@ -133,8 +143,8 @@ fn may_hold(
     }
 }
 
-/// N2: no new use starts on this node but those of pinned jobs; `uses` still run. Only what can be started from
-/// drains: a copy that is being fetched (for a pinned job), failed, or is damaged stays what it is.
+/// N2: records that only pinned jobs may start on this copy, and that `uses` are still running. Only a usable copy
+/// drains: one that is FETCHING (for a pinned job), FAILED or CORRUPT keeps its state.
 /// Scope: [`crate::Scope::package`].
 pub fn draining(view: &View, report: &CopyReport, uses: u64) -> Result<Plan<()>, Refusal> {
     let (steps, row) = begin(view, report)?;
@@ -154,7 +164,7 @@ pub fn draining(view: &View, report: &CopyReport, uses: u64) -> Result<Plan<()>,
     Ok(steps.unchanged(&unit_key, &unit).unchanged(&key, &row).put(&key, &record).answer(()))
 }
 
-/// Whether jobs may be starting from a copy in this state.
+/// True if a copy in this state is usable, so that jobs may be starting on it.
 pub const fn drains(state: CopyState) -> bool {
     match state {
         CopyState::Present | CopyState::Draining => true,
@@ -162,16 +172,16 @@ pub const fn drains(state: CopyState) -> bool {
     }
 }
 
-/// N3: the node's copy goes. In REMOVING only while no job pins the package and nothing runs on the copy, whether the
-/// copy has a row (the row of a node that was away is deleted, its files are not); in PURGING at once.
-/// Scope: [`crate::Scope::package`].
+/// N3: deletes the copy record, which allows the node to delete the files. While PURGING this is always allowed. While
+/// REMOVING it requires that no job pins the package and nothing runs on the copy, even if there is no record: a node
+/// that was down loses its record but keeps its files. Scope: [`crate::Scope::package`].
 pub fn dropped(view: &View, report: &CopyReport) -> Result<Plan<()>, Refusal> {
     let (steps, row) = begin(view, report)?;
     let (unit_key, unit) = match (unit_of_op(view, &report.unit, &report.op), &row) {
         (Ok(found), _) => found,
-        // Long over.
+        // The removal has already finished.
         (Err(_), None) => return Ok(Plan::already(())),
-        (Err(refusal), Some(_)) => return Err(refusal),
+        (Err(rejection), Some(_)) => return Err(rejection),
     };
     let key = CopyKey::new(&report.unit, &report.me.node);
     let steps = steps.unchanged(&unit_key, &unit);
@@ -194,6 +204,6 @@ pub fn dropped(view: &View, report: &CopyReport) -> Result<Plan<()>, Refusal> {
     }
 }
 
-fn not_ready(unit: &UnitId, why: &str) -> Refusal {
-    Refusal::new(Class::UnitNotReady, format!("package {unit} is not READY: it {why}"))
+fn not_ready(unit: &UnitId, reason: &str) -> Refusal {
+    Refusal::new(Class::UnitNotReady, format!("package {unit} is not READY: it {reason}"))
 }

@@ -1,4 +1,5 @@
-//! T7, REMOVING or PURGING -> absent: the last one cleans up, guarded by empty ranges. Any reconciler may do it.
+//! Completes a removal (T7: REMOVING or PURGING -> absent). Any reconciler may do this, because the preconditions
+//! require that no copy, pin or use is left.
 
 use meta_client::TypedKey;
 
@@ -10,9 +11,9 @@ use crate::record::UnitState;
 use crate::refusal::Refusal;
 use crate::view::View;
 
-/// Deletes the package's record, its name if it was the last version, and its hold on the manifest. Refused with
-/// [`crate::Class::NotYet`] while a node has a copy, a job a pin, or a use runs.
-/// Scope: [`crate::Scope::package`] and the manifest.
+/// Deletes the package's record and its reference to the manifest, and frees the name if this was the last version.
+/// Fails with [`crate::Class::NotYet`] while a copy, pin or use exists. Scope: [`crate::Scope::package`] and the
+/// manifest.
 pub fn finish(view: &View, unit: &UnitId, op: &str) -> Result<Plan<()>, Refusal> {
     let (key, found) = unit_of_op(view, unit, op)?;
     if found.state < UnitState::Removing {
@@ -36,8 +37,8 @@ pub fn finish(view: &View, unit: &UnitId, op: &str) -> Result<Plan<()>, Refusal>
     Ok(steps.answer(()))
 }
 
-/// Frees the name with its last version. Both ways are guarded: freeing it by "no other version", keeping it by the
-/// version that was seen, so that a name never stays behind.
+/// Frees the name along with its last version. Freeing requires that no other version exists, and keeping requires that
+/// the observed version still does, so concurrent removals cannot leak the name.
 fn release_name(view: &View, steps: Steps, unit: &UnitId, this: &str) -> Result<Steps, Refusal> {
     let prefix = versions(&unit.name);
     let name = NameKey::of(&unit.name);

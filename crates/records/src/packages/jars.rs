@@ -1,4 +1,4 @@
-//! Flink's jar ids: a JAR uploaded through `/jars/upload` is a package of its own, found by its id.
+//! Manages Flink's JAR ids. Each JAR uploaded through `/jars/upload` is stored as a package, which its id refers to.
 
 use meta_client::Stored;
 
@@ -12,28 +12,28 @@ use crate::view::View;
 /// An uploaded JAR whose package is READY.
 #[derive(Debug, Clone)]
 pub struct AddJar {
-    /// Its id: `<uuid>_<file name>`.
+    /// The JAR id: `<uuid>_<file name>`.
     pub id: String,
-    /// The record.
+    /// The record to store.
     pub jar: Jar,
 }
 
-/// Puts the jar's id. Scope: the jar's key and its package's.
-pub fn add_jar(view: &View, wish: &AddJar) -> Result<Plan<()>, Refusal> {
-    let key = JarKey { jar: wish.id.clone() };
+/// Stores the JAR id. Scope: the keys of the JAR and of its package.
+pub fn add_jar(view: &View, request: &AddJar) -> Result<Plan<()>, Refusal> {
+    let key = JarKey { jar: request.id.clone() };
     if let Some(found) = view.get(&key)? {
-        if found.op == wish.jar.op {
+        if found.op == request.jar.op {
             return Ok(Plan::already(()));
         }
-        return Err(Refusal::bad_request(format!("jar id {} is taken", wish.id)));
+        return Err(Refusal::bad_request(format!("JAR id {} is already in use", request.id)));
     }
-    let package = PackageRef { unit: wish.jar.unit.clone(), op: wish.jar.op.clone() };
+    let package = PackageRef { unit: request.jar.unit.clone(), op: request.jar.op.clone() };
     let steps = guard_ready(view, Steps::new().absent(&key), &package)?;
-    Ok(steps.put(&key, &wish.jar).answer(()))
+    Ok(steps.put(&key, &request.jar).answer(()))
 }
 
-/// Deletes a jar's id and starts the safe removal of its package: jobs that run on it go on.
-/// Scope: the jar's key and [`crate::Scope::package`] of its package (load the jar first).
+/// Deletes a JAR id and starts the safe removal of its package. Jobs that use the package keep running. Scope: the
+/// JAR's key and [`crate::Scope::package`] of its package, so load the JAR first.
 pub fn delete_jar(view: &View, id: &str) -> Result<Plan<()>, Refusal> {
     let key = JarKey { jar: id.into() };
     let Some(jar) = view.get(&key)? else {
@@ -45,7 +45,7 @@ pub fn delete_jar(view: &View, id: &str) -> Result<Plan<()>, Refusal> {
         Some(unit) if unit.op == jar.op && unit.state == UnitState::Ready => {
             let mut record = unit.value.clone();
             record.state = UnitState::Removing;
-            record.error = Some("its jar was deleted".into());
+            record.error = Some("its JAR was deleted".into());
             steps.unchanged(&unit_key, &unit).put(&unit_key, &record)
         }
         _ => steps,
@@ -53,7 +53,7 @@ pub fn delete_jar(view: &View, id: &str) -> Result<Plan<()>, Refusal> {
     Ok(steps.answer(()))
 }
 
-/// Every uploaded JAR, newest first. Scope: all jars.
+/// Returns every uploaded JAR, newest first. Scope: all JARs.
 pub fn jars(view: &View) -> Result<Vec<(String, Stored<Jar>)>, Refusal> {
     let mut all: Vec<_> = view.all::<JarKey>()?.into_iter().map(|(key, jar)| (key.jar, jar)).collect();
     all.sort_by(|a, b| (b.1.uploaded_at_ms, &b.0).cmp(&(a.1.uploaded_at_ms, &a.0)));

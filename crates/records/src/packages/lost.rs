@@ -1,5 +1,6 @@
-//! What reconcilers do for the dead: coordinators (T2, T2'), rows (N4), private packages nobody came for. The grace
-//! they wait before is the caller's; the guards make a too early or repeated call harmless.
+//! Cleans up after lost coordinators (T2, T2') and dead nodes (N4), and removes unused private packages.
+//!
+//! The caller chooses the grace period. The preconditions make an early or repeated call harmless.
 
 use meta_client::TypedKey;
 
@@ -13,7 +14,7 @@ use crate::record::{CopyState, NodeRef, Unit, UnitOrigin, UnitState};
 use crate::refusal::Refusal;
 use crate::view::View;
 
-/// T2: the coordinator of a create is lost, the create is undone. Scope: [`crate::Scope::package`].
+/// T2: rolls back a create operation whose coordinator is lost. Scope: [`crate::Scope::package`].
 pub fn coordinator_lost(view: &View, unit: &UnitId, op: &str) -> Result<Plan<()>, Refusal> {
     let (key, found) = unit_of_op(view, unit, op)?;
     match found.state {
@@ -24,17 +25,22 @@ pub fn coordinator_lost(view: &View, unit: &UnitId, op: &str) -> Result<Plan<()>
         }
     }
     if nodes::is_alive(view, &found.coordinator)? {
-        return Err(Refusal::wrong_state(format!("{unit}: coordinator {} lives", found.coordinator.node)));
+        return Err(Refusal::wrong_state(format!(
+            "{unit}: coordinator {} is still alive",
+            found.coordinator.node
+        )));
     }
     let coordinator = NodeKey::new(&found.coordinator.node);
     let steps = Steps::new().gone(&coordinator, found.coordinator.incarnation);
     purge(view, &key, &found, steps, &format!("coordinator {} was lost", found.coordinator.node))
 }
 
-/// Creates that this boot is the coordinator of and does not carry (any more): the answer of the reservation was
-/// lost, or the store stayed away while the create was given up. Nobody else may end them while this node lives, so
-/// each coordinator looks for these from time to time and [`super::abort`]s them. Answers package, operation, epoch.
-/// Scope: [`crate::Scope::packages`].
+/// Returns the package, operation id and epoch of each create operation that names `me` as its coordinator but is not
+/// running there.
+///
+/// This happens if the response to the reservation was lost, or if the store was unavailable during a rollback. No
+/// other process may end such an operation while its coordinator is alive, so each coordinator periodically finds them
+/// and calls [`super::abort`]. Scope: [`crate::Scope::packages`].
 pub fn stranded(
     view: &View,
     me: &NodeRef,
@@ -45,13 +51,13 @@ pub fn stranded(
     Ok(units.into_iter().map(|(key, unit)| (key.unit, unit.op.clone(), unit.epoch)).collect())
 }
 
-/// The same of one package, for who has the records parsed.
+/// Like [`stranded`], for one record that the caller has already parsed.
 pub fn is_stranded(unit: &Unit, me: &NodeRef, carried: impl Fn(&str) -> bool) -> bool {
     unit.state == UnitState::Creating && unit.coordinator == *me && !carried(&unit.op)
 }
 
-/// T2': a live node carries a create on whose coordinator is lost, if some live node holds a verified copy. Answers
-/// the new epoch. Scope: [`crate::Scope::package`].
+/// T2': makes `me` the coordinator of a create operation whose coordinator is lost, and returns the new epoch. Some
+/// live node must hold a verified copy. Scope: [`crate::Scope::package`].
 pub fn take_over(view: &View, unit: &UnitId, op: &str, me: &NodeRef) -> Result<Plan<u64>, Refusal> {
     let (key, found) = unit_of_op(view, unit, op)?;
     if found.state != UnitState::Creating {
@@ -61,7 +67,10 @@ pub fn take_over(view: &View, unit: &UnitId, op: &str, me: &NodeRef) -> Result<P
         return Ok(Plan::already(found.epoch));
     }
     if nodes::is_alive(view, &found.coordinator)? {
-        return Err(Refusal::wrong_state(format!("{unit}: coordinator {} lives", found.coordinator.node)));
+        return Err(Refusal::wrong_state(format!(
+            "{unit}: coordinator {} is still alive",
+            found.coordinator.node
+        )));
     }
     let rows = view.under::<CopyKey>(&below(CopyKey::PREFIX, unit))?;
     let mut held = false;
@@ -70,7 +79,7 @@ pub fn take_over(view: &View, unit: &UnitId, op: &str, me: &NodeRef) -> Result<P
         held |= copy.op == op && copy.state == CopyState::Present && nodes::is_alive(view, &writer)?;
     }
     if found.manifest.is_none() || found.uploading || !held {
-        return Err(Refusal::wrong_state(format!("{unit}: no live node holds it, it must be created anew")));
+        return Err(Refusal::wrong_state(format!("{unit}: no live node has a copy; create it again")));
     }
     let mut record = found.value.clone();
     record.epoch += 1;
@@ -84,19 +93,19 @@ pub fn take_over(view: &View, unit: &UnitId, op: &str, me: &NodeRef) -> Result<P
         .answer(epoch))
 }
 
-/// N4: deletes the row of a boot that is gone. A node that is back reports about its row itself.
+/// N4: deletes the copy record of a node that is not registered. A node that has returned updates its own record.
 /// Scope: [`crate::Scope::package`].
 pub fn dead_copy(view: &View, unit: &UnitId, node: &str) -> Result<Plan<()>, Refusal> {
     let key = CopyKey::new(unit, &node.to_owned());
     let Some(row) = view.get(&key)? else { return Ok(Plan::already(())) };
     if nodes::current(view, node)?.is_some() {
-        return Err(Refusal::not_yet(format!("node {node} lives: it reports about its copy itself")));
+        return Err(Refusal::not_yet(format!("node {node} is alive and updates its own copy record")));
     }
     Ok(Steps::new().absent(&NodeKey::new(&node.to_owned())).unchanged(&key, &row).delete(&key).answer(()))
 }
 
-/// A READY private package that no job pins goes to REMOVING: its run lost the race, or its job ended.
-/// Scope: [`crate::Scope::package`].
+/// Starts the removal of a READY private package that no job pins: its run lost the admission race, or its job has
+/// ended. Scope: [`crate::Scope::package`].
 pub fn sweep_private(view: &View, unit: &UnitId) -> Result<Plan<()>, Refusal> {
     let key = UnitKey::new(unit);
     let Some(found) = view.get(&key)? else { return Ok(Plan::already(())) };
@@ -112,6 +121,6 @@ pub fn sweep_private(view: &View, unit: &UnitId) -> Result<Plan<()>, Refusal> {
     }
     let mut record = found.value.clone();
     record.state = UnitState::Removing;
-    record.error = Some("its job is over".into());
+    record.error = Some("its job has ended".into());
     Ok(Steps::new().unchanged(&key, &found).empty(&pins).put(&key, &record).answer(()))
 }

@@ -1,16 +1,17 @@
-//! Packages: the planners of their life, one step a file.
+//! Plans the life cycle of packages. Other comments refer to the transitions by the labels in this diagram.
 //!
 //! ```text
 //! cluster   absent -T1 reserve-> CREATING -T3 ready-> READY -T5 remove-> REMOVING -T7 finish-> absent
 //!                                   | T4 abort, T2 coordinator lost, T6 force     ^
 //!                                   +-------------> PURGING ----------------------+   (T6 from READY, REMOVING too)
 //! node      absent -N1-> FETCHING -N1-> PRESENT -N2-> DRAINING -N3-> absent
-//!                    FAILED <-> FETCHING     PRESENT -> CORRUPT -> FETCHING      N4: rows of a dead incarnation
+//!                    FAILED <-> FETCHING     PRESENT -> CORRUPT -> FETCHING      N4: a dead node's copy -> absent
 //! ```
-//! A register takes the same way: its targets' rows are FETCHING with the digest of what they found, then PRESENT.
-//! A state only moves forward for one `op`. Every write guards the record it read, so a stale coordinator, a slow
-//! node or a second reconciler is refused by the store. READY is never stored together with health: DEGRADED and
-//! LOST are derived from the live nodes.
+//! A register operation follows the same path: each target reports FETCHING with the digest of its files, then PRESENT.
+//!
+//! For one operation id (`op`), the state only moves forward. Every write requires that the record it read is
+//! unchanged, so the store rejects a stale coordinator, a slow node or a second reconciler. Health is not stored:
+//! DEGRADED and LOST are derived from the live nodes.
 
 mod content_named;
 mod copies;
@@ -44,7 +45,6 @@ pub use refs::{JobHold, NodeHold, Refs, UseHold, refs};
 pub use register::{Inspections, adopted, inspected, inspections, was_ready};
 pub use remove::{Preview, Removal, Remove, force_remove, force_remove_as, preview, remove};
 pub use replicate::{stand_in, substitutes};
-pub(crate) use reserve::no_server_node;
 pub use reserve::{Reserve, Reserved, Targets, check_create, reserve, reserve_as, reserve_with_modes};
 pub(crate) use resolve::guard_ready;
 pub use resolve::{ready_package, resolve};
@@ -61,15 +61,15 @@ use crate::record::{Manifest, Unit};
 use crate::refusal::Refusal;
 use crate::view::View;
 
-/// Reads the package and insists on the operation.
+/// Reads the package's record. Fails with `Fenced` unless it has the operation id `op`.
 fn unit_of_op(view: &View, unit: &UnitId, op: &str) -> Result<(UnitKey, Stored<Unit>), Refusal> {
     let key = UnitKey::new(unit);
     match view.get(&key)? {
         Some(found) if found.op == op => Ok((key, found)),
         Some(found) => {
-            Err(Refusal::fenced(format!("{unit} is now operation {}, not {op}: this one is over", found.op)))
+            Err(Refusal::fenced(format!("{unit} was replaced: operation {} superseded {op}", found.op)))
         }
-        None => Err(Refusal::fenced(format!("{unit} is gone: operation {op} is over"))),
+        None => Err(Refusal::fenced(format!("{unit} no longer exists: operation {op} has ended"))),
     }
 }
 
@@ -87,14 +87,14 @@ fn hold_manifest(
     let holder = unit.to_string();
     let steps = steps.as_read(&key, found.as_ref());
     if record.holders.contains(&holder) {
-        // Left behind by an earlier package of this name: as long as nobody collects it, it is ours.
+        // An earlier package of this name left the entry. The precondition keeps it from being collected meanwhile.
         return Ok(steps);
     }
     record.holders.push(holder);
     Ok(steps.put(&key, &record))
 }
 
-/// Takes the package off its manifest's holders; the last one takes the manifest along.
+/// Removes the package from its manifest's holders, and deletes the manifest if none is left.
 fn release_manifest(view: &View, steps: Steps, unit: &UnitId, digest: &str) -> Result<Steps, Refusal> {
     let key = ManifestKey { digest: digest.into() };
     if view.is_damaged(&key)? {

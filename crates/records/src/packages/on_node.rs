@@ -1,4 +1,4 @@
-//! A node's truth: what the records say of its packages, joined with what the node finds on its disk.
+//! Compares the records of a node's packages with what the node finds on its disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,25 +14,25 @@ use crate::record::{Copy, CopyState, Unit, UnitState};
 use crate::refusal::Refusal;
 use crate::view::View;
 
-/// One directory that a node finds where its packages are.
+/// One entry that a node finds in its package directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found {
-    /// Its name, by the directory.
+    /// The package name, taken from the path.
     pub name: String,
-    /// Its version, by the directory; empty for a file beside the names.
+    /// The package version, taken from the path. Empty for a file at the top level.
     pub version: String,
-    /// What the node published there; `None` if somebody else put it there.
+    /// The package that the node published there, or `None` if the node did not create the entry.
     pub published: Option<Published>,
 }
 
 /// A package that the node itself published.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Published {
-    /// By this operation.
+    /// The id of the operation that published it.
     pub op: String,
     /// Digest of the manifest it was published with.
     pub digest: String,
-    /// Bytes of all files.
+    /// The total size of the files.
     pub bytes: u64,
     /// Number of files.
     pub files: u64,
@@ -42,46 +42,49 @@ pub struct Published {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NodePackage {
-    /// Its name.
+    /// The package name.
     pub name: String,
-    /// Its version.
+    /// The package version.
     pub version: String,
-    /// The package's state in the cluster, as recorded; none if the cluster does not know it.
+    /// The package's recorded state in the cluster. Null if the cluster has no such package.
     pub package: Option<UnitState>,
-    /// The node's row: FETCHING, PRESENT, FAILED, DRAINING, CORRUPT; none if it has no row.
+    /// The recorded state of the node's copy: FETCHING, PRESENT, FAILED, DRAINING or CORRUPT. Null if there is no
+    /// record.
     pub status: Option<&'static str>,
-    /// The row's operation.
+    /// The operation id in the copy's record.
     pub op: Option<String>,
-    /// Running uses there.
+    /// The number of running uses on this node.
     pub usage_count: usize,
-    /// Who they are.
+    /// The holders of those uses, usually job ids.
     pub holders: Vec<String>,
-    /// Bytes verified, by the row.
+    /// The number of bytes verified, according to the copy's record.
     pub bytes: u64,
-    /// The row's last error.
+    /// The last error in the copy's record.
     pub error: Option<String>,
-    /// Whether the boot that wrote the row lives; without a row, whether the node does.
+    /// Whether the node is still registered as the incarnation that wrote the record. Without a record, whether the
+    /// node is registered.
     pub alive: bool,
-    /// What is on the disk.
+    /// What the node found on its disk.
     pub disk: OnDisk,
-    /// True if record and disk disagree.
+    /// True if the record and the disk disagree.
     pub drift: bool,
-    /// How they disagree.
+    /// How the record and the disk disagree.
     pub why: Option<String>,
 }
 
-/// What is on the disk.
+/// A package as a node finds it on its disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct OnDisk {
-    /// PRESENT, UNREGISTERED (somebody else's directory), ABSENT, or UNKNOWN while the node does not answer.
+    /// PRESENT, UNREGISTERED (a directory that the node did not create), ABSENT, or UNKNOWN if the node does not
+    /// respond.
     pub state: &'static str,
-    /// The operation that published it.
+    /// The id of the operation that published the copy.
     pub op: Option<String>,
-    /// Digest of its manifest.
+    /// The digest of the copy's manifest.
     pub digest: Option<String>,
-    /// Bytes of all files.
+    /// The total size of the files, in bytes.
     pub bytes: u64,
-    /// Number of files.
+    /// The number of files.
     pub files: u64,
 }
 
@@ -91,8 +94,8 @@ struct Expected<'a> {
     row: Option<&'a Stored<Copy>>,
 }
 
-/// Every package that has a row on the node or is on its disk, by name and version. `disk` is what the node finds;
-/// `None` = it does not answer. Scope: [`crate::Scope::packages`].
+/// Returns every package that has a copy record for the node or is on its disk, sorted by name and version. `disk` is
+/// the node's listing, or `None` if the node did not respond. Scope: [`crate::Scope::packages`].
 pub fn node_packages(view: &View, node: &str, disk: Option<&[Found]>) -> Result<Vec<NodePackage>, Refusal> {
     let rows: BTreeMap<UnitId, Stored<Copy>> = view
         .all::<CopyKey>()?
@@ -109,8 +112,8 @@ pub fn node_packages(view: &View, node: &str, disk: Option<&[Found]>) -> Result<
         let found = disk.map(|_| on_disk.get(&(name, version)).copied());
         packages.push(match UnitId::new(name, version) {
             Ok(unit) => join(view, node, &unit, rows.get(&unit), found)?,
-            // No package can have that name: nothing is recorded of it.
-            Err(_) => stranger(name, version),
+            // This is not a valid package id, so it has no records.
+            Err(_) => invalid_package(name, version),
         });
     }
     Ok(packages)
@@ -145,7 +148,7 @@ fn join(
     })
 }
 
-fn stranger(name: &str, version: &str) -> NodePackage {
+fn invalid_package(name: &str, version: &str) -> NodePackage {
     NodePackage {
         name: name.into(),
         version: version.into(),
@@ -182,41 +185,42 @@ impl OnDisk {
 }
 
 impl Expected<'_> {
-    /// How record and disk disagree; `None` if they do not. Somebody else's directory that nothing is recorded of
-    /// is no disagreement.
+    /// Describes how the record and the disk disagree, or returns `None`. A directory that the node did not create and
+    /// that has no record is not a disagreement.
     fn differs_from(&self, found: Option<&Found>) -> Option<String> {
         let published = found.and_then(|found| found.published.as_ref());
         let Some(row) = self.row else {
             let published = published?;
             return Some(match self.unit.filter(|unit| unit.op == published.op) {
-                Some(_) => "it is on disk, and the record says nothing of it".to_owned(),
-                None => format!("the cluster does not know operation {}, which is on disk", published.op),
+                Some(_) => "the copy is on disk, but has no record".to_owned(),
+                None => format!("the copy on disk is from operation {}, which has no record", published.op),
             });
         };
-        // A CORRUPT copy may be there, damaged, or be what is missing.
+        // A CORRUPT copy may be either damaged or missing.
         let should_be_there = drains(row.state);
         match published {
             None if !should_be_there => None,
             None if found.is_some() => {
-                Some("a directory that the node did not publish is in its place".into())
+                Some("its path holds a directory that the node did not publish".into())
             }
-            None => Some(format!("the record says {}, and it is not on disk", word(row.state))),
+            None => Some(format!("the record says {}, but the copy is not on disk", state_name(row.state))),
             Some(published) if published.op != row.op => {
-                Some(format!("the record is of operation {}, {} is on disk", row.op, published.op))
+                Some(format!("the record has operation {}, but the disk has {}", row.op, published.op))
             }
             Some(_) if matches!(row.state, CopyState::Fetching | CopyState::Failed) => {
-                Some(format!("the record says {}, and it is on disk", word(row.state)))
+                Some(format!("the record says {}, but the copy is on disk", state_name(row.state)))
             }
             Some(published) => {
                 let digest = self.unit.filter(|unit| unit.op == published.op)?.manifest.as_ref()?;
-                (*digest != published.digest)
-                    .then(|| format!("the record's manifest is {digest}, {} is on disk", published.digest))
+                (*digest != published.digest).then(|| {
+                    format!("the record has manifest {digest}, but the disk has {}", published.digest)
+                })
             }
         }
     }
 }
 
-const fn word(state: CopyState) -> &'static str {
+const fn state_name(state: CopyState) -> &'static str {
     match state {
         CopyState::Fetching => "FETCHING",
         CopyState::Present => "PRESENT",

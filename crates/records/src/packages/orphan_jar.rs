@@ -1,4 +1,5 @@
-//! An uploaded JAR's package that no jar id names: its dispatcher died between the two, or the id was deleted.
+//! Removes the package of an uploaded JAR that has no JAR id. Either its dispatcher died before it stored the id, or
+//! the id was deleted.
 
 use meta_client::TypedKey;
 
@@ -9,12 +10,12 @@ use crate::record::{UnitOrigin, UnitState};
 use crate::refusal::Refusal;
 use crate::view::View;
 
-/// What the name of a package made from a JAR starts with; its random part follows, and starts the jar id too.
+/// The name prefix of an uploaded JAR's package. The random part that follows is also the start of the JAR id.
 pub const JAR_UNIT_PREFIX: &str = "jar-";
 
-/// A READY package of origin `jar` without a jar id goes to REMOVING. The guard is an empty range of ids, so that an
-/// id which is just being put either is seen here or finds the package not READY.
-/// Scope: [`crate::Scope::package`] and all jars.
+/// Starts the removal of a READY package of origin `jar` that has no JAR id. The precondition is that the range of its
+/// ids is empty, so a concurrent [`super::add_jar`] either prevents the removal or finds that the package is not READY.
+/// Scope: [`crate::Scope::package`] and all JARs.
 pub fn sweep_orphan_jar(view: &View, unit: &UnitId) -> Result<Plan<()>, Refusal> {
     let key = UnitKey::new(unit);
     let Some(found) = view.get(&key)? else { return Ok(Plan::already(())) };
@@ -27,10 +28,10 @@ pub fn sweep_orphan_jar(view: &View, unit: &UnitId) -> Result<Plan<()>, Refusal>
     };
     let ids = format!("{}{uuid}_", JarKey::PREFIX);
     if view.count(&ids)? > 0 {
-        return Err(Refusal::not_yet(format!("a jar id names {unit}")));
+        return Err(Refusal::not_yet(format!("a JAR id still refers to {unit}")));
     }
     let mut record = found.value.clone();
     record.state = UnitState::Removing;
-    record.error = Some("no jar id names it".into());
+    record.error = Some("no JAR id refers to it".into());
     Ok(Steps::new().unchanged(&key, &found).empty(&ids).put(&key, &record).answer(()))
 }

@@ -1,6 +1,8 @@
-//! Manifests that no package refers to. A package and its manifest are written, and deleted, in one transaction, so
-//! there are none unless a record was edited or an older writer left it. A create that finds one under its digest holds
-//! it in the same way as any other; each of the two transactions is guarded by what the other writes.
+//! Garbage collects manifests that no package refers to.
+//!
+//! A package and its manifest are written and deleted in one transaction, so such a manifest exists only if a record
+//! was edited or an older writer left it. A create operation may reuse it like any other manifest. That is safe,
+//! because each of the two transactions has a precondition on what the other writes.
 
 use std::collections::HashSet;
 
@@ -10,34 +12,34 @@ use crate::plan::{Plan, Steps};
 use crate::refusal::Refusal;
 use crate::view::{Scope, View};
 
-/// Holders that are looked at in one transaction, which may have so many operations only; the others come next.
-const HOLDERS_AT_ONCE: usize = 100;
+/// The number of holders checked per transaction, to stay within its operation limit.
+const HOLDERS_PER_TXN: usize = 100;
 
-/// Digests of the manifests that none of these packages' digests names. Reads no manifest.
+/// Returns the digests of the manifests that are not in `named`, without parsing any manifest.
 pub fn unreferenced_manifests(view: &View, named: &HashSet<&str>) -> Result<Vec<String>, Refusal> {
     let digests = view.keys::<ManifestKey>()?.into_iter().map(|key| key.digest);
     Ok(digests.filter(|digest| !named.contains(digest.as_str())).collect())
 }
 
-/// What [`collect_manifest`] looks at: the manifest and the first packages that it names. Scope: the manifest.
+/// Returns the scope of [`collect_manifest`]: the manifest and its first holders. Scope: the manifest.
 pub fn manifest_scope(view: &View, digest: &str) -> Result<Scope, Refusal> {
     let found = view.get(&ManifestKey { digest: digest.into() })?;
     let holders = found.map(|found| found.value.holders).unwrap_or_default();
-    let units = holders.iter().take(HOLDERS_AT_ONCE).filter_map(|holder| holder.parse::<UnitId>().ok());
+    let units = holders.iter().take(HOLDERS_PER_TXN).filter_map(|holder| holder.parse::<UnitId>().ok());
     Ok(units.fold(Scope::default().and_manifest(digest), |scope, unit| scope.and_key(&UnitKey { unit })))
 }
 
-/// Takes those off the manifest that do not have it, and deletes it if nobody is left.
-/// Scope: [`manifest_scope`]; if others hold it by now, they are outside of it and the plan is refused.
+/// Removes the holders that do not refer to the manifest, and deletes the manifest if none is left.
+/// Scope: [`manifest_scope`]. Planning fails if holders outside that scope were added in the meantime.
 pub fn collect_manifest(view: &View, digest: &str) -> Result<Plan<()>, Refusal> {
     let key = ManifestKey { digest: digest.into() };
     let Some(found) = view.get(&key)? else { return Ok(Plan::already(())) };
     let mut record = found.value.clone();
     let mut steps = Steps::new().unchanged(&key, &found);
     let mut holders = std::mem::take(&mut record.holders);
-    let mut kept = holders.split_off(holders.len().min(HOLDERS_AT_ONCE));
+    let mut kept = holders.split_off(holders.len().min(HOLDERS_PER_TXN));
     for holder in holders {
-        // What cannot be a package holds nothing.
+        // Drop a holder that is not a valid package id.
         let Ok(unit) = holder.parse() else { continue };
         let unit_key = UnitKey { unit };
         let unit = view.get(&unit_key)?;

@@ -1,5 +1,7 @@
-//! CREATING -> READY (T3) or PURGING (T4), and the manifest in between: what the coordinator writes. Each is fenced
-//! by operation, epoch and the record read, so a coordinator that was paused and replaced is refused.
+//! Plans the coordinator's writes: announcing the manifest, and moving from CREATING to READY (T3) or PURGING (T4).
+//!
+//! Each is fenced by the operation id, the epoch and the record's revision, so the store rejects a coordinator that was
+//! paused and replaced.
 
 use meta_client::{Stored, TypedKey};
 use meta_types::controls::{Control, active};
@@ -13,12 +15,12 @@ use crate::record::{Capability, Copy, CopyState, Manifest, Policy, ReqOutcome, U
 use crate::refusal::Refusal;
 use crate::view::View;
 
-/// Copies guarded by T3, so that its txn stays within the limit of compares.
+/// The maximum number of copies in T3's preconditions, to stay within a transaction's limit of compares.
 const MAX_GUARDED_COPIES: usize = 60;
 
-/// Writes down the content, once the coordinator received and hashed it, or says that what was listed at the
-/// reservation is here: from now on targets fetch.
-/// Scope: [`crate::Scope::package`] and the manifest.
+/// Lets the targets start fetching. It records the manifest once the coordinator has received and hashed the files, or
+/// marks the upload as complete if the reservation included the manifest. Scope: [`crate::Scope::package`] and the
+/// manifest.
 pub fn announce(
     view: &View,
     unit: &UnitId,
@@ -49,50 +51,50 @@ pub fn announce(
     Ok(steps.put(&key, &record).answer(()))
 }
 
-/// How far a create is.
+/// The progress of a create operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Progress {
-    /// These live targets are not there yet.
+    /// Some live targets do not have the package yet.
     Waiting {
-        /// Their names.
+        /// The names of those targets.
         on: Vec<String>,
     },
-    /// The policy is met: [`ready`] will pass.
+    /// The policy is met, so [`ready`] will succeed.
     Enough,
-    /// A live target failed and the policy is not met: [`super::stand_in`], or [`abort`] with this reason.
+    /// A live target failed and the policy is not met. Call [`super::stand_in`], or [`abort`] with this reason.
     Failed {
-        /// Node and reason, in one sentence.
+        /// The node and its error, in one sentence.
         reason: String,
-        /// Its disk is full.
+        /// True if that node's disk is full.
         disk_full: bool,
     },
-    /// No target lives.
+    /// No target is alive.
     NobodyLeft,
 }
 
-/// How far the create is. A target that died is dropped; a live one that failed fails the create, unless the policy
-/// is met without it. Scope: [`crate::Scope::package`].
+/// Returns the progress of a create operation. Dead targets are ignored. A live target that failed makes the operation
+/// fail, unless the policy is met without it. Scope: [`crate::Scope::package`].
 pub fn progress(view: &View, unit: &UnitId, op: &str) -> Result<Progress, Refusal> {
     let (_, found) = unit_of_op(view, unit, op)?;
-    let tally = tally(view, unit, &found)?;
-    if tally.live == 0 {
+    let states = target_states(view, unit, &found)?;
+    if states.live == 0 {
         return Ok(Progress::NobodyLeft);
     }
-    if tally.present.len() >= required(found.policy, tally.live) {
+    if states.present.len() >= required(found.policy, states.live) {
         return Ok(Progress::Enough);
     }
-    // Where it does not matter which nodes hold it, those that are not there yet may be enough.
+    // If any nodes will do, the targets that are still fetching may meet the policy.
     let any_will_do = matches!(found.policy, Policy::Copies(_));
-    let may_be_enough = tally.present.len() + tally.missing.len() >= required(found.policy, tally.live);
-    if let Some((node, reason, disk_full)) = tally.failed.first().filter(|_| !(any_will_do && may_be_enough))
+    let may_be_enough = states.present.len() + states.missing.len() >= required(found.policy, states.live);
+    if let Some((node, reason, disk_full)) = states.failed.first().filter(|_| !(any_will_do && may_be_enough))
     {
         let reason = format!("node {node} failed: {reason}");
         return Ok(Progress::Failed { reason, disk_full: *disk_full });
     }
-    Ok(Progress::Waiting { on: tally.missing })
+    Ok(Progress::Waiting { on: states.missing })
 }
 
-/// T3: the package is READY. Scope: [`crate::Scope::package`] and the request.
+/// T3: makes the package READY. Scope: [`crate::Scope::package`] and the request.
 pub fn ready(view: &View, unit: &UnitId, op: &str, epoch: u64) -> Result<Plan<()>, Refusal> {
     let (_, found) = unit_of_op(view, unit, op)?;
     if found.state == UnitState::Ready {
@@ -102,19 +104,19 @@ pub fn ready(view: &View, unit: &UnitId, op: &str, epoch: u64) -> Result<Plan<()
     if found.manifest.is_none() || found.uploading {
         return Err(Refusal::wrong_state(format!("{unit} has no content yet")));
     }
-    let tally = tally(view, unit, &found)?;
-    if tally.live == 0 || tally.present.len() < required(found.policy, tally.live) {
+    let states = target_states(view, unit, &found)?;
+    if states.live == 0 || states.present.len() < required(found.policy, states.live) {
         return Err(Refusal::not_yet(format!("{unit} is not yet on enough nodes")));
     }
     let mut record = found.value.clone();
     record.state = UnitState::Ready;
     record.error = None;
     let mut steps = Steps::new();
-    // Positive control: READY over whatever became of the package meanwhile.
+    // The injected bug omits the preconditions, and so overwrites concurrent changes with READY.
     if !active(Control::ReadyWithoutGuard) {
         steps = steps.unchanged(&key, &found);
-        for (key, copy) in tally.present.iter().take(MAX_GUARDED_COPIES) {
-            // A node that died since the view was read counts for nothing.
+        for (key, copy) in states.present.iter().take(MAX_GUARDED_COPIES) {
+            // A node that has died since the view was read must not count.
             let node = NodeKey { node: key.node.clone() };
             steps = steps.unchanged(key, copy).stands(&node, copy.incarnation);
         }
@@ -123,12 +125,12 @@ pub fn ready(view: &View, unit: &UnitId, op: &str, epoch: u64) -> Result<Plan<()
     Ok(steps.put(&key, &record).answer(()))
 }
 
-/// T4: the coordinator gives the create up; nodes delete what they have. Scope: [`crate::Scope::package`] and the
+/// T4: aborts a create operation, so that the nodes delete their copies. Scope: [`crate::Scope::package`] and the
 /// request.
 pub fn abort(view: &View, unit: &UnitId, op: &str, epoch: u64, reason: &str) -> Result<Plan<()>, Refusal> {
     let key = UnitKey::new(unit);
     match view.get(&key)? {
-        // Undone by now, or being undone: nothing is left to do.
+        // The rollback has finished or is in progress.
         None => return Ok(Plan::already(())),
         Some(found) if found.op == op && found.state == UnitState::Purging => return Ok(Plan::already(())),
         Some(_) => {}
@@ -137,7 +139,7 @@ pub fn abort(view: &View, unit: &UnitId, op: &str, epoch: u64, reason: &str) -> 
     purge(view, &key, &found, Steps::new(), reason)
 }
 
-/// CREATING -> PURGING with a reason, and the request's outcome.
+/// Moves the package from CREATING to PURGING, and records the reason as the request's outcome.
 pub(super) fn purge(
     view: &View,
     key: &UnitKey,
@@ -153,7 +155,7 @@ pub(super) fn purge(
     Ok(steps.put(key, &record).answer(()))
 }
 
-/// Keeps the outcome for a retry of the client's request, if there was one and it is in the view.
+/// Records the outcome for retries of the client's request, if the request has an id and is in the view.
 pub(super) fn settle_request(
     view: &View,
     steps: Steps,
@@ -162,7 +164,7 @@ pub(super) fn settle_request(
 ) -> Result<Steps, Refusal> {
     let Some(id) = &found.request else { return Ok(steps) };
     let key = ReqKey { request: id.clone() };
-    // A reconciler that does not load requests leaves it to the client to find the package gone.
+    // A reconciler does not load requests. The client then learns the outcome by finding the package gone.
     let Ok(Some(req)) = view.get(&key) else { return Ok(steps) };
     let mut record = req.value.clone();
     record.outcome = outcome;
@@ -177,54 +179,57 @@ pub(super) fn creating(
 ) -> Result<(UnitKey, Stored<Unit>), Refusal> {
     let (key, found) = unit_of_op(view, unit, op)?;
     if found.epoch != epoch {
-        return Err(Refusal::fenced(format!("{unit}: node {} took the create over", found.coordinator.node)));
+        return Err(Refusal::fenced(format!(
+            "{unit}: node {} took over as coordinator",
+            found.coordinator.node
+        )));
     }
     if found.state != UnitState::Creating {
-        let why = found.error.clone().unwrap_or_else(|| "it is being removed".into());
-        return Err(Refusal::fenced(format!("{unit} is no longer being created: {why}")));
+        let reason = found.error.clone().unwrap_or_else(|| "it is being removed".into());
+        return Err(Refusal::fenced(format!("{unit} is no longer being created: {reason}")));
     }
     Ok((key, found))
 }
 
-struct Tally {
+struct TargetStates {
     live: usize,
     present: Vec<(CopyKey, Stored<Copy>)>,
     missing: Vec<String>,
     failed: Vec<(String, String, bool)>,
 }
 
-/// Sorts the targets that live by what their rows say; a row of an earlier incarnation says nothing.
-fn tally(view: &View, unit: &UnitId, found: &Unit) -> Result<Tally, Refusal> {
-    let mut tally = Tally { live: 0, present: vec![], missing: vec![], failed: vec![] };
+/// Groups the live targets by the state of their copies. Records of an earlier incarnation are ignored.
+fn target_states(view: &View, unit: &UnitId, found: &Unit) -> Result<TargetStates, Refusal> {
+    let mut states = TargetStates { live: 0, present: vec![], missing: vec![], failed: vec![] };
     let rows = view.under::<CopyKey>(&below(CopyKey::PREFIX, unit))?;
     for target in &found.targets {
         let Some(now) = nodes::current(view, target)? else { continue };
-        tally.live += 1;
+        states.live += 1;
         let row = rows.iter().find(|(key, copy)| {
             key.node == *target && copy.op == found.op && copy.incarnation == now.incarnation
         });
         match row {
-            // Of a register each node says itself what it took over.
+            // In a register operation, each node reports the digest of the files that it adopted.
             Some((_, copy)) if is_other_content(found, copy) => {
-                tally.failed.push((target.clone(), "it holds other files".into(), false));
+                states.failed.push((target.clone(), "its files differ from the manifest".into(), false));
             }
             Some((key, copy)) if copy.state == CopyState::Present => {
-                tally.present.push((key.clone(), copy.clone()));
+                states.present.push((key.clone(), copy.clone()));
             }
             Some((_, copy)) if copy.state == CopyState::Failed => {
-                tally.failed.push((target.clone(), copy.error.clone().unwrap_or_default(), copy.disk_full));
+                states.failed.push((target.clone(), copy.error.clone().unwrap_or_default(), copy.disk_full));
             }
-            _ => tally.missing.push(target.clone()),
+            _ => states.missing.push(target.clone()),
         }
     }
-    Ok(tally)
+    Ok(states)
 }
 
 fn is_other_content(found: &Unit, copy: &Copy) -> bool {
     found.origin == UnitOrigin::Register && copy.state == CopyState::Present && copy.digest != found.manifest
 }
 
-/// Copies that meet the policy, of so many live targets.
+/// Returns the number of copies that meets the policy, given the number of live targets.
 pub(super) fn required(policy: Policy, targets: usize) -> usize {
     let needed = match policy {
         Policy::All => targets,

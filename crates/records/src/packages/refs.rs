@@ -1,5 +1,6 @@
-//! Who holds a package: the jobs that may start on it (with the runs they come from), the attempts that run on it,
-//! the nodes that have a copy. One query, for `icp refs`, for a removal that waits, and for one that is refused.
+//! Lists the references to a package: the jobs that pin it, its running uses and the nodes that have a copy.
+//!
+//! Both `metactl icp refs` and the response to a removal use this query.
 
 use std::collections::BTreeMap;
 
@@ -14,66 +15,66 @@ use crate::record::{CopyState, NodeRef, UnitState};
 use crate::refusal::Refusal;
 use crate::view::View;
 
-/// Everything that holds one package.
+/// The jobs, running uses and nodes that refer to one package.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Refs {
-    /// Its name.
+    /// The package name.
     pub name: String,
-    /// Its version.
+    /// The package version.
     pub version: String,
-    /// Its operation.
+    /// The id of the operation that created the package.
     pub op: String,
-    /// Its state, as recorded.
+    /// The package's recorded state.
     pub status: UnitState,
-    /// Jobs that were admitted with it and are not over: they may start, and start again, on it.
+    /// The active jobs that were admitted with the package. They may start and restart on it.
     pub jobs: Vec<JobHold>,
-    /// What runs on it.
+    /// The running uses of the package.
     pub uses: Vec<UseHold>,
-    /// Nodes that have a row of it.
+    /// The nodes that have a record of a copy.
     pub nodes: Vec<NodeHold>,
 }
 
-/// A job's pin.
+/// A job that has pinned the package.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct JobHold {
-    /// The job.
+    /// The job id.
     #[schema(value_type = String)]
     pub job: JobId,
-    /// The run that admitted it.
+    /// The trigger id of the run that admitted the job.
     #[schema(value_type = String)]
     pub run: TriggerId,
 }
 
-/// A running use.
+/// A running use of the package on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct UseHold {
-    /// Where it runs.
+    /// The node's name.
     pub node: String,
-    /// Who it is: the job's id, or a name of its own.
+    /// The holder: a job id, or the name of another user of the copy.
     pub holder: String,
-    /// The job's attempt.
+    /// The job's attempt number.
     pub attempt: u32,
-    /// The run of the job, if the job is still pinned.
+    /// The trigger id of the job's run, if the job still pins the package.
     #[schema(value_type = Option<String>)]
     pub run: Option<TriggerId>,
-    /// Since when.
+    /// When the use began, in Unix milliseconds.
     pub since_ms: u64,
 }
 
-/// A node's copy.
+/// A node's copy of the package.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct NodeHold {
-    /// The node.
+    /// The node's name.
     pub node: String,
-    /// State of its copy.
+    /// The state of the copy.
     pub status: CopyState,
-    /// Whether the boot that wrote the row lives.
+    /// Whether the node is still registered as the incarnation that reported this state.
     pub alive: bool,
 }
 
 impl Refs {
-    /// What keeps a safe removal from ending, in words: `job JOB` for pins, `HOLDER on NODE` for running uses.
+    /// Lists what a safe removal waits for: `job JOB` for each pin, and `HOLDER on NODE` for each running use.
     pub fn holders(&self) -> Vec<String> {
         let jobs = self.jobs.iter().map(|hold| format!("job {}", hold.job));
         let uses = self.uses.iter().map(|hold| format!("{} on {}", hold.holder, hold.node));
@@ -81,7 +82,7 @@ impl Refs {
     }
 }
 
-/// Who holds the package. Scope: [`crate::Scope::package`].
+/// Returns the references to a package. Scope: [`crate::Scope::package`].
 pub fn refs(view: &View, unit: &UnitId) -> Result<Refs, Refusal> {
     let found = view.get(&UnitKey::new(unit))?;
     let found = found.ok_or_else(|| Refusal::not_found(format!("there is no package {unit}")))?;

@@ -1,4 +1,5 @@
-//! T5, READY -> REMOVING (safe: waits for whoever runs on it), and T6, any state -> PURGING (forced).
+//! Starts the removal of a package: a safe one that waits for its jobs (T5: READY -> REMOVING), or a forced one (T6:
+//! any state -> PURGING).
 
 use meta_client::{Stored, TypedKey};
 use serde::Serialize;
@@ -13,25 +14,25 @@ use crate::record::{ReqOutcome, Unit, UnitState};
 use crate::refusal::{Class, Refusal};
 use crate::view::View;
 
-/// A wish to remove a package.
+/// A request to remove a package.
 #[derive(Debug, Clone)]
 pub struct Remove {
-    /// The package.
+    /// The package to remove.
     pub unit: UnitId,
-    /// Only if it is still this operation; none = whatever is there.
+    /// If set, the package is removed only if it has this operation id.
     pub op: Option<String>,
-    /// Why, for the record: `removed`, `forced by an operator`.
+    /// The reason, which is stored in the package's record.
     pub reason: String,
 }
 
-/// A removal that is going on.
+/// A removal in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Removal {
-    /// The package's operation: with it a caller waits for the end of exactly this package.
+    /// The package's operation id, with which a caller waits for the removal of exactly this package.
     pub op: String,
-    /// The state it is in now.
+    /// The package's new state.
     pub state: UnitState,
-    /// Who holds it. A forced removal does not wait for them.
+    /// The references to the package. A forced removal does not wait for them.
     pub refs: Refs,
 }
 
@@ -39,31 +40,32 @@ pub struct Removal {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, utoipa::ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Preview {
-    /// Its name.
+    /// The package name.
     pub name: String,
-    /// Its version.
+    /// The package version.
     pub version: String,
-    /// Its operation.
+    /// The id of the operation that created the package.
     pub op: String,
-    /// The state it is in.
+    /// The package's current state.
     pub from: UnitState,
-    /// The state it would go to.
+    /// The state that the removal would set.
     pub to: UnitState,
     /// Jobs and running uses that a safe removal would wait for.
     pub waits_for: Vec<String>,
     /// Running uses that a forced removal would end.
     pub ends: Vec<String>,
-    /// Nodes that would delete their copies; one that is away does it when it comes back.
+    /// Nodes that would delete their copies. A node that is down does so when it returns.
     pub deletes: Vec<String>,
-    /// Who holds it.
+    /// The references to the package.
     pub refs: Refs,
 }
 
-/// T5. Repeating it is fine; CREATING is 409 IN_PROGRESS. Scope: [`crate::Scope::package`].
-pub fn remove(view: &View, wish: &Remove) -> Result<Plan<Removal>, Refusal> {
-    let (key, found) = find(view, wish)?;
+/// T5: starts a safe removal. It is idempotent, and fails with 409 `IN_PROGRESS` while the package is CREATING.
+/// Scope: [`crate::Scope::package`].
+pub fn remove(view: &View, request: &Remove) -> Result<Plan<Removal>, Refusal> {
+    let (key, found) = find(view, request)?;
     let removal = |state| {
-        let refs = Refs { status: state, ..refs(view, &wish.unit)? };
+        let refs = Refs { status: state, ..refs(view, &request.unit)? };
         Ok::<_, Refusal>(Removal { op: found.op.clone(), state, refs })
     };
     match found.state {
@@ -72,60 +74,60 @@ pub fn remove(view: &View, wish: &Remove) -> Result<Plan<Removal>, Refusal> {
             Class::InProgress,
             format!(
                 "{} is being created by node {}: wait, or force the removal",
-                wish.unit, found.coordinator.node
+                request.unit, found.coordinator.node
             ),
         )),
         UnitState::Ready => {
             let mut record = found.value.clone();
             record.state = UnitState::Removing;
-            record.error = Some(wish.reason.clone());
+            record.error = Some(request.reason.clone());
             let steps = Steps::new().unchanged(&key, &found).put(&key, &record);
             Ok(steps.answer(removal(UnitState::Removing)?))
         }
     }
 }
 
-/// T6: nodes delete their copies at once, whoever runs on them. A coordinator that still creates it is fenced.
-/// Scope: [`crate::Scope::package`] and the request.
-pub fn force_remove(view: &View, wish: &Remove) -> Result<Plan<Removal>, Refusal> {
-    force_remove_as(view, wish, &Actor::ANONYMOUS)
+/// T6: makes the nodes delete their copies immediately, even if jobs run on them. A coordinator that is still creating
+/// the package is fenced. Scope: [`crate::Scope::package`] and the request.
+pub fn force_remove(view: &View, request: &Remove) -> Result<Plan<Removal>, Refusal> {
+    force_remove_as(view, request, &Actor::ANONYMOUS)
 }
 
 /// Like [`force_remove`], on behalf of a user. A restricted user must own the package, and no job may have pinned it:
 /// the removal would kill that job.
-pub fn force_remove_as(view: &View, wish: &Remove, actor: &Actor) -> Result<Plan<Removal>, Refusal> {
-    let (key, found) = find(view, wish)?;
-    actor.check_force_remove(view, &wish.unit)?;
-    let pins = below(PinKey::PREFIX, &wish.unit);
+pub fn force_remove_as(view: &View, request: &Remove, actor: &Actor) -> Result<Plan<Removal>, Refusal> {
+    let (key, found) = find(view, request)?;
+    actor.check_force_remove(view, &request.unit)?;
+    let pins = below(PinKey::PREFIX, &request.unit);
     let state = UnitState::Purging;
-    let held = Refs { status: state, ..refs(view, &wish.unit)? };
-    let answer = Removal { op: found.op.clone(), state, refs: held };
+    let held = Refs { status: state, ..refs(view, &request.unit)? };
+    let outcome = Removal { op: found.op.clone(), state, refs: held };
     if found.state == UnitState::Purging {
-        return Ok(Plan::already(answer));
+        return Ok(Plan::already(outcome));
     }
     let mut record = found.value.clone();
     record.aborted = found.state == UnitState::Creating;
     record.state = UnitState::Purging;
-    record.error = Some(wish.reason.clone());
+    record.error = Some(request.reason.clone());
     let mut steps =
         Steps::new().unchanged(&key, &found).when(actor.is_restricted(), |steps| steps.empty(&pins));
     if found.state == UnitState::Creating {
-        steps = settle_request(view, steps, &found, ReqOutcome::Failed(wish.reason.clone()))?;
+        steps = settle_request(view, steps, &found, ReqOutcome::Failed(request.reason.clone()))?;
     }
-    Ok(steps.put(&key, &record).delete_prefix(&pins).answer(answer))
+    Ok(steps.put(&key, &record).delete_prefix(&pins).answer(outcome))
 }
 
-/// What [`remove`] or [`force_remove`] would do, or the refusal it would meet. Writes nothing.
+/// Returns what [`remove`] or [`force_remove`] would do, or the error that it would return, without writing.
 /// Scope: [`crate::Scope::package`].
-pub fn preview(view: &View, wish: &Remove, forced: bool) -> Result<Preview, Refusal> {
-    let plan = if forced { force_remove(view, wish)? } else { remove(view, wish)? };
+pub fn preview(view: &View, request: &Remove, forced: bool) -> Result<Preview, Refusal> {
+    let plan = if forced { force_remove(view, request)? } else { remove(view, request)? };
     let Removal { op, state, .. } = plan.answer(view.revision());
-    let refs = refs(view, &wish.unit)?;
+    let refs = refs(view, &request.unit)?;
     let running = refs.uses.iter().map(|hold| format!("{} on {}", hold.holder, hold.node)).collect();
     let waits = state == UnitState::Removing;
     Ok(Preview {
-        name: wish.unit.name.clone(),
-        version: wish.unit.version.clone(),
+        name: request.unit.name.clone(),
+        version: request.unit.version.clone(),
         op,
         from: refs.status,
         to: state,
@@ -136,13 +138,11 @@ pub fn preview(view: &View, wish: &Remove, forced: bool) -> Result<Preview, Refu
     })
 }
 
-fn find(view: &View, wish: &Remove) -> Result<(UnitKey, Stored<Unit>), Refusal> {
-    let key = UnitKey::new(&wish.unit);
+fn find(view: &View, request: &Remove) -> Result<(UnitKey, Stored<Unit>), Refusal> {
+    let key = UnitKey::new(&request.unit);
     match view.get(&key)? {
-        Some(found) if wish.op.as_ref().is_none_or(|op| *op == found.op) => Ok((key, found)),
-        Some(_) => {
-            Err(Refusal::not_found(format!("that package {} is gone: another has its name", wish.unit)))
-        }
-        None => Err(Refusal::not_found(format!("there is no package {}", wish.unit))),
+        Some(found) if request.op.as_ref().is_none_or(|op| *op == found.op) => Ok((key, found)),
+        Some(_) => Err(Refusal::not_found(format!("package {} was removed and created again", request.unit))),
+        None => Err(Refusal::not_found(format!("there is no package {}", request.unit))),
     }
 }

@@ -1,12 +1,13 @@
-//! T1, absent -> CREATING: one transaction takes name and version, before any bytes move to other nodes.
-//! Two coordinators: exactly one transaction finds the key absent, the other reads the winner.
+//! Reserves a package's name and version (T1: absent -> CREATING) before any bytes are sent to other nodes.
+//!
+//! If two coordinators race, exactly one transaction finds the key absent, and the other reads the winner's record.
 
 use meta_client::Stored;
 use meta_types::LeaseId;
 
 use super::content_named::{check_content, is_content_named};
 use super::hold_manifest;
-use super::replicate::in_turn;
+use super::replicate::ranked_nodes;
 use crate::keys::{NameKey, NodeKey, ReqKey, UnitKey};
 use crate::names::UnitId;
 use crate::nodes;
@@ -18,73 +19,73 @@ use crate::record::{
 use crate::refusal::{Class, Refusal};
 use crate::view::View;
 
-/// Which nodes are to hold a package.
+/// Selects the nodes that should hold a package.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Targets {
-    /// Every server node that lives now.
+    /// Every server node that is alive now.
     Live,
-    /// So many of them, the coordinator first.
+    /// This number of live server nodes, starting with the coordinator.
     Some(u32),
-    /// These.
+    /// The nodes with these names.
     Named(Vec<String>),
 }
 
-/// A wish to create or register a package.
+/// A request to create or register a package.
 #[derive(Debug, Clone)]
 pub struct Reserve {
-    /// The package.
+    /// The package's name and version.
     pub unit: UnitId,
-    /// The new operation: 32 random hex digits.
+    /// The new operation id: 32 random hex digits.
     pub op: String,
-    /// How it comes about.
+    /// How the package is created.
     pub origin: UnitOrigin,
-    /// Who carries it: a live server node.
+    /// The live server node that coordinates the operation.
     pub coordinator: NodeRef,
-    /// Digest and files, if they are known by now.
+    /// The digest and the file list, if they are already known.
     pub manifest: Option<(String, Manifest)>,
-    /// The files are known, their bytes are still to come: targets wait for [`super::announce`].
+    /// True if the manifest is known but the files are not yet uploaded. Targets then wait for [`super::announce`].
     pub uploading: bool,
-    /// Which nodes are to hold it.
+    /// The nodes that should hold the package.
     pub targets: Targets,
-    /// How many of them must, before it is READY.
+    /// How many targets must hold the package before it is READY.
     pub policy: Policy,
-    /// The client's request id and the lease its outcome is kept on.
+    /// The client's request id, and the retention lease for its outcome.
     pub request: Option<(String, LeaseId)>,
-    /// Wall clock, shown only.
+    /// The wall-clock time, for display only.
     pub now_ms: u64,
-    /// Of a register: the directory on each target whose files are to be copied.
+    /// For a register operation, the directory on each target to copy the files from.
     pub from: Option<String>,
 }
 
-/// What became of the wish.
+/// The result of a reservation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reserved {
-    /// It is CREATING under our operation, on these targets.
+    /// The package is CREATING under the request's operation id.
     Started {
-        /// Nodes that are to hold it.
+        /// The nodes that should hold the package.
         targets: Vec<String>,
     },
-    /// It is READY already. With the digest in the request it has the same content; without it, the caller compares
-    /// what it receives with this digest.
+    /// The package is already READY. If the request had a digest, the content is the same. Otherwise the caller
+    /// compares the files that it receives with `digest`.
     Ready {
-        /// Its operation.
+        /// The existing package's operation id.
         op: String,
-        /// Its digest.
+        /// The existing package's digest.
         digest: Option<String>,
     },
-    /// The same request is being carried out as this operation: wait for that.
+    /// An earlier attempt of the same request is in progress. The caller waits for that operation.
     Joined {
-        /// The operation.
+        /// The id of the operation to wait for.
         op: String,
     },
 }
 
 /// Reserves name and version. Scope: [`crate::Scope::package`], the manifest, the request.
-pub fn reserve(view: &View, wish: &Reserve) -> Result<Plan<Reserved>, Refusal> {
-    reserve_as(view, wish, false, &Actor::ANONYMOUS)
+pub fn reserve(view: &View, request: &Reserve) -> Result<Plan<Reserved>, Refusal> {
+    reserve_as(view, request, false, &Actor::ANONYMOUS)
 }
 
-/// The same for a package whose executable bits and empty directories are recorded ([`Unit::records_modes`]).
+/// Like [`reserve`], for a package that records executable bits and empty directories ([`Unit::records_modes`]).
 pub fn reserve_with_modes(view: &View, request: &Reserve) -> Result<Plan<Reserved>, Refusal> {
     reserve_as(view, request, true, &Actor::ANONYMOUS)
 }
@@ -101,47 +102,48 @@ pub fn check_create(view: &View, unit: &UnitId, actor: &Actor) -> Result<(), Ref
 /// Reserves on behalf of a user, who becomes the owner of the package, and of its name if that is new.
 pub fn reserve_as(
     view: &View,
-    wish: &Reserve,
+    request: &Reserve,
     records_modes: bool,
     actor: &Actor,
 ) -> Result<Plan<Reserved>, Refusal> {
-    let key = UnitKey::new(&wish.unit);
+    let key = UnitKey::new(&request.unit);
     let found = view.get(&key)?;
     if let Some(found) = &found
-        && found.op == wish.op
+        && found.op == request.op
     {
         return Ok(Plan::already(Reserved::Started { targets: found.targets.clone() }));
     }
-    if let Some(answer) = answered_before(view, wish)? {
-        return answer.map(Plan::already);
+    if let Some(outcome) = earlier_outcome(view, request)? {
+        return outcome.map(Plan::already);
     }
     if let Some(found) = &found {
-        return occupied(view, wish, found).map(Plan::already);
+        return occupied(view, request, found).map(Plan::already);
     }
-    check_create(view, &wish.unit, actor)?;
-    if actor.is_restricted() && is_content_named(&wish.unit) {
-        check_content(&wish.unit, wish.manifest.as_ref().map(|(_, manifest)| manifest))?;
+    check_create(view, &request.unit, actor)?;
+    if actor.is_restricted() && is_content_named(&request.unit) {
+        check_content(&request.unit, request.manifest.as_ref().map(|(_, manifest)| manifest))?;
     }
-    if !nodes::is_alive(view, &wish.coordinator)? {
+    if !nodes::is_alive(view, &request.coordinator)? {
         return Err(Refusal::fenced(format!(
-            "node {}: this boot's registration is gone",
-            wish.coordinator.node
+            "node {}: its registration has expired or was replaced",
+            request.coordinator.node
         )));
     }
-    let targets = choose_targets(view, wish)?;
-    let steps =
-        Steps::new().absent(&key).stands(&NodeKey::new(&wish.coordinator.node), wish.coordinator.incarnation);
-    let steps = take_name(view, steps, &wish.unit, actor)?;
-    let steps = match &wish.manifest {
-        Some((digest, manifest)) => hold_manifest(view, steps, &wish.unit, digest, manifest)?,
+    let targets = choose_targets(view, request)?;
+    let steps = Steps::new()
+        .absent(&key)
+        .stands(&NodeKey::new(&request.coordinator.node), request.coordinator.incarnation);
+    let steps = take_name(view, steps, &request.unit, actor)?;
+    let steps = match &request.manifest {
+        Some((digest, manifest)) => hold_manifest(view, steps, &request.unit, digest, manifest)?,
         None => steps,
     };
-    let steps = remember_request(view, steps, wish)?;
-    let mut unit = Unit { extra: actor.stamp(), ..new_unit(wish, targets.clone()) };
+    let steps = remember_request(view, steps, request)?;
+    let mut unit = Unit { extra: actor.stamp(), ..new_unit(request, targets.clone()) };
     if records_modes && !supporting_modes(view, targets.clone())?.is_empty() {
         unit.set_records_modes();
     }
-    if needs_modes(wish) {
+    if needs_modes(request) {
         unit.require(Capability::FILE_MODES);
     }
     Ok(steps.put(&key, &unit).answer(Reserved::Started { targets }))
@@ -178,52 +180,52 @@ fn eligible(view: &View, request: &Reserve, live: Vec<String>) -> Result<Vec<Str
     }
 }
 
-fn new_unit(wish: &Reserve, targets: Vec<String>) -> Unit {
-    let manifest = wish.manifest.as_ref();
+fn new_unit(request: &Reserve, targets: Vec<String>) -> Unit {
+    let manifest = request.manifest.as_ref();
     Unit {
-        op: wish.op.clone(),
+        op: request.op.clone(),
         state: UnitState::Creating,
-        origin: wish.origin,
-        coordinator: wish.coordinator.clone(),
+        origin: request.origin,
+        coordinator: request.coordinator.clone(),
         epoch: 1,
         manifest: manifest.map(|(digest, _)| digest.clone()),
-        uploading: wish.uploading && manifest.is_some(),
+        uploading: request.uploading && manifest.is_some(),
         bytes: manifest.map_or(0, |(_, manifest)| manifest.bytes()),
         files: manifest.map_or(0, |(_, manifest)| manifest.files.len() as u64),
-        policy: wish.policy,
+        policy: request.policy,
         targets,
         error: None,
         aborted: false,
-        request: wish.request.as_ref().map(|(id, _)| id.clone()),
-        created_at_ms: wish.now_ms,
-        from: wish.from.clone(),
+        request: request.request.as_ref().map(|(id, _)| id.clone()),
+        created_at_ms: request.now_ms,
+        from: request.from.clone(),
         extra: Default::default(),
     }
 }
 
-/// The answer of an earlier try of the same request.
+/// Returns the outcome of an earlier attempt of the same request, if there was one.
 #[allow(clippy::type_complexity)]
-fn answered_before(view: &View, wish: &Reserve) -> Result<Option<Result<Reserved, Refusal>>, Refusal> {
-    let Some((id, _)) = &wish.request else { return Ok(None) };
+fn earlier_outcome(view: &View, request: &Reserve) -> Result<Option<Result<Reserved, Refusal>>, Refusal> {
+    let Some((id, _)) = &request.request else { return Ok(None) };
     let Some(req) = view.get(&ReqKey { request: id.clone() })? else { return Ok(None) };
-    if req.unit != wish.unit {
-        let text = format!("request {id} was about {}: use another request id", req.unit);
+    if req.unit != request.unit {
+        let text = format!("request id {id} was already used for {}: use another request id", req.unit);
         return Ok(Some(Err(Refusal::new(Class::Different, text))));
     }
     Ok(Some(match &req.outcome {
         ReqOutcome::Running => Ok(Reserved::Joined { op: req.op.clone() }),
         ReqOutcome::Ok => {
-            Ok(Reserved::Ready { op: req.op.clone(), digest: wish.manifest.as_ref().map(|m| m.0.clone()) })
+            Ok(Reserved::Ready { op: req.op.clone(), digest: request.manifest.as_ref().map(|m| m.0.clone()) })
         }
         ReqOutcome::Failed(reason) => Err(Refusal::wrong_state(reason.clone())),
     }))
 }
 
-/// The four answers when the name is taken.
-fn occupied(view: &View, wish: &Reserve, found: &Stored<Unit>) -> Result<Reserved, Refusal> {
-    let unit = &wish.unit;
+/// Returns the result for a name and version that already exist, which depends on that package's state.
+fn occupied(view: &View, request: &Reserve, found: &Stored<Unit>) -> Result<Reserved, Refusal> {
+    let unit = &request.unit;
     match found.state {
-        UnitState::Ready => match (&wish.manifest, &found.manifest) {
+        UnitState::Ready => match (&request.manifest, &found.manifest) {
             (Some((ours, _)), Some(theirs)) if ours != theirs => Err(Refusal::new(
                 Class::Exists,
                 format!("{unit} already exists with other content: remove it first or use another version"),
@@ -237,32 +239,29 @@ fn occupied(view: &View, wish: &Reserve, found: &Stored<Unit>) -> Result<Reserve
         UnitState::Creating => Err(Refusal::new(
             Class::InProgress,
             format!(
-                "{unit} is being created by node {}, which is lost: it is undone soon",
+                "{unit} is being created by node {}, which was lost: the operation will be rolled back shortly",
                 found.coordinator.node
             ),
         )
         .for_now()),
         UnitState::Removing => {
-            Err(Refusal::new(Class::Removing, format!("{unit} is being removed and still in use: try later")))
+            Err(Refusal::new(Class::Removing, format!("{unit} is being removed and still in use: try again later")))
         }
         UnitState::Purging => {
-            Err(Refusal::new(Class::Removing, format!("{unit} is being deleted on its nodes: try later"))
+            Err(Refusal::new(Class::Removing, format!("{unit} is being deleted on its nodes: try again later"))
                 .for_now())
         }
     }
 }
 
-/// Takes the lower-case name, or stands on it if an earlier version took it.
+/// Reserves the lower-case name. If another version has already done so, requires that its record is unchanged.
 fn take_name(view: &View, steps: Steps, unit: &UnitId, actor: &Actor) -> Result<Steps, Refusal> {
     let key = NameKey::of(&unit.name);
     match view.get(&key)? {
         Some(held) if held.name == unit.name => Ok(steps.unchanged(&key, &held)),
         Some(held) => Err(Refusal::new(
             Class::NameCase,
-            format!(
-                "package {} exists: {} differs from it only in upper and lower case",
-                held.name, unit.name
-            ),
+            format!("package {} exists: {} differs from it only in letter case", held.name, unit.name),
         )),
         None => {
             let record = NameHolder { name: unit.name.clone(), extra: actor.stamp() };
@@ -271,32 +270,32 @@ fn take_name(view: &View, steps: Steps, unit: &UnitId, actor: &Actor) -> Result<
     }
 }
 
-fn remember_request(view: &View, steps: Steps, wish: &Reserve) -> Result<Steps, Refusal> {
-    let Some((id, lease)) = &wish.request else { return Ok(steps) };
+fn remember_request(view: &View, steps: Steps, request: &Reserve) -> Result<Steps, Refusal> {
+    let Some((id, lease)) = &request.request else { return Ok(steps) };
     let key = ReqKey { request: id.clone() };
-    debug_assert!(view.get(&key)?.is_none(), "an earlier answer was looked for");
-    let kind = if wish.origin == UnitOrigin::Register { "register" } else { "create" };
+    debug_assert!(view.get(&key)?.is_none(), "a known request id is handled before the reservation");
+    let kind = if request.origin == UnitOrigin::Register { "register" } else { "create" };
     let record = Req {
         kind: kind.into(),
-        unit: wish.unit.clone(),
-        op: wish.op.clone(),
+        unit: request.unit.clone(),
+        op: request.op.clone(),
         outcome: ReqOutcome::Running,
         extra: Default::default(),
     };
     Ok(steps.absent(&key).put_leased(&key, &record, *lease))
 }
 
-fn choose_targets(view: &View, wish: &Reserve) -> Result<Vec<String>, Refusal> {
-    let live = in_turn(view, &wish.op)?;
+fn choose_targets(view: &View, request: &Reserve) -> Result<Vec<String>, Refusal> {
+    let live = ranked_nodes(view, &request.op)?;
     if live.is_empty() {
         return Err(no_server_node());
     }
-    let live = eligible(view, wish, live)?;
-    match &wish.targets {
+    let live = eligible(view, request, live)?;
+    match &request.targets {
         Targets::Live => Ok(sorted(live)),
         Targets::Named(names) => {
             if names.is_empty() {
-                return Err(Refusal::bad_request("no target node is named"));
+                return Err(Refusal::bad_request("the list of target nodes is empty"));
             }
             if let Some(missing) = names.iter().find(|name| !live.contains(name)) {
                 return Err(Refusal::bad_request(format!("{missing} is not a live server node")));
@@ -306,7 +305,7 @@ fn choose_targets(view: &View, wish: &Reserve) -> Result<Vec<String>, Refusal> {
             Ok(names)
         }
         Targets::Some(count) => {
-            let first = wish.coordinator.node.clone();
+            let first = request.coordinator.node.clone();
             let rest = live.into_iter().filter(|node| *node != first);
             Ok(std::iter::once(first.clone()).chain(rest).take((*count).max(1) as usize).collect())
         }
@@ -318,7 +317,10 @@ fn sorted(mut names: Vec<String>) -> Vec<String> {
     names
 }
 
-/// Nobody can hold or run code.
-pub(crate) fn no_server_node() -> Refusal {
-    Refusal::new(Class::NoServerNode, "no server node lives: start a jobmaster or set single.enable=false")
+/// Returns the error for a cluster without a live server node.
+fn no_server_node() -> Refusal {
+    Refusal::new(
+        Class::NoServerNode,
+        "no server node is alive: start a JobMaster process, or set jobmanager.jobmaster.single.enable=false",
+    )
 }

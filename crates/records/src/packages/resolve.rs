@@ -1,4 +1,4 @@
-//! From what a user wrote (`NAME`, `NAME:VERSION`, `NAME:latest`) to a package of exactly one operation.
+//! Resolves a user's `NAME`, `NAME:VERSION` or `NAME:latest` to a package and its operation id.
 
 use semver::Version;
 
@@ -9,8 +9,8 @@ use crate::record::{PackageRef, UnitState};
 use crate::refusal::{Class, Refusal};
 use crate::view::View;
 
-/// The package meant by `text`; it must be READY. No version or `latest` is the newest SemVer release that is READY.
-/// Scope: the versions of the name.
+/// Returns the READY package that `text` names. Without a version, or with `latest`, it is the newest SemVer release
+/// that is READY. Scope: the versions of the name.
 pub fn resolve(view: &View, text: &str) -> Result<PackageRef, Refusal> {
     let (name, version) = text.split_once(':').unwrap_or((text, LATEST));
     check_name(name)?;
@@ -26,11 +26,11 @@ pub fn resolve(view: &View, text: &str) -> Result<PackageRef, Refusal> {
     }
     let newest = releases.into_iter().max_by(|a, b| a.0.cmp(&b.0));
     newest.map(|(_, package)| package).ok_or_else(|| {
-        Refusal::not_found(format!("package {name} has no release that is READY: name a version"))
+        Refusal::not_found(format!("package {name} has no release that is READY: specify a version"))
     })
 }
 
-/// The package, if code may start on it. Scope: the package's key.
+/// Returns a reference to the package, or fails unless it is READY. Scope: the package's key.
 pub fn ready_package(view: &View, unit: &UnitId) -> Result<PackageRef, Refusal> {
     match view.get(&UnitKey::new(unit))? {
         Some(found) if found.state == UnitState::Ready => {
@@ -44,7 +44,7 @@ pub fn ready_package(view: &View, unit: &UnitId) -> Result<PackageRef, Refusal> 
     }
 }
 
-/// Guard of an admission: the package is READY under the operation that was read, and stays as it was.
+/// Checks that the package is READY with the expected operation id, and adds the precondition that it is unchanged.
 pub(crate) fn guard_ready(view: &View, steps: Steps, package: &PackageRef) -> Result<Steps, Refusal> {
     let key = UnitKey::new(&package.unit);
     let ready = ready_package(view, &package.unit)?;

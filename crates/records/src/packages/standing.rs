@@ -1,4 +1,4 @@
-//! How far a package is from being usable on the nodes somebody waits for: what `icp wait` looks at.
+//! Reports whether a package is usable on a set of nodes, for `metactl icp wait`.
 
 use std::str::FromStr;
 
@@ -10,14 +10,14 @@ use crate::record::{CopyState, NodeRef, Policy, Unit, UnitState};
 use crate::refusal::Refusal;
 use crate::view::View;
 
-/// The nodes somebody waits for.
+/// The nodes on which the caller waits for a package.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Wanted {
-    /// Every target that lives, as a create with this policy counts them.
+    /// Every live target.
     All,
-    /// More than half of the targets that live.
+    /// More than half of the live targets.
     Majority,
-    /// Exactly these, targets or not.
+    /// Exactly these nodes, whether or not they are targets.
     Named(Vec<String>),
 }
 
@@ -37,43 +37,43 @@ impl FromStr for Wanted {
     }
 }
 
-/// How it stands.
+/// A package's availability on the wanted nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Standing {
     /// There is no such package.
     Absent,
-    /// READY, and PRESENT on as many of the wanted nodes as needed.
+    /// The package is READY, and PRESENT on enough of the wanted nodes.
     Usable {
-        /// Those nodes.
+        /// The wanted nodes that have the package.
         on: Vec<String>,
     },
-    /// Not yet.
+    /// The package is not usable yet.
     Waiting {
-        /// The package's operation: another one later is another package.
+        /// The package's operation id. If it changes, the package was replaced.
         op: String,
         /// The package's state.
         state: UnitState,
-        /// Wanted nodes that have it.
+        /// The number of wanted nodes that have the package.
         present: usize,
-        /// How many must.
+        /// The number of wanted nodes that must have it.
         needed: usize,
-        /// The others, and how each stands.
+        /// The remaining nodes, each with its status.
         missing: Vec<(String, String)>,
     },
-    /// It never will be: it is being removed, or its create failed.
+    /// The package will not become usable: it is being removed, or its create operation failed.
     Over {
-        /// Why.
+        /// The reason, as a message for users.
         why: String,
     },
 }
 
-/// How a package stands. Scope: [`crate::Scope::package`].
+/// Returns a package's availability on the wanted nodes. Scope: [`crate::Scope::package`].
 pub fn standing(view: &View, unit: &UnitId, wanted: &Wanted) -> Result<Standing, Refusal> {
     let Some(found) = view.get(&UnitKey::new(unit))? else { return Ok(Standing::Absent) };
     let reason = || found.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
     match found.state {
         UnitState::Purging if found.aborted => {
-            return Ok(Standing::Over { why: format!("the create of {unit} failed{}", reason()) });
+            return Ok(Standing::Over { why: format!("creating {unit} failed{}", reason()) });
         }
         UnitState::Removing | UnitState::Purging => {
             return Ok(Standing::Over { why: format!("{unit} is being removed{}", reason()) });
@@ -87,9 +87,9 @@ pub fn standing(view: &View, unit: &UnitId, wanted: &Wanted) -> Result<Standing,
     };
     let (mut on, mut missing) = (Vec::new(), Vec::new());
     for node in nodes {
-        match stands_at(view, unit, &found, &node)? {
+        match status_on(view, unit, &found, &node)? {
             None => on.push(node),
-            Some(how) => missing.push((node, how)),
+            Some(status) => missing.push((node, status)),
         }
     }
     if found.state == UnitState::Ready && on.len() >= needed {
@@ -98,7 +98,7 @@ pub fn standing(view: &View, unit: &UnitId, wanted: &Wanted) -> Result<Standing,
     Ok(Standing::Waiting { op: found.op.clone(), state: found.state, present: on.len(), needed, missing })
 }
 
-/// Names among the wanted ones that mean nothing to the cluster: no live node, no target, no row.
+/// Returns the wanted names that are neither a live server node, nor a target, nor the node of a copy record.
 /// Scope: [`crate::Scope::package`].
 pub fn unknown_nodes(view: &View, unit: &UnitId, wanted: &Wanted) -> Result<Vec<String>, Refusal> {
     let Wanted::Named(names) = wanted else { return Ok(Vec::new()) };
@@ -114,7 +114,7 @@ pub fn unknown_nodes(view: &View, unit: &UnitId, wanted: &Wanted) -> Result<Vec<
     Ok(unknown)
 }
 
-/// The targets that live, and how many of them must have it; one at least, so that nobody is told "on all of none".
+/// Returns the live targets and how many must have the package. That is at least one, so an empty set never succeeds.
 fn targets(view: &View, found: &Unit, policy: Policy) -> Result<(Vec<String>, usize), Refusal> {
     let mut live = Vec::new();
     for target in &found.targets {
@@ -126,27 +126,27 @@ fn targets(view: &View, found: &Unit, policy: Policy) -> Result<(Vec<String>, us
     Ok((live, needed))
 }
 
-/// `None` if the node has it; else how it stands there.
-fn stands_at(view: &View, unit: &UnitId, found: &Unit, node: &String) -> Result<Option<String>, Refusal> {
+/// Returns `None` if the node has the package, and otherwise its status as a message for users.
+fn status_on(view: &View, unit: &UnitId, found: &Unit, node: &String) -> Result<Option<String>, Refusal> {
     let row = view.get(&CopyKey::new(unit, node))?.filter(|row| row.op == found.op);
     let Some(row) = row else {
         let lives = nodes::current(view, node)?.is_some();
         return Ok(Some(match (lives, found.targets.contains(node)) {
             (false, _) => "not alive".to_owned(),
             (true, true) => "waiting".to_owned(),
-            (true, false) => format!("no target: metactl icp pull {unit} --node {node} brings it there"),
+            (true, false) => format!("not a target: fetch it with metactl icp pull {unit} --node {node}"),
         }));
     };
     let writer = NodeRef { node: node.clone(), incarnation: row.incarnation };
     if !nodes::is_alive(view, &writer)? {
-        return Ok(Some("not alive, or started anew a moment ago".to_owned()));
+        return Ok(Some("not alive, or just restarted".to_owned()));
     }
-    let why = row.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
+    let detail = row.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
     Ok(match row.state {
         CopyState::Present => None,
         CopyState::Fetching => Some("FETCHING".to_owned()),
-        CopyState::Failed => Some(format!("FAILED{why}")),
+        CopyState::Failed => Some(format!("FAILED{detail}")),
         CopyState::Draining => Some("DRAINING".to_owned()),
-        CopyState::Corrupt => Some(format!("CORRUPT{why}")),
+        CopyState::Corrupt => Some(format!("CORRUPT{detail}")),
     })
 }

@@ -1,5 +1,5 @@
-//! What users see of packages: records joined with live nodes, uses and pins. DEGRADED and LOST are derived here and
-//! nowhere stored.
+//! Joins packages with their copies, uses, pins and the live nodes, for display. DEGRADED and LOST are derived here,
+//! and never stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,27 +18,27 @@ use crate::view::View;
 /// One package in the cluster, as `/icp` shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct PackageStatus {
-    /// Its name.
+    /// The package name.
     pub name: String,
-    /// Its version.
+    /// The package version.
     pub version: String,
     /// CREATING, READY, DEGRADED, LOST, REMOVING or PURGING.
     pub status: &'static str,
-    /// The node that carries or carried its create.
+    /// The node that coordinates or coordinated the package's creation.
     pub coordinator: String,
-    /// Its rows, one a node: those that have it and those that should.
+    /// One entry for each node that has a copy or, while the package is CREATING, is a target.
     pub nodes: Vec<CopyStatus>,
-    /// Its operation.
+    /// The id of the operation that created the package.
     pub op: String,
-    /// BLAKE3 of its manifest.
+    /// The BLAKE3 digest of the package's manifest.
     pub digest: Option<String>,
-    /// Bytes of all files.
+    /// The total size of the files, in bytes.
     pub bytes: u64,
-    /// Number of files.
+    /// The number of files.
     pub files: u64,
-    /// Jobs that may start on it.
+    /// The ids of the active jobs that have pinned the package.
     pub jobs: Vec<String>,
-    /// Why it failed or is removed.
+    /// Why the creation failed, or why the package is being removed.
     pub error: Option<String>,
 }
 
@@ -46,35 +46,35 @@ pub struct PackageStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CopyStatus {
-    /// The node.
+    /// The node's name.
     pub node: String,
-    /// FETCHING, PRESENT, FAILED, DRAINING, CORRUPT, or WAITING for a target without a row.
+    /// FETCHING, PRESENT, FAILED, DRAINING, CORRUPT, or WAITING for a target that has not reported yet.
     pub status: &'static str,
-    /// Running uses there.
+    /// The number of running uses on this node.
     pub usage_count: usize,
-    /// Who they are.
+    /// The holders of those uses, usually job ids.
     pub holders: Vec<String>,
-    /// Bytes verified.
+    /// The number of bytes verified.
     pub bytes: u64,
-    /// What went wrong.
+    /// Why the copy is FAILED or CORRUPT.
     pub error: Option<String>,
-    /// Whether the boot that wrote the row lives.
+    /// Whether the node is still registered as the incarnation that reported this status.
     pub alive: bool,
 }
 
-/// One package. Scope: [`crate::Scope::package`].
+/// Returns the status of one package. Scope: [`crate::Scope::package`].
 pub fn package_status(view: &View, unit: &UnitId) -> Result<PackageStatus, Refusal> {
     let found = view.get(&UnitKey::new(unit))?;
     let found = found.ok_or_else(|| Refusal::not_found(format!("there is no package {unit}")))?;
     join(view, unit, &found)
 }
 
-/// Every package, by name and version. Scope: [`crate::Scope::packages`].
+/// Returns the status of every package, sorted by name and version. Scope: [`crate::Scope::packages`].
 pub fn packages(view: &View) -> Result<Vec<PackageStatus>, Refusal> {
     view.all::<UnitKey>()?.iter().map(|(key, found)| join(view, &key.unit, found)).collect()
 }
 
-/// Every version of a name. Scope: [`crate::Scope::packages`].
+/// Returns the status of every version of a name. Scope: [`crate::Scope::packages`].
 pub fn versions_status(view: &View, name: &str) -> Result<Vec<PackageStatus>, Refusal> {
     crate::names::check_name(name)?;
     let found: Vec<PackageStatus> = view

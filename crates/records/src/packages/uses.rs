@@ -1,5 +1,7 @@
-//! Running uses: a key on the node's lease while something runs on the node's copy. Starting is one transaction with
-//! the package's state and the copy's row, so "checked READY, then started on deleted files" cannot happen.
+//! Records running uses. A use is a key, attached to the node's lease, that exists while something runs on a copy.
+//!
+//! The transaction that creates it also checks the package's state and the copy's record, so the files cannot be
+//! deleted between the check and the start.
 
 use meta_types::{LeaseId, Revision};
 
@@ -12,86 +14,91 @@ use crate::record::{CopyState, NodeRef, UnitState, Use};
 use crate::refusal::{Class, Refusal};
 use crate::view::View;
 
-/// A start on a node's copy.
+/// A request to begin a use of a node's copy.
 #[derive(Debug, Clone)]
 pub struct BeginUse {
-    /// The package.
+    /// The package's name and version.
     pub unit: UnitId,
-    /// Its operation, as the job was admitted with.
+    /// The package's operation id at the job's admission.
     pub op: String,
-    /// The boot that starts.
+    /// The node that uses its copy.
     pub me: NodeRef,
-    /// Its lease.
+    /// The node's lease.
     pub lease: LeaseId,
-    /// Who holds: the job's id, or a name of its own.
+    /// The holder: a job id, or the name of another user of the copy.
     pub holder: String,
-    /// The job, if it has a pin: lets it start while REMOVING.
+    /// The job, if the holder is one. Its pin allows a start while the package is REMOVING.
     pub job: Option<JobId>,
-    /// The epoch of the job's owner, if it is owned: what is written late, after the job was given back, would stay
-    /// in use as long as the node lives.
+    /// The epoch of the job's owner. It fences a write that arrives after the job was released, which would otherwise
+    /// leak the use for as long as the node is alive.
     pub epoch: Option<Revision>,
-    /// The job's attempt.
+    /// The job's attempt number.
     pub attempt: u32,
-    /// Wall clock, shown only.
+    /// The wall-clock time, for display only.
     pub now_ms: u64,
 }
 
 /// Begins a use. Scope: [`crate::Scope::package`] and the job's owner ([`crate::Scope::and_key`]).
-pub fn begin_use(view: &View, wish: &BeginUse) -> Result<Plan<()>, Refusal> {
-    if !nodes::is_alive(view, &wish.me)? {
-        return Err(Refusal::fenced(format!("node {}: this boot's registration is gone", wish.me.node)));
+pub fn begin_use(view: &View, request: &BeginUse) -> Result<Plan<()>, Refusal> {
+    if !nodes::is_alive(view, &request.me)? {
+        return Err(Refusal::fenced(format!(
+            "node {}: its registration has expired or was replaced",
+            request.me.node
+        )));
     }
-    let owner = wish.job.as_ref().zip(wish.epoch).map(|(job, epoch)| (JobOwnerKey::new(job), epoch));
+    let owner = request.job.as_ref().zip(request.epoch).map(|(job, epoch)| (JobOwnerKey::new(job), epoch));
     if let Some((key, epoch)) = &owner
         && view.get(key)?.is_none_or(|owner| owner.create_revision != *epoch)
     {
-        return Err(Refusal::fenced(format!("job {}: epoch {epoch} is over", key.job)));
+        return Err(Refusal::fenced(format!("job {}: epoch {epoch} is no longer current", key.job)));
     }
-    let refuse = |why: &str| {
-        Err(Refusal::new(Class::UnitNotReady, format!("package {} is not READY: it {why}", wish.unit)))
+    let reject = |reason: &str| {
+        Err(Refusal::new(Class::UnitNotReady, format!("package {} is not READY: it {reason}", request.unit)))
     };
-    let Ok((unit_key, unit)) = unit_of_op(view, &wish.unit, &wish.op) else { return refuse("is gone") };
-    let copy_key = CopyKey::new(&wish.unit, &wish.me.node);
-    let copy = view.get(&copy_key)?.filter(|copy| copy.op == wish.op);
-    let pin_key = wish.job.as_ref().map(|job| PinKey::new(&wish.unit, job));
+    let Ok((unit_key, unit)) = unit_of_op(view, &request.unit, &request.op) else {
+        return reject("no longer exists");
+    };
+    let copy_key = CopyKey::new(&request.unit, &request.me.node);
+    let copy = view.get(&copy_key)?.filter(|copy| copy.op == request.op);
+    let pin_key = request.job.as_ref().map(|job| PinKey::new(&request.unit, job));
     let pin = match &pin_key {
-        Some(key) => view.get(key)?.filter(|pin| pin.op == wish.op),
+        Some(key) => view.get(key)?.filter(|pin| pin.op == request.op),
         None => None,
     };
     let pinned = pin.is_some();
     match unit.state {
         UnitState::Ready => {}
         UnitState::Removing if pinned => {}
-        UnitState::Removing => return refuse("is being removed"),
-        UnitState::Creating => return refuse("is being created"),
-        UnitState::Purging => return refuse("is being deleted"),
+        UnitState::Removing => return reject("is being removed"),
+        UnitState::Creating => return reject("is being created"),
+        UnitState::Purging => return reject("is being deleted"),
     }
     let copy = match copy {
         Some(copy) if copy.state == CopyState::Present => copy,
         Some(copy) if copy.state == CopyState::Draining && pinned => copy,
-        // The package is fine; this copy of it is being fetched, or was found damaged a moment ago. The job is not to
-        // fail for that: it goes on elsewhere, or here a little later.
+        // The package is usable, but this copy is being fetched or was just found damaged. That must not fail the job,
+        // which can start elsewhere, or here later.
         _ => {
             return Err(Refusal::not_yet(format!(
-                "package {} is not on node {} now",
-                wish.unit, wish.me.node
+                "package {} is not currently available on node {}",
+                request.unit, request.me.node
             )));
         }
     };
-    let key = UseKey::new(&wish.unit, &wish.me.node, &wish.holder);
+    let key = UseKey::new(&request.unit, &request.me.node, &request.holder);
     let found = view.get(&key)?;
     let record = Use {
-        op: wish.op.clone(),
-        incarnation: wish.me.incarnation,
-        attempt: wish.attempt,
-        since_ms: wish.now_ms,
+        op: request.op.clone(),
+        incarnation: request.me.incarnation,
+        attempt: request.attempt,
+        since_ms: request.now_ms,
         extra: Default::default(),
     };
     if found.as_ref().is_some_and(|found| found.value == record) {
         return Ok(Plan::already(()));
     }
     let steps = Steps::new()
-        .stands(&NodeKey::new(&wish.me.node), wish.me.incarnation)
+        .stands(&NodeKey::new(&request.me.node), request.me.incarnation)
         .unchanged(&unit_key, &unit)
         .unchanged(&copy_key, &copy)
         .as_read(&key, found.as_ref());
@@ -103,11 +110,11 @@ pub fn begin_use(view: &View, wish: &BeginUse) -> Result<Plan<()>, Refusal> {
         Some((key, epoch)) => steps.stands(key, *epoch),
         None => steps,
     };
-    Ok(steps.put_leased(&key, &record, wish.lease).answer(()))
+    Ok(steps.put_leased(&key, &record, request.lease).answer(()))
 }
 
-/// Ends a use of this boot, once nothing of it runs any more. A job's uses end with [`crate::jobs::ended`] or
-/// [`crate::jobs::release`]; this is for other holders. Scope: [`crate::Scope::package`].
+/// Ends a use by this incarnation of the node, once its processes are gone. This is for holders other than jobs, whose
+/// uses end with [`crate::jobs::ended`] or [`crate::jobs::release`]. Scope: [`crate::Scope::package`].
 pub fn end_use(view: &View, unit: &UnitId, me: &NodeRef, holder: &str) -> Result<Plan<()>, Refusal> {
     let key = UseKey::new(unit, &me.node, &holder.to_owned());
     match view.get(&key)? {

@@ -1,70 +1,70 @@
-//! `/icp/node/<name>/<version>/<node>` and `/icp/use/...`: a node's copy of a package, and who runs on it.
+//! Defines `/icp/node/<name>/<version>/<node>` and `/icp/use/...`: a node's copy of a package, and its running uses.
 
 use meta_client::{Extra, Record};
 use meta_types::Revision;
 use serde::{Deserialize, Serialize};
 
-/// State of one node's copy. No key = absent.
+/// The state of one node's copy of a package.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum CopyState {
-    /// Being fetched and verified.
+    /// The node is fetching and verifying the files.
     Fetching,
-    /// Verified and published.
+    /// The copy is verified and ready for use.
     Present,
-    /// Could not be fetched; `error` says why.
+    /// The node failed to fetch the copy; `error` gives the reason.
     Failed,
-    /// No new use starts; deleted when the running ones end.
+    /// The package is being removed. Only jobs that have pinned it may start, and the copy is deleted when they end.
     Draining,
-    /// Later found damaged; will be fetched again.
+    /// The copy was found damaged and will be fetched again.
     Corrupt,
 }
 
 /// One node's copy of a package.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Copy {
-    /// The package's operation.
+    /// The package's operation id.
     pub op: String,
-    /// Its state.
+    /// The state that the node last reported.
     pub state: CopyState,
     /// The node's incarnation when it last wrote this.
     pub incarnation: Revision,
     /// Bytes verified so far.
     #[serde(default)]
     pub bytes_done: u64,
-    /// Of a register: digest of what the node found in its directory (FETCHING), or took over (PRESENT).
+    /// For a register operation, the digest of the files that the node found (FETCHING) or adopted (PRESENT).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<String>,
-    /// Running uses, while draining.
+    /// The number of running uses. Set only while DRAINING.
     #[serde(default)]
     pub uses: u64,
-    /// What went wrong.
+    /// Why the copy is FAILED or CORRUPT.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// A disk of the node is full, which is what went wrong.
+    /// True if the copy failed because the node's disk is full.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disk_full: bool,
-    /// Fields of newer writers.
+    /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }
 
 impl Record for Copy {}
 
-/// A running use of a copy, on the node's lease. The usage count of a package on a node is the number of these.
+/// A running use of a copy, attached to the node's lease. A copy's usage count is the number of these records.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Use {
-    /// The package's operation.
+    /// The package's operation id.
     pub op: String,
     /// The node's incarnation.
     pub incarnation: Revision,
-    /// The attempt of the job that is the holder.
+    /// The attempt number, if the holder is a job.
     #[serde(default)]
     pub attempt: u32,
-    /// Since when.
+    /// When the use began.
     #[serde(default)]
     pub since_ms: u64,
-    /// Fields of newer writers.
+    /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }

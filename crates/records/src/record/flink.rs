@@ -1,26 +1,28 @@
-//! Records about what a Flink cluster was asked for.
+//! Defines the records of requests that were forwarded to a Flink cluster.
 
 use meta_client::{Extra, Record};
 use serde::{Deserialize, Serialize};
 
-/// `/flink-operation/<jobId>/<triggerId>`: a savepoint, a checkpoint or a stop that a client asked for through us;
-/// `/flink-disposal/<triggerId>`: a savepoint that is to be deleted. On a lease as long as the cluster keeps the result, so
-/// that whoever reads one that the cluster does not know while this is here knows that a JobManager died with it.
+/// An asynchronous operation that a dispatcher forwarded to a Flink cluster: a savepoint, Flink checkpoint or stop
+/// under `/flink-operation/<jobId>/<triggerId>`, or a savepoint disposal under `/flink-disposal/<triggerId>`.
+///
+/// Its lease lasts as long as Flink keeps the result. If the record exists but Flink does not know the operation, it
+/// was therefore lost in a JobManager failure.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FlinkOperation {
-    /// Path of the request.
+    /// The path of the request.
     pub path: String,
-    /// Its body, with the trigger id.
+    /// The body of the request, including the trigger id.
     pub body: String,
-    /// What the cluster said when it was done.
+    /// Flink's response once the operation has completed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<String>,
-    /// Its id on the cluster, if it was asked for again and got another one.
+    /// The trigger id on the Flink cluster, if the operation was sent again and got a new one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trigger: Option<String>,
-    /// The lease.
+    /// The lease that this record is attached to.
     pub lease: i64,
-    /// Fields of newer writers.
+    /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }

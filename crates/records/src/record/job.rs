@@ -1,4 +1,4 @@
-//! `/job/<jobId>`, `/job-owner/...` and `/job-cancel/...`: a job, who runs it, who wants it gone.
+//! Defines `/job/<jobId>`, `/job-owner/<jobId>` and `/job-cancel/<jobId>`: a job, its owner and its cancel request.
 
 use std::collections::BTreeMap;
 
@@ -11,32 +11,32 @@ use super::restart::{OnLostStore, RestartStrategy};
 use super::run::{PackageRef, RestoreMode};
 use crate::names::TriggerId;
 
-/// A job's state, in Flink's words.
+/// A job's state, with Flink's names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum JobState {
-    /// Admitted; main() has not made it a job yet.
+    /// The job is admitted, but main() has not yet created it.
     Initializing,
-    /// It runs.
+    /// The job is created and running.
     Running,
-    /// It ran and waits for the next attempt, or Flink is restarting it.
+    /// The job is waiting for its next attempt, or Flink is restarting it.
     Restarting,
-    /// Its owner kills it.
+    /// The owner is stopping the job.
     Cancelling,
-    /// It ended well.
+    /// The job ended successfully.
     Finished,
-    /// It ended badly.
+    /// The job ended with a failure.
     Failed,
-    /// It was cancelled.
+    /// The job ended because of a cancel request.
     Canceled,
 }
 
 impl JobState {
-    /// True if nothing will happen to it any more.
+    /// True if the job has ended, so that its state can no longer change.
     pub fn is_terminal(self) -> bool {
         matches!(self, Self::Finished | Self::Failed | Self::Canceled)
     }
-    /// Flink's name.
+    /// Returns Flink's name of the state.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Initializing => "INITIALIZING",
@@ -50,38 +50,38 @@ impl JobState {
     }
 }
 
-/// What executes a job.
+/// The engine that executes a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Engine {
-    /// A process of its own on the node of its owner.
+    /// A separate process on the owner's node.
     #[default]
     Process,
-    /// A Flink cluster, to which its owner submits it and whose job it watches.
+    /// A Flink cluster. The owner submits the job there and monitors it.
     Flink,
 }
 
 impl Engine {
-    /// As users write it.
+    /// Returns the name used in configuration.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Process => "process",
             Self::Flink => "flink",
         }
     }
-    /// True for the engine of most jobs, which need not say so.
+    /// True for the default engine, which records omit.
     pub fn is_process(&self) -> bool {
         *self == Self::Process
     }
 }
 
-/// What is to be run.
+/// The specification of a job, fixed at admission.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobSpec {
-    /// What executes it.
+    /// The engine that executes the job.
     #[serde(default, skip_serializing_if = "Engine::is_process")]
     pub engine: Engine,
-    /// A name for lists: the entry class, or the JAR's file.
+    /// The name in listings: the entry class, or the JAR's file name.
     pub name: String,
     /// The package that holds the JAR.
     pub program: PackageRef,
@@ -90,42 +90,42 @@ pub struct JobSpec {
     /// Packages on the class path.
     #[serde(default)]
     pub class_path: Vec<PackageRef>,
-    /// The class whose main() is run; none = the JAR's own.
+    /// The class whose main() is run. `None` selects the one in the JAR's manifest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub entry_class: Option<String>,
-    /// Arguments.
+    /// The arguments of main().
     #[serde(default)]
     pub args: Vec<String>,
-    /// How many of its tasks run at a time.
+    /// The parallelism. Under engine `process`, the job takes this many slots.
     pub parallelism: u32,
     /// Savepoint to start from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub savepoint_path: Option<String>,
-    /// How the savepoint is treated.
+    /// Whether the job takes ownership of the savepoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_mode: Option<RestoreMode>,
-    /// Whether state that cannot be mapped is dropped.
+    /// Whether savepoint state that cannot be mapped to the job is skipped.
     #[serde(default)]
     pub allow_non_restored_state: bool,
     /// Configuration of this job.
     #[serde(default)]
     pub configuration: BTreeMap<String, String>,
-    /// What happens after a container is lost or main() failed.
+    /// What happens when the job's node is lost or main() fails.
     #[serde(default)]
     pub restart: RestartStrategy,
-    /// What becomes of it while its node cannot reach the store.
+    /// What happens to the job while its node cannot reach the store.
     #[serde(default)]
     pub on_lost_store: OnLostStore,
 }
 
-/// Where the job should be claimed: a hint, the claim decides.
+/// The node that should claim a job. Placement is a hint: only the claim makes a node the owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placed {
-    /// The node.
+    /// The node's name.
     pub node: String,
-    /// Its incarnation.
+    /// The node's incarnation.
     pub incarnation: Revision,
-    /// When.
+    /// When the job was placed.
     #[serde(default)]
     pub at_ms: u64,
 }
@@ -133,107 +133,106 @@ pub struct Placed {
 /// One start of main().
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Attempt {
-    /// Its number, from 1.
+    /// The attempt number, starting at 1.
     pub number: u32,
-    /// Where.
+    /// The node that owned the job during this attempt.
     pub owner: NodeRef,
     /// The owner's epoch.
     pub epoch: Revision,
-    /// When it was started.
+    /// When the attempt was started.
     pub started_at_ms: u64,
-    /// True if main() certainly was not started: the guard could not be, the job was given back before, or a Flink
-    /// cluster had it already.
+    /// True if main() is known not to have started: the job guard failed to start, the job was released first, or the
+    /// Flink cluster already had the job.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub not_started: bool,
-    /// The JobManager process that it was to be submitted to, by a name that each of them draws at its start.
+    /// The JobManager process that the job was to be submitted to, identified by a name that is random for each start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job_manager: Option<String>,
 }
 
 impl JobSpec {
-    /// Slots that it takes of its owner's node: what a Flink cluster executes takes that cluster's.
+    /// Returns the slots that the job takes on its owner's node. A Flink job takes none: it uses the Flink cluster's.
     pub fn slots(&self) -> u32 {
         match self.engine {
             Engine::Process => self.parallelism,
             Engine::Flink => 0,
         }
     }
-    /// True if it may go to another owner once main() was started: that starts main() again, unless a Flink cluster
+    /// True if the job may change its owner after main() has started. A move runs main() again, unless a Flink cluster
     /// has the job.
     pub fn may_move(&self) -> bool {
         self.engine == Engine::Flink || self.restart != RestartStrategy::None
     }
 }
 
-/// How a job ended, or why it was given up.
+/// How a job or an attempt ended.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Exit {
     /// Exit code of the process, if it exited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<i32>,
-    /// Signal that killed it.
+    /// The signal that killed the process, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signal: Option<i32>,
-    /// A word for programs: `MAIN_FAILED`, `OWNER_LOST`, `CANCELED`, `UNIT_NOT_READY`, ...
+    /// A code for programs, such as `MAIN_FAILED`, `OWNER_LOST`, `CANCELED` or `UNIT_NOT_READY`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub class: Option<String>,
-    /// Text for people: the last lines of its errors.
+    /// A message for users, such as the last lines of stderr.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub text: String,
 }
 
-/// A job.
+/// `/job/<jobId>`: a job's specification, state and recent attempts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 // `placement_hold` implements the traits on top of the derived functions.
 #[serde(remote = "Self")]
 pub struct Job {
-    /// What is run.
+    /// The specification, fixed at admission.
     pub spec: JobSpec,
-    /// The run that admitted it.
+    /// The run that admitted the job.
     pub trigger: TriggerId,
-    /// Its state.
+    /// The stored state. [`crate::jobs::JobView::state`] also reflects a pending cancel request.
     pub state: JobState,
-    /// How often main() was started; also the number of the current or last start.
+    /// The number of the current or last attempt; 0 before the first.
     #[serde(default)]
     pub attempt: u32,
-    /// The last starts, newest last, at most [`Job::MAX_ATTEMPTS_KEPT`].
+    /// The most recent attempts, newest last, at most [`Job::MAX_ATTEMPTS_KEPT`].
     #[serde(default)]
     pub attempts: Vec<Attempt>,
-    /// Where it should be claimed.
+    /// The node that should claim the job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub placed: Option<Placed>,
-    /// Nodes that gave it back without having started it, since its last start, at most [`Job::MAX_UNFIT_KEPT`]: they
-    /// are taken again only when no other fits.
+    /// The nodes that released the job without starting it since its last attempt, at most [`Job::MAX_UNFIT_KEPT`].
+    /// Placement chooses them only if no other node fits.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unfit: Vec<NodeRef>,
-    /// What it waits for, in words.
+    /// What the job is waiting for, as a message for users.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting: Option<String>,
-    /// When main() made it a job; none = not yet. From then on the run is a success.
+    /// When main() created the job, or `None` before that. Creation makes the run succeed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_at_ms: Option<u64>,
-    /// How it ended.
+    /// How the job ended. Set exactly in the terminal states.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit: Option<Exit>,
-    /// The epoch of the last owner that gave the job back, with nothing of it running any more: its successor need not
-    /// wait for any clock.
+    /// The epoch of the last owner that released the job with no process left. Its successor can start without a delay.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub released_epoch: Option<Revision>,
-    /// Failures of main() that count against its restart strategy.
+    /// The failures of main() that count against the restart strategy.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub failures: u32,
-    /// The pause after the last of them, or after a start that came to nothing, until the job is placed again.
+    /// The delay before the job is placed again, after a failure of main() or a failed launch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pause_ms: Option<u64>,
     /// The last failure of main().
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_failure: Option<Exit>,
-    /// When it was admitted.
+    /// When the job was admitted.
     pub admitted_at_ms: u64,
-    /// When it ended.
+    /// When the job reached a terminal state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_at_ms: Option<u64>,
-    /// Fields of newer writers.
+    /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }
@@ -245,21 +244,21 @@ fn is_zero(number: &u32) -> bool {
 }
 
 impl Job {
-    /// Starts that are remembered.
+    /// The maximum length of [`Job::attempts`].
     pub const MAX_ATTEMPTS_KEPT: usize = 20;
-    /// Nodes that are passed over.
+    /// The maximum length of [`Job::unfit`].
     pub const MAX_UNFIT_KEPT: usize = 100;
 
-    /// True if main() made it a job.
+    /// True if main() has created the job.
     pub fn is_created(&self) -> bool {
         self.created_at_ms.is_some()
     }
-    /// How often main() was started, or may have been.
+    /// Returns how many times main() was started, or may have been.
     pub fn main_starts(&self) -> u32 {
         let certainly_not = self.attempts.iter().filter(|attempt| attempt.not_started).count();
         self.attempt.saturating_sub(u32::try_from(certainly_not).unwrap_or(u32::MAX))
     }
-    /// How often in a row, up to now, an attempt was counted and main() was not started.
+    /// Returns how many of the latest attempts in a row did not start main().
     pub fn false_starts(&self) -> usize {
         self.attempts.iter().rev().take_while(|attempt| attempt.not_started).count()
     }
@@ -267,50 +266,52 @@ impl Job {
     pub fn may_start(&self) -> bool {
         self.spec.may_move() || self.main_starts() == 0
     }
-    /// True if the last attempt certainly left nothing that runs: its owner said so.
+    /// True if the owner of the last attempt confirmed that it left no process behind, or if there was no attempt.
     pub fn ended_cleanly(&self) -> bool {
         self.attempts.last().is_none_or(|last| self.released_epoch == Some(last.epoch))
     }
-    /// Every package it runs on, the program first.
+    /// Iterates over the job's packages, starting with the one that holds the JAR.
     pub fn packages(&self) -> impl Iterator<Item = &PackageRef> {
         std::iter::once(&self.spec.program).chain(&self.spec.class_path)
     }
 }
 
-/// `/job-owner/<jobId>`: who runs the job, on that node's lease. Its create revision is the epoch, JOB_EPOCH. From the
-/// start of main() on the owner of a job that is kept hangs on no lease: it goes when the job is over or given back, by
-/// a boot of the same work directory, which knows what of it runs; or by force.
+/// `/job-owner/<jobId>`: the node that owns the job, attached to that node's lease. The key's create revision is the
+/// epoch, `JOB_EPOCH`.
+///
+/// With `on-lost-store: keep`, the key has no lease once main() has started. Only a process on the same work directory
+/// knows what still runs, so only it ends or releases the job. A forced cancel is the exception.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobOwner {
-    /// The node.
+    /// The node's name.
     pub node: String,
-    /// Its incarnation.
+    /// The node's incarnation.
     pub incarnation: Revision,
-    /// Slots of the node that it takes, so that the next claim there need not read the job.
+    /// The slots that the job takes, copied here so that other claims on the node need not read the job.
     #[serde(default)]
     pub slots: u32,
-    /// The node's work directory ([`super::Node::work_dir`]).
+    /// The id of the node's work directory ([`super::Node::work_dir`]).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub work_dir: Option<String>,
-    /// Fields of newer writers.
+    /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }
 
 impl Record for JobOwner {}
 
-/// `/job-cancel/<jobId>`: somebody wants the job gone; its owner kills it.
+/// `/job-cancel/<jobId>`: a pending cancel request, which tells the job's owner to stop it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CancelIntent {
-    /// Why: `cancel` or `run deleted`.
+    /// The reason, which becomes the text of the job's [`Exit`].
     pub reason: String,
-    /// When.
+    /// When the cancellation was requested.
     #[serde(default)]
     pub at_ms: u64,
-    /// True if it is not to wait for a host that is away, now or later.
+    /// True if the cancellation must not wait for a node that is unreachable, now or later.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
-    /// Fields of newer writers.
+    /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }

@@ -1,4 +1,4 @@
-//! `/icp/manifest/<digest>`: the files of a package, named by the digest of their list.
+//! Defines `/icp/manifest/<digest>`: the file list of a package, keyed by its digest.
 
 use meta_client::{Extra, Record};
 use serde::{Deserialize, Serialize};
@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 /// One file of a package.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ManifestFile {
-    /// Path below the package, with `/`.
+    /// The path relative to the package's root, separated by `/`.
     pub path: String,
-    /// Bytes.
+    /// The size in bytes.
     pub size: u64,
     /// BLAKE3 of the content, hex.
     pub hash: String,
@@ -17,15 +17,15 @@ pub struct ManifestFile {
     pub executable: bool,
 }
 
-/// A package's files. Goes when its last holder goes.
+/// A package's file list. It is deleted with the last package that refers to it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     /// The files, sorted by path.
     pub files: Vec<ManifestFile>,
-    /// The packages that have it, as `NAME:VERSION`.
+    /// The packages that refer to this manifest, as `NAME:VERSION`.
     #[serde(default)]
     pub holders: Vec<String>,
-    /// Fields of newer writers.
+    /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }
@@ -55,7 +55,7 @@ impl Manifest {
         self.extra.contains_key(DIRECTORIES) || self.files.iter().any(|file| file.executable)
     }
 
-    /// Bytes of all files.
+    /// Returns the total size of the files.
     pub fn bytes(&self) -> u64 {
         self.files.iter().map(|file| file.size).sum()
     }

@@ -1,99 +1,99 @@
-//! Small records around packages: pins, name holders, request outcomes, Flink's jar ids.
+//! Defines the small records: pins, package names, request outcomes, uploaded JARs and the freeze marker.
 
 use meta_client::{Extra, Record};
 use serde::{Deserialize, Serialize};
 
 use crate::names::{TriggerId, UnitId};
 
-/// `/icp/pin/<name>/<version>/<job>`: an admitted job may start, and start again, on the package.
+/// `/icp/pin/<name>/<version>/<job>`: lets an admitted job start and restart on a package, even during a safe removal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pin {
-    /// The package's operation.
+    /// The package's operation id.
     pub op: String,
     /// The run that admitted the job.
     pub trigger: TriggerId,
-    /// Fields of newer writers.
+    /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }
 
 impl Record for Pin {}
 
-/// `/icp/name/<lower-case name>`: the exact name that has it.
+/// `/icp/name/<lower-case name>`: reserves a package name, so that no two names differ only in letter case.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NameHolder {
-    /// The exact name.
+    /// The name in its exact spelling.
     pub name: String,
-    /// Fields of newer writers.
+    /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }
 
 impl Record for NameHolder {}
 
-/// How a request about a package ended.
+/// The outcome of a package request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE", tag = "outcome", content = "reason")]
 pub enum ReqOutcome {
-    /// Still going on.
+    /// The request is in progress.
     Running,
-    /// Done.
+    /// The request succeeded.
     Ok,
-    /// Failed, and why.
+    /// The request failed for this reason.
     Failed(String),
 }
 
-/// `/icp/req/<requestId>`: what a request was about and how it ended, so that a retry gets the same answer.
+/// `/icp/req/<requestId>`: a package request and its outcome, so that a retry gets the same response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Req {
-    /// What was asked: `create`, `register`, `remove`, `force-remove`.
+    /// The kind of request: `create` or `register`.
     pub kind: String,
-    /// About which package.
+    /// The package that the request is for.
     pub unit: UnitId,
-    /// The package's operation.
+    /// The package's operation id.
     pub op: String,
-    /// How it ended.
+    /// The outcome so far.
     #[serde(flatten)]
     pub outcome: ReqOutcome,
-    /// Fields of newer writers.
+    /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }
 
 impl Record for Req {}
 
-/// `/jar/<jarId>`: Flink's jar id and the package that holds the bytes.
+/// `/jar/<jarId>`: maps Flink's JAR id to the package that holds the JAR.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Jar {
-    /// The package.
+    /// The package that holds the JAR.
     pub unit: UnitId,
-    /// The package's operation.
+    /// The package's operation id.
     pub op: String,
     /// The base name as uploaded.
     pub file_name: String,
-    /// BLAKE3 of the JAR, hex: two uploads of one JAR are one in a run's comparison.
+    /// BLAKE3 of the JAR, in hex. When run requests are compared, two uploads with the same digest are the same JAR.
     pub digest: String,
-    /// When it was uploaded.
+    /// When the JAR was uploaded.
     pub uploaded_at_ms: u64,
-    /// Entry classes found in its manifest.
+    /// The entry classes in the JAR's manifest.
     #[serde(default)]
     pub entry_classes: Vec<String>,
-    /// Fields of newer writers.
+    /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }
 
 impl Record for Jar {}
 
-/// `/cluster-frozen/<cluster id>`: the store was restored from a snapshot. What it says about runs and jobs is as old as
-/// that; until an operator has looked, nothing is placed, adopted or swept.
+/// `/cluster-frozen/<cluster id>`: marks a store that was restored from a snapshot. Its runs and jobs are as old as the
+/// snapshot, so nothing is placed, adopted or garbage collected until an operator unfreezes the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Frozen {
-    /// When it was restored, in milliseconds since 1970.
+    /// When the store was restored, in Unix milliseconds.
     pub since_ms: u64,
     /// The revision of the snapshot.
     pub snapshot_revision: i64,
-    /// Fields of newer writers.
+    /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }

@@ -1,5 +1,7 @@
-//! The records: what lies under each key, one file a kind. Times in milliseconds are wall clock and only shown,
-//! never compared: retention and liveness hang on leases.
+//! Defines the record that is stored under each kind of key.
+//!
+//! Timestamps are wall-clock Unix milliseconds. Except for a token's expiry they are only displayed: retention and
+//! liveness depend on leases.
 
 mod capability;
 mod copy;

@@ -1,4 +1,4 @@
-//! `/node/<node>` and `/node-drain/<node>`: who is alive and what it can do.
+//! Defines `/node/<node>` and `/node-drain/<node>`: the registration of a live process, and a request to drain it.
 
 use meta_client::{Extra, Record};
 use meta_types::Revision;
@@ -8,17 +8,17 @@ use serde::{Deserialize, Serialize};
 /// scheme, because earlier releases prepend `http://` to it.
 const REST_SCHEME: &str = "rest_scheme";
 
-/// What a process does.
+/// The role of a registered process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Serves the REST front.
+    /// Serves the REST API.
     Dispatcher,
-    /// A server node: has a package directory and hosts JobMasters.
+    /// A server node, which stores packages and hosts JobMasters.
     Jobmaster,
 }
 
-/// One boot of one node: the name and the create revision of its `/node` key.
+/// One incarnation of a node, that is, one registration under its name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeRef {
     /// The node's name.
@@ -27,48 +27,49 @@ pub struct NodeRef {
     pub incarnation: Revision,
 }
 
-/// A live process, on its own lease.
+/// The registration of a live process, attached to its lease.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
-    /// What it does. A dispatcher with `single.enable = false` is both.
+    /// The process's roles. A dispatcher with `jobmanager.jobmaster.single.enable = false` has both.
     pub roles: Vec<Role>,
-    /// `HOST:PORT` of its REST front, for a dispatcher.
+    /// For a dispatcher, the `HOST:PORT` of its REST API.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rest_address: Option<String>,
-    /// `HOST:PORT` of its node API, for a server node.
+    /// For a server node, the `HOST:PORT` of its node API.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_address: Option<String>,
-    /// How much parallelism it takes.
+    /// The number of slots, which limits the total parallelism of the node's jobs.
     #[serde(default)]
     pub slots: u32,
     /// The program's version.
     #[serde(default)]
     pub version: String,
-    /// The Java found there, if any.
+    /// The Java that the node found, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub java: Option<String>,
     /// The Flink cluster that it can submit jobs to, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub flink: Option<String>,
-    /// The Flink installation that submits them; without one JobManagers run main().
+    /// The Flink installation whose client submits jobs. Without one, the JobManager runs main().
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub flink_home: Option<String>,
-    /// Its value of `jobmanager.jobmaster.single.enable`, for a dispatcher.
+    /// For a dispatcher, its value of `jobmanager.jobmaster.single.enable`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub single_enable: Option<bool>,
-    /// Drawn at random at each boot: tells a boot's own key from its predecessor's.
+    /// The boot id, which is random for each process start. It distinguishes a process's own key from its
+    /// predecessor's.
     pub boot: String,
-    /// Drawn at random when its work directory was made, for a server node: tells a node that is back from another of
-    /// its name.
+    /// For a server node, the random id of its work directory. It distinguishes a returning node from another node with
+    /// the same name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub work_dir: Option<String>,
-    /// When it started.
+    /// When the process started.
     #[serde(default)]
     pub started_at_ms: u64,
-    /// True from the moment it begins to stop: it takes no new jobs and gives back those it has.
+    /// True once shutdown has begun: the node takes no new jobs and releases those that it has.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stopping: bool,
-    /// Fields of newer writers.
+    /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }
@@ -76,11 +77,11 @@ pub struct Node {
 impl Record for Node {}
 
 impl Node {
-    /// True if it has a package directory and can run code.
+    /// True for a server node, which stores packages and runs jobs.
     pub fn is_server(&self) -> bool {
         self.roles.contains(&Role::Jobmaster)
     }
-    /// True if it serves the REST front.
+    /// True if the process serves the REST API.
     pub fn is_dispatcher(&self) -> bool {
         self.roles.contains(&Role::Dispatcher)
     }
@@ -103,13 +104,13 @@ impl Node {
     }
 }
 
-/// An operator's wish that a node takes no new jobs and gives back those it has, where main() may start again.
+/// An operator's request that a node take no new jobs and release those that may move.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeDrain {
-    /// Since when.
+    /// When the drain was requested.
     #[serde(default)]
     pub since_ms: u64,
-    /// Fields of newer writers.
+    /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }

@@ -18,7 +18,7 @@ pub struct SecurityStatus {
     /// The value of `tls.mode`; `None` or `off` without TLS.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<String>,
-    /// Of a replica: its peer port accepts only verified certificates.
+    /// For a replica, whether its peer port accepts only verified certificates.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub peer_auth: bool,
     /// When the certificate in service expires, in seconds since 1970.

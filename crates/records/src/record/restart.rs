@@ -1,41 +1,42 @@
-//! What happens to a job whose container is lost, or whose main() fails after it had made it a job.
+//! Defines what happens to a job when its node is lost, or when main() fails after it has created the job.
 
 use serde::{Deserialize, Serialize};
 
-/// A job's restart strategy. A lost container is never a failure of the job: it moves, whatever its budget, unless
-/// main() may start once only.
+/// A job's restart strategy. Losing a node never counts as a failure: the job moves without using up a restart, unless
+/// the strategy is `none`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RestartStrategy {
-    /// The job moves to another container; a main() that fails ends it.
+    /// The job moves if its node is lost, and fails if main() fails.
     #[default]
     OnContainerLoss,
     /// main() is started at most once.
     None,
-    /// A main() that fails is started again, so many times, after the same pause each time.
+    /// A failed main() is restarted a limited number of times, after a constant delay.
     FixedDelay {
-        /// Restarts over the whole life of the job.
+        /// The maximum number of restarts over the job's lifetime.
         attempts: u32,
-        /// Pause before each.
+        /// The delay before each restart.
         delay_ms: u64,
     },
-    /// A main() that fails is started again after a pause that grows with each failure in a row.
+    /// A failed main() is restarted after a delay that grows with each consecutive failure.
     ExponentialDelay(Backoff),
 }
 
-/// What becomes of an attempt whose node cannot renew its lease, because the store or the way to it is away.
+/// What happens to an attempt whose node cannot renew its lease because the store is down or unreachable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OnLostStore {
-    /// It is killed before the lease runs out, and the job moves.
+    /// The attempt is killed before the lease expires, and the job moves.
     #[default]
     Kill,
-    /// It runs on, and the job moves only when it is known that nothing of it runs any more: see [`crate::jobs::resume`].
+    /// The attempt keeps running. The job moves only when its processes are known to be dead: see
+    /// [`crate::jobs::resume`].
     Keep,
 }
 
 impl OnLostStore {
-    /// As users write it.
+    /// Returns the name used in configuration.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Kill => "kill",
@@ -44,35 +45,35 @@ impl OnLostStore {
     }
 }
 
-/// How the pauses of [`RestartStrategy::ExponentialDelay`] grow.
+/// The parameters of [`RestartStrategy::ExponentialDelay`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backoff {
-    /// The first pause.
+    /// The delay after the first failure.
     pub initial_ms: u64,
-    /// The longest.
+    /// The maximum delay.
     pub max_ms: u64,
-    /// Each is so many thousandths of the one before.
+    /// The factor by which the delay grows after each failure, in thousandths.
     pub multiplier_permille: u32,
-    /// An attempt that ran so long was well: the failures before it do not count any more.
+    /// An attempt that runs at least this long resets the failure count.
     pub reset_ms: u64,
-    /// A pause is longer or shorter by up to so many thousandths of it.
+    /// The maximum random deviation from the delay in either direction, in thousandths of the delay.
     pub jitter_permille: u32,
-    /// Restarts in a row before the job fails; none = without end.
+    /// The maximum number of consecutive restarts. `None` means unlimited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attempts: Option<u32>,
 }
 
-/// What a failure of main() leads to.
+/// A restart that the strategy grants after a failure of main().
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Restart {
-    /// Which failure it is: all of them count with a fixed delay, those in a row with a growing one.
+    /// The new failure count: all failures for a fixed delay, consecutive ones for an exponential delay.
     pub failures: u32,
-    /// The pause before main() is started again.
+    /// The delay before main() is started again.
     pub pause_ms: u64,
 }
 
 impl RestartStrategy {
-    /// Flink's name, or ours where Flink has none.
+    /// Returns the value of `restart-strategy.type`. All but `on-container-loss` are Flink's names.
     pub fn as_str(&self) -> &'static str {
         match self {
             Self::OnContainerLoss => "on-container-loss",
@@ -82,7 +83,7 @@ impl RestartStrategy {
         }
     }
 
-    /// Failures that lead to a restart; none = without end.
+    /// Returns the maximum number of restarts after failures, or `None` if it is unlimited.
     pub fn budget(&self) -> Option<u32> {
         match self {
             Self::OnContainerLoss | Self::None => Some(0),
@@ -91,9 +92,9 @@ impl RestartStrategy {
         }
     }
 
-    /// The restart after another failure of an attempt that ran for `ran_ms`; none = the budget is used up.
-    /// `dice` is drawn evenly from all numbers.
-    pub fn after_failure(&self, failures: u32, ran_ms: u64, dice: u32) -> Option<Restart> {
+    /// Returns the restart after a failed attempt that ran for `ran_ms`, or `None` if no restart is left. `failures`
+    /// counts the earlier failures, and `random` is a uniformly distributed value for the jitter.
+    pub fn after_failure(&self, failures: u32, ran_ms: u64, random: u32) -> Option<Restart> {
         let before = match self {
             Self::ExponentialDelay(backoff) if ran_ms >= backoff.reset_ms => 0,
             _ => failures,
@@ -105,19 +106,19 @@ impl RestartStrategy {
         let pause_ms = match self {
             Self::OnContainerLoss | Self::None => return None,
             Self::FixedDelay { delay_ms, .. } => *delay_ms,
-            Self::ExponentialDelay(backoff) => backoff.pause_ms(failures, dice),
+            Self::ExponentialDelay(backoff) => backoff.pause_ms(failures, random),
         };
         Some(Restart { failures, pause_ms })
     }
 }
 
 impl Backoff {
-    fn pause_ms(&self, failures: u32, dice: u32) -> u64 {
+    fn pause_ms(&self, failures: u32, random: u32) -> u64 {
         let factor = f64::from(self.multiplier_permille) / 1000.0;
         let exponent = i32::try_from(failures.saturating_sub(1)).unwrap_or(i32::MAX);
         let longest = self.max_ms as f64;
         let pause = (self.initial_ms as f64 * factor.powi(exponent)).min(longest);
-        let from_minus_one_to_one = f64::from(dice) / f64::from(u32::MAX) * 2.0 - 1.0;
+        let from_minus_one_to_one = f64::from(random) / f64::from(u32::MAX) * 2.0 - 1.0;
         let jitter = pause * f64::from(self.jitter_permille) / 1000.0 * from_minus_one_to_one;
         (pause + jitter).clamp(0.0, longest) as u64
     }
@@ -168,7 +169,7 @@ mod tests {
     #[test]
     fn jitter_stays_within_its_share_and_the_longest_pause() {
         let backoff = Backoff { jitter_permille: 100, ..backoff() };
-        let pauses = [0, MIDDLE, u32::MAX].map(|dice| backoff.pause_ms(1, dice));
+        let pauses = [0, MIDDLE, u32::MAX].map(|random| backoff.pause_ms(1, random));
         assert_eq!(pauses, [900, 999, 1100]);
         assert_eq!(backoff.pause_ms(9, u32::MAX), 10_000);
     }

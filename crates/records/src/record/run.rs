@@ -1,4 +1,4 @@
-//! `/run/<triggerId>`, `/run-owner/...` and `/run-token/...`: an asynchronous run operation.
+//! Defines `/run/<triggerId>`, `/run-owner/<triggerId>` and `/run-token/<triggerId>`: a run, its owner and its token.
 
 use std::collections::BTreeMap;
 
@@ -12,23 +12,23 @@ use crate::names::{JobId, UnitId};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum RestoreMode {
-    /// It becomes the job's own.
+    /// The job takes ownership of the savepoint, and may delete it.
     Claim,
-    /// It stays the user's.
+    /// The user keeps ownership of the savepoint.
     NoClaim,
-    /// As older Flinks did.
+    /// The behavior of older Flink versions.
     Legacy,
 }
 
-/// A request as it was stated: query and body in one, before defaults and `latest`. Two requests of one triggerId
-/// are equal if these are (the JAR by id or by digest).
+/// A run request as the client sent it, with query and body merged, before defaults and `latest` are resolved. A retry
+/// must equal the first request in these fields; the JAR may match by id or by digest.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct StatedRequest {
     /// The JAR's id, if one was named.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub jar_id: Option<String>,
-    /// BLAKE3 of the JAR, sent along or found under its id.
+    /// BLAKE3 of the JAR that was sent with the request or found under its id.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub jar_digest: Option<String>,
     /// The class whose main() is run.
@@ -37,61 +37,61 @@ pub struct StatedRequest {
     /// The program's arguments.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub program_args: Option<Vec<String>>,
-    /// Parallelism.
+    /// The requested parallelism.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub parallelism: Option<u32>,
-    /// The job's id, if the client fixes it.
+    /// The job id, if the client chose one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub job_id: Option<JobId>,
-    /// Whether state that cannot be mapped is dropped.
+    /// Whether savepoint state that cannot be mapped to the job is skipped.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub allow_non_restored_state: Option<bool>,
     /// The savepoint to start from.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub savepoint_path: Option<String>,
-    /// How the savepoint is treated.
+    /// Whether the job takes ownership of the savepoint.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore_mode: Option<RestoreMode>,
     /// Configuration of this job.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub flink_configuration: Option<BTreeMap<String, String>>,
-    /// Packages on the class path, as stated (`NAME`, `NAME:VERSION`, `NAME:latest`).
+    /// The packages on the class path, as the client wrote them: `NAME`, `NAME:VERSION` or `NAME:latest`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub packages: Option<Vec<String>>,
 }
 
-/// A package of exactly one operation.
+/// Refers to one creation of a package. It does not match a later package with the same name and version.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PackageRef {
-    /// The package.
+    /// The package's name and version.
     pub unit: UnitId,
-    /// Its operation.
+    /// The package's operation id.
     pub op: String,
 }
 
-/// Where a run is. All but `Completed` are IN_PROGRESS to Flink's clients.
+/// A run's phase. Flink's clients see every phase but `Completed` as IN_PROGRESS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum Phase {
-    /// Admitted.
+    /// The run is stored and waits for a node.
     Accepted,
-    /// A node is chosen and gets the packages.
+    /// A node is chosen and fetches the packages.
     Staging,
-    /// An owner starts main().
+    /// The job's owner is starting main().
     Launching,
     /// The job is created.
     Submitted,
-    /// It has a result.
+    /// The run has a result.
     Completed,
 }
 
-/// Why a run made no job, as Flink's `failure-cause`.
+/// Why a run failed, in the form of Flink's `failure-cause`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct FailureCause {
     /// Class of the error.
     pub class: String,
-    /// Text, possibly of several lines.
+    /// The error message, which may have several lines.
     pub stack_trace: String,
 }
 
@@ -108,86 +108,88 @@ pub enum RunResult {
 /// An asynchronous run operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
-    /// The request as stated.
+    /// The request as the client sent it.
     pub stated: StatedRequest,
     /// The package that holds the JAR.
     pub program: PackageRef,
     /// Packages on the class path, resolved.
     #[serde(default)]
     pub class_path: Vec<PackageRef>,
-    /// The job, fixed at admission.
+    /// The job id, fixed at admission.
     pub job: JobId,
-    /// Where it is.
+    /// The phase, which only advances.
     pub phase: Phase,
-    /// How it ended; with phase COMPLETED only.
+    /// The result. Set only in phase COMPLETED.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<RunResult>,
-    /// How often main() was started.
+    /// The number of attempts of the job, up to the run's completion.
     #[serde(default)]
     pub attempts: u32,
-    /// What it waits for, in words.
+    /// What the run is waiting for, as a message for users.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting: Option<String>,
-    /// An inner run of the synchronous call, not listed.
+    /// True for the internal run behind a synchronous request. Listings omit it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hidden: bool,
-    /// When it was admitted.
+    /// When the run was admitted.
     pub accepted_at_ms: u64,
-    /// The dispatcher that admitted it; empty in records of older writers.
+    /// The dispatcher that admitted the run. Empty in records of older writers.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub accepted_by: String,
-    /// When it was completed.
+    /// When the run was completed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub completed_at_ms: Option<u64>,
-    /// Fields of newer writers.
+    /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }
 
 impl Record for Run {}
 
-/// `/run-owner/<triggerId>`: who drives the run, on that dispatcher's lease. Its create revision is the epoch.
+/// `/run-owner/<triggerId>`: the dispatcher that owns the run, attached to its lease. The key's create revision is the
+/// epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunOwner {
-    /// The dispatcher.
+    /// The dispatcher's name.
     pub node: String,
-    /// Its incarnation.
+    /// The dispatcher's incarnation.
     pub incarnation: Revision,
-    /// Fields of newer writers.
+    /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }
 
 impl Record for RunOwner {}
 
-/// How a run that its token remembers ended.
+/// How the run of a [`RunToken`] ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TokenEnd {
-    /// It was deleted; its id does not run again while the token lives.
+    /// The run was deleted. Its trigger id is rejected until the token expires.
     Deleted,
-    /// It completed.
+    /// The run completed with this result.
     Completed(RunResult),
 }
 
-/// `/run-token/<triggerId>`: what a finished or deleted run was, longer than the run itself.
+/// `/run-token/<triggerId>`: the outcome of a completed or deleted run. It outlives the run, so that a late retry
+/// cannot create a second job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunToken {
-    /// The request as stated.
+    /// The request as the client sent it.
     pub stated: StatedRequest,
-    /// The job.
+    /// The run's job id.
     pub job: JobId,
-    /// How it ended.
+    /// How the run ended.
     pub end: TokenEnd,
-    /// When it was completed, or deleted.
+    /// When the run was completed or deleted.
     pub ended_at_ms: u64,
-    /// When it was admitted; 0 in records of older writers.
+    /// When the run was admitted. 0 in records of older writers.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub accepted_at_ms: u64,
-    /// The dispatcher that admitted it; empty in records of older writers.
+    /// The dispatcher that admitted the run. Empty in records of older writers.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub accepted_by: String,
-    /// Fields of newer writers.
+    /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }

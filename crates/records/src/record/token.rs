@@ -1,4 +1,4 @@
-//! `/token/<id>`: a bearer token of the REST API.
+//! Defines `/token/<id>`: a bearer token of the REST API.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,9 +13,9 @@ use crate::refusal::Refusal;
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum UserRole {
-    /// Reads.
+    /// May only read.
     Viewer,
-    /// Also submits, and changes their own runs, jobs, JARs and packages.
+    /// May also submit, and change their own runs, jobs, JARs and packages.
     Submitter,
     /// May do everything.
     Admin,
@@ -65,7 +65,7 @@ pub struct Token {
     /// When it expires. Unlike other times in records, dispatchers compare it with their wall clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at_ms: Option<u64>,
-    /// Fields of newer writers.
+    /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }

@@ -1,28 +1,28 @@
-//! `/icp/unit/<name>/<version>`: a package in the cluster.
+//! Defines `/icp/unit/<name>/<version>`: the cluster-wide record of a package.
 
 use meta_client::{Extra, Record};
 use serde::{Deserialize, Serialize};
 
 use super::node::NodeRef;
 
-/// Cluster state of a package; only forward for one `op`. No key = absent.
+/// The state of a package in the cluster. It only moves forward for one operation id (`op`).
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, utoipa::ToSchema,
 )]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum UnitState {
-    /// Reserved; nodes fetch and verify.
+    /// The name and version are reserved, and nodes are fetching and verifying the files.
     Creating,
-    /// Code may start on it.
+    /// Jobs may start on the package.
     Ready,
-    /// No new use; waits for the running ones.
+    /// No new run may use the package. It is deleted when its jobs have ended.
     Removing,
-    /// Nodes delete their copies at once.
+    /// Nodes delete their copies without waiting for jobs.
     Purging,
 }
 
 impl UnitState {
-    /// The name in answers.
+    /// Returns the name used in responses.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Creating => "CREATING",
@@ -33,17 +33,17 @@ impl UnitState {
     }
 }
 
-/// How a package came about.
+/// How a package was created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum UnitOrigin {
-    /// `icp create`.
+    /// Uploaded with `metactl icp create`.
     Icp,
-    /// `icp register`: the files were on the nodes before; an abort leaves them there.
+    /// Created with `metactl icp register` from files that were already on the nodes. A rollback leaves them in place.
     Register,
-    /// `/jars/upload`.
+    /// Uploaded through `/jars/upload`.
     Jar,
-    /// A JAR sent along with a run: lives as long as its job can restart.
+    /// A JAR that was sent with a run. It is removed after its job has ended.
     Private,
 }
 
@@ -51,62 +51,64 @@ pub enum UnitOrigin {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Policy {
-    /// Every target that lives.
+    /// Every live target.
     #[default]
     All,
     /// More than half of the targets.
     Majority,
-    /// So many of the targets.
+    /// This number of targets.
     Copies(u32),
 }
 
 /// A package in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unit {
-    /// The create operation it comes from: 32 hex digits. Another op under the same name is another package.
+    /// The id of the operation that created the package: 32 hex digits. The same name and version with another
+    /// operation id is a different package.
     pub op: String,
-    /// Its state.
+    /// The stored state. DEGRADED and LOST are derived, and never stored.
     pub state: UnitState,
-    /// How it came about.
+    /// How the package was created.
     pub origin: UnitOrigin,
-    /// Who carries the create.
+    /// The node that coordinates the create operation.
     pub coordinator: NodeRef,
-    /// Raised by each take-over of the create; fences the former coordinator.
+    /// Incremented by each takeover of the create operation, which fences the former coordinator.
     pub epoch: u64,
     /// BLAKE3 of the manifest, once it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub manifest: Option<String>,
-    /// True while the manifest is known and its bytes are still to come: targets wait.
+    /// True while the manifest is known but the files are still being uploaded. Targets do not fetch yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub uploading: bool,
-    /// Bytes of all files.
+    /// The total size of the files.
     #[serde(default)]
     pub bytes: u64,
     /// Number of files.
     #[serde(default)]
     pub files: u64,
-    /// How many targets must hold it.
+    /// How many targets must hold the package.
     #[serde(default)]
     pub policy: Policy,
-    /// Nodes that are to hold it.
+    /// The nodes that should hold the package.
     #[serde(default)]
     pub targets: Vec<String>,
-    /// Why it failed or is removed, in words.
+    /// Why the create operation failed, or why the package is being removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// True if the create itself was given up: registered files of the user then stay where they are.
+    /// True if the create operation was aborted. Nodes then leave the user's registered files in place.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub aborted: bool,
     /// The request whose outcome is kept under `/icp/req`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<String>,
-    /// When it was reserved.
+    /// When the name and version were reserved.
     #[serde(default)]
     pub created_at_ms: u64,
-    /// Of a register: the directory on each target whose files are copied; none if they lie in the package's place.
+    /// For a register operation, the directory on each target to copy the files from. `None` if they are already in the
+    /// package's directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
-    /// Fields of newer writers.
+    /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }

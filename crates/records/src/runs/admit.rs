@@ -1,5 +1,7 @@
-//! Admission: the one transaction that makes a run and its job. Two dispatchers with one triggerId: exactly one
-//! transaction finds the keys absent, the other reads the winner and answers the same.
+//! Admits a run: one transaction creates the run and its job.
+//!
+//! If two dispatchers race with the same trigger id, exactly one transaction finds the keys absent. The other
+//! dispatcher reads the winner's records and returns the same response.
 
 use std::collections::BTreeMap;
 
@@ -21,47 +23,48 @@ use crate::refusal::{Class, Refusal};
 use crate::time::rfc3339;
 use crate::view::View;
 
-/// Most packages of one job: keeps the admission within the store's limit of operations.
+/// The maximum number of packages per job, which keeps admission within a transaction's operation limit.
 pub const MAX_PACKAGES: usize = 32;
 
-/// A request that is to become a run and a job.
+/// A request to create a run and its job.
 #[derive(Debug, Clone)]
 pub struct Admit {
-    /// The run's id.
+    /// The run's trigger id.
     pub trigger: TriggerId,
-    /// The request as stated.
+    /// The request as the client sent it.
     pub stated: StatedRequest,
     /// The job's id: the request's, or 128 random bits.
     pub job: JobId,
-    /// What is to be run, with every default and `latest` resolved.
+    /// The job's specification, with every default and `latest` resolved.
     pub spec: JobSpec,
-    /// The dispatcher that will drive the run.
+    /// The dispatcher that will own the run.
     pub dispatcher: NodeRef,
-    /// Its lease.
+    /// That dispatcher's lease.
     pub lease: LeaseId,
-    /// An inner run of the synchronous call.
+    /// True for the internal run behind a synchronous request.
     pub hidden: bool,
-    /// Wall clock, shown only.
+    /// The wall-clock time, for display only.
     pub now_ms: u64,
 }
 
-/// The answer of an admission, the same for the first and for every equal retry.
+/// The result of an admission. An equal retry gets the same job and program.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Admitted {
-    /// The job.
+    /// The run's job id.
     pub job: JobId,
-    /// The package of the JAR that counts: a private package uploaded for this request that is another one lost the
-    /// race and is dropped by its uploader. None if only the token remembers the run.
+    /// The package that holds the admitted JAR, or `None` if only the run's token is left. If the caller uploaded a
+    /// different private package for this request, it lost the race and removes that package.
     pub program: Option<PackageRef>,
-    /// True if this transaction made it.
+    /// True if this transaction created the run.
     pub new: bool,
 }
 
-/// An equal request that came before.
+/// The admission of an earlier, equal request.
 pub type Earlier = Admitted;
 
-/// Looks for an earlier request of this id: `None` = go on and admit; [`Class::Different`] names the fields;
-/// [`Class::Deleted`] while the tombstone lives. Scope: [`crate::Scope::run`].
+/// Looks up an earlier request with this trigger id, and returns `None` if the run can be admitted. Fails with
+/// [`Class::Different`], naming the fields, if the requests differ, and with [`Class::Deleted`] while a tombstone
+/// exists. Scope: [`crate::Scope::run`].
 pub fn lookup(view: &View, trigger: &TriggerId, stated: &StatedRequest) -> Result<Option<Earlier>, Refusal> {
     if let Some(run) = view.get(&RunKey::new(trigger))? {
         let first = First { stated: &run.stated, at_ms: run.accepted_at_ms, by: &run.accepted_by };
@@ -83,7 +86,7 @@ pub fn lookup(view: &View, trigger: &TriggerId, stated: &StatedRequest) -> Resul
     Ok(Some(Admitted { job: token.job.clone(), program: None, new: false }))
 }
 
-/// The request that the trigger id is of.
+/// The first request that used a trigger id.
 struct First<'a> {
     stated: &'a StatedRequest,
     at_ms: u64,
@@ -91,12 +94,12 @@ struct First<'a> {
 }
 
 impl First<'_> {
-    /// When and by whom it was taken; older writers did not note it.
-    fn taken(&self) -> String {
+    /// Describes which dispatcher admitted the request, and when. Empty for records of older writers.
+    fn describe_admission(&self) -> String {
         if self.by.is_empty() {
             return String::new();
         }
-        format!(" that {} took at {}", self.by, rfc3339(self.at_ms))
+        format!(" that {} admitted at {}", self.by, rfc3339(self.at_ms))
     }
 }
 
@@ -109,87 +112,88 @@ fn same_request(trigger: &TriggerId, first: &First<'_>, second: &StatedRequest) 
         Class::Different,
         format!(
             "triggerId {trigger} was used for a different request{}; these fields differ: {}",
-            first.taken(),
+            first.describe_admission(),
             differing.join(", ")
         ),
     ))
 }
 
 /// Admits the run. Scope: [`crate::Scope::run`], the job, the nodes and the key of every package of the spec.
-pub fn admit(view: &View, wish: &Admit) -> Result<Plan<Admitted>, Refusal> {
-    admit_requiring(view, wish, &Capabilities::default())
+pub fn admit(view: &View, request: &Admit) -> Result<Plan<Admitted>, Refusal> {
+    admit_requiring(view, request, &Capabilities::default())
 }
 
 /// Like [`admit`], for a job that requires capabilities beyond those of its packages and its configuration.
 pub fn admit_requiring(
     view: &View,
-    wish: &Admit,
+    request: &Admit,
     required: &Capabilities,
 ) -> Result<Plan<Admitted>, Refusal> {
-    admit_as(view, wish, required, &Actor::ANONYMOUS)
+    admit_as(view, request, required, &Actor::ANONYMOUS)
 }
 
 /// Like [`admit_requiring`], on behalf of a user. The run and the job record their creator, and the trigger id of
 /// another user's run is rejected.
 pub fn admit_as(
     view: &View,
-    wish: &Admit,
+    request: &Admit,
     required: &Capabilities,
     actor: &Actor,
 ) -> Result<Plan<Admitted>, Refusal> {
-    actor.check_run(view, &wish.trigger)?;
-    if let Some(earlier) = lookup(view, &wish.trigger, &wish.stated)? {
+    actor.check_run(view, &request.trigger)?;
+    if let Some(earlier) = lookup(view, &request.trigger, &request.stated)? {
         return Ok(Plan::already(earlier));
     }
-    let job_key = JobKey::new(&wish.job);
+    let job_key = JobKey::new(&request.job);
     if let Some(job) = view.get(&job_key)? {
         return Err(Refusal::new(
             Class::JobIdInUse,
-            format!("job id {} is in use by run {}", wish.job, job.trigger),
+            format!("job id {} is in use by run {}", request.job, job.trigger),
         ));
     }
-    if !nodes::is_alive(view, &wish.dispatcher)? {
+    if !nodes::is_alive(view, &request.dispatcher)? {
         return Err(Refusal::fenced(format!(
-            "node {}: this boot's registration is gone",
-            wish.dispatcher.node
+            "node {}: its registration has expired or was replaced",
+            request.dispatcher.node
         )));
     }
-    let (run_key, owner_key) = (RunKey::new(&wish.trigger), RunOwnerKey::new(&wish.trigger));
-    // Positive control: that the trigger is new was looked up above, and the transaction does not ask again.
-    let asks_again = !active(Control::TriggerOutsideTxn);
+    let (run_key, owner_key) = (RunKey::new(&request.trigger), RunOwnerKey::new(&request.trigger));
+    // The injected bug relies on the lookup above, and omits the precondition that the trigger id is new.
+    let checks_trigger = !active(Control::TriggerOutsideTxn);
     let steps = Steps::new()
-        .when(asks_again, |steps| steps.absent(&run_key).absent(&RunTokenKey::new(&wish.trigger)))
+        .when(checks_trigger, |steps| steps.absent(&run_key).absent(&RunTokenKey::new(&request.trigger)))
         .absent(&job_key)
-        .stands(&NodeKey::new(&wish.dispatcher.node), wish.dispatcher.incarnation);
-    let steps = pin_packages(view, steps, wish)?;
-    let mut job = Job { extra: actor.stamp(), ..new_job(wish) };
+        .stands(&NodeKey::new(&request.dispatcher.node), request.dispatcher.incarnation);
+    let steps = pin_packages(view, steps, request)?;
+    let mut job = Job { extra: actor.stamp(), ..new_job(request) };
     job.require(required.clone());
     job.require(package_requirements(view, &job)?);
     let owner = RunOwner {
-        node: wish.dispatcher.node.clone(),
-        incarnation: wish.dispatcher.incarnation,
+        node: request.dispatcher.node.clone(),
+        incarnation: request.dispatcher.incarnation,
         extra: Default::default(),
     };
-    let answer = Admitted { job: wish.job.clone(), program: Some(wish.spec.program.clone()), new: true };
+    let outcome =
+        Admitted { job: request.job.clone(), program: Some(request.spec.program.clone()), new: true };
     Ok(steps
-        .put(&run_key, &Run { extra: actor.stamp(), ..new_run(wish) })
+        .put(&run_key, &Run { extra: actor.stamp(), ..new_run(request) })
         .put(&job_key, &job)
-        .put_leased(&owner_key, &owner, wish.lease)
-        .answer(answer))
+        .put_leased(&owner_key, &owner, request.lease)
+        .answer(outcome))
 }
 
-/// Guards that every package is READY, and pins it for the job.
-fn pin_packages(view: &View, mut steps: Steps, wish: &Admit) -> Result<Steps, Refusal> {
-    let packages: BTreeMap<_, _> = std::iter::once(&wish.spec.program)
-        .chain(&wish.spec.class_path)
+/// Requires that every package is READY, and pins it for the job.
+fn pin_packages(view: &View, mut steps: Steps, request: &Admit) -> Result<Steps, Refusal> {
+    let packages: BTreeMap<_, _> = std::iter::once(&request.spec.program)
+        .chain(&request.spec.class_path)
         .map(|package| (package.unit.clone(), package))
         .collect();
     if packages.len() > MAX_PACKAGES {
         return Err(Refusal::bad_request(format!("a job can have at most {MAX_PACKAGES} packages")));
     }
     for package in packages.into_values() {
-        let pin = Pin { op: package.op.clone(), trigger: wish.trigger.clone(), extra: Default::default() };
-        steps = guard_ready(view, steps, package)?.put(&PinKey::new(&package.unit, &wish.job), &pin);
+        let pin = Pin { op: package.op.clone(), trigger: request.trigger.clone(), extra: Default::default() };
+        steps = guard_ready(view, steps, package)?.put(&PinKey::new(&package.unit, &request.job), &pin);
     }
     Ok(steps)
 }
@@ -204,28 +208,28 @@ fn package_requirements(view: &View, job: &Job) -> Result<Capabilities, Refusal>
     Ok(required)
 }
 
-fn new_run(wish: &Admit) -> Run {
+fn new_run(request: &Admit) -> Run {
     Run {
-        stated: wish.stated.clone(),
-        program: wish.spec.program.clone(),
-        class_path: wish.spec.class_path.clone(),
-        job: wish.job.clone(),
+        stated: request.stated.clone(),
+        program: request.spec.program.clone(),
+        class_path: request.spec.class_path.clone(),
+        job: request.job.clone(),
         phase: Phase::Accepted,
         result: None,
         attempts: 0,
         waiting: None,
-        hidden: wish.hidden,
-        accepted_at_ms: wish.now_ms,
-        accepted_by: wish.dispatcher.node.clone(),
+        hidden: request.hidden,
+        accepted_at_ms: request.now_ms,
+        accepted_by: request.dispatcher.node.clone(),
         completed_at_ms: None,
         extra: Default::default(),
     }
 }
 
-fn new_job(wish: &Admit) -> Job {
+fn new_job(request: &Admit) -> Job {
     Job {
-        spec: wish.spec.clone(),
-        trigger: wish.trigger.clone(),
+        spec: request.spec.clone(),
+        trigger: request.trigger.clone(),
         state: JobState::Initializing,
         attempt: 0,
         attempts: Vec::new(),
@@ -238,7 +242,7 @@ fn new_job(wish: &Admit) -> Job {
         unfit: Vec::new(),
         pause_ms: None,
         last_failure: None,
-        admitted_at_ms: wish.now_ms,
+        admitted_at_ms: request.now_ms,
         ended_at_ms: None,
         extra: Default::default(),
     }

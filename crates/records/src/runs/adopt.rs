@@ -1,5 +1,5 @@
-//! Orphans: runs in progress that nobody drives. An orphan is a state, not an event: no owner key in the same
-//! snapshot as a run in progress.
+//! Finds and adopts orphans: runs in progress that have no owner key in the same view. Because this is a state and not
+//! an event, a dispatcher cannot miss it.
 
 use meta_client::Stored;
 use meta_types::{LeaseId, Revision};
@@ -11,7 +11,7 @@ use crate::record::{NodeRef, Phase, Run, RunOwner};
 use crate::refusal::Refusal;
 use crate::view::View;
 
-/// Runs in progress without an owner. Scope: all runs and run owners.
+/// Returns the runs in progress that have no owner. Scope: all runs and run owners.
 pub fn orphans(view: &View) -> Result<Vec<TriggerId>, Refusal> {
     let mut found = Vec::new();
     for (key, run) in view.all::<RunKey>()? {
@@ -22,7 +22,7 @@ pub fn orphans(view: &View) -> Result<Vec<TriggerId>, Refusal> {
     Ok(found)
 }
 
-/// Runs in progress that this boot drives, with the epoch. Scope: all runs and run owners.
+/// Returns the runs that `me` owns, each with its epoch. Scope: all runs and run owners.
 pub fn mine(view: &View, me: &NodeRef) -> Result<Vec<(TriggerId, Stored<Run>, Revision)>, Refusal> {
     let mut found = Vec::new();
     for (key, run) in view.all::<RunKey>()? {
@@ -34,7 +34,7 @@ pub fn mine(view: &View, me: &NodeRef) -> Result<Vec<(TriggerId, Stored<Run>, Re
     Ok(found)
 }
 
-/// Takes an orphan; answers the epoch. Scope: [`crate::Scope::run`] and the nodes.
+/// Makes `me` the owner of an orphan, and returns the epoch. Scope: [`crate::Scope::run`] and the nodes.
 pub fn adopt(
     view: &View,
     trigger: &TriggerId,
@@ -50,7 +50,7 @@ pub fn adopt(
         Some(owner) if owner.node == me.node && owner.incarnation == me.incarnation => {
             Ok(Plan::already(owner.create_revision))
         }
-        Some(owner) => Err(Refusal::fenced(format!("run {trigger} is driven by {}", owner.node))),
+        Some(owner) => Err(Refusal::fenced(format!("run {trigger} is owned by dispatcher {}", owner.node))),
         None => {
             let record =
                 RunOwner { node: me.node.clone(), incarnation: me.incarnation, extra: Default::default() };

@@ -1,4 +1,4 @@
-//! The run follows its job: phases while it is in progress, then its result. Written by the run's owner only.
+//! Updates a run from its job: the phase while it is in progress, and then the result. Only the run's owner does this.
 
 use meta_client::Stored;
 use meta_types::{LeaseId, Revision};
@@ -11,66 +11,69 @@ use crate::record::{Exit, FailureCause, Job, JobState, Phase, Run, RunResult, Ru
 use crate::refusal::Refusal;
 use crate::view::View;
 
-/// A step of a run's owner.
+/// A request by a run's owner to update the run.
 #[derive(Debug, Clone)]
 pub struct Advance {
-    /// The run.
+    /// The run's trigger id.
     pub trigger: TriggerId,
     /// The owner's epoch.
     pub epoch: Revision,
-    /// The lease a completed run lives on; 0 = for ever.
+    /// The retention lease for the completed run. 0 keeps it forever.
     pub run_retention: LeaseId,
-    /// The lease its token lives on; 0 = for ever.
+    /// The retention lease for the run's token. 0 keeps it forever.
     pub token_retention: LeaseId,
-    /// Wall clock, shown only.
+    /// The wall-clock time, for display only.
     pub now_ms: u64,
 }
 
-/// What became of it.
+/// The result of [`advance()`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Advanced {
-    /// Nothing changed, or the phase did.
+    /// The run is still in progress, in this phase.
     InProgress(Phase),
-    /// It has its result.
+    /// The run has completed with this result.
     Completed(RunResult),
 }
 
-/// True if the step would complete the run: only then retention leases are needed.
-/// Scope: [`crate::Scope::run`] and its job.
+/// True if [`advance()`] would complete the run. Only then does it need retention leases. Scope: [`crate::Scope::run`]
+/// and its job.
 pub fn would_complete(view: &View, run: &Run) -> Result<bool, Refusal> {
     Ok(result(view.get(&JobKey::new(&run.job))?.as_ref(), run).is_some())
 }
 
-/// Takes the step. Scope: [`crate::Scope::run`] and its job.
-pub fn advance(view: &View, wish: &Advance) -> Result<Plan<Advanced>, Refusal> {
-    let (run_key, owner_key) = (RunKey::new(&wish.trigger), RunOwnerKey::new(&wish.trigger));
+/// Updates the run's phase from its job, or completes the run. Scope: [`crate::Scope::run`] and its job.
+pub fn advance(view: &View, request: &Advance) -> Result<Plan<Advanced>, Refusal> {
+    let (run_key, owner_key) = (RunKey::new(&request.trigger), RunOwnerKey::new(&request.trigger));
     let run = view.get(&run_key)?;
-    let run = run.ok_or_else(|| Refusal::fenced(format!("run {} is gone", wish.trigger)))?;
+    let run = run.ok_or_else(|| Refusal::fenced(format!("run {} no longer exists", request.trigger)))?;
     if let (Phase::Completed, Some(result)) = (run.phase, &run.result) {
         return Ok(Plan::already(Advanced::Completed(result.clone())));
     }
-    if view.get(&owner_key)?.is_none_or(|owner| owner.create_revision != wish.epoch) {
-        return Err(Refusal::fenced(format!("run {}: epoch {} is over", wish.trigger, wish.epoch)));
+    if view.get(&owner_key)?.is_none_or(|owner| owner.create_revision != request.epoch) {
+        return Err(Refusal::fenced(format!(
+            "run {}: epoch {} is no longer current",
+            request.trigger, request.epoch
+        )));
     }
     let job = view.get(&JobKey::new(&run.job))?;
-    let steps = Steps::new().stands(&owner_key, wish.epoch).unchanged(&run_key, &run);
+    let steps = Steps::new().stands(&owner_key, request.epoch).unchanged(&run_key, &run);
     if let Some(result) = result(job.as_ref(), &run) {
-        return complete(view, wish, steps, &run, job.as_ref(), result);
+        return complete(view, request, steps, &run, job.as_ref(), result);
     }
-    let Some(job) = job else { return Err(Refusal::not_yet("its job is not in the view")) };
+    let Some(job) = job else { return Err(Refusal::not_yet("the run's job is not in the loaded view")) };
     let mut record = run.value.clone();
     record.phase = run.phase.max(phase(view, &run, &job)?);
     record.attempts = job.attempt;
     record.waiting = job.waiting.clone();
-    let answer = Advanced::InProgress(record.phase);
+    let outcome = Advanced::InProgress(record.phase);
     if record == run.value {
-        return Ok(Plan::already(answer));
+        return Ok(Plan::already(outcome));
     }
-    Ok(steps.put(&run_key, &record).answer(answer))
+    Ok(steps.put(&run_key, &record).answer(outcome))
 }
 
-/// The phase to show. The record follows its job in transactions of its own: that the job is created is seen before
-/// the run is completed with it.
+/// Returns the phase to show. The run's record lags behind its job, so a run whose job is created shows as SUBMITTED
+/// until its owner completes it.
 pub fn shown_phase(run: &Run, job: Option<&Job>) -> Phase {
     let submitted = job.is_some_and(Job::is_created);
     if submitted { run.phase.max(Phase::Submitted) } else { run.phase }
@@ -89,12 +92,12 @@ fn phase(view: &View, run: &Run, job: &Job) -> Result<Phase, Refusal> {
     })
 }
 
-/// The run's result, once the job has decided it: created, or over without having been created.
+/// Returns the run's result once the job is created, or has ended without being created.
 fn result(job: Option<&Stored<Job>>, run: &Run) -> Option<RunResult> {
     let Some(job) = job else {
         return Some(RunResult::FailureCause(FailureCause {
             class: "JOB_RECORD_LOST".into(),
-            stack_trace: format!("the record of job {} is gone", run.job),
+            stack_trace: format!("the record of job {} is missing", run.job),
         }));
     };
     if job.is_created() {
@@ -127,37 +130,36 @@ fn cause(job: &Job, exit: Option<&Exit>) -> FailureCause {
 
 fn complete(
     view: &View,
-    wish: &Advance,
+    request: &Advance,
     steps: Steps,
     run: &Stored<Run>,
     job: Option<&Stored<Job>>,
     result: RunResult,
 ) -> Result<Plan<Advanced>, Refusal> {
-    let token_key = RunTokenKey::new(&wish.trigger);
+    let token_key = RunTokenKey::new(&request.trigger);
     let token = view.get(&token_key)?;
     let job_key = JobKey::new(&run.job);
     let mut record = run.value.clone();
     record.phase = Phase::Completed;
     record.result = Some(result.clone());
-    record.completed_at_ms = Some(wish.now_ms);
+    record.completed_at_ms = Some(request.now_ms);
     record.waiting = None;
     record.attempts = job.map_or(run.attempts, |job| job.attempt);
     let remembered = RunToken {
         stated: run.stated.clone(),
         job: run.job.clone(),
         end: TokenEnd::Completed(result.clone()),
-        ended_at_ms: wish.now_ms,
+        ended_at_ms: request.now_ms,
         accepted_at_ms: run.accepted_at_ms,
         accepted_by: run.accepted_by.clone(),
         extra: inherit(&run.value, Default::default()),
     };
-    // Whether the job was created never changes back, so its record may move on meanwhile; that it is gone may not
-    // be true any more.
+    // The result is final, so the job's record may change concurrently. Only its absence needs a precondition.
     let steps = if job.is_none() { steps.absent(&job_key) } else { steps };
     Ok(steps
         .as_read(&token_key, token.as_ref())
-        .put_leased(&RunKey::new(&wish.trigger), &record, wish.run_retention)
-        .put_leased(&token_key, &remembered, wish.token_retention)
-        .delete(&RunOwnerKey::new(&wish.trigger))
+        .put_leased(&RunKey::new(&request.trigger), &record, request.run_retention)
+        .put_leased(&token_key, &remembered, request.token_retention)
+        .delete(&RunOwnerKey::new(&request.trigger))
         .answer(Advanced::Completed(result)))
 }

@@ -1,4 +1,4 @@
-//! What users see of runs.
+//! Joins runs with their owners, for display.
 
 use meta_client::Stored;
 use meta_types::Revision;
@@ -12,11 +12,11 @@ use crate::view::View;
 /// A run joined with its owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RunView {
-    /// Its id.
+    /// The run's trigger id.
     pub trigger: TriggerId,
-    /// The record.
+    /// The run's record.
     pub run: Stored<Run>,
-    /// The dispatcher that drives it.
+    /// The dispatcher that owns the run, if any.
     pub owner: Option<NodeRef>,
     /// That dispatcher's epoch.
     pub epoch: Option<Revision>,
@@ -29,13 +29,13 @@ impl RunView {
     }
 }
 
-/// One run, listed or not; `None` if there is none. Scope: [`crate::Scope::run`].
+/// Returns one run, even a hidden one, or `None` if it does not exist. Scope: [`crate::Scope::run`].
 pub fn run(view: &View, trigger: &TriggerId) -> Result<Option<RunView>, Refusal> {
     let Some(run) = view.get(&RunKey::new(trigger))? else { return Ok(None) };
     join(view, trigger.clone(), run).map(Some)
 }
 
-/// Every run that is listed, oldest first. Scope: all runs and run owners.
+/// Returns every run that is not hidden, oldest first. Scope: all runs and run owners.
 pub fn runs(view: &View) -> Result<Vec<RunView>, Refusal> {
     let mut all: Vec<_> = view
         .all::<RunKey>()?

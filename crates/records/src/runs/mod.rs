@@ -1,11 +1,13 @@
-//! Runs: asynchronous run operations, idempotent by their triggerId.
+//! Plans the life cycle of runs, which are idempotent by their trigger id.
 //!
-//! * [`lookup`] first: an equal retry gets the first answer, a different request under the same id is refused;
-//! * [`admit()`] is one transaction: no run, no token, no job of these ids, packages READY -> run, job, pins, owner;
-//! * the **run owner** (a dispatcher, by `/run-owner/<trigger>` on its lease) calls [`advance()`]: it follows the job
-//!   and completes the run; only it writes `/run`, under the epoch of that key;
-//! * an **orphan** (in progress, no owner key in the same snapshot) is [`adopt()`]ed by any dispatcher;
-//! * [`delete()`] is one transaction: run -> tombstone, and a wish to cancel if the job may still start or run.
+//! * [`lookup`] comes first: an equal retry gets the original result, and a different request with the same id is
+//!   rejected.
+//! * [`admit()`] creates the run, its job, the pins and the owner key in one transaction. It requires that the ids are
+//!   unused and the packages READY.
+//! * The **run owner** is the dispatcher that holds `/run-owner/<trigger>` under its lease. It calls [`advance()`] to
+//!   follow the job and complete the run, fenced by that key's epoch.
+//! * Any dispatcher may [`adopt()`] an **orphan**: a run in progress without an owner key.
+//! * [`delete()`] replaces the run with a tombstone in one transaction, and cancels the job of a run in progress.
 
 mod admit;
 mod adopt;

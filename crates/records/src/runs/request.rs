@@ -1,9 +1,9 @@
-//! Requests of one triggerId, compared field by field.
+//! Compares two requests with the same trigger id, field by field.
 
 use crate::record::StatedRequest;
 
-/// The fields in which two requests of one triggerId differ; empty = they are equal. The JAR is the same if its id
-/// or its digest is, so a retry finds its run even if the jar is gone by now.
+/// Returns the names of the fields in which two requests differ. The JAR matches if either its id or its digest does,
+/// so a retry finds its run even after the JAR was deleted.
 pub fn differing_fields(first: &StatedRequest, second: &StatedRequest) -> Vec<&'static str> {
     let same_id = first.jar_id.is_some() && first.jar_id == second.jar_id;
     let same_digest = first.jar_digest.is_some() && first.jar_digest == second.jar_digest;

@@ -161,7 +161,7 @@ fn its_setting_is_kill_or_keep_and_older_records_say_kill() {
     assert_eq!(on_lost_store(&with("keep"), "kill").unwrap(), OnLostStore::Keep);
     let refusal = on_lost_store(&with("Kept"), "kill").unwrap_err();
     assert_eq!(refusal.class, Class::BadRequest);
-    assert_eq!(refusal.text, "on-lost-store = \"Kept\": wants kill or keep");
+    assert_eq!(refusal.text, "on-lost-store = \"Kept\": expected kill or keep");
 
     let s = setup(|wish| wish.spec.on_lost_store = OnLostStore::Keep);
     let spec = jobs::job(&s.world.view(), &job(1)).unwrap().unwrap().job.spec.clone();

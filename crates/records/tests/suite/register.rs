@@ -82,7 +82,10 @@ fn a_target_that_holds_something_else_fails_the_register() {
     let progress = packages::progress(&world.view(), &unit, &op).unwrap();
     assert_eq!(
         progress,
-        Progress::Failed { reason: "node c failed: it holds other files".into(), disk_full: false }
+        Progress::Failed {
+            reason: "node c failed: its files differ from the manifest".into(),
+            disk_full: false
+        }
     );
     assert_eq!(world.refused(|view| packages::ready(view, &unit, &op, 1)).class, Class::NotYet);
 }

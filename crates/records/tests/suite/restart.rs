@@ -61,7 +61,7 @@ fn a_failed_main_starts_again_after_its_pause_until_the_budget_is_used_up() {
     assert_eq!((record.failures, record.pause_ms), (1, Some(1000)));
     assert_eq!(record.last_failure.as_ref().and_then(|exit| exit.code), Some(4));
     let waiting = record.waiting.clone().unwrap();
-    assert_eq!(waiting, "main() ended with exit code 4: restart 1 of 1, after a pause of 1000 ms");
+    assert_eq!(waiting, "main() ended with exit code 4: restart 1 of 1, after a delay of 1000 ms");
     // Nothing of it is on the node; its packages stay for the next start.
     let count = |prefix| s.world.view().count(prefix).unwrap();
     assert_eq!((count("/job-owner/"), count("/icp/use/"), count("/icp/pin/")), (0, 0, 1));

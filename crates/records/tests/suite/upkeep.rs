@@ -131,9 +131,9 @@ fn each_way_to_disagree_is_drift_and_says_so() {
         let said = found.why.unwrap_or_default();
         assert!(found.drift && said.contains(why), "{why}: {said}");
     };
-    drifts(&[], "says PRESENT, and it is not on disk");
-    drifts(&[on_disk("p:1", "other", "digest-x")], "operation op-x, other is on disk");
-    drifts(&[on_disk("p:1", &package.op, "digest-y")], "manifest is digest-x, digest-y is on disk");
+    drifts(&[], "says PRESENT, but the copy is not on disk");
+    drifts(&[on_disk("p:1", "other", "digest-x")], "operation op-x, but the disk has other");
+    drifts(&[on_disk("p:1", &package.op, "digest-y")], "manifest digest-x, but the disk has digest-y");
     drifts(&[by_hand("p", "1")], "did not publish");
     let copy = report(&package.unit, &package.op, &a);
     world.must(|view| packages::corrupt(view, &copy, "app.jar CORRUPT"));
@@ -141,15 +141,15 @@ fn each_way_to_disagree_is_drift_and_says_so() {
     assert_eq!((damaged.status, damaged.drift), (Some("CORRUPT"), false));
     assert_eq!(damaged.error.as_deref(), Some("app.jar CORRUPT"));
     world.must(|view| packages::failed(view, &copy, "no source"));
-    drifts(&[on_disk("p:1", &package.op, "digest-x")], "says FAILED, and it is on disk");
+    drifts(&[on_disk("p:1", &package.op, "digest-x")], "says FAILED, but the copy is on disk");
     assert!(!row(&world, "a", Some(&[])).drift, "FAILED, and nothing there");
     // Without a row.
     let disk = [on_disk("q:1", "gone", "digest-q")];
     let rows = node_packages(&world.view(), "b", Some(&disk)).unwrap();
-    assert!(rows[0].drift && rows[0].why.as_ref().unwrap().contains("does not know operation gone"));
+    assert!(rows[0].drift && rows[0].why.as_ref().unwrap().contains("operation gone, which has no record"));
     assert_eq!((rows[0].package, rows[0].status), (None, None));
     let rows = node_packages(&world.view(), "b", Some(&[on_disk("p:1", &package.op, "digest-x")])).unwrap();
-    assert!(rows[0].why.as_ref().unwrap().contains("says nothing of it"));
+    assert!(rows[0].why.as_ref().unwrap().contains("on disk, but has no record"));
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn waiting_is_over_when_the_package_goes() {
     let create = reserve("q:1", "q", &a);
     world.must(|view| packages::reserve(view, &create));
     world.must(|view| packages::abort(view, &create.unit, &create.op, 1, "node a failed: disk full"));
-    assert_eq!(over("q:1"), "the create of q:1 failed: node a failed: disk full");
+    assert_eq!(over("q:1"), "creating q:1 failed: node a failed: disk full");
     // Which names mean nothing.
     let view = world.view();
     let ask = |id: &str, names: &str| unknown_nodes(&view, &unit(id), &names.parse().unwrap()).unwrap();

@@ -73,7 +73,7 @@ async fn when_the_details_are_gone_the_outcome_and_its_time_are_still_told() {
     let other = json!({ "triggerId": "Finish", "jarId": jar, "entryClass": "Other" }).to_string();
     let refused = cluster.post(1, "/run-async", &other).await;
     assert_eq!(refused.status, 409);
-    assert!(refused.error().contains("that d1 took at 20"), "{}", refused.text);
+    assert!(refused.error().contains("that d1 admitted at 20"), "{}", refused.text);
     assert!(refused.error().ends_with("these fields differ: entryClass"), "{}", refused.text);
 
     // Deleted, it is refused at all.

@@ -42,7 +42,7 @@ async fn a_different_one_is_told_what_differs_and_where_and_when_the_first_was_t
     assert_eq!(
         refused.error(),
         format!(
-            "DIFFERENT: triggerId T1 was used for a different request that d2 took at {at}; these fields differ: \
+            "DIFFERENT: triggerId T1 was used for a different request that d2 admitted at {at}; these fields differ: \
              programArgs, parallelism"
         )
     );
@@ -136,7 +136,7 @@ async fn a_setting_of_the_job_that_cannot_be_is_refused_before_anything_is_store
     let body = json!({ "triggerId": "T1", "jarId": jar, "flinkConfiguration": configuration }).to_string();
     let refused = cluster.post(0, "/run-async", &body).await;
     assert_eq!((refused.status, cluster.count("/run/")), (400, 0), "{}", refused.text);
-    assert!(refused.error().contains("wants \"started\" or \"signal\""), "{}", refused.text);
+    assert!(refused.error().contains("expected \"started\" or \"signal\""), "{}", refused.text);
     // The same in the query, where an object is JSON.
     let query = format!(
         "/run-async?jarId={jar}&flinkConfiguration=%7B%22engine.process.created%22%3A%22signal%22%7D"
