@@ -8,10 +8,10 @@ use thiserror::Error;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum AddressError {
-    /// The URL has the scheme `https`, where the config selects TLS.
+    /// The URL has the scheme `https`, but TLS is selected by the config, not by the address.
     #[error("write HOST:PORT without https://; tls.cert-file and tls.mode select TLS")]
     Tls,
-    /// The URL has another scheme than `http`.
+    /// The URL has a scheme other than `http`.
     #[error("the URL scheme is not supported; use HOST:PORT or http://HOST:PORT")]
     Scheme,
     /// There is a port, but no host.

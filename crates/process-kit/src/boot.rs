@@ -1,4 +1,4 @@
-//! The flags every server process has, and what they do before it starts.
+//! Defines the flags that every server process has, loads its config and starts logging.
 
 use std::{
     io::Write as _,
@@ -11,29 +11,29 @@ use clap::Args;
 use crate::config::{Config, ConfigError, ConfigValue, Loaded, Sources, load, warn_if_literal};
 use crate::redact::passwords;
 
-/// Prefix of environment variables that are config: `METASTORED_LOG_LEVEL` sets `log.level`.
+/// Prefix of the environment variables that set config keys: `METASTORED_LOG_LEVEL` sets `log.level`.
 pub const ENV_PREFIX: &str = "METASTORED_";
 
 /// The flags every server process has.
 #[derive(Debug, Clone, Default, Args)]
 pub struct BootArgs {
-    /// The config file (TOML); conf/ has an annotated one for each role.
+    /// Path of the TOML config file; conf/ has an annotated example for each role
     #[arg(long, value_name = "FILE", env = "METASTORED_CONFIG")]
     pub config: Option<PathBuf>,
-    /// Sets one key, over the environment and the file. May be repeated.
+    /// Set a config key, overriding the environment and the file; may be repeated
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub sets: Vec<String>,
-    /// Reads the config, refuses what a start would refuse, and exits.
+    /// Validate the config and exit
     #[arg(long)]
     pub check_config: bool,
-    /// Prints every key with its value and where it comes from, and exits.
+    /// Print every config key with its value and source, and exit
     #[arg(long)]
     pub print_config: bool,
 }
 
 impl BootArgs {
-    /// Loads the config. `check` refuses values that fit their keys and that no start could work with. `None`: the
-    /// caller asked only to check or print it, which is done.
+    /// Loads the config. `check` rejects values that have the right type but would prevent startup. Returns `None`
+    /// after handling `--check-config` or `--print-config`; the caller then exits.
     pub fn load<C: Config>(
         &self,
         check: impl FnOnce(&C) -> anyhow::Result<()>,
@@ -46,9 +46,9 @@ impl BootArgs {
         };
         let loaded = load::<C>(&sources)?;
         if self.print_config {
-            // A closed pipe is no error of ours.
+            // A closed pipe, as with `| head`, is not an error.
             let _ = std::io::stdout().write_all(loaded.print().as_bytes());
-            // Also of a config that no start could work with: to see why.
+            // Printing skips validation, so that an invalid config can be inspected.
             if !self.check_config {
                 return Ok(None);
             }
@@ -86,7 +86,7 @@ pub fn start<C: Config + AsRef<crate::telemetry::LogConfig>>(
 ) -> anyhow::Result<Option<C>> {
     let check = |config: &C| config.as_ref().filter().and_then(|_| check(config));
     let Some(loaded) = args.load(check)? else { return Ok(None) };
-    crate::telemetry::init(loaded.config.as_ref()).context("starting the log")?;
+    crate::telemetry::init(loaded.config.as_ref()).context("failed to set up logging")?;
     for note in &loaded.notes {
         note.log();
     }

@@ -16,7 +16,7 @@ pub(crate) struct ConnectionMetrics;
 impl Collector for ConnectionMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         gauge(&mut encoder, "metastore_connections", "Open incoming connections", |stats| stats.open)?;
-        let help = "Connections that a listener accepts if the others have none";
+        let help = "Maximum connections of a listener while the other listeners have none";
         gauge(&mut encoder, "metastore_connections_limit", help, |stats| stats.limit)?;
         let help = "Connections closed at the connection limit or at the handshake deadline";
         let mut family =

@@ -1,5 +1,5 @@
-//! Forms (multipart/form-data) from strangers. What a parser must hold in memory at once is bounded, a body that comes
-//! too slowly is given up, and a file name that cannot be read is refused: a part without one would be passed over.
+//! Parses `multipart/form-data` from untrusted clients. It bounds the parser's memory and aborts slow bodies. It also
+//! rejects an unreadable file name, because callers would silently skip a part that has none.
 
 use std::io;
 use std::pin::Pin;
@@ -17,34 +17,32 @@ use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// Bytes around the content of a part: what stands before the first part, a boundary and a part's own head, and what
-/// stands behind the last one.
+/// Maximum size of the bytes outside a part's content: the preamble, a boundary with the part's headers, or the
+/// epilogue.
 pub const MAX_HEAD_BYTES: usize = 64 * 1024;
-/// So long a body may be silent.
+/// Maximum time between two chunks of a body.
 pub const IDLE: Duration = Duration::from_secs(60);
-/// Beyond [`IDLE`], a body may take a second for each so many bytes.
+/// Minimum average transfer rate of a body, after an initial allowance of [`IDLE`].
 pub const MIN_BYTES_PER_SECOND: u64 = 1024;
 
-/// Why a body is no whole form.
+/// Why a body is not a complete, valid form.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum FormError {
-    /// It does not say that it is one, or names no boundary.
-    #[error("the body is no form: {0}")]
+    /// The content type is not `multipart/form-data`, or has no boundary.
+    #[error("the body is not a multipart form: {0}")]
     NoForm(String),
-    /// It broke off, or is not as a form is written.
-    #[error("the multipart body is broken: {0}")]
+    /// The body is truncated or malformed.
+    #[error("invalid multipart body: {0}")]
     Broken(String),
-    /// More than is held in memory.
-    #[error(
-        "the multipart body is broken: more than {MAX_HEAD_BYTES} bytes stand around the content of a part"
-    )]
+    /// The bytes outside a part's content exceed [`MAX_HEAD_BYTES`].
+    #[error("invalid multipart body: part headers, preamble or epilogue exceed {MAX_HEAD_BYTES} bytes")]
     Head,
-    /// A part that is a file whose name is not known.
-    #[error("a part's file name cannot be read: wanted is filename=\"...\" in UTF-8, and no filename*")]
+    /// A part has a file name that cannot be parsed.
+    #[error("a part's file name cannot be read: expected filename=\"...\" in UTF-8, without filename*")]
     FileName,
-    /// Its sender is too slow.
+    /// The client stalled for [`IDLE`], or sent less than [`MIN_BYTES_PER_SECOND`].
     #[error(
-        "the upload stopped midway: nothing for {IDLE:?}, or less than {MIN_BYTES_PER_SECOND} bytes a second; send \
+        "the upload stalled: no data for {IDLE:?}, or less than {MIN_BYTES_PER_SECOND} bytes per second; send \
          it again"
     )]
     TooSlow,
@@ -54,139 +52,139 @@ pub enum FormError {
 #[derive(Debug)]
 pub struct Form {
     parts: Multipart,
-    intake: Arc<Mutex<Intake>>,
+    source: Arc<Mutex<LimitedBody>>,
 }
 
-/// One part of a form. It must be read or skipped to its end before the next one is asked for.
+/// One part of a form. Read or skip it to its end before requesting the next one.
 #[derive(Debug)]
 pub struct Part<'a> {
     field: Field<'a>,
-    intake: &'a Mutex<Intake>,
+    source: &'a Mutex<LimitedBody>,
 }
 
 impl Form {
-    /// Of a request's body; bounded in total only by a body limit that the request has.
+    /// Starts to parse a request's body. Only the request's own body limit bounds the total size.
     pub async fn of(request: Request) -> Result<Self, FormError> {
         let (parts, body) = request.into_parts();
-        let intake = Arc::new(Mutex::new(Intake::new(body.into_data_stream())));
-        let body = Body::from_stream(chunks(intake.clone()));
+        let source = Arc::new(Mutex::new(LimitedBody::new(body.into_data_stream())));
+        let body = Body::from_stream(chunks(source.clone()));
         let parts = Multipart::from_request(Request::from_parts(parts, body), &()).await;
-        Ok(Self { parts: parts.map_err(|error| FormError::NoForm(error.body_text()))?, intake })
+        Ok(Self { parts: parts.map_err(|error| FormError::NoForm(error.body_text()))?, source })
     }
 
-    /// The next part; `None` at the end of a whole form.
+    /// Returns the next part, or `None` at the end of a complete form.
     pub async fn next_part(&mut self) -> Result<Option<Part<'_>>, FormError> {
-        self.intake.lock().head = Some(0);
+        self.source.lock().head = Some(0);
         let next = self.parts.next_field().await;
         match next {
-            Ok(Some(field)) if field.file_name().is_none() && says_file_name(&field) => {
+            Ok(Some(field)) if field.file_name().is_none() && has_file_name_parameter(&field) => {
                 Err(FormError::FileName)
             }
             Ok(Some(field)) => {
-                self.intake.lock().head = None;
-                Ok(Some(Part { field, intake: &self.intake }))
+                self.source.lock().head = None;
+                Ok(Some(Part { field, source: &self.source }))
             }
-            Ok(None) => finish(&self.intake).await,
-            Err(error) => Err(why(&self.intake, &error)),
+            Ok(None) => finish(&self.source).await,
+            Err(error) => Err(form_error(&self.source, &error)),
         }
     }
 }
 
-/// The parser stops at the last boundary. Whatever comes behind it has no meaning, but it must come: a body that breaks
-/// off there is not what its sender meant to send.
-async fn finish<T>(intake: &Arc<Mutex<Intake>>) -> Result<Option<T>, FormError> {
-    let mut rest = Box::pin(chunks(intake.clone()));
+/// Reads the rest of the body after the last boundary, where the parser stops. Those bytes are ignored, but a body
+/// that is cut off there is still an incomplete request.
+async fn finish<T>(source: &Arc<Mutex<LimitedBody>>) -> Result<Option<T>, FormError> {
+    let mut rest = Box::pin(chunks(source.clone()));
     while let Some(chunk) = rest.next().await {
         if let Err(error) = chunk {
-            let given_up = intake.lock().given_up.clone();
-            return Err(given_up.unwrap_or_else(|| FormError::Broken(error.to_string())));
+            let aborted = source.lock().aborted.clone();
+            return Err(aborted.unwrap_or_else(|| FormError::Broken(error.to_string())));
         }
     }
     Ok(None)
 }
 
-fn chunks(intake: Arc<Mutex<Intake>>) -> impl Stream<Item = io::Result<Bytes>> + Send {
-    poll_fn(move |cx| intake.lock().poll_chunk(cx))
+fn chunks(source: Arc<Mutex<LimitedBody>>) -> impl Stream<Item = io::Result<Bytes>> + Send {
+    poll_fn(move |cx| source.lock().poll_chunk(cx))
 }
 
 impl Part<'_> {
-    /// Its name in the form.
+    /// The part's field name.
     pub fn name(&self) -> Option<&str> {
         self.field.name()
     }
 
-    /// The file's name, if it is a file.
+    /// The file name, if the part is a file.
     pub fn file_name(&self) -> Option<&str> {
         self.field.file_name()
     }
 
-    /// More of its content.
+    /// Returns the next chunk of the content, or `None` at its end.
     pub async fn chunk(&mut self) -> Result<Option<Bytes>, FormError> {
-        self.field.chunk().await.map_err(|error| why(self.intake, &error))
+        self.field.chunk().await.map_err(|error| form_error(self.source, &error))
     }
 
-    /// Reads over what is left of it.
+    /// Discards the rest of the content.
     pub async fn skip(mut self) -> Result<(), FormError> {
         while self.chunk().await?.is_some() {}
         Ok(())
     }
 }
 
-/// The parser reads one spelling of the parameter only.
-fn says_file_name(field: &Field<'_>) -> bool {
+/// True if the part has a `filename` parameter in any spelling. The parser understands only one.
+fn has_file_name_parameter(field: &Field<'_>) -> bool {
     let head = field.headers().get(CONTENT_DISPOSITION).map(|value| value.as_bytes().to_ascii_lowercase());
     head.is_some_and(|head| head.windows(8).any(|window| window == b"filename"))
 }
 
-fn why(intake: &Mutex<Intake>, error: &MultipartError) -> FormError {
-    let given_up = intake.lock().given_up.clone();
-    given_up.unwrap_or_else(|| FormError::Broken(error.body_text()))
+fn form_error(source: &Mutex<LimitedBody>, error: &MultipartError) -> FormError {
+    let aborted = source.lock().aborted.clone();
+    aborted.unwrap_or_else(|| FormError::Broken(error.body_text()))
 }
 
-/// The body on its way to the parser.
+/// Feeds the body to the parser, and enforces the size and rate limits.
 #[derive(Debug)]
-struct Intake {
+struct LimitedBody {
     body: BodyDataStream,
-    begun: Instant,
+    started: Instant,
     bytes: u64,
     deadline: Pin<Box<Sleep>>,
-    /// Bytes that came since the content of the next part was asked for.
+    /// Bytes received since the next part was requested; `None` while a part's content is read.
     head: Option<usize>,
-    /// The parser looks at what it has before it gets more.
+    /// Set after each chunk, so that the parser processes it before it gets another.
     paused: bool,
     ended: bool,
-    /// Why the body was given up.
-    given_up: Option<FormError>,
+    /// The limit that the body exceeded, if any.
+    aborted: Option<FormError>,
 }
 
-impl Intake {
+impl LimitedBody {
     fn new(body: BodyDataStream) -> Self {
-        let begun = Instant::now();
+        let started = Instant::now();
         Self {
             body,
-            begun,
+            started,
             bytes: 0,
-            deadline: Box::pin(sleep_until(begun + IDLE)),
+            deadline: Box::pin(sleep_until(started + IDLE)),
             head: None,
             paused: false,
             ended: false,
-            given_up: None,
+            aborted: None,
         }
     }
 
-    fn give_up(&mut self, why: FormError) -> Poll<Option<io::Result<Bytes>>> {
-        self.given_up = Some(why.clone());
-        Poll::Ready(Some(Err(io::Error::other(why))))
+    fn abort(&mut self, error: FormError) -> Poll<Option<io::Result<Bytes>>> {
+        self.aborted = Some(error.clone());
+        Poll::Ready(Some(Err(io::Error::other(error))))
     }
 
     fn take(&mut self, chunk: &Bytes) {
         self.bytes += chunk.len() as u64;
-        let paced = self.begun + IDLE + Duration::from_secs(self.bytes / MIN_BYTES_PER_SECOND);
+        let paced = self.started + IDLE + Duration::from_secs(self.bytes / MIN_BYTES_PER_SECOND);
         self.deadline.as_mut().reset(paced.min(Instant::now() + IDLE));
         if let Some(head) = &mut self.head {
             *head += chunk.len();
         }
-        // It would buffer all that is there otherwise.
+        // Otherwise the parser would buffer all available data.
         self.paused = true;
     }
 
@@ -199,7 +197,7 @@ impl Intake {
             return Poll::Ready(None);
         }
         if self.head.is_some_and(|bytes| bytes > MAX_HEAD_BYTES) {
-            return self.give_up(FormError::Head);
+            return self.abort(FormError::Head);
         }
         match self.body.poll_next_unpin(cx) {
             Poll::Ready(Some(Ok(chunk))) => {
@@ -212,7 +210,7 @@ impl Intake {
                 Poll::Ready(None)
             }
             Poll::Pending => match self.deadline.as_mut().poll(cx) {
-                Poll::Ready(()) => self.give_up(FormError::TooSlow),
+                Poll::Ready(()) => self.abort(FormError::TooSlow),
                 Poll::Pending => Poll::Pending,
             },
         }
@@ -313,10 +311,10 @@ mod tests {
     async fn a_slow_body_is_given_up_and_a_steady_one_is_not() {
         let second = Duration::from_secs(1);
         let start = || std::iter::once(Bytes::from(one_file("form-data; filename=\"a\"", 0)[..50].to_vec()));
-        let begun = Instant::now();
+        let started = Instant::now();
         let one_byte = start().chain(std::iter::repeat(Bytes::from_static(b"x")));
         assert_eq!(read(slow(second, one_byte)).await, Err(FormError::TooSlow));
-        assert_eq!(begun.elapsed().as_secs(), IDLE.as_secs());
+        assert_eq!(started.elapsed().as_secs(), IDLE.as_secs());
         let silent = slow(second, start()).into_data_stream().chain(stream::pending());
         assert_eq!(read(Body::from_stream(silent)).await, Err(FormError::TooSlow));
 

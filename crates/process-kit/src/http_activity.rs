@@ -32,7 +32,7 @@ pub(crate) fn track_preface<C: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     })
 }
 
-/// Protects a connection from eviction: for good after a gRPC call, otherwise until the response body is written.
+/// Protects a connection from eviction: permanently after a gRPC call, otherwise until the response body is written.
 pub(crate) fn track_requests<S, B>(
     service: S,
     activity: Activity,
@@ -69,7 +69,7 @@ fn begin(request: &Request<Incoming>, activity: &Activity) -> Option<InFlight> {
     Some(activity.begin_request())
 }
 
-/// The same body, which owns the guard.
+/// Wraps `body` so that `in_flight` is dropped with it.
 fn holding<B: Body + Send + 'static>(
     body: B,
     in_flight: Option<InFlight>,

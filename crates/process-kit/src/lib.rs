@@ -1,7 +1,7 @@
-//! How every process of ours boots, is configured, logs, is measured and stops.
+//! Provides what every server process needs: startup, config, logging, metrics, HTTP serving and shutdown.
 //!
-//! A `main.rs` reads as: parse [`boot::BootArgs`], load the config, [`telemetry::init`], [`net::bind`] every port,
-//! build, run, [`shutdown::Shutdown::finish`], exit code. Nothing here knows what a process is for.
+//! A process parses [`boot::BootArgs`], loads its config, calls [`telemetry::init`], binds its ports with
+//! [`net::bind`], runs, and ends with [`shutdown::Shutdown::finish`]. Nothing in this crate depends on its role.
 
 pub mod address;
 pub mod audit;

@@ -1,4 +1,4 @@
-//! Figures and health: one registry a process, and the routes `/metrics`, `/livez`, `/readyz`.
+//! Holds a process's metrics registry and readiness, and serves `/metrics`, `/livez` and `/readyz`.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,7 +15,7 @@ use prometheus_client::{
     registry::Registry,
 };
 
-/// What a scraper that asks for OpenMetrics is told of the text that `/metrics` answers.
+/// The content type of `/metrics` for a scraper that requests OpenMetrics.
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// The registry of a process; clones share it.
@@ -23,7 +23,7 @@ const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=
 pub struct Metrics(Arc<Mutex<Registry>>);
 
 impl Metrics {
-    /// A registry that knows which binary it is in: `metastore_build_info{version, role}`.
+    /// Creates a registry with `metastore_build_info{version, role}` and the process, connection and TLS metrics.
     pub fn new(role: &'static str) -> Self {
         let mut registry = Registry::default();
         let info = Info::new(vec![("version", env!("CARGO_PKG_VERSION")), ("role", role)]);
@@ -34,12 +34,12 @@ impl Metrics {
         Self(Arc::new(Mutex::new(registry)))
     }
 
-    /// Registers metrics.
+    /// Locks the registry and passes it to `register`.
     pub fn with<T>(&self, register: impl FnOnce(&mut Registry) -> T) -> T {
         register(&mut self.0.lock())
     }
 
-    /// The text of `/metrics`, as Prometheus reads it.
+    /// Encodes all metrics in the Prometheus text format.
     pub fn text(&self) -> String {
         let mut out = String::new();
         // Writing into a String cannot fail.
@@ -47,20 +47,20 @@ impl Metrics {
         out
     }
 
-    /// The same as OpenMetrics.
+    /// Encodes all metrics in the OpenMetrics format.
     pub fn open_metrics(&self) -> String {
         let mut out = String::new();
         let _ = text::encode(&mut out, &self.0.lock());
         out
     }
 
-    /// `GET /metrics`: OpenMetrics to those who ask for it, Prometheus' text to all others.
+    /// Serves `GET /metrics`: OpenMetrics if the client accepts it, otherwise the Prometheus text format.
     pub fn route(self) -> Router {
         Router::new()
-            .route("/metrics", get(move |headers: HeaderMap| std::future::ready(self.answer(&headers))))
+            .route("/metrics", get(move |headers: HeaderMap| std::future::ready(self.respond(&headers))))
     }
 
-    fn answer(&self, headers: &HeaderMap) -> Response {
+    fn respond(&self, headers: &HeaderMap) -> Response {
         let accepts = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
         if accepts.contains("application/openmetrics-text") {
             ([(header::CONTENT_TYPE, OPENMETRICS)], self.open_metrics()).into_response()
@@ -70,27 +70,27 @@ impl Metrics {
     }
 }
 
-/// What a process still waits for before it serves; clones share it.
+/// The components that a process waits for before it is ready. Clones share the state.
 #[derive(Clone, Debug, Default)]
 pub struct Readiness(Arc<Mutex<BTreeMap<&'static str, String>>>);
 
 impl Readiness {
-    /// Ready until told otherwise.
+    /// Starts as ready, with no component to wait for.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// `what` is not ready, because of `why`.
+    /// Marks the component `what` as not ready, for the reason `why`.
     pub fn waiting(&self, what: &'static str, why: impl Into<String>) {
         self.0.lock().insert(what, why.into());
     }
 
-    /// `what` is ready.
+    /// Marks the component `what` as ready.
     pub fn ready(&self, what: &'static str) {
         self.0.lock().remove(what);
     }
 
-    /// `Ok`, or one line with everything that is not ready.
+    /// Returns `Ok` if all components are ready, or else one line that lists the others.
     pub fn check(&self) -> Result<(), String> {
         let waiting = self.0.lock();
         if waiting.is_empty() {
@@ -101,15 +101,15 @@ impl Readiness {
     }
 }
 
-/// `/metrics`, `/livez` (the process runs) and `/readyz` (it serves), to be merged into a process's router.
+/// Returns the routes `/metrics`, `/livez` (liveness) and `/readyz` (readiness), to merge into a process's router.
 pub fn ops_routes(metrics: Metrics, readiness: Readiness) -> Router {
     Router::new()
         .merge(metrics.route())
         .route("/livez", get(|| async { "ok\n" }))
-        .route("/readyz", get(move || std::future::ready(ready_answer(&readiness))))
+        .route("/readyz", get(move || std::future::ready(readiness_response(&readiness))))
 }
 
-fn ready_answer(readiness: &Readiness) -> Response {
+fn readiness_response(readiness: &Readiness) -> Response {
     match readiness.check() {
         Ok(()) => "ok\n".into_response(),
         Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")).into_response(),
@@ -128,7 +128,7 @@ mod tests {
         assert_eq!(readiness.check().unwrap_err(), "disk: replaying the log; leader: none elected");
         readiness.ready("leader");
         readiness.ready("disk");
-        assert_eq!(ready_answer(&readiness).status(), StatusCode::OK);
+        assert_eq!(readiness_response(&readiness).status(), StatusCode::OK);
     }
 
     #[test]

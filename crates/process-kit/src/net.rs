@@ -1,24 +1,26 @@
-//! Binding ports: loopback unless told otherwise, and one clear line when it does not work.
+//! Binds ports. An unprotected port may only use loopback unless `security.insecure` is set.
 
 use std::{io, net::SocketAddr};
 
 use thiserror::Error;
 use tokio::net::TcpListener;
 
-/// Why a port was not bound.
+/// Why a port could not be bound.
 #[derive(Debug, Error)]
 pub enum BindError {
-    /// Somebody else has it.
-    #[error("{key} = \"{addr}\": the port is in use; stop what holds it or set {key} to another")]
+    /// Another socket has the port.
+    #[error(
+        "{key} = \"{addr}\": the port is in use; stop the process that uses it, or set {key} to another port"
+    )]
     InUse {
         /// The address.
         addr: SocketAddr,
         /// The config key that sets it.
         key: &'static str,
     },
-    /// Not loopback, and nobody said that this is meant.
+    /// The address is not loopback, the port has no authentication, and `security.insecure` is not set.
     #[error(
-        "{key} = \"{addr}\" is reachable from other machines, and nothing protects it: {exposes}. \
+        "{key} = \"{addr}\" is reachable from other machines without authentication: {exposes}. \
          Secure the cluster with `metactl cluster init` (security.enable), bind 127.0.0.1, \
          or set security.insecure = true if the network is trusted"
     )]
@@ -27,17 +29,17 @@ pub enum BindError {
         addr: SocketAddr,
         /// The config key that sets it.
         key: &'static str,
-        /// What anybody who reaches the port could do.
+        /// What a client of the port could do.
         exposes: &'static str,
     },
-    /// The system refused.
+    /// The operating system returned another error.
     #[error("{key} = \"{addr}\": {source}")]
     Refused {
         /// The address.
         addr: SocketAddr,
         /// The config key that sets it.
         key: &'static str,
-        /// The system's words.
+        /// The operating system's error.
         source: io::Error,
     },
 }
@@ -45,18 +47,18 @@ pub enum BindError {
 /// A port to bind.
 #[derive(Debug, Clone, Copy)]
 pub struct Listen {
-    /// Where; port 0 takes a free one.
+    /// The address; port 0 selects a free port.
     pub addr: SocketAddr,
     /// The config key that sets it, named in every error.
     pub key: &'static str,
-    /// What anybody who reaches the port could do, as a clause.
+    /// What a client of the port could do, as a clause for error messages.
     pub exposes: &'static str,
     /// Value of `security.insecure`.
     pub insecure: bool,
 }
 
 impl Listen {
-    /// Refuses what [`bind`] would refuse whoever has the port.
+    /// Applies the loopback rule of [`bind`] without binding the port.
     pub fn check(&self) -> Result<(), BindError> {
         let Self { addr, key, exposes, insecure } = *self;
         if insecure || addr.ip().is_loopback() {
@@ -79,7 +81,7 @@ pub async fn bind_protected(listen: Listen, is_protected: bool) -> Result<TcpLis
     let Listen { addr, key, exposes, .. } = listen;
     if !is_protected && !addr.ip().is_loopback() {
         listen.check()?;
-        tracing::warn!(%addr, key, "open to other machines without authentication: {exposes}");
+        tracing::warn!(%addr, key, "port is open to other machines without authentication: {exposes}");
     }
     connection_limits::enforce_descriptor_limit();
     TcpListener::bind(addr).await.map_err(|source| match source.kind() {
@@ -88,7 +90,7 @@ pub async fn bind_protected(listen: Listen, is_protected: bool) -> Result<TcpLis
     })
 }
 
-/// Binds the first free port of `addr.port()..=last`; a port 0 takes any free one.
+/// Binds the first free port of `addr.port()..=last`. Port 0 selects any free port.
 pub async fn bind_range(listen: Listen, last: u16) -> Result<TcpListener, BindError> {
     bind_range_protected(listen, last, false).await
 }

@@ -1,7 +1,7 @@
-//! Gathers what a connection writes while it is polled once, and sends it with one system call.
+//! Buffers what a connection writes during one poll, and sends it with one system call.
 //!
-//! HTTP/2 writes a frame at a time, and each answer or event has one or two. To write sixty small answers cost several
-//! times as much as to make them.
+//! HTTP/2 writes one frame at a time, and each response or event has one or two. Writing sixty small responses
+//! separately costs several times as much as producing them.
 
 use std::future::poll_fn;
 use std::io;
@@ -12,89 +12,89 @@ use std::task::{Context, Poll, ready};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Bytes that are gathered; then they are sent before more is taken.
-const MOST: usize = 64 * 1024;
-/// After so many the other connections of the thread have their turn: a client may take megabytes at once, which are
-/// milliseconds.
-const TURN: usize = 256 * 1024;
-/// Room that a connection keeps when all is sent.
-const KEPT: usize = 16 * 1024;
+/// Buffered bytes at which the buffer is sent before it accepts more.
+const FLUSH_BYTES: usize = 64 * 1024;
+/// Bytes that a connection sends before it yields to the thread's other connections. A client may accept megabytes at
+/// once, which would block the thread for milliseconds.
+const YIELD_BYTES: usize = 256 * 1024;
+/// Maximum buffer capacity that is kept after everything is sent.
+const RETAINED_CAPACITY: usize = 16 * 1024;
 
 /// A connection whose writes are sent by [`drive`].
-pub(crate) struct Gathered<C>(Arc<Mutex<Outgoing<C>>>);
+pub(crate) struct Buffered<C>(Arc<Mutex<Outgoing<C>>>);
 
 struct Outgoing<C> {
     stream: C,
-    waiting: Vec<u8>,
-    /// How much of it is sent.
+    buffer: Vec<u8>,
+    /// The number of bytes of `buffer` that are already sent.
     sent: usize,
-    /// What was gathered since the others had their turn.
-    in_turn: usize,
+    /// Bytes sent since the connection last yielded.
+    since_yield: usize,
 }
 
 impl<C: AsyncWrite + Unpin> Outgoing<C> {
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while self.sent < self.waiting.len() {
-            let sent = ready!(Pin::new(&mut self.stream).poll_write(cx, &self.waiting[self.sent..]))?;
+        while self.sent < self.buffer.len() {
+            let sent = ready!(Pin::new(&mut self.stream).poll_write(cx, &self.buffer[self.sent..]))?;
             if sent == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             self.sent += sent;
         }
         self.sent = 0;
-        self.waiting.clear();
+        self.buffer.clear();
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
-    /// Sends what was written in a turn, and gives up room that few answers need.
+    /// Sends what was written during a poll, and frees an unusually large buffer.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.in_turn = 0;
+        self.since_yield = 0;
         ready!(self.poll_send(cx))?;
-        if self.waiting.capacity() > KEPT {
-            self.waiting = Vec::new();
+        if self.buffer.capacity() > RETAINED_CAPACITY {
+            self.buffer = Vec::new();
         }
         Poll::Ready(Ok(()))
     }
 
-    /// Room for more; waits until what there is was sent if it is much.
-    fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.waiting.len() < MOST {
+    /// Returns once the buffer can accept more. A full buffer is sent first.
+    fn poll_capacity(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.buffer.len() < FLUSH_BYTES {
             return Poll::Ready(Ok(()));
         }
-        if self.in_turn >= TURN {
-            // Whoever just wakes itself is polled again before anybody looks for what came in.
+        if self.since_yield >= YIELD_BYTES {
+            // A task that only wakes itself is polled again before the runtime polls for I/O; `yield_now` defers it.
             let _ = pin!(tokio::task::yield_now()).poll(cx);
             return Poll::Pending;
         }
-        self.in_turn += self.waiting.len();
+        self.since_yield += self.buffer.len();
         self.poll_send(cx)
     }
 }
 
-impl<C> Gathered<C> {
-    /// The connection for whoever serves it, and the same for [`drive`].
+impl<C> Buffered<C> {
+    /// Returns two handles to the connection: one for the HTTP server and one for [`drive`].
     pub(crate) fn new(stream: C) -> (Self, Self) {
-        let outgoing = Arc::new(Mutex::new(Outgoing { stream, waiting: Vec::new(), sent: 0, in_turn: 0 }));
+        let outgoing = Arc::new(Mutex::new(Outgoing { stream, buffer: Vec::new(), sent: 0, since_yield: 0 }));
         (Self(outgoing.clone()), Self(outgoing))
     }
 }
 
-/// Polls `served`, and after each time sends what it wrote. An error if the connection takes no more. Who serves a connection
-/// shuts it down when all is said, which waits for the client; after an error nobody waits.
+/// Polls `served` and sends what it wrote after each poll. Fails if a write fails. Normally the HTTP server ends by
+/// shutting the connection down, which waits until everything is sent. After an error the rest is dropped.
 pub(crate) async fn drive<F: Future, C: AsyncWrite + Unpin>(
     mut served: Pin<&mut F>,
-    connection: &Gathered<C>,
+    connection: &Buffered<C>,
 ) -> io::Result<F::Output> {
-    let mut is_my_turn = true;
+    let mut has_yielded = true;
     poll_fn(|cx| {
-        // One answer wakes this; those that are ready too are made first, and go with it.
-        is_my_turn = !is_my_turn;
-        if !is_my_turn {
+        // Yield once per wake-up, so that other responses that are ready join the same write.
+        has_yielded = !has_yielded;
+        if !has_yielded {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
         let output = served.as_mut().poll(cx);
-        // What cannot be sent now wakes this task when it can.
+        // If the socket is full, it wakes this task when it is writable again.
         if let Poll::Ready(Err(broken)) = connection.0.lock().poll_end(cx) {
             return Poll::Ready(Err(broken));
         }
@@ -103,17 +103,17 @@ pub(crate) async fn drive<F: Future, C: AsyncWrite + Unpin>(
     .await
 }
 
-impl<C: AsyncRead + Unpin> AsyncRead for Gathered<C> {
+impl<C: AsyncRead + Unpin> AsyncRead for Buffered<C> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.0.lock().stream).poll_read(cx, into)
     }
 }
 
-impl<C: AsyncWrite + Unpin> AsyncWrite for Gathered<C> {
+impl<C: AsyncWrite + Unpin> AsyncWrite for Buffered<C> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let mut outgoing = self.0.lock();
-        ready!(outgoing.poll_room(cx))?;
-        outgoing.waiting.extend_from_slice(bytes);
+        ready!(outgoing.poll_capacity(cx))?;
+        outgoing.buffer.extend_from_slice(bytes);
         Poll::Ready(Ok(bytes.len()))
     }
 
@@ -123,8 +123,8 @@ impl<C: AsyncWrite + Unpin> AsyncWrite for Gathered<C> {
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let mut outgoing = self.0.lock();
-        ready!(outgoing.poll_room(cx))?;
-        parts.iter().for_each(|part| outgoing.waiting.extend_from_slice(part));
+        ready!(outgoing.poll_capacity(cx))?;
+        parts.iter().for_each(|part| outgoing.buffer.extend_from_slice(part));
         Poll::Ready(Ok(parts.iter().map(|part| part.len()).sum()))
     }
 
@@ -132,7 +132,7 @@ impl<C: AsyncWrite + Unpin> AsyncWrite for Gathered<C> {
         true
     }
 
-    /// Done at once: [`drive`] sends it.
+    /// Returns at once, because [`drive`] sends the buffer.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
@@ -181,9 +181,9 @@ mod tests {
         }
     }
 
-    fn connection(room: usize) -> (Gathered<Taker>, Gathered<Taker>, Arc<Mutex<Vec<usize>>>) {
+    fn connection(room: usize) -> (Buffered<Taker>, Buffered<Taker>, Arc<Mutex<Vec<usize>>>) {
         let writes = Arc::default();
-        let (server, sent) = Gathered::new(Taker { writes: Arc::clone(&writes), room });
+        let (server, sent) = Buffered::new(Taker { writes: Arc::clone(&writes), room });
         (server, sent, writes)
     }
 
@@ -207,7 +207,7 @@ mod tests {
         let (mut server, connection, writes) = connection(usize::MAX);
         const FRAME: usize = 16 * 1024;
         let served = pin!(async {
-            for _ in 0..3 * TURN / FRAME {
+            for _ in 0..3 * YIELD_BYTES / FRAME {
                 server.write_all(&[0; FRAME]).await.unwrap();
             }
         });
@@ -216,7 +216,7 @@ mod tests {
         while !has_ended {
             has_ended = driven.as_mut().now_or_never().is_some();
             let sent: usize = writes.lock().drain(..).sum();
-            assert!(sent <= TURN + MOST, "{sent} bytes in one turn");
+            assert!(sent <= YIELD_BYTES + FLUSH_BYTES, "{sent} bytes in one turn");
         }
     }
 
@@ -234,7 +234,7 @@ mod tests {
             assert!(driven.as_mut().now_or_never().is_none());
         }
         assert_eq!(*writes.lock(), [100]);
-        assert!((MOST..MOST + 1000).contains(&written.get()), "{written:?}");
+        assert!((FLUSH_BYTES..FLUSH_BYTES + 1000).contains(&written.get()), "{written:?}");
     }
 
     /// A client that is gone takes nothing for a quarter of an hour, until the system gives up.

@@ -1,4 +1,4 @@
-//! The process's own figures, under the names that every Prometheus client gives them; read from `/proc` when scraped.
+//! Exports the standard `process_*` metrics of Prometheus clients, read from `/proc` on each scrape.
 
 use std::fmt;
 
@@ -7,15 +7,15 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
-/// See the module.
+/// Collects the CPU, memory and file descriptor usage of this process.
 #[derive(Debug)]
 pub(crate) struct Process;
 
-/// What the kernel says of this process.
+/// One reading of the process's resource usage.
 #[derive(Debug, PartialEq)]
-struct Figures {
+struct Usage {
     cpu_seconds: f64,
-    /// Since the epoch.
+    /// Start time, in seconds since the Unix epoch.
     start_seconds: f64,
     virtual_bytes: u64,
     resident_bytes: u64,
@@ -26,21 +26,21 @@ struct Figures {
 
 impl Collector for Process {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        // Without /proc there is nothing to tell.
-        let Some(figures) = read() else { return Ok(()) };
-        let cpu = ConstCounter::new(figures.cpu_seconds);
-        let help = "Processor time of the process, of its own and of the kernel for it";
+        // Without /proc these metrics are omitted.
+        let Some(usage) = read() else { return Ok(()) };
+        let cpu = ConstCounter::new(usage.cpu_seconds);
+        let help = "User and system CPU time of the process, in seconds";
         cpu.encode(encoder.encode_descriptor("process_cpu_seconds", help, None, cpu.metric_type())?)?;
         for (name, help, value) in [
             (
                 "process_start_time_seconds",
-                "When the process started, since the epoch",
-                figures.start_seconds,
+                "Start time of the process, in seconds since the Unix epoch",
+                usage.start_seconds,
             ),
-            ("process_virtual_memory_bytes", "Address space", figures.virtual_bytes as f64),
-            ("process_resident_memory_bytes", "Memory in use", figures.resident_bytes as f64),
-            ("process_open_fds", "Open file descriptors", figures.open_files as f64),
-            ("process_max_fds", "Most file descriptors that may be open", figures.max_files as f64),
+            ("process_virtual_memory_bytes", "Virtual memory size in bytes", usage.virtual_bytes as f64),
+            ("process_resident_memory_bytes", "Resident memory size in bytes", usage.resident_bytes as f64),
+            ("process_open_fds", "Open file descriptors", usage.open_files as f64),
+            ("process_max_fds", "Maximum number of open file descriptors", usage.max_files as f64),
         ] {
             let gauge = ConstGauge::new(value);
             gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
@@ -49,16 +49,16 @@ impl Collector for Process {
     }
 }
 
-fn read() -> Option<Figures> {
+fn read() -> Option<Usage> {
     let (stat, all) =
         (std::fs::read_to_string("/proc/self/stat").ok()?, std::fs::read_to_string("/proc/stat").ok()?);
     let booted: f64 = all.lines().find_map(|line| line.strip_prefix("btime "))?.parse().ok()?;
     let ticks = rustix::param::clock_ticks_per_second() as f64;
-    // The name in brackets may hold anything; what follows is counted from the third field.
+    // The command name in parentheses may contain any character. Field 3 is the first one after it.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-    Some(Figures {
+    Some(Usage {
         cpu_seconds: (field(14)? + field(15)?) as f64 / ticks,
         start_seconds: booted + field(22)? as f64 / ticks,
         virtual_bytes: field(23)?,
@@ -76,16 +76,13 @@ mod tests {
 
     #[test]
     fn the_kernels_figures_are_of_this_process() {
-        let figures = read().unwrap();
+        let usage = read().unwrap();
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
-        let age = now.saturating_sub(Duration::from_secs_f64(figures.start_seconds));
-        assert!(age < Duration::from_secs(24 * 3600), "{figures:?}");
-        assert!(
-            figures.resident_bytes > 100_000 && figures.resident_bytes < figures.virtual_bytes,
-            "{figures:?}"
-        );
-        assert!(figures.open_files >= 3 && figures.max_files >= figures.open_files as i64, "{figures:?}");
+        let age = now.saturating_sub(Duration::from_secs_f64(usage.start_seconds));
+        assert!(age < Duration::from_secs(24 * 3600), "{usage:?}");
+        assert!(usage.resident_bytes > 100_000 && usage.resident_bytes < usage.virtual_bytes, "{usage:?}");
+        assert!(usage.open_files >= 3 && usage.max_files >= usage.open_files as i64, "{usage:?}");
         let files: Vec<_> = (0..5).map(|_| std::fs::File::open("/proc/self/stat").unwrap()).collect();
-        assert!(read().unwrap().open_files >= figures.open_files.max(5), "{} are open", files.len());
+        assert!(read().unwrap().open_files >= usage.open_files.max(5), "{} are open", files.len());
     }
 }

@@ -18,27 +18,27 @@ use http::{StatusCode, header};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
-/// So long a refused client is listened to at most; what it sends is dropped.
-const WITHIN: Duration = Duration::from_secs(30);
-/// A refused client may be silent for so long.
+/// Maximum time spent draining a body.
+const MAX_DRAIN_TIME: Duration = Duration::from_secs(30);
+/// Time allowed for draining before the minimum rate applies.
 const IDLE: Duration = Duration::from_secs(2);
-/// Beyond [`IDLE`], a refused client is listened to for a second for each so many bytes.
+/// Minimum average rate at which the client must send, after an initial allowance of [`IDLE`].
 const BYTES_PER_SECOND: u64 = 1 << 20;
 /// A body that declares more bytes than this is drained in the background.
 const LARGE_BYTES: u64 = 1 << 20;
 
-/// For `axum::middleware::from_fn`.
+/// Drains the request body if the response is an error. Use it with `axum::middleware::from_fn`.
 pub async fn read_rest(request: Request, next: Next) -> Response {
-    let asks_first = request.headers().contains_key(header::EXPECT);
+    let expects_continue = request.headers().contains_key(header::EXPECT);
     let declared =
         request.headers().get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
     let is_large = declared.is_some_and(|bytes: u64| bytes > LARGE_BYTES);
     let (parts, body) = request.into_parts();
-    let body = Arc::new(Mutex::new(Shared { stream: body.into_data_stream(), begun: false, ended: false }));
+    let body = Arc::new(Mutex::new(Shared { stream: body.into_data_stream(), started: false, ended: false }));
     let response = next.run(Request::from_parts(parts, Body::from_stream(read(body.clone())))).await;
-    let is_refused = response.status().is_client_error() || response.status().is_server_error();
-    // A client that asks first has sent nothing, and reading would invite it to.
-    if is_refused && (body.lock().begun || !asks_first) {
+    let is_rejected = response.status().is_client_error() || response.status().is_server_error();
+    // A client that waits for `100 Continue` has sent no body yet, and reading would make it start.
+    if is_rejected && (body.lock().started || !expects_continue) {
         if is_large || response.status() == StatusCode::PAYLOAD_TOO_LARGE {
             tokio::spawn(drain(body));
         } else {
@@ -49,23 +49,23 @@ pub async fn read_rest(request: Request, next: Next) -> Response {
 }
 
 async fn drain(body: Arc<Mutex<Shared>>) {
-    let begun = Instant::now();
-    let (mut by, mut bytes) = (begun + IDLE, 0);
+    let started = Instant::now();
+    let (mut deadline, mut bytes) = (started + IDLE, 0);
     let mut rest = Box::pin(read(body));
-    while let Ok(Some(Ok(chunk))) = timeout_at(by, rest.next()).await {
+    while let Ok(Some(Ok(chunk))) = timeout_at(deadline, rest.next()).await {
         bytes += chunk.len() as u64;
-        by = begun + (IDLE + Duration::from_secs(bytes / BYTES_PER_SECOND)).min(WITHIN);
+        deadline = started + (IDLE + Duration::from_secs(bytes / BYTES_PER_SECOND)).min(MAX_DRAIN_TIME);
         // `timeout_at` does not fire while chunks are always ready.
-        if Instant::now() >= by {
+        if Instant::now() >= deadline {
             return;
         }
     }
 }
 
-/// A body that the handler reads, and what it leaves is read here.
+/// A body that the handler reads first, and that [`drain`] finishes.
 struct Shared {
     stream: BodyDataStream,
-    begun: bool,
+    started: bool,
     ended: bool,
 }
 
@@ -75,7 +75,7 @@ fn read(body: Arc<Mutex<Shared>>) -> impl futures_util::Stream<Item = Result<Byt
         if body.ended {
             return Poll::Ready(None);
         }
-        body.begun = true;
+        body.started = true;
         let next = body.stream.poll_next_unpin(cx);
         body.ended = matches!(next, Poll::Ready(None | Some(Err(_))));
         next

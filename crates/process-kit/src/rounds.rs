@@ -1,6 +1,6 @@
-//! What the reconcilers of a process did last: when, for how long, what by kind, and their last error.
+//! Records the status of a process's reconcilers: the last round's time and duration, actions by kind, and last error.
 //!
-//! It is kept in memory: a process that starts anew has done nothing yet, and nothing of it is written to the store.
+//! The status is kept in memory only. It is never written to the store, and a restart resets it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,90 +9,90 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-/// Bytes of an error that are kept: it is for people.
+/// Maximum length of a recorded error, in bytes. The text is only displayed.
 const ERROR_BYTES: usize = 1024;
 
-/// Records left aside that are named: more have one cause.
-const MOST_ASIDE: usize = 100;
+/// Maximum number of skipped records that are listed. More than that usually have a common cause.
+const MAX_SKIPPED: usize = 100;
 
-/// What a round did, by kind, and the records that it left aside.
+/// The result of one round: its actions, counted by kind, and the records that it skipped.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Did {
     counts: BTreeMap<&'static str, u64>,
-    aside: BTreeMap<String, String>,
-    in_part: bool,
+    skipped: BTreeMap<String, String>,
+    is_partial: bool,
 }
 
 impl Did {
-    /// So many of a kind. None leave no trace.
+    /// Counts `count` actions of a kind. A count of zero creates no entry.
     pub fn add(&mut self, kind: &'static str, count: u64) {
         if count > 0 {
             *self.counts.entry(kind).or_default() += count;
         }
     }
 
-    /// Something is wrong with one record, and the round went on with the others.
+    /// Notes that the round skipped `record` because of an error, and continued with the other records.
     pub fn leave_aside(&mut self, record: impl Into<String>, why: impl ToString) {
-        self.aside.insert(record.into(), why.to_string());
+        self.skipped.insert(record.into(), why.to_string());
     }
 
-    /// The round does not look at all records: what an earlier one left aside still is.
+    /// Marks the round as partial: it did not visit every record, so those that earlier rounds skipped stay listed.
     pub fn in_part(&mut self) {
-        self.in_part = true;
+        self.is_partial = true;
     }
 
-    /// All kinds together.
+    /// Returns the number of actions of all kinds.
     pub fn total(&self) -> u64 {
         self.counts.values().sum()
     }
 }
 
-/// What a reconciler did last, as it is told to others.
+/// The status of one reconciler, as the node API reports it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct LastResult {
-    /// Its name.
+    /// The reconciler's name.
     pub name: String,
     /// Rounds since the process started.
     pub rounds: u64,
-    /// When the last one ended, ms since 1970; none before the first.
+    /// End of the last round, in milliseconds since the Unix epoch; `None` before the first round.
     pub last_run: Option<u64>,
-    /// How long it took.
+    /// Duration of the last round, in milliseconds.
     pub took_ms: f64,
-    /// The last round that did something.
+    /// The last round that took any action.
     pub last_did: Option<WorkDone>,
-    /// What all rounds since the start did, by kind.
+    /// Actions since the process started, by kind.
     pub did: BTreeMap<String, u64>,
-    /// The last error, even if a later round went well.
+    /// The last error, even if a later round succeeded.
     pub last_error: Option<LastError>,
-    /// Records that something is wrong with, and what; its rounds go on with all others. At most 100 are named.
+    /// Records that the reconciler skips, each with its error. A round lists at most 100.
     #[serde(default)]
     pub left_aside: BTreeMap<String, String>,
 }
 
-/// What one round did.
+/// The actions of one round.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkDone {
-    /// When it ended, ms since 1970.
+    /// End of the round, in milliseconds since the Unix epoch.
     pub at: u64,
-    /// How many of each kind.
+    /// The number of actions of each kind.
     pub counts: BTreeMap<String, u64>,
 }
 
 /// An error of a reconciler.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastError {
-    /// When, ms since 1970.
+    /// Time of the error, in milliseconds since the Unix epoch.
     pub at: u64,
-    /// In words.
+    /// The error message, truncated to 1 KiB.
     pub text: String,
 }
 
-/// The reconcilers of a process; clones share them.
+/// The status of all reconcilers of a process. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub struct Rounds(Arc<Mutex<Vec<LastResult>>>);
 
-/// Where one reconciler notes its rounds.
+/// The handle with which one reconciler records its rounds.
 #[derive(Debug, Clone)]
 pub struct RoundsOf {
     name: &'static str,
@@ -100,7 +100,7 @@ pub struct RoundsOf {
 }
 
 impl Rounds {
-    /// The notes of one reconciler, which is shown from now on.
+    /// Registers a reconciler, unless it is already listed, and returns its handle.
     pub fn of(&self, name: &'static str) -> RoundsOf {
         let mut all = self.0.lock();
         if !all.iter().any(|known| known.name == name) {
@@ -109,31 +109,36 @@ impl Rounds {
         RoundsOf { name, all: self.clone() }
     }
 
-    /// All of them, in the order they came.
+    /// Returns the status of every reconciler, in order of registration.
     pub fn all(&self) -> Vec<LastResult> {
         self.0.lock().clone()
     }
 }
 
 impl RoundsOf {
-    /// A round is over. `error`: it ended early; what it did before counts.
+    /// Records the end of a round. With an `error` the round ended early; its actions until then still count.
     pub fn ended(&self, took: Duration, did: &Did, error: Option<&str>) {
         let at = now_ms();
-        let mut news = Vec::new();
+        let mut newly_skipped = Vec::new();
         self.change(|result| {
             result.rounds += 1;
             result.last_run = Some(at);
             result.took_ms = (took.as_secs_f64() * 1e6).round() / 1e3;
             result.note(at, did);
             result.note_error(at, error);
-            news = result.note_aside(did, error.is_some());
+            newly_skipped = result.note_skipped(did, error.is_some());
         });
-        for (record, why) in news {
-            tracing::warn!(reconciler = self.name, record, why, "left aside; the others go on");
+        for (record, error) in newly_skipped {
+            tracing::warn!(
+                reconciler = self.name,
+                record,
+                error,
+                "reconciler skipped a record; continuing with the others"
+            );
         }
     }
 
-    /// Something that an earlier round began is over.
+    /// Records the result of background work that an earlier round started.
     pub fn finished(&self, did: &Did, error: Option<&str>) {
         let at = now_ms();
         self.change(|result| {
@@ -170,24 +175,24 @@ impl LastResult {
         }
     }
 
-    /// Answers what was not left aside before.
-    fn note_aside(&mut self, did: &Did, ended_early: bool) -> Vec<(String, String)> {
+    /// Updates the list of skipped records, and returns the entries that are new or have a different error.
+    fn note_skipped(&mut self, did: &Did, ended_early: bool) -> Vec<(String, String)> {
         let before = std::mem::take(&mut self.left_aside);
-        let named = did.aside.iter().take(MOST_ASIDE).map(|(record, why)| (record.clone(), why.clone()));
+        let named = did.skipped.iter().take(MAX_SKIPPED).map(|(record, why)| (record.clone(), why.clone()));
         self.left_aside = named.collect();
-        let is_news = |(record, why): &(&String, &String)| before.get(*record) != Some(*why);
-        let news = self.left_aside.iter().filter(is_news);
-        let news = news.map(|(record, why)| (record.clone(), why.clone())).collect();
-        if ended_early || did.in_part {
+        let is_new = |(record, why): &(&String, &String)| before.get(*record) != Some(*why);
+        let newly_skipped = self.left_aside.iter().filter(is_new);
+        let newly_skipped = newly_skipped.map(|(record, why)| (record.clone(), why.clone())).collect();
+        if ended_early || did.is_partial {
             for (record, why) in before {
                 self.left_aside.entry(record).or_insert(why);
             }
         }
-        news
+        newly_skipped
     }
 }
 
-/// The wall clock, shown only.
+/// Reads the wall clock, for display only.
 fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
@@ -222,18 +227,20 @@ mod tests {
             records.iter().for_each(|record| did.leave_aside(*record, "of a newer version"));
             did
         };
-        let names = |news: Vec<(String, String)>| news.into_iter().map(|(name, _)| name).collect::<Vec<_>>();
-        assert_eq!(names(runs.note_aside(&aside(&["b"]), false)), ["b"]);
-        assert!(runs.note_aside(&aside(&["b"]), false).is_empty());
+        let names = |newly_skipped: Vec<(String, String)>| {
+            newly_skipped.into_iter().map(|(name, _)| name).collect::<Vec<_>>()
+        };
+        assert_eq!(names(runs.note_skipped(&aside(&["b"]), false)), ["b"]);
+        assert!(runs.note_skipped(&aside(&["b"]), false).is_empty());
         let mut part = aside(&["a"]);
         part.in_part();
-        assert_eq!(names(runs.note_aside(&part, false)), ["a"]);
-        assert!(runs.note_aside(&aside(&[]), true).is_empty());
+        assert_eq!(names(runs.note_skipped(&part, false)), ["a"]);
+        assert!(runs.note_skipped(&aside(&[]), true).is_empty());
         assert_eq!(runs.left_aside.keys().collect::<Vec<_>>(), ["a", "b"]);
-        assert!(runs.note_aside(&aside(&["b"]), false).is_empty());
+        assert!(runs.note_skipped(&aside(&["b"]), false).is_empty());
         assert_eq!(runs.left_aside.keys().collect::<Vec<_>>(), ["b"]);
-        runs.note_aside(&aside(&[]), false);
-        assert_eq!(names(runs.note_aside(&aside(&["b"]), false)), ["b"]);
+        runs.note_skipped(&aside(&[]), false);
+        assert_eq!(names(runs.note_skipped(&aside(&["b"]), false)), ["b"]);
     }
 
     #[test]

@@ -1,10 +1,10 @@
-//! The real clock and the real chance, behind the seams of `meta-types`.
+//! Implements the `Clock` and `Rng` traits of `meta-types` with the system's clock and randomness.
 
 use std::time::{Duration, Instant};
 
 use meta_types::seams::{Clock, Rng};
 
-/// The machine's monotonic clock, counted from its making.
+/// The system's monotonic clock, measured from the creation of this value.
 #[derive(Debug, Clone)]
 pub struct SystemClock {
     start: Instant,
@@ -29,7 +29,7 @@ impl Clock for SystemClock {
     }
 }
 
-/// The operating system's randomness.
+/// A random number generator seeded by the operating system.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemRng;
 

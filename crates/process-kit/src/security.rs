@@ -69,7 +69,7 @@ crate::config! {
         "tls.cipher-suites" => cipher_suites: Vec<String> = vec![],
         /// Origins of web pages that may call this process, such as `https://ops.example`. "*" allows every page.
         "http.allowed-origins" => allowed_origins: Vec<String> = vec![],
-        /// Further names that the Host header may have on a loopback port without authentication, such as that of a
+        /// Additional names allowed in the Host header on a loopback port without authentication, such as that of a
         /// reverse proxy. IP addresses, localhost and advertised names are always allowed. "*" allows every name.
         "http.allowed-hosts" => allowed_hosts: Vec<String> = vec![],
     }

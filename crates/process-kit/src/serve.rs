@@ -27,22 +27,22 @@ use tokio_util::task::TaskTracker;
 use tower::{Service, ServiceExt as _};
 
 use crate::http_activity::{track_preface, track_requests};
-use crate::outgoing::{Gathered, drive};
+use crate::outgoing::{Buffered, drive};
 
 /// Time from an HTTP/1 response to the end of the next request head. The first request has [`HANDSHAKE_TIMEOUT`].
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// A request body may be silent for this many header timeouts. Handlers with a deadline of their own (60 s) report a
 /// better error first.
 const BODY_SILENCE_FACTOR: u32 = 3;
-/// How long a client that has just connected may take to ask for something, when the process ends meanwhile.
-const GREETING: Duration = Duration::from_secs(1);
-/// Connections that can wait to be accepted: what tokio asks the system for.
+/// At shutdown, the time that a newly connected client has to send its first request.
+const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
+/// Length of the listen backlog that tokio requests.
 const BACKLOG: usize = 1024;
-/// How long it is waited for the next of them at the end.
-const LAST_LOOK: Duration = Duration::from_millis(5);
+/// At shutdown, how long to wait for the next connection in the backlog.
+const BACKLOG_POLL_TIMEOUT: Duration = Duration::from_millis(5);
 
-/// Serves until `end`; then takes no more connections and answers what it was asked. How long that may take is the
-/// caller's to bound.
+/// Serves until `end` is cancelled, then stops accepting connections and completes the requests in flight. The caller
+/// must bound the time for that.
 pub async fn serve<S>(listener: TcpListener, service: S, end: CancellationToken)
 where
     S: Service<Request, Response = Response, Error = Infallible> + Clone + Send + 'static,
@@ -100,7 +100,7 @@ pub async fn handshake<C: AsyncRead + AsyncWrite + Unpin>(
     let accepted = tokio::select! {
         biased;
         accepted = acceptor.accept(stream, address) => accepted?,
-        () = end.cancelled().then(|()| tokio::time::sleep(GREETING)) => return None,
+        () = end.cancelled().then(|()| tokio::time::sleep(FIRST_REQUEST_GRACE)) => return None,
     };
     let peer = Peer { address, is_tls: accepted.stream.is_tls(), identity: accepted.identity };
     Some((accepted.stream, peer))
@@ -146,21 +146,21 @@ async fn serve_within<S>(
 }
 
 /// Fails a request body that sends nothing for `timeout`. A request in flight protects its connection from eviction,
-/// so it must not wait for ever.
+/// so it must not wait forever.
 fn limit_silence(body: Body, timeout: Duration) -> Body {
     if hyper::body::Body::is_end_stream(&body) {
         return body;
     }
     let chunks = stream::try_unfold(body.into_data_stream(), move |mut chunks| async move {
-        let silent = |_| axum::Error::new(format!("the request body was silent for {timeout:?}"));
+        let silent = |_| axum::Error::new(format!("the request body stalled: no data for {timeout:?}"));
         let chunk = tokio::time::timeout(timeout, chunks.next()).await.map_err(silent)?.transpose()?;
         Ok::<_, axum::Error>(chunk.map(|chunk| (chunk, chunks)))
     });
     Body::from_stream(chunks)
 }
 
-/// Hands each connection to `begin` until `end`, and then those whose clients have connected already: closing the port
-/// would break them after they asked, and their clients could not tell whether they were heard.
+/// Passes each connection to `begin` until `end` is cancelled, and then those still in the backlog. Closing the port
+/// would reset them after they have sent a request, and their clients would not know its outcome.
 pub async fn accept<C, F>(next: impl Fn() -> F, mut begin: impl FnMut(C), end: &CancellationToken)
 where
     F: Future<Output = io::Result<C>>,
@@ -177,19 +177,19 @@ where
                 backoff.reset();
                 begin(connection);
             }
-            Err(error) => refused(&error, backoff.next_delay()).await,
+            Err(error) => back_off(&error, backoff.next_delay()).await,
         }
     }
     for _ in 0..BACKLOG {
-        match tokio::time::timeout(LAST_LOOK, next()).await {
+        match tokio::time::timeout(BACKLOG_POLL_TIMEOUT, next()).await {
             Ok(Ok(connection)) => begin(connection),
             Ok(Err(_)) | Err(_) => return,
         }
     }
 }
 
-async fn refused(error: &io::Error, delay: Duration) {
-    tracing::warn!(%error, "a client's connection was not accepted");
+async fn back_off(error: &io::Error, delay: Duration) {
+    tracing::warn!(%error, "failed to accept a connection; retrying");
     tokio::time::sleep(delay).await;
 }
 
@@ -243,7 +243,7 @@ pub async fn limited_handshake<C, S, B>(
     permit.run(handshake_timeout, Box::pin(served)).await;
 }
 
-/// Serves one connection until `end`, then answers what it was asked, for `drain` at most.
+/// Serves one connection until `end` is cancelled, then completes its requests in flight for at most `drain`.
 pub async fn connection<C, S, B>(
     builder: auto::Builder<TokioExecutor>,
     stream: C,
@@ -259,27 +259,27 @@ pub async fn connection<C, S, B>(
     S::Future: Send,
     B: hyper::body::Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + 'static,
 {
-    let greeted_by = Instant::now() + GREETING;
-    let asked = Arc::new(SetOnce::new());
-    let first = asked.clone();
+    let first_request_deadline = Instant::now() + FIRST_REQUEST_GRACE;
+    let has_request = Arc::new(SetOnce::new());
+    let first = has_request.clone();
     let service = service.map_request(move |request: http::Request<Incoming>| {
         if !first.initialized() {
-            // Whoever was first has said it.
+            // An error means that a concurrent request has already set it.
             let _ = first.set(());
         }
         request
     });
-    let (stream, outgoing) = Gathered::new(stream);
+    let (stream, outgoing) = Buffered::new(stream);
     let served = builder.serve_connection(TokioIo::new(stream), TowerToHyperService::new(service));
     tokio::pin!(served);
     let ended = tokio::select! {
         ended = drive(served.as_mut(), &outgoing) => ended,
         () = end.cancelled() => {
-            // hyper drops a connection whose greeting is still under way, and with it what its client asked already.
-            let greeted = tokio::time::timeout_at(greeted_by, asked.wait());
+            // During the handshake, hyper's graceful shutdown drops the connection and any request already sent.
+            let first_request = tokio::time::timeout_at(first_request_deadline, has_request.wait());
             tokio::select! {
                 ended = drive(served.as_mut(), &outgoing) => ended,
-                _ = greeted => {
+                _ = first_request => {
                     served.as_mut().graceful_shutdown();
                     let served = drive(served, &outgoing);
                     tokio::time::timeout(drain, served).await.unwrap_or(Ok(Ok(())))
@@ -292,7 +292,7 @@ pub async fn connection<C, S, B>(
         Ok(Err(error)) => error.to_string(),
         Err(error) => error.to_string(),
     };
-    tracing::debug!(error = broken, "a client's connection broke");
+    tracing::debug!(error = broken, "client connection failed");
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Tells the service manager that the process serves: systemd's `Type=notify`, and whoever else speaks that protocol.
+//! Notifies the service manager that the process is ready, with the protocol of systemd's `Type=notify`.
 
 use std::ffi::OsStr;
 use std::io;
@@ -6,17 +6,17 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// Says `READY=1` to the socket that NOTIFY_SOCKET names, if it names one.
+/// Sends `READY=1` to the socket in `NOTIFY_SOCKET`, if that is set.
 pub fn ready() {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else { return };
     if let Err(error) = send(&socket, b"READY=1\n") {
-        tracing::warn!(%error, ?socket, "the service manager was not told that this process is ready");
+        tracing::warn!(%error, ?socket, "failed to send the readiness notification to the service manager");
     }
 }
 
 fn send(socket: &OsStr, message: &[u8]) -> io::Result<()> {
     let address = match socket.as_bytes() {
-        // A name that is in no file system.
+        // A leading `@` selects Linux's abstract socket namespace.
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
         _ => SocketAddr::from_pathname(socket)?,
     };

@@ -1,4 +1,4 @@
-//! Stopping: one token that everything watches, a bounded wait, and the names of whoever is late.
+//! Coordinates graceful shutdown: it cancels one shared token, waits a bounded time, and logs the tasks still running.
 
 use std::{
     collections::BTreeMap,
@@ -13,12 +13,12 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-/// How long a stopping process waits for its tasks before it names the late ones and exits anyway.
+/// How long a stopping process waits for its tasks before it logs the remaining ones and exits.
 pub const GRACE: Duration = Duration::from_secs(10);
-/// What a process may take beyond its grace before it is ended, wherever it stands.
-const SPARE: Duration = Duration::from_secs(2);
+/// Time after the grace period at which the process is forced to exit.
+const FORCED_EXIT_DELAY: Duration = Duration::from_secs(2);
 
-/// A handle on the end of the process; clones share it.
+/// Starts and observes the shutdown of the process. Clones share the state.
 #[derive(Debug, Clone, Default)]
 pub struct Shutdown {
     token: CancellationToken,
@@ -32,7 +32,7 @@ struct Running {
     changed: Notify,
 }
 
-/// Held by a task that must be done before the process ends.
+/// Held by a task that must finish before the process exits.
 #[derive(Debug)]
 pub struct TaskGuard {
     id: u64,
@@ -52,8 +52,8 @@ impl Shutdown {
         Self::default()
     }
 
-    /// A shutdown that SIGTERM or SIGINT starts. A second signal ends the process at once with code 1, and so does the
-    /// end of its `grace`, if it is still there a little later.
+    /// Creates a shutdown that SIGTERM or SIGINT starts. The process exits with code 1 on a second signal, or if it is
+    /// still running 2 seconds after `grace` has passed.
     pub fn on_signals(grace: Duration) -> std::io::Result<Self> {
         use tokio::signal::unix::{SignalKind, signal};
         let shutdown = Self::default();
@@ -62,25 +62,25 @@ impl Shutdown {
         let begun = shutdown.clone();
         tokio::spawn(async move {
             let name = tokio::select! { _ = term.recv() => "SIGTERM", _ = int.recv() => "SIGINT" };
-            tracing::info!(signal = name, "stopping");
+            tracing::info!(signal = name, "received a signal; stopping");
             begun.begin();
-            // A thread of its own: what holds the process up may be that its runtime stands still.
+            // Use a separate thread, because a blocked runtime may be what delays the shutdown.
             std::thread::spawn(move || {
-                std::thread::sleep(grace + SPARE);
+                std::thread::sleep(grace + FORCED_EXIT_DELAY);
                 tracing::warn!(
                     grace_s = grace.as_secs_f64(),
-                    "still here after the time to stop: leaving at once"
+                    "shutdown exceeded its grace period; exiting immediately"
                 );
                 std::process::exit(1);
             });
             tokio::select! { _ = term.recv() => (), _ = int.recv() => () }
-            tracing::warn!("second signal: leaving at once");
+            tracing::warn!("received a second signal; exiting immediately");
             std::process::exit(1);
         });
         Ok(shutdown)
     }
 
-    /// Starts the end.
+    /// Starts the shutdown by cancelling the token.
     pub fn begin(&self) {
         self.token.cancel();
     }
@@ -90,7 +90,7 @@ impl Shutdown {
         self.token.clone()
     }
 
-    /// Returns when the end has begun.
+    /// Waits until the shutdown has started.
     pub async fn begun(&self) {
         self.token.cancelled().await;
     }
@@ -116,7 +116,7 @@ impl Shutdown {
         })
     }
 
-    /// Begins the end and waits at most `grace` for every guard. Returns the names of those that are late, logged.
+    /// Starts the shutdown and waits at most `grace` for all guards. Logs and returns the tasks that are still running.
     pub async fn finish(&self, grace: Duration) -> Vec<&'static str> {
         self.begin();
         let _ = tokio::time::timeout(grace, self.all_done()).await;
@@ -125,7 +125,7 @@ impl Shutdown {
             tracing::warn!(
                 late = late.join(", "),
                 grace_s = grace.as_secs_f64(),
-                "gave up waiting for tasks"
+                "timed out waiting for tasks to stop"
             );
         }
         late
@@ -135,7 +135,7 @@ impl Shutdown {
         loop {
             let changed = self.running.changed.notified();
             tokio::pin!(changed);
-            // Registered before the look, so that a guard dropped in between is not missed.
+            // Register before checking, so that a guard dropped in between is not missed.
             changed.as_mut().enable();
             if self.running.names.lock().is_empty() {
                 return;

@@ -1,4 +1,4 @@
-//! Logs: one line an event, as text or JSON, on stderr unless told otherwise.
+//! Sets up logging: one line per event, as text or JSON, on stderr by default.
 
 mod filter;
 mod json;
@@ -11,12 +11,12 @@ use tracing_subscriber::{EnvFilter, fmt};
 use self::repeats::WithoutRepeats;
 use crate::config::ConfigValue;
 
-/// How log lines look.
+/// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -40,22 +40,22 @@ impl ConfigValue for LogFormat {
 }
 
 crate::config! {
-    /// What is logged and how.
+    /// The level, format and destinations of the log.
     pub struct LogConfig {
-        /// Form of the log lines: `text` for people, `json` for collectors (`level`, `ts`, `caller`, `msg`, then the
-        /// event's own fields). Always one line an event.
+        /// Log format: `text` for people, or `json` for log collectors (`level`, `ts`, `caller`, `msg`, then the
+        /// event's fields). Each event is one line.
         "log.format" => format: LogFormat = LogFormat::Text,
-        /// What is logged: error, warn, info, debug or off, and any number of TARGET=LEVEL, with commas. Without a plain
-        /// level, other targets log at warn. openraft logs every step at info. Release binaries have no trace events.
-        /// Audit lines are logged at every level but off, unless the list has audit=off.
+        /// Log level (error, warn, info, debug or off) and any number of TARGET=LEVEL, separated by commas. Without a
+        /// plain level, other targets log at warn. openraft is verbose at info. Release binaries have no trace events.
+        /// Audit lines are logged at every level except off, unless the list has audit=off.
         "log.level" => level: String = "info,openraft=warn".to_owned(),
-        /// Where the lines go: any of `stderr`, `stdout` and files, which are appended to.
+        /// Log destinations: any of `stderr`, `stdout` and file paths. Files are appended to, and are not rotated.
         "log.output" => output: Vec<String> = vec!["stderr".to_owned()],
     }
 }
 
 impl LogConfig {
-    /// What is logged; refused if it makes no sense.
+    /// Builds the filter from `log.level`. Fails if that is invalid.
     pub fn filter(&self) -> anyhow::Result<EnvFilter> {
         let filter = filter::directives(&self.level)
             .map(filter::with_audit)

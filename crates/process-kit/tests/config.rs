@@ -124,10 +124,10 @@ fn an_unknown_key_is_refused_with_file_line_and_nearest_name() {
 fn a_bad_value_names_place_key_and_what_fits() {
     let file = file("\nlease.ttl = 15\n");
     let error = load::<RoleConfig>(&sources(Some(&file), &[], &[])).unwrap_err().to_string();
-    assert!(error.contains(":2: lease.ttl = 15: wants a duration such as 15s"), "{error}");
+    assert!(error.contains(":2: lease.ttl = 15: expected a duration such as 15s"), "{error}");
     let env = [("METASTORED_SLOTS", "many")];
     let error = load::<RoleConfig>(&sources(None, &env, &[])).unwrap_err().to_string();
-    assert!(error.starts_with("METASTORED_SLOTS: slots = \"many\": wants a whole number"), "{error}");
+    assert!(error.starts_with("METASTORED_SLOTS: slots = \"many\": expected a whole number"), "{error}");
 }
 
 #[test]

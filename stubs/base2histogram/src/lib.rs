@@ -1,17 +1,18 @@
-//! Stands in for the crate of this name, of which openraft keeps figures about itself that nobody here reads: ours are
-//! in `meta-replica::metrics`. The real one fills 30 MiB with tables when the first histogram is made, in each replica.
+//! Replaces the `base2histogram` crate with histograms that record nothing. openraft uses it for internal statistics
+//! that Metastore never reads, and the real crate allocates 30 MiB of tables in each replica for its first histogram.
 //!
-//! Histograms that hold nothing. The types and their methods are those that openraft 0.10.0-alpha.37 uses.
+//! It has only the types and methods that openraft 0.10.0-alpha.37 uses. Metastore's own metrics are in
+//! `meta-replica::metrics`.
 
 use std::fmt;
 use std::marker::PhantomData;
 
-/// Forgets what it is told.
+/// A histogram that discards every sample.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Histogram<T = ()>(PhantomData<T>);
 
 impl<T> Histogram<T> {
-    /// An empty one.
+    /// Creates a histogram without allocating.
     pub fn new() -> Self {
         Self(PhantomData)
     }
@@ -22,13 +23,13 @@ impl<T> Histogram<T> {
     /// Does nothing.
     pub fn record_n(&mut self, _: u64, _: u64) {}
 
-    /// Those of no samples.
+    /// Returns all zeros.
     pub fn percentile_stats(&self) -> PercentileStats {
         PercentileStats::default()
     }
 }
 
-/// Percentiles of no samples.
+/// Sample count and percentiles, which are always zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[allow(missing_docs)]
 pub struct PercentileStats {
@@ -49,17 +50,17 @@ impl fmt::Display for PercentileStats {
     }
 }
 
-/// A picture of nothing.
+/// A chart that displays as an empty string.
 #[derive(Debug, Clone, Default)]
 pub struct AsciiChart<T = ()>(PhantomData<T>);
 
 impl<T> AsciiChart<T> {
-    /// An empty one.
+    /// Creates an empty chart.
     pub fn new() -> Self {
         Self(PhantomData)
     }
 
-    /// Stays empty.
+    /// Ignores the histogram.
     #[must_use]
     pub fn add(self, _: &str, _: Histogram<T>) -> Self {
         self

@@ -79,7 +79,7 @@ fn a_bad_context_is_a_usage_error_that_quotes_no_secret() {
     for (content, cause) in [
         ("ca_file = \"ca.crt\"", "c.toml:2: unknown key ca_file; did you mean ca-file?"),
         ("password = \"sesame\"", "did you mean password-file?"),
-        ("token = sesame", "c.toml:2: not TOML"),
+        ("token = sesame", "c.toml:2: invalid TOML"),
         ("token = [\"sesame\"]", "c.toml:2: token: expected a string"),
         ("token = \"open sesame\"", "one word"),
         ("token = \"sesame\"\ntoken-file = \"t\"", "remove one"),

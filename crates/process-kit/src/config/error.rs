@@ -1,4 +1,4 @@
-//! What can be wrong with a config, each in one line that says where and what to do.
+//! Defines the config errors. Each is one line that names the location and the remedy.
 
 use std::{io, path::PathBuf};
 
@@ -6,7 +6,7 @@ use thiserror::Error;
 
 use crate::redact;
 
-/// Why a config was refused.
+/// Why a config was rejected.
 #[derive(Debug, Error)]
 pub enum ConfigError {
     /// The file cannot be read.
@@ -14,56 +14,56 @@ pub enum ConfigError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// The system's words.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The file is not TOML.
-    #[error("{}:{line}: not TOML: {message}", path.display())]
+    /// The file is not valid TOML.
+    #[error("{}:{line}: invalid TOML: {message}", path.display())]
     Syntax {
         /// The file.
         path: PathBuf,
         /// The line, from 1.
         line: usize,
-        /// The parser's words, first line.
+        /// The first line of the parser's error.
         message: String,
     },
-    /// No such key.
+    /// The key does not exist.
     #[error("{place}: unknown key {}{}", redact::passwords(.key), did_you_mean(.nearest))]
     UnknownKey {
-        /// Where it was said: `FILE:LINE` or `--set`.
+        /// Where the key was set: `FILE:LINE` or `--set`.
         place: String,
         /// The key.
         key: String,
         /// The key that was probably meant.
         nearest: Option<String>,
     },
-    /// A value that does not fit its key.
-    #[error("{place}: {key} = {}: wants {wants}", redact::passwords(.value))]
+    /// The value is invalid for its key.
+    #[error("{place}: {key} = {}: expected {wants}", redact::passwords(.value))]
     BadValue {
-        /// Where it was said.
+        /// Where the value was set: `FILE:LINE`, a variable or `--set`.
         place: String,
         /// The key.
         key: String,
-        /// What was given.
+        /// The rejected value.
         value: String,
-        /// What would fit.
+        /// The expected form, as a noun phrase.
         wants: String,
     },
     /// A `--set` without `=`.
-    #[error("--set {}: wants KEY=VALUE", redact::passwords(.0))]
+    #[error("--set {}: expected KEY=VALUE", redact::passwords(.0))]
     BadSet(String),
-    /// Values that do not go together, or one that is missing.
+    /// Values conflict, or a required value is missing.
     #[error("{key}: {message}")]
     Invalid {
         /// The key to change.
         key: &'static str,
-        /// What is wrong and what would be right.
+        /// The problem and its remedy.
         message: String,
     },
 }
 
 impl ConfigError {
-    /// A key whose value does not go with the others.
+    /// Builds an [`Invalid`](Self::Invalid) error for `key`.
     pub fn invalid(key: &'static str, message: impl Into<String>) -> Self {
         Self::Invalid { key, message: message.into() }
     }

@@ -1,4 +1,4 @@
-//! The four layers: reads them, refuses what nobody knows, remembers where each value came from.
+//! Merges the four config layers, rejects unknown keys, and records the source of each value.
 
 use std::{collections::BTreeMap, fmt, path::PathBuf};
 
@@ -7,14 +7,14 @@ use toml::{Value, de::DeTable};
 use super::{Config, ConfigError, ConfigValue, Row, rows_of};
 use crate::text::{trim, unquote};
 
-/// What the layers are read from.
+/// The inputs of [`load`].
 #[derive(Debug, Clone, Default)]
 pub struct Sources {
     /// The config file, if any.
     pub file: Option<PathBuf>,
     /// The environment.
     pub env: Vec<(String, String)>,
-    /// Prefix of our variables.
+    /// Prefix of the variables that set config keys.
     pub env_prefix: &'static str,
     /// `KEY=VALUE` flags.
     pub sets: Vec<String>,
@@ -23,7 +23,7 @@ pub struct Sources {
 /// Where a value comes from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Source {
-    /// Nobody said anything.
+    /// No layer sets the key.
     Default,
     /// A line of the config file.
     File {
@@ -65,16 +65,16 @@ impl Raw {
     }
 }
 
-/// The values said by any layer, the strongest for each key.
+/// For each key that is set, the value from the layer with the highest priority.
 #[derive(Debug, Default)]
 pub struct Values {
-    said: BTreeMap<String, (Raw, Source)>,
+    entries: BTreeMap<String, (Raw, Source)>,
 }
 
 impl Values {
-    /// The value of `key`, or `None` if no layer says one.
+    /// Returns the value of `key`, or `None` if no layer sets it.
     pub fn get<T: ConfigValue>(&self, key: &str) -> Result<Option<T>, ConfigError> {
-        let Some((raw, source)) = self.said.get(key) else { return Ok(None) };
+        let Some((raw, source)) = self.entries.get(key) else { return Ok(None) };
         let text = raw.text().map(|(written, clean)| if T::is_literal(written) { written } else { clean });
         let (parsed, shown) = match raw {
             Raw::Toml(value) => (from_toml(value, text), value.to_string()),
@@ -93,11 +93,11 @@ impl Values {
 
     /// Where the value of `key` comes from.
     pub fn source(&self, key: &str) -> Source {
-        self.said.get(key).map_or(Source::Default, |(_, source)| source.clone())
+        self.entries.get(key).map_or(Source::Default, |(_, source)| source.clone())
     }
 
-    fn say(&mut self, key: &str, raw: Raw, source: Source, notes: &mut Vec<Note>) {
-        let before = self.said.insert(key.to_owned(), (raw, source.clone()));
+    fn set(&mut self, key: &str, raw: Raw, source: Source, notes: &mut Vec<Note>) {
+        let before = self.entries.insert(key.to_owned(), (raw, source.clone()));
         if let Some((_, loser)) = before
             && matches!(loser, Source::Env(_))
         {
@@ -114,19 +114,19 @@ fn from_toml<T: ConfigValue>(value: &Value, text: Option<&str>) -> Option<T> {
     }
 }
 
-/// Something to tell the operator once logging runs.
+/// A message that is found while loading the config, and logged once logging has started.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Note {
-    /// A flag beat an environment variable.
+    /// A `--set` flag overrode an environment variable.
     Overridden {
         /// The key.
         key: String,
-        /// Who won.
+        /// The source whose value is used.
         winner: Source,
-        /// Who lost.
+        /// The source whose value is ignored.
         loser: Source,
     },
-    /// A variable with our prefix that sets nothing.
+    /// A variable has the config prefix but matches no key.
     UnknownVariable {
         /// Its name.
         name: String,
@@ -136,15 +136,17 @@ pub enum Note {
 }
 
 impl Note {
-    /// Logs it.
+    /// Writes the note to the log.
     pub fn log(&self) {
         match self {
             Self::Overridden { key, winner, loser } => {
-                tracing::info!(key, %winner, %loser, "said twice: the first wins");
+                tracing::info!(
+                    key, %winner, %loser, "config key is set in two sources; using the one with higher priority"
+                );
             }
             Self::UnknownVariable { name, nearest } => {
-                let nearest = nearest.as_deref().unwrap_or("nothing near it");
-                tracing::warn!(name, nearest, "environment variable sets nothing");
+                let nearest = nearest.as_deref().unwrap_or("none");
+                tracing::warn!(name, nearest, "ignoring unknown environment variable");
             }
         }
     }
@@ -168,12 +170,12 @@ pub struct Loaded<C> {
     pub config: C,
     /// Every key in order.
     pub shown: Vec<Shown>,
-    /// What to log once logging runs.
+    /// Messages to log once logging has started.
     pub notes: Vec<Note>,
 }
 
 impl<C> Loaded<C> {
-    /// The text of `--print-config`: a TOML file with each value's source behind it.
+    /// Returns the output of `--print-config`: TOML with each value's source in a trailing comment.
     pub fn print(&self) -> String {
         let line = |shown: &Shown| match shown.value.as_str() {
             "" => format!("# {} is not set\n", shown.key),
@@ -195,8 +197,13 @@ pub fn load<C: Config>(sources: &Sources) -> Result<Loaded<C>, ConfigError> {
     read_sets(&sources.sets, &rows, &mut values, &mut notes)?;
     // An empty value unsets a key that is unset by default, which is also how such a key is printed.
     for row in rows.iter().filter(|row| matches!(row.default.as_str(), "" | "\"\"")) {
-        if values.said.get(row.key).and_then(|(raw, _)| raw.text()).is_some_and(|(_, text)| text.is_empty()) {
-            values.said.remove(row.key);
+        if values
+            .entries
+            .get(row.key)
+            .and_then(|(raw, _)| raw.text())
+            .is_some_and(|(_, text)| text.is_empty())
+        {
+            values.entries.remove(row.key);
         }
     }
     let config = C::read(&values)?;
@@ -238,10 +245,10 @@ fn read_file(path: &PathBuf, rows: &[Row], values: &mut Values) -> Result<(), Co
         if value.is_table() && rows.iter().any(|row| row.key.starts_with(&format!("{key}."))) {
             continue;
         }
-        known(&key, rows, || source.to_string())?;
+        check_known(&key, rows, || source.to_string())?;
         // Formatting a float would turn the name 1.10 into 1.1.
         let raw = if value.is_float() { Raw::Text(written.to_owned()) } else { Raw::Toml(value) };
-        values.said.insert(key, (raw, source));
+        values.entries.insert(key, (raw, source));
     }
     Ok(())
 }
@@ -262,8 +269,8 @@ fn typographic_hint(line: &str) -> Option<String> {
     Some(format!("; the line contains U+{:04X}, replace it with an ASCII {plain}", u32::from(found)))
 }
 
-/// To TOML `engine = "flink"` and `engine.flink.rest = [...]` contradict each other, for `engine` would be a text and a
-/// table. Keys here are flat: in quotes they are to TOML, too.
+/// Quotes dotted keys. Config keys are flat, but TOML rejects `engine = "flink"` next to `engine.flink.rest = [...]`,
+/// because `engine` would be both a string and a table.
 fn with_flat_keys(text: &str) -> String {
     let is_dotted = |key: &str| {
         key.contains('.') && key.chars().all(|char| char.is_ascii_alphanumeric() || ".-_".contains(char))
@@ -314,7 +321,7 @@ fn flatten_lines<'a>(
     }
 }
 
-fn known(key: &str, rows: &[Row], place: impl FnOnce() -> String) -> Result<(), ConfigError> {
+fn check_known(key: &str, rows: &[Row], place: impl FnOnce() -> String) -> Result<(), ConfigError> {
     if rows.iter().any(|row| row.key == key) {
         return Ok(());
     }
@@ -334,7 +341,7 @@ pub(super) fn variable(prefix: &str, key: &str) -> String {
     format!("{prefix}{}", key.to_ascii_uppercase().replace(['.', '-'], "_"))
 }
 
-/// Kubernetes injects such names for every service it knows; they are never ours.
+/// True for the variables that Kubernetes injects for each service. They are never config keys.
 fn is_injected(name: &str) -> bool {
     name.contains("_PORT") || name.contains("_SERVICE_")
 }
@@ -348,7 +355,7 @@ fn read_env(sources: &Sources, rows: &[Row], values: &mut Values, notes: &mut Ve
             continue;
         }
         match names.get(name) {
-            Some(key) => values.say(key, Raw::Text(text.clone()), Source::Env(name.clone()), notes),
+            Some(key) => values.set(key, Raw::Text(text.clone()), Source::Env(name.clone()), notes),
             None => notes.push(Note::UnknownVariable {
                 name: name.clone(),
                 nearest: nearest(name, names.keys().cloned()),
@@ -365,8 +372,8 @@ fn read_sets(
 ) -> Result<(), ConfigError> {
     for set in sets {
         let (key, text) = set.split_once('=').ok_or_else(|| ConfigError::BadSet(set.clone()))?;
-        known(trim(key), rows, || "--set".to_owned())?;
-        values.say(trim(key), Raw::Text(text.trim().to_owned()), Source::Flag, notes);
+        check_known(trim(key), rows, || "--set".to_owned())?;
+        values.set(trim(key), Raw::Text(text.trim().to_owned()), Source::Flag, notes);
     }
     Ok(())
 }

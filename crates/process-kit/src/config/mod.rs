@@ -1,8 +1,8 @@
-//! Configuration: flat dotted keys, four layers (flag > environment > file > default), every value with its source.
+//! Loads flat dotted config keys from four layers (flag > environment > file > default), and tracks their sources.
 //!
-//! A config struct is written with [`config!`](crate::config!): each field has a key, a default and a doc
-//! comment; from the same text come the loader, `--print-config` and the annotated files in `conf/`. A TOML file
-//! may use tables, dotted keys or quoted dotted keys: they are flattened before anything looks at them.
+//! [`config!`](crate::config!) defines a config struct in which each field has a key, a default and a doc comment. The
+//! loader, `--print-config` and the annotated files in `conf/` are all generated from that definition. A TOML file may
+//! use tables, dotted keys or quoted dotted keys; all are flattened first.
 
 mod error;
 mod load;
@@ -19,16 +19,16 @@ pub use render::{ConfFile, render};
 pub use units::parse_duration;
 pub use value::{ByteSize, ConfigValue};
 
-/// One key: what it is called, what it is when nobody says anything, what it does.
+/// The definition of one config key: its name, default and description.
 #[derive(Debug, Clone)]
 pub struct Row {
     /// The dotted key.
     pub key: &'static str,
     /// The default as TOML; empty if the key has none.
     pub default: String,
-    /// What it does, line by line.
+    /// The lines of the key's description.
     pub text: Vec<&'static str>,
-    /// The value that some layer says, as TOML.
+    /// Returns the configured value as TOML, or `None` if no layer sets a valid one.
     pub said: fn(&Values) -> Option<String>,
 }
 
@@ -38,11 +38,11 @@ pub trait Config: Sized {
     fn rows() -> Vec<Row>;
     /// Fills the struct.
     fn read(values: &Values) -> Result<Self, ConfigError>;
-    /// Every key with the value that this one has, as plain text.
+    /// Returns every key with its current value, as plain text.
     fn settings(&self) -> Vec<(&'static str, String)>;
 }
 
-/// Every key once: two sections of a role may share a key, which then means the same to both.
+/// Returns the rows without duplicates. Two sections of a role may share a key, which then applies to both.
 pub fn rows_of<C: Config>() -> Vec<Row> {
     let mut rows = C::rows();
     let mut seen = std::collections::BTreeSet::new();
@@ -54,10 +54,10 @@ pub fn rows_of<C: Config>() -> Vec<Row> {
 ///
 /// ```
 /// process_kit::config! {
-///     /// Where a thing lives.
+///     /// Storage settings of a component.
 ///     pub struct ThingConfig {
 ///         include { log: process_kit::telemetry::LogConfig }
-///         /// Directory of the thing.
+///         /// Directory for the component's files.
 ///         "thing.dir" => dir: std::path::PathBuf = "thing".into(),
 ///     }
 /// }
@@ -107,8 +107,8 @@ macro_rules! config {
                         default: $crate::config::ConfigValue::show(&default),
                         text: vec![$($doc.trim()),+],
                         said: |values| {
-                            let said = values.get::<$type>($key).ok().flatten()?;
-                            Some($crate::config::ConfigValue::show(&said))
+                            let value = values.get::<$type>($key).ok().flatten()?;
+                            Some($crate::config::ConfigValue::show(&value))
                         },
                     });
                 })*

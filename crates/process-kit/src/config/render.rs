@@ -1,22 +1,22 @@
-//! The annotated files in `conf/`, written from the same rows that the loader reads.
+//! Renders the annotated files in `conf/` from the same rows that the loader uses.
 
 use super::Row;
 
 /// One file of `conf/`.
 #[derive(Debug, Clone)]
 pub struct ConfFile {
-    /// First lines: what the file is for and how it is used.
+    /// The opening comment: what the file is for and how to use it.
     pub head: &'static str,
     /// Every key of the role.
     pub rows: Vec<Row>,
-    /// Keys that are set in the file, with their value as TOML; all others stand there as comments.
+    /// The keys that the file sets, with their values as TOML. All other keys are commented out.
     pub set: &'static [(&'static str, &'static str)],
 }
 
-/// Longest line of a file.
+/// Maximum line length, in bytes.
 const WIDTH: usize = 110;
 
-/// The text of the file.
+/// Returns the contents of the file.
 pub fn render(file: &ConfFile) -> String {
     let mut out = String::new();
     for line in file.head.lines() {
@@ -41,7 +41,7 @@ pub fn render(file: &ConfFile) -> String {
 fn wrap(text: &str) -> Vec<String> {
     let mut lines: Vec<String> = vec![String::new()];
     for word in text.split_whitespace() {
-        let line = lines.last_mut().expect("there is always a line");
+        let line = lines.last_mut().expect("lines starts with one element");
         if !line.is_empty() && line.len() + 1 + word.len() > WIDTH - 2 {
             lines.push(word.to_owned());
         } else {

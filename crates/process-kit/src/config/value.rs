@@ -1,4 +1,4 @@
-//! Types a config value can have: how each is read from TOML and from plain text, and how it is shown.
+//! Parses config values of each supported type from TOML or plain text, and formats them.
 
 use std::{
     fmt::{self, Display},
@@ -17,9 +17,9 @@ use crate::text::{trim, unquote};
 
 /// A type of config value. `from_text` reads what an environment variable or `--set` gives, and TOML strings.
 pub trait ConfigValue: Sized {
-    /// What fits, as a noun: "a duration such as 15s".
+    /// The expected form for error messages, as a noun phrase: "a duration such as 15s".
     const WANTS: &'static str;
-    /// Reads it from text.
+    /// Parses a value from plain text.
     fn from_text(text: &str) -> Option<Self>;
     /// Explains why `from_text` rejects `text`, where [`Self::WANTS`] does not make it clear.
     fn why_invalid(_text: &str) -> Option<String> {
@@ -29,9 +29,9 @@ pub trait ConfigValue: Sized {
     fn is_literal(_text: &str) -> bool {
         false
     }
-    /// Shows it as TOML; empty if there is no value.
+    /// Formats the value as TOML; empty if it is unset.
     fn show(&self) -> String;
-    /// Shows it as plain text, without the quotes of TOML.
+    /// Formats the value as plain text, without TOML's quotes.
     fn plain(&self) -> String {
         let shown = self.show();
         let table: Option<toml::Table> = format!("value = {shown}").parse().ok();
@@ -40,7 +40,7 @@ pub trait ConfigValue: Sized {
             _ => shown,
         }
     }
-    /// Reads it from a TOML value.
+    /// Parses a value from TOML.
     fn from_toml(value: &toml::Value) -> Option<Self> {
         Self::from_text(value.as_str()?)
     }
@@ -60,7 +60,7 @@ impl Display for ByteSize {
     }
 }
 
-/// The number in the largest unit that divides it.
+/// Formats the number in the largest unit that divides it.
 fn show_with_unit(number: u64, units: &[(&str, u64)]) -> String {
     let fits = |&&(_, size): &&(&str, u64)| number != 0 && number.is_multiple_of(size);
     match units.iter().find(fits).or(units.last()) {
@@ -205,7 +205,7 @@ macro_rules! whole_numbers {
 
 whole_numbers!(u16, u32, u64, usize);
 
-/// A list of texts: a TOML array, or text with commas.
+/// A list is a TOML array or comma-separated text.
 impl<T: FromStr + Display> ConfigValue for Vec<T> {
     const WANTS: &'static str = "a list such as [\"a\", \"b\"], or a,b";
 

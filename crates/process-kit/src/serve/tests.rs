@@ -79,7 +79,7 @@ async fn a_request_body_that_stalls_is_rejected() {
     let request = b"POST /echo HTTP/1.1\r\nhost: a\r\nconnection: close\r\ncontent-length: 4\r\n\r\nbody";
     assert!(reply(sending(addr, request).await).await.ends_with("body"));
     let response = reply(sending(addr, &request[..request.len() - 1]).await).await;
-    assert!(response.starts_with("HTTP/1.1 400") && response.contains("silent for 600ms"), "{response}");
+    assert!(response.starts_with("HTTP/1.1 400") && response.contains("no data for 600ms"), "{response}");
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Log lines as JSON, with the field names of etcd's: collectors that read its logs read ours.
+//! Formats log lines as JSON with etcd's field names, so that log collectors set up for etcd can read them.
 
 use std::fmt;
 
@@ -12,7 +12,7 @@ use tracing_subscriber::registry::LookupSpan;
 
 type Map<'a> = serde_json::ser::Compound<'a, &'a mut Vec<u8>, serde_json::ser::CompactFormatter>;
 
-/// The form of an event.
+/// Formats each event as one JSON object.
 pub(super) struct Lines;
 
 impl<S, N> FormatEvent<S, N> for Lines
@@ -28,7 +28,7 @@ where
     ) -> fmt::Result {
         let mut ts = String::new();
         SystemTime.format_time(&mut Writer::new(&mut ts))?;
-        // What the event happened in. The fields were written as JSON when it began.
+        // The current span's fields were serialized as JSON when the span was created.
         let span = context.lookup_current().and_then(|span| {
             let extensions = span.extensions();
             serde_json::from_str(&extensions.get::<FormattedFields<N>>()?.fields).ok()
@@ -48,9 +48,9 @@ fn line(ts: &str, event: &Event<'_>, span: Option<serde_json::Value>) -> serde_j
     map.serialize_entry("ts", ts)?;
     map.serialize_entry("caller", &caller(event.metadata()))?;
     map.serialize_entry("msg", &message.0)?;
-    let mut rest = Rest { map, failed: None };
+    let mut rest = OtherFields { map, failed: None };
     event.record(&mut rest);
-    let Rest { mut map, failed } = rest;
+    let OtherFields { mut map, failed } = rest;
     failed.map_or(Ok(()), Err)?;
     if let Some(span) = span {
         map.serialize_entry("span", &span)?;
@@ -64,12 +64,12 @@ fn level(level: &Level) -> &'static str {
         Level::ERROR => "error",
         Level::WARN => "warn",
         Level::INFO => "info",
-        // etcd has nothing below.
+        // etcd has no level below debug.
         Level::DEBUG | Level::TRACE => "debug",
     }
 }
 
-/// `CRATE/FILE:LINE`.
+/// Returns the event's source location as `CRATE/FILE:LINE`.
 fn caller(metadata: &Metadata<'_>) -> String {
     let file = metadata.file().unwrap_or(metadata.target());
     let short = file.rsplit_once("/src/").map(|(before, file)| {
@@ -79,7 +79,7 @@ fn caller(metadata: &Metadata<'_>) -> String {
     format!("{}:{}", short.as_deref().unwrap_or(file), metadata.line().unwrap_or(0))
 }
 
-/// Takes an event's text.
+/// Captures an event's message.
 struct Message(String);
 
 impl Visit for Message {
@@ -90,13 +90,13 @@ impl Visit for Message {
     }
 }
 
-/// Takes its other fields.
-struct Rest<'a> {
+/// Serializes an event's fields other than the message.
+struct OtherFields<'a> {
     map: Map<'a>,
     failed: Option<serde_json::Error>,
 }
 
-impl Rest<'_> {
+impl OtherFields<'_> {
     fn put(&mut self, field: &Field, value: &(impl serde::Serialize + ?Sized)) {
         if field.name() != "message"
             && let Err(error) = self.map.serialize_entry(field.name(), value)
@@ -106,7 +106,7 @@ impl Rest<'_> {
     }
 }
 
-impl Visit for Rest<'_> {
+impl Visit for OtherFields<'_> {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         self.put(field, &format!("{value:?}"));
     }

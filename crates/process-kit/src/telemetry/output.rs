@@ -1,4 +1,4 @@
-//! Where log lines go. A newline inside an event is written as `\n`, so that an event stays one line.
+//! Writes log lines to their destinations. A newline inside an event is escaped as `\n`, so each event is one line.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -21,7 +21,7 @@ enum Output {
 }
 
 impl Outputs {
-    /// Opens the files.
+    /// Opens the destinations in `log.output`, creating files as needed.
     pub(super) fn open(names: &[String]) -> anyhow::Result<Self> {
         let open = |name: &String| match name.trim().to_ascii_lowercase().as_str() {
             "stderr" => Ok(Output::Stderr),
@@ -29,7 +29,7 @@ impl Outputs {
             _ => {
                 let path = expand_path(name).map_err(|why| anyhow::anyhow!("log.output: {name}: {why}"))?;
                 let file = OpenOptions::new().create(true).append(true).open(path);
-                file.map(Output::File).with_context(|| format!("log.output: {name} cannot be written"))
+                file.map(Output::File).with_context(|| format!("log.output: cannot open {name} for writing"))
             }
         };
         names.iter().map(open).collect::<anyhow::Result<_>>().map(Self)
@@ -62,7 +62,7 @@ impl Write for &Outputs {
     }
 }
 
-/// The subscriber hands over one whole event with its final newline.
+/// Escapes line breaks inside an event. The subscriber passes one whole event, including its final newline.
 fn one_line(event: &[u8]) -> Vec<u8> {
     let body = event.strip_suffix(b"\n").unwrap_or(event);
     let mut out = Vec::with_capacity(event.len() + 8);
