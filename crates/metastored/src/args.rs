@@ -1,4 +1,4 @@
-//! The command line of metastored.
+//! Defines the command line of `metastored`.
 
 use clap::{Parser, Subcommand, ValueEnum};
 use process_kit::BootArgs;
@@ -6,57 +6,57 @@ use process_kit::BootArgs;
 use crate::restore::RestoreArgs;
 
 const EXAMPLES: &str = "Examples:
-  metastored standalone                              everything in one process, to try it
+  metastored standalone                              all roles in one process, for evaluation
   metastored replica --config conf/replica.toml
   metastored dispatcher --config conf/dispatcher.toml --set node.name=d1
   metastored jobmaster --config conf/jobmaster.toml --print-config
   metastored etcd --name infra0 --data-dir /var/lib/etcd
 
-Order of config: --set, then METASTORED_ variables, then the file, then defaults.";
+Config precedence, highest first: --set, METASTORED_* environment variables, the config file, defaults.";
 
-/// A Raft-replicated metastorage for code packages, asynchronous runs and JobMasters.
+/// Metastore server: a Raft-replicated store with etcd's API, and the dispatchers and nodes that run jobs on it
 #[derive(Debug, Parser)]
 #[command(name = "metastored", version, after_help = EXAMPLES, disable_help_subcommand = true)]
 pub struct Cli {
-    /// What this process is.
+    /// The role or command to run.
     #[command(subcommand)]
     pub role: Role,
 }
 
-/// What a process is.
+/// The subcommands: the server roles and the offline tools.
 #[derive(Debug, Subcommand)]
 pub enum Role {
-    /// A member of the store: the Raft log, the state, etcd's API.
+    /// Run a replica: a member of the Raft-replicated store, which serves etcd's API
     Replica(BootArgs),
-    /// The REST front.
+    /// Run a dispatcher, which serves the REST API, admits runs and places jobs
     Dispatcher(BootArgs),
-    /// A server node: holds packages and runs jobs.
+    /// Run a server node, which stores packages and runs jobs
     Jobmaster(BootArgs),
-    /// All of it in one process on loopback.
+    /// Run a replica, a dispatcher and a server node in one process, for evaluation and development
     Standalone {
         /// The flags every role has.
         #[command(flatten)]
         boot: BootArgs,
-        /// Which ports to listen on.
+        /// Ports to listen on
         #[arg(long, value_enum, default_value = "default")]
         ports: Ports,
     },
-    /// A replica under etcd's own command line: change `etcd` to `metastored etcd`.
+    /// Run a replica with etcd's flags: replace `etcd` with `metastored etcd`
     #[command(disable_help_flag = true)]
     Etcd {
-        /// etcd's flags; --help lists them.
+        /// etcd's flags; --help lists them
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "FLAG")]
         flags: Vec<String>,
     },
-    /// Makes the data directory of a replica from a snapshot.
+    /// Create a replica's data directory from a snapshot
     Restore(RestoreArgs),
-    /// Prints the annotated config file of a role.
+    /// Print the annotated config file of a role
     #[command(hide = true)]
     Conf {
-        /// The role.
+        /// Role whose config file to print
         role: ConfRole,
     },
-    /// Prints the description of a dispatcher's REST API.
+    /// Print the OpenAPI description of the dispatcher's REST API
     #[command(hide = true)]
     Openapi,
 }
@@ -64,9 +64,9 @@ pub enum Role {
 /// Which ports standalone listens on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Ports {
-    /// Those of its config: 2379, 2380, 8081, 8092.
+    /// The configured ports; by default 2379, 2380, 8081 and 8092
     Default,
-    /// Free ones.
+    /// Free ports that the operating system chooses
     Free,
 }
 

@@ -1,4 +1,4 @@
-//! metastored, the server binary: one program, five roles. Parse, load the config, start the log, run the role.
+//! The server binary. It parses the command line, loads the config, starts logging and runs one of five roles.
 
 mod args;
 mod conf;
@@ -14,15 +14,15 @@ use tokio::runtime::Builder;
 
 use crate::args::{Cli, Role};
 
-/// With glibc's, and with mimalloc, a replica under a steady load kept growing: `soak` shows it.
+/// With glibc's allocator or mimalloc, a replica's memory keeps growing under a steady load (see the `soak` benchmark).
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// The config or the command line is wrong: nothing was started.
+/// Exit code for an invalid config or command line. Nothing was started.
 const EXIT_USAGE: u8 = 2;
 
 fn main() -> ExitCode {
-    // The guard of a job comes first: it must start no thread before it has forked.
+    // Check for the job guard first, because it must fork before any thread is started.
     let mut arguments = std::env::args_os().skip(1);
     if arguments.next().is_some_and(|first| first == "guard") {
         return jobmaster::guard::main(arguments);
@@ -48,8 +48,8 @@ fn run(role: Role) -> anyhow::Result<()> {
 }
 
 fn serve(role: Role) -> anyhow::Result<()> {
-    // It gives unused memory back by threads of its own; without them it would do so a little later. Not by default: the
-    // guard is this program too, and has to fork without one.
+    // jemalloc's background threads return unused memory to the system sooner. They are enabled here and not at build
+    // time, because the job guard is the same binary and must be single-threaded when it forks.
     let _ = tikv_jemalloc_ctl::background_thread::write(true);
     // On failure the connection limits are derived from the current limit, so the process is still safe.
     let _ = connection_limits::raise_descriptor_limit();
@@ -68,7 +68,7 @@ fn serve(role: Role) -> anyhow::Result<()> {
             Role::Restore(_) | Role::Conf { .. } | Role::Openapi => Ok(()),
         }
     });
-    // A task that blocks must not keep a process that was told to stop.
+    // A blocking task must not keep the process from exiting.
     runtime.shutdown_background();
     done
 }

@@ -1,8 +1,8 @@
-//! `metastored restore`: a snapshot becomes the data directory of a replica.
+//! Implements `metastored restore`, which creates a replica's data directory from a snapshot.
 //!
-//! If the snapshot has packages, runs or jobs, the new cluster starts frozen: what it says about them is as old as the
-//! snapshot. The registrations in it are over, so that a process which outlived the old cluster has to register anew,
-//! which waits until the cluster is unfrozen.
+//! If the snapshot has nodes, packages, runs or jobs, the new cluster starts frozen, as those records may be stale.
+//! The leases of its node registrations are revoked. A process that outlived the old cluster must therefore register
+//! again, and cannot do so until the cluster is unfrozen.
 
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -19,15 +19,15 @@ use records::record::Frozen;
 
 const EXAMPLE: &str = "Example, on one of three hosts:
   metastored restore backup.snap --config conf/replica.toml
-  then start this replica, and the two others with empty data directories";
+  then start this replica, and start the other two with empty data directories";
 
-/// Restores a snapshot into the data directory of a replica's configuration.
+/// Create a replica's data directory from a snapshot
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE)]
 pub struct RestoreArgs {
-    /// The file that `metactl snapshot save` or `etcdctl snapshot save` wrote.
+    /// Snapshot file, as written by `metactl snapshot save` or `etcdctl snapshot save`
     file: PathBuf,
-    /// How far the new cluster's revisions lie above those of the snapshot: above all that clients may have seen since.
+    /// Amount added to the snapshot's revision; the result must exceed every revision that clients have seen
     #[arg(
         long,
         value_name = "REVISIONS",
@@ -40,13 +40,13 @@ pub struct RestoreArgs {
     boot: BootArgs,
 }
 
-/// Restores, and says what was restored.
+/// Restores the snapshot, and prints a summary and the next steps.
 pub fn run(args: &RestoreArgs) -> anyhow::Result<()> {
     let Some(loaded) = args.boot.load::<ReplicaOptions>(|_| Ok(()))? else { return Ok(()) };
     let options = loaded.config;
     let mut frozen = false;
     let restored = restore(&options, &args.file, args.bump_revision, |beginning| {
-        let first = frozen_from_the_start(beginning);
+        let first = freeze_commands(beginning);
         frozen = !first.is_empty();
         first
     });
@@ -70,8 +70,8 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What freezes a cluster that has anything to freeze.
-fn frozen_from_the_start(beginning: &Beginning<'_>) -> Vec<Command> {
+/// Returns the commands that freeze the new cluster, or none if the snapshot has no nodes, packages, runs or jobs.
+fn freeze_commands(beginning: &Beginning<'_>) -> Vec<Command> {
     let prefixes = [NodeKey::PREFIX, UnitKey::PREFIX, RunKey::PREFIX, JobKey::PREFIX];
     if !prefixes.into_iter().any(|prefix| beginning.has(prefix)) {
         return Vec::new();

@@ -1,14 +1,16 @@
-//! `metastored dispatcher`.
+//! Starts and stops `metastored dispatcher`.
 
 use dispatcher::{Dispatcher, DispatcherOptions};
 use jobmaster::HostConfig;
 use process_kit::{BootArgs, Shutdown, telemetry::LogConfig};
 use tls_kit::Role;
 
-use super::{StoreConfig, adopt_orphans, grace_with_jobs, say_ready, store, until_registered, until_stopped};
+use super::{
+    StoreConfig, adopt_orphans, announce_ready, grace_with_jobs, store, until_registered, until_stopped,
+};
 
 process_kit::config! {
-    /// Keys of a dispatcher; those of a host count while it hosts JobMasters (single.enable = false).
+    /// A dispatcher's config. The `host` keys for jobs and packages apply only while it also acts as a server node.
     pub struct DispatcherRole {
         include { log: LogConfig, store: StoreConfig, dispatcher: DispatcherOptions, host: HostConfig }
     }
@@ -19,7 +21,7 @@ fn check(config: &DispatcherRole) -> anyhow::Result<()> {
     Ok(Dispatcher::check(&config.dispatcher, &config.host)?)
 }
 
-/// Runs a dispatcher until it is told to stop.
+/// Runs a dispatcher until it receives SIGTERM or SIGINT.
 pub async fn run(args: &BootArgs) -> anyhow::Result<()> {
     let Some(config) = super::boot_with_jobs(args, check, |config| &mut config.host)? else { return Ok(()) };
     let security = config.host.security.load(Role::Dispatcher)?;
@@ -37,7 +39,7 @@ pub async fn run(args: &BootArgs) -> anyhow::Result<()> {
     }
     let dispatcher = Dispatcher::start(kv, config.dispatcher, config.host, shutdown.clone()).await?;
     if until_registered(dispatcher.session.clone(), &shutdown).await {
-        say_ready("dispatcher", &format!("rest={}://{}", security.scheme(), dispatcher.rest_address));
+        announce_ready("dispatcher", &format!("rest={}://{}", security.scheme(), dispatcher.rest_address));
     }
     until_stopped(&shutdown, grace).await;
     Ok(())

@@ -1,8 +1,8 @@
-//! `metastored etcd`: one replica under etcd's own command line, environment and config file, so that a unit file, a
-//! static pod or a script moves over by changing one word.
+//! Runs `metastored etcd`: a replica configured with etcd's flags, environment variables and config file. A systemd
+//! unit, a static pod or a script migrates by changing only the command name.
 //!
 //! ```text
-//!  flags, ETCD_ variables or the config file -> settings -> judged by the table of flags -> options of a replica
+//!  flags, ETCD_ variables or the config file -> settings -> checked against the flag table -> replica options
 //! ```
 
 mod auth;
@@ -25,7 +25,7 @@ use self::flags::{Class, FLAGS};
 use self::settings::Settings;
 use super::replica;
 
-/// Runs a replica until it is told to stop. `words` are those behind `metastored etcd`.
+/// Runs a replica until it receives SIGTERM or SIGINT. `words` are the arguments after `metastored etcd`.
 pub async fn run(words: &[String]) -> anyhow::Result<()> {
     let given = command_line::read(words)?;
     if given.switch("--help") {
@@ -36,12 +36,12 @@ pub async fn run(words: &[String]) -> anyhow::Result<()> {
         println!("etcd Version: {ETCD_VERSION}\nMetastore Version: {}", env!("CARGO_PKG_VERSION"));
         return Ok(());
     }
-    let mut settings = complete(given)?;
+    let mut settings = merge_sources(given)?;
     first_start::ignore_after_first_start(&mut settings);
-    settings.judge()?;
+    settings.check_support()?;
     tls::drop_ignored(&mut settings);
     let options = mapping::options(&settings)?;
-    refuse_etcds_data(&options.data_dir)?;
+    reject_etcd_data(&options.data_dir)?;
     telemetry::init(&options.log)?;
     settings.notes.iter().for_each(|note| tracing::warn!("{note}"));
     let ready = |_: &_| {
@@ -50,12 +50,12 @@ pub async fn run(words: &[String]) -> anyhow::Result<()> {
     };
     replica::serve(options, ready)
         .await
-        .map_err(|error| anyhow::anyhow!(mapping::in_flags(&format!("{error:#}"))))
+        .map_err(|error| anyhow::anyhow!(mapping::keys_to_flags(&format!("{error:#}"))))
 }
 
-/// Adds the environment, or takes the config file instead of flags and environment, as etcd does: its units and images
-/// set variables that a config file is meant to replace.
-fn complete(mut given: Settings) -> Result<Settings, ConfigError> {
+/// Adds the environment to the flags. As in etcd, a config file replaces both instead: etcd's systemd units and images
+/// set variables that the file is meant to override.
+fn merge_sources(mut given: Settings) -> Result<Settings, ConfigError> {
     let variables = environment::variables();
     let Some(file) = config_file::named(&given, &variables) else {
         environment::read(variables, &mut given)?;
@@ -65,19 +65,21 @@ fn complete(mut given: Settings) -> Result<Settings, ConfigError> {
     config_file::read(&file, &mut settings)?;
     let ignored = given.names().map(str::to_owned).chain(variables.into_iter().map(|(name, _)| name));
     let ignored = ignored.filter(|name| !config_file::NAMED_BY.contains(&name.as_str()));
-    settings.notes.extend(ignored.map(|name| format!("{name} is ignored: the config file alone counts")));
+    settings.notes.extend(
+        ignored.map(|name| format!("{name} is ignored: the config file replaces all flags and variables")),
+    );
     Ok(settings)
 }
 
-/// A directory that etcd wrote has its keys. A replica that started empty in it would look as if they were lost.
-fn refuse_etcds_data(dir: &Path) -> Result<(), ConfigError> {
+/// Rejects a directory that holds etcd's data. A replica would start empty in it, and the keys would appear lost.
+fn reject_etcd_data(dir: &Path) -> Result<(), ConfigError> {
     if !dir.join("member").join("wal").is_dir() {
         return Ok(());
     }
     Err(ConfigError::invalid(
         "--data-dir",
         format!(
-            "{} has the data of an etcd, which cannot be read here. Name an empty directory, start, and copy the keys \
+            "{} contains etcd's data, which Metastore cannot read. Start with an empty directory, then copy the keys \
              from the running etcd",
             dir.display()
         ),
@@ -85,8 +87,8 @@ fn refuse_etcds_data(dir: &Path) -> Result<(), ConfigError> {
 }
 
 fn help() -> String {
-    let mut text = "Usage: metastored etcd [--FLAG=VALUE | --FLAG VALUE]...\n\nA replica under etcd's command line. \
-                    Each flag can be set by ETCD_FLAG in the environment, or all of them in --config-file (YAML).\n\n"
+    let mut text = "Usage: metastored etcd [--FLAG=VALUE | --FLAG VALUE]...\n\nRun a replica with etcd's flags. \
+                    Each flag can also be set with the variable ETCD_FLAG, or in the YAML file of --config-file.\n\n"
         .to_owned();
     for flag in FLAGS {
         let meaning = match flag.class {

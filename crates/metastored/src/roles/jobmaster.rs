@@ -1,14 +1,16 @@
-//! `metastored jobmaster`.
+//! Starts and stops `metastored jobmaster`.
 
 use jobmaster::{JobmasterConfig, Node};
 use meta_client::EtcdOptions;
 use process_kit::{BootArgs, Shutdown, telemetry::LogConfig};
 use tls_kit::Role;
 
-use super::{StoreConfig, adopt_orphans, grace_with_jobs, say_ready, store, until_registered, until_stopped};
+use super::{
+    StoreConfig, adopt_orphans, announce_ready, grace_with_jobs, store, until_registered, until_stopped,
+};
 
 process_kit::config! {
-    /// Keys of a JobMaster process.
+    /// The config of a JobMaster process.
     pub struct JobmasterRole {
         include { log: LogConfig, store: StoreConfig, jobmaster: JobmasterConfig }
     }
@@ -23,7 +25,7 @@ fn check(config: &JobmasterRole) -> anyhow::Result<()> {
     Ok(Node::check(&config.jobmaster.node_options())?)
 }
 
-/// Runs a server node until it is told to stop.
+/// Runs a server node until it receives SIGTERM or SIGINT.
 pub async fn run(args: &BootArgs) -> anyhow::Result<()> {
     let Some(config) = super::boot_with_jobs(args, check, |config| &mut config.jobmaster.host)? else {
         return Ok(());
@@ -38,7 +40,7 @@ pub async fn run(args: &BootArgs) -> anyhow::Result<()> {
     adopt_orphans();
     let node = Node::start(kv, config.jobmaster.node_options(), shutdown.clone()).await?;
     if until_registered(node.session(), &shutdown).await {
-        say_ready("jobmaster", &format!("node={}", node.address()));
+        announce_ready("jobmaster", &format!("node={}", node.address()));
     }
     until_stopped(&shutdown, grace).await;
     Ok(())

@@ -1,4 +1,4 @@
-//! The roles, a file each: its config, and how it is started and stopped.
+//! Starts and stops the server roles. Each role has a module; this one holds the steps that they share.
 
 pub mod dispatcher;
 pub mod etcd;
@@ -27,14 +27,14 @@ use process_kit::telemetry::LogConfig;
 use process_kit::{ConfigError, Shutdown, address, service, shutdown::GRACE, text};
 
 process_kit::config! {
-    /// Where a process finds the metastore, and who it is there.
+    /// The store's endpoints and the credentials for it.
     pub struct StoreConfig {
-        /// Client addresses of the metastore's replicas, HOST:PORT. A host alone means port 2379. An http:// or
+        /// Client addresses of the store's replicas, as HOST:PORT. A host alone means port 2379. An http:// or
         /// https:// prefix overrides tls.mode.
         "store.endpoints" => endpoints: Vec<String> = vec!["127.0.0.1:2379".to_owned()],
-        /// Who this process is to a metastore with authentication: a user that may read and write every key.
+        /// User name for a store with authentication enabled. The user needs read and write access to every key.
         "store.user" => user: String = String::new(),
-        /// File with the user's password, on one line.
+        /// File whose first non-empty line is the password of store.user. Required if store.user is set.
         "store.password-file" => password_file: PathBuf = PathBuf::new(),
     }
 }
@@ -88,13 +88,13 @@ fn read_password_file(path: &Path) -> io::Result<String> {
     String::from_utf8(fs::read(path)?).or_else(|error| Ok(text::decode(error.as_bytes())?.into_owned()))
 }
 
-/// A client of the store. It need not reach it now. A call waits `call_timeout` for an answer: an election, or
-/// replicas that start again, must not fail what waits that long anyway.
+/// Creates a store client, which connects lazily. Calls wait up to `call_timeout`, so that an election or a replica's
+/// restart does not fail an operation that can wait that long.
 fn store(config: &StoreConfig, security: &Security, call_timeout: Duration) -> anyhow::Result<Arc<dyn Kv>> {
     if config.endpoints.is_empty() {
         bail!(ConfigError::invalid(
             "store.endpoints",
-            "is empty: name the replicas' client addresses, HOST:PORT"
+            "is empty: list the replicas' client addresses as HOST:PORT"
         ));
     }
     let options = EtcdOptions { call_timeout, login: config.login()?, ..EtcdOptions::default() };
@@ -121,13 +121,13 @@ fn boot_with_jobs<C: Config + Clone + AsRef<LogConfig>>(
     Ok(process_kit::boot::start(args, |config| check(&hiding(config)))?.as_ref().map(hiding))
 }
 
-/// The one line that says that the process is up, and where.
-fn say_ready(role: &str, addresses: &str) {
+/// Prints the `ready` line with the process's addresses, and notifies the service manager.
+fn announce_ready(role: &str, addresses: &str) {
     println!("ready {role} {addresses}");
     service::ready();
 }
 
-/// Waits until the process is registered in the store, or told to stop.
+/// Waits until the process is registered in the store. Returns false if shutdown starts first.
 async fn until_registered<T: Send + Sync>(
     mut session: watch::Receiver<Option<T>>,
     shutdown: &Shutdown,
@@ -138,24 +138,27 @@ async fn until_registered<T: Send + Sync>(
     }
 }
 
-/// Waits for a signal, then, at most `grace`, for everything that must be done before the end.
+/// Waits for shutdown to start, then at most `grace` for the registered tasks.
 async fn until_stopped(shutdown: &Shutdown, grace: Duration) {
     shutdown.begun().await;
     shutdown.finish(grace).await;
 }
 
-/// Stops a replica, and waits for that at most [`GRACE`]: others of its cluster may be stopping too, and its disk may be
-/// slow. What it acknowledged is on disk, so that it may be cut off at any point.
+/// Stops a replica, waiting at most [`GRACE`]: other members may be stopping too, or the disk may be slow. Exiting
+/// earlier is safe, because every acknowledged write is on disk.
 async fn stop_replica(replica: Replica) {
     if tokio::time::timeout(GRACE, replica.shutdown()).await.is_err() {
-        tracing::warn!(grace_s = GRACE.as_secs_f64(), "gave up waiting for the replica to stop");
+        tracing::warn!(grace_s = GRACE.as_secs_f64(), "timed out waiting for the replica to stop");
     }
 }
 
-/// A process that hosts jobs adopts what a guard that is killed leaves. Before it starts any.
+/// Makes this process the subreaper for the orphans of a killed job guard. Call it before any job starts.
 fn adopt_orphans() {
     if let Err(error) = ::jobmaster::adopt_orphans() {
-        tracing::warn!(%error, "no subreaper: what a killed guard leaves is found by its mark only");
+        tracing::warn!(
+            %error,
+            "failed to become a subreaper; orphans of a killed job guard can be found only by their environment marker"
+        );
     }
 }
 

@@ -1,15 +1,15 @@
-//! `metastored replica`.
+//! Starts and stops `metastored replica`.
 
 use meta_replica::{Replica, ReplicaOptions, StartError};
 use process_kit::{BootArgs, Shutdown, boot, shutdown::GRACE};
 use tokio::runtime::Builder;
 
-use super::{say_ready, stop_replica};
+use super::{announce_ready, stop_replica};
 
-/// A replica's tasks have a thread for every two processors. Each step of a write follows on the one before, so with more
-/// they mostly wake each other: on two processors that was a quarter of all processor time. The disk has threads of its own.
-pub fn runtime(processors: usize) -> Builder {
-    match processors / 2 {
+/// Builds a replica's runtime, with one thread for every two CPUs. The steps of a write are sequential, so more threads
+/// mostly wake each other: on two CPUs that takes a quarter of all CPU time. Disk I/O has its own threads.
+pub fn runtime(cpus: usize) -> Builder {
+    match cpus / 2 {
         0 | 1 => Builder::new_current_thread(),
         threads => {
             let mut runtime = Builder::new_multi_thread();
@@ -19,15 +19,15 @@ pub fn runtime(processors: usize) -> Builder {
     }
 }
 
-/// Runs a replica until it is told to stop.
+/// Runs a replica until it receives SIGTERM or SIGINT.
 pub async fn run(args: &BootArgs) -> anyhow::Result<()> {
     let Some(options) = boot::start(args, |options: &ReplicaOptions| Ok(options.check()?))? else {
         return Ok(());
     };
-    let say = |replica: &Replica| {
-        say_ready("replica", &format!("client={} peer={}", replica.client_addr(), replica.peer_addr()));
+    let announce = |replica: &Replica| {
+        announce_ready("replica", &format!("client={} peer={}", replica.client_addr(), replica.peer_addr()));
     };
-    serve(options, say).await
+    serve(options, announce).await
 }
 
 /// Serves until a signal; `ready` is called once clients are served and a leader is known.
@@ -40,11 +40,11 @@ pub async fn serve(options: ReplicaOptions, ready: impl Fn(&Replica)) -> anyhow:
     tokio::select! {
         () = replica.ready() => ready(&replica),
         () = shutdown.begun() => {}
-        why = replica.failed() => return Err(anyhow::anyhow!(why)),
+        reason = replica.failed() => return Err(anyhow::anyhow!(reason)),
     }
     tokio::select! {
         () = shutdown.begun() => {}
-        why = replica.failed() => return Err(anyhow::anyhow!(why)),
+        reason = replica.failed() => return Err(anyhow::anyhow!(reason)),
     }
     stop_replica(replica).await;
     Ok(())

@@ -1,4 +1,4 @@
-//! `metastored standalone`: a replica, a dispatcher and a server node in one process on loopback.
+//! Runs `metastored standalone`: a replica, a dispatcher and a server node in one process.
 
 use std::{net::SocketAddr, path::PathBuf};
 
@@ -9,25 +9,28 @@ use process_kit::security::Security;
 use process_kit::{BootArgs, ConfigError, Shutdown, shutdown::GRACE, telemetry::LogConfig};
 use tls_kit::Role;
 
-use super::{StoreConfig, adopt_orphans, grace_with_jobs, say_ready, stop_replica, store, until_registered};
+use super::{
+    StoreConfig, adopt_orphans, announce_ready, grace_with_jobs, stop_replica, store, until_registered,
+};
 use crate::args::Ports;
 
-/// The one node's name.
+/// The name of the replica and of the node.
 const NAME: &str = "standalone";
 
 process_kit::config! {
-    /// Keys of a standalone process.
+    /// The config of a standalone process.
     pub struct StandaloneRole {
         include { log: LogConfig, host: HostConfig, restart: JobDefaults }
-        /// Directory of everything; packages and jobs are in its folder work unless work-dir says otherwise.
+        /// Directory for all data: the store in replica/, uploads in upload/, and packages and jobs in work/ unless
+        /// work-dir is set.
         "data-dir" => data_dir: PathBuf = "metastore-data".into(),
-        /// Where clients of the store reach it.
+        /// Listen address of the store's client port (etcd's API).
         "listen.client" => listen_client: SocketAddr = ReplicaOptions::default().listen_client,
-        /// Where other replicas would reach it.
+        /// Listen address of the store's peer port (Raft).
         "listen.peer" => listen_peer: SocketAddr = ReplicaOptions::default().listen_peer,
-        /// Where the REST front listens.
+        /// Listen address of the REST API.
         "listen.rest" => listen_rest: SocketAddr = DispatcherOptions::default().listen_rest,
-        /// How much parallelism it takes; 0 = the cores.
+        /// Number of slots, which limits the total parallelism of running jobs. 0 = the number of CPUs.
         "dispatcher.slots" => slots: u32 = 0,
     }
 }
@@ -96,7 +99,7 @@ impl StandaloneRole {
     }
 }
 
-/// Runs everything until it is told to stop.
+/// Runs all three roles until the process receives SIGTERM or SIGINT.
 pub async fn run(args: &BootArgs, ports: Ports) -> anyhow::Result<()> {
     let Some(config) = super::boot_with_jobs(args, StandaloneRole::check, |config| &mut config.host)? else {
         return Ok(());
@@ -118,26 +121,26 @@ pub async fn run(args: &BootArgs, ports: Ports) -> anyhow::Result<()> {
     }
     // The dispatcher accepts no run until it has registered.
     if !shutdown.token().is_cancelled() && until_registered(dispatcher.session.clone(), &shutdown).await {
-        greet(&endpoint, dispatcher.rest_address, &security);
+        print_banner(&endpoint, dispatcher.rest_address, &security);
     }
     shutdown.begun().await;
-    // Whoever uses the store gives its leases back before the store goes.
+    // Stop the dispatcher and the node first, so that they can revoke their leases while the store is up.
     consumers.finish(grace).await;
     stop_replica(replica).await;
     Ok(())
 }
 
-fn greet(client: &str, rest: SocketAddr, security: &Security) {
+fn print_banner(client: &str, rest: SocketAddr, security: &Security) {
     let rest = format!("{}://{rest}", security.scheme());
     let (endpoint, ca) = match security.tls().filter(|_| security.calls_use_tls()) {
         Some(tls) => (format!("https://{client}"), format!(" --cacert {}", tls.options().ca.path.display())),
         None => (client.to_owned(), String::new()),
     };
-    say_ready("standalone", &format!("client={endpoint} rest={rest}"));
+    announce_ready("standalone", &format!("client={endpoint} rest={rest}"));
     println!(
         "
-The store (etcd's API):  {endpoint}
-The REST front:          {rest}
+Store (etcd API):  {endpoint}
+REST API:          {rest}
 
 Try:
   metactl --endpoints {endpoint}{ca} cluster status

@@ -6,7 +6,7 @@ use std::time::Duration;
 use meta_replica::AuthOptions;
 use process_kit::ConfigError;
 
-use super::flags::takes;
+use super::flags::value;
 use super::settings::Settings;
 
 const FLAG: &str = "--auth-token";
@@ -22,8 +22,8 @@ pub fn options(settings: &Settings) -> Result<AuthOptions, ConfigError> {
             0 => {}
             seconds => options.token_ttl = Duration::from_secs(seconds),
         },
-        Some("jwt") => read_jwt(parts, &mut options).ok_or_else(|| settings.refuse(FLAG, SYNTAX))?,
-        _ => return Err(settings.refuse(FLAG, SYNTAX)),
+        Some("jwt") => read_jwt(parts, &mut options).ok_or_else(|| settings.invalid(FLAG, SYNTAX))?,
+        _ => return Err(settings.invalid(FLAG, SYNTAX)),
     }
     Ok(options)
 }
@@ -37,7 +37,7 @@ fn read_jwt<'a>(parts: impl Iterator<Item = &'a str>, options: &mut AuthOptions)
             "sign-method" => options.jwt_method = value.to_owned(),
             "priv-key" => options.jwt_private_key = value.into(),
             "pub-key" => options.jwt_public_key = value.into(),
-            "ttl" => options.token_ttl = takes::time(value)?,
+            "ttl" => options.token_ttl = value::time(value)?,
             _ => return None,
         }
     }

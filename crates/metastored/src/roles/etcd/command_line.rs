@@ -1,27 +1,28 @@
-//! Flags as Go's flag package reads them: one dash or two, the value behind `=` or as the next word.
+//! Parses flags like Go's flag package: one or two dashes, with the value after `=` or in the next argument.
 
 use process_kit::ConfigError;
 
 use super::flags::{Flag, find, nearest};
-use super::settings::{Place, Settings};
+use super::settings::{Settings, Source};
 
-/// Reads the words behind `metastored etcd`.
+/// Parses the arguments after `metastored etcd`.
 pub fn read(words: &[String]) -> Result<Settings, ConfigError> {
     let mut settings = Settings::default();
     let mut words = words.iter();
     while let Some(word) = words.next() {
         let Some(text) = word.strip_prefix("--").or_else(|| word.strip_prefix('-')) else {
-            return Err(no_flag(word));
+            return Err(not_a_flag(word));
         };
         let (name, value) = match text.split_once('=') {
             Some((name, value)) => (name, Some(value.to_owned())),
             None => (text, None),
         };
         let flag = known(name)?;
-        let value = value.or_else(|| flag.takes.alone().map(str::to_owned)).or_else(|| words.next().cloned());
         let value =
-            value.ok_or_else(|| ConfigError::invalid(flag.name, format!("needs {}", flag.takes.wants())))?;
-        settings.say(flag, value, Place::CommandLine)?;
+            value.or_else(|| flag.kind.implied_value().map(str::to_owned)).or_else(|| words.next().cloned());
+        let value = value
+            .ok_or_else(|| ConfigError::invalid(flag.name, format!("needs {}", flag.kind.expected())))?;
+        settings.set(flag, value, Source::CommandLine)?;
     }
     Ok(settings)
 }
@@ -31,20 +32,20 @@ fn known(name: &str) -> Result<&'static Flag, ConfigError> {
     find(name).ok_or_else(|| {
         let key = format!("--{name}");
         let nearest = nearest(&key, |flag| flag.name.to_owned());
-        ConfigError::UnknownKey { place: Place::CommandLine.to_string(), key, nearest }
+        ConfigError::UnknownKey { place: Source::CommandLine.to_string(), key, nearest }
     })
 }
 
-/// A word that is no flag: a value too many, or one of etcd's proxies.
-fn no_flag(word: &str) -> ConfigError {
+/// Builds the error for an argument that is not a flag: a stray value, or one of etcd's proxy subcommands.
+fn not_a_flag(word: &str) -> ConfigError {
     let wants = match word {
         "gateway" | "grpc-proxy" => {
-            "no proxy: clients take several endpoints, or put a TCP proxy before the replicas"
+            "a flag; etcd's proxies are not supported: give clients several endpoints, or use a TCP load balancer"
         }
-        _ => "flags only, as --name=value or --name value",
+        _ => "a flag, as --name=value or --name value",
     };
     ConfigError::BadValue {
-        place: Place::CommandLine.to_string(),
+        place: Source::CommandLine.to_string(),
         key: "argument".to_owned(),
         value: format!("{word:?}"),
         wants: wants.to_owned(),
@@ -83,18 +84,21 @@ mod tests {
 
     #[test]
     fn what_is_wrong_names_the_flag() {
-        for (words, said) in [
+        for (words, expected) in [
             (&["--nmae=x"][..], "command line: unknown key --nmae; did you mean --name?"),
-            (&["--name"], "--name: needs a text"),
+            (&["--name"], "--name: needs a string"),
             (
                 &["--snapshot-count", "many"],
-                "command line: --snapshot-count = \"many\": wants a whole number",
+                "command line: --snapshot-count = \"many\": expected a whole number",
             ),
-            (&["--strict-reconfig-check", "false"], "command line: argument = \"false\": wants flags only"),
-            (&["gateway", "start"], "command line: argument = \"gateway\": wants no proxy"),
+            (
+                &["--strict-reconfig-check", "false"],
+                "command line: argument = \"false\": expected a flag, as",
+            ),
+            (&["gateway", "start"], "command line: argument = \"gateway\": expected a flag; etcd's proxies"),
         ] {
             let error = read(words).unwrap_err();
-            assert!(error.starts_with(said), "{error}");
+            assert!(error.starts_with(expected), "{error}");
         }
     }
 }

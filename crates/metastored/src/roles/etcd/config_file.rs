@@ -1,4 +1,4 @@
-//! etcd's config file: YAML with the flags' names. What stands in a table there is a flag of its own here.
+//! Reads etcd's YAML config file. Its keys are flag names, and keys in nested mappings are translated to flags.
 
 use std::path::{Path, PathBuf};
 use std::str::Chars;
@@ -7,11 +7,11 @@ use process_kit::ConfigError;
 use yaml_rust2::parser::{Event, Parser};
 use yaml_rust2::scanner::{ScanError, TScalarStyle};
 
-use super::flags::{Takes, find, nearest};
-use super::settings::{Place, Settings};
+use super::flags::{ValueKind, find, nearest};
+use super::settings::{Settings, Source};
 
-/// Tables in tables; etcd has three levels.
-const DEEPEST: usize = 8;
+/// Maximum nesting of mappings. etcd uses three levels.
+const MAX_DEPTH: usize = 8;
 
 /// One value of the file.
 struct Entry {
@@ -22,49 +22,52 @@ struct Entry {
     line: usize,
 }
 
-/// What names the file.
+/// The flag and the variable that select the config file.
 pub const NAMED_BY: [&str; 2] = ["--config-file", "ETCD_CONFIG_FILE"];
 
 /// The config file, if flags or variables name one.
 pub fn named(given: &Settings, variables: &[(String, String)]) -> Option<PathBuf> {
     let [flag, variable] = NAMED_BY;
     let by_variable = || variables.iter().find(|(name, _)| name == variable).map(|(_, value)| value.as_str());
-    let file =
-        given.get(flag).map(|said| said.value.as_str()).filter(|file| !file.is_empty()).or_else(by_variable);
+    let file = given
+        .get(flag)
+        .map(|given| given.value.as_str())
+        .filter(|file| !file.is_empty())
+        .or_else(by_variable);
     file.map(PathBuf::from)
 }
 
-/// Reads a file.
+/// Adds the file's values to `settings`, and a note for each unknown key.
 pub fn read(path: &Path, settings: &mut Settings) -> Result<(), ConfigError> {
     let text = process_kit::text::read(path)
         .map_err(|source| ConfigError::Unreadable { path: path.to_owned(), source })?;
-    for Entry { path: keys, value, line } in entries(&text).map_err(|error| broken(path, &error))? {
-        let place = Place::File(path.to_owned(), line);
+    for Entry { path: keys, value, line } in entries(&text).map_err(|error| yaml_error(path, &error))? {
+        let source = Source::File(path.to_owned(), line);
         match find(&flag_of(&keys)) {
-            Some(flag) => settings.say(flag, as_flag(flag.takes, value), place)?,
-            None => settings.notes.push(unknown(&keys.join("."), &place)),
+            Some(flag) => settings.set(flag, as_flag(flag.kind, value), source)?,
+            None => settings.notes.push(unknown(&keys.join("."), &source)),
         }
     }
     Ok(())
 }
 
-fn unknown(key: &str, place: &Place) -> String {
+fn unknown(key: &str, source: &Source) -> String {
     match nearest(key, |flag| flag.name.trim_start_matches('-').to_owned()) {
-        Some(nearest) => format!("{place}: {key} sets nothing; did you mean {nearest}?"),
-        None => format!("{place}: {key} sets nothing"),
+        Some(nearest) => format!("{source}: ignoring unknown key {key}; did you mean {nearest}?"),
+        None => format!("{source}: ignoring unknown key {key}"),
     }
 }
 
-fn broken(path: &Path, error: &ScanError) -> ConfigError {
+fn yaml_error(path: &Path, error: &ScanError) -> ConfigError {
     ConfigError::BadValue {
         place: format!("{}:{}", path.display(), error.marker().line()),
         key: "--config-file".to_owned(),
         value: format!("{:?}", path.display().to_string()),
-        wants: format!("YAML: {}", error.info()),
+        wants: format!("a valid YAML config: {}", error.info()),
     }
 }
 
-/// The flag that says the same as a key of a table.
+/// Returns the name of the flag that corresponds to a possibly nested key.
 fn flag_of(keys: &[String]) -> String {
     let keys: Vec<_> = keys.iter().map(String::as_str).collect();
     match keys[..] {
@@ -81,16 +84,21 @@ fn flag_of(keys: &[String]) -> String {
     }
 }
 
-/// The value as the command line has it. The file gives durations in nanoseconds, and truth in YAML's words.
-fn as_flag(takes: Takes, value: String) -> String {
-    match takes {
-        Takes::Time if value.parse::<u64>().is_ok() => format!("{value}ns"),
-        Takes::Switch => match value.to_ascii_lowercase().as_str() {
+/// Converts a value to its command-line form. The file has durations in nanoseconds, and YAML's spellings of booleans.
+fn as_flag(kind: ValueKind, value: String) -> String {
+    match kind {
+        ValueKind::Time if value.parse::<u64>().is_ok() => format!("{value}ns"),
+        ValueKind::Switch => match value.to_ascii_lowercase().as_str() {
             "yes" | "on" => "true".to_owned(),
             "no" | "off" => "false".to_owned(),
             _ => value,
         },
-        Takes::Number | Takes::Signed | Takes::Time | Takes::Text | Takes::OneOf(_) | Takes::Ignored => value,
+        ValueKind::Number
+        | ValueKind::Signed
+        | ValueKind::Time
+        | ValueKind::Text
+        | ValueKind::OneOf(_)
+        | ValueKind::Ignored => value,
     }
 }
 
@@ -102,7 +110,10 @@ fn entries(text: &str) -> Result<Vec<Entry>, ScanError> {
             Event::StreamEnd => return Ok(entries),
             Event::MappingStart(..) => table(&mut parser, &mut Vec::new(), &mut entries)?,
             Event::Scalar(..) | Event::SequenceStart(..) | Event::Alias(_) => {
-                return Err(ScanError::new(parser.peek()?.1, "wants lines of the form key: value"));
+                return Err(ScanError::new(
+                    parser.peek()?.1,
+                    "the top level must be a mapping of key: value",
+                ));
             }
             _ => {}
         }
@@ -122,11 +133,13 @@ fn table(
         let value = match value {
             Event::Scalar(value, style, ..) => Some(value).filter(|value| !is_null(value, style)),
             Event::SequenceStart(..) => Some(list(parser)?),
-            Event::MappingStart(..) if path.len() < DEEPEST => {
+            Event::MappingStart(..) if path.len() < MAX_DEPTH => {
                 table(parser, path, entries)?;
                 None
             }
-            _ => return Err(ScanError::new(mark, "wants a plain value, a list of them, or a table")),
+            _ => {
+                return Err(ScanError::new(mark, "a value must be a scalar, a list of scalars or a mapping"));
+            }
         };
         entries.extend(value.map(|value| Entry { path: path.clone(), value, line: mark.line() }));
         path.pop();
@@ -139,12 +152,12 @@ fn list(parser: &mut Parser<Chars<'_>>) -> Result<String, ScanError> {
         match parser.next_token()? {
             (Event::Scalar(item, ..), _) => items.push(item),
             (Event::SequenceEnd, _) => return Ok(items.join(",")),
-            (_, mark) => return Err(ScanError::new(mark, "wants a list of plain values")),
+            (_, mark) => return Err(ScanError::new(mark, "a list may contain only scalars")),
         }
     }
 }
 
-/// A key without a value says nothing.
+/// True for YAML's null, which leaves a key unset.
 fn is_null(value: &str, style: TScalarStyle) -> bool {
     style == TScalarStyle::Plain && matches!(value, "" | "~" | "null" | "Null" | "NULL")
 }
@@ -186,7 +199,7 @@ mod tests {
             ("--auto-tls", "false"),
             ("--cert-file", ""),
         ] {
-            assert_eq!(settings.get(name).map(|said| said.value.as_str()), Some(value), "{name}");
+            assert_eq!(settings.get(name).map(|given| given.value.as_str()), Some(value), "{name}");
         }
         assert!(!settings.has("--wal-dir") && settings.notes.is_empty());
     }
@@ -194,10 +207,10 @@ mod tests {
     #[test]
     fn what_is_wrong_names_file_and_line() {
         let settings = read("name: a\ndatadir: /x\n").unwrap();
-        assert_eq!(settings.notes, ["FILE:2: datadir sets nothing; did you mean data-dir?"]);
+        assert_eq!(settings.notes, ["FILE:2: ignoring unknown key datadir; did you mean data-dir?"]);
         assert_eq!(
             read("name: a\nquota-backend-bytes: much\n").unwrap_err(),
-            "FILE:2: --quota-backend-bytes = \"much\": wants a whole number, which may be negative"
+            "FILE:2: --quota-backend-bytes = \"much\": expected a whole number, which may be negative"
         );
         for text in
             ["name: [a", "name: a\n  b: c", "just words", "- a\n- b", "a: {b: [{c: d}]}", "a: &x 1\nb: *x"]

@@ -1,27 +1,27 @@
-//! `ETCD_` and a flag's name in capitals. A flag wins over its variable, where etcd refuses to start.
+//! Reads flags from `ETCD_*` variables. If both are set, the flag overrides the variable; etcd fails to start instead.
 
 use std::collections::BTreeMap;
 
 use process_kit::ConfigError;
 
 use super::flags::{FLAGS, Flag, find, nearest};
-use super::settings::{Place, Settings};
+use super::settings::{Settings, Source};
 
 const PREFIX: &str = "ETCD_";
 
-/// The variables of this process that are etcd's. Kubernetes injects others for a service that is called etcd.
+/// Returns the non-empty `ETCD_*` variables, except those that Kubernetes injects for a service named etcd.
 pub fn variables() -> Vec<(String, String)> {
     let texts = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    texts.filter(|(name, value)| is_ours(name) && !value.is_empty()).collect()
+    texts.filter(|(name, value)| is_etcd_variable(name) && !value.is_empty()).collect()
 }
 
-fn is_ours(name: &str) -> bool {
+fn is_etcd_variable(name: &str) -> bool {
     let is_flag = || FLAGS.iter().any(|flag| flag.variable() == name);
     name.starts_with(PREFIX) && (!(name.contains("_PORT") || name.contains("_SERVICE_")) || is_flag())
 }
 
-/// Adds what the environment says of flags that were not given.
+/// Adds the variables whose flags are not set, and a note for each other variable.
 pub fn read(variables: Vec<(String, String)>, settings: &mut Settings) -> Result<(), ConfigError> {
     let flags: BTreeMap<_, _> = FLAGS.iter().map(|flag| (flag.variable(), flag)).collect();
     for (name, value) in variables {
@@ -31,7 +31,7 @@ pub fn read(variables: Vec<(String, String)>, settings: &mut Settings) -> Result
             Some(flag) if settings.has(flag.name) => {
                 settings.notes.push(format!("{name} is ignored: {} was given", flag.name));
             }
-            Some(flag) => settings.say(flag, value, Place::Variable(name))?,
+            Some(flag) => settings.set(flag, value, Source::Variable(name))?,
         }
     }
     Ok(())
@@ -39,8 +39,8 @@ pub fn read(variables: Vec<(String, String)>, settings: &mut Settings) -> Result
 
 fn unknown(name: &str) -> String {
     match nearest(name, Flag::variable) {
-        Some(nearest) => format!("{name} in the environment sets nothing; did you mean {nearest}?"),
-        None => format!("{name} in the environment sets nothing"),
+        Some(nearest) => format!("ignoring unknown environment variable {name}; did you mean {nearest}?"),
+        None => format!("ignoring unknown environment variable {name}"),
     }
 }
 
@@ -69,7 +69,7 @@ mod tests {
             settings.notes,
             [
                 "ETCD_NAME is ignored: --name was given",
-                "ETCD_DATADIR in the environment sets nothing; did you mean ETCD_DATA_DIR?"
+                "ignoring unknown environment variable ETCD_DATADIR; did you mean ETCD_DATA_DIR?"
             ]
         );
     }
@@ -83,7 +83,7 @@ mod tests {
             ("ETCD_SERVICE_HOST", false),
             ("PATH", false),
         ] {
-            assert_eq!(is_ours(name), ours, "{name}");
+            assert_eq!(is_etcd_variable(name), ours, "{name}");
         }
     }
 
@@ -91,6 +91,6 @@ mod tests {
     fn a_bad_value_names_variable_and_flag() {
         let error =
             read(&[("ETCD_HEARTBEAT_INTERVAL", "1s")], &mut Settings::default()).unwrap_err().to_string();
-        assert_eq!(error, "ETCD_HEARTBEAT_INTERVAL: --heartbeat-interval = \"1s\": wants a whole number");
+        assert_eq!(error, "ETCD_HEARTBEAT_INTERVAL: --heartbeat-interval = \"1s\": expected a whole number");
     }
 }

@@ -1,16 +1,16 @@
-//! Drops or replaces the flags that count only at a member's first start, once its data directory holds a member.
+//! Drops or replaces the flags that apply only to a member's first start, once its data directory is initialized.
 //!
 //! Unit files and manifests keep these flags long after they have become stale, and etcd ignores them.
 
 use meta_replica::ReplicaOptions;
 
-use super::settings::{Place, Settings};
+use super::settings::{Settings, Source};
 use super::{mapping, urls};
 
 const CLUSTER: &str = "--initial-cluster";
 const PEER_URLS: &str = "--initial-advertise-peer-urls";
 
-/// Removes from `settings` whatever could keep a member that has data from starting.
+/// Removes the stale settings that could keep an initialized member from starting.
 pub fn ignore_after_first_start(settings: &mut Settings) {
     keep_directory_of_ignored_key(settings);
     let data_dir = mapping::data_dir(settings);
@@ -32,7 +32,7 @@ pub fn ignore_after_first_start(settings: &mut Settings) {
     if urls::advertised(settings, PEER_URLS).is_err() {
         ignored.push(PEER_URLS);
     }
-    // A list that is usable stays: its members can tell this one at once that it was removed.
+    // Keep a usable list: its members can tell this one immediately if it was removed.
     if !is_usable_list(settings) {
         ignored.push(CLUSTER);
     }
@@ -49,7 +49,7 @@ fn keep_directory_of_ignored_key(settings: &mut Settings) {
     let has_member =
         |data_dir| ReplicaOptions { data_dir, ..ReplicaOptions::default() }.stored_names().is_some();
     let flag = if settings.has("--data-dir") { "--data-dir" } else { "--name" };
-    let Some(Place::File(file, 1)) = settings.get(flag).map(|said| &said.place) else { return };
+    let Some(Source::File(file, 1)) = settings.get(flag).map(|given| &given.source) else { return };
     let name = if flag == "--name" { "default" } else { settings.text("--name") };
     let earlier = format!("{name}.etcd");
     let is_marked = std::fs::read(file).is_ok_and(|bytes| bytes.starts_with("\u{FEFF}".as_bytes()));

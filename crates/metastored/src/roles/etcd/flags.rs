@@ -1,50 +1,50 @@
-//! Every flag of etcd 3.7, and what becomes of it here: honoured, accepted because it only tunes etcd's insides, or
-//! refused by name. The rows are in [`mod@table`]; `docs/reference/etcd-compat.md` shows the same ones.
+//! Classifies every flag of etcd 3.7 as honoured, accepted without effect because it only tunes etcd's internals, or
+//! refused. The rows are in [`mod@table`], and a test compares them with `docs/reference/etcd-compat.md`.
 
 mod table;
-pub mod takes;
+pub mod value;
 
 pub use table::FLAGS;
-pub use takes::Takes;
+pub use value::ValueKind;
 
-/// One flag.
+/// A row of the flag table.
 #[derive(Debug, Clone, Copy)]
 pub struct Flag {
-    /// With its dashes, as users write it.
+    /// The name, including the two dashes.
     pub name: &'static str,
-    /// What a value must look like.
-    pub takes: Takes,
-    /// etcd's default. Whoever says that says nothing, so it is never refused and never warned about.
+    /// The type of its value.
+    pub kind: ValueKind,
+    /// etcd's default. Passing it is the same as omitting the flag, so it never causes an error or a warning.
     pub default: &'static str,
-    /// What becomes of any other value.
+    /// How any other value is handled.
     pub class: Class,
 }
 
-/// What becomes of a flag.
+/// How a flag is handled.
 #[derive(Debug, Clone, Copy)]
 pub enum Class {
-    /// It does here what it does in etcd: by these config keys of a replica, or as said.
+    /// Works as in etcd. The text lists the replica's config keys that it sets, or describes its effect.
     Honoured(&'static str),
-    /// It tunes what is not here, or is otherwise done: accepted with a warning that says why.
+    /// Has no effect, and causes a warning. The text is the reason.
     Accepted(&'static str),
-    /// It asks for what cannot be given: refused, with what to do instead.
+    /// Requests an unsupported feature, so startup fails. The text says what to do instead.
     Refused(&'static str),
 }
 
-/// Longest name that could be meant by a mistyped one, as a share of letters that agree.
-const NEAR: f64 = 0.8;
+/// The Jaro-Winkler similarity above which a name is suggested for a mistyped one.
+const MIN_SIMILARITY: f64 = 0.8;
 
-/// The flag of this name, without dashes. Until 3.6 some had the prefix `experimental-`, and unit files still do.
+/// Finds a flag by its name without dashes. The prefix `experimental-`, which some had before etcd 3.6, is allowed.
 pub fn find(name: &str) -> Option<&'static Flag> {
     let exact = |name: &str| FLAGS.iter().find(|flag| flag.name.strip_prefix("--") == Some(name));
     exact(name).or_else(|| exact(name.strip_prefix("experimental-")?))
 }
 
-/// The name that was probably meant, as `spell` writes it.
+/// Returns the name that is most similar to `wrong`, if any is close. `spell` gives the name of each flag.
 pub fn nearest(wrong: &str, spell: impl Fn(&Flag) -> String) -> Option<String> {
     let scored = FLAGS.iter().map(spell).map(|name| (strsim::jaro_winkler(wrong, &name), name));
     let (score, best) = scored.max_by(|a, b| a.0.total_cmp(&b.0))?;
-    (score > NEAR).then_some(best)
+    (score > MIN_SIMILARITY).then_some(best)
 }
 
 impl Flag {
@@ -53,9 +53,9 @@ impl Flag {
         format!("ETCD_{}", self.name.trim_start_matches('-').to_ascii_uppercase().replace('-', "_"))
     }
 
-    /// True if the value is what etcd takes when nobody says anything.
+    /// True if `value` equals etcd's default.
     pub fn is_default(&self, value: &str) -> bool {
-        self.takes.same(value, self.default)
+        self.kind.same(value, self.default)
     }
 }
 
@@ -73,7 +73,7 @@ mod tests {
         let mut rows = BTreeMap::new();
         for flag in FLAGS {
             assert!(rows.insert(flag.name, flag).is_none(), "{} is there twice", flag.name);
-            assert!(flag.takes.fits(flag.default), "{}: its own default does not fit", flag.name);
+            assert!(flag.kind.fits(flag.default), "{}: its own default does not fit", flag.name);
         }
         let recorded: Vec<_> =
             RECORDED.lines().map(|line| line.split_once(' ').unwrap_or((line, ""))).collect();

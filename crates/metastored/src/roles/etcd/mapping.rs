@@ -1,4 +1,4 @@
-//! From what was said in etcd's words to the options of a replica.
+//! Translates etcd's flags into the options of a replica.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -10,19 +10,19 @@ use process_kit::address::strip_https;
 use process_kit::config::ByteSize;
 use process_kit::telemetry::{LogConfig, LogFormat};
 
-use super::flags::{Class, FLAGS, takes};
+use super::flags::{Class, FLAGS, value};
 use super::settings::Settings;
 use super::{tls, urls};
 
-/// Longest `--election-timeout` in milliseconds, and how often a heartbeat must fit into it: etcd's bounds.
+/// etcd's bounds on `--election-timeout`: at most this many milliseconds, and at least `HEARTBEATS` heartbeats.
 const MAX_ELECTION_MS: u64 = 50_000;
 const HEARTBEATS: u64 = 5;
-/// A quota that is never reached: what a negative `--quota-backend-bytes` asks for.
+/// An unreachable quota, used when a negative `--quota-backend-bytes` disables the quota.
 const NO_QUOTA: u64 = i64::MAX as u64;
 
-/// The options of a replica, all of them: what nobody said has etcd's default, or ours where etcd has none.
+/// Builds a replica's options. An unset flag has etcd's default, or Metastore's where etcd has none.
 pub fn options(settings: &Settings) -> Result<ReplicaOptions, ConfigError> {
-    let time = |flag| takes::time(settings.text(flag)).unwrap_or_default();
+    let time = |flag| value::time(settings.text(flag)).unwrap_or_default();
     let mut options = ReplicaOptions {
         log: log(settings),
         node_name: settings.text("--name").to_owned(),
@@ -37,9 +37,9 @@ pub fn options(settings: &Settings) -> Result<ReplicaOptions, ConfigError> {
         auth: super::auth::options(settings)?,
         force_new_cluster: settings.switch("--force-new-cluster"),
         form_by_majority: settings.text("--initial-cluster-state") == "new",
-        // `--initial-advertise-peer-urls` counts only at the first start.
+        // `--initial-advertise-peer-urls` applies only to the first start.
         update_peer: false,
-        // Whoever writes a listen URL has said that the port is open.
+        // As in etcd, a listen URL is enough to expose a port.
         insecure: true,
         ..ReplicaOptions::default()
     };
@@ -54,7 +54,7 @@ pub fn options(settings: &Settings) -> Result<ReplicaOptions, ConfigError> {
 /// The data directory: `NAME.etcd` by default.
 pub fn data_dir(settings: &Settings) -> PathBuf {
     match settings.get("--data-dir") {
-        Some(said) if !said.value.is_empty() => said.value.clone().into(),
+        Some(given) if !given.value.is_empty() => given.value.clone().into(),
         _ => format!("{}.etcd", settings.text("--name")).into(),
     }
 }
@@ -64,11 +64,11 @@ fn log(settings: &Settings) -> LogConfig {
         "debug" => "debug,openraft=info,h2=info,hyper_util=info",
         "info" => "info,openraft=warn",
         "warn" => "warn",
-        // What etcd logs above an error ends it.
+        // etcd's levels above error are all fatal.
         _ => "error",
     };
     let output = |output: &str| match output {
-        // The journal gets what a unit writes to stderr.
+        // Under systemd, stderr goes to the journal.
         "default" | "systemd/journal" => "stderr".to_owned(),
         output => output.to_owned(),
     };
@@ -81,7 +81,7 @@ fn log(settings: &Settings) -> LogConfig {
 
 fn ports(settings: &Settings, options: &mut ReplicaOptions) -> Result<(), ConfigError> {
     let (client, peer) = ("--listen-client-urls", "--listen-peer-urls");
-    let missing = |flag| move || settings.refuse(flag, "at least one URL");
+    let missing = |flag| move || settings.invalid(flag, "at least one URL");
     let mut clients = urls::listen(settings, client)?.into_iter();
     options.listen_client = clients.next().ok_or_else(missing(client))?;
     options.listen_client_also =
@@ -93,26 +93,24 @@ fn ports(settings: &Settings, options: &mut ReplicaOptions) -> Result<(), Config
     Ok(())
 }
 
-/// Who forms the cluster, and what this replica tells of itself.
+/// Sets the initial members and this replica's advertised addresses.
 fn members(settings: &Settings, options: &mut ReplicaOptions) -> Result<(), ConfigError> {
     let client = "--advertise-client-urls";
     options.advertise_client = urls::advertised(settings, client)?.join(",");
     if options.advertise_client.is_empty() && options.listen_client.ip().is_unspecified() {
-        return Err(ConfigError::invalid(
-            client,
-            "must say where clients reach this member, for it listens everywhere",
-        ));
+        return Err(ConfigError::invalid(client, "must be set when the member listens on all addresses"));
     }
     let members = urls::initial_cluster(settings)?;
     let me = members.iter().find(|(name, _)| *name == options.node_name).map(|(_, address)| address.clone());
-    let told = urls::advertised(settings, "--initial-advertise-peer-urls")?;
-    options.advertise_peer = match (told.into_iter().next(), me) {
-        (Some(told), Some(me)) if !may_be_same(&told, &me) => {
+    let advertised = urls::advertised(settings, "--initial-advertise-peer-urls")?;
+    options.advertise_peer = match (advertised.into_iter().next(), me) {
+        (Some(advertised), Some(me)) if !may_be_same(&advertised, &me) => {
             let scheme = if strip_https(&me).is_some() { "" } else { "http://" };
-            let wants = format!("{scheme}{me}, as --initial-cluster says of {}", options.node_name);
-            return Err(settings.refuse("--initial-advertise-peer-urls", &wants));
+            let expected =
+                format!("{scheme}{me}, the URL that --initial-cluster lists for {}", options.node_name);
+            return Err(settings.invalid("--initial-advertise-peer-urls", &expected));
         }
-        (Some(told), _) => told,
+        (Some(advertised), _) => advertised,
         (None, Some(me)) => me,
         (None, None) if options.listen_peer.ip().is_unspecified() => {
             let is_https = urls::listen_with_scheme(settings, "--listen-peer-urls", true)?
@@ -140,23 +138,24 @@ pub fn may_be_same(one: &str, other: &str) -> bool {
     }
 }
 
-/// etcd has one election timeout T and stands for election T to 2 T after the last heartbeat. Our defaults are those
-/// of T = 1 s, and scale with it; so do heartbeats that nobody set, but they do not get rarer: who waits longer for an
-/// election still wants to hear of its leader.
+/// Sets the heartbeat interval and the election timeouts. etcd has one timeout T and starts an election T to 2T after
+/// the last heartbeat. Metastore's defaults correspond to T = 1 s and scale with T. A default heartbeat interval is
+/// only scaled down: even with a long timeout, followers should hear from the leader promptly.
 fn timing(settings: &Settings, options: &mut ReplicaOptions) -> Result<(), ConfigError> {
     let heartbeat: u64 = settings.number("--heartbeat-interval");
     let election: u64 = settings.number("--election-timeout");
     if heartbeat == 0 {
-        return Err(settings.refuse("--heartbeat-interval", "milliseconds, more than 0"));
+        return Err(settings.invalid("--heartbeat-interval", "a positive number of milliseconds"));
     }
     if election > MAX_ELECTION_MS || election < heartbeat.saturating_mul(HEARTBEATS) {
-        let wants =
-            format!("milliseconds, from {HEARTBEATS} heartbeats ({heartbeat} ms each) to {MAX_ELECTION_MS}");
-        return Err(settings.refuse("--election-timeout", &wants));
+        let expected = format!(
+            "a number of milliseconds from {HEARTBEATS} heartbeat intervals ({heartbeat} ms each) to {MAX_ELECTION_MS}"
+        );
+        return Err(settings.invalid("--election-timeout", &expected));
     }
     let scaled = |at_one_second: Duration| at_one_second * election as u32 / 1000;
-    let is_said = settings.names().any(|name| name == "--heartbeat-interval");
-    options.heartbeat = if is_said {
+    let is_explicit = settings.names().any(|name| name == "--heartbeat-interval");
+    options.heartbeat = if is_explicit {
         Duration::from_millis(heartbeat)
     } else {
         scaled(options.heartbeat).min(options.heartbeat)
@@ -175,25 +174,25 @@ fn space(settings: &Settings, options: &mut ReplicaOptions) -> Result<(), Config
     let retention = settings.text(flag);
     if settings.text("--auto-compaction-mode") == "revision" {
         options.compact_revisions =
-            retention.parse().map_err(|_| settings.refuse(flag, "a number of revisions to keep"))?;
+            retention.parse().map_err(|_| settings.invalid(flag, "a number of revisions to keep"))?;
     } else {
         let hours = retention.parse::<u32>().ok().map(|hours| Duration::from_secs(3600) * hours);
-        let age = hours.or_else(|| takes::time(retention));
+        let age = hours.or_else(|| value::time(retention));
         options.compact_periodic =
-            age.ok_or_else(|| settings.refuse(flag, "hours, or a duration such as 30m"))?;
+            age.ok_or_else(|| settings.invalid(flag, "a number of hours, or a duration such as 30m"))?;
     }
     Ok(())
 }
 
-/// An error of a replica with etcd's flags for our keys: the user knows only those.
-pub fn in_flags(error: &str) -> String {
+/// Replaces the config keys in a replica's error with the etcd flags that set them, which are what the user knows.
+pub fn keys_to_flags(error: &str) -> String {
     let mut keys: Vec<(&str, &str)> = Vec::new();
     for flag in FLAGS {
         let Class::Honoured(by) = flag.class else { continue };
         let dotted = by.split(", ").filter(|key| key.contains('.') && !key.contains(' '));
         keys.extend(dotted.map(|key| (key, flag.name)));
     }
-    // The longer ones first: one may begin with another.
+    // Replace longer keys first, because one key may be a prefix of another.
     keys.sort_by_key(|(key, _)| std::cmp::Reverse(key.len()));
     keys.iter().fold(error.to_owned(), |text, (key, flag)| text.replace(key, flag))
 }
@@ -344,6 +343,6 @@ mod tests {
     fn errors_of_a_replica_are_told_in_flags() {
         let error = "listen.client-also = \"127.0.0.1:1\": the port is in use; set listen.client-also or cluster.initial";
         let told = "--listen-client-urls = \"127.0.0.1:1\": the port is in use; set --listen-client-urls or --initial-cluster";
-        assert_eq!(in_flags(error), told);
+        assert_eq!(keys_to_flags(error), told);
     }
 }

@@ -1,4 +1,4 @@
-//! What a user said, from the command line, the environment or a config file: one value a flag, with its place.
+//! Holds the flag values from the command line, the environment or a config file, each with its source.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,13 +8,13 @@ use process_kit::ConfigError;
 use process_kit::config::expand_path;
 use process_kit::text::unquote;
 
-use super::flags::{Class, Flag, Takes, find, takes};
+use super::flags::{Class, Flag, ValueKind, find, value};
 
 const NAMES: [&str; 2] = ["--name", "--initial-cluster-token"];
 
-/// Where a value was said.
+/// Where a value was set.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Place {
+pub enum Source {
     /// A flag.
     CommandLine,
     /// A variable, by its name.
@@ -23,7 +23,7 @@ pub enum Place {
     File(PathBuf, usize),
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::CommandLine => f.write_str("command line"),
@@ -33,74 +33,78 @@ impl fmt::Display for Place {
     }
 }
 
-/// A value and its place.
+/// A flag's value and its source.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Said {
-    /// As it was written.
+pub struct FlagValue {
+    /// The value, unquoted, and expanded if it is a path.
     pub value: String,
-    /// Where.
-    pub place: Place,
+    /// Where it was set, for error messages.
+    pub source: Source,
 }
 
-/// Everything that was said.
+/// The flags that are set.
 #[derive(Debug, Default)]
 pub struct Settings {
-    said: BTreeMap<&'static str, Said>,
-    /// What to log once logging runs.
+    values: BTreeMap<&'static str, FlagValue>,
+    /// Warnings to log once logging has started.
     pub notes: Vec<String>,
 }
 
 impl Settings {
-    /// Notes a value, if it fits its flag.
-    pub fn say(&mut self, flag: &'static Flag, value: String, place: Place) -> Result<(), ConfigError> {
-        let value = match flag.takes {
-            Takes::Text if is_path(flag) && !value.is_empty() => match path(&value) {
+    /// Validates and stores a flag's value.
+    pub fn set(&mut self, flag: &'static Flag, value: String, source: Source) -> Result<(), ConfigError> {
+        let value = match flag.kind {
+            ValueKind::Text if is_path(flag) && !value.is_empty() => match path(&value) {
                 Ok(path) => path,
                 Err(why) => {
-                    return Err(bad_value(flag.name, &Said { value, place }, &format!("a path; {why}")));
+                    return Err(bad_value(
+                        flag.name,
+                        &FlagValue { value, source },
+                        &format!("a path; {why}"),
+                    ));
                 }
             },
             // Names are stored as they are, and the default data directory is named after one.
-            Takes::Text if NAMES.contains(&flag.name) => value,
+            ValueKind::Text if NAMES.contains(&flag.name) => value,
             _ => unquote(&value).to_owned(),
         };
-        if !flag.takes.fits(&value) {
-            return Err(bad_value(flag.name, &Said { value, place }, &flag.takes.wants()));
+        if !flag.kind.fits(&value) {
+            return Err(bad_value(flag.name, &FlagValue { value, source }, &flag.kind.expected()));
         }
-        self.said.insert(flag.name, Said { value, place });
+        self.values.insert(flag.name, FlagValue { value, source });
         Ok(())
     }
 
     /// Sets a flag to a value that does not come from the user.
     pub fn replace(&mut self, name: &'static str, value: String) {
-        self.said.insert(name, Said { value, place: Place::CommandLine });
+        self.values.insert(name, FlagValue { value, source: Source::CommandLine });
     }
 
     /// Unsets a flag. Returns true if it had a value other than its default.
     pub fn remove(&mut self, name: &str) -> bool {
-        let removed = self.said.remove(name);
-        removed.is_some_and(|said| !said.value.is_empty() && said.value != self.text(name))
+        let removed = self.values.remove(name);
+        removed.is_some_and(|given| !given.value.is_empty() && given.value != self.text(name))
     }
 
-    /// What was said of a flag, if anything.
-    pub fn get(&self, name: &str) -> Option<&Said> {
-        self.said.get(name)
+    /// Returns a flag's value and source, if it is set.
+    pub fn get(&self, name: &str) -> Option<&FlagValue> {
+        self.values.get(name)
     }
 
-    /// True if a flag was said, even if with etcd's default.
+    /// True if a flag is set, even to etcd's default.
     pub fn has(&self, name: &str) -> bool {
-        self.said.contains_key(name)
+        self.values.contains_key(name)
     }
 
-    /// What was said of a flag, or etcd's default.
+    /// Returns a flag's value, or etcd's default.
     pub fn text(&self, name: &str) -> &str {
         let default = || find(name.trim_start_matches('-')).map_or("", |flag| flag.default);
-        self.said.get(name).map_or_else(default, |said| said.value.as_str())
+        self.values.get(name).map_or_else(default, |given| given.value.as_str())
     }
 
     /// The value of a switch.
     pub fn switch(&self, name: &str) -> bool {
-        takes::switch(self.text(name)).unwrap_or(false)
+        value::switch(self.text(name)).unwrap_or(false)
     }
 
     /// The value of a flag that takes a number.
@@ -108,27 +112,27 @@ impl Settings {
         self.text(name).parse().unwrap_or_default()
     }
 
-    /// The flags that were said.
+    /// The names of the flags that are set.
     pub fn names(&self) -> impl Iterator<Item = &'static str> {
-        self.said.keys().copied()
+        self.values.keys().copied()
     }
 
-    /// That a value cannot be used.
-    pub fn refuse(&self, name: &'static str, wants: &str) -> ConfigError {
-        let unsaid = || Said { value: self.text(name).to_owned(), place: Place::CommandLine };
-        bad_value(name, &self.said.get(name).cloned().unwrap_or_else(unsaid), wants)
+    /// Builds the error for a flag's invalid value. `expected` describes the valid ones.
+    pub fn invalid(&self, name: &'static str, expected: &str) -> ConfigError {
+        let unset = || FlagValue { value: self.text(name).to_owned(), source: Source::CommandLine };
+        bad_value(name, &self.values.get(name).cloned().unwrap_or_else(unset), expected)
     }
 
-    /// Refuses what cannot be honoured, by name, and notes what is accepted without an effect.
-    pub fn judge(&mut self) -> Result<(), ConfigError> {
-        for (name, said) in &self.said {
+    /// Fails on a flag that requests an unsupported feature, and adds a note for each flag that has no effect.
+    pub fn check_support(&mut self) -> Result<(), ConfigError> {
+        for (name, given) in &self.values {
             let Some(flag) = find(name.trim_start_matches('-')) else { continue };
-            if said.value.is_empty() || flag.is_default(&said.value) {
+            if given.value.is_empty() || flag.is_default(&given.value) {
                 continue;
             }
             match flag.class {
                 Class::Honoured(_) => {}
-                Class::Accepted(why) => self.notes.push(format!("{name} has no effect here: {why}")),
+                Class::Accepted(why) => self.notes.push(format!("{name} has no effect: {why}")),
                 Class::Refused(instead) => return Err(ConfigError::invalid(flag.name, instead)),
             }
         }
@@ -146,11 +150,11 @@ fn path(written: &str) -> Result<String, String> {
     expand_path(text).map(|path| path.display().to_string())
 }
 
-fn bad_value(name: &str, said: &Said, wants: &str) -> ConfigError {
+fn bad_value(name: &str, given: &FlagValue, expected: &str) -> ConfigError {
     ConfigError::BadValue {
-        place: said.place.to_string(),
+        place: given.source.to_string(),
         key: name.to_owned(),
-        value: format!("{:?}", said.value),
-        wants: wants.to_owned(),
+        value: format!("{:?}", given.value),
+        wants: expected.to_owned(),
     }
 }

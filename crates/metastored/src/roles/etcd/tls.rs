@@ -119,7 +119,7 @@ pub fn drop_ignored(settings: &mut Settings) {
     }
 }
 
-/// The items of a flag that was given. etcd's default of `*` does not count.
+/// Returns the items of a list flag. An unset flag has none, even if etcd's default is `*`.
 fn list(settings: &Settings, flag: &str) -> Vec<String> {
     let items = settings.get(flag).map_or("", |given| given.value.as_str()).split(',').map(str::trim);
     items.filter(|item| !item.is_empty()).map(str::to_owned).collect()

@@ -1,4 +1,4 @@
-//! etcd's URLs as the addresses that a replica takes.
+//! Converts etcd's URLs into the addresses that a replica's options hold.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
@@ -14,21 +14,21 @@ struct Url<'a> {
     port: u16,
 }
 
-/// Reads `http://HOST:PORT` or `https://HOST:PORT`; the error says what is wanted.
+/// Parses `http://HOST:PORT` or `https://HOST:PORT`. The error describes the expected form.
 fn parse(url: &str) -> Result<Url<'_>, &'static str> {
-    let wanted = "http://HOST:PORT or https://HOST:PORT, several with commas";
-    let (scheme, rest) = url.trim().split_once("://").ok_or(wanted)?;
+    let expected = "http://HOST:PORT or https://HOST:PORT, separated by commas";
+    let (scheme, rest) = url.trim().split_once("://").ok_or(expected)?;
     match scheme {
         "http" | "https" => {}
-        "unix" | "unixs" => return Err("http://HOST:PORT: sockets in the file system are not served"),
-        _ => return Err(wanted),
+        "unix" | "unixs" => return Err("http://HOST:PORT; Unix sockets are not supported"),
+        _ => return Err(expected),
     }
-    let (host, port) = rest.rsplit_once(':').ok_or(wanted)?;
+    let (host, port) = rest.rsplit_once(':').ok_or(expected)?;
     let host_is_whole = host.starts_with('[') == host.ends_with(']') && !host.contains(['/', '@']);
     if host.is_empty() || !host_is_whole {
-        return Err(wanted);
+        return Err(expected);
     }
-    Ok(Url { is_https: scheme == "https", host, port: port.parse().map_err(|_| wanted)? })
+    Ok(Url { is_https: scheme == "https", host, port: port.parse().map_err(|_| expected)? })
 }
 
 /// The addresses to listen on that a flag names. Host names are not looked up, as in etcd.
@@ -53,13 +53,14 @@ fn listen_if(
     let urls = settings.text(flag).split(',').filter(|url| !url.is_empty());
     let mut addresses = Vec::new();
     for url in urls {
-        let url = parse(url).map_err(|wants| settings.refuse(flag, wants))?;
+        let url = parse(url).map_err(|expected| settings.invalid(flag, expected))?;
         let ip = match url.host {
             "localhost" => Some(IpAddr::V4(Ipv4Addr::LOCALHOST)),
             host => host.trim_start_matches('[').trim_end_matches(']').parse().ok(),
         };
-        let ip = ip
-            .ok_or_else(|| settings.refuse(flag, "an IP address of this host, or localhost, to listen on"))?;
+        let ip = ip.ok_or_else(|| {
+            settings.invalid(flag, "an IP address of this host, or localhost, to listen on")
+        })?;
         let address = SocketAddr::new(ip, url.port);
         if is_wanted(&url) && (!addresses.contains(&address) || url.port == 0) {
             addresses.push(address);
@@ -70,20 +71,20 @@ fn listen_if(
 
 /// The advertised addresses: HOST:PORT of each URL, after the scheme if that is https.
 pub fn advertised(settings: &Settings, flag: &'static str) -> Result<Vec<String>, ConfigError> {
-    let said = settings.get(flag).map_or("", |said| said.value.as_str());
-    let urls = said.split(',').filter(|url| !url.is_empty());
-    urls.map(|url| host_and_port(url).map_err(|wants| settings.refuse(flag, wants))).collect()
+    let given = settings.get(flag).map_or("", |given| given.value.as_str());
+    let urls = given.split(',').filter(|url| !url.is_empty());
+    urls.map(|url| host_and_port(url).map_err(|expected| settings.invalid(flag, expected))).collect()
 }
 
-/// The members of `--initial-cluster` in its order, as NAME and HOST:PORT. Of several URLs of a member the first counts.
+/// Returns the members of `--initial-cluster` in order, as name and address. Only a member's first URL is used.
 pub fn initial_cluster(settings: &Settings) -> Result<Vec<(String, String)>, ConfigError> {
     const FLAG: &str = "--initial-cluster";
-    let said = settings.get(FLAG).map_or("", |said| said.value.as_str());
+    let given = settings.get(FLAG).map_or("", |given| given.value.as_str());
     let mut members: Vec<(String, String)> = Vec::new();
-    for member in said.split(',').map(str::trim).filter(|member| !member.is_empty()) {
-        let wants = "NAME=http://HOST:PORT of each member, with commas";
-        let (name, url) = member.split_once('=').ok_or_else(|| settings.refuse(FLAG, wants))?;
-        let address = host_and_port(url).map_err(|wants| settings.refuse(FLAG, wants))?;
+    for member in given.split(',').map(str::trim).filter(|member| !member.is_empty()) {
+        let expected = "NAME=http://HOST:PORT for each member, separated by commas";
+        let (name, url) = member.split_once('=').ok_or_else(|| settings.invalid(FLAG, expected))?;
+        let address = host_and_port(url).map_err(|expected| settings.invalid(FLAG, expected))?;
         if !members.iter().any(|(known, _)| known == name) {
             members.push((name.to_owned(), address));
         }
@@ -97,11 +98,11 @@ fn host_and_port(url: &str) -> Result<String, &'static str> {
     })
 }
 
-/// The address by which this host reaches others, for one that listens on all of them. Nothing is sent.
+/// Returns this host's address on its default route, for a member that listens on all addresses. No packet is sent.
 pub fn own_address() -> IpAddr {
     let routed = || {
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-        // An address for documentation: it stands for any that is far away.
+        // An address reserved for documentation (TEST-NET-1) stands in for any remote host.
         socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9))?;
         socket.local_addr()
     };
@@ -112,7 +113,7 @@ pub fn own_address() -> IpAddr {
 mod tests {
     use super::*;
 
-    fn said(flag: &str, value: &str) -> Settings {
+    fn given(flag: &str, value: &str) -> Settings {
         super::super::command_line::read(&[format!("{flag}={value}")]).unwrap()
     }
 
@@ -121,7 +122,7 @@ mod tests {
         let flag = "--listen-client-urls";
         let all =
             "http://localhost:2379,http://10.0.0.1:2379,http://[::]:1,http://0.0.0.0:0,http://localhost:2379";
-        let addresses = listen(&said(flag, all), flag).unwrap();
+        let addresses = listen(&given(flag, all), flag).unwrap();
         let shown: Vec<_> = addresses.iter().map(ToString::to_string).collect();
         assert_eq!(shown, ["127.0.0.1:2379", "10.0.0.1:2379", "[::]:1", "0.0.0.0:0"]);
         assert_eq!(listen(&Settings::default(), flag).unwrap(), [SocketAddr::from(([127, 0, 0, 1], 2379))]);
@@ -131,8 +132,8 @@ mod tests {
     fn other_urls_are_refused_with_the_reason() {
         let flag = "--listen-client-urls";
         for (url, why) in [
-            ("unix:///run/etcd.sock", "sockets in the file system"),
-            ("unix://localhost:123", "sockets in the file system"),
+            ("unix:///run/etcd.sock", "Unix sockets"),
+            ("unix://localhost:123", "Unix sockets"),
             ("127.0.0.1:2379", "http://HOST:PORT"),
             ("http://127.0.0.1", "http://HOST:PORT"),
             ("http://127.0.0.1:2379/path", "http://HOST:PORT"),
@@ -140,7 +141,7 @@ mod tests {
             ("http://example.org:2379", "an IP address"),
             ("ftp://127.0.0.1:2379", "http://HOST:PORT"),
         ] {
-            let error = listen(&said(flag, url), flag).unwrap_err().to_string();
+            let error = listen(&given(flag, url), flag).unwrap_err().to_string();
             assert!(error.contains(flag) && error.contains(why), "{url}: {error}");
         }
     }
@@ -149,10 +150,10 @@ mod tests {
     fn members_of_the_initial_cluster() {
         let flag = "--initial-cluster";
         let members =
-            initial_cluster(&said(flag, "b=https://hb:2,a=http://10.0.0.1:1, b=http://other:3")).unwrap();
+            initial_cluster(&given(flag, "b=https://hb:2,a=http://10.0.0.1:1, b=http://other:3")).unwrap();
         assert_eq!(members, [("b".into(), "https://hb:2".into()), ("a".into(), "10.0.0.1:1".into())]);
         for bad in ["a", "a=10.0.0.1:1", "a=unixs://h:1"] {
-            assert!(initial_cluster(&said(flag, bad)).unwrap_err().to_string().contains(flag), "{bad}");
+            assert!(initial_cluster(&given(flag, bad)).unwrap_err().to_string().contains(flag), "{bad}");
         }
     }
 }

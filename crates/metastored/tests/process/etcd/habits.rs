@@ -35,7 +35,7 @@ fn it_says_when_it_is_ready_and_leaves_in_order() {
         assert_ne!(line["level"], "error", "{line}");
     }
     let warned = |text: &str| member.log.iter().any(|line| line["msg"].as_str().unwrap().contains(text));
-    assert!(warned("--max-wals has no effect here") && !warned("--name"), "{:#?}", member.log);
+    assert!(warned("--max-wals has no effect") && !warned("--name"), "{:#?}", member.log);
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn flags_win_over_variables() {
         "{said:?}"
     );
     assert!(
-        said.iter().any(|text| text.starts_with("ETCD_QUOTA_BYTES in the environment sets nothing")),
+        said.iter().any(|text| text.starts_with("ignoring unknown environment variable ETCD_QUOTA_BYTES")),
         "{said:?}"
     );
 }

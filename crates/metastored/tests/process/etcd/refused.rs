@@ -52,6 +52,6 @@ fn the_data_of_an_etcd_is_not_taken_for_an_empty_directory() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir_all(dir.path().join("member/wal")).unwrap();
     let line = refused(&[&format!("--data-dir={}", dir.path().display())], 2);
-    assert!(line.contains("--data-dir") && line.contains("data of an etcd"), "{line}");
+    assert!(line.contains("--data-dir") && line.contains("contains etcd's data"), "{line}");
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "nothing was written beside it");
 }

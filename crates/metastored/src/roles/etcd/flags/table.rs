@@ -1,26 +1,27 @@
-//! The one table of flags, in the order of `etcd --help`.
+//! Lists etcd's flags and how each is handled, in the order of `etcd --help`.
 
 use super::{
     Class::{self, Accepted, Honoured, Refused},
     Flag,
-    Takes::{self, Ignored, Number, OneOf, Signed, Switch, Text, Time},
+    ValueKind::{self, Ignored, Number, OneOf, Signed, Switch, Text, Time},
 };
 
-const fn row(name: &'static str, takes: Takes, default: &'static str, class: Class) -> Flag {
-    Flag { name, takes, default, class }
+const fn row(name: &'static str, kind: ValueKind, default: &'static str, class: Class) -> Flag {
+    Flag { name, kind, default, class }
 }
 
 const NO_GATEWAY: Class = Accepted("only etcd's JSON gateway presents this certificate");
-const NO_DISCOVERY: Class = Refused("there is no discovery. Name all members in --initial-cluster");
-const NO_DISCOVERY_TO_TUNE: Class = Accepted("there is no discovery");
-const NO_TRACING: Class = Accepted("there is no tracing");
+const NO_DISCOVERY: Class = Refused("discovery is not supported; list all members in --initial-cluster");
+const NO_DISCOVERY_TO_TUNE: Class = Accepted("discovery is not supported");
+const NO_TRACING: Class = Accepted("tracing is not supported");
 const NO_DATABASE_FILE: Class =
-    Accepted("there is no database file: the state is in memory, the log on disk");
-const BY_LOG_BYTES: Class = Accepted("checkpoints are taken by bytes of log, and two are kept");
-const BY_ITSELF: Class = Accepted("compacted space comes back by itself, in small steps");
-const OF_OLD: Class = Accepted("etcd ignores it too");
+    Accepted("there is no database file: the state is in memory, and the log is on disk");
+const CHECKPOINTS_BY_SIZE: Class =
+    Accepted("store checkpoints are triggered by the size of the log, and two are kept");
+const AUTOMATIC_RECLAIM: Class = Accepted("compacted space is reclaimed automatically and incrementally");
+const OBSOLETE: Class = Accepted("etcd ignores it too");
 
-/// Every flag of etcd 3.7, and those that it still takes and ignores.
+/// Every flag of etcd 3.7, including the obsolete ones that it accepts and ignores.
 pub const FLAGS: &[Flag] = &[
     row("--name", Text, "default", Honoured("node.name")),
     row("--data-dir", Text, "${name}.etcd", Honoured("data-dir")),
@@ -28,9 +29,9 @@ pub const FLAGS: &[Flag] = &[
         "--wal-dir",
         Text,
         "",
-        Refused("the log lies in the data directory. Put --data-dir on the fast disk"),
+        Refused("the write-ahead log is always in the data directory; put --data-dir on the fast disk"),
     ),
-    row("--snapshot-count", Number, "10000", BY_LOG_BYTES),
+    row("--snapshot-count", Number, "10000", CHECKPOINTS_BY_SIZE),
     row("--heartbeat-interval", Number, "100", Honoured("raft.heartbeat")),
     row(
         "--election-timeout",
@@ -38,34 +39,49 @@ pub const FLAGS: &[Flag] = &[
         "1000",
         Honoured("raft.election.min, raft.election.max, raft.heartbeat"),
     ),
-    row("--initial-election-tick-advance", Switch, "true", Accepted("elections start as soon as they may")),
+    row(
+        "--initial-election-tick-advance",
+        Switch,
+        "true",
+        Accepted("the first election always starts as early as possible"),
+    ),
     row("--listen-peer-urls", Text, "http://localhost:2380", Honoured("listen.peer, listen.peer-also")),
     row("--listen-client-urls", Text, "http://localhost:2379", Honoured("listen.client, listen.client-also")),
     row("--listen-client-http-urls", Text, "", Honoured("listen.client-also")),
-    row("--max-snapshots", Number, "5", BY_LOG_BYTES),
-    row("--max-wals", Number, "5", BY_LOG_BYTES),
-    row("--memory-mlock", Switch, "false", Accepted("memory is not locked. Turn swap off")),
+    row("--max-snapshots", Number, "5", CHECKPOINTS_BY_SIZE),
+    row("--max-wals", Number, "5", CHECKPOINTS_BY_SIZE),
+    row("--memory-mlock", Switch, "false", Accepted("memory is not locked; disable swap instead")),
     row("--quota-backend-bytes", Signed, "0", Honoured("quota")),
     row("--backend-bbolt-freelist-type", OneOf(&["map", "array"]), "map", NO_DATABASE_FILE),
     row("--backend-batch-interval", Time, "0", NO_DATABASE_FILE),
     row("--backend-batch-limit", Signed, "0", NO_DATABASE_FILE),
     row("--max-txn-ops", Number, "128", Honoured("limits.txn-ops")),
     row("--max-request-bytes", Number, "1572864", Honoured("limits.request-bytes")),
-    row("--max-concurrent-streams", Number, "4294967295", Accepted("a connection's streams are not counted")),
-    row("--grpc-keepalive-min-time", Time, "5s", Accepted("clients may ping as often as they like")),
-    row("--grpc-keepalive-interval", Time, "2h", Accepted("silent clients are asked after two hours")),
-    row("--grpc-keepalive-timeout", Time, "20s", Accepted("a silent client has 20 seconds to answer")),
-    row("--socket-reuse-port", Switch, "false", Refused("one process has one port. Choose another port")),
-    row("--socket-reuse-address", Switch, "false", Accepted("a port in TIME_WAIT is always taken again")),
-    row("--enable-grpc-gateway", Switch, "true", Accepted("there is no JSON gateway yet")),
-    row("--raft-read-timeout", Time, "5s", Accepted("connections between replicas have limits of their own")),
     row(
-        "--raft-write-timeout",
+        "--max-concurrent-streams",
+        Number,
+        "4294967295",
+        Accepted("the number of streams per connection is not limited"),
+    ),
+    row(
+        "--grpc-keepalive-min-time",
         Time,
         "5s",
-        Accepted("connections between replicas have limits of their own"),
+        Accepted("keepalive pings from clients are not rate-limited"),
     ),
-    row("--feature-gates", Text, "", Accepted("etcd's feature gates switch nothing here")),
+    row("--grpc-keepalive-interval", Time, "2h", Accepted("the keepalive interval is fixed at two hours")),
+    row("--grpc-keepalive-timeout", Time, "20s", Accepted("the keepalive timeout is fixed at 20 seconds")),
+    row(
+        "--socket-reuse-port",
+        Switch,
+        "false",
+        Refused("SO_REUSEPORT is not supported; give each process its own port"),
+    ),
+    row("--socket-reuse-address", Switch, "false", Accepted("SO_REUSEADDR is always set")),
+    row("--enable-grpc-gateway", Switch, "true", Accepted("there is no JSON gateway")),
+    row("--raft-read-timeout", Time, "5s", Accepted("peer connections have their own timeouts")),
+    row("--raft-write-timeout", Time, "5s", Accepted("peer connections have their own timeouts")),
+    row("--feature-gates", Text, "", Accepted("etcd's feature gates do not apply")),
     // Clustering.
     row("--initial-advertise-peer-urls", Text, "http://localhost:2380", Honoured("advertise.peer")),
     row("--initial-cluster", Text, "default=http://localhost:2380", Honoured("cluster.initial")),
@@ -94,9 +110,9 @@ pub const FLAGS: &[Flag] = &[
         "--strict-reconfig-check",
         Switch,
         "true",
-        Accepted("a change that would cost the majority is always refused"),
+        Accepted("a membership change that would lose quorum is always rejected"),
     ),
-    row("--pre-vote", Switch, "true", Accepted("replicas always ask before they stand for election")),
+    row("--pre-vote", Switch, "true", Accepted("pre-vote is always enabled")),
     row(
         "--auto-compaction-retention",
         Text,
@@ -109,7 +125,7 @@ pub const FLAGS: &[Flag] = &[
         "periodic",
         Honoured("auto-compaction.periodic, auto-compaction.revisions"),
     ),
-    row("--v2-deprecation", Text, "write-only", OF_OLD),
+    row("--v2-deprecation", Text, "write-only", OBSOLETE),
     // Security.
     row("--cert-file", Text, "", Honoured("tls.cert-file")),
     row("--key-file", Text, "", Honoured("tls.key-file")),
@@ -153,16 +169,16 @@ pub const FLAGS: &[Flag] = &[
     row("--bcrypt-cost", Number, "10", Honoured("auth.bcrypt-cost")),
     row("--auth-token-ttl", Number, "300", Honoured("auth.token-ttl")),
     // Profiling and monitoring.
-    row("--enable-pprof", Switch, "false", Accepted("there is no Go runtime to profile. Use perf")),
+    row("--enable-pprof", Switch, "false", Accepted("there is no Go runtime to profile; use perf")),
     row(
         "--metrics",
         OneOf(&["basic", "extensive"]),
         "basic",
-        Accepted("the histograms of calls are always there"),
+        Accepted("request latency histograms are always exported"),
     ),
     row("--listen-metrics-urls", Text, "", Honoured("listen.metrics")),
     // Logging.
-    row("--logger", OneOf(&["zap"]), "zap", Honoured("the lines have zap's fields")),
+    row("--logger", OneOf(&["zap"]), "zap", Honoured("log lines have zap's field names")),
     row("--log-outputs", Text, "default", Honoured("log.output")),
     row(
         "--log-level",
@@ -175,13 +191,15 @@ pub const FLAGS: &[Flag] = &[
         "--enable-log-rotation",
         Switch,
         "false",
-        Refused("logs are not rotated here. Log to stderr under systemd, or use logrotate with copytruncate"),
+        Refused(
+            "log rotation is not supported; log to stderr under systemd, or use logrotate with copytruncate",
+        ),
     ),
     row(
         "--log-rotation-config-json",
         Text,
         r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#,
-        Accepted("logs are not rotated here"),
+        Accepted("log rotation is not supported"),
     ),
     row("--warning-unary-request-duration", Time, "300ms", Honoured("log.slow-calls")),
     // Tracing.
@@ -189,48 +207,53 @@ pub const FLAGS: &[Flag] = &[
         "--enable-distributed-tracing",
         Switch,
         "false",
-        Refused("there is no tracing. The times of calls are in /metrics"),
+        Refused("tracing is not supported; request latencies are in /metrics"),
     ),
     row("--distributed-tracing-address", Text, "localhost:4317", NO_TRACING),
     row("--distributed-tracing-service-name", Text, "etcd", NO_TRACING),
     row("--distributed-tracing-instance-id", Text, "", NO_TRACING),
     row("--distributed-tracing-sampling-rate", Signed, "0", NO_TRACING),
     // Features.
-    row("--corrupt-check-time", Time, "0s", Accepted("replicas compare their states all the time")),
-    row("--compact-hash-check-time", Time, "1m", Accepted("replicas compare their states all the time")),
-    row("--compaction-batch-limit", Signed, "1000", BY_ITSELF),
+    row("--corrupt-check-time", Time, "0s", Accepted("replicas compare their state hashes continuously")),
+    row(
+        "--compact-hash-check-time",
+        Time,
+        "1m",
+        Accepted("replicas compare their state hashes continuously"),
+    ),
+    row("--compaction-batch-limit", Signed, "1000", AUTOMATIC_RECLAIM),
     row("--peer-skip-client-san-verification", Switch, "false", Honoured("tls.peer.verify-address")),
     row("--watch-progress-notify-interval", Time, "10m", Honoured("watch.progress-interval")),
     row(
         "--warning-apply-duration",
         Time,
         "100ms",
-        Accepted("slow calls are logged, by `--warning-unary-request-duration`"),
+        Accepted("use `--warning-unary-request-duration` to log slow requests"),
     ),
-    row("--bootstrap-defrag-threshold-megabytes", Number, "0", BY_ITSELF),
+    row("--bootstrap-defrag-threshold-megabytes", Number, "0", AUTOMATIC_RECLAIM),
     row("--max-learners", Number, "1", Honoured("cluster.max-learners")),
-    row("--compaction-sleep-interval", Time, "0", BY_ITSELF),
-    row("--downgrade-check-time", Time, "5s", Accepted("there is no downgrade to watch")),
-    row("--snapshot-catchup-entries", Number, "5000", BY_LOG_BYTES),
+    row("--compaction-sleep-interval", Time, "0", AUTOMATIC_RECLAIM),
+    row("--downgrade-check-time", Time, "5s", Accepted("etcd's downgrade procedure is not supported")),
+    row("--snapshot-catchup-entries", Number, "5000", CHECKPOINTS_BY_SIZE),
     // Unsafe.
     row("--force-new-cluster", Switch, "false", Honoured("force-new-cluster")),
-    row("--unsafe-no-fsync", Switch, "false", Accepted("what is acknowledged is always on disk")),
-    // Of the process.
-    row("--config-file", Text, "", Honoured("the file then counts alone")),
+    row("--unsafe-no-fsync", Switch, "false", Accepted("acknowledged writes are always synced to disk")),
+    // Process.
+    row("--config-file", Text, "", Honoured("the file replaces all other flags and variables")),
     row("--version", Switch, "false", Honoured("prints the versions")),
     row("--help", Switch, "false", Honoured("prints this table")),
-    // Names of old that etcd takes and ignores.
-    row("--cluster-active-size", Ignored, "", OF_OLD),
-    row("--cluster-remove-delay", Ignored, "", OF_OLD),
-    row("--cluster-sync-interval", Ignored, "", OF_OLD),
-    row("--config", Ignored, "", OF_OLD),
-    row("--force", Ignored, "", OF_OLD),
-    row("--max-result-buffer", Ignored, "", OF_OLD),
-    row("--max-retry-attempts", Ignored, "", OF_OLD),
-    row("--peer-heartbeat-interval", Ignored, "", OF_OLD),
-    row("--peer-election-timeout", Ignored, "", OF_OLD),
-    row("--retry-interval", Ignored, "", OF_OLD),
-    row("--snapshot", Ignored, "", OF_OLD),
-    row("--v", Ignored, "", OF_OLD),
-    row("--vv", Ignored, "", OF_OLD),
+    // Obsolete flags that etcd accepts and ignores.
+    row("--cluster-active-size", Ignored, "", OBSOLETE),
+    row("--cluster-remove-delay", Ignored, "", OBSOLETE),
+    row("--cluster-sync-interval", Ignored, "", OBSOLETE),
+    row("--config", Ignored, "", OBSOLETE),
+    row("--force", Ignored, "", OBSOLETE),
+    row("--max-result-buffer", Ignored, "", OBSOLETE),
+    row("--max-retry-attempts", Ignored, "", OBSOLETE),
+    row("--peer-heartbeat-interval", Ignored, "", OBSOLETE),
+    row("--peer-election-timeout", Ignored, "", OBSOLETE),
+    row("--retry-interval", Ignored, "", OBSOLETE),
+    row("--snapshot", Ignored, "", OBSOLETE),
+    row("--v", Ignored, "", OBSOLETE),
+    row("--vv", Ignored, "", OBSOLETE),
 ];

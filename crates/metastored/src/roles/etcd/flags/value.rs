@@ -1,10 +1,10 @@
-//! What values look like, as Go's flag package reads them.
+//! Validates and parses flag values in the syntax of Go's flag package.
 
 use std::time::Duration;
 
-/// What a flag takes.
+/// The type of a flag's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Takes {
+pub enum ValueKind {
     /// true or false; the flag alone means true.
     Switch,
     /// A whole number, 0 or more.
@@ -13,40 +13,40 @@ pub enum Takes {
     Signed,
     /// A duration such as 1h30m.
     Time,
-    /// Anything.
+    /// Any string.
     Text,
-    /// One of these.
+    /// One of the listed strings.
     OneOf(&'static [&'static str]),
-    /// Nothing, or anything behind an equals sign.
+    /// No value, or any value after `=`.
     Ignored,
 }
 
-/// Units of a duration in nanoseconds, the longer names first.
+/// The units of a duration, with their lengths in nanoseconds.
 const UNITS: [(&str, f64); 8] =
     [("ns", 1.0), ("us", 1e3), ("µs", 1e3), ("μs", 1e3), ("ms", 1e6), ("s", 1e9), ("m", 60e9), ("h", 3600e9)];
 
-impl Takes {
-    /// What fits, as a noun.
-    pub fn wants(self) -> String {
+impl ValueKind {
+    /// Describes the valid values as a noun phrase, for error messages.
+    pub fn expected(self) -> String {
         match self {
             Self::Switch => "true or false".to_owned(),
             Self::Number => "a whole number".to_owned(),
             Self::Signed => "a whole number, which may be negative".to_owned(),
             Self::Time => "a duration such as 300ms, 10s or 1h30m".to_owned(),
-            Self::Text | Self::Ignored => "a text".to_owned(),
+            Self::Text | Self::Ignored => "a string".to_owned(),
             Self::OneOf(choices) => format!("one of {}", choices.join(", ")),
         }
     }
 
-    /// What the flag alone means; `None` if it must have a value.
-    pub fn alone(self) -> Option<&'static str> {
+    /// The value of a flag that is given without one; `None` if a value is required.
+    pub fn implied_value(self) -> Option<&'static str> {
         match self {
             Self::Switch | Self::Ignored => Some("true"),
             Self::Number | Self::Signed | Self::Time | Self::Text | Self::OneOf(_) => None,
         }
     }
 
-    /// True if the value is one.
+    /// True if `value` is valid for this type.
     pub fn fits(self, value: &str) -> bool {
         match self {
             Self::Switch => switch(value).is_some(),
@@ -58,7 +58,7 @@ impl Takes {
         }
     }
 
-    /// True if both say the same.
+    /// True if both strings denote the same value.
     pub fn same(self, one: &str, other: &str) -> bool {
         match self {
             Self::Switch => switch(one) == switch(other),
@@ -69,7 +69,7 @@ impl Takes {
     }
 }
 
-/// A truth value in any of Go's spellings.
+/// Parses a boolean in any of Go's spellings.
 pub fn switch(value: &str) -> Option<bool> {
     match value {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
@@ -78,7 +78,7 @@ pub fn switch(value: &str) -> Option<bool> {
     }
 }
 
-/// A duration as Go writes it: numbers with units, one after the other. Negative ones mean nothing here.
+/// Parses a Go duration: a sequence of numbers with units. Negative durations are rejected.
 pub fn time(value: &str) -> Option<Duration> {
     if value == "0" {
         return Some(Duration::ZERO);
@@ -123,8 +123,8 @@ mod tests {
 
     #[test]
     fn equal_values_are_equal_however_they_are_written() {
-        assert!(Takes::Time.same("60s", "1m") && !Takes::Time.same("61s", "1m"));
-        assert!(Takes::Switch.same("F", "false") && Takes::Number.same("010", "10"));
-        assert!(!Takes::OneOf(&["a", "b"]).fits("c"));
+        assert!(ValueKind::Time.same("60s", "1m") && !ValueKind::Time.same("61s", "1m"));
+        assert!(ValueKind::Switch.same("F", "false") && ValueKind::Number.same("010", "10"));
+        assert!(!ValueKind::OneOf(&["a", "b"]).fits("c"));
     }
 }
