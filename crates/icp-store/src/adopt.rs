@@ -1,30 +1,35 @@
-//! Files that lay on this node before there was a package become one where they lie, or go back to whoever put them
-//! there. *A user's files are never deleted for a register that did not succeed*: as long as the descriptor is
-//! tentative, [`PackageStore::retire`] refuses, whoever calls it; only [`PackageStore::confirm`], called by who read
-//! in the records that the package was READY, makes the directory ours like any other.
+//! Turns files that a user placed on this node into a package in place (`icp register`), or releases them to the user.
+//!
+//! *A failed register never deletes a user's files.* While the descriptor is tentative, [`PackageStore::retire`] fails
+//! for every caller. The store owns the directory only after [`PackageStore::confirm`], whose caller must have seen
+//! the package's record in the state READY.
 //!
 //! ```text
-//! adopt                                   crash after it leaves              the sweep, then the package agent
-//! 0 inspect: hash, stamps                 the user's tree                    nothing is known; inspected anew
-//! 1 descriptor: op, inode, manifest,      tentative, the modes as they were  keeps it; CREATING: inspected and adopted
-//!   tentative, the modes before                                              anew with the modes of the descriptor;
-//! 2 write permission of the files taken,  tentative, some modes changed      undone or gone: released; READY or later:
-//!   each file synced                                                         confirmed
-//! 3 of the directories, each synced       tentative                          as after 1
-//! 4 icp/name, icp synced; compared again  tentative                          as after 1
-//!   (then the node's row says PRESENT, and when all do, the record READY)
+//! adopt                                  state after a crash             recovery by the sweep and the package agent
+//! 0 inspect: hash files, take stamps     the user's tree                 inspect again
+//! 1 write a tentative descriptor: op,    tentative, modes unchanged      keep it, then act on the record:
+//!   inode, manifest, original modes                                      - CREATING: inspect and adopt again, with
+//!                                                                          the descriptor's original modes
+//!                                                                        - rolled back or deleted: release
+//!                                                                        - READY or later: confirm
+//! 2 make each file read-only, sync it    tentative, some modes changed   as after 1
+//! 3 the same for each directory          tentative                       as after 1
+//! 4 sync icp/name, icp; compare stamps   tentative                       as after 1
+//!   (then the node reports PRESENT; when all nodes have, the record becomes READY)
+//!
 //! confirm
-//! 1 descriptor: not tentative             ours                               as any package; a removal deletes it
+//! 1 rewrite descriptor as not tentative  owned by the store              as for any package; a removal deletes it
 //!
 //! release
-//! 1 modes given back, each synced         tentative, some modes given back   keeps it; released again
-//! 2 descriptor deleted                    the user's tree                    -
+//! 1 restore each mode, sync it           tentative, some modes restored  keep it; release again
+//! 2 delete the descriptor                the user's tree                 -
 //! ```
-//! A tentative descriptor whose directory is gone or was replaced is dropped by the sweep; what still has the inode it
-//! had gets its mode back. A mode that is not the one that was set here is somebody's wish and stays.
 //!
-//! Registered files get no links among the blobs: an inode that a user may get back is not shared with another
-//! package. They are served from where they lie, and another package that has the same file copies it.
+//! The sweep drops a tentative descriptor whose directory is missing or was replaced, and restores the mode of each
+//! file that still has its recorded inode. A mode that the user has changed since the adoption is left as it is.
+//!
+//! Registered files are not linked into `blobs`, because an inode that may return to the user must not be shared with
+//! another package. They are served in place, and another package with the same file copies it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -40,28 +45,28 @@ use crate::staging::Sealed;
 use crate::store::PackageStore;
 use crate::walk::{Purpose, at};
 
-/// Permission to write, of anybody.
+/// The write permission bits of owner, group and others.
 const WRITE: u32 = 0o222;
 
-/// What became of a package's directory that is not needed any more.
+/// What [`PackageStore::give_up`] did with a package's directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GivenUp {
-    /// There was none of this operation.
+    /// The operation has no directory on this node.
     Absent,
-    /// The files are their owner's again.
+    /// The files were released to the user.
     Released,
-    /// The files are out of sight, for [`PackageStore::empty_trash`] to delete.
+    /// The files were moved to the trash, for [`PackageStore::empty_trash`] to delete.
     Retired,
 }
 
 impl PackageStore {
-    /// Looks at `icp/<name>/<version>` for the register `op`. A package of ours is refused, but for what this very
-    /// operation adopted before a crash.
+    /// Inspects `icp/<name>/<version>` for the register operation `op`. Fails if a package is installed there, unless
+    /// `op` itself adopted it tentatively before a crash.
     pub fn inspect(&self, name: &str, version: &str, op: &str) -> Result<Inspection, InspectError> {
         self.inspect_with(name, version, op, |_| ())
     }
 
-    /// The same, and tells when a file was hashed.
+    /// Like [`Self::inspect`], and calls `hashed` after each file.
     pub(crate) fn inspect_with(
         &self,
         name: &str,
@@ -71,14 +76,14 @@ impl PackageStore {
     ) -> Result<Inspection, InspectError> {
         let dir = self.layout().package(name, version)?;
         self.layout().create_dirs()?;
-        if let Some(there) = self.installed(name, version)?
-            && (there.op != op || !there.is_tentative())
+        if let Some(existing) = self.installed(name, version)?
+            && (existing.op != op || !existing.is_tentative())
         {
-            return Err(StoreError::OtherOp { expected: op.into(), found: there.op }.into());
+            return Err(StoreError::OtherOp { expected: op.into(), found: existing.op }.into());
         }
         let above = self.layout().packages().join(name);
         if fs::symlink_metadata(&above).is_ok_and(|m| m.is_symlink()) {
-            let why = format!("{} is a symbolic link: put the directory itself there", above.display());
+            let why = format!("{} is a symbolic link: replace it with the directory itself", above.display());
             return Err(InspectError::Refused { path: "..".into(), why });
         }
         let packages = self.layout().packages();
@@ -86,8 +91,8 @@ impl PackageStore {
         Inspection::take(&dir, Purpose::Adopt { device }, hashed)
     }
 
-    /// Looks at a directory whose files are to be copied. It must lie below one of `roots`, whatever links lead there,
-    /// and the package's own place must be free.
+    /// Inspects a directory whose files are to be copied. It must be below one of `roots` after symbolic links are
+    /// resolved, and no unregistered directory may occupy the package's own path.
     pub fn inspect_elsewhere(
         &self,
         name: &str,
@@ -96,15 +101,15 @@ impl PackageStore {
         roots: &[PathBuf],
     ) -> Result<Inspection, InspectError> {
         let dir = allowed_dir(dir, roots)?;
-        let place = self.layout().package(name, version)?;
-        if self.installed(name, version)?.is_none() && fsx::exists(&place) {
-            return Err(StoreError::Occupied(place).into());
+        let target = self.layout().package(name, version)?;
+        if self.installed(name, version)?.is_none() && fsx::exists(&target) {
+            return Err(StoreError::Occupied(target).into());
         }
         Inspection::take(&dir, Purpose::Copy, |_| ())
     }
 
-    /// Makes what was inspected the package of `op`: in its place, tentatively, or as a copy that is ours. If it is
-    /// refused, the user's files are as they were. Repeating it is harmless.
+    /// Makes the inspected files the package of `op`: tentatively in place, or as a copy that the store owns. On
+    /// failure the user's files keep their content and modes. Idempotent.
     pub fn adopt(&self, name: &str, version: &str, op: &str, found: &Inspection) -> Result<(), InspectError> {
         match found.purpose {
             Purpose::Copy => self.adopt_copy(name, version, op, found),
@@ -112,7 +117,7 @@ impl PackageStore {
         }
     }
 
-    /// `halfway` is called when the files cannot be opened for writing any more, and the directories still can.
+    /// Calls `halfway` after the files have become read-only, and before the directories do.
     pub(crate) fn adopt_in_place(
         &self,
         name: &str,
@@ -121,13 +126,13 @@ impl PackageStore {
         found: &Inspection,
         halfway: impl FnOnce(),
     ) -> Result<(), InspectError> {
-        let _hands = self.hands();
+        let _adoption = self.adoption_lock();
         let Some(adopt) = Adopt::new(self, name, version, op, found)? else { return Ok(()) };
-        let adopted = adopt.carry(halfway);
+        let adopted = adopt.run(halfway);
         if adopted.is_err()
-            && let Err(error) = Release::new(self, adopt.descriptor).carry()
+            && let Err(error) = Release::new(self, adopt.descriptor).run()
         {
-            tracing::warn!(%error, package = name, "registered files cannot be given back yet");
+            tracing::warn!(%error, package = name, "failed to release registered files after a failed register");
         }
         adopted
     }
@@ -139,7 +144,7 @@ impl PackageStore {
         op: &str,
         found: &Inspection,
     ) -> Result<(), InspectError> {
-        if self.installed(name, version)?.is_some_and(|there| there.op == op) {
+        if self.installed(name, version)?.is_some_and(|existing| existing.op == op) {
             return Ok(());
         }
         self.check_space(found.manifest.total_bytes())?;
@@ -166,34 +171,34 @@ impl PackageStore {
         Ok(sealed)
     }
 
-    /// The package of `op` was READY: registered files are ours from now on. False if there are none to confirm.
+    /// Takes ownership of registered files once the package of `op` has been READY. False if none are tentative.
     pub fn confirm(&self, name: &str, version: &str, op: &str) -> Result<bool, StoreError> {
-        let _hands = self.hands();
-        let Some(mut there) = self.installed(name, version)? else { return Ok(false) };
-        if there.op != op || !there.is_tentative() {
+        let _adoption = self.adoption_lock();
+        let Some(mut existing) = self.installed(name, version)? else { return Ok(false) };
+        if existing.op != op || !existing.is_tentative() {
             return Ok(false);
         }
-        there.v = DESCRIPTOR_VERSION;
-        there.adopted = Some(Adopted { tentative: false, kept: Vec::new() });
-        there.write(self.layout())?;
+        existing.v = DESCRIPTOR_VERSION;
+        existing.adopted = Some(Adopted { tentative: false, kept: Vec::new() });
+        existing.write(self.layout())?;
         Ok(true)
     }
 
-    /// Gives registered files back that `op` adopted and nobody confirmed: with the modes they had, where they lie.
-    /// False if there are none.
+    /// Releases the files that `op` adopted tentatively: they stay in place and get their original modes back. Returns
+    /// false if there are none.
     pub fn release(&self, name: &str, version: &str, op: &str) -> Result<bool, StoreError> {
-        let _hands = self.hands();
+        let _adoption = self.adoption_lock();
         match Descriptor::read(self.layout(), name, version)? {
-            Some(there) if there.op == op && there.is_tentative() => {
-                Release::new(self, there).carry()?;
+            Some(existing) if existing.op == op && existing.is_tentative() => {
+                Release::new(self, existing).run()?;
                 Ok(true)
             }
             _ => Ok(false),
         }
     }
 
-    /// The package of `op` is not needed any more: registered files that nobody confirmed go back, everything else
-    /// goes out of sight.
+    /// Disposes of the package of `op`. Tentatively registered files are released; any other package is moved to the
+    /// trash.
     pub fn give_up(&self, name: &str, version: &str, op: &str) -> Result<GivenUp, StoreError> {
         if self.release(name, version, op)? {
             return Ok(GivenUp::Released);
@@ -210,7 +215,7 @@ pub(crate) struct Adopt<'a> {
 }
 
 impl<'a> Adopt<'a> {
-    /// `None` if the files are this operation's and confirmed already.
+    /// Returns `None` if this operation's files are already confirmed.
     pub(crate) fn new(
         store: &'a PackageStore,
         name: &str,
@@ -219,12 +224,12 @@ impl<'a> Adopt<'a> {
         found: &'a Inspection,
     ) -> Result<Option<Self>, InspectError> {
         let before = Descriptor::read(store.layout(), name, version)?;
-        let before = before.filter(|there| dir_inode(&found.dir) == Some(there.inode));
-        if let Some(there) = &before {
-            if there.op != op {
-                return Err(StoreError::OtherOp { expected: op.into(), found: there.op.clone() }.into());
+        let before = before.filter(|existing| dir_inode(&found.dir) == Some(existing.inode));
+        if let Some(existing) = &before {
+            if existing.op != op {
+                return Err(StoreError::OtherOp { expected: op.into(), found: existing.op.clone() }.into());
             }
-            if !there.is_tentative() {
+            if !existing.is_tentative() {
                 return Ok(None);
             }
         }
@@ -242,7 +247,7 @@ impl<'a> Adopt<'a> {
         Ok(Some(Self { store, found, descriptor }))
     }
 
-    fn carry(&self, halfway: impl FnOnce()) -> Result<(), InspectError> {
+    fn run(&self, halfway: impl FnOnce()) -> Result<(), InspectError> {
         self.write_descriptor()?;
         self.protect_files()?;
         halfway();
@@ -265,8 +270,8 @@ impl<'a> Adopt<'a> {
         self.protect(true)
     }
 
-    /// What lies deeper first, so that a directory is synced after what is in it. The sync also makes the bytes of a
-    /// file durable that its user only wrote.
+    /// Removes write permission, deepest path first, so that a directory is synced after its entries. The sync also
+    /// makes data durable that the user wrote without syncing.
     fn protect(&self, directories: bool) -> Result<(), StoreError> {
         for (path, stamp) in self.found.seen.iter().rev().filter(|(_, stamp)| stamp.is_dir == directories) {
             change_mode(&at(&self.found.dir, path), stamp.inode, |mode| Some(mode & !WRITE))?;
@@ -280,9 +285,9 @@ impl<'a> Adopt<'a> {
     }
 }
 
-/// The modes to give back. What an adoption before a crash took the permission from had another mode before.
+/// Returns the modes to restore on release. If an interrupted adoption already changed a mode, its descriptor has it.
 fn modes_before(found: &Inspection, before: Option<&Descriptor>) -> Vec<Kept> {
-    let adopted = before.and_then(|there| there.adopted.as_ref());
+    let adopted = before.and_then(|existing| existing.adopted.as_ref());
     let earlier: BTreeMap<&str, &Kept> =
         adopted.iter().flat_map(|adopted| &adopted.kept).map(|kept| (kept.path.as_str(), kept)).collect();
     let kept = found.seen.iter().map(|(path, stamp)| {
@@ -293,17 +298,16 @@ fn modes_before(found: &Inspection, before: Option<&Descriptor>) -> Vec<Kept> {
     kept.collect()
 }
 
-/// Sets the mode of a file or directory, durably, if it is still the one with this inode and `to` wants it. One that is
-/// gone or replaced is passed over.
+/// Durably sets the mode that `to` returns, if any. Skips a path that is missing or no longer has this inode.
 fn change_mode(path: &Path, inode: u64, to: impl Fn(u32) -> Option<u32>) -> Result<(), StoreError> {
-    let is_the_one = |m: &fs::Metadata| m.ino() == inode && !m.is_symlink();
-    if !path.symlink_metadata().is_ok_and(|m| is_the_one(&m)) {
+    let is_same_file = |m: &fs::Metadata| m.ino() == inode && !m.is_symlink();
+    if !path.symlink_metadata().is_ok_and(|m| is_same_file(&m)) {
         return Ok(());
     }
     let file = fsx::open_plain(path)?;
     let metadata = file.metadata().map_err(fsx::context("inspect", path))?;
     if let Some(mode) = to(metadata.mode() & 0o7777)
-        && is_the_one(&metadata)
+        && is_same_file(&metadata)
     {
         let set = file.set_permissions(fs::Permissions::from_mode(mode));
         set.map_err(fsx::context("set the mode of", path))?;
@@ -311,7 +315,7 @@ fn change_mode(path: &Path, inode: u64, to: impl Fn(u32) -> Option<u32>) -> Resu
     file.sync_all().map_err(fsx::context("sync", path))
 }
 
-/// The steps of giving files back, to be called in order.
+/// The steps of releasing registered files, to be called in order.
 pub(crate) struct Release<'a> {
     store: &'a PackageStore,
     descriptor: Descriptor,
@@ -322,22 +326,22 @@ impl<'a> Release<'a> {
         Self { store, descriptor }
     }
 
-    fn carry(&self) -> Result<(), StoreError> {
-        self.give_modes_back()?;
+    fn run(&self) -> Result<(), StoreError> {
+        self.restore_modes()?;
         self.delete_descriptor()
     }
 
-    pub(crate) fn give_modes_back(&self) -> Result<(), StoreError> {
+    pub(crate) fn restore_modes(&self) -> Result<(), StoreError> {
         let Descriptor { name, version, adopted, .. } = &self.descriptor;
         let dir = self.store.layout().package(name, version)?;
         for kept in adopted.iter().flat_map(|adopted| &adopted.kept) {
-            let back = |mode| (mode == kept.mode & !WRITE).then_some(kept.mode);
-            change_mode(&at(&dir, &kept.path), kept.inode, back)?;
+            let original = |mode| (mode == kept.mode & !WRITE).then_some(kept.mode);
+            change_mode(&at(&dir, &kept.path), kept.inode, original)?;
         }
         Ok(())
     }
 
-    /// The directories above stay, empty or not: they are the user's too.
+    /// Leaves the parent directories in place even if they are empty, because they are the user's too.
     pub(crate) fn delete_descriptor(&self) -> Result<(), StoreError> {
         let Descriptor { name, version, .. } = &self.descriptor;
         self.store.file_index().remove(name, version);

@@ -132,7 +132,7 @@ fn a_crash_between_the_steps_of_giving_back_is_made_good() {
         store.adopt("app", "1.0.0", "op1", &inspect(&store).unwrap()).unwrap();
         let descriptor = Descriptor::read(store.layout(), "app", "1.0.0").unwrap().unwrap();
         let release = Release::new(&store, descriptor);
-        let all: [Step<'_>; 2] = [&|| release.give_modes_back(), &|| release.delete_descriptor()];
+        let all: [Step<'_>; 2] = [&|| release.restore_modes(), &|| release.delete_descriptor()];
         all.iter().take(steps).for_each(|step| step().unwrap());
 
         let store = open(dir.path());

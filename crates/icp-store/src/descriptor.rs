@@ -1,4 +1,4 @@
-//! The descriptor of a package: whose the directory is and what must be in it.
+//! Reads and writes a package's descriptor, which records the operation that owns its directory, and its manifest.
 
 use std::fs;
 use std::io;
@@ -14,8 +14,8 @@ use crate::manifest::Manifest;
 
 /// Version of the descriptor's format.
 pub const DESCRIPTOR_VERSION: u32 = 1;
-/// Version of a descriptor that is tentative: a binary that does not know what that means must not read it, for it
-/// would delete the files.
+/// Version of a tentative descriptor. A binary that does not know tentative descriptors must reject it, because it
+/// would delete the user's files.
 pub const TENTATIVE_VERSION: u32 = 2;
 /// Version of a descriptor whose manifest has modes, tentative or not. An older binary would ignore them.
 const MODES_VERSION: u32 = 3;
@@ -29,42 +29,42 @@ pub struct Descriptor {
     pub name: String,
     /// The package's version.
     pub version: String,
-    /// The operation that put it here.
+    /// The id of the operation that published or adopted the package.
     pub op: String,
-    /// Inode of the package's directory: the rename keeps it, so a directory that somebody else put there after
-    /// a crash is not taken for ours.
+    /// Inode of the package's directory. The rename preserves it, so a directory that a user creates at that path after
+    /// a crash is not mistaken for the package.
     pub inode: u64,
     /// The files.
     pub manifest: Manifest,
-    /// Of a package whose files were on this node before it: see [`crate::adopt`].
+    /// Set if the package's files were registered in place: see [`crate::adopt`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adopted: Option<Adopted>,
 }
 
-/// A directory that was taken over where it lay.
+/// The state of a directory that was registered in place.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Adopted {
-    /// The files are still their owner's: the package was not seen READY yet. They may be given back and must not be
-    /// deleted.
+    /// True until the package has been seen READY. Until then the files belong to the user: they may be released, but
+    /// never deleted.
     pub tentative: bool,
-    /// What to give back: the modes before write permission was taken.
+    /// The original modes, which a release restores.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub kept: Vec<Kept>,
 }
 
-/// The mode of a file or directory before it was taken over.
+/// The original mode of a registered file or directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Kept {
-    /// Below the package; empty for its own directory.
+    /// The path within the package; empty for the package's own directory.
     pub path: String,
-    /// Its inode: what was put in its place meanwhile keeps the mode it has.
+    /// The inode at the time of adoption. A file that has replaced it keeps its own mode.
     pub inode: u64,
-    /// Its mode.
+    /// The permission bits before write permission was removed.
     pub mode: u32,
 }
 
 impl Descriptor {
-    /// Whether the files are still their owner's.
+    /// True if the files are registered but not confirmed, and so still belong to the user.
     pub fn is_tentative(&self) -> bool {
         self.adopted.as_ref().is_some_and(|adopted| adopted.tentative)
     }
@@ -86,16 +86,16 @@ impl Descriptor {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(e) => return Err(context("read", path)(e)),
         };
-        let refuse = |why| StoreError::Descriptor { path: path.into(), why };
-        let version: VersionOnly = serde_json::from_slice(&json).map_err(|e| refuse(e.to_string()))?;
+        let invalid = |why| StoreError::Descriptor { path: path.into(), why };
+        let version: VersionOnly = serde_json::from_slice(&json).map_err(|e| invalid(e.to_string()))?;
         if !(DESCRIPTOR_VERSION..=MODES_VERSION).contains(&version.v) {
-            return Err(refuse(format!(
-                "format version {} where this binary reads {DESCRIPTOR_VERSION} to {MODES_VERSION}: use a newer \
-                 binary",
+            return Err(invalid(format!(
+                "unsupported format version {}; this binary reads {DESCRIPTOR_VERSION} to {MODES_VERSION}: use a \
+                 newer binary",
                 version.v
             )));
         }
-        serde_json::from_slice(&json).map(Some).map_err(|e| refuse(e.to_string()))
+        serde_json::from_slice(&json).map(Some).map_err(|e| invalid(e.to_string()))
     }
 }
 

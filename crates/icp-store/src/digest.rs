@@ -1,4 +1,4 @@
-//! A BLAKE3 digest, written as 64 lower-case hex digits everywhere.
+//! Defines the BLAKE3 digest, whose text form is always 64 lower-case hex digits.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,7 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub struct Digest(pub [u8; 32]);
 
 impl Digest {
-    /// Of bytes in memory.
+    /// Hashes bytes in memory.
     pub fn of(bytes: &[u8]) -> Self {
         Self(*blake3::hash(bytes).as_bytes())
     }

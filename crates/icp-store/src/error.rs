@@ -1,4 +1,4 @@
-//! Why something about a package on disk failed.
+//! Defines the errors of the package store.
 
 use std::io;
 use std::path::PathBuf;
@@ -8,74 +8,76 @@ use thiserror::Error;
 use crate::digest::Digest;
 use crate::paths::PathError;
 
-/// A definite failure; what was there before is still there.
+/// An operation on the package store failed. Packages that were already published are unaffected.
 #[derive(Debug, Error)]
 pub enum StoreError {
-    /// The disk said no.
+    /// A file system call failed.
     #[error("cannot {doing} {}: {source}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation, as a verb such as `rename into`.
         doing: &'static str,
-        /// Where.
+        /// The file or directory.
         path: PathBuf,
-        /// The system's words.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// Too little space left.
-    #[error("not enough disk space: {need} bytes are needed and {reserve} kept free, {free} are left")]
+    /// The package would leave less free space than the node's reserve.
+    #[error(
+        "not enough disk space: {need} bytes needed, plus a reserve of {reserve}, but only {free} are free"
+    )]
     Full {
         /// Bytes the package needs.
         need: u64,
         /// Bytes the node keeps free.
         reserve: u64,
-        /// Bytes there are.
+        /// Bytes that are available.
         free: u64,
     },
     /// A path that a package may not hold.
     #[error(transparent)]
     Path(#[from] PathError),
-    /// A limit of `limits`.
+    /// The package exceeds one of the [`limits`](crate::limits), or its manifest is inconsistent.
     #[error("{0}")]
     Limit(String),
-    /// Bytes that are not what their hash says.
-    #[error("`{path}` has hash {found} where {expected} is expected")]
+    /// A file's content does not match its recorded hash.
+    #[error("`{path}` has hash {found}, expected {expected}")]
     Hash {
         /// The file.
         path: String,
-        /// As recorded.
+        /// The hash in the manifest.
         expected: Digest,
-        /// Of the bytes.
+        /// The hash of the actual content.
         found: Digest,
     },
-    /// A directory that is not ours is where the package should go.
-    #[error("{} exists and was not put there by us: register it or move it away", .0.display())]
+    /// A directory that this store did not publish occupies the package's path.
+    #[error("{} already exists and was not published by this node: register it or move it away", .0.display())]
     Occupied(PathBuf),
     /// The package on disk belongs to another operation.
     #[error("the package on disk belongs to operation {found}, not {expected}")]
     OtherOp {
-        /// Asked for.
+        /// The operation that the caller named.
         expected: String,
-        /// On disk.
+        /// The operation in the descriptor.
         found: String,
     },
-    /// Files that are still their owner's are not deleted.
-    #[error("{name}:{version} was registered and not seen READY: its files are given back, not deleted")]
+    /// The files are registered but not confirmed, so they must not be deleted.
+    #[error("{name}:{version} is registered but was never READY: its files can be released, but not deleted")]
     Tentative {
-        /// Its name.
+        /// The package's name.
         name: String,
-        /// Its version.
+        /// The package's version.
         version: String,
     },
-    /// No such package on disk.
-    #[error("{name}:{version} is not on this disk")]
+    /// The package is not installed on this node.
+    #[error("{name}:{version} is not stored on this node")]
     Absent {
-        /// Its name.
+        /// The package's name.
         name: String,
-        /// Its version.
+        /// The package's version.
         version: String,
     },
-    /// A descriptor that cannot be read.
-    #[error("{} cannot be read: {why}", path.display())]
+    /// A descriptor is malformed or has an unsupported version.
+    #[error("cannot read the package descriptor {}: {why}", path.display())]
     Descriptor {
         /// The file.
         path: PathBuf,

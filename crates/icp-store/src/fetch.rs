@@ -1,5 +1,5 @@
-//! Fetching a package from peers: several sources, resumed parts, every byte verified, one transfer per operation
-//! however many wait for it.
+//! Fetches a package from peers. It tries several sources, resumes partial files and verifies every byte. Concurrent
+//! callers for one operation share one transfer.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -21,22 +21,22 @@ use crate::peer::{Peer, PeerError, Peers};
 use crate::staging::{Sealed, Staging};
 use crate::store::PackageStore;
 
-/// How often all sources are tried for one file.
+/// How many times each source is tried for one file.
 const ROUNDS: usize = 2;
 /// Delay before the next source is tried when one is busy. It does not grow, because a job may be waiting for the
 /// package.
 const BUSY_RETRY: Policy = Policy::new(Duration::from_millis(50), Duration::from_millis(50));
-/// How long those that were given the file before are waited for.
-const BUSY_PATIENCE: Duration = Duration::from_secs(10);
+/// How long to wait for the nodes that a busy source redirects to, before requesting the file despite its load.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A package to fetch.
 #[derive(Debug, Clone)]
 pub struct Wanted {
-    /// The operation that made it.
+    /// The id of the operation that created the package.
     pub op: String,
-    /// Its name.
+    /// The package's name.
     pub name: String,
-    /// Its version.
+    /// The package's version.
     pub version: String,
     /// Its files, as the cluster recorded them.
     pub manifest: Manifest,
@@ -45,15 +45,15 @@ pub struct Wanted {
 /// Why a package could not be fetched.
 #[derive(Debug, Error)]
 pub enum FetchError {
-    /// This node's disk.
+    /// The local package store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// Nobody is left who has the bytes.
+    /// No source could provide a file.
     #[error("no source has `{path}`: {tried}")]
     NoSource {
         /// The file.
         path: String,
-        /// Each source and what it said.
+        /// The error of each source that was tried.
         tried: String,
     },
 }
@@ -68,7 +68,7 @@ impl FetchError {
     }
 }
 
-type Flight = Arc<OnceCell<Result<(), Arc<FetchError>>>>;
+type SharedTransfer = Arc<OnceCell<Result<(), Arc<FetchError>>>>;
 
 /// Fetches packages into one store.
 #[derive(Debug)]
@@ -77,19 +77,19 @@ pub struct Fetcher {
     peers: Peers,
     /// The same client, which reports this node's address.
     downloads: Peers,
-    flights: Mutex<HashMap<String, Flight>>,
+    transfers: Mutex<HashMap<String, SharedTransfer>>,
 }
 
 impl Fetcher {
-    /// For this store.
+    /// Creates a fetcher that connects to peers over plain HTTP.
     pub fn new(store: PackageStore, client: Client) -> Self {
         let peers = Peers::from(client);
-        Self { store, downloads: peers.clone(), peers, flights: Mutex::default() }
+        Self { store, downloads: peers.clone(), peers, transfers: Mutex::default() }
     }
 
-    /// For the store of a node that serves its own files at `address`.
+    /// Creates a fetcher for a node that serves its own files at `address`.
     pub fn with_peers(store: PackageStore, peers: Peers, address: &str) -> Self {
-        Self { store, downloads: peers.serving_at(address), peers, flights: Mutex::default() }
+        Self { store, downloads: peers.serving_at(address), peers, transfers: Mutex::default() }
     }
 
     /// The client for other calls to peers.
@@ -97,20 +97,20 @@ impl Fetcher {
         &self.peers
     }
 
-    /// Fetches, verifies and publishes a package unless it is here. Calls for one op share one transfer and its
-    /// outcome; a later call after a failure tries again.
+    /// Fetches, verifies and publishes a package, unless it is installed. Concurrent calls for one operation share one
+    /// transfer and its outcome. A call after a failure starts a new transfer.
     pub async fn fetch(&self, wanted: &Wanted, sources: &[String]) -> Result<(), Arc<FetchError>> {
-        let flight = self.flights().entry(wanted.op.clone()).or_default().clone();
-        let outcome = flight.get_or_init(|| self.transfer(wanted, sources)).await.clone();
-        let mut flights = self.flights();
-        if flights.get(&wanted.op).is_some_and(|current| Arc::ptr_eq(current, &flight)) {
-            flights.remove(&wanted.op);
+        let shared = self.transfers().entry(wanted.op.clone()).or_default().clone();
+        let outcome = shared.get_or_init(|| self.transfer(wanted, sources)).await.clone();
+        let mut transfers = self.transfers();
+        if transfers.get(&wanted.op).is_some_and(|current| Arc::ptr_eq(current, &shared)) {
+            transfers.remove(&wanted.op);
         }
         outcome
     }
 
-    fn flights(&self) -> std::sync::MutexGuard<'_, HashMap<String, Flight>> {
-        self.flights.lock().unwrap_or_else(PoisonError::into_inner)
+    fn transfers(&self) -> std::sync::MutexGuard<'_, HashMap<String, SharedTransfer>> {
+        self.transfers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn transfer(&self, wanted: &Wanted, sources: &[String]) -> Result<(), Arc<FetchError>> {
@@ -119,9 +119,9 @@ impl Fetcher {
 
     async fn try_transfer(&self, wanted: &Wanted, sources: &[String]) -> Result<(), FetchError> {
         let (store, w) = (self.store.clone(), wanted.clone());
-        let is_here =
+        let is_installed =
             blocking(move || Ok(store.installed(&w.name, &w.version)?.is_some_and(|d| d.op == w.op))).await?;
-        if is_here {
+        if is_installed {
             return Ok(());
         }
         let sealed = self.receive(wanted, sources).await?;
@@ -129,8 +129,8 @@ impl Fetcher {
         blocking(move || sealed.publish(&w.name, &w.version)).await.map_err(FetchError::from)
     }
 
-    /// Receives a whole, verified copy without publishing it, beside the one that may be published: files that are
-    /// here and have the right bytes are taken, the others come from the sources. Not shared: one caller an op.
+    /// Stages a complete, verified copy without publishing it, even if a copy is already published. Intact local files
+    /// are reused, and the others are fetched. Transfers are not shared: allow only one caller per operation.
     pub async fn receive(&self, wanted: &Wanted, sources: &[String]) -> Result<Sealed, FetchError> {
         let (store, w) = (self.store.clone(), wanted.clone());
         let mut staging = blocking(move || {
@@ -164,40 +164,40 @@ async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(f).await.unwrap_or_else(|e| std::panic::resume_unwind(e.into_panic()))
 }
 
-/// Where the bytes of one file may come from, and what was learnt of the sources.
-struct Search<'a> {
+/// Chooses the source for each attempt to fetch one file.
+struct SourceSelector<'a> {
     sources: &'a mut Vec<Peer>,
     peers: &'a Peers,
     turn: usize,
-    /// Turns without an answer that promises more.
-    fruitless: usize,
+    /// Failed attempts so far. Waiting for a busy source does not count until [`BUSY_TIMEOUT`].
+    failures: usize,
     tried: Vec<String>,
-    /// Since when nobody gave a byte though somebody is busy giving the file to others.
+    /// When a source first responded that it is busy sending the file to other nodes.
     busy_since: Option<Instant>,
 }
 
-impl Search<'_> {
-    fn is_over(&self) -> bool {
-        self.sources.is_empty() || self.fruitless >= ROUNDS * self.sources.len()
+impl SourceSelector<'_> {
+    fn is_exhausted(&self) -> bool {
+        self.sources.is_empty() || self.failures >= ROUNDS * self.sources.len()
     }
 
-    fn insists(&self) -> bool {
-        self.busy_since.is_some_and(|since| since.elapsed() >= BUSY_PATIENCE)
+    fn busy_timed_out(&self) -> bool {
+        self.busy_since.is_some_and(|since| since.elapsed() >= BUSY_TIMEOUT)
     }
 
-    /// The next source, and its place.
+    /// Returns the next source and its index.
     fn next(&mut self) -> (usize, Peer) {
         let at = self.turn % self.sources.len();
         self.turn += 1;
-        self.fruitless += 1;
+        self.failures += 1;
         (at, self.sources[at].clone())
     }
 
-    /// A source that is busy names those it gave the file to: they come first from now on.
+    /// Handles a busy response. `holders` are the nodes that the source sent the file to; new ones are listed first.
     fn busy(&mut self, holders: Vec<String>) {
-        // Waiting is not failing, until it lasts too long.
-        if !self.insists() {
-            self.fruitless -= 1;
+        // A busy response counts as a failure only after the timeout.
+        if !self.busy_timed_out() {
+            self.failures -= 1;
         }
         self.busy_since.get_or_insert_with(Instant::now);
         for holder in holders {
@@ -216,36 +216,37 @@ impl Search<'_> {
     }
 }
 
-/// Tries the sources in turn. One that gave wrong bytes is dropped for the rest of the transfer.
+/// Tries the sources in turn. A source that sends corrupt data is dropped for the rest of the transfer.
 async fn fetch_file(
     mut staging: Staging,
     file: &FileEntry,
     peers: &Peers,
     sources: &mut Vec<Peer>,
 ) -> Result<Staging, FetchError> {
-    let mut search = Search { sources, peers, turn: 0, fruitless: 0, tried: Vec::new(), busy_since: None };
+    let mut selector =
+        SourceSelector { sources, peers, turn: 0, failures: 0, tried: Vec::new(), busy_since: None };
     let mut backoff = BUSY_RETRY.start();
-    while !search.is_over() {
-        let (at, source) = search.next();
+    while !selector.is_exhausted() {
+        let (at, source) = selector.next();
         let part = staging.part(file);
         let had = tokio::fs::metadata(&part).await.map_or(0, |m| m.len());
-        match download(&source, file, &part, had.min(file.size), search.insists()).await? {
+        match download(&source, file, &part, had.min(file.size), selector.busy_timed_out()).await? {
             Ok(()) => {}
             Err(PeerError::Busy { holders, .. }) => {
-                search.busy(holders);
+                selector.busy(holders);
                 sleep(backoff.next_delay()).await;
                 continue;
             }
-            // One that is being given the file will have it.
+            // The node may still be receiving the file from the busy source.
             Err(PeerError::Refused { status: 404, .. })
-                if search.busy_since.is_some() && !search.insists() =>
+                if selector.busy_since.is_some() && !selector.busy_timed_out() =>
             {
-                search.fruitless -= 1;
+                selector.failures -= 1;
                 sleep(backoff.next_delay()).await;
                 continue;
             }
             Err(e) => {
-                search.tried.push(e.to_string());
+                selector.tried.push(e.to_string());
                 continue;
             }
         }
@@ -259,25 +260,31 @@ async fn fetch_file(
         match added {
             Ok(()) => return Ok(staging),
             Err(StoreError::Hash { .. }) if had > 0 => {
-                // The bytes before may have been another's: the same source once more, from the start.
-                search.tried.push(format!("{}: the resumed file is wrong", source.address()));
-                search.turn -= 1;
-                search.fruitless -= 1;
+                // The earlier bytes may have come from another source, so retry this one from the start.
+                selector
+                    .tried
+                    .push(format!("{}: the resumed file failed checksum verification", source.address()));
+                selector.turn -= 1;
+                selector.failures -= 1;
             }
             Err(StoreError::Hash { .. }) => {
-                search.sources.remove(at);
-                tracing::warn!(source = source.address(), path = file.path, "a peer served wrong bytes");
-                search.tried.push(format!("{}: wrong bytes", source.address()));
-                (search.turn, search.fruitless) = (0, 0);
+                selector.sources.remove(at);
+                tracing::warn!(
+                    source = source.address(),
+                    path = file.path,
+                    "file from a peer failed checksum verification; dropping the source"
+                );
+                selector.tried.push(format!("{}: the file failed checksum verification", source.address()));
+                (selector.turn, selector.failures) = (0, 0);
             }
             Err(e) => return Err(e.into()),
         }
     }
-    Err(search.failed(file))
+    Err(selector.failed(file))
 }
 
-/// Brings the whole file into `part` from the first source that gives it, going on where an earlier try ended. The
-/// bytes are not verified yet. False if no source has it.
+/// Downloads a file into `part` from the first source that has it, resuming a partial download. The content is not
+/// verified. Returns false if no source has the file.
 pub async fn download_part(
     client: &Client,
     sources: &[String],
@@ -298,19 +305,19 @@ pub async fn download_part_from(
         let had = tokio::fs::metadata(part).await.map_or(0, |m| m.len());
         match download(&peers.at(source), file, part, had.min(file.size), true).await? {
             Ok(()) => return Ok(true),
-            Err(error) => tracing::info!(%error, path = file.path, "not fetched from a peer"),
+            Err(error) => tracing::info!(%error, path = file.path, "failed to fetch a file from a peer"),
         }
     }
     Ok(false)
 }
 
-/// Appends what is missing of a part. The outer error is this node's, the inner the peer's.
+/// Appends the missing bytes to `part`. The outer error is a local one, and the inner error is the peer's.
 async fn download(
     peer: &Peer,
     file: &FileEntry,
     part: &Path,
     had: u64,
-    insist: bool,
+    ignore_busy: bool,
 ) -> Result<Result<(), PeerError>, StoreError> {
     let io = |doing| crate::fsx::context(doing, part);
     let mut out = OpenOptions::new().create(true).append(true).open(part).await.map_err(io("open"))?;
@@ -320,7 +327,7 @@ async fn download(
     if had == file.size {
         return Ok(Ok(()));
     }
-    let response = match peer.blob(&file.blake3, had, insist).await {
+    let response = match peer.blob(&file.blake3, had, ignore_busy).await {
         Ok(response) => response,
         Err(e) => return Ok(Err(e)),
     };
@@ -337,7 +344,7 @@ async fn download(
         };
         size += chunk.len() as u64;
         if size > file.size {
-            // Whatever this is, it is not the file: let the hash say so.
+            // The response is longer than the file. Stop here, and leave the decision to the size and hash checks.
             break;
         }
         out.write_all(&chunk).await.map_err(io("write"))?;

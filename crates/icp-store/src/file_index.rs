@@ -1,5 +1,5 @@
 //! Finds the files of published packages by their hash. Registered files (see [`crate::adopt`]) and executable files
-//! have no link among the blobs, and any other file may have lost its link. They are served from their package, and
+//! have no link in `blobs`, and any other file may have lost its link. They are served from their package, and
 //! another package with the same content copies them.
 
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ impl FileIndex {
     pub(crate) fn load(layout: &Layout) -> Result<Self, StoreError> {
         let files = Self::default();
         for entry in fsx::read_dir(&layout.descriptors())? {
-            // One that cannot be read is told of by the sweep.
+            // The sweep reports unreadable descriptors.
             if let Ok(Some(descriptor)) = Descriptor::read_file(&entry.path()) {
                 files.add(&descriptor, layout);
             }
@@ -70,7 +70,7 @@ impl Staging {
         let Some(theirs) = intact else { return Ok(false) };
         let copied = self.copy_in(&entry.path, &theirs)?;
         if copied.blake3 != entry.blake3 {
-            // Changed since it was looked at, a moment ago.
+            // The file changed between the check and the copy.
             return Err(StoreError::Hash {
                 path: entry.path.clone(),
                 expected: entry.blake3,

@@ -1,4 +1,4 @@
-//! File system steps with their context in the error, and with the fsync each owes.
+//! Wraps file system calls, adding the path to errors and the fsyncs that durability requires.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Read, Write};
@@ -18,7 +18,7 @@ pub fn context(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> St
     move |source| StoreError::Io { doing, path, source }
 }
 
-/// Creates a directory and its parents, each durable in its parent.
+/// Creates a directory and its missing parents, and syncs the parent of each.
 pub fn create_dirs(dir: &Path) -> Result<(), StoreError> {
     if dir.is_dir() {
         return Ok(());
@@ -59,7 +59,7 @@ pub fn read_dir_if_any(dir: &Path) -> Result<Vec<fs::DirEntry>, StoreError> {
     }
 }
 
-/// Writes a small file whole or not at all, durably.
+/// Replaces a small file atomically and durably.
 pub fn write_atomically(path: &Path, content: &[u8]) -> Result<(), StoreError> {
     let temporary = path.with_extension("tmp");
     let mut file = File::create(&temporary).map_err(context("create", &temporary))?;
@@ -74,12 +74,12 @@ pub fn create_new(path: &Path) -> Result<File, StoreError> {
     OpenOptions::new().write(true).create_new(true).mode(0o644).open(path).map_err(context("create", path))
 }
 
-/// Renames, refusing if something is at `to` already.
+/// Renames `from`, and fails if `to` exists.
 pub fn rename_new(from: &Path, to: &Path) -> Result<(), StoreError> {
     match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
         Ok(()) => Ok(()),
         Err(rustix::io::Errno::EXIST | rustix::io::Errno::NOTEMPTY) => Err(StoreError::Occupied(to.into())),
-        // A file system without the flag: the callers hold the node's lock on the work directory.
+        // The file system lacks RENAME_NOREPLACE. Checking first is safe under the node's lock on the work directory.
         Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS) if !exists(to) => {
             fs::rename(from, to).map_err(context("rename into", to))
         }
@@ -91,7 +91,7 @@ pub fn exists(path: &Path) -> bool {
     path.symlink_metadata().is_ok()
 }
 
-/// Makes a second name for a file; a copy where the file system has no (more) hard links.
+/// Creates a hard link, or a read-only copy if the file system does not support links or has reached its limit.
 pub fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {
     match fs::hard_link(from, to) {
         Err(e) if e.kind() != io::ErrorKind::AlreadyExists && e.kind() != io::ErrorKind::NotFound => {
@@ -120,7 +120,7 @@ pub fn set_dir_modes_below(dir: &Path, mode: u32) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Deletes a tree of ours, read-only directories included.
+/// Deletes a tree that the store owns, including read-only directories.
 pub fn delete_tree(dir: &Path) -> Result<(), StoreError> {
     if !exists(dir) {
         return Ok(());
@@ -130,7 +130,7 @@ pub fn delete_tree(dir: &Path) -> Result<(), StoreError> {
     fs::remove_dir_all(dir).map_err(context("delete", dir))
 }
 
-/// Top down: a directory must be writable before what is in it can go.
+/// Works top down, because a directory must be writable before its entries can be deleted.
 fn make_writable_below(dir: &Path) -> Result<(), StoreError> {
     for entry in read_dir(dir)? {
         if entry.file_type().map_err(context("inspect", &entry.path()))?.is_dir() {
@@ -141,7 +141,7 @@ fn make_writable_below(dir: &Path) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Opens for reading what may be anybody's: a symbolic link is not followed, a pipe does not block.
+/// Opens an untrusted path for reading, without following a symbolic link or blocking on a FIFO.
 pub fn open_plain(path: &Path) -> Result<File, StoreError> {
     let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits() as i32;
     OpenOptions::new().read(true).custom_flags(flags).open(path).map_err(context("open", path))
@@ -152,7 +152,7 @@ pub fn hash_file(path: &Path) -> Result<(u64, Digest), StoreError> {
     hash_open(File::open(path).map_err(context("open", path))?, path)
 }
 
-/// The same of an open file.
+/// Like [`hash_file`], for a file that is already open.
 pub fn hash_open(mut file: File, path: &Path) -> Result<(u64, Digest), StoreError> {
     let mut hasher = blake3::Hasher::new();
     let mut chunk = vec![0; CHUNK_BYTES];
@@ -169,6 +169,6 @@ pub fn hash_open(mut file: File, path: &Path) -> Result<(u64, Digest), StoreErro
 
 /// Bytes an unprivileged process may still write on the file system of `path`.
 pub fn free_bytes(path: &Path) -> Result<u64, StoreError> {
-    let stat = rustix::fs::statvfs(path).map_err(|e| context("ask the free space of", path)(e.into()))?;
+    let stat = rustix::fs::statvfs(path).map_err(|e| context("get the free space of", path)(e.into()))?;
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }

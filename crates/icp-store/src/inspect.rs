@@ -1,10 +1,9 @@
-//! Looks at files that somebody else put on this node: what a package made of them would consist of, and a stamp of
-//! each file and directory by which a later change is noticed. Only reads.
+//! Inspects files that a user placed on this node, without modifying them. The result is a manifest, and a *stamp*
+//! (inode, mode, size and timestamps) of each file and directory, which reveals later changes.
 //!
-//! A hash says what a file was while it was read. Whether it stayed so is told by the stamps: they are taken before
-//! the first file is hashed and compared after the last one, and again by whoever takes the files over. The time of
-//! the last change of an inode cannot be set back by a program, but it moves in ticks; so nothing is hashed within
-//! the tick of its last change.
+//! A hash describes a file only at the time it was read. So the stamps are taken before the first file is hashed, and
+//! compared after the last one and again on adoption. A program cannot set an inode's ctime back, but the ctime
+//! advances in clock ticks. Hashing therefore starts only after the tick of the most recent change.
 
 use std::io;
 use std::path::{Component, Path, PathBuf};
@@ -18,53 +17,53 @@ use crate::error::StoreError;
 use crate::fsx;
 use crate::manifest::{FileEntry, Manifest};
 use crate::modes::{Modes, OWNER_EXECUTE};
-use crate::walk::{Purpose, Stamp, Tree, at, gone_is_changed, walk};
+use crate::walk::{Purpose, Stamp, Tree, at, missing_as_changed, walk};
 
-/// A file system's clock ticks at least as often as this.
+/// An upper bound on the granularity of file timestamps.
 const CLOCK_TICK: Duration = Duration::from_millis(20);
 
 /// Why files cannot become a package.
 #[derive(Debug, Error)]
 pub enum InspectError {
-    /// No such directory.
-    #[error("{} is not there", .0.display())]
+    /// The directory does not exist.
+    #[error("{} does not exist", .0.display())]
     Missing(PathBuf),
-    /// A directory without a file.
-    #[error("{} holds no file", .0.display())]
+    /// The directory contains no files.
+    #[error("{} contains no files", .0.display())]
     Empty(PathBuf),
-    /// Something that no package may hold.
+    /// An entry is not allowed in a package.
     #[error("`{path}` cannot be registered: {why}")]
     Refused {
-        /// Below the directory.
+        /// The path, relative to the inspected directory.
         path: String,
-        /// What is wrong, and what would be right.
+        /// The problem and its remedy.
         why: String,
     },
-    /// A file that is not what it was when the look at it began.
+    /// A file changed after the inspection started.
     #[error("`{path}` changed while it was hashed")]
     Changed {
-        /// Below the directory.
+        /// The path, relative to the inspected directory.
         path: String,
     },
-    /// A directory from which this node registers nothing.
+    /// The directory is outside this node's `icp.register-from`.
     #[error(
-        "{} is not below a directory of this node's icp.register-from = [{allowed}]: add one there, or put the files \
-         where packages lie",
+        "{} is not below a directory of this node's icp.register-from = [{allowed}]: add it to that key, or put the \
+         files in WORK-DIR/icp/NAME/VERSION",
         dir.display()
     )]
     NotAllowed {
         /// The directory.
         dir: PathBuf,
-        /// What the key holds.
+        /// The value of `icp.register-from`.
         allowed: String,
     },
-    /// The disk, a path, a limit.
+    /// An I/O error, an invalid path or an exceeded limit.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
 
 impl InspectError {
-    /// The state of the node, or of the file, in one word.
+    /// The state code of the node or file in a register report, such as `MISSING`.
     pub fn state(&self) -> &'static str {
         match self {
             Self::Missing(_) => "MISSING",
@@ -76,7 +75,7 @@ impl InspectError {
         }
     }
 
-    /// The file that is to blame, if it is one.
+    /// The file that caused the error, if any.
     pub fn file(&self) -> Option<&str> {
         match self {
             Self::Refused { path, .. } | Self::Changed { path } => Some(path),
@@ -86,23 +85,23 @@ impl InspectError {
     }
 }
 
-/// What a node found, as it tells a coordinator.
+/// The result of an inspection, as a node reports it to the coordinator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "lowercase")]
 pub enum Finding {
-    /// Files that could be a package.
+    /// The files can become a package.
     Found {
-        /// They.
+        /// Their manifest.
         files: Manifest,
     },
-    /// None.
+    /// The inspection failed.
     Refused {
-        /// In one word: `EMPTY`.
+        /// The state code, such as `EMPTY`.
         state: String,
-        /// The file that is to blame.
+        /// The file that caused the error, if any.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         file: Option<String>,
-        /// In a sentence.
+        /// The error message.
         error: String,
     },
 }
@@ -117,10 +116,10 @@ impl From<&InspectError> for Finding {
     }
 }
 
-/// Files as they were found, each hashed.
+/// The hashes and stamps of the files in a directory.
 #[derive(Debug, Clone)]
 pub struct Inspection {
-    /// What a package made of them consists of.
+    /// The manifest that a package of these files would have.
     pub manifest: Manifest,
     pub(crate) dir: PathBuf,
     pub(crate) purpose: Purpose,
@@ -128,7 +127,7 @@ pub struct Inspection {
 }
 
 impl Inspection {
-    /// Hashes every file below `dir`. `hashed` is told the path of each file when it has been read.
+    /// Hashes every file below `dir`, and calls `hashed` with each path after reading the file.
     pub(crate) fn take(
         dir: &Path,
         purpose: Purpose,
@@ -143,7 +142,7 @@ impl Inspection {
         wait_for_the_next_tick(&seen);
         for (path, _) in files {
             let file = at(dir, path);
-            let opened = fsx::open_plain(&file).map_err(|e| gone_is_changed(e, path))?;
+            let opened = fsx::open_plain(&file).map_err(|e| missing_as_changed(e, path))?;
             let (size, blake3) = fsx::hash_open(opened, &file)?;
             entries.push(FileEntry { path: path.clone(), size, blake3 });
             hashed(path);
@@ -172,14 +171,14 @@ impl Inspection {
         self.manifest.digest()
     }
 
-    /// Refused if a file or directory was changed, added or removed since the look.
+    /// Fails if a file or directory was changed, added or removed since the inspection.
     pub(crate) fn check_unchanged(&self) -> Result<(), InspectError> {
         self.compare(|stamp| stamp)
     }
 
-    /// The same, after the modes were changed.
+    /// Like [`Self::check_unchanged`], but ignores the changes that setting a mode causes.
     pub(crate) fn check_content_unchanged(&self) -> Result<(), InspectError> {
-        self.compare(Stamp::but_for_mode)
+        self.compare(Stamp::ignoring_mode)
     }
 
     fn compare(&self, relevant: impl Fn(Stamp) -> Stamp) -> Result<(), InspectError> {
@@ -190,7 +189,7 @@ impl Inspection {
         if let Some(added) = now.keys().find(|path| !self.seen.contains_key(*path)) {
             return Err(changed(added));
         }
-        // A file before the directories above it: they change with it.
+        // Search in reverse, to report a changed file rather than the parent directories that changed with it.
         let differs = |(path, stamp): &(&String, &Stamp)| {
             now.get(*path).is_none_or(|again| relevant(*again) != relevant(**stamp))
         };
@@ -201,8 +200,8 @@ impl Inspection {
     }
 }
 
-/// The directory by its real name, if it lies below one of `roots`. One that does not exist is only said to be missing
-/// where it would be allowed: the rest of the disk is nobody's business.
+/// Returns the canonical path of `dir` if it is below one of `roots`. A missing directory is reported as missing only
+/// below a root, so that callers cannot probe the rest of the disk.
 pub(crate) fn allowed_dir(dir: &Path, roots: &[PathBuf]) -> Result<PathBuf, InspectError> {
     let not_allowed = || {
         let allowed: Vec<String> = roots.iter().map(|root| root.display().to_string()).collect();
@@ -223,7 +222,7 @@ pub(crate) fn allowed_dir(dir: &Path, roots: &[PathBuf]) -> Result<PathBuf, Insp
     }
 }
 
-/// A change in the tick of the stamps would not move them, so the hashing begins in a later one.
+/// Waits out the tick of the most recent change, because another change in that tick would not alter the stamps.
 fn wait_for_the_next_tick(seen: &Tree) {
     let newest = seen.values().map(|stamp| stamp.changed).max().unwrap_or_default();
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Where everything is.
+//! Defines the paths of the package store within a node's work directory.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,7 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// Below `work_dir`.
+    /// Creates the layout for `work_dir`, without accessing the disk.
     pub fn new(work_dir: impl Into<PathBuf>) -> Self {
         Self { work_dir: work_dir.into() }
     }
@@ -25,72 +25,72 @@ impl Layout {
         dirs.iter().try_for_each(|dir| fsx::create_dirs(dir))
     }
 
-    /// The packages: `icp`.
+    /// The directory of published packages: `icp`.
     pub fn packages(&self) -> PathBuf {
         self.work_dir.join("icp")
     }
 
-    /// One package: `icp/<name>/<version>`. Name and version are checked again here: they become directories.
+    /// A package's directory: `icp/<name>/<version>`. Validates name and version, because they become path components.
     pub fn package(&self, name: &str, version: &str) -> Result<PathBuf, StoreError> {
         check_id(name)?;
         check_id(version)?;
         Ok(self.packages().join(name).join(version))
     }
 
-    /// Everything of ours that is not a package.
+    /// The directory of the store's internal files: `icp-store`.
     pub fn store(&self) -> PathBuf {
         self.work_dir.join("icp-store")
     }
 
-    /// All descriptors.
+    /// The directory of descriptors: `icp-store/descriptors`.
     pub fn descriptors(&self) -> PathBuf {
         self.store().join("descriptors")
     }
 
-    /// One descriptor. `@` occurs in no name and no version.
+    /// A package's descriptor file. The separator `@` cannot occur in a name or a version.
     pub fn descriptor(&self, name: &str, version: &str) -> Result<PathBuf, StoreError> {
         check_id(name)?;
         check_id(version)?;
         Ok(self.descriptors().join(format!("{name}@{version}.json")))
     }
 
-    /// What is being received.
+    /// The directory of packages that are being received: `icp-store/staging`.
     pub fn staging(&self) -> PathBuf {
         self.store().join("staging")
     }
 
-    /// What is being deleted.
+    /// The directory of packages that are being deleted: `icp-store/trash`.
     pub fn trash(&self) -> PathBuf {
         self.store().join("trash")
     }
 
-    /// All blobs.
+    /// The directory of hard links by content hash: `icp-store/blobs`.
     pub fn blobs(&self) -> PathBuf {
         self.store().join("blobs")
     }
 
-    /// One blob.
+    /// A blob's path, in a subdirectory named after the first two hex digits of its hash.
     pub fn blob(&self, digest: &Digest) -> PathBuf {
         let hex = digest.to_string();
         self.blobs().join(&hex[..2]).join(hex)
     }
 }
 
-/// A name, version or op that becomes one part of a path.
+/// Checks that a name, version or operation id is safe as one path component.
 pub fn check_id(id: &str) -> Result<(), PathError> {
-    let refuse = |why| PathError { path: id.to_owned(), why };
-    check_part(id).map_err(refuse)?;
+    let invalid = |why| PathError { path: id.to_owned(), why };
+    check_part(id).map_err(invalid)?;
     if id.contains('@') || id.starts_with('.') {
-        return Err(refuse("a name, version or operation id may not have `@` or start with a dot".into()));
+        return Err(invalid("a name, version or operation id may not have `@` or start with a dot".into()));
     }
     Ok(())
 }
 
-/// The op in a marker file of `dir`, if the directory is ours.
+/// Returns the operation id in the marker file of `dir`, if the store created the directory.
 pub fn marked_op(dir: &Path) -> Option<String> {
     let op = std::fs::read_to_string(dir.join(MARKER)).ok()?;
     (dir.file_name()?.to_str()? == op).then_some(op)
 }
 
-/// Name of the file that makes a directory below `staging` or `trash` ours: it holds the directory's own name.
+/// The file that marks a directory in `staging` or `trash` as the store's. It contains the directory's own name.
 pub const MARKER: &str = "op";

@@ -1,24 +1,26 @@
-//! A node's packages on disk: manifest, blobs, verify, publish by rename, fetch from peers.
+//! Stores a node's packages on disk: it receives, verifies, publishes and deletes them, and fetches them from peers.
 //!
 //! ```text
 //! <work-dir>/icp/<name>/<version>/        exactly the user's tree, read-only; the program's class path
-//! <work-dir>/icp-store/descriptors/       <name>@<version>.json: the op, the manifest; written before the rename
-//! <work-dir>/icp-store/staging/<op>/      what is being received: marker `op`, `tree/`, `parts/`, `before/`
-//! <work-dir>/icp-store/trash/<op>/        what is being deleted: marker `op`, `tree/`
-//! <work-dir>/icp-store/blobs/xx/<hash>    hard links to every verified file, by BLAKE3
+//! <work-dir>/icp-store/descriptors/       <name>@<version>.json: operation and manifest; written before the rename
+//! <work-dir>/icp-store/staging/<op>/      a package being received: marker `op`, `tree/`, `parts/`, `before/`
+//! <work-dir>/icp-store/trash/<op>/        a package being deleted: marker `op`, `tree/`
+//! <work-dir>/icp-store/blobs/xx/<hash>    hard links to verified files, by BLAKE3 hash
 //! ```
 //!
-//! A file is hashed while it is written, made durable, and linked into `blobs`. A package becomes visible by one
-//! rename, after everything below it is durable and its descriptor says whose it is. It goes by one rename into
-//! `trash`. A crash between any two steps leaves something the next start recognises by its op: nothing without
-//! our mark is ever touched. A blob whose link count is 1 belongs to no tree and may go at any time; who wants it takes
-//! a link first and looks at it then.
+//! `op` is the id of the operation that created a package.
 //!
-//! An executable file has an inode of its own, because links share their mode. It is served from its package.
+//! Each file is hashed while it is written, synced, and linked into `blobs`. One rename publishes a package, after all
+//! its files and its descriptor are durable. One rename into `trash` removes it. After a crash between any two steps,
+//! the sweep at startup recognises the leftovers by their descriptor or marker, and touches nothing that has neither.
 //!
-//! Files that a user put under `icp` by hand become a package where they lie: [`adopt`].
+//! A blob with a link count of 1 belongs to no package and may be deleted at any time. To use a blob, link it first
+//! and read it afterwards. An executable file has its own inode, because hard links share their mode. It is served from
+//! its package.
 //!
-//! This crate knows nothing of the cluster: what should be here is `jobmaster`'s business.
+//! Files that a user places under `icp` can become a package in place: see [`adopt`].
+//!
+//! This crate does not know the cluster's state. `jobmaster` decides which packages a node should have.
 
 pub mod adopt;
 pub mod descriptor;
@@ -69,20 +71,20 @@ pub use store::{DiskState, OnDisk, PackageStore, StoreOptions};
 pub use sweep::SweepReport;
 pub use verify::{FileState, VerifyReport};
 
-/// Named limits, each with the error a user gets.
+/// Limits on a package's size and paths.
 pub mod limits {
-    /// Files of one package: "has more than 4096 files".
+    /// Maximum number of files in a package.
     pub const MAX_FILES: usize = 4096;
-    /// Empty directories of one package: "has more than 4096 empty directories".
+    /// Maximum number of empty directories in a package.
     pub const MAX_EMPTY_DIRECTORIES: usize = 4096;
-    /// Bytes of a manifest as JSON: it must fit one value of the store with room to spare.
+    /// Maximum size of a manifest as JSON. It must fit into one value of the replicated store, with a margin.
     pub const MAX_MANIFEST_BYTES: usize = 1024 * 1024;
-    /// Bytes of one path inside a package.
+    /// Maximum length of a path within a package.
     pub const MAX_PATH_BYTES: usize = 1024;
-    /// Bytes of one part of a path: what file systems take.
+    /// Maximum length of one path component, as in common file systems.
     pub const MAX_PART_BYTES: usize = 255;
-    /// Directories above a file.
+    /// Maximum number of directories above a file.
     pub const MAX_DEPTH: usize = 64;
-    /// Free space a node keeps for everybody else; a package that would eat it is refused.
+    /// Default free space that a node reserves for other uses. A package that would need it is rejected.
     pub const DEFAULT_MIN_FREE_BYTES: u64 = 256 * 1024 * 1024;
 }

@@ -1,4 +1,4 @@
-//! What a package consists of: its files, sorted by path, each with size and hash; and the digest of that list.
+//! Defines a package's manifest, which lists its files by path with size and hash, and computes its digest.
 
 use std::collections::{HashMap, HashSet};
 
@@ -13,11 +13,11 @@ use crate::paths::{Tree, check_tree};
 /// One file of a package.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileEntry {
-    /// Relative path, `/` between parts.
+    /// The relative path, with `/` as the separator.
     pub path: String,
-    /// Bytes.
+    /// The size in bytes.
     pub size: u64,
-    /// Hash of its bytes.
+    /// The BLAKE3 hash of the content.
     pub blake3: Digest,
 }
 
@@ -99,7 +99,7 @@ impl Manifest {
     fn within_size_limit(self) -> Result<Self, StoreError> {
         if self.to_json().len() > MAX_MANIFEST_BYTES {
             return Err(StoreError::Limit(format!(
-                "the package's list of files is over {MAX_MANIFEST_BYTES} bytes"
+                "the package's list of files exceeds {MAX_MANIFEST_BYTES} bytes"
             )));
         }
         Ok(self)
@@ -110,12 +110,12 @@ impl Manifest {
         &self.files
     }
 
-    /// Bytes of all files.
+    /// The total size of all files.
     pub fn total_bytes(&self) -> u64 {
         self.files.iter().fold(0, |sum, f| sum.saturating_add(f.size))
     }
 
-    /// The package's identity. It is taken over a fixed binary form, so it never depends on how JSON is spelled.
+    /// The package's identity. It hashes a fixed binary encoding, so it does not depend on JSON formatting.
     /// Modes contribute only if there are any, so the digest of plain files is the same in every release.
     pub fn digest(&self) -> Digest {
         let mut hasher = blake3::Hasher::new();
@@ -139,13 +139,13 @@ impl Manifest {
         hasher.finalize().into()
     }
 
-    /// As JSON: an array of files, followed by the empty directories.
+    /// Serializes the manifest as a JSON array of the files, followed by the empty directories.
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("a list of plain structs always serialises")
     }
 }
 
-/// A hash has one size, and only the hash of nothing has none: files that no bytes can make are refused.
+/// Rejects impossible entries: equal hashes with different sizes, or size 0 with the hash of non-empty content.
 fn check_sizes(files: &[FileEntry]) -> Result<(), StoreError> {
     let mut sizes = HashMap::from([(Digest::of(b""), 0)]);
     for FileEntry { path, size, blake3 } in files {

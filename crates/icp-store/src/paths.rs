@@ -1,5 +1,5 @@
-//! Which paths a package may hold. Uploads come from anywhere: a path is taken only if it means the same file on
-//! every node and can never leave the package.
+//! Validates the paths in a package. Uploads are untrusted, so a path is accepted only if it names the same file on
+//! every node and cannot escape the package's directory.
 
 use std::collections::HashMap;
 
@@ -7,9 +7,9 @@ use thiserror::Error;
 
 use crate::limits::{MAX_DEPTH, MAX_PART_BYTES, MAX_PATH_BYTES};
 
-/// Why a path is refused. The path is quoted with its odd characters escaped.
+/// A path is invalid. The message quotes it with special characters escaped.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("path {path:?} is refused: {why}")]
+#[error("invalid path {path:?}: {why}")]
 pub struct PathError {
     /// The path.
     pub path: String,
@@ -17,46 +17,46 @@ pub struct PathError {
     pub why: String,
 }
 
-/// Checks one path: relative, `/` between parts, at most 255 bytes a part, no `.`, `..`, empty part, backslash,
-/// colon, control character, trailing dot or space, or Windows device name.
+/// Checks that a path is relative, separated by `/` and within the length and depth limits. It must have no `.`, `..`
+/// or empty component, backslash, colon, control character, trailing dot or space, or Windows device name.
 pub fn check_path(path: &str) -> Result<(), PathError> {
-    let refuse = |why: String| Err(PathError { path: shorten(path), why });
+    let invalid = |why: String| Err(PathError { path: shorten(path), why });
     if path.is_empty() {
-        return refuse("it is empty".into());
+        return invalid("it is empty".into());
     }
     if path.len() > MAX_PATH_BYTES {
-        return refuse(format!("it is longer than {MAX_PATH_BYTES} bytes"));
+        return invalid(format!("it is longer than {MAX_PATH_BYTES} bytes"));
     }
     if path.starts_with('/') {
-        return refuse("it is absolute".into());
+        return invalid("it is absolute".into());
     }
     if path.split('/').count() > MAX_DEPTH + 1 {
-        return refuse(format!("it is deeper than {MAX_DEPTH} directories"));
+        return invalid(format!("it is deeper than {MAX_DEPTH} directories"));
     }
     for part in path.split('/') {
         if let Err(why) = check_part(part) {
-            return refuse(why);
+            return invalid(why);
         }
     }
     Ok(())
 }
 
-/// Checks one part of a path; also used for package names and versions before they become directories.
+/// Checks one path component. Package names and versions are also checked with it before they become directories.
 pub fn check_part(part: &str) -> Result<(), String> {
     if part.is_empty() {
-        return Err("it has an empty part".into());
+        return Err("it has an empty component".into());
     }
     if part == "." || part == ".." {
-        return Err(format!("it has a part `{part}`"));
+        return Err(format!("it has the component `{part}`"));
     }
     if part.len() > MAX_PART_BYTES {
-        return Err(format!("it has a part longer than {MAX_PART_BYTES} bytes"));
+        return Err(format!("it has a component longer than {MAX_PART_BYTES} bytes"));
     }
     if let Some(c) = part.chars().find(|c| c.is_control() || matches!(c, '\\' | ':' | '/')) {
         return Err(format!("it has the character {c:?}"));
     }
     if part.ends_with('.') || part.ends_with(' ') {
-        return Err("it has a part that ends with a dot or a space".into());
+        return Err("it has a component that ends with a dot or a space".into());
     }
     if is_windows_device(part) {
         return Err(format!("`{part}` is a Windows device name"));
@@ -82,14 +82,14 @@ fn shorten(path: &str) -> String {
     }
 }
 
-/// Checks the paths of a whole package: each by itself, no path twice, none that differ only in case (directories
-/// too), none that is a file here and a directory there.
+/// Checks all paths of a package. Each must be valid and unique, no two files or directories may differ only in case,
+/// and no path may be both a file and a directory.
 pub fn check_tree<'a>(paths: impl IntoIterator<Item = &'a str>) -> Result<(), PathError> {
     let mut tree = Tree::default();
     paths.into_iter().try_for_each(|path| tree.add(path))
 }
 
-/// The paths of a package as they come, checked one by one: an upload is refused at its first bad path.
+/// Checks a package's paths incrementally, so that an upload is rejected at its first invalid path.
 #[derive(Debug, Default)]
 pub struct Tree {
     /// Lower-case prefix -> the prefix as first seen, and whether it is a file.
@@ -97,7 +97,7 @@ pub struct Tree {
 }
 
 impl Tree {
-    /// Takes one more file.
+    /// Checks a file's path against those added before, and records it.
     pub fn add(&mut self, path: &str) -> Result<(), PathError> {
         self.add_entry(path, true)
     }
@@ -124,7 +124,7 @@ impl Tree {
         let why = if other != prefix {
             format!("it differs from `{}` only in case", shorten(other))
         } else if is_file && *other_is_file {
-            "it is there twice".into()
+            "it occurs twice".into()
         } else if is_file || *other_is_file {
             format!("`{}` is a file and a directory", shorten(prefix))
         } else {

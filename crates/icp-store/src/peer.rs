@@ -1,4 +1,4 @@
-//! A client of another server node's HTTP API.
+//! Calls the package and blob routes of another server node's HTTP API.
 
 use std::time::Duration;
 
@@ -17,56 +17,56 @@ use crate::transport::{Transport, describe};
 
 /// How long a peer may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a peer may take for a small answer, or between two pieces of a large one.
+/// Maximum wait for a response, and between two chunks of its body.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a peer may take to say which files it has: a create waits for it.
+/// Timeout for asking a peer which files it has. It is short because a create waits for the response.
 const HAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why a peer gave nothing.
+/// Why a request to a peer failed.
 #[derive(Debug, Error)]
 pub enum PeerError {
-    /// The peer did not answer, or the connection broke.
+    /// The peer did not respond, or the connection failed.
     #[error("{peer}: {why}")]
     Unreachable {
-        /// Its address.
+        /// The peer's address.
         peer: String,
-        /// What happened.
+        /// The cause.
         why: String,
     },
-    /// The peer said no.
+    /// The peer responded with an error status.
     #[error("{peer}: {status}: {message}")]
     Refused {
-        /// Its address.
+        /// The peer's address.
         peer: String,
-        /// Its status.
+        /// The HTTP status code.
         status: u16,
-        /// Its words.
+        /// The first 300 characters of the response body.
         message: String,
     },
-    /// The peer gives the file to others just now.
+    /// The peer is busy sending the file to other nodes.
     #[error("{peer}: busy")]
     Busy {
-        /// Its address.
+        /// The peer's address.
         peer: String,
-        /// Nodes that it gave the file to: they have it, or will soon.
+        /// The nodes that it has sent or is sending the file to.
         holders: Vec<String>,
     },
-    /// The peer's answer makes no sense.
+    /// The peer's response is invalid.
     #[error("{peer}: {why}")]
     Nonsense {
-        /// Its address.
+        /// The peer's address.
         peer: String,
         /// What is wrong.
         why: String,
     },
 }
 
-/// Header of a request for a file: the `HOST:PORT` where the asking node itself serves files.
+/// Request header of a download: the `HOST:PORT` at which the requesting node itself serves files.
 pub const NODE_HEADER: &str = "x-node-address";
-/// Header of a request for a file: no other node gave it, so this one shall, however busy.
+/// Request header of a download: no other node provided the file, so the peer must send it even if it is busy.
 pub const INSIST_HEADER: &str = "x-insist";
-/// Header of the answer "busy": addresses of nodes that were given the file, parted by commas.
+/// Response header of a busy peer: the comma-separated addresses of the nodes that it sent the file to.
 pub const HOLDERS_HEADER: &str = "x-holders";
 
 /// A client for peers without TLS settings. [`Peers`] also supports TLS.
@@ -74,7 +74,7 @@ pub fn client() -> Client {
     build(&Transport::plain(), HeaderMap::new())
 }
 
-/// The same for a node that serves files at `address` itself: peers send others there.
+/// Like [`client`], for a node that serves files at `address`. Busy peers redirect other nodes there.
 pub fn client_of(address: &str) -> Client {
     let address = HeaderValue::from_str(address).ok();
     let header = address.map(|address| (HeaderName::from_static(NODE_HEADER), address));
@@ -107,7 +107,7 @@ impl Peers {
         Self { own_address: HeaderValue::from_str(address).ok(), ..self.clone() }
     }
 
-    /// How it connects.
+    /// The scheme and TLS settings of its connections.
     pub fn transport(&self) -> &Transport {
         &self.transport
     }
@@ -125,7 +125,7 @@ impl From<Client> for Peers {
     }
 }
 
-/// One peer.
+/// A client for one peer.
 #[derive(Debug, Clone)]
 pub struct Peer {
     peers: Peers,
@@ -138,7 +138,7 @@ impl Peer {
         Peers::from(client).at(address)
     }
 
-    /// Its address.
+    /// The peer's `HOST:PORT`.
     pub fn address(&self) -> &str {
         &self.address
     }
@@ -167,7 +167,7 @@ impl Peer {
         self.accept(response).await
     }
 
-    /// The manifest of a package on that node.
+    /// Fetches the manifest of a package on the peer.
     pub async fn manifest(&self, name: &str, version: &str) -> Result<Manifest, PeerError> {
         let response = self.get(&format!("/packages/{name}/{version}/manifest")).await?;
         response
@@ -176,7 +176,7 @@ impl Peer {
             .map_err(|e| PeerError::Nonsense { peer: self.address.clone(), why: e.to_string() })
     }
 
-    /// What is on that node's disk.
+    /// Lists the package directories on the peer's disk.
     pub async fn packages(&self) -> Result<Vec<OnDisk>, PeerError> {
         let response = self.get("/packages").await?;
         response
@@ -185,7 +185,7 @@ impl Peer {
             .map_err(|e| PeerError::Nonsense { peer: self.address.clone(), why: e.to_string() })
     }
 
-    /// What that node found for a register.
+    /// Fetches the result of the peer's inspection for the register operation `op`.
     pub async fn inspection(&self, name: &str, version: &str, op: &str) -> Result<Finding, PeerError> {
         let response = self.get(&format!("/packages/{name}/{version}/inspection?op={op}")).await?;
         response
@@ -194,7 +194,7 @@ impl Peer {
             .map_err(|e| PeerError::Nonsense { peer: self.address.clone(), why: e.to_string() })
     }
 
-    /// The bytes of a blob from `offset` on; with `insist` even if the peer is busy.
+    /// Requests a blob's bytes from `offset` on. With `insist`, the peer sends them even if it is busy.
     pub async fn blob(&self, digest: &Digest, offset: u64, insist: bool) -> Result<Response, PeerError> {
         let mut request = self.peers.client.get(self.url(&format!("/blobs/{digest}")));
         if let Some(address) = &self.peers.own_address {
@@ -212,13 +212,13 @@ impl Peer {
         let response = self.accept(response).await?;
         let expected = if offset == 0 { StatusCode::OK } else { StatusCode::PARTIAL_CONTENT };
         if response.status() != expected {
-            let why = format!("{} where {expected} is due", response.status());
+            let why = format!("unexpected status {}, expected {expected}", response.status());
             return Err(PeerError::Nonsense { peer: self.address.clone(), why });
         }
         Ok(response)
     }
 
-    /// Which of these files that node has.
+    /// Returns those of `digests` for which the peer has a file.
     pub async fn has(&self, digests: &[Digest]) -> Result<Vec<Digest>, PeerError> {
         let sent =
             self.peers.client.post(self.url("/blobs/have")).timeout(HAVE_TIMEOUT).json(digests).send().await;
@@ -229,9 +229,9 @@ impl Peer {
             .map_err(|e| PeerError::Nonsense { peer: self.address.clone(), why: e.to_string() })
     }
 
-    /// Makes that node the deploy coordinator of a package. `query` is the query string of the node API
-    /// (`origin=icp&nodes=all&timeout_ms=..`); a file is its path in the package and its bytes. The answer is the
-    /// node's status code and JSON, whatever they are.
+    /// Uploads a package, which makes the peer its deploy coordinator. `query` is the node API's query string
+    /// (`origin=icp&nodes=all&timeout_ms=..`), and `files` has each file's path and content. Returns the peer's status
+    /// code and JSON body, also for an error status.
     pub async fn put_package<S>(
         &self,
         name: &str,

@@ -1,25 +1,25 @@
-//! How a package becomes visible, and how it goes. Each is a list of steps; a crash after any of them leaves
-//! something that the sweep of the next start completes or takes back.
+//! Publishes, retires and replaces packages. Each operation is a sequence of steps. After a crash at any step, the
+//! sweep at the next startup completes the operation or rolls it back.
 //!
 //! ```text
-//! publish                               crash after it leaves          the sweep
-//! 1 modes of files and directories      staging                        deletes it (keeps it if the op goes on)
-//! 2 descriptor (op, inode, manifest)    a descriptor without its dir   deletes both
-//! 3 rename tree -> icp/name/version     the package, whole             keeps it
-//! 4 fsync of icp/name, icp              the package                    keeps it
-//! 5 mode of the package's directory     the package                    sets the mode
-//! 6 staging directory deleted           -
+//! publish                                  state after a crash             the sweep
+//! 1 set modes of files and directories     staged files                    deletes them, unless the op continues
+//! 2 write descriptor (op, inode, manifest) a descriptor without its dir    deletes both
+//! 3 rename tree -> icp/name/version        the complete package            keeps it
+//! 4 fsync icp/name, icp                    the package                     sets its directory's mode
+//! 5 set mode of the package's directory    the package                     keeps it
+//! 6 delete the staging directory           -
 //!
 //! retire
-//! 1 trash/<op> with its marker          an empty trash directory       deletes it
-//! 2 rename icp/name/version -> trash    a descriptor without its dir   deletes both
-//! 3 fsync of icp/name                   "                              "
-//! 4 descriptor deleted                  trash                          deletes it
-//! then, when the caller has said so to the store: empty_trash
-//!
-//! replace: retire, publish, empty_trash, all of one op. A crash in between leaves no copy; the one that was to take
-//! the place is still staged, and its files are blobs: the op takes them from there.
+//! 1 create trash/<op> with its marker      an empty trash directory        deletes it
+//! 2 rename icp/name/version -> trash       a descriptor without its dir    deletes both
+//! 3 fsync icp/name                         as after 2                      deletes both
+//! 4 delete the descriptor                  the files in the trash          deletes them
+//! The caller then updates the package's records, and calls empty_trash.
 //! ```
+//!
+//! A replacement is retire, publish and `empty_trash`, all under one op. A crash in between leaves no published copy.
+//! The new copy is still staged and its files are blobs, so the next attempt reuses them.
 
 use std::fs;
 use std::io;
@@ -34,7 +34,7 @@ use crate::staging::Sealed;
 use crate::store::PackageStore;
 
 impl Sealed {
-    /// Makes the package visible as `name`:`version`. Repeating it for the same op is harmless.
+    /// Makes the package visible as `name`:`version`. Idempotent for the same operation.
     pub fn publish(self, name: &str, version: &str) -> Result<(), StoreError> {
         let Some(publish) = Publish::new(self, name, version)? else { return Ok(()) };
         publish.set_modes()?;
@@ -45,8 +45,8 @@ impl Sealed {
         publish.clean_up()
     }
 
-    /// Takes the place of a damaged copy of the same op, which goes whole, with whatever else lies in it. For a
-    /// moment there is none: nothing may run on the package.
+    /// Replaces a damaged copy of the same operation, and deletes its whole directory, including any extra files. The
+    /// package is briefly absent, so no job may be using it.
     pub fn replace(self, name: &str, version: &str) -> Result<(), StoreError> {
         let (store, op) = (self.store.clone(), self.op.clone());
         store.retire(name, version, &op)?;
@@ -64,12 +64,12 @@ pub(crate) struct Publish {
 }
 
 impl Publish {
-    /// `None` if the op has published it already.
+    /// Returns `None` if the operation has already published the package.
     pub(crate) fn new(sealed: Sealed, name: &str, version: &str) -> Result<Option<Self>, StoreError> {
         let target = sealed.store.layout().package(name, version)?;
-        if let Some(there) = sealed.store.installed(name, version)? {
-            if there.op != sealed.op {
-                return Err(StoreError::OtherOp { expected: sealed.op, found: there.op });
+        if let Some(existing) = sealed.store.installed(name, version)? {
+            if existing.op != sealed.op {
+                return Err(StoreError::OtherOp { expected: sealed.op, found: existing.op });
             }
             fsx::delete_tree(&sealed.dir)?;
             return Ok(None);
@@ -119,7 +119,7 @@ impl Publish {
         fsx::sync_dir(&self.sealed.store.layout().packages())
     }
 
-    /// Last, because a directory that may not be written cannot be renamed to another parent.
+    /// Runs after the rename, because a read-only directory cannot be moved to another parent.
     pub(crate) fn protect(&self) -> Result<(), StoreError> {
         fsx::set_mode(&self.target, 0o555)
     }
@@ -130,9 +130,9 @@ impl Publish {
 }
 
 impl PackageStore {
-    /// Takes a package of `op` out of sight: from here on nothing new can open it, what is open stays readable.
-    /// False if it is not here (any more). A directory that is not ours is never touched, and a registered one is only
-    /// ours once it is [confirmed](PackageStore::confirm).
+    /// Moves the package of `op` to the trash. Files that are already open stay readable. Returns false if the package
+    /// is not installed. A directory that the store does not own is never touched; it owns a registered one only once
+    /// that is [confirmed](PackageStore::confirm).
     pub fn retire(&self, name: &str, version: &str, op: &str) -> Result<bool, StoreError> {
         let Some(retire) = Retire::new(self, name, version, op)? else { return Ok(false) };
         retire.make_trash()?;
@@ -142,7 +142,7 @@ impl PackageStore {
         Ok(true)
     }
 
-    /// Deletes what `op` retired, and the blobs nobody needs any more.
+    /// Deletes the files that `op` retired, and all unreferenced blobs.
     pub fn empty_trash(&self, op: &str) -> Result<(), StoreError> {
         check_id(op)?;
         fsx::delete_tree(&self.layout().trash().join(op))?;
@@ -168,11 +168,11 @@ impl Retire {
         op: &str,
     ) -> Result<Option<Self>, StoreError> {
         check_id(op)?;
-        let Some(there) = store.installed(name, version)? else { return Ok(None) };
-        if there.op != op {
-            return Err(StoreError::OtherOp { expected: op.into(), found: there.op });
+        let Some(existing) = store.installed(name, version)? else { return Ok(None) };
+        if existing.op != op {
+            return Err(StoreError::OtherOp { expected: op.into(), found: existing.op });
         }
-        if there.is_tentative() {
+        if existing.is_tentative() {
             return Err(StoreError::Tentative { name: name.into(), version: version.into() });
         }
         let layout = store.layout();

@@ -1,5 +1,5 @@
-//! Receiving a package: files are hashed while they are written, durable when they are finished, and only a whole
-//! verified tree can be published.
+//! Receives a package into a staging directory. Files are hashed while they are written and synced when complete. Only
+//! a complete, verified tree can be published.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -13,7 +13,7 @@ use crate::manifest::{FileEntry, Manifest};
 use crate::paths::Tree;
 use crate::store::PackageStore;
 
-/// One operation's receiving directory. Dropping it leaves the directory for a resumed fetch or for the sweep.
+/// The staging directory of one operation. Dropping it leaves the directory for a resumed fetch or for the sweep.
 #[derive(Debug)]
 pub struct Staging {
     pub(crate) store: PackageStore,
@@ -33,7 +33,7 @@ pub struct FileWriter {
     size: u64,
 }
 
-/// A part of a file that is being received and may be resumed: its bytes are hashed when it is whole.
+/// Appends to a partial file, whose transfer can be resumed. The content is hashed once it is complete.
 #[derive(Debug)]
 pub struct PartWriter {
     at: PathBuf,
@@ -41,7 +41,7 @@ pub struct PartWriter {
 }
 
 impl PartWriter {
-    /// Goes on at the end of the part, if there is one.
+    /// Opens the partial file for appending, and creates it if necessary.
     pub fn open(part: &Path) -> Result<Self, StoreError> {
         let file = File::options().create(true).append(true).open(part);
         Ok(Self { at: part.to_owned(), file: file.map_err(fsx::context("open", part))? })
@@ -59,13 +59,13 @@ pub struct Sealed {
     pub(crate) store: PackageStore,
     pub(crate) op: String,
     pub(crate) dir: PathBuf,
-    /// Its files.
+    /// The manifest of the staged files.
     pub manifest: Manifest,
 }
 
 impl Staging {
-    /// Opens the directory of `op`. The tree of an earlier try is put aside: as long as it is there its finished files
-    /// stay among the blobs, and its parts stay, so that nothing verified is fetched twice.
+    /// Opens the staging directory of `op`. An earlier attempt's tree is moved to `before`, which keeps its blobs
+    /// referenced. Its partial files are kept too, so that nothing is fetched twice.
     pub(crate) fn open(store: &PackageStore, op: &str) -> Result<Self, StoreError> {
         check_id(op)?;
         let dir = store.layout().staging().join(op);
@@ -97,7 +97,7 @@ impl Staging {
         Ok(entry)
     }
 
-    /// Takes a file from the blobs if a blob of that hash is here and still has the right bytes.
+    /// Stages a file from an intact local blob or package with the same hash. Returns false if there is none.
     pub fn reuse(&mut self, entry: &FileEntry) -> Result<bool, StoreError> {
         let Some(taken) = self.take_blob(entry)? else { return self.copy_indexed(entry) };
         if !blob_is_good(&taken, entry) {
@@ -110,7 +110,7 @@ impl Staging {
         Ok(true)
     }
 
-    /// A second name for the blob, if there is one: from then on it belongs to a tree, and may be read at leisure.
+    /// Links the blob into this directory, if it exists. The link protects it from collection while it is read.
     fn take_blob(&self, entry: &FileEntry) -> Result<Option<PathBuf>, StoreError> {
         let (blob, taken) = (self.store.layout().blob(&entry.blake3), self.dir.join("relink"));
         let _blobs = self.store.blobs();
@@ -121,12 +121,12 @@ impl Staging {
         }
     }
 
-    /// Where the bytes of a file being fetched go until they are whole.
+    /// The path of the partial file to which `entry` is downloaded.
     pub fn part(&self, entry: &FileEntry) -> PathBuf {
         self.dir.join("parts").join(entry.blake3.to_string())
     }
 
-    /// Takes a whole fetched part, after verifying each byte; a wrong one is deleted.
+    /// Verifies a completely downloaded file and adds it to the tree. A corrupt one is deleted.
     pub fn add_part(&mut self, entry: &FileEntry) -> Result<(), StoreError> {
         let part = self.part(entry);
         let (size, found) = fsx::hash_file(&part)?;
@@ -143,30 +143,30 @@ impl Staging {
         Ok(())
     }
 
-    /// Gives a verified file its name among the blobs. If a good blob is there already, the file becomes a link to
-    /// it; a damaged one is replaced.
+    /// Links a verified file into `blobs`. If an intact blob exists, the file is replaced by a link to it. A damaged
+    /// blob is replaced by the file.
     fn link_blob(&self, at: &Path, entry: &FileEntry) -> Result<(), StoreError> {
-        let Some(there) = self.link_new_blob(at, entry)? else { return Ok(()) };
-        if blob_is_good(&there, entry) {
-            fs::rename(&there, at).map_err(fsx::context("rename into", at))?;
+        let Some(existing) = self.link_new_blob(at, entry)? else { return Ok(()) };
+        if blob_is_good(&existing, entry) {
+            fs::rename(&existing, at).map_err(fsx::context("rename into", at))?;
         } else {
-            fs::remove_file(&there).map_err(fsx::context("delete", &there))?;
-            fsx::link_or_copy(at, &there).map_err(fsx::context("link", &there))?;
+            fs::remove_file(&existing).map_err(fsx::context("delete", &existing))?;
+            fsx::link_or_copy(at, &existing).map_err(fsx::context("link", &existing))?;
             let _blobs = self.store.blobs();
             let blob = self.store.layout().blob(&entry.blake3);
             blob.parent().map_or(Ok(()), fsx::create_dirs)?;
-            fs::rename(&there, &blob).map_err(fsx::context("rename into", &blob))?;
+            fs::rename(&existing, &blob).map_err(fsx::context("rename into", &blob))?;
         }
         // Renaming one link of a file over another link of it does nothing and leaves both names.
-        match fs::remove_file(&there) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => Err(fsx::context("delete", &there)(e)),
+        match fs::remove_file(&existing) {
+            Err(e) if e.kind() != io::ErrorKind::NotFound => Err(fsx::context("delete", &existing)(e)),
             _ => Ok(()),
         }
     }
 
-    /// Makes the file a blob; if one is there already, answers a second name for that.
+    /// Links the file into `blobs`. If that blob already exists, returns a new link to it instead.
     fn link_new_blob(&self, at: &Path, entry: &FileEntry) -> Result<Option<PathBuf>, StoreError> {
-        let (blob, there) = (self.store.layout().blob(&entry.blake3), self.dir.join("relink"));
+        let (blob, existing) = (self.store.layout().blob(&entry.blake3), self.dir.join("relink"));
         let _blobs = self.store.blobs();
         blob.parent().map_or(Ok(()), fsx::create_dirs)?;
         match fsx::link_or_copy(at, &blob) {
@@ -174,8 +174,8 @@ impl Staging {
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
             Err(e) => return Err(fsx::context("link", &blob)(e)),
         }
-        fsx::link_or_copy(&blob, &there).map_err(fsx::context("link", &there))?;
-        Ok(Some(there))
+        fsx::link_or_copy(&blob, &existing).map_err(fsx::context("link", &existing))?;
+        Ok(Some(existing))
     }
 
     fn claim(&mut self, path: &str) -> Result<PathBuf, StoreError> {
@@ -199,7 +199,7 @@ impl Staging {
         Ok(Sealed { store: self.store, op: self.op, dir: self.dir, manifest })
     }
 
-    /// Gives up: deletes what was received.
+    /// Deletes the staging directory and the blobs that only it referenced.
     pub fn discard(self) -> Result<(), StoreError> {
         fsx::delete_tree(&self.dir)?;
         self.store.collect_blobs().map(drop)
@@ -215,7 +215,7 @@ impl FileWriter {
         Ok(())
     }
 
-    /// Bytes so far.
+    /// The number of bytes written so far.
     pub fn size(&self) -> u64 {
         self.size
     }
@@ -228,7 +228,7 @@ impl FileWriter {
     }
 }
 
-/// True if the blob has the bytes its name says. It is read: a damaged blob must not spread.
+/// True if the blob matches the entry's size and hash. It is read in full, so that damage cannot spread.
 pub(crate) fn blob_is_good(blob: &Path, entry: &FileEntry) -> bool {
     fs::metadata(blob).is_ok_and(|m| m.len() == entry.size)
         && fsx::hash_file(blob).is_ok_and(|(size, hash)| size == entry.size && hash == entry.blake3)

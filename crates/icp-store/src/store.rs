@@ -1,4 +1,4 @@
-//! The packages of one node: what is there, what may come, what goes.
+//! Defines [`PackageStore`], which opens a node's package directories, lists them and starts transfers into them.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,7 +18,7 @@ use crate::staging::Staging;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
 pub struct StoreOptions {
-    /// A package is refused if less than this would be left free on the disk.
+    /// A package is rejected if it would leave fewer bytes than this free on the disk.
     pub min_free_bytes: u64,
 }
 
@@ -28,8 +28,8 @@ impl Default for StoreOptions {
     }
 }
 
-/// The store. Cheap to clone. Its calls block: use them off the async threads. One process at a time may own a
-/// work directory; the owner holds a lock on it (not taken here).
+/// The packages on one node's disk. Cheap to clone. Its methods block, so do not call them on async threads. The caller
+/// must hold the lock on the work directory, because only one process may use it at a time.
 #[derive(Debug, Clone)]
 pub struct PackageStore {
     inner: Arc<Inner>,
@@ -39,45 +39,45 @@ pub struct PackageStore {
 struct Inner {
     layout: Layout,
     options: StoreOptions,
-    /// Finds files that have no link among the blobs.
+    /// Finds files that have no link in `blobs`.
     file_index: FileIndex,
-    /// Held by whoever changes whose a registered directory is: a caller may give up waiting for such a change, and
-    /// the thread that makes it goes on.
-    hands: Mutex<()>,
-    /// Held while a blob gets a link or loses its last one, so that what is being taken is not taken for unneeded.
+    /// Serializes adopting, confirming and releasing. A caller may stop waiting for one of these while its thread
+    /// continues, so the caller's own locks are not enough.
+    adoption: Mutex<()>,
+    /// Held while a blob is linked or collected, so that a blob is not deleted just as it is reused.
     blobs: Mutex<()>,
 }
 
-/// A directory where packages are.
+/// A directory `icp/<name>/<version>`, which may or may not be a published package.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OnDisk {
-    /// Name, by its directory.
+    /// The name of the parent directory.
     pub name: String,
-    /// Version, by its directory.
+    /// The name of the directory; empty if `icp/<name>` is not a directory.
     pub version: String,
-    /// Whose it is.
+    /// Whether the store published it.
     pub state: DiskState,
 }
 
-/// Whose a directory is.
+/// Whether the store published a directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "state", rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum DiskState {
-    /// Published by us.
+    /// The store published or adopted it.
     Published {
-        /// By this operation.
+        /// The id of the operation that did so.
         op: String,
         /// Digest of the manifest.
         digest: Digest,
-        /// Bytes of all files.
+        /// Total size of the files.
         bytes: u64,
         /// Number of files.
         files: usize,
-        /// Registered, and not yet seen READY: the files are still their owner's.
+        /// Registered, but not yet seen READY: the files still belong to the user.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         tentative: bool,
     },
-    /// Put there by somebody else: never touched.
+    /// It has no valid descriptor, so the store never touches it.
     Unregistered,
 }
 
@@ -92,7 +92,7 @@ impl PackageStore {
                 layout,
                 options,
                 file_index,
-                hands: Mutex::new(()),
+                adoption: Mutex::new(()),
                 blobs: Mutex::new(()),
             }),
         })
@@ -102,20 +102,20 @@ impl PackageStore {
         &self.inner.file_index
     }
 
-    pub(crate) fn hands(&self) -> MutexGuard<'_, ()> {
-        self.inner.hands.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn adoption_lock(&self) -> MutexGuard<'_, ()> {
+        self.inner.adoption.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn blobs(&self) -> MutexGuard<'_, ()> {
         self.inner.blobs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Where everything is.
+    /// The paths of the store's directories.
     pub fn layout(&self) -> &Layout {
         &self.inner.layout
     }
 
-    /// Refuses a package that would leave too little space.
+    /// Fails if storing `need` bytes would leave less than the reserved free space.
     pub fn check_space(&self, need: u64) -> Result<(), StoreError> {
         self.layout().create_dirs()?;
         let free = fsx::free_bytes(&self.layout().store())?;
@@ -126,13 +126,13 @@ impl PackageStore {
         Ok(())
     }
 
-    /// Starts (or starts again) to receive the package of `op`.
+    /// Starts or resumes receiving the package of `op`.
     pub fn stage(&self, op: &str) -> Result<Staging, StoreError> {
         self.layout().create_dirs()?;
         Staging::open(self, op)
     }
 
-    /// Drops what an operation received, if anything.
+    /// Deletes an operation's staging directory, if it has one.
     pub fn discard(&self, op: &str) -> Result<(), StoreError> {
         let dir = self.layout().staging().join(op);
         if crate::layout::marked_op(&dir).is_some() {
@@ -142,14 +142,14 @@ impl PackageStore {
         Ok(())
     }
 
-    /// The descriptor of a published package; `None` if it is not here or not ours.
+    /// Returns the descriptor of a published package; `None` if the directory is missing or unregistered.
     pub fn installed(&self, name: &str, version: &str) -> Result<Option<Descriptor>, StoreError> {
         let dir = self.layout().package(name, version)?;
         let descriptor = Descriptor::read(self.layout(), name, version)?;
         Ok(descriptor.filter(|d| dir_inode(&dir) == Some(d.inode)))
     }
 
-    /// Every file of a package, for a class path, in order of the paths. Refused if the package is of another op.
+    /// Returns the package's files in path order, for a class path. Fails if the package belongs to another operation.
     pub fn class_path(&self, name: &str, version: &str, op: &str) -> Result<Vec<PathBuf>, StoreError> {
         let Some(descriptor) = self.installed(name, version)? else {
             return Err(StoreError::Absent { name: name.into(), version: version.into() });
@@ -167,7 +167,7 @@ impl PackageStore {
         linked.or_else(|| self.file_index().find(digest).next())
     }
 
-    /// The disk's truth: every `icp/<name>/<version>`, ours or not.
+    /// Lists every `icp/<name>/<version>` on the disk, whether published or not.
     pub fn list(&self) -> Result<Vec<OnDisk>, StoreError> {
         let mut found = Vec::new();
         for name_dir in fsx::read_dir_if_any(&self.layout().packages())? {
@@ -195,7 +195,7 @@ impl PackageStore {
                 bytes: d.manifest.total_bytes(),
                 files: d.manifest.files().len(),
             },
-            // A name that is no name of ours, or a descriptor that cannot be read: not to be touched either.
+            // A directory with an invalid name or an unreadable descriptor must not be touched either.
             Ok(None) | Err(_) => DiskState::Unregistered,
         }
     }

@@ -1,4 +1,4 @@
-//! What a start finds after a crash, and what nobody needs any more. Only what carries our own mark is touched.
+//! Recovers from a crash at startup, and deletes unreferenced files. It touches only what the store itself created.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,20 +12,20 @@ use crate::layout::{check_id, marked_op};
 use crate::store::PackageStore;
 use crate::verify::verify_tree;
 
-/// What a sweep did and saw.
+/// What a sweep deleted and what it skipped.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct SweepReport {
-    /// Staging and trash directories deleted, by op.
+    /// The operations whose staging or trash directories were deleted.
     pub deleted: Vec<String>,
-    /// Descriptors whose directory was gone (or replaced by somebody's): dropped.
+    /// Packages whose descriptors were deleted, because the directory was missing or had been replaced.
     pub dropped: Vec<String>,
-    /// Directories inside `icp-store` that do not carry our mark: left alone.
+    /// Unreadable descriptors and directories without a marker in `icp-store`, which were left in place.
     pub unknown: Vec<PathBuf>,
 }
 
 impl PackageStore {
-    /// Puts the disk in order after a start. `keep` says which operations go on: their staging stays. Must run
-    /// before anything is staged, and after every program of an earlier process is dead.
+    /// Completes or rolls back interrupted operations. It preserves the staging directories of those for which `keep`
+    /// is true. Must run before anything is staged, and after all jobs of an earlier process are dead.
     pub fn sweep(&self, keep: impl Fn(&str) -> bool) -> Result<SweepReport, StoreError> {
         let mut report = SweepReport::default();
         self.sweep_descriptors(&mut report)?;
@@ -46,12 +46,12 @@ impl PackageStore {
                 Ok(Some(descriptor)) => descriptor,
                 Ok(None) => continue,
                 Err(e) => {
-                    tracing::warn!(error = %e, "a package's descriptor cannot be read; the package stays UNREGISTERED");
+                    tracing::warn!(error = %e, "failed to read a package descriptor; the package stays UNREGISTERED");
                     report.unknown.push(path);
                     continue;
                 }
             };
-            if !self.settle(&descriptor)? {
+            if !self.recover(&descriptor)? {
                 report.dropped.push(format!("{}:{}", descriptor.name, descriptor.version));
                 if descriptor.is_tentative() {
                     self.release(&descriptor.name, &descriptor.version, &descriptor.op)?;
@@ -63,16 +63,16 @@ impl PackageStore {
         Ok(())
     }
 
-    /// True if the descriptor's package is there.
-    fn settle(&self, descriptor: &Descriptor) -> Result<bool, StoreError> {
+    /// Finishes an interrupted publication. Returns false if the descriptor's package is missing or was replaced.
+    fn recover(&self, descriptor: &Descriptor) -> Result<bool, StoreError> {
         let dir = self.layout().package(&descriptor.name, &descriptor.version)?;
         let Some(inode) = dir_inode(&dir) else { return Ok(false) };
         if descriptor.is_tentative() {
-            // Still its owner's: left as it is, whatever step a crash interrupted.
+            // The files still belong to the user. Leave them as they are, regardless of the step that was interrupted.
             return Ok(inode == descriptor.inode);
         }
         if inode != descriptor.inode {
-            // Not the directory we renamed: a restored backup, or somebody's. Ours only if every byte is.
+            // The directory was replaced, for example from a backup. Accept it only if it matches the manifest exactly.
             if !verify_tree(&dir, &descriptor.manifest)?.is_clean() {
                 return Ok(false);
             }
@@ -82,7 +82,7 @@ impl PackageStore {
         Ok(true)
     }
 
-    /// Operations that have something in staging or in the trash.
+    /// Returns the operations that have a directory in staging or in the trash.
     pub fn unfinished(&self) -> Result<BTreeSet<String>, StoreError> {
         let mut ops = BTreeSet::new();
         for parent in [self.layout().staging(), self.layout().trash()] {
@@ -91,7 +91,7 @@ impl PackageStore {
         Ok(ops)
     }
 
-    /// Deletes what is left of an operation that is over, without its blobs. False if there was nothing.
+    /// Deletes a finished operation's staging and trash directories, but not its blobs. Returns false if it has none.
     pub fn drop_unfinished(&self, op: &str) -> Result<bool, StoreError> {
         check_id(op)?;
         let mut found = false;
@@ -105,26 +105,25 @@ impl PackageStore {
         Ok(found)
     }
 
-    /// Deletes the blobs that no tree links to, neither a package's nor one that is being received; answers how many.
-    /// Who takes a blob links it first, and reads it then: it either is found here with a second link, or is not
-    /// found there.
+    /// Deletes the blobs that no published or staged tree links to, and returns their number. A reader links a blob
+    /// before it reads it, under the same lock: either this method sees the second link, or the reader finds no blob.
     pub fn collect_blobs(&self) -> Result<u64, StoreError> {
         let mut collected = 0;
-        let mut shelves = fsx::read_dir_if_any(&self.layout().blobs())?;
-        // Whatever else somebody put there is not ours.
-        shelves.retain(|shelf| shelf.file_type().is_ok_and(|kind| kind.is_dir()));
-        for shelf in shelves {
-            for blob in fsx::read_dir_if_any(&shelf.path())? {
-                let ours = blob.file_name().to_str().is_some_and(|n| n.parse::<crate::Digest>().is_ok());
+        let mut shards = fsx::read_dir_if_any(&self.layout().blobs())?;
+        // The store creates only directories here, so leave anything else alone.
+        shards.retain(|shard| shard.file_type().is_ok_and(|kind| kind.is_dir()));
+        for shard in shards {
+            for blob in fsx::read_dir_if_any(&shard.path())? {
+                let is_blob = blob.file_name().to_str().is_some_and(|n| n.parse::<crate::Digest>().is_ok());
                 let _blobs = self.blobs();
                 let unlinked = blob.metadata().is_ok_and(|m| m.is_file() && m.nlink() == 1);
-                if unlinked && ours {
+                if unlinked && is_blob {
                     collected += u64::from(fs::remove_file(blob.path()).is_ok());
                 }
             }
             let _blobs = self.blobs();
-            // Succeeds only on an empty shelf.
-            let _ = fs::remove_dir(shelf.path());
+            // Succeeds only if the directory is empty.
+            let _ = fs::remove_dir(shard.path());
         }
         Ok(collected)
     }
@@ -142,7 +141,7 @@ fn sweep_marked(
                 fsx::delete_tree(&entry.path())?;
                 report.deleted.push(op);
             }
-            // A crash between making the directory and marking it leaves it empty: then it is harmless.
+            // A crash between creating the directory and marking it leaves it empty, so it is safe to remove.
             None if fs::remove_dir(entry.path()).is_ok() => {}
             None => report.unknown.push(entry.path()),
         }

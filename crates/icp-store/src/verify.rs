@@ -1,4 +1,4 @@
-//! Reads a published package again and compares every byte with its manifest.
+//! Verifies a published package against its manifest.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,24 +12,24 @@ use crate::manifest::{FileEntry, Manifest};
 use crate::modes::is_executable;
 use crate::store::PackageStore;
 
-/// What became of one file.
+/// The result of verifying one file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum FileState {
-    /// As published.
+    /// The file matches the manifest.
     Ok,
-    /// Gone.
+    /// The file does not exist.
     Missing,
     /// Not in the manifest.
     Extra,
-    /// Other bytes, another executable bit, or another file type.
+    /// The content, the executable bit or the file type differs.
     Corrupt,
     /// It cannot be read.
     Unreadable,
 }
 
 impl FileState {
-    /// The word, as in JSON.
+    /// The state's name, as in JSON.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Ok => "OK",
@@ -44,7 +44,7 @@ impl FileState {
 /// The state of every file, by path.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct VerifyReport {
-    /// Path -> state.
+    /// The state of each file and empty directory, by relative path.
     pub files: BTreeMap<String, FileState>,
 }
 
@@ -54,7 +54,7 @@ impl VerifyReport {
         self.damage().next().is_none()
     }
 
-    /// What is not as published, by path.
+    /// Returns the entries whose state is not [`FileState::Ok`], in path order.
     pub fn damage(&self) -> impl Iterator<Item = (&str, FileState)> {
         let bad = self.files.iter().filter(|(_, state)| **state != FileState::Ok);
         bad.map(|(path, state)| (path.as_str(), *state))
@@ -62,7 +62,7 @@ impl VerifyReport {
 }
 
 impl PackageStore {
-    /// Verifies a published package.
+    /// Hashes every file of a published package, and also reports extra files.
     pub fn verify(&self, name: &str, version: &str) -> Result<VerifyReport, StoreError> {
         let Some(descriptor) = self.installed(name, version)? else {
             return Err(StoreError::Absent { name: name.into(), version: version.into() });
@@ -79,8 +79,8 @@ impl PackageStore {
         Ok(Some(verify_listed(&self.layout().package(name, version)?, &descriptor.manifest, Some(published))))
     }
 
-    /// Compares the copy that `op` published with a manifest that somebody else vouches for. `None` if nothing that
-    /// `op` published is here. A copy that is replaced meanwhile is read again.
+    /// Verifies the copy that `op` published against the caller's manifest instead of the local descriptor. Returns
+    /// `None` if this node has no copy from `op`. A copy that is replaced during the check is verified again.
     pub fn verify_against(
         &self,
         name: &str,
@@ -96,7 +96,7 @@ impl PackageStore {
             match published()? {
                 None => return Ok(None),
                 Some(after) if after.inode == before.inode => return report.map(Some),
-                // A repair took its place: it has an inode of its own.
+                // A different inode means that a repair replaced the copy.
                 Some(_) => {}
             }
         }
@@ -154,7 +154,7 @@ fn file_state(
 fn add_extras(dir: &Path, prefix: &str, report: &mut VerifyReport) -> Result<(), StoreError> {
     for entry in fsx::read_dir(dir)? {
         let path = format!("{prefix}{}", entry.file_name().to_string_lossy());
-        // Of the entry itself: a symbolic link is an extra, never followed.
+        // `file_type` does not follow symbolic links, so a link is reported as an extra file.
         if entry.file_type().is_ok_and(|t| t.is_dir()) {
             add_extras(&entry.path(), &format!("{path}/"), report)?;
         } else {

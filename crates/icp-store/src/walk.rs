@@ -1,5 +1,5 @@
-//! What lies below a directory, without reading a file: a stamp of each file and directory, and a refusal by name of
-//! what no package may hold or what could be changed behind it.
+//! Walks a directory and takes a stamp of each entry, without reading any file. It rejects entries that a package may
+//! not contain, or that could still be modified after adoption.
 
 use std::collections::BTreeMap;
 use std::fs::Metadata;
@@ -13,22 +13,22 @@ use crate::inspect::InspectError;
 use crate::limits::{MAX_DEPTH, MAX_FILES};
 use crate::paths::check_path;
 
-/// What the files are looked at for.
+/// What the inspected files will be used for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// To become the package where they lie: they must be this node's alone to change.
+    /// They become the package in place, so only this node may be able to change them.
     Adopt {
-        /// The file system that packages lie on.
+        /// The device of the file system that holds the packages.
         device: u64,
     },
-    /// To be copied.
+    /// They are copied into a new package.
     Copy,
 }
 
-/// By path below the directory; the directory itself has the empty path.
+/// Stamps by relative path. The directory itself has the empty path.
 pub(crate) type Tree = BTreeMap<String, Stamp>;
 
-/// What tells one content of a file or directory from another without reading it.
+/// The metadata that reveals a change to a file or directory without reading it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stamp {
     pub(crate) is_dir: bool,
@@ -46,25 +46,25 @@ impl Stamp {
             is_dir,
             inode: metadata.ino(),
             mode: metadata.mode() & 0o7777,
-            // Of a directory it says nothing.
+            // A directory's size does not reflect its content.
             size: if is_dir { 0 } else { metadata.len() },
             modified: (metadata.mtime(), metadata.mtime_nsec()),
             changed: (metadata.ctime(), metadata.ctime_nsec()),
         }
     }
 
-    /// The same but for what a change of the mode changes.
-    pub(crate) fn but_for_mode(self) -> Self {
+    /// Clears the fields that `chmod` changes.
+    pub(crate) fn ignoring_mode(self) -> Self {
         Self { mode: 0, changed: (0, 0), ..self }
     }
 }
 
-/// The path of something found below a directory.
+/// Joins a relative path to `dir`. The empty path is `dir` itself.
 pub(crate) fn at(dir: &Path, path: &str) -> PathBuf {
     if path.is_empty() { dir.into() } else { dir.join(path) }
 }
 
-pub(crate) fn gone_is_changed(error: StoreError, path: &str) -> InspectError {
+pub(crate) fn missing_as_changed(error: StoreError, path: &str) -> InspectError {
     match error {
         StoreError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound => {
             InspectError::Changed { path: path.into() }
@@ -73,7 +73,7 @@ pub(crate) fn gone_is_changed(error: StoreError, path: &str) -> InspectError {
     }
 }
 
-/// Looks at everything below `dir`.
+/// Returns the stamps of `dir` and of everything below it.
 pub(crate) fn walk(dir: &Path, purpose: Purpose) -> Result<Tree, InspectError> {
     let metadata = match dir.symlink_metadata() {
         Ok(metadata) => metadata,
@@ -83,55 +83,55 @@ pub(crate) fn walk(dir: &Path, purpose: Purpose) -> Result<Tree, InspectError> {
         Err(e) => return Err(fsx::context("inspect", dir)(e).into()),
     };
     if !metadata.is_dir() {
-        return Err(InspectError::Refused { path: ".".into(), why: "it is no directory".into() });
+        return Err(InspectError::Refused { path: ".".into(), why: "it is not a directory".into() });
     }
     let mut walk =
-        Walk { dir, purpose, me: rustix::process::geteuid().as_raw(), files: 0, seen: Tree::new() };
-    walk.take("", &metadata)?;
-    walk.below("", 0)?;
+        Walk { dir, purpose, uid: rustix::process::geteuid().as_raw(), files: 0, seen: Tree::new() };
+    walk.visit("", &metadata)?;
+    walk.visit_children("", 0)?;
     Ok(walk.seen)
 }
 
 struct Walk<'a> {
     dir: &'a Path,
     purpose: Purpose,
-    me: u32,
+    uid: u32,
     files: usize,
     seen: Tree,
 }
 
 impl Walk<'_> {
-    fn below(&mut self, prefix: &str, depth: usize) -> Result<(), InspectError> {
+    fn visit_children(&mut self, prefix: &str, depth: usize) -> Result<(), InspectError> {
         let here = at(self.dir, prefix);
-        for entry in fsx::read_dir(&here).map_err(|e| gone_is_changed(e, prefix))? {
+        for entry in fsx::read_dir(&here).map_err(|e| missing_as_changed(e, prefix))? {
             let name = entry.file_name();
             let shown = join(prefix, &name.to_string_lossy());
             let Some(name) = name.to_str() else {
-                return refuse(&shown, "its name is not UTF-8");
+                return reject(&shown, "its name is not UTF-8");
             };
             let path = join(prefix, name);
             let metadata = match entry.path().symlink_metadata() {
                 Ok(metadata) => metadata,
-                Err(e) => return Err(gone_is_changed(fsx::context("inspect", &entry.path())(e), &path)),
+                Err(e) => return Err(missing_as_changed(fsx::context("inspect", &entry.path())(e), &path)),
             };
-            self.take(&path, &metadata)?;
+            self.visit(&path, &metadata)?;
             if metadata.is_dir() {
                 if depth == MAX_DEPTH {
-                    return refuse(&path, &format!("it is deeper than {MAX_DEPTH} directories"));
+                    return reject(&path, &format!("it is deeper than {MAX_DEPTH} directories"));
                 }
-                self.below(&path, depth + 1)?;
+                self.visit_children(&path, depth + 1)?;
             }
         }
         Ok(())
     }
 
-    fn take(&mut self, path: &str, metadata: &Metadata) -> Result<(), InspectError> {
+    fn visit(&mut self, path: &str, metadata: &Metadata) -> Result<(), InspectError> {
         let kind = metadata.file_type();
         if kind.is_symlink() {
-            return refuse(path, "it is a symbolic link: put the file itself there");
+            return reject(path, "it is a symbolic link: replace it with the file itself");
         }
         if !kind.is_dir() && !kind.is_file() {
-            return refuse(path, "it is neither a regular file nor a directory");
+            return reject(path, "it is neither a regular file nor a directory");
         }
         if kind.is_file() {
             check_path(path).map_err(StoreError::from)?;
@@ -141,32 +141,32 @@ impl Walk<'_> {
             }
         }
         if let Purpose::Adopt { device } = self.purpose {
-            self.check_ours_to_change(path, metadata, device)?;
+            self.check_adoptable(path, metadata, device)?;
         }
         self.seen.insert(path.into(), Stamp::of(metadata));
         Ok(())
     }
 
-    /// What becomes a package where it lies must be on the packages' file system (it goes by a rename), must let
-    /// this process take the write permission away, and must have no other name through which it could be written.
-    fn check_ours_to_change(&self, path: &str, metadata: &Metadata, device: u64) -> Result<(), InspectError> {
+    /// Checks that an entry can be adopted in place. It must be on the packages' file system, because removal is a
+    /// rename. This process must be able to make it read-only, and a file must have no other hard link.
+    fn check_adoptable(&self, path: &str, metadata: &Metadata, device: u64) -> Result<(), InspectError> {
         let shown = if path.is_empty() { "." } else { path };
         if metadata.dev() != device {
-            return refuse(shown, "it is on another file system than the work-dir");
+            return reject(shown, "it is on another file system than the work-dir");
         }
-        if self.me != 0 && metadata.uid() != self.me {
+        if self.uid != 0 && metadata.uid() != self.uid {
             let why = format!(
                 "user {} owns it, and this node runs as user {}, which cannot make it read-only: chown it, or \
                  register with --from, which copies",
                 metadata.uid(),
-                self.me
+                self.uid
             );
-            return refuse(shown, &why);
+            return reject(shown, &why);
         }
         if metadata.is_file() && metadata.nlink() > 1 {
-            let why = "it has another name (a hard link) through which it could be changed: copy it, or register with \
+            let why = "it has another hard link through which it could be changed: copy it, or register with \
                        --from, which copies";
-            return refuse(shown, why);
+            return reject(shown, why);
         }
         Ok(())
     }
@@ -176,7 +176,7 @@ fn join(prefix: &str, name: &str) -> String {
     if prefix.is_empty() { name.into() } else { format!("{prefix}/{name}") }
 }
 
-fn refuse<T>(path: &str, why: &str) -> Result<T, InspectError> {
+fn reject<T>(path: &str, why: &str) -> Result<T, InspectError> {
     Err(InspectError::Refused { path: path.into(), why: why.into() })
 }
 
@@ -189,9 +189,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("x.jar"), "x").unwrap();
         let metadata = dir.path().metadata().unwrap();
-        let look = |purpose, me| {
-            let mut walk = Walk { dir: dir.path(), purpose, me, files: 0, seen: Tree::new() };
-            walk.below("", 0).map_err(|e| e.to_string())
+        let look = |purpose, uid| {
+            let mut walk = Walk { dir: dir.path(), purpose, uid, files: 0, seen: Tree::new() };
+            walk.visit_children("", 0).map_err(|e| e.to_string())
         };
         let here = Purpose::Adopt { device: metadata.dev() };
         look(here, metadata.uid()).unwrap();

@@ -266,7 +266,7 @@ async fn wrong_bytes_go_to_the_next_source_and_are_never_published() {
     let lies = serve(liar.clone()).await;
     let failure = fetcher.fetch(&source.wanted, std::slice::from_ref(&lies)).await.unwrap_err();
     assert!(matches!(&*failure, FetchError::NoSource { .. }), "{failure}");
-    assert!(failure.to_string().contains("wrong bytes"), "{failure}");
+    assert!(failure.to_string().contains("failed checksum verification"), "{failure}");
     assert!(store.list().unwrap().is_empty());
     let honest = serve(source.peer.clone()).await;
     fetcher.fetch(&source.wanted, &[lies, honest]).await.unwrap();

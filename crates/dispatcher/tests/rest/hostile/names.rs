@@ -12,8 +12,8 @@ pub fn bad_names(outside: &str) -> Vec<(Vec<u8>, &'static str)> {
         ("..\\..\\x", "'\\\\'"),
         ("a/../../x", "`..`"),
         ("....//x", "ends with a dot"),
-        ("a//b", "empty part"),
-        ("a/", "empty part"),
+        ("a//b", "empty component"),
+        ("a/", "empty component"),
         ("C:\\x", "':'"),
         ("C:x", "':'"),
         ("\\\\server\\share\\x", "'\\\\'"),
@@ -42,7 +42,7 @@ pub fn bad_names(outside: &str) -> Vec<(Vec<u8>, &'static str)> {
 /// Paths that cannot be in one package.
 pub fn clashes() -> [(&'static [&'static str], &'static str); 6] {
     [
-        (&["a", "a"], "there twice"),
+        (&["a", "a"], "occurs twice"),
         (&["A", "a"], "only in case"),
         (&["Lib/x", "lib/y"], "only in case"),
         (&["\u{e9}.jar", "\u{c9}.jar"], "only in case"),
