@@ -74,7 +74,7 @@ fn other(stated: &StatedRequest) -> StatedRequest {
 #[test]
 fn a_different_request_is_told_what_differs_and_who_took_the_first_and_when() {
     let s = setup();
-    let says = "triggerId t was used for a different request that d took at 1970-01-01T00:00:01Z; these fields \
+    let says = "triggerId t was used for a different request that d admitted at 1970-01-01T00:00:01Z; these fields \
                 differ: parallelism";
     let refusal = s.lookup(&other(&s.wish.stated)).unwrap_err();
     assert_eq!((refusal.class, refusal.text.as_str()), (Class::Different, says));
