@@ -1,4 +1,4 @@
-//! The bodies of Flink's answers, field for field, in Flink's order.
+//! Defines the bodies of Flink's REST responses, with the same fields in the same order.
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -18,112 +18,113 @@ pub const JOB_STATES: [&str; 11] = [
     "RECONCILING",
 ];
 
-/// `POST /jars/upload`.
+/// The response to `POST /jars/upload`.
 #[derive(Debug, Clone, Serialize)]
 pub struct JarUploaded {
-    /// A path whose last part is the jar id.
+    /// A path whose last segment is the JAR id.
     pub filename: String,
     /// Always `success`.
     pub status: &'static str,
 }
 
 impl JarUploaded {
-    /// Of this jar id.
+    /// Creates the response for a JAR id.
     pub fn of(jar_id: &str) -> Self {
         Self { filename: format!("{UPLOAD_DIRECTORY}/{jar_id}"), status: "success" }
     }
 }
 
-/// The directory that answers name; JARs live in the package store, clients take the part behind it.
+/// The directory in an upload's `filename`. It does not exist: JARs are stored as packages, and clients use only the
+/// last segment.
 pub const UPLOAD_DIRECTORY: &str = "/flink-web-upload";
 
-/// `GET /jars`.
+/// The response to `GET /jars`.
 #[derive(Debug, Clone, Serialize)]
 pub struct JarList {
-    /// Where this server is reached.
+    /// The base URL of this server.
     pub address: String,
-    /// Newest first.
+    /// The uploaded JARs, newest first.
     pub files: Vec<JarFile>,
 }
 
 /// One JAR of [`JarList`].
 #[derive(Debug, Clone, Serialize)]
 pub struct JarFile {
-    /// The jar id.
+    /// The id that other `/jars` routes take.
     pub id: String,
-    /// The uploaded name.
+    /// The file name that the client uploaded.
     pub name: String,
-    /// Milliseconds since the epoch.
+    /// The upload time, in milliseconds since the Unix epoch.
     pub uploaded: u64,
-    /// Its entry classes.
+    /// The entry classes from the JAR's manifest.
     pub entry: Vec<JarEntry>,
 }
 
-/// One entry class.
+/// An entry class of a [`JarFile`].
 #[derive(Debug, Clone, Serialize)]
 pub struct JarEntry {
-    /// The class.
+    /// The fully qualified class name.
     pub name: String,
-    /// Always null here.
+    /// Always null: Flink loads the class to get its description.
     pub description: Option<String>,
 }
 
-/// `POST /jars/:jarid/run`.
+/// The response to `POST /jars/:jarid/run`.
 #[derive(Debug, Clone, Serialize)]
 pub struct JarRun {
-    /// The job.
+    /// The id of the job that was created.
     pub jobid: String,
 }
 
-/// `GET /config`.
+/// The response to `GET /config`, which configures Flink's web UI.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Config {
-    /// Milliseconds between a page's refreshes.
+    /// The refresh interval of the web UI, in milliseconds.
     pub refresh_interval: u64,
-    /// The server's zone.
+    /// The name of the server's time zone.
     pub timezone_name: &'static str,
-    /// Its offset in milliseconds.
+    /// The time zone's offset from UTC, in milliseconds.
     pub timezone_offset: i64,
     /// Version of the server.
     pub flink_version: String,
     /// Revision of the server.
     pub flink_revision: String,
-    /// What a page may offer.
+    /// The actions that the web UI may offer.
     pub features: Features,
 }
 
-/// Part of [`Config`].
+/// The feature flags in [`Config`].
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Features {
-    /// Upload and run.
+    /// Whether JARs can be uploaded and run.
     pub web_submit: bool,
-    /// Cancel.
+    /// Whether jobs can be cancelled.
     pub web_cancel: bool,
-    /// Rescale.
+    /// Whether jobs can be rescaled.
     pub web_rescale: bool,
-    /// False: not a history server.
+    /// Whether this is a history server. Always false.
     pub web_history: bool,
 }
 
-/// `GET /overview`.
+/// The response to `GET /overview`.
 #[derive(Debug, Clone, Default, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Overview {
-    /// Processes that run jobs.
+    /// The number of processes that run jobs.
     pub taskmanagers: usize,
-    /// All slots.
+    /// The number of slots on those processes.
     pub slots_total: u64,
-    /// Free slots.
+    /// The number of free slots.
     pub slots_available: u64,
-    /// Jobs that are not terminal.
+    /// The number of jobs that are not in a terminal state.
     pub jobs_running: usize,
-    /// Finished jobs.
+    /// The number of finished jobs.
     pub jobs_finished: usize,
-    /// Cancelled jobs.
+    /// The number of cancelled jobs.
     pub jobs_cancelled: usize,
-    /// Failed jobs.
+    /// The number of failed jobs.
     pub jobs_failed: usize,
     /// Version of the server.
     pub flink_version: String,
@@ -131,24 +132,24 @@ pub struct Overview {
     pub flink_commit: String,
 }
 
-/// What the job answers are made of.
+/// The data from which the responses about a job are built.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JobFacts {
-    /// Job id.
+    /// The job id, as 32 hexadecimal digits.
     pub id: String,
-    /// Name.
+    /// The job's display name.
     pub name: String,
-    /// A name of [`JOB_STATES`].
+    /// One of [`JOB_STATES`].
     pub state: String,
-    /// Milliseconds since the epoch.
+    /// The start time, in milliseconds since the Unix epoch.
     pub start_ms: u64,
-    /// Milliseconds since the epoch, once terminal.
+    /// The end time, in milliseconds since the Unix epoch. `None` until the job is terminal.
     pub end_ms: Option<u64>,
-    /// Last change, milliseconds since the epoch.
+    /// The time of the last change, in milliseconds since the Unix epoch.
     pub modified_ms: u64,
-    /// When the job entered each state, as far as known.
+    /// The time at which the job entered each state, where it is known.
     pub timestamps: Vec<(String, u64)>,
-    /// Parallelism.
+    /// The job's parallelism.
     pub parallelism: u32,
 }
 
@@ -161,12 +162,12 @@ impl JobFacts {
         self.end_ms.map_or(json!(-1), |ms| json!(ms))
     }
 
-    /// Element of `GET /jobs`.
+    /// Builds the job's entry in `GET /jobs`.
     pub fn id_with_status(&self) -> Value {
         json!({ "id": self.id, "status": self.state })
     }
 
-    /// Element of `GET /jobs/overview`. The job's one process counts as its one task.
+    /// Builds the job's entry in `GET /jobs/overview`. The job's process counts as its only task.
     pub fn overview(&self, now_ms: u64) -> Value {
         json!({
             "jid": self.id,
@@ -183,7 +184,7 @@ impl JobFacts {
         })
     }
 
-    /// `GET /jobs/:jobid`. There are no vertices: the job is a process, not a graph.
+    /// Builds the response to `GET /jobs/:jobid`. It has no vertices, because the job is a process and not a graph.
     pub fn details(&self, now_ms: u64) -> Value {
         let stamp = |state: &str| {
             let of_state = self.timestamps.iter().find(|(name, _)| name == state);
@@ -213,7 +214,7 @@ impl JobFacts {
         })
     }
 
-    /// The plan of the job, which has no nodes: the job is a process, not a graph.
+    /// Builds the job's plan. It has no nodes, because the job is a process and not a graph.
     pub fn plan(&self) -> Value {
         json!({ "jid": self.id, "name": self.name, "type": "STREAMING", "nodes": [] })
     }
@@ -267,25 +268,25 @@ const VERTEX_STATES: [&str; 10] = [
 /// Whether an asynchronous operation has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum QueueStatus {
-    /// It goes on.
+    /// The operation has no result yet.
     InProgress,
-    /// It ended, well or not.
+    /// The operation succeeded or failed.
     Completed,
 }
 
 impl QueueStatus {
-    /// `{"id": ...}`.
+    /// Returns the status as `{"id": ...}`.
     pub fn to_json(self) -> Value {
         json!({ "id": match self { Self::InProgress => "IN_PROGRESS", Self::Completed => "COMPLETED" } })
     }
 }
 
-/// `{"request-id": ...}`, the answer of every trigger.
+/// Builds `{"request-id": ...}`, the response to a request that triggers an asynchronous operation.
 pub fn trigger_response(id: &str) -> Value {
     json!({ "request-id": id })
 }
 
-/// A failure as Flink's asynchronous results show it.
+/// Builds the failure in the result of an asynchronous operation.
 pub fn failure_cause(class: &str, stack_trace: &str) -> Value {
     json!({ "failure-cause": { "class": class, "stack-trace": stack_trace } })
 }

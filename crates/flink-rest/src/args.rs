@@ -1,6 +1,6 @@
-//! Program arguments in one string, split as Flink splits them.
+//! Splits a string into program arguments by Flink's rules.
 
-/// Splits a command line: words at white space, `"..."` and `'...'` keep theirs, every quote is dropped.
+/// Splits a command line at white space, except inside `"..."` and `'...'`. All quote characters are removed.
 pub fn split_command_line(text: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut rest = text.trim_start();
@@ -9,7 +9,7 @@ pub fn split_command_line(text: &str) -> Vec<String> {
             match closing_quote(rest, first) {
                 Some(end) => end,
                 None => {
-                    // An open quote is no quote.
+                    // An unterminated quote is ignored.
                     rest = &rest[1..];
                     continue;
                 }
@@ -23,12 +23,12 @@ pub fn split_command_line(text: &str) -> Vec<String> {
     words
 }
 
-/// The same for a line that may state nothing.
+/// Like [`split_command_line`], but returns `None` if there are no arguments.
 pub fn command_line(text: &str) -> Option<Vec<String>> {
     Some(split_command_line(text)).filter(|words| !words.is_empty())
 }
 
-/// Index behind the quote that closes the one `text` starts with; at least one character lies between.
+/// Returns the index after the quote that closes the one at the start of `text`. The quoted text cannot be empty.
 fn closing_quote(text: &str, quote: char) -> Option<usize> {
     let after_first = text.char_indices().nth(2)?.0;
     text[after_first..].find(quote).map(|at| after_first + at + 1)

@@ -1,8 +1,8 @@
-//! `/jobs/:jobid/checkpoints` of a job that makes none, as Flink answers for a streaming job without checkpointing.
+//! Builds Flink's `/jobs/:jobid/checkpoints` response for a streaming job with checkpointing disabled.
 
 use serde_json::{Value, json};
 
-/// The answer: nothing counted, nothing measured, nothing remembered.
+/// Returns checkpoint statistics with zero counts and an empty history.
 pub fn none() -> Value {
     let not_measured = summary(&json!("NaN"));
     json!({

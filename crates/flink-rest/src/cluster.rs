@@ -1,7 +1,8 @@
-//! A client of a real Flink cluster: which jobs it has, how they ended, and whether it would know one again.
+//! Calls the REST API of a Flink cluster: lists its jobs, reads their failures, and finds out whether it would reject a
+//! duplicate submission.
 //!
-//! One of several addresses answers: each JobManager of a cluster with high availability serves REST, and asks the one
-//! that leads.
+//! The client fails over between addresses. With high availability, every JobManager serves the REST API and forwards
+//! to the leader.
 
 mod address;
 mod application;
@@ -24,68 +25,68 @@ use tls_kit::Tls;
 
 use self::address::Address;
 
-/// How long one answer may take: a JobManager that starts or collects garbage is slow, not gone.
-const ANSWER: Duration = Duration::from_secs(10);
-/// How long an upload, or a forwarded request or response, may transfer nothing.
-const SILENCE: Duration = Duration::from_secs(60);
-/// The oldest version whose REST is as ours expects it.
+/// The timeout of one request. It allows for a JobManager that is starting or collecting garbage.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long an upload, or a forwarded request or response, may be idle.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The oldest Flink version whose REST API this client supports.
 const OLDEST: (u32, u32) = (1, 18);
-/// Before each cause of a Java exception.
+/// The prefix of each cause in a Java stack trace.
 const CAUSE: &str = "Caused by: ";
-/// Before what a JobManager tells of an exception of its own.
+/// The prefix with which a JobManager reports one of its own exceptions.
 const ON_SERVER_SIDE: &str = "<Exception on server side:";
-/// Longest name of a JobManager process that is kept.
+/// The maximum length of a JobManager's process name, in bytes. A longer name is ignored.
 const MAX_NAME: usize = 64;
 
-/// Why a Flink cluster did not do what it was asked for.
+/// The failure of a request to a Flink cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ClusterError {
-    /// No address answers, or no JobManager leads. What was asked for may have been done.
-    #[error("Flink does not answer: {0}")]
+    /// No address responded, or no JobManager is the leader. The outcome of the request is unknown.
+    #[error("Flink is unavailable: {0}")]
     Silent(String),
-    /// There is nothing to send.
-    #[error("{0} cannot be read: {1}")]
+    /// The local file to upload could not be read. Holds its path and the error.
+    #[error("failed to read {0}: {1}")]
     Unreadable(String, String),
-    /// It refused.
-    #[error("Flink refused: {text}")]
+    /// Flink rejected the request.
+    #[error("Flink rejected the request: {text}")]
     Refused {
         /// The HTTP status.
         status: StatusCode,
-        /// Its reason, as [`root_cause`] tells it.
+        /// The reason, as extracted by [`root_cause`].
         text: String,
     },
 }
 
-/// What a cluster says about itself.
+/// The version and the relevant settings of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct About {
-    /// Its version, such as `1.20.5`.
+    /// The Flink version, such as `1.20.5`.
     pub version: String,
-    /// The JobManager process that answered: each draws a directory of its own for uploads when it starts.
+    /// Identifies the JobManager process that responded, by the upload directory that it names at random on startup.
     pub job_manager: Option<String>,
-    /// Whether other JobManagers stand by.
-    is_available: bool,
-    /// Whether it remembers the results of its jobs for good.
+    /// Whether high availability is enabled.
+    is_highly_available: bool,
+    /// Whether the cluster keeps job results permanently.
     keeps_results: bool,
 }
 
 impl About {
-    /// True if a job of this id that was submitted while that JobManager ran would still be refused as a duplicate,
-    /// even if it has ended since. Without high availability a process remembers as long as it lives; with it only the
-    /// results that are kept count.
+    /// Returns true if the cluster would reject, as a duplicate, the id of a job that was submitted while `job_manager`
+    /// was running, even if that job has ended. Without high availability, this holds until the JobManager restarts.
+    /// With it, this holds only if job results are kept.
     pub fn remembers(&self, job_manager: Option<&str>) -> bool {
-        match self.is_available {
+        match self.is_highly_available {
             true => self.keeps_results,
             false => job_manager.is_some() && job_manager == self.job_manager.as_deref(),
         }
     }
 
-    /// Refuses a version whose REST is another one.
+    /// Fails if the Flink version is too old.
     pub fn check(&self) -> Result<(), String> {
         match version_of(&self.version) {
             Some(version) if version >= OLDEST => Ok(()),
             _ => Err(format!(
-                "this is Flink {}; wants {}.{} or newer, whose REST knows jobs by ids that are given",
+                "Flink {} is not supported; upgrade to {}.{} or newer, whose REST API accepts client-assigned job ids",
                 self.version, OLDEST.0, OLDEST.1
             )),
         }
@@ -99,7 +100,7 @@ impl About {
             !version.starts_with("1.") && forgets("application-result-store.delete-on-commit");
         let directory = get("web.tmpdir").and_then(|path| path.rsplit('/').next());
         Self {
-            is_available: !kind.eq_ignore_ascii_case("NONE"),
+            is_highly_available: !kind.eq_ignore_ascii_case("NONE"),
             keeps_results: !forgets("job-result-store.delete-on-commit") && !forgets_applications,
             job_manager: directory.filter(|name| name.len() <= MAX_NAME).map(Into::into),
             version,
@@ -107,17 +108,17 @@ impl About {
     }
 }
 
-/// A Flink cluster.
+/// A client of one Flink cluster.
 #[derive(Debug)]
 pub struct Cluster {
     http: Client,
     /// For uploads and forwarded requests. It has no timeout and follows no redirects: use it through `transfer`.
     stream: Client,
-    /// For what may be silent for long.
-    patient: Client,
+    /// For requests that run main(), which can be idle for a long time.
+    long_running: Client,
     addresses: Vec<Address>,
     tls: Option<Tls>,
-    /// The one that answered last.
+    /// The index of the address that responded last.
     at: AtomicUsize,
 }
 
@@ -133,37 +134,37 @@ impl Cluster {
     pub fn with_tls(addresses: &[String], tls: Option<Tls>) -> Result<Self, String> {
         let addresses = Address::parse_all(addresses)?;
         if addresses.is_empty() {
-            return Err("no address".into());
+            return Err("no address is configured".into());
         }
         if let Some(plain) = addresses.iter().find(|address| tls.is_some() && !address.is_https()) {
             return Err(format!("{plain} would not use the configured TLS files; write it with https://"));
         }
         let client = || connection::client(&addresses, tls.as_ref());
-        let http = client().timeout(ANSWER).build();
-        let stream = client().tcp_user_timeout(SILENCE).redirect(Policy::none()).build();
-        let patient = client().tcp_keepalive(SILENCE).build();
+        let http = client().timeout(REQUEST_TIMEOUT).build();
+        let stream = client().tcp_user_timeout(IDLE_TIMEOUT).redirect(Policy::none()).build();
+        let long_running = client().tcp_keepalive(IDLE_TIMEOUT).build();
         let failed = |error: reqwest::Error| error.to_string();
-        let (http, stream, patient) =
-            (http.map_err(failed)?, stream.map_err(failed)?, patient.map_err(failed)?);
-        Ok(Self { http, stream, patient, addresses, tls, at: AtomicUsize::new(0) })
+        let (http, stream, long_running) =
+            (http.map_err(failed)?, stream.map_err(failed)?, long_running.map_err(failed)?);
+        Ok(Self { http, stream, long_running, addresses, tls, at: AtomicUsize::new(0) })
     }
 
-    /// The address that answered last.
+    /// Returns the address that responded last.
     fn last_good(&self) -> &Address {
         &self.addresses[self.at.load(Ordering::Relaxed) % self.addresses.len()]
     }
 
-    /// `HOST:PORT` of the address that answered last.
+    /// Returns `HOST:PORT` of the address that responded last.
     pub fn address(&self) -> String {
         self.last_good().authority()
     }
 
-    /// The path prefix of that address, such as `/flink`; empty if it has none.
+    /// Returns the path prefix of the address that responded last, such as `/flink`, or an empty string.
     pub fn path_prefix(&self) -> &str {
         self.last_good().prefix()
     }
 
-    /// Whether that address is an `https` URL.
+    /// Returns true if the address that responded last is an `https` URL.
     pub fn is_https(&self) -> bool {
         self.last_good().is_https()
     }
@@ -173,22 +174,22 @@ impl Cluster {
         self.tls.as_ref()
     }
 
-    /// What it says about itself.
+    /// Reads the cluster's version and settings.
     pub async fn about(&self) -> Result<About, ClusterError> {
         #[derive(Deserialize)]
         struct Setting {
             key: String,
             value: String,
         }
-        let config = self.ask(Method::GET, "/config").await?;
-        let version = config["flink-version"].as_str().unwrap_or("of no version").to_owned();
-        let settings = self.ask(Method::GET, "/jobmanager/config").await?;
+        let config = self.call_any(Method::GET, "/config").await?;
+        let version = config["flink-version"].as_str().unwrap_or("(unknown version)").to_owned();
+        let settings = self.call_any(Method::GET, "/jobmanager/config").await?;
         let settings: Vec<Setting> = serde_json::from_value(settings).unwrap_or_default();
         let settings = settings.into_iter().map(|setting| (setting.key, setting.value)).collect();
         Ok(About::of(version, &settings))
     }
 
-    /// The states of all jobs it knows, by their ids.
+    /// Returns the state of every job that the cluster knows, by job id.
     pub async fn jobs(&self) -> Result<HashMap<String, String>, ClusterError> {
         #[derive(Deserialize)]
         struct Jobs {
@@ -199,28 +200,28 @@ impl Cluster {
             id: String,
             status: String,
         }
-        let found = self.ask(Method::GET, "/jobs").await?;
+        let found = self.call_any(Method::GET, "/jobs").await?;
         let found: Jobs = serde_json::from_value(found)
-            .map_err(|error| ClusterError::Silent(format!("its list of jobs cannot be read: {error}")))?;
+            .map_err(|error| ClusterError::Silent(format!("failed to parse the job list: {error}")))?;
         Ok(found.jobs.into_iter().map(|job| (job.id, job.status)).collect())
     }
 
-    /// What it answers to a GET.
+    /// Sends a GET request and returns the JSON response.
     pub async fn get(&self, path: &str) -> Result<Value, ClusterError> {
-        self.ask(Method::GET, path).await
+        self.call_any(Method::GET, path).await
     }
 
-    /// Asks for a job's end. One that is over or unknown needs none.
+    /// Cancels a job. Succeeds if the job has already ended or is unknown.
     pub async fn cancel(&self, job: &str) -> Result<(), ClusterError> {
-        match self.ask(Method::PATCH, &format!("/jobs/{job}?mode=cancel")).await {
+        match self.call_any(Method::PATCH, &format!("/jobs/{job}?mode=cancel")).await {
             Err(ClusterError::Refused { status: StatusCode::NOT_FOUND | StatusCode::CONFLICT, .. }) => Ok(()),
             done => done.map(drop),
         }
     }
 
-    /// Why a job failed: the exception's class, and the first line of it and of what caused it.
+    /// Returns why a job failed: the exception's class, and the first lines of the exception and of its root cause.
     pub async fn failure(&self, job: &str) -> Result<(String, String), ClusterError> {
-        let found = self.ask(Method::GET, &format!("/jobs/{job}/exceptions?maxExceptions=1")).await?;
+        let found = self.call_any(Method::GET, &format!("/jobs/{job}/exceptions?maxExceptions=1")).await?;
         let entry = &found["exceptionHistory"]["entries"][0];
         let trace = entry["stacktrace"].as_str().or_else(|| found["root-exception"].as_str());
         let cause = root_cause(trace.unwrap_or_default());
@@ -228,29 +229,29 @@ impl Cluster {
         Ok((class, cause))
     }
 
-    /// Asks each address in turn, from the last good one on.
-    async fn ask(&self, method: Method, path: &str) -> Result<Value, ClusterError> {
+    /// Sends a request to each address until one responds, starting with the one that responded last.
+    async fn call_any(&self, method: Method, path: &str) -> Result<Value, ClusterError> {
         let first = self.at.load(Ordering::Relaxed);
         let mut reasons = Vec::new();
         for next in 0..self.addresses.len() {
             let at = (first + next) % self.addresses.len();
-            match self.ask_one(&self.addresses[at], method.clone(), path).await {
-                Err(ClusterError::Silent(why)) => reasons.push(why),
-                answered => {
+            match self.call_one(&self.addresses[at], method.clone(), path).await {
+                Err(ClusterError::Silent(reason)) => reasons.push(reason),
+                result => {
                     self.at.store(at, Ordering::Relaxed);
-                    return answered;
+                    return result;
                 }
             }
         }
         Err(ClusterError::Silent(reasons.join("; ")))
     }
 
-    async fn ask_one(&self, address: &Address, method: Method, path: &str) -> Result<Value, ClusterError> {
+    async fn call_one(&self, address: &Address, method: Method, path: &str) -> Result<Value, ClusterError> {
         read(address, self.http.request(method, address.url(path))).await
     }
 }
 
-/// The major and minor number of a version such as `2.4-SNAPSHOT`.
+/// Parses the major and minor number of a version such as `2.4-SNAPSHOT`.
 fn version_of(version: &str) -> Option<(u32, u32)> {
     let mut parts = version.split(['.', '-']).map(|part| part.parse().ok());
     parts.next().flatten().zip(parts.next().flatten())
@@ -263,21 +264,22 @@ async fn read(address: &Address, call: RequestBuilder) -> Result<Value, ClusterE
 
 /// Parses a JSON response, or the error that it reports.
 async fn parse(address: &Address, sent: Result<reqwest::Response, String>) -> Result<Value, ClusterError> {
-    let silent = |why: String| ClusterError::Silent(format!("{address}: {why}"));
-    let answer = sent.map_err(silent)?;
-    let status = answer.status();
-    let body = axum::body::to_bytes(transfer::receive(answer, SILENCE), usize::MAX).await;
+    let silent = |reason: String| ClusterError::Silent(format!("{address}: {reason}"));
+    let response = sent.map_err(silent)?;
+    let status = response.status();
+    let body = axum::body::to_bytes(transfer::receive(response, IDLE_TIMEOUT), usize::MAX).await;
     let body = body.map_err(|error| silent(innermost(&error)))?;
     let json: Option<Value> = serde_json::from_slice(&body).ok();
     if status.is_success() {
-        return json.ok_or_else(|| silent("its answer is no JSON: is this a Flink?".into()));
+        return json
+            .ok_or_else(|| silent("the response is not JSON; check that this is Flink's REST port".into()));
     }
-    // What nobody expected comes second, behind "Internal server error."
+    // An unexpected exception is the last entry, after "Internal server error."
     let errors = json.as_ref().and_then(|json| json["errors"].as_array());
-    let said = errors.and_then(|errors| errors.last()?.as_str()).map(without_envelope).map(root_cause);
-    let text = said.filter(|text| !text.is_empty()).unwrap_or_else(|| status.as_str().to_owned());
+    let cause = errors.and_then(|errors| errors.last()?.as_str()).map(without_envelope).map(root_cause);
+    let text = cause.filter(|text| !text.is_empty()).unwrap_or_else(|| status.as_str().to_owned());
     match status {
-        // Nobody leads, or somebody who does has not begun to.
+        // There is no leader, or the leader is not ready yet.
         StatusCode::SERVICE_UNAVAILABLE | StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT => {
             Err(silent(text))
         }
@@ -285,12 +287,12 @@ async fn parse(address: &Address, sent: Result<reqwest::Response, String>) -> Re
     }
 }
 
-/// The stack trace in `<Exception on server side: ... End of exception on server side>`.
+/// Extracts the stack trace from `<Exception on server side: ... End of exception on server side>`.
 fn without_envelope(text: &str) -> &str {
     text.strip_prefix(ON_SERVER_SIDE).unwrap_or(text)
 }
 
-/// The TLS failure, or else the innermost cause, such as "Connection refused (os error 111)".
+/// Describes the TLS failure, or else the innermost cause, such as "Connection refused (os error 111)".
 fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
     let mut at = error;
     while let Some(next) = at.source() {
@@ -299,13 +301,13 @@ fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
     tls_kit::explain(error).unwrap_or_else(|| at.to_string())
 }
 
-/// What a Java stack trace says without its frames: its first line, and that of the last cause. A cause that was on the
-/// server side is told by the server's words.
+/// Reduces a Java stack trace to its first line and the first line of its last cause. If that cause wraps a server-side
+/// exception, the wrapped exception is used.
 pub fn root_cause(trace: &str) -> String {
     let lines: Vec<&str> = trace.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     let first = lines.first().copied().unwrap_or_default();
     let last = lines.iter().rposition(|line| line.starts_with(CAUSE)).map(|at| match lines.get(at + 1) {
-        Some(theirs) if lines[at].ends_with(ON_SERVER_SIDE) => theirs,
+        Some(remote) if lines[at].ends_with(ON_SERVER_SIDE) => remote,
         _ => &lines[at][CAUSE.len()..],
     });
     match last.filter(|last| !first.contains(last)) {
@@ -348,7 +350,7 @@ mod tests {
         for good in ["1.18.0", "1.20.5", "2.3.0", "2.4-SNAPSHOT"] {
             assert_eq!(about(good, &[]).check(), Ok(()), "{good}");
         }
-        for bad in ["1.17.2", "0.9", "of no version"] {
+        for bad in ["1.17.2", "0.9", "(unknown version)"] {
             assert!(about(bad, &[]).check().unwrap_err().contains(bad), "{bad}");
         }
     }
@@ -359,9 +361,9 @@ mod tests {
             "\norg.a.B: it failed\n\tat x\nCaused by: c.D: inner\n\tat y\nCaused by: e.F: boom\n\tat z";
         assert_eq!(root_cause(trace), "org.a.B: it failed\nCaused by: e.F: boom");
         assert_eq!(class_of(&root_cause(trace)), "org.a.B");
-        let theirs = "a.B: it failed\nCaused by: c.D: [Internal server error., <Exception on server side:\nx.Y: away\n\tat z\n\
+        let remote = "a.B: it failed\nCaused by: c.D: [Internal server error., <Exception on server side:\nx.Y: away\n\tat z\n\
                       End of exception on server side>]\n\tat w";
-        assert_eq!(root_cause(theirs), "a.B: it failed\nCaused by: x.Y: away");
+        assert_eq!(root_cause(remote), "a.B: it failed\nCaused by: x.Y: away");
         assert_eq!(root_cause(""), "");
     }
 }

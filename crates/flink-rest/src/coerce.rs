@@ -1,15 +1,15 @@
-//! JSON values to the types Flink declares, with the coercions its JSON library makes.
+//! Converts JSON values to the types that Flink declares, with the same coercions as its JSON library.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-/// What was expected and what was found, for a message.
+/// A value of the wrong type.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mismatch {
-    /// In words, with its article.
+    /// The expected type, such as "a string".
     pub expected: &'static str,
-    /// The value, as JSON.
+    /// The value as JSON, truncated to 80 bytes.
     pub found: String,
 }
 
@@ -23,7 +23,7 @@ fn mismatch<T>(expected: &'static str, value: &Value) -> Result<T, Mismatch> {
     Err(Mismatch { expected, found })
 }
 
-/// A string; numbers and booleans become their text, null is absent.
+/// Converts to a string. Numbers and booleans become their text, and null is absent.
 pub fn string(value: &Value) -> Result<Option<String>, Mismatch> {
     match value {
         Value::Null => Ok(None),
@@ -34,7 +34,7 @@ pub fn string(value: &Value) -> Result<Option<String>, Mismatch> {
     }
 }
 
-/// A whole number; `"2"` and `2.5` count as 2, the empty string and null as absent.
+/// Converts to an integer. `"2"` and `2.5` become 2; the empty string and null are absent.
 pub fn integer(value: &Value) -> Result<Option<i32>, Mismatch> {
     const EXPECTED: &str = "a whole number";
     let number = match value {
@@ -50,7 +50,7 @@ pub fn integer(value: &Value) -> Result<Option<i32>, Mismatch> {
     number.map_or_else(|| mismatch(EXPECTED, value), |number| Ok(Some(number)))
 }
 
-/// A truth value; `"true"`/`"false"` in their usual spellings and numbers (0 is false) count too.
+/// Converts to a boolean. Also accepts `"true"` and `"false"` in their usual spellings, and integers (0 is false).
 pub fn boolean(value: &Value) -> Result<Option<bool>, Mismatch> {
     match value {
         Value::Null => Ok(None),
@@ -66,7 +66,7 @@ pub fn boolean(value: &Value) -> Result<Option<bool>, Mismatch> {
     }
 }
 
-/// A list of strings; an empty one states nothing, like null.
+/// Converts to a list of strings. An empty list is absent, like null.
 pub fn strings(value: &Value) -> Result<Option<Vec<String>>, Mismatch> {
     match value {
         Value::Null => Ok(None),
@@ -82,7 +82,7 @@ pub fn strings(value: &Value) -> Result<Option<Vec<String>>, Mismatch> {
     }
 }
 
-/// An object of strings; an empty one states nothing, like null.
+/// Converts to a map of strings. An empty object is absent, like null.
 pub fn string_map(value: &Value) -> Result<Option<BTreeMap<String, String>>, Mismatch> {
     match value {
         Value::Null => Ok(None),

@@ -1,5 +1,6 @@
-//! Errors as Flink's REST server words them: always `{"errors": [...]}`, each text one line. Where Flink goes on with a
-//! stack trace, we stop; where it goes on with a cause, that is a text of its own.
+//! Builds error responses in Flink's format: `{"errors": [...]}`, with one line in each entry.
+//!
+//! Unlike Flink's, they have no stack traces, and a cause is a separate entry.
 
 use axum::response::{IntoResponse, Response};
 use http::{HeaderName, HeaderValue, StatusCode};
@@ -7,12 +8,12 @@ use thiserror::Error;
 
 use crate::respond;
 
-/// Flink's class for most refusals; clients print it, some look for it.
+/// Flink's exception class for most rejected requests. Clients print it, and some match on it.
 pub const REST_HANDLER_EXCEPTION: &str = "org.apache.flink.runtime.rest.handler.RestHandlerException";
-/// Flink's class for "no such thing".
+/// Flink's exception class for a missing resource.
 pub const NOT_FOUND_EXCEPTION: &str = "org.apache.flink.runtime.rest.NotFoundException";
 
-/// A refusal with its status and its texts.
+/// An error response: its status, messages and additional headers.
 #[derive(Debug, Clone, Error, PartialEq, Eq)]
 #[error("{status}: {}", errors.join(" "))]
 pub struct RestError {
@@ -22,50 +23,50 @@ pub struct RestError {
 }
 
 impl RestError {
-    /// A refusal in our own words, for the routes Flink does not have.
+    /// Creates an error without a Flink class name, for routes that Flink does not have.
     pub fn new(status: StatusCode, message: impl AsRef<str>) -> Self {
         Self { status, errors: vec![first_line(message.as_ref())], headers: Vec::new() }
     }
 
-    /// A refusal of a Flink handler: the class name stands before the message.
+    /// Creates an error as a Flink handler would, with the class name before the message.
     pub fn handler(status: StatusCode, message: impl AsRef<str>) -> Self {
         Self::new(status, format!("{REST_HANDLER_EXCEPTION}: {}", message.as_ref()))
     }
 
-    /// A Flink 404 of something that a handler looked for.
+    /// Creates Flink's 404 for a missing resource.
     pub fn not_found(message: impl AsRef<str>) -> Self {
         Self::new(StatusCode::NOT_FOUND, format!("{NOT_FOUND_EXCEPTION}: {}", message.as_ref()))
     }
 
-    /// Flink's answer to an exception that no handler expected: 500 and two texts. Flink puts the second between two
-    /// more lines.
+    /// Creates Flink's 500 for an unexpected exception, which has two entries. Flink wraps the second in two more
+    /// lines.
     pub fn internal(cause: impl AsRef<str>) -> Self {
         let mut error = Self::new(StatusCode::INTERNAL_SERVER_ERROR, "Internal server error.");
         error.errors.push(first_line(cause.as_ref()));
         error
     }
 
-    /// No route and a GET: the error of Flink's static file handler.
+    /// Creates the 404 for a GET without a route, which Flink's static file handler returns.
     pub fn no_such_file(path: &str) -> Self {
         Self::new(StatusCode::NOT_FOUND, format!("Unable to load requested file {path}."))
     }
 
-    /// No route for this method and path.
+    /// Creates the 404 for any other method without a route.
     pub fn no_route(path: &str) -> Self {
         Self::new(StatusCode::NOT_FOUND, format!("Not found: {path}"))
     }
 
-    /// The body is not what the route takes; `format` is Flink's class name of the expected body.
+    /// Creates the 400 for a malformed body. `format` is Flink's class name for the expected body.
     pub fn bad_format(format: &str) -> Self {
         Self::handler(StatusCode::BAD_REQUEST, format!("Request did not match expected format {format}."))
     }
 
-    /// A path parameter that does not parse.
+    /// Creates the 400 for an invalid path parameter.
     pub fn bad_path_parameter(name: &str, value: &str) -> Self {
         Self::bad_parameter("path", name, value)
     }
 
-    /// A query parameter that does not parse.
+    /// Creates the 400 for an invalid query parameter.
     pub fn bad_query_parameter(name: &str, value: &str) -> Self {
         Self::bad_parameter("query", name, value)
     }
@@ -80,7 +81,7 @@ impl RestError {
         )
     }
 
-    /// Without the class names of Flink's, for what is shared with the routes Flink does not have.
+    /// Removes Flink's class names, for routes that Flink does not have but that share its parsers.
     pub fn in_own_words(mut self) -> Self {
         for text in &mut self.errors {
             for class in [REST_HANDLER_EXCEPTION, NOT_FOUND_EXCEPTION] {
@@ -98,24 +99,24 @@ impl RestError {
         self
     }
 
-    /// Adds what caused the refusal, in Java's manner.
+    /// Appends a `Caused by:` entry.
     pub fn caused_by(mut self, cause: &str) -> Self {
         self.errors.push(first_line(&format!("Caused by: {cause}")));
         self
     }
 
-    /// Adds a header to the answer.
+    /// Adds a header to the response.
     pub fn with_header(mut self, name: HeaderName, value: HeaderValue) -> Self {
         self.headers.push((name, value));
         self
     }
 
-    /// The status.
+    /// Returns the HTTP status.
     pub fn status(&self) -> StatusCode {
         self.status
     }
 
-    /// The texts.
+    /// Returns the entries of `errors`.
     pub fn errors(&self) -> &[String] {
         &self.errors
     }

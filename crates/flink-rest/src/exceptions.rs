@@ -1,38 +1,38 @@
-//! `/jobs/:jobid/exceptions`: what a job failed of, in the fields of 1.20 and of 2.3, which is the history alone.
+//! Builds the response to `/jobs/:jobid/exceptions`, with the fields of Flink 1.20. Flink 2.3 keeps only the history.
 
 use serde_json::{Value, json};
 
-/// How many failures are shown if nobody says how many.
+/// The number of failures that are returned without `maxExceptions`.
 pub const DEFAULT_EXCEPTIONS: usize = 20;
 
 /// A failure of a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JobFailure {
-    /// Its class.
+    /// The exception class or failure cause, such as `MAIN_FAILED`.
     pub class: String,
-    /// Its text, possibly of several lines.
+    /// The message, which may have several lines.
     pub text: String,
-    /// Milliseconds since the epoch.
+    /// The time of the failure, in milliseconds since the Unix epoch.
     pub at_ms: u64,
     /// The node that ran the job, as `/taskmanagers` names it.
     pub node: Option<String>,
 }
 
-/// What is known of a job's failures.
+/// The failure history of a job.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct JobFailures {
-    /// Newest first.
+    /// The recorded failures, newest first.
     pub known: Vec<JobFailure>,
-    /// True if there were more than these.
+    /// True if the job had further failures that are not recorded.
     pub more: bool,
 }
 
 impl JobFailures {
-    /// The answer, with at most so many of them. No task failed on its own: a job is one process.
-    pub fn to_json(&self, most: usize) -> Value {
+    /// Builds the response with at most `limit` failures. It lists no task failures, because a job is one process.
+    pub fn to_json(&self, limit: usize) -> Value {
         let newest = self.known.first();
-        let shown: Vec<Value> = self.known.iter().take(most).map(JobFailure::to_json).collect();
-        let truncated = self.more || self.known.len() > most;
+        let shown: Vec<Value> = self.known.iter().take(limit).map(JobFailure::to_json).collect();
+        let truncated = self.more || self.known.len() > limit;
         json!({
             "root-exception": newest.map(|failure| &failure.text),
             "timestamp": newest.map(|failure| failure.at_ms),

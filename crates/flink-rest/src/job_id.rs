@@ -1,12 +1,12 @@
-//! Flink job ids: 32 hexadecimal digits of any case, kept in lower case.
+//! Parses Flink job ids, which are 32 hexadecimal digits in either case.
 
-/// The id in lower case, or `None` if it is not one.
+/// Returns the id in lower case, or `None` if it is invalid.
 pub fn parse(text: &str) -> Option<String> {
     let is_id = text.len() == 32 && text.bytes().all(|b| b.is_ascii_hexdigit());
     is_id.then(|| text.to_ascii_lowercase())
 }
 
-/// Flink's words for an id that does not parse.
+/// Returns Flink's error message for an invalid id.
 pub fn parse_failure(text: &str) -> String {
     format!(
         "java.lang.IllegalArgumentException: Cannot parse JobID from \"{text}\". The expected format is \

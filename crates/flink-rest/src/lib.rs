@@ -1,6 +1,7 @@
-//! Flink's REST contract as recorded from real clusters: request parsing, answers, error texts, headers, paths, JARs.
+//! Implements Flink's REST contract as recorded from real clusters: request parsing, response bodies, error texts,
+//! paths and JAR files. Also contains a client of a Flink cluster.
 //!
-//! Nothing here knows the store or the records: the dispatcher turns records into these shapes and back.
+//! This crate does not depend on the store or its records. The dispatcher converts between the two.
 
 pub mod answers;
 pub mod args;

@@ -1,12 +1,12 @@
-//! Paths as Flink's router takes them: an optional `/v1`, an optional trailing slash, HEAD is no route.
+//! Normalizes paths as Flink's router does: the `/v1` prefix and a trailing slash are optional.
 
 use http::{Request, Uri, uri::PathAndQuery};
 
-/// The path as the client sent it, for error texts.
+/// The path as the client sent it, for error messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RawPath(pub String);
 
-/// The path without `/v1` and without a trailing slash.
+/// Returns the path without `/v1` and without a trailing slash.
 pub fn canonical(path: &str) -> &str {
     let path = match path.strip_prefix("/v1") {
         Some(rest) if rest.is_empty() || rest.starts_with('/') => rest,
@@ -25,7 +25,7 @@ pub fn canonicalize<B>(mut request: Request<B>) -> Request<B> {
             Some(query) => format!("{wanted}?{query}"),
             None => wanted.to_owned(),
         };
-        // A part of a valid path with its query is a valid target.
+        // Parsing cannot fail, because the input is a part of a valid path with its query.
         if let Ok(target) = target.parse::<PathAndQuery>() {
             let mut parts = request.uri().clone().into_parts();
             parts.path_and_query = Some(target);

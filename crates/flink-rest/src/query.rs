@@ -1,4 +1,4 @@
-//! Query strings: names to values, percent-decoded; a name given twice is refused as Flink refuses it.
+//! Parses and percent-decodes query strings. A parameter that is repeated with different values gets Flink's error.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ pub struct Query {
 }
 
 impl Query {
-    /// Parses the part behind the question mark.
+    /// Parses the part of a URL after the question mark.
     pub fn parse(text: Option<&str>) -> Result<Self, RestError> {
         let pairs = text.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()).map(|pair| {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -23,7 +23,7 @@ impl Query {
         Self::of_pairs(pairs.collect::<Result<Vec<_>, RestError>>()?)
     }
 
-    /// The same from decoded pairs, such as the text parts of a form.
+    /// Builds a query from decoded pairs, such as the text parts of a form.
     pub fn of_pairs(pairs: impl IntoIterator<Item = (String, String)>) -> Result<Self, RestError> {
         let mut values = BTreeMap::new();
         for (name, value) in pairs {

@@ -6,12 +6,12 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderValue, StatusCode};
 use serde::Serialize;
 
-/// Flink's content type, to the letter.
+/// Flink's content type, in its exact spelling.
 pub const JSON_CONTENT_TYPE: &str = "application/json; charset=UTF-8";
 
-/// A JSON answer.
+/// Builds a response with a JSON body.
 pub fn json(status: StatusCode, body: &impl Serialize) -> Response {
-    // Our answers are structs and maps with string keys: they always serialize.
+    // Response bodies are structs and maps with string keys, which always serialize.
     let text = serde_json::to_vec(body).unwrap_or_else(|_| b"{}".to_vec());
     let mut response = Response::new(Body::from(text));
     *response.status_mut() = status;
@@ -19,12 +19,12 @@ pub fn json(status: StatusCode, body: &impl Serialize) -> Response {
     response
 }
 
-/// 200 with a JSON body.
+/// Builds a 200 response with a JSON body.
 pub fn ok(body: &impl Serialize) -> Response {
     json(StatusCode::OK, body)
 }
 
-/// Flink's empty object with this status.
+/// Builds a response whose body is `{}`, as Flink sends for an empty result.
 pub fn empty(status: StatusCode) -> Response {
     json(status, &serde_json::json!({}))
 }

@@ -1,4 +1,4 @@
-//! A run request in a query string, or in the text parts of a form: the same fields as in a body, as text.
+//! Parses a run request from a query string or from the text parts of a form. The fields are those of the JSON body.
 
 use std::collections::BTreeMap;
 
@@ -9,15 +9,15 @@ use crate::coerce::{self, Mismatch};
 use crate::error::RestError;
 use crate::query::Query;
 use crate::run_request::{
-    RestoreMode, Route, RunRequest, bad_job_id, bad_restore_mode, one_of, refuse_unknown, trim_all,
+    RestoreMode, Route, RunRequest, bad_job_id, bad_restore_mode, one_of, reject_unknown, trim_all,
 };
 use crate::{args, job_id, json, upload};
 
 impl RunRequest {
-    /// Reads the query's form of the fields.
+    /// Parses the fields from query parameters.
     pub fn from_query(route: Route, query: &Query) -> Result<Self, RestError> {
         if route == Route::RunAsync {
-            refuse_unknown("query parameter", query.names())?;
+            reject_unknown("query parameter", query.names())?;
         }
         let common = Self {
             entry_class: entry_class_of(route, query)?,
@@ -57,7 +57,7 @@ fn entry_class_of(route: Route, query: &Query) -> Result<Option<String>, RestErr
     }
 }
 
-/// Flink's route takes the list before a command line.
+/// Parses the program arguments. On Flink's route, the list takes precedence over a command line.
 fn program_args_of(route: Route, query: &Query) -> Result<Option<Vec<String>>, RestError> {
     let line = |name| query.non_empty(name).and_then(args::command_line);
     let list = query.non_empty("programArg").map(args::split_comma_list);
@@ -72,7 +72,7 @@ fn program_args_of(route: Route, query: &Query) -> Result<Option<Vec<String>>, R
     ])
 }
 
-/// A list in a query: as JSON, so that its items may have commas, or separated by commas.
+/// Parses a list, which is either comma-separated or JSON. Only JSON allows commas in the items.
 fn list_of(query: &Query, name: &str) -> Result<Option<Vec<String>>, RestError> {
     match query.non_empty(name) {
         Some(text) if json_start(text).starts_with('[') => json_of(name, text, coerce::strings),
@@ -90,20 +90,20 @@ fn json_start(text: &str) -> &str {
     text.trim_start_matches('\u{feff}').trim_start()
 }
 
-/// A parameter whose value is JSON.
+/// Parses a parameter whose value is JSON.
 fn json_of<T>(
     name: &str,
     text: &str,
     coerce: fn(&Value) -> Result<Option<T>, Mismatch>,
 ) -> Result<Option<T>, RestError> {
-    let bad = |why: String| RestError::new(StatusCode::BAD_REQUEST, format!("{name}: {why}"));
+    let bad = |reason: String| RestError::new(StatusCode::BAD_REQUEST, format!("{name}: {reason}"));
     let value = json::with_literal_numbers(json_start(text).as_bytes());
-    let value = value.map_err(|error| bad(format!("its value is not JSON: {error}")))?;
+    let value = value.map_err(|error| bad(format!("invalid JSON: {error}")))?;
     coerce(&value)
         .map_err(|mismatch| bad(format!("expected {}, found {}", mismatch.expected, mismatch.found)))
 }
 
-/// Flink's refusal on its route, our own words on ours.
+/// Returns Flink's error on its route, and a more specific one on `/run-async`.
 fn bad_parameter(route: Route, name: &str, expected: &str, found: &str) -> RestError {
     match route {
         Route::JarsRun => RestError::bad_query_parameter(name, found),
@@ -121,7 +121,7 @@ fn parallelism_of(route: Route, query: &Query) -> Result<Option<i32>, RestError>
     }
 }
 
-/// On Flink's route anything but `true` is false.
+/// Parses `allowNonRestoredState`. On Flink's route, every value other than `true` is false.
 fn allow_non_restored_state_of(route: Route, query: &Query) -> Result<Option<bool>, RestError> {
     let Some(text) = query.trimmed("allowNonRestoredState") else { return Ok(None) };
     match (text.to_ascii_lowercase().as_str(), route) {
@@ -139,8 +139,8 @@ fn job_id_of(query: &Query) -> Result<Option<String>, RestError> {
 fn restore_mode_of(query: &Query) -> Result<Option<RestoreMode>, RestError> {
     let mode = |name: &'static str| {
         let Some(text) = query.trimmed(name) else { return Ok((name, None)) };
-        let refusal = || RestError::new(StatusCode::BAD_REQUEST, bad_restore_mode(name, text));
-        RestoreMode::parse(text).map(|mode| (name, Some(mode))).ok_or_else(refusal)
+        let rejection = || RestError::new(StatusCode::BAD_REQUEST, bad_restore_mode(name, text));
+        RestoreMode::parse(text).map(|mode| (name, Some(mode))).ok_or_else(rejection)
     };
     one_of([mode("claimMode")?, mode("restoreMode")?])
 }

@@ -1,7 +1,8 @@
-//! What a caller states about a run: the body of `/jars/:jarid/run` and of `/run-async`, and their query forms.
+//! Parses and validates the run requests of `/jars/:jarid/run` and `/run-async`.
 //!
-//! Only what was stated is kept; defaults come later, so that two requests can be compared field by field. The body
-//! wins over the query, as in Flink. On Flink's own route unknown fields are ignored, on ours they are refused.
+//! A request holds only the fields that the client set. Defaults are applied later, so that a retry can be compared
+//! field by field. The body takes precedence over the query, as in Flink. Unknown fields are ignored on Flink's route
+//! and rejected on `/run-async`.
 
 use std::collections::BTreeMap;
 
@@ -13,29 +14,29 @@ use crate::coerce::{self, Mismatch};
 use crate::error::RestError;
 use crate::{args, job_id, json, startable, upload};
 
-/// Which contract a request is held to.
+/// The route whose parsing rules apply to a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Route {
-    /// `POST /jars/:jarid/run`: lenient and with Flink's texts.
+    /// `POST /jars/:jarid/run`: ignores unknown fields and returns Flink's error messages.
     JarsRun,
-    /// `POST /run-async`: every parameter in query and body, nothing unknown, our own texts.
+    /// `POST /run-async`: accepts every field in the query and in the body, and rejects unknown ones.
     RunAsync,
 }
 
-/// Who owns the savepoint a job is restored from.
+/// Determines who owns the savepoint that a job is restored from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum RestoreMode {
-    /// The job.
+    /// The job takes ownership and may delete the savepoint.
     Claim,
-    /// Nobody new.
+    /// The user keeps ownership.
     NoClaim,
-    /// As before Flink 1.15.
+    /// The behavior of Flink before 1.15.
     Legacy,
 }
 
 impl RestoreMode {
-    /// Flink's name of it.
+    /// Returns Flink's name for the mode.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Claim => "CLAIM",
@@ -49,36 +50,36 @@ impl RestoreMode {
     }
 }
 
-/// The stated fields of a run. `None` = not stated.
+/// The fields of a run request. A field that the client did not set is `None`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RunRequest {
-    /// The class whose main is run.
+    /// The class whose main() is run.
     pub entry_class: Option<String>,
-    /// The arguments of main.
+    /// The arguments of main().
     pub program_args: Option<Vec<String>>,
-    /// Default parallelism; positive.
+    /// The job's default parallelism. Positive after [`Self::checked`].
     pub parallelism: Option<i32>,
-    /// The id the job shall have, 32 lower-case hex digits.
+    /// The requested job id, as 32 lower-case hexadecimal digits.
     pub job_id: Option<String>,
-    /// Whether savepoint state that the job does not know may be skipped.
+    /// Whether to skip savepoint state that the job cannot restore.
     pub allow_non_restored_state: Option<bool>,
     /// The savepoint to restore from.
     pub savepoint_path: Option<String>,
-    /// Who owns that savepoint.
+    /// The ownership mode of that savepoint.
     pub restore_mode: Option<RestoreMode>,
-    /// Settings of this job.
+    /// The job's configuration.
     pub flink_configuration: Option<BTreeMap<String, String>>,
-    /// The idempotency token; `/run-async` only, not yet validated.
+    /// The idempotency key, not yet validated. Only on `/run-async`.
     pub trigger_id: Option<String>,
-    /// An uploaded JAR; `/run-async` only.
+    /// The id of an uploaded JAR. Only on `/run-async`.
     pub jar_id: Option<String>,
-    /// Further code packages for the class path, `NAME:VERSION`; `/run-async` only. Stated as `packages` or as
-    /// `classPaths`.
+    /// Additional packages for the class path, as `NAME:VERSION`, from `packages` or `classPaths`. Only on
+    /// `/run-async`.
     pub packages: Option<Vec<String>>,
 }
 
-/// The fields of a JSON body. On `/run-async` the query takes the same names; lists are then JSON or separated by
-/// commas, an object is JSON.
+/// The fields of a JSON body. On `/run-async` they are also query parameters, in which a list is JSON or
+/// comma-separated, and an object is JSON.
 pub const BODY_FIELDS: &[&str] = &[
     "allowNonRestoredState",
     "claimMode",
@@ -96,11 +97,11 @@ pub const BODY_FIELDS: &[&str] = &[
     "triggerId",
 ];
 
-/// Flink's other names of some of them, which it takes from the query; `/run-async` takes them from the body too.
+/// Flink's query parameter names for some of the fields. `/run-async` also accepts them in the body.
 pub const ALIASES: &[&str] = &["entry-class", "program-args", "programArg"];
 
 impl RunRequest {
-    /// Parses a JSON body; an empty one states nothing.
+    /// Parses a JSON body. An empty body sets no field.
     pub fn from_body(route: Route, body: &[u8]) -> Result<Self, RestError> {
         if body.iter().all(u8::is_ascii_whitespace) {
             return Ok(Self::default());
@@ -110,7 +111,7 @@ impl RunRequest {
             return Err(bad_body(route, "the body must be a JSON object"));
         };
         if route == Route::RunAsync {
-            refuse_unknown("field", fields.keys().map(String::as_str))?;
+            reject_unknown("field", fields.keys().map(String::as_str))?;
         }
         let literal = json::with_literal_numbers(body).map_err(not_json)?;
         let reader = BodyReader { route, fields: &literal };
@@ -140,7 +141,7 @@ impl RunRequest {
         })
     }
 
-    /// The one request that a query and a body make together: the body wins, except that two trigger ids must agree.
+    /// Merges the query and the body. The body takes precedence, except that two trigger ids must be equal.
     pub fn merge(query: Self, body: Self) -> Result<Self, RestError> {
         if let (Some(one), Some(other)) = (&query.trigger_id, &body.trigger_id)
             && one != other
@@ -165,7 +166,7 @@ impl RunRequest {
         })
     }
 
-    /// Checks what no merge can change; -1 is Flink's "use the default" and counts as not stated.
+    /// Validates the merged request. A parallelism of -1 is Flink's "use the default" and becomes `None`.
     pub fn checked(mut self, route: Route) -> Result<Self, RestError> {
         if self.parallelism == Some(-1) {
             self.parallelism = None;
@@ -175,14 +176,14 @@ impl RunRequest {
             startable::check(&self)
         } else {
             let found = self.parallelism.unwrap_or_default();
-            Err(format!("parallelism must be at least 1, found {found}; leave it out for the default"))
+            Err(format!("parallelism must be at least 1, found {found}; omit it to use the default"))
         };
         match (checked, route) {
             (Ok(()), _) => Ok(self),
-            (Err(why), Route::RunAsync) => Err(RestError::new(StatusCode::BAD_REQUEST, why)),
-            (Err(why), Route::JarsRun) => {
-                let refusal = RestError::handler(StatusCode::BAD_REQUEST, "Could not execute application.");
-                Err(refusal.caused_by(&why))
+            (Err(reason), Route::RunAsync) => Err(RestError::new(StatusCode::BAD_REQUEST, reason)),
+            (Err(reason), Route::JarsRun) => {
+                let rejection = RestError::handler(StatusCode::BAD_REQUEST, "Could not execute application.");
+                Err(rejection.caused_by(&reason))
             }
         }
     }
@@ -206,12 +207,12 @@ impl BodyReader<'_> {
         })
     }
 
-    /// Flink takes an empty class name, path or argument line as not stated; so is an empty list or object.
+    /// Reads a string. As in Flink, an empty one counts as absent.
     fn string(&self, name: &str) -> Result<Option<String>, RestError> {
         Ok(self.read(name, coerce::string)?.filter(|text| !text.is_empty()))
     }
 
-    /// A name or path, in which surrounding white space is never meant.
+    /// Reads a name or path, and removes the white space around it.
     fn trimmed(&self, name: &str) -> Result<Option<String>, RestError> {
         Ok(self.string(name)?.map(|text| text.trim().to_owned()).filter(|text| !text.is_empty()))
     }
@@ -276,7 +277,7 @@ impl BodyReader<'_> {
     }
 }
 
-/// What is stated under one of several names of one field; under two of them it must be the same.
+/// Returns the value of a field that has several names. Fails if two of them have different values.
 pub(crate) fn one_of<T: PartialEq, const N: usize>(
     named: [(&str, Option<T>); N],
 ) -> Result<Option<T>, RestError> {
@@ -286,7 +287,7 @@ pub(crate) fn one_of<T: PartialEq, const N: usize>(
             (Some((first, stated)), Some(value)) if *stated != value => {
                 return Err(RestError::new(
                     StatusCode::BAD_REQUEST,
-                    format!("{first} and {name} are two names of one field and differ; send one of them"),
+                    format!("{first} and {name} set the same field to different values; send one of them"),
                 ));
             }
             (None, Some(value)) => found = Some((name, value)),
@@ -311,14 +312,14 @@ pub(crate) fn bad_job_id(text: &str) -> RestError {
     )
 }
 
-fn bad_body(route: Route, why: &str) -> RestError {
+fn bad_body(route: Route, reason: &str) -> RestError {
     match route {
-        Route::JarsRun => RestError::bad_format("JarRunRequestBody").caused_by(why),
-        Route::RunAsync => RestError::new(StatusCode::BAD_REQUEST, why),
+        Route::JarsRun => RestError::bad_format("JarRunRequestBody").caused_by(reason),
+        Route::RunAsync => RestError::new(StatusCode::BAD_REQUEST, reason),
     }
 }
 
-pub(crate) fn refuse_unknown<'a>(
+pub(crate) fn reject_unknown<'a>(
     kind: &str,
     mut given: impl Iterator<Item = &'a str>,
 ) -> Result<(), RestError> {
@@ -331,7 +332,7 @@ pub(crate) fn refuse_unknown<'a>(
     ))
 }
 
-/// The known name that looks most like `name`.
+/// Returns the known name that is most similar to `name`.
 pub fn nearest<'a>(name: &str, known: &[&'a str]) -> &'a str {
     let likeness =
         |candidate: &str| strsim::jaro_winkler(&name.to_ascii_lowercase(), &candidate.to_ascii_lowercase());

@@ -1,6 +1,6 @@
-//! Values of a job's configuration that are nobody else's business: answers show stars, as Flink's do.
+//! Masks secret values of a job's configuration in responses, as Flink does.
 
-/// Parts of a key that make its value a secret, in Flink's list.
+/// Flink's list of the substrings that mark a key as secret.
 const SENSITIVE: [&str; 11] = [
     "password",
     "secret",
@@ -15,15 +15,15 @@ const SENSITIVE: [&str; 11] = [
     "http-headers",
 ];
 
-/// Parts that are common in the names of environment variables and system properties.
+/// Additional substrings that are common in the names of environment variables and system properties.
 const ALSO_SENSITIVE: [&str; 5] = ["passwd", "passphrase", "credential", "private-key", "access-key"];
-/// The same for endings, which are too short to search for everywhere.
+/// Suffixes that mark a key as secret. They are too short to match anywhere in a key.
 const SENSITIVE_ENDINGS: [&str; 4] = ["-pass", ".pass", "-pwd", ".pwd"];
 
-/// What stands for a secret.
+/// The text that replaces a secret.
 const HIDDEN: &str = "******";
 
-/// True if the value of this key is a secret.
+/// Returns true if the key's name marks its value as secret.
 pub fn is_secret(key: &str) -> bool {
     let key = key.to_ascii_lowercase().replace('_', "-");
     SENSITIVE.iter().chain(&ALSO_SENSITIVE).any(|part| key.contains(part))
@@ -44,7 +44,7 @@ pub fn contains_secret(value: &str) -> bool {
     assigns || value.split("://").skip(1).any(has_password)
 }
 
-/// The value of a key as it may be shown.
+/// Returns the value, or a mask if it is secret.
 pub fn shown<'a>(key: &str, value: &'a str) -> &'a str {
     if is_secret(key) || contains_secret(value) { HIDDEN } else { value }
 }

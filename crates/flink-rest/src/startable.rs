@@ -1,26 +1,27 @@
-//! What Linux can hand to a program: a run that states more could never start, so it is refused while somebody listens.
+//! Checks a run request against Linux's limits on program arguments, so that a run that could never start is rejected
+//! at submission.
 
 use crate::run_request::RunRequest;
 
-/// Longest argument of a program, without the NUL that ends it (`MAX_ARG_STRLEN`).
+/// The maximum length of a program argument, without its terminating NUL (`MAX_ARG_STRLEN`).
 pub const MAX_ARGUMENT_BYTES: usize = 128 * 1024 - 1;
-/// The savepoint's path is in the environment, where its name counts too.
+/// The maximum length of a savepoint path. It is passed in an environment variable, whose name counts toward the limit.
 pub const MAX_SAVEPOINT_PATH_BYTES: usize = MAX_ARGUMENT_BYTES - "JOB_SAVEPOINT_PATH=".len();
 
-/// Why a request can never start, if so; the text names the field.
+/// Fails if the request could never start. The error names the field.
 pub fn check(request: &RunRequest) -> Result<(), String> {
-    let text = |text: &Option<String>, name: &str, most| match text {
-        Some(text) => check_text(text, most).map_err(|why| format!("{name}: it {why}")),
+    let text = |text: &Option<String>, name: &str, limit| match text {
+        Some(text) => check_text(text, limit).map_err(|reason| format!("{name}: the value {reason}")),
         None => Ok(()),
     };
     text(&request.entry_class, "entryClass", MAX_ARGUMENT_BYTES)?;
     if let Some(class) = &request.entry_class {
-        check_class_name(class).map_err(|why| format!("entryClass: {why}"))?;
+        check_class_name(class).map_err(|reason| format!("entryClass: {reason}"))?;
     }
     text(&request.savepoint_path, "savepointPath", MAX_SAVEPOINT_PATH_BYTES)?;
     for (at, argument) in request.program_args.iter().flatten().enumerate() {
         check_text(argument, MAX_ARGUMENT_BYTES)
-            .map_err(|why| format!("programArgs, programArgsList: argument {} {why}", at + 1))?;
+            .map_err(|reason| format!("programArgs, programArgsList: argument {} {reason}", at + 1))?;
     }
     Ok(())
 }
@@ -35,13 +36,13 @@ pub fn check_class_name(class: &str) -> Result<(), String> {
     }
 }
 
-fn check_text(text: &str, most: usize) -> Result<(), String> {
+fn check_text(text: &str, limit: usize) -> Result<(), String> {
     if text.contains('\0') {
-        return Err("has a NUL character, which no program can be given".to_owned());
+        return Err("contains a NUL character, which cannot be passed to a program".to_owned());
     }
-    if text.len() > most {
+    if text.len() > limit {
         return Err(format!(
-            "has {} bytes, and {most} are the most that Linux gives to a program; put it into a file or a package",
+            "has {} bytes, which exceeds Linux's limit of {limit}; put it into a file or a package",
             text.len()
         ));
     }
@@ -59,16 +60,16 @@ mod tests {
         let args = |last: String| RunRequest { program_args: Some(vec!["x".to_owned(), last]), ..default() };
         let path = |bytes| RunRequest { savepoint_path: Some("s".repeat(bytes)), ..default() };
         for (request, says) in [
-            (RunRequest { entry_class: of("A\0"), ..default() }, "entryClass: it has a NUL"),
+            (RunRequest { entry_class: of("A\0"), ..default() }, "entryClass: the value contains a NUL"),
             (
                 RunRequest { entry_class: of("-version"), ..default() },
                 "entryClass: a class name cannot start",
             ),
             (RunRequest { entry_class: of("@args"), ..default() }, "cannot start with '@'"),
-            (RunRequest { savepoint_path: of("\0"), ..default() }, "savepointPath: it has a NUL"),
-            (args("a\0b".to_owned()), "programArgs, programArgsList: argument 2 has a NUL"),
-            (args("x".repeat(131_072)), "argument 2 has 131072 bytes, and 131071 are the most"),
-            (path(MAX_SAVEPOINT_PATH_BYTES + 1), "savepointPath: it has 131053 bytes"),
+            (RunRequest { savepoint_path: of("\0"), ..default() }, "savepointPath: the value contains a NUL"),
+            (args("a\0b".to_owned()), "programArgs, programArgsList: argument 2 contains a NUL"),
+            (args("x".repeat(131_072)), "argument 2 has 131072 bytes, which exceeds Linux's limit of 131071"),
+            (path(MAX_SAVEPOINT_PATH_BYTES + 1), "savepointPath: the value has 131053 bytes"),
         ] {
             let why = check(&request).unwrap_err();
             assert!(why.contains(says), "{why}");

@@ -1,11 +1,11 @@
-//! The rules of `POST /jars/upload`: exactly one file, named `*.jar`, and no other part.
+//! Enforces the rules of `POST /jars/upload`: exactly one file, named `*.jar`, and no other part.
 
 use http::StatusCode;
 
 use crate::answers::UPLOAD_DIRECTORY;
 use crate::error::RestError;
 
-/// Watches the parts of one upload go by.
+/// Validates the parts of one upload as they arrive.
 #[derive(Debug, Default)]
 pub struct UploadRules {
     files: usize,
@@ -13,7 +13,8 @@ pub struct UploadRules {
 }
 
 impl UploadRules {
-    /// A part came. `Ok(true)`: read it; `Ok(false)`: skip it, the upload is refused at its end.
+    /// Checks the next part. Returns true if it must be read, and false for an extra file, which the caller skips and
+    /// which makes [`Self::finish`] fail.
     pub fn part(&mut self, field: Option<&str>, file_name: Option<&str>) -> Result<bool, RestError> {
         let Some(file_name) = file_name else {
             let field = field.unwrap_or_default();
@@ -28,7 +29,7 @@ impl UploadRules {
         Ok(true)
     }
 
-    /// All parts were seen whole: the base name of the one file.
+    /// Returns the base name of the uploaded file. Call it after the last part.
     pub fn finish(self) -> Result<String, RestError> {
         match self.name {
             Some(name) if self.files == 1 => check_name(name),
@@ -37,7 +38,7 @@ impl UploadRules {
     }
 }
 
-/// A JAR's base name, or Flink's refusal.
+/// Validates a JAR's base name. Fails with Flink's error.
 pub fn check_name(name: String) -> Result<String, RestError> {
     if !name.ends_with(".jar") || name.contains(|c: char| c.is_control()) || name.len() > MAX_NAME_BYTES {
         return Err(RestError::handler(StatusCode::BAD_REQUEST, "Only Jar files are allowed."));
@@ -45,15 +46,16 @@ pub fn check_name(name: String) -> Result<String, RestError> {
     Ok(name)
 }
 
-/// With the 37 bytes of a jar id's prefix this stays below the 255 bytes of a file name.
+/// The maximum length of a JAR's name. With the 37-byte prefix of a JAR id, it stays below the 255 bytes of a file
+/// name.
 const MAX_NAME_BYTES: usize = 200;
 
-/// Flink's refusal of none or several files.
+/// Returns Flink's error for an upload without exactly one file.
 pub fn wrong_count(files: usize) -> RestError {
     RestError::handler(StatusCode::BAD_REQUEST, format!("Exactly 1 file must be sent, received {files}."))
 }
 
-/// Flink's refusal of a body that is neither empty, nor JSON, nor multipart.
+/// Returns Flink's error for a body that is not empty, JSON or multipart.
 pub fn unexpected_body() -> RestError {
     RestError::bad_format("EmptyRequestBody")
 }
@@ -64,7 +66,7 @@ pub fn jar_id(text: &str) -> &str {
     text.strip_prefix(UPLOAD_DIRECTORY).and_then(|rest| rest.strip_prefix('/')).unwrap_or(text)
 }
 
-/// The last part of a path in either separator's manner.
+/// Returns the last segment of a path, with either `/` or `\` as the separator.
 pub fn base_name(path: &str) -> &str {
     path.rsplit(['/', '\\']).next().unwrap_or(path)
 }

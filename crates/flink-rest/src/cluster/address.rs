@@ -29,9 +29,9 @@ impl Address {
         // A comma in a password splits it over several list items, so no item is safe to show.
         let is_secret = texts.iter().any(|text| text.contains('@'));
         let parse = |(index, text): (usize, &String)| {
-            Self::parse(text).map_err(|why| match is_secret {
-                true => format!("address {} is invalid: {why}", index + 1),
-                false => format!("address \"{text}\" is invalid: {why}"),
+            Self::parse(text).map_err(|reason| match is_secret {
+                true => format!("address {} is invalid: {reason}", index + 1),
+                false => format!("address \"{text}\" is invalid: {reason}"),
             })
         };
         texts.iter().enumerate().map(parse).collect()

@@ -9,7 +9,7 @@ use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{Method, Response};
 use reqwest::multipart::Part;
 
-use super::{About, Address, Cluster, ClusterError, SILENCE, transfer, version_of};
+use super::{About, Address, Cluster, ClusterError, IDLE_TIMEOUT, transfer, version_of};
 
 /// The first version with `POST /jars/:jarid/run-application`.
 const SINCE: (u32, u32) = (2, 3);
@@ -32,7 +32,7 @@ impl Cluster {
         request: Bytes,
     ) -> Result<Response<Body>, ClusterError> {
         // Only the JobManager that has the JAR can run it, so every step uses one address.
-        self.ask(Method::GET, "/config").await?;
+        self.call_any(Method::GET, "/config").await?;
         let address = self.last_good();
         let id = match self.jars_named(address, name).await?.pop() {
             Some(id) => id,
@@ -43,9 +43,9 @@ impl Cluster {
         };
         let call = self.stream.post(address.url(&format!("/jars/{id}/run-application?{query}")));
         let call = call.header(CONTENT_TYPE, "application/json").header(CONTENT_LENGTH, request.len());
-        match transfer::send(call.body(request), SILENCE).await {
+        match transfer::send(call.body(request), IDLE_TIMEOUT).await {
             Ok(response) => Ok(self.relay(response)),
-            Err(why) => Err(ClusterError::Silent(format!("{address}: {why}"))),
+            Err(reason) => Err(ClusterError::Silent(format!("{address}: {reason}"))),
         }
     }
 
@@ -55,7 +55,7 @@ impl Cluster {
         for address in &self.addresses {
             let deleted = async {
                 for id in self.jars_named(address, name).await? {
-                    self.ask_one(address, Method::DELETE, &format!("/jars/{id}")).await?;
+                    self.call_one(address, Method::DELETE, &format!("/jars/{id}")).await?;
                 }
                 Ok(())
             };
@@ -66,7 +66,7 @@ impl Cluster {
 
     /// The ids of the JARs that were uploaded as `name`.
     async fn jars_named(&self, address: &Address, name: &str) -> Result<Vec<String>, ClusterError> {
-        let list = self.ask_one(address, Method::GET, "/jars").await?;
+        let list = self.call_one(address, Method::GET, "/jars").await?;
         let named = list["files"].as_array().into_iter().flatten().filter(|file| file["name"] == name);
         Ok(named.filter_map(|file| file["id"].as_str().map(Into::into)).collect())
     }

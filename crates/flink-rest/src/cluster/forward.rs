@@ -9,7 +9,7 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response};
 
-use super::{Cluster, ClusterError, SILENCE, transfer};
+use super::{Cluster, ClusterError, IDLE_TIMEOUT, transfer};
 
 /// Headers that apply to one connection.
 const HOP_BY_HOP: [HeaderName; 6] = [CONNECTION, EXPECT, HOST, TE, TRANSFER_ENCODING, UPGRADE];
@@ -23,7 +23,7 @@ impl Cluster {
         let is_get = head.method == Method::GET;
         if !is_get {
             // Selects a JobManager that responds, because the body cannot be retried.
-            self.ask(Method::GET, "/config").await?;
+            self.call_any(Method::GET, "/config").await?;
         }
         let mut headers = end_to_end(head.headers);
         let first = self.at.load(Ordering::Relaxed);
@@ -46,7 +46,7 @@ impl Cluster {
             if let Some(body) = body.take() {
                 call = call.body(body);
             }
-            match transfer::send(call, SILENCE).await {
+            match transfer::send(call, IDLE_TIMEOUT).await {
                 Ok(response) if is_gateway_failure(&response) => {
                     reasons.push(format!("{address}: a proxy returned {}", response.status()));
                 }
@@ -54,7 +54,7 @@ impl Cluster {
                     self.at.store(at, Ordering::Relaxed);
                     return Ok(self.relay(response));
                 }
-                Err(why) => reasons.push(format!("{address}: {why}")),
+                Err(reason) => reasons.push(format!("{address}: {reason}")),
             }
         }
         Err(ClusterError::Silent(reasons.join("; ")))
@@ -68,7 +68,7 @@ impl Cluster {
         if let Some(route) = self.redirect_route(&response) {
             relayed.headers_mut().insert(LOCATION, route);
         }
-        relayed.map(|()| transfer::receive(response, SILENCE))
+        relayed.map(|()| transfer::receive(response, IDLE_TIMEOUT))
     }
 
     fn redirect_route(&self, response: &reqwest::Response) -> Option<HeaderValue> {

@@ -1,4 +1,4 @@
-//! Has a JobManager run a JAR's main(): it is uploaded, main() runs there, and the JAR is removed again.
+//! Runs a JAR's main() on a JobManager: uploads the JAR, runs it, and deletes it.
 
 use std::path::Path;
 
@@ -9,16 +9,17 @@ use http::header::CONTENT_TYPE;
 use reqwest::multipart::{Form, Part};
 use serde_json::Value;
 
-use super::{Address, Cluster, ClusterError, SILENCE, parse, read, transfer};
+use super::{Address, Cluster, ClusterError, IDLE_TIMEOUT, parse, read, transfer};
 
 impl Cluster {
-    /// Runs the main() of a JAR and waits for its end, however long that takes. `request` is the body of Flink's
-    /// `POST /jars/:id/run`.
+    /// Runs the main() of a JAR and waits for it to return, without a timeout. `request` is the body of Flink's `POST
+    /// /jars/:id/run`.
     ///
-    /// Whoever stops waiting does not stop main().
+    /// Dropping the future does not stop main().
     ///
     /// # Errors
-    /// [`ClusterError::Refused`] says why main() failed, or could not begin. After [`ClusterError::Silent`] it may run.
+    /// [`ClusterError::Refused`] if main() failed or could not start. After [`ClusterError::Silent`], it may be
+    /// running.
     pub async fn run_jar(&self, jar: &Path, request: &Value) -> Result<(), ClusterError> {
         let unreadable =
             |error: std::io::Error| ClusterError::Unreadable(jar.display().to_string(), error.to_string());
@@ -26,28 +27,28 @@ impl Cluster {
         self.with_jar(part, "run", request.to_string().into()).await.map(drop)
     }
 
-    /// The graph of the job that main() makes, which does not run. `query` and `request` are those of Flink's
-    /// `POST /jars/:id/plan`.
+    /// Returns the graph of the job that main() builds, without running the job. `query` and `request` are those of
+    /// Flink's `POST /jars/:id/plan`.
     ///
     /// # Errors
-    /// [`ClusterError::Refused`] says why main() failed, or could not begin.
+    /// [`ClusterError::Refused`] if main() failed or could not start.
     pub async fn plan(&self, jar: Body, query: &str, request: Bytes) -> Result<Value, ClusterError> {
         let part = Part::stream(reqwest::Body::wrap_stream(jar.into_data_stream()));
         self.with_jar(part, &format!("plan?{query}"), request).await
     }
 
-    async fn with_jar(&self, jar: Part, what: &str, request: Bytes) -> Result<Value, ClusterError> {
-        // Finds a JobManager that answers: only the one that has the JAR can run it.
-        self.ask(Method::GET, "/config").await?;
+    async fn with_jar(&self, jar: Part, action: &str, request: Bytes) -> Result<Value, ClusterError> {
+        // Select a JobManager that responds. Only the one that receives the JAR can run it.
+        self.call_any(Method::GET, "/config").await?;
         let address = self.last_good().clone();
         let jar = format!("/jars/{}", self.upload(&address, jar, "job.jar").await?);
-        let call = self.patient.post(address.url(&format!("{jar}/{what}")));
+        let call = self.long_running.post(address.url(&format!("{jar}/{action}")));
         let call = call.header(CONTENT_TYPE, "application/json").body(request);
         let remove = self.http.delete(address.url(&jar));
-        // By itself: the JAR is removed though nobody waits any more.
+        // A separate task deletes the JAR even if the caller stops waiting.
         let ended = tokio::spawn(async move {
             let ended = read(&address, call).await;
-            // One that is left behind goes with the JobManager.
+            // Best effort: a leftover JAR is deleted with the JobManager's upload directory.
             let _ = read(&address, remove).await;
             ended
         });
@@ -63,9 +64,9 @@ impl Cluster {
     ) -> Result<String, ClusterError> {
         let form = Form::new().part("jarfile", jar.file_name(name.to_owned()));
         let call = self.stream.post(address.url("/jars/upload")).multipart(form);
-        let uploaded = parse(address, transfer::send(call, SILENCE).await).await?;
+        let uploaded = parse(address, transfer::send(call, IDLE_TIMEOUT).await).await?;
         let name = uploaded["filename"].as_str().and_then(|path| path.rsplit('/').next());
-        let no_name = || ClusterError::Silent(format!("{address}: it does not say where the JAR is"));
+        let no_name = || ClusterError::Silent(format!("{address}: the upload response has no file name"));
         name.map(str::to_owned).ok_or_else(no_name)
     }
 }

@@ -1,4 +1,4 @@
-//! Sends requests and receives responses of any size. The timeout bounds silence, not the whole transfer.
+//! Sends requests and receives responses of any size. The timeout limits idle time, not the whole transfer.
 //!
 //! The read timeout of `reqwest` does not fit: it starts with the request, and sending the body does not reset it.
 
@@ -27,19 +27,20 @@ pub(super) async fn send(call: RequestBuilder, limit: Duration) -> Result<Respon
     tokio::select! {
         biased;
         response = client.execute(request) => response.map_err(|error| innermost(&error)),
-        () = async { while timeout(limit, progress.notified()).await.is_ok() {} } => Err(silence(limit)),
+        () = async { while timeout(limit, progress.notified()).await.is_ok() {} } => Err(idle_error(limit)),
     }
 }
 
 /// The body of a response. It fails if no chunk arrives for `limit`.
 pub(super) fn receive(response: Response, limit: Duration) -> Body {
     Body::from_stream(stream::try_unfold(response, move |mut response| async move {
-        let chunk = timeout(limit, response.chunk()).await.map_err(|_| io::Error::other(silence(limit)))?;
+        let chunk =
+            timeout(limit, response.chunk()).await.map_err(|_| io::Error::other(idle_error(limit)))?;
         Ok::<_, io::Error>(chunk.map_err(io::Error::other)?.map(|chunk| (chunk, response)))
     }))
 }
 
-fn silence(limit: Duration) -> String {
+fn idle_error(limit: Duration) -> String {
     format!("no data was transferred for {limit:?}")
 }
 
@@ -84,10 +85,10 @@ mod tests {
     async fn silence_before_and_during_the_response_is_an_error() {
         let mute = call(Router::new().route("/", post(std::future::pending::<()>))).await;
         let limit = Duration::from_millis(20);
-        assert_eq!(send(mute.body("x"), limit).await.unwrap_err(), silence(limit));
+        assert_eq!(send(mute.body("x"), limit).await.unwrap_err(), idle_error(limit));
         let stalled = || async { Body::from_stream(stream::pending::<io::Result<String>>()) };
         let response = send(call(Router::new().route("/", post(stalled))).await, LIMIT).await.unwrap();
         let error = axum::body::to_bytes(receive(response, limit), 100).await.unwrap_err();
-        assert_eq!(error.to_string(), silence(limit));
+        assert_eq!(error.to_string(), idle_error(limit));
     }
 }

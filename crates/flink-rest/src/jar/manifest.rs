@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Read};
 /// Bytes read of the main section. The JVM's default limit for a whole manifest is lower. The per-entry sections,
 /// which make the manifest of a signed JAR large, are not read.
 pub(super) const MAX_MAIN_SECTION_BYTES: u64 = 16 << 20;
-/// Entry classes of one JAR, and the length of one: they are stored in a record.
+/// The limits on the number of entry classes and on the length of each, because they are stored in a record.
 pub(super) const MAX_ENTRY_CLASSES: usize = 64;
 pub(super) const MAX_CLASS_BYTES: usize = 4096;
 /// Attributes that the JVM applies under `-jar` and ignores under `-cp`.

@@ -14,7 +14,7 @@ pub use archive::{Archive, MAX_NESTED_JARS, NestedJar, class_file};
 pub use manifest::Manifest;
 pub use write::{with_libraries, write_manifest_only};
 
-/// What was found in an uploaded file.
+/// The result of inspecting an uploaded file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct JarInfo {
     /// True if the file is a readable archive.
@@ -29,12 +29,12 @@ pub fn inspect(file: impl Read + Seek) -> JarInfo {
     JarInfo { is_archive: true, entry_classes: archive.manifest().entry_classes() }
 }
 
-/// Whether a JAR holds a class, named with dots or slashes; `None` if the file is no readable archive.
+/// Returns whether a JAR contains a class, named with dots or slashes, or `None` if the file is not a readable archive.
 pub fn holds_class(file: impl Read + Seek, class: &str) -> Option<bool> {
     Archive::open(file).and_then(|mut archive| archive.holds_class(class)).ok()
 }
 
-/// The entry classes a manifest names.
+/// Returns the entry classes that a manifest declares.
 pub fn entry_classes_of_manifest(manifest: &str) -> Vec<String> {
     Manifest::read(manifest.as_bytes()).entry_classes()
 }
