@@ -15,8 +15,8 @@ pub async fn text_part(mut part: Part<'_>) -> Result<String, RestError> {
     let name = part.name().unwrap_or_default().to_owned();
     while let Some(chunk) = part.chunk().await.map_err(form_error)? {
         if text.len() + chunk.len() > MAX_TEXT_PART_BYTES {
-            let why = format!("part \"{name}\" is larger than {MAX_TEXT_PART_BYTES} bytes");
-            return Err(RestError::new(StatusCode::PAYLOAD_TOO_LARGE, why));
+            let message = format!("part \"{name}\" is larger than {MAX_TEXT_PART_BYTES} bytes");
+            return Err(RestError::new(StatusCode::PAYLOAD_TOO_LARGE, message));
         }
         text.extend_from_slice(&chunk);
     }
@@ -35,11 +35,12 @@ pub(crate) async fn text_body(request: Request, limit: usize, what: &str) -> Res
         Ok(Ok(body)) => decode(&body, what),
         Ok(Err(_)) => Err(RestError::new(
             StatusCode::PAYLOAD_TOO_LARGE,
-            format!("{what} broke off or is larger than {limit} bytes"),
+            format!("{what} was truncated or is larger than {limit} bytes"),
         )),
-        Err(_) => {
-            Err(RestError::new(StatusCode::REQUEST_TIMEOUT, format!("{what} stopped midway; send it again")))
-        }
+        Err(_) => Err(RestError::new(
+            StatusCode::REQUEST_TIMEOUT,
+            format!("timed out reading {what}; send it again"),
+        )),
     }
 }
 

@@ -13,47 +13,47 @@ use records::record::Engine;
 use crate::public_url::PublicUrl;
 
 process_kit::config! {
-    /// What becomes of jobs whose own configuration leaves it open; resolved when a run is admitted.
+    /// Defaults for the settings that a job's own configuration omits. They are applied when the run is admitted.
     pub struct JobDefaults {
-        /// What executes jobs: "process" (a process on a server node) or "flink" (the Flink cluster that the server nodes
-        /// know by engine.flink.rest).
+        /// Default engine: "process" runs a job as a JVM on a server node; "flink" submits it to the Flink cluster in
+        /// engine.flink.rest.
         "engine" => engine: String = "process".to_owned(),
-        /// What happens when main() fails after it had made a job: "none" (main() is started at most once, whatever is
-        /// lost), "on-container-loss" (the job fails; it moves if its node is lost), "fixed-delay" or
-        /// "exponential-delay" (it is started again; it moves if its node is lost).
+        /// Default restart strategy of engine "process". With "none", main() starts at most once, so the job also fails
+        /// when its node is lost. With "on-container-loss", the job moves when its node is lost, but fails when main()
+        /// fails. "fixed-delay" and "exponential-delay" also restart a main() that fails after the job was created.
         "restart-strategy.type" => strategy: String = "on-container-loss".to_owned(),
-        /// Restarts over the life of the job.
+        /// Maximum number of restarts over the job's lifetime with "fixed-delay".
         "restart-strategy.fixed-delay.attempts" => fixed_attempts: String = "1".to_owned(),
-        /// Pause before each.
+        /// Delay before each restart with "fixed-delay", in Flink's duration format.
         "restart-strategy.fixed-delay.delay" => fixed_delay: String = "1 s".to_owned(),
-        /// The first pause.
+        /// Delay before the first restart with "exponential-delay", in Flink's duration format.
         "restart-strategy.exponential-delay.initial-backoff" => initial_backoff: String = "1 s".to_owned(),
-        /// The longest pause.
+        /// Upper limit of the delay with "exponential-delay".
         "restart-strategy.exponential-delay.max-backoff" => max_backoff: String = "1 min".to_owned(),
-        /// Each pause is so many times the one before.
+        /// Factor by which the delay grows after each consecutive failure, from 1 to 1000.
         "restart-strategy.exponential-delay.backoff-multiplier" => multiplier: String = "1.5".to_owned(),
-        /// An attempt that ran so long was well: failures are counted anew.
+        /// An attempt that runs for this long resets the delay and the count of consecutive failures.
         "restart-strategy.exponential-delay.reset-backoff-threshold" => reset_threshold: String = "1 h".to_owned(),
-        /// A pause is longer or shorter by up to this part of it, so that jobs that failed together do not start
-        /// together.
+        /// Fraction, from 0 to 1, by which each delay is randomly lengthened or shortened, so that jobs that failed
+        /// together do not restart together.
         "restart-strategy.exponential-delay.jitter-factor" => jitter: String = "0.1".to_owned(),
-        /// Restarts in a row before the job fails, or "infinite".
+        /// Maximum number of consecutive restarts before the job fails, or "infinite".
         "restart-strategy.exponential-delay.attempts-before-reset-backoff" => attempts_in_a_row: String =
             "infinite".to_owned(),
     }
 }
 
-/// Reads the engine of a job.
+/// Parses the name of an engine.
 pub fn engine(text: &str) -> Result<Engine, Refusal> {
     match text.trim() {
         "process" => Ok(Engine::Process),
         "flink" => Ok(Engine::Flink),
-        other => Err(Refusal::bad_request(format!("engine = \"{other}\": wants process or flink"))),
+        other => Err(Refusal::bad_request(format!("engine = \"{other}\": expected process or flink"))),
     }
 }
 
 impl JobDefaults {
-    /// As settings, for what a job's own configuration leaves open.
+    /// Returns the defaults as configuration entries, for the keys that a job does not set.
     pub fn settings(&self) -> BTreeMap<String, String> {
         let fixed = "restart-strategy.fixed-delay";
         let growing = "restart-strategy.exponential-delay";
@@ -71,7 +71,7 @@ impl JobDefaults {
         all.into_iter().map(|(key, value)| (key, value.clone())).collect()
     }
 
-    /// Refuses defaults that no job could start with.
+    /// Rejects defaults with which no job could start.
     pub fn check(&self) -> Result<(), Refusal> {
         engine(&self.engine)?;
         let settings = self.settings();
@@ -87,67 +87,78 @@ process_kit::config! {
     /// Configuration of a dispatcher.
     pub struct DispatcherOptions {
         include { restart: JobDefaults }
-        /// What becomes of a job whose node cannot reach the metastore for longer than its lease: "kill" (it is killed
-        /// before the lease runs out, and moves), or "keep" (it runs on, and moves only when its node is back and says
-        /// that nothing of it runs any more). For jobs whose own configuration leaves it open.
+        /// Default for a job whose node cannot reach the store for longer than its lease. "kill" stops the job before
+        /// the lease expires, so that it can move to another node. "keep" lets it run through the outage, but it can
+        /// then move only after its node is back and confirms that the job has stopped.
         "on-lost-store" => on_lost_store: String = "kill".to_owned(),
         /// Name of this dispatcher, unique among dispatchers and JobMaster processes.
         "node.name" => node_name: String = "dispatcher-1".to_owned(),
-        /// Where the REST front listens.
+        /// Address and port on which the REST API listens. An address other than loopback requires security.enable or
+        /// security.insecure.
         "listen.rest" => listen_rest: SocketAddr = SocketAddr::from(([127, 0, 0, 1], 8081)),
-        /// Where metactl and other dispatchers reach this dispatcher: HOST:PORT, or an http or https URL with an optional path
-        /// prefix behind a reverse proxy. Without a scheme, tls.mode selects it. Empty = listen.rest.
+        /// Address at which metactl and other dispatchers reach this dispatcher: HOST:PORT, or an http or https URL
+        /// with an optional path prefix behind a reverse proxy. Without a scheme, tls.mode selects it. Empty =
+        /// listen.rest.
         "advertise.rest" => advertise_rest: String = String::new(),
         /// URL under which REST clients reach the dispatchers, such as that of a load balancer or a TLS proxy. Links in
         /// responses use it. Empty = advertise.rest, adjusted by the X-Forwarded-Proto, -Host and -Prefix headers.
         "web.public-url" => public_url: String = String::new(),
-        /// true: jobs run in JobMaster processes of their own, this process only places them.
-        /// false: this process runs JobMasters itself. Use one value on all dispatchers.
+        /// true: jobs run in separate JobMaster processes, and this process only places them. false: this process also
+        /// runs jobs and stores packages. Use the same value on all dispatchers.
         "jobmanager.jobmaster.single.enable" => single_enable: bool = false,
-        /// How much parallelism the JobMasters of this process take while single.enable is false; 0 = the cores.
+        /// Number of slots that this process offers while jobmanager.jobmaster.single.enable is false. A job takes as
+        /// many slots as its parallelism. 0 = the number of CPU cores.
         "dispatcher.slots" => slots: u32 = 0,
-        /// false turns upload, run and delete of JARs and runs off (403).
+        /// Whether this dispatcher accepts code. If false, submitting a run, uploading or deleting a JAR, and creating
+        /// or registering a package return 403. Cancelling jobs, deleting runs and removing packages still work.
         "web.submit.enable" => web_submit: bool = true,
         /// With security.enable, the invalid tokens that one client address may send in a minute; 0 = no limit. Further
         /// ones are delayed and get 429. Valid credentials from that address still work.
         "web.auth.max-failures" => auth_max_failures: u32 = 30,
-        /// Largest JAR taken.
+        /// Maximum size of an uploaded JAR, and of a request that is forwarded to Flink. Larger ones get 413.
         "web.upload.max-bytes" => upload_max_bytes: ByteSize = ByteSize(1 << 30),
-        /// Where uploads wait for a node to take them; empty = the system's temporary directory.
+        /// Directory in which an uploaded JAR is buffered until a node has stored it. It needs space for all concurrent
+        /// uploads. Empty = the system's temporary directory.
         "web.tmpdir" => web_tmpdir: PathBuf = PathBuf::new(),
-        /// How long a dead node's packages and a dead coordinator's operation wait before they are given up.
+        /// Grace period before the dispatcher rolls back a create whose coordinator is lost, forgets a dead node's
+        /// package copies, or removes an unreferenced upload. Keep it longer than a node's restart.
         "icp.grace" => icp_grace: Duration = Duration::from_secs(60),
-        /// Lease of this process: what it drives is taken over by another dispatcher after so long.
+        /// TTL of this process's lease. If the process fails, others take over its runs and jobs after this time. A
+        /// shorter lease speeds up failover, but expires during shorter outages of the store.
         "node.lease" => lease: Duration = Duration::from_secs(15),
-        /// How long a completed run can be asked for.
+        /// How long a completed run stays in the store. After that, its status request returns 410 with only the
+        /// result. 0 = forever.
         "run.retention" => run_retention: Duration = Duration::from_secs(24 * 3600),
-        /// How long the triggerId of a completed or deleted run is remembered; not shorter than run.retention.
+        /// How long the triggerId of a completed or deleted run stays reserved, so that a retry cannot start it again.
+        /// At least run.retention. 0 = forever.
         "run.token-retention" => token_retention: Duration = Duration::from_secs(7 * 24 * 3600),
-        /// How long a finished job can be asked for.
+        /// How long an ended job stays in the store and can be queried. 0 = forever.
         "job.retention" => job_retention: Duration = Duration::from_secs(7 * 24 * 3600),
-        /// Runs in progress, of all dispatchers together, at which no further one is taken (429); 0 = no limit. One
-        /// dispatcher never goes beyond it; of several that take runs in the same moment each may fill what is free.
+        /// Maximum number of runs in progress in the cluster. Further submissions get 429. 0 = no limit. Several
+        /// dispatchers that admit runs at the same moment can exceed it, because each may fill the remaining capacity.
         "run.queue.max" => run_queue_max: u64 = 20_000,
-        /// Runs that this dispatcher takes at once, from their first byte until they are stored; beyond, 503.
+        /// Maximum number of submissions that this dispatcher handles concurrently, each from its first byte until the
+        /// run is stored. Further ones get 503. At least 1.
         "run.submit.concurrent" => run_submit_concurrent: u32 = 256,
-        /// Parallelism of a job whose request states none.
+        /// Parallelism of a job whose request does not set one. At least 1.
         "parallelism.default" => parallelism: u32 = 1,
-        /// true: the REST front may listen on other addresses than loopback, without TLS or authentication.
+        /// Allows the ports of this process to listen on addresses other than loopback without TLS or authentication.
+        /// Any client that reaches them can then run code on the nodes.
         "security.insecure" => insecure: bool = false,
     }
 }
 
 impl DispatcherOptions {
-    /// The spool directory: this machine's own for such files where none is named.
+    /// Returns the directory for buffered uploads: `web.tmpdir`, or else the system's temporary directory.
     pub fn spool_directory(&self) -> PathBuf {
         if self.web_tmpdir.as_os_str().is_empty() { std::env::temp_dir() } else { self.web_tmpdir.clone() }
     }
 
-    /// Refuses values that do not go together.
+    /// Rejects invalid values and combinations.
     pub fn check(&self) -> Result<(), String> {
         for (key, url) in [("advertise.rest", &self.advertise_rest), ("web.public-url", &self.public_url)] {
             if !url.trim().is_empty() {
-                PublicUrl::parse(url).map_err(|why| format!("{key}: {why}"))?;
+                PublicUrl::parse(url).map_err(|reason| format!("{key}: {reason}"))?;
             }
         }
         if self.parallelism == 0 {
@@ -155,21 +166,21 @@ impl DispatcherOptions {
         }
         if self.run_submit_concurrent == 0 {
             return Err(
-                "run.submit.concurrent = 0: no run could be taken; web.submit.enable = false says so"
+                "run.submit.concurrent = 0: must be at least 1; to disable submissions, set web.submit.enable = false"
                     .to_owned(),
             );
         }
-        // Zero is for ever.
+        // Zero means forever.
         let forgets = !self.token_retention.is_zero();
         if forgets && (self.run_retention.is_zero() || self.token_retention < self.run_retention) {
-            return Err("run.token-retention is shorter than run.retention: a triggerId would be forgotten before its \
-                        run"
+            return Err("run.token-retention is shorter than run.retention: a triggerId must stay reserved for as long as \
+             its run is kept"
             .to_owned());
         }
         Ok(())
     }
 
-    /// Slots of the JobMasters hosted here.
+    /// Returns the number of slots that this process offers when it hosts JobMasters.
     pub fn hosted_slots(&self) -> u32 {
         match self.slots {
             0 => std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32),

@@ -7,16 +7,16 @@ use meta_client::{KvError, RecordError};
 use records::{Class, Failure, Refusal};
 use thiserror::Error;
 
-/// Why a handler has no good answer.
+/// The error of a handler or reconciler.
 #[derive(Debug, Error)]
 pub enum ApiError {
-    /// The answer is made already.
+    /// An error that already has its HTTP status and message.
     #[error(transparent)]
     Rest(#[from] RestError),
-    /// A planner said no.
+    /// A planner rejected the request.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// The store did not answer.
+    /// A call to the store failed.
     #[error(transparent)]
     Store(#[from] KvError),
     /// A record cannot be read by this binary.
@@ -24,12 +24,12 @@ pub enum ApiError {
     Record(#[from] RecordError),
 }
 
-/// gRPC's INVALID_ARGUMENT: the store will never take this request.
+/// gRPC's INVALID_ARGUMENT: the store rejects this request however often it is retried.
 const INVALID_ARGUMENT: i32 = 3;
 
 impl ApiError {
-    /// True if the records that a step looked at are to blame, or what it wants to write: the same step for others may
-    /// go well. Else it is the store, or this dispatcher's right to write.
+    /// Returns true if the error is specific to the records that a step read or tried to write, so that the step may
+    /// succeed for other records. Otherwise the store failed, or this dispatcher may not write.
     pub fn is_of_its_records(&self) -> bool {
         match self {
             Self::Refused(_) | Self::Record(_) => true,
@@ -43,7 +43,7 @@ impl From<ApiError> for RestError {
     fn from(error: ApiError) -> Self {
         match error {
             ApiError::Rest(error) => error,
-            ApiError::Refused(refusal) => of_refusal(&refusal),
+            ApiError::Refused(rejection) => of_refusal(&rejection),
             ApiError::Store(error) => of_store(&error),
             ApiError::Record(error) => Self::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
         }
@@ -59,33 +59,33 @@ impl axum::response::IntoResponse for ApiError {
     }
 }
 
-/// The status of the refusal's class, and its text behind the class's code.
-pub fn of_refusal(refusal: &Refusal) -> RestError {
-    let status = StatusCode::from_u16(refusal.class.http_status()).unwrap_or(StatusCode::CONFLICT);
-    let text = match refusal.class {
-        Class::BadRequest | Class::NotFound => refusal.text.clone(),
-        class => format!("{}: {}", class.code(), refusal.text),
+/// Converts a planner's rejection to a response. Except for 400 and 404, the message starts with the error code.
+pub fn of_refusal(rejection: &Refusal) -> RestError {
+    let status = StatusCode::from_u16(rejection.class.http_status()).unwrap_or(StatusCode::CONFLICT);
+    let text = match rejection.class {
+        Class::BadRequest | Class::NotFound => rejection.text.clone(),
+        class => format!("{}: {}", class.code(), rejection.text),
     };
     let error = RestError::new(status, text);
     if status == StatusCode::SERVICE_UNAVAILABLE { retry_later(error) } else { error }
 }
 
 /// Maps the failure of an ownership check to 403.
-pub(crate) fn not_owner(refusal: Refusal) -> ApiError {
-    match refusal.class {
-        Class::WrongState => RestError::new(StatusCode::FORBIDDEN, refusal.text).into(),
-        _ => refusal.into(),
+pub(crate) fn not_owner(rejection: Refusal) -> ApiError {
+    match rejection.class {
+        Class::WrongState => RestError::new(StatusCode::FORBIDDEN, rejection.text).into(),
+        _ => rejection.into(),
     }
 }
 
-/// A read that failed, or a write that surely did nothing.
+/// Converts the error of a read, or of a write that was certainly not applied.
 pub fn of_store(error: &KvError) -> RestError {
     match error {
-        KvError::NotSent(why) | KvError::Unknown(why) => retry_later(RestError::new(
+        KvError::NotSent(reason) | KvError::Unknown(reason) => retry_later(RestError::new(
             StatusCode::SERVICE_UNAVAILABLE,
             format!(
-                "the metastore does not answer ({why}): metactl endpoint health tells whether a majority of its \
-                 replicas runs; try again"
+                "the metastore is unavailable ({reason}); check with metactl endpoint health that a majority of \
+                 its replicas is running, and try again"
             ),
         )),
         KvError::Rejected { .. } | KvError::Compacted { .. } => {
@@ -94,46 +94,48 @@ pub fn of_store(error: &KvError) -> RestError {
     }
 }
 
-/// A write whose outcome nobody knows; `ask` says how to find out.
-pub fn outcome_unknown(error: &KvError, ask: &str) -> RestError {
+/// Converts the error of a write whose outcome may be unknown. `status_route` is the request that reveals the outcome.
+pub fn outcome_unknown(error: &KvError, status_route: &str) -> RestError {
     match error {
         KvError::Unknown(_) => retry_later(RestError::new(
             StatusCode::SERVICE_UNAVAILABLE,
-            format!("the metastore did not answer; the request may have been accepted; ask {ask}"),
+            format!(
+                "no response from the metastore; the request may have been accepted; check {status_route}"
+            ),
         )),
         _ => of_store(error),
     }
 }
 
-/// With a `Retry-After`.
+/// Adds a `Retry-After` header of one second.
 pub fn retry_later(error: RestError) -> RestError {
     error.with_header(header::RETRY_AFTER, HeaderValue::from_static("1"))
 }
 
-/// 503: nobody can take code.
+/// Returns the 503 for an upload while no server node is alive.
 pub fn no_server_node() -> RestError {
     retry_later(RestError::new(
         StatusCode::SERVICE_UNAVAILABLE,
-        "no server node is alive; start a jobmaster or set single.enable=false",
+        "no server node is alive; start a JobMaster process, or set jobmanager.jobmaster.single.enable = false",
     ))
 }
 
-/// A failed planner as an answer; `ask` tells how to find out about an unknown outcome.
-pub fn of_failure(failure: Failure, ask: &str) -> ApiError {
+/// Converts the failure of a planned transaction. `status_route` is the request that reveals an unknown outcome.
+pub fn of_failure(failure: Failure, status_route: &str) -> ApiError {
     match failure {
-        Failure::Refused(refusal) => refusal.into(),
-        Failure::Store(error) => outcome_unknown(&error, ask).into(),
+        Failure::Refused(rejection) => rejection.into(),
+        Failure::Store(error) => outcome_unknown(&error, status_route).into(),
         error @ Failure::Contended => {
             RestError::new(StatusCode::SERVICE_UNAVAILABLE, format!("{error}; try again")).into()
         }
     }
 }
 
-/// 501 of what only a Flink cluster can do.
+/// Returns the 501 for a route that only a Flink cluster can serve.
 pub fn needs_flink(method: &Method, raw: &RawPath) -> RestError {
     let text = format!(
-        "{method} {} needs a Flink cluster: a job is a process here; engine.flink.rest names a cluster to this \
-         dispatcher, which then passes it on",
+        "{method} {} needs a Flink cluster: this dispatcher has none; set engine.flink.rest to forward such \
+         requests",
         raw.0
     );
     RestError::new(StatusCode::NOT_IMPLEMENTED, text)

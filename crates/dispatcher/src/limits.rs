@@ -1,4 +1,4 @@
-//! Every limit of the dispatcher in one place, with its reason.
+//! Defines the dispatcher's limits and timeouts.
 
 use std::time::Duration;
 
@@ -7,59 +7,59 @@ pub use cluster_member::node_api::{
 };
 pub use cluster_member::reconciler::RECONCILE_EVERY;
 
-/// A JSON body, blanks and escapes included.
+/// The maximum size of a JSON body, including white space and escapes.
 pub const MAX_JSON_BYTES: usize = 1 << 20;
 
-/// What a request states of a run, as the store keeps it. One transaction writes it up to three times (the run, and the
-/// job, in which the entry class is also the name), together with what the records grow by: attempts, the end of the
-/// output, packages. The store takes 1.5 MiB in one.
+/// The maximum size of a run request in its stored form. One transaction, of at most 1.5 MiB, writes it up to three
+/// times: in the run, and in the job, where the entry class is also the name. The rest is left for what the records
+/// gain later: attempts, the tail of the output, and packages.
 pub const MAX_STATED_BYTES: usize = 384 << 10;
 
-/// A text part of a multipart body, the JSON part included.
+/// The maximum size of a text part in a multipart body, including the JSON part.
 pub const MAX_TEXT_PART_BYTES: usize = MAX_JSON_BYTES;
 
-/// Parts of one multipart body.
+/// The maximum number of parts in a multipart body.
 pub const MAX_PARTS: usize = 64;
 
-/// An uploading client that sends nothing for so long is given up.
+/// The timeout for reading a JSON or text body from a client.
 pub const UPLOAD_IDLE: Duration = Duration::from_secs(60);
 
-/// One read of the store on behalf of a request.
+/// The deadline of one read from the store on behalf of a request.
 pub const STORE_DEADLINE: Duration = Duration::from_secs(10);
 
-/// A guarded transaction on behalf of a request, with every repeat and every new plan.
+/// The deadline of a transaction on behalf of a request, including all retries and replanning.
 pub const WRITE_DEADLINE: Duration = Duration::from_secs(30);
 
-/// A node that reads a package again answers within so long, and the time that its bytes take at
-/// [`CHECK_BYTES_PER_SECOND`].
+/// The base timeout for a node to verify a package. The time to read the package at [`CHECK_BYTES_PER_SECOND`] is
+/// added.
 pub const CHECK_ANSWER: Duration = Duration::from_secs(30);
 
-/// What a node reads in a second at least: a slow disk that has other things to do.
+/// The minimum read throughput that is assumed for a node: that of a slow, busy disk.
 pub const CHECK_BYTES_PER_SECOND: u64 = 16 << 20;
 
-/// However large a package is, a node that reads it again is not waited for any longer.
+/// The upper limit of the default timeout for verifying a package, whatever its size.
 pub const CHECK_LONGEST: Duration = Duration::from_secs(1800);
 
-/// Longest time that a request may ask for with `timeout_ms`.
+/// The maximum value of `timeout_ms`.
 pub const LONGEST_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Longest time that a request may ask for with `wait`: proxies give a silent connection up after a few minutes.
+/// The maximum value of `wait`. Proxies close idle connections after a few minutes.
 pub const LONGEST_WAIT: Duration = Duration::from_secs(300);
 
-/// Records read at once for a list: one page at least, and never the store's largest answer.
+/// The number of records in one read for a list. It covers a typical page and keeps the store's response small.
 pub const LIST_PIECE: usize = 1000;
 
 /// How long a request waits for this dispatcher's registration.
 pub const SESSION_WAIT: Duration = Duration::from_secs(5);
 
-/// How long `POST /jars/:jarid/run` waits for main() to make the job; the job goes on beyond it.
+/// How long `POST /jars/:jarid/run` waits for main() to create the job. The run continues after the timeout.
 pub const SYNC_RUN_WAIT: Duration = Duration::from_secs(600);
 
-/// How long a DELETE of a run waits for the kill before it answers 202.
+/// How long the deletion of a run waits for its job to stop before it responds with 202.
 pub const CANCEL_WAIT: Duration = Duration::from_secs(20);
 
-/// A placed job that its node has not claimed for so long is placed again.
+/// How long a node has to claim a job before the job is placed again.
 pub const CLAIM_WITHIN: Duration = Duration::from_secs(2);
 
-/// A dispatcher places the job of another dispatcher's run if that one has not after so long.
+/// How long a dispatcher waits before it places the job of another dispatcher's run.
 pub const STEP_IN_AFTER: Duration = Duration::from_secs(1);

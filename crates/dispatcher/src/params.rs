@@ -18,17 +18,18 @@ use records::ownership::Actor;
 use crate::limits::{LONGEST_TIMEOUT, LONGEST_WAIT};
 use crate::state::Freshness;
 
-/// The user that `access` authenticated. Only a dispatcher without authentication has none.
+/// Returns the user that `access` authenticated. Without authentication, the actor is anonymous.
 pub(crate) fn actor_of(request: &Request) -> Actor {
     request.extensions().get().cloned().unwrap_or(Actor::ANONYMOUS)
 }
 
-/// The query of a request.
+/// Parses the query string of a request.
 pub fn query_of(request: &Request) -> Result<Query, RestError> {
     Query::parse(request.uri().query())
 }
 
-/// The query of a request to an endpoint of ours, which has these parameters and no other. Values are trimmed.
+/// Parses the query of one of Metastore's own routes, which rejects parameters that are not in `known`. Values are
+/// trimmed.
 pub fn parameters_of(request: &Request, known: &[&str]) -> Result<Query, RestError> {
     let query = query_of(request).map_err(RestError::in_own_words)?;
     if let Some(name) = query.names().find(|name| !known.contains(name)) {
@@ -37,16 +38,16 @@ pub fn parameters_of(request: &Request, known: &[&str]) -> Result<Query, RestErr
     Query::of_pairs(query.iter().map(|(name, value)| (name.to_owned(), value.trim().to_owned())))
 }
 
-/// 400: no such parameter.
+/// Returns the 400 for an unknown parameter, with the closest known name.
 fn unknown_parameter(name: &str, known: &[&str]) -> RestError {
     let hint = match known {
-        [] => "there are none here".to_owned(),
+        [] => "this route takes no parameters".to_owned(),
         _ => format!("did you mean \"{}\"?", flink_rest::run_request::nearest(name, known)),
     };
     bad(format!("unknown query parameter \"{name}\"; {hint}"))
 }
 
-/// A parameter that is `true` (or bare) or `false`; absent is false.
+/// Parses a boolean parameter. It is true if it has no value, and false if it is absent.
 pub fn flag_of(query: &Query, name: &str) -> Result<bool, RestError> {
     match query.get(name).map(str::trim) {
         None => Ok(false),
@@ -56,7 +57,7 @@ pub fn flag_of(query: &Query, name: &str) -> Result<bool, RestError> {
     }
 }
 
-/// The parameter `timeout_ms`.
+/// Parses the parameter `timeout_ms`, capped at [`LONGEST_TIMEOUT`].
 pub fn timeout_of(query: &Query) -> Result<Option<Duration>, RestError> {
     let Some(text) = query.get("timeout_ms") else { return Ok(None) };
     match text.parse::<u64>() {
@@ -65,7 +66,7 @@ pub fn timeout_of(query: &Query) -> Result<Option<Duration>, RestError> {
     }
 }
 
-/// The parameter `wait`: how long the answer may be held back, at most [`LONGEST_WAIT`].
+/// Parses the parameter `wait`, the duration of a long poll, capped at [`LONGEST_WAIT`].
 pub fn wait_of(query: &Query) -> Result<Option<Duration>, RestError> {
     let Some(text) = query.non_empty("wait") else { return Ok(None) };
     match Duration::from_text(text) {
@@ -74,18 +75,18 @@ pub fn wait_of(query: &Query) -> Result<Option<Duration>, RestError> {
     }
 }
 
-/// The parameter `revision`.
+/// Parses the parameter `revision`.
 pub fn revision_of(query: &Query) -> Result<Option<Revision>, RestError> {
     above_zero(query, "revision")
 }
 
-/// The whole number that a parameter has, with what it counts if it is none.
-pub fn number_of<N: FromStr>(query: &Query, name: &str, wants: &str) -> Result<Option<N>, RestError> {
+/// Parses a numeric parameter. `expected` describes a valid value in the error.
+pub fn number_of<N: FromStr>(query: &Query, name: &str, expected: &str) -> Result<Option<N>, RestError> {
     let Some(text) = query.non_empty(name) else { return Ok(None) };
-    text.parse().map(Some).map_err(|_| bad(format!("{name}: expected {wants}, found \"{text}\"")))
+    text.parse().map(Some).map_err(|_| bad(format!("{name}: expected {expected}, found \"{text}\"")))
 }
 
-/// The number that a parameter has, which must be above 0.
+/// Parses a numeric parameter that must be above 0.
 pub fn above_zero<N: FromStr + PartialOrd + Default>(
     query: &Query,
     name: &str,
@@ -101,23 +102,23 @@ fn bad(text: String) -> RestError {
     RestError::new(StatusCode::BAD_REQUEST, text)
 }
 
-/// Whether the request's answer may be stale, on a route of Flink's.
+/// Parses the parameter `stale` on one of Flink's routes, where an invalid value counts as false.
 pub fn freshness_of(request: &Request) -> Result<Freshness, RestError> {
     Ok(Freshness::of(&query_of(request)?))
 }
 
-/// The parameter `stale` of an endpoint of ours.
+/// Parses the parameter `stale` on one of Metastore's own routes, where an invalid value is an error.
 pub fn stale_of(query: &Query) -> Result<Freshness, RestError> {
     Ok(if flag_of(query, "stale")? { Freshness::Stale } else { Freshness::Linearizable })
 }
 
-/// A job id in a path, or Flink's refusal.
+/// Parses a job id from a path. Fails with Flink's error.
 pub fn job_id_in_path(text: &str) -> Result<JobId, RestError> {
     let id = job_id::parse(text).ok_or_else(|| RestError::bad_path_parameter("jobid", text))?;
     id.parse().map_err(|_| RestError::bad_path_parameter("jobid", text))
 }
 
-/// Refuses what is no id where Flink has one, as Flink does before it looks at anything else.
+/// Rejects malformed ids in a path. Flink does this before any other check.
 pub fn check_ids(parameters: &RawPathParams) -> Result<(), RestError> {
     let is_id = |name| matches!(name, "jobid" | "triggerid" | "vertexid");
     match parameters.iter().find(|(name, value)| is_id(*name) && job_id::parse(value).is_none()) {
@@ -126,7 +127,7 @@ pub fn check_ids(parameters: &RawPathParams) -> Result<(), RestError> {
     }
 }
 
-/// A jar id in a path. One with a slash in it is, to Flink, another route.
+/// Parses a JAR id from a path. An id with a slash gets 404, because Flink would treat it as another route.
 pub fn jar_id_in_path(
     Path(jar_id): Path<String>,
     raw: &RawPath,
@@ -139,23 +140,23 @@ pub fn jar_id_in_path(
     Ok(jar_id)
 }
 
-/// The path as the client sent it.
+/// Returns the path as the client sent it, before normalization.
 pub fn raw_path(request: &Request) -> RawPath {
     let sent = request.extensions().get::<RawPath>().cloned();
     sent.unwrap_or_else(|| RawPath(request.uri().path().to_owned()))
 }
 
-/// Flink's 404 for a method and a path that no handler has.
+/// Returns Flink's 404 for a method and path without a handler.
 pub fn no_route(method: &Method, raw: &str) -> RestError {
     if method == Method::GET { RestError::no_such_file(raw) } else { RestError::no_route(raw) }
 }
 
-/// The router's fallback.
+/// Responds with 404 to a request that matches no route.
 pub async fn fallback(request: Request) -> Response {
     no_route(request.method(), &raw_path(&request).0).into_response()
 }
 
-/// A header as text.
+/// Returns a header's value, if it is present and is visible ASCII.
 pub fn header_of<'a>(parts: &'a Parts, name: &str) -> Option<&'a str> {
     parts.headers.get(name).and_then(|value| value.to_str().ok())
 }

@@ -63,7 +63,7 @@ impl PublicUrl {
         if url.is_ambiguous() {
             let prefix = &url.prefix;
             return Err(format!(
-                "the prefix {prefix} cannot be told from a route; choose another, such as /metastore"
+                "the prefix {prefix} conflicts with a route; choose another, such as /metastore"
             ));
         }
         Ok(url)
@@ -116,7 +116,7 @@ impl PublicUrl {
         format!("{}{route}", self.prefix)
     }
 
-    /// The rest of a request's path behind the prefix. `None` if the proxy has already removed the prefix.
+    /// Returns the part of a request's path after the prefix, or `None` if the proxy has already removed the prefix.
     pub fn strip<'a>(&self, path: &'a str) -> Option<&'a str> {
         let rest =
             path.strip_prefix(&self.prefix).filter(|_| !self.prefix.is_empty() && !self.is_ambiguous())?;
@@ -138,7 +138,7 @@ fn is_authority(text: &str) -> bool {
         && (text == authority.host() || authority.port().is_some())
 }
 
-/// Normalizes a prefix. `None` if it is no plain path.
+/// Normalizes a prefix. Returns `None` if it has a dot segment or an unsupported character.
 fn prefix_of(path: &str) -> Option<String> {
     let segments: Vec<_> = path.split('/').filter(|segment| !segment.is_empty()).collect();
     let is_plain = |segment: &&str| {

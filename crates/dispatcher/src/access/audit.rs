@@ -16,7 +16,7 @@ use crate::services::created::Created;
 /// The query parameters that are logged. Others may hold program arguments or credentials.
 const LOGGED_PARAMETERS: [&str; 6] = ["dry-run", "force", "from", "mode", "node", "repair"];
 
-/// What the audit log says about a request.
+/// The fields of a request that the audit log records.
 #[derive(Debug, Clone)]
 pub(super) struct AuditedRequest {
     peer: Option<SocketAddr>,

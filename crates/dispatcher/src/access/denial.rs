@@ -13,7 +13,7 @@ use crate::error::retry_later;
 #[derive(Debug, Clone)]
 pub(super) struct Denial {
     pub error: RestError,
-    /// What only the log may say.
+    /// A detail for the audit log that the client does not see.
     pub detail: Option<String>,
 }
 

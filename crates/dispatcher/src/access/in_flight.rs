@@ -30,25 +30,25 @@ pub(super) struct Bearer {
 }
 
 impl Bearer {
-    /// Serves a read. `on_cut` is called if the token fails after the response has started.
+    /// Serves a read. `on_abort` is called if the token becomes invalid after the response has started.
     pub async fn read(
         self,
         request: Request,
         next: Next,
-        on_cut: impl FnOnce(Denial) + Send + 'static,
+        on_abort: impl FnOnce(Denial) + Send + 'static,
     ) -> Result<Response, Denial> {
         let response = self.while_valid(next.run(request)).await?;
         let is_stream = response.body().size_hint().exact().is_none();
-        Ok(if is_stream { response.map(|body| self.guard(body, on_cut)) } else { response })
+        Ok(if is_stream { response.map(|body| self.guard(body, on_abort)) } else { response })
     }
 
     /// Serves a change. Once its body has arrived it runs to the end, so that the client learns the real outcome.
     pub async fn change(self, request: Request, next: Next) -> Result<Response, Denial> {
-        let cut = Arc::new(Mutex::new(None));
-        let slot = cut.clone();
+        let aborted = Arc::new(Mutex::new(None));
+        let slot = aborted.clone();
         let request = request.map(|body| self.guard(body, move |denial| *slot.lock() = Some(denial)));
         let response = next.run(request).await;
-        let denial = cut.lock().take().filter(|_| !response.status().is_success());
+        let denial = aborted.lock().take().filter(|_| !response.status().is_success());
         denial.map_or(Ok(response), Err)
     }
 
@@ -71,15 +71,15 @@ impl Bearer {
         }
     }
 
-    /// Ends the body with an error when the token fails, so that a truncated body is never taken for a whole one.
-    fn guard(self, body: Body, on_cut: impl FnOnce(Denial) + Send + 'static) -> Body {
-        let chunks = unfold(Some((self, body.into_data_stream(), on_cut)), |state| async move {
-            let (bearer, mut chunks, on_cut) = state?;
+    /// Ends the body with an error when the token becomes invalid, so that a truncated body never looks complete.
+    fn guard(self, body: Body, on_abort: impl FnOnce(Denial) + Send + 'static) -> Body {
+        let chunks = unfold(Some((self, body.into_data_stream(), on_abort)), |state| async move {
+            let (bearer, mut chunks, on_abort) = state?;
             match bearer.while_valid(chunks.next()).await {
-                Ok(chunk) => Some((chunk?, Some((bearer, chunks, on_cut)))),
+                Ok(chunk) => Some((chunk?, Some((bearer, chunks, on_abort)))),
                 Err(denial) => {
                     let error = axum::Error::new(denial.error.clone());
-                    on_cut(denial);
+                    on_abort(denial);
                     Some((Err(error), None))
                 }
             }

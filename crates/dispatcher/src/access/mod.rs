@@ -47,7 +47,7 @@ pub(crate) struct Gate {
     throttle: Arc<Throttle>,
 }
 
-/// The middleware. Without a gate it only keeps our tokens from being forwarded.
+/// Enforces access control as a middleware. Without a gate, it only keeps Metastore tokens from being forwarded.
 pub(crate) async fn enforce(State(gate): State<Option<Gate>>, mut request: Request, next: Next) -> Response {
     let Some(gate) = gate else {
         caller::drop_token(request.headers_mut());
@@ -56,7 +56,7 @@ pub(crate) async fn enforce(State(gate): State<Option<Gate>>, mut request: Reque
     match gate.serve(request, next).await {
         Ok(response) => response,
         Err(denial) => {
-            // After the audit line, which a disconnect during the delay would otherwise suppress.
+            // Delay only after the audit line is written, because a disconnect during the delay would suppress it.
             if denial.error.status() == StatusCode::TOO_MANY_REQUESTS {
                 tokio::time::sleep(THROTTLE_DELAY).await;
             }
@@ -104,7 +104,7 @@ impl Gate {
         outcome.inspect_err(|denial| audit.denied(denial))
     }
 
-    /// Decides from the request's head. Returns the token, if the caller used one.
+    /// Authenticates and authorizes a request before its body is read. Returns the token, if the caller used one.
     async fn admit(
         &self,
         head: &mut Parts,

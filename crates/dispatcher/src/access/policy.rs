@@ -6,7 +6,7 @@ use http::Method;
 use percent_encoding::percent_decode_str;
 use records::record::UserRole;
 
-/// Who may call a route.
+/// The callers that may use a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Access {
     /// Every caller, without a credential.
@@ -21,7 +21,7 @@ pub(super) enum Access {
     Owner(Object),
 }
 
-/// What a route changes.
+/// The kind of object that a route changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Object {
     Run,

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 /// The period in which `web.auth.max-failures` applies.
 const WINDOW: Duration = Duration::from_secs(60);
-/// The most addresses that are counted in one window. Further ones are over the limit from their first failure.
+/// The maximum number of addresses in one window. Further addresses are throttled from their first failure.
 const MAX_ADDRESSES: usize = 10_000;
 
 /// The failures of the current window.
@@ -46,7 +46,7 @@ impl Throttle {
     }
 }
 
-/// One IPv6 host can use a whole /64.
+/// Maps an IPv6 address to its /64, because one host can use all of it.
 fn network_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),

@@ -34,30 +34,30 @@ use crate::services::jar_deploy::{JAR_PATH, inspect};
 use crate::state::AppState;
 use crate::state::run_queue::{Permit, RunCount};
 
-/// A run as it was admitted, now or before.
+/// A run that this request or an earlier, equal one admitted.
 #[derive(Debug, Clone)]
 pub struct Accepted {
-    /// Its id, made here if the client gave none.
+    /// The run's trigger id. It is generated if the client sent none.
     pub trigger: TriggerId,
-    /// Job and whether this request made it.
+    /// The run's job, and whether this request created it.
     pub admitted: Admitted,
 }
 
-/// What is known of the JAR before the run is admitted.
+/// The JAR that a run executes.
 struct Program {
     package: PackageRef,
     file_name: String,
     entry_classes: Vec<String>,
-    /// True if it was uploaded for this request alone.
+    /// True if the JAR was attached to this request and belongs to this run only.
     private: bool,
-    /// What a node needs to run it.
+    /// The capabilities that a node needs to run the JAR.
     requires: Capabilities,
 }
 
-/// How often a lost registration of this dispatcher is waited for.
+/// How many times admission is attempted while this dispatcher keeps losing its session.
 const SESSION_TRIES: usize = 3;
 
-/// Admits a submission. `hidden`: an inner run of the synchronous call.
+/// Admits a submission. `hidden` marks the internal run of `POST /jars/:jarid/run`, which is not listed.
 pub async fn admit_run(app: &AppState, submission: Submission, hidden: bool) -> Result<Accepted, ApiError> {
     admit_run_as(app, submission, hidden, &Actor::ANONYMOUS).await
 }
@@ -71,20 +71,20 @@ pub(crate) async fn admit_run_as(
 ) -> Result<Accepted, ApiError> {
     let Submission { trigger, mut stated, jar } = submission;
     let trigger = trigger.unwrap_or_else(|| TriggerId::from_random(rand::random()));
-    let known = Known::read(app, &trigger, stated.jar_id.as_deref()).await?;
+    let preflight = Preflight::read(app, &trigger, stated.jar_id.as_deref()).await?;
     stated.jar_digest = match &jar {
         Some(file) => Some(file.digest.clone()),
-        None => known.jar.as_ref().map(|jar| jar.digest.clone()),
+        None => preflight.jar.as_ref().map(|jar| jar.digest.clone()),
     };
-    // Before the lookup, whose error would confirm guesses about another user's arguments.
-    actor.check_run(&known.view, &trigger).map_err(not_owner)?;
-    if let Some(admitted) = lookup(&known.view, &trigger, &stated)? {
+    // Check ownership before the lookup, whose error would confirm guesses about another user's arguments.
+    actor.check_run(&preflight.view, &trigger).map_err(not_owner)?;
+    if let Some(admitted) = lookup(&preflight.view, &trigger, &stated)? {
         app.metrics.run("repeated");
         return Ok(Accepted { trigger, admitted });
     }
     check_size(&stated)?;
-    app.check_queue(known.counted.in_progress)?;
-    // Before a JAR that was sent along is stored.
+    app.check_queue(preflight.counted.in_progress)?;
+    // Validate before an attached JAR is stored.
     let settings = Settings::of(app, &stated)?;
     if let Some(job) = &stated.job_id {
         check_stated_id(app, actor, job).await?;
@@ -92,7 +92,7 @@ pub(crate) async fn admit_run_as(
     let class_path = resolve_packages(app, stated.packages.as_deref().unwrap_or_default()).await?;
     let program = match &jar {
         Some(file) => private_program(app, &stated, file, actor).await?,
-        None => uploaded_program(&stated, known.jar.as_ref())?,
+        None => uploaded_program(&stated, preflight.jar.as_ref())?,
     };
     let private = program.private.then(|| program.package.clone());
     let requires = match settings.engine {
@@ -101,14 +101,14 @@ pub(crate) async fn admit_run_as(
         Engine::Flink => Capabilities::default(),
     };
     let spec = job_spec(&stated, program, class_path, settings);
-    let admitted = match queue_up(app, &trigger, &stated, &known.counted, actor).await {
+    let admitted = match acquire_permit(app, &trigger, &stated, &preflight.counted, actor).await {
         Ok(Queued::Permit(_permit)) => {
-            carry_admission(app, &trigger, stated, spec, &requires, hidden, actor).await
+            commit_admission(app, &trigger, stated, spec, &requires, hidden, actor).await
         }
         Ok(Queued::Earlier(earlier)) => Ok(earlier),
         Err(error) => Err(error),
     };
-    drop_loser(app, private, &admitted).await;
+    remove_unused_upload(app, private, &admitted).await;
     let admitted = admitted?;
     app.metrics.run(if admitted.new { "accepted" } else { "repeated" });
     let node = &app.options.node_name;
@@ -116,7 +116,7 @@ pub(crate) async fn admit_run_as(
     Ok(Accepted { trigger, admitted })
 }
 
-/// 413 for what could be admitted and then never proceed, because a later transaction is too large for the store.
+/// Rejects with 413 a request that could be admitted but never start, because a later transaction would be too large.
 fn check_size(stated: &StatedRequest) -> Result<(), RestError> {
     let bytes = serde_json::to_vec(stated).map_or(usize::MAX, |text| text.len());
     if bytes <= MAX_STATED_BYTES {
@@ -125,23 +125,23 @@ fn check_size(stated: &StatedRequest) -> Result<(), RestError> {
     Err(RestError::new(
         StatusCode::PAYLOAD_TOO_LARGE,
         format!(
-            "the run states {bytes} bytes, and {MAX_STATED_BYTES} are the most that can be kept of one; put large \
+            "the run request has {bytes} bytes, which exceeds the limit of {MAX_STATED_BYTES}; put large \
              arguments into a file or a package (packages) and name it in programArgs"
         ),
     ))
 }
 
-/// What the store knows before the run is admitted, at one revision.
-struct Known {
+/// The records that admission reads first, at one revision.
+struct Preflight {
     /// The run and its token.
     view: View,
     /// The JAR that the request names.
     jar: Option<Jar>,
-    /// How many runs are in progress.
+    /// The number of runs in progress.
     counted: RunCount,
 }
 
-impl Known {
+impl Preflight {
     async fn read(app: &AppState, trigger: &TriggerId, jar_id: Option<&str>) -> Result<Self, ApiError> {
         let key = jar_id.map(|id| JarKey { jar: id.to_owned() });
         let scope = Scope::run(trigger);
@@ -155,17 +155,17 @@ impl Known {
     }
 }
 
-/// What a run that is to be stored finds in the queue.
+/// The outcome of waiting for capacity in the run queue.
 enum Queued<'a> {
     /// A permit to store the run.
     Permit(Permit<'a>),
-    /// An equal request that was stored meanwhile.
+    /// An equal request was admitted in the meantime.
     Earlier(Admitted),
 }
 
-/// Takes a place in the queue. Where only runs that are being stored are in the way, it waits for them: they may come to
-/// nothing, or be this very run.
-async fn queue_up<'a>(
+/// Acquires a permit of the run queue. If only admissions in flight fill the queue, it waits for them, because they may
+/// fail or be retries of this run.
+async fn acquire_permit<'a>(
     app: &'a AppState,
     trigger: &TriggerId,
     stated: &StatedRequest,
@@ -178,21 +178,21 @@ async fn queue_up<'a>(
     let count_again = async {
         let _turn = app.queue.turn().await;
         loop {
-            let known = Known::read(app, trigger, None).await?;
-            actor.check_run(&known.view, trigger).map_err(not_owner)?;
-            if let Some(earlier) = lookup(&known.view, trigger, stated)? {
+            let preflight = Preflight::read(app, trigger, None).await?;
+            actor.check_run(&preflight.view, trigger).map_err(not_owner)?;
+            if let Some(earlier) = lookup(&preflight.view, trigger, stated)? {
                 return Ok(Queued::Earlier(earlier));
             }
-            app.check_queue(known.counted.in_progress)?;
-            if let Some(permit) = app.queue.enter(&known.counted) {
+            app.check_queue(preflight.counted.in_progress)?;
+            if let Some(permit) = app.queue.enter(&preflight.counted) {
                 return Ok(Queued::Permit(permit));
             }
-            app.queue.returned_after(&known.counted).await;
+            app.queue.returned_after(&preflight.counted).await;
         }
     };
     match tokio::time::timeout(WRITE_DEADLINE, count_again).await {
         Ok(queued) => queued,
-        Err(_) => Err(app.queue_is_full("as many runs are being stored").into()),
+        Err(_) => Err(app.queue_is_full("too many runs are being admitted").into()),
     }
 }
 
@@ -209,7 +209,7 @@ async fn resolve_packages(app: &AppState, stated: &[String]) -> Result<Vec<Packa
     Ok(packages.collect::<Result<_, _>>()?)
 }
 
-/// The JAR is looked at before it is sent to a node: what can never run is not stored.
+/// Stores an attached JAR as a private package. It validates the JAR first, so that one that cannot run is not stored.
 async fn private_program(
     app: &AppState,
     stated: &StatedRequest,
@@ -234,7 +234,9 @@ async fn private_program(
 fn uploaded_program(stated: &StatedRequest, jar: Option<&Jar>) -> Result<Program, RestError> {
     let Some(jar) = jar else {
         let id = stated.jar_id.as_deref().unwrap_or_default();
-        let text = format!("there is no JAR \"{id}\"; GET /jars lists them, POST /jars/upload adds one");
+        let text = format!(
+            "there is no JAR \"{id}\"; list JARs with GET /jars, or upload one with POST /jars/upload"
+        );
         return Err(RestError::new(StatusCode::NOT_FOUND, text));
     };
     check_entry_class(stated, &jar.file_name, &jar.entry_classes)?;
@@ -252,12 +254,12 @@ fn check_entry_class(stated: &StatedRequest, file: &str, found: &[String]) -> Re
         return Ok(());
     }
     Err(bad(&format!(
-        "{file} names no entry class: it is no JAR, or neither a Main-Class nor a program-class is in its manifest; \
-         set entryClass"
+        "{file} names no entry class: it is not a JAR, or its manifest has neither Main-Class nor \
+         program-class; set entryClass"
     )))
 }
 
-/// What the request's configuration says of the job, with the defaults of this dispatcher.
+/// The job's settings from the request's configuration, with this dispatcher's defaults applied.
 struct Settings {
     engine: Engine,
     parallelism: u32,
@@ -269,36 +271,36 @@ impl Settings {
     fn of(app: &AppState, stated: &StatedRequest) -> Result<Self, RestError> {
         let none = BTreeMap::new();
         let configuration = stated.flink_configuration.as_ref().unwrap_or(&none);
-        let refuse = |why: &str| bad(&format!("flinkConfiguration: {why}"));
+        let invalid = |reason: &str| bad(&format!("flinkConfiguration: {reason}"));
         let setting = |key: &str| configuration.get(key).map(String::as_str);
         let parallelism = match (stated.parallelism, setting("parallelism.default")) {
             (Some(stated), _) => stated,
             (None, None) => app.options.parallelism,
             (None, Some(text)) => text.trim().parse().ok().filter(|p| *p > 0).ok_or_else(|| {
-                refuse(&format!("parallelism.default must be at least 1, found \"{text}\""))
+                invalid(&format!("parallelism.default must be at least 1, found \"{text}\""))
             })?,
         };
-        if let Some(Err(why)) = setting("engine.process.created").map(str::parse::<CreatedBy>) {
-            return Err(refuse(&why.to_string()));
+        if let Some(Err(reason)) = setting("engine.process.created").map(str::parse::<CreatedBy>) {
+            return Err(invalid(&reason.to_string()));
         }
         let engine = engine(setting("engine").unwrap_or(&app.options.restart.engine))
-            .map_err(|refusal| refuse(&refusal.text))?;
-        LaunchSettings::of(configuration, engine).map_err(|refusal| refuse(&refusal.text))?;
+            .map_err(|rejection| invalid(&rejection.text))?;
+        LaunchSettings::of(configuration, engine).map_err(|rejection| invalid(&rejection.text))?;
         let (restart, on_lost_store) = match engine {
             Engine::Process => (
                 restart_strategy(configuration, &app.options.restart.settings())
-                    .map_err(|refusal| refuse(&refusal.text))?,
+                    .map_err(|rejection| invalid(&rejection.text))?,
                 on_lost_store(configuration, &app.options.on_lost_store)
-                    .map_err(|refusal| refuse(&refusal.text))?,
+                    .map_err(|rejection| invalid(&rejection.text))?,
             ),
-            // Flink restarts its jobs itself, and they run on whatever becomes of their JobMaster.
+            // Flink restarts its own jobs, and they keep running when their JobMaster fails.
             Engine::Flink => (RestartStrategy::default(), OnLostStore::default()),
         };
         Ok(Self { engine, parallelism, restart, on_lost_store })
     }
 }
 
-/// The job with every default filled in.
+/// Builds the job's specification with all defaults applied.
 fn job_spec(
     stated: &StatedRequest,
     program: Program,
@@ -324,8 +326,8 @@ fn job_spec(
     }
 }
 
-/// The transaction. A registration that was lost meanwhile is waited for: it is this process's matter.
-async fn carry_admission(
+/// Commits the admission transaction. If this dispatcher loses its session, it waits for a new one and retries.
+async fn commit_admission(
     app: &AppState,
     trigger: &TriggerId,
     stated: StatedRequest,
@@ -354,7 +356,8 @@ async fn carry_admission(
             now_ms: now_ms(),
         };
         match app.carry(&scope, |view| admit_as(view, &intent, requires, actor)).await {
-            // An answer that was lost is found by planning again: a random job id can only be of this request.
+            // After a lost response, replanning finds the run already stored. If it has this request's random job id,
+            // this request created it.
             Ok(done) => {
                 let is_ours = stated.job_id.is_none() && done.answer.job == job;
                 return Ok(Admitted { new: done.answer.new || is_ours, ..done.answer });
@@ -364,15 +367,16 @@ async fn carry_admission(
             }
             Err(failure) if is_session_lost(&failure) => {
                 app.metrics.run("refused");
-                let text =
-                    "this dispatcher stops or lost its registration, and took nothing; ask another one";
+                let text = "the run was not accepted: this dispatcher is shutting down or lost its lease; retry on \
+                     another dispatcher";
                 return Err(retry_later(RestError::new(StatusCode::SERVICE_UNAVAILABLE, text)).into());
             }
             Err(failure) => {
-                let ask = format!("GET /run-async/{}", records::keys::encode_segment(trigger.as_str()));
+                let status_route =
+                    format!("GET /run-async/{}", records::keys::encode_segment(trigger.as_str()));
                 let outcome = if is_unknown(&failure) { "unknown" } else { "refused" };
                 app.metrics.run(outcome);
-                return Err(of_failure(failure, &ask));
+                return Err(of_failure(failure, &status_route));
             }
         }
     }
@@ -382,32 +386,36 @@ fn is_unknown(failure: &Failure) -> bool {
     matches!(failure, Failure::Store(KvError::Unknown(_)))
 }
 
-/// This boot's registration or its lease is gone; nothing was written.
+/// Returns true if the write was rejected because this dispatcher's registration or lease is gone.
 fn is_session_lost(failure: &Failure) -> bool {
     match failure {
-        Failure::Refused(refusal) => refusal.class == Class::Fenced,
+        Failure::Refused(rejection) => rejection.class == Class::Fenced,
         Failure::Store(KvError::Rejected { code, .. }) => *code == cluster_member::session::LEASE_NOT_FOUND,
         Failure::Store(_) | Failure::Contended => false,
     }
 }
 
-/// A JAR that was uploaded for a request which another one had won, or which was refused, goes at once. After an
-/// unknown outcome it stays: if the run was not admitted, the reconciler sweeps it.
-async fn drop_loser(app: &AppState, private: Option<PackageRef>, admitted: &Result<Admitted, ApiError>) {
-    let Some(mine) = private else { return };
+/// Removes an attached JAR if the request was rejected or an equal one won the race. After an unknown outcome the JAR
+/// stays, and the package reconciler removes it if the run was not admitted.
+async fn remove_unused_upload(
+    app: &AppState,
+    private: Option<PackageRef>,
+    admitted: &Result<Admitted, ApiError>,
+) {
+    let Some(package) = private else { return };
     let is_needed = match admitted {
-        Ok(admitted) => admitted.program.as_ref() == Some(&mine),
+        Ok(admitted) => admitted.program.as_ref() == Some(&package),
         Err(ApiError::Refused(_)) => false,
-        // The queue was full: it was not tried.
+        // The queue was full, so no transaction was sent.
         Err(ApiError::Rest(error)) if error.status() == StatusCode::TOO_MANY_REQUESTS => false,
         Err(_) => true,
     };
     if is_needed {
         return;
     }
-    let dropped = app.carry(&Scope::package(&mine.unit), |view| sweep_private(view, &mine.unit)).await;
+    let dropped = app.carry(&Scope::package(&package.unit), |view| sweep_private(view, &package.unit)).await;
     if let Err(failure) = dropped {
-        tracing::warn!(package = %mine.unit, %failure, "an upload nobody needs stays until the sweep");
+        tracing::warn!(package = %package.unit, %failure, "failed to remove an unused upload; the package reconciler will remove it");
     }
 }
 
@@ -415,15 +423,15 @@ fn bad(text: &str) -> RestError {
     RestError::new(StatusCode::BAD_REQUEST, text)
 }
 
-/// Runs `work` to its end even if the client hangs up meanwhile.
+/// Runs `work` to completion even if the client disconnects.
 pub async fn detached<T: Send + 'static>(
     work: impl Future<Output = Result<T, ApiError>> + Send + 'static,
 ) -> Result<T, ApiError> {
     match tokio::spawn(work).await {
         Ok(done) => done,
         Err(error) => {
-            tracing::error!(%error, "a request's task died");
-            let text = "internal error: the request's task died; it may have been accepted";
+            tracing::error!(%error, "request task failed");
+            let text = "internal error: the request handler failed; the request may have been accepted";
             Err(RestError::new(StatusCode::INTERNAL_SERVER_ERROR, text).into())
         }
     }

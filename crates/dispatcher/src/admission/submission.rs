@@ -16,14 +16,14 @@ use crate::params::query_of;
 /// The header that can carry the trigger id.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
 
-/// A run as it was asked for.
+/// A parsed run submission.
 #[derive(Debug)]
 pub struct Submission {
-    /// The trigger id; `None`: the server makes one.
+    /// The trigger id, or `None` if the server must generate one.
     pub trigger: Option<TriggerId>,
-    /// The stated fields, without the JAR's digest.
+    /// The fields that the client set, without the JAR's digest.
     pub stated: StatedRequest,
-    /// A JAR that was sent along.
+    /// The JAR that is attached to the request.
     pub jar: Option<SpooledFile>,
 }
 
@@ -41,11 +41,13 @@ impl Submission {
         let request = RunRequest::merge(query, body)?.checked(Route::RunAsync)?;
         let trigger = trigger_of(request.trigger_id.as_deref(), header.as_deref())?;
         match (&jar, &request.jar_id) {
-            (Some(_), Some(_)) => return Err(bad("a JAR and a jarId were sent; send one of them")),
+            (Some(_), Some(_)) => {
+                return Err(bad("the request has both an attached JAR and a jarId; send one of them"));
+            }
             (None, None) => {
                 return Err(bad(
-                    "neither a JAR nor a jarId was sent; upload one with POST /jars/upload and name its id, or send \
-                     it along as multipart",
+                    "the request has neither an attached JAR nor a jarId; upload a JAR with POST /jars/upload \
+                     and set jarId, or attach it as multipart/form-data",
                 ));
             }
             _ => {}
@@ -54,7 +56,8 @@ impl Submission {
     }
 }
 
-/// Parts: `request` is the JSON, parts named as query parameters count as such, one file of any name is the JAR.
+/// Reads a multipart body. The part `request` is the JSON, other text parts count as query parameters, and the one file
+/// is the JAR, whatever its field name.
 async fn read_parts(spool: &Spool, mut form: Form) -> Result<(RunRequest, Option<SpooledFile>), RestError> {
     let mut json = None;
     let mut pairs = Vec::new();
@@ -63,7 +66,7 @@ async fn read_parts(spool: &Spool, mut form: Form) -> Result<(RunRequest, Option
     while let Some(part) = form.next_part().await.map_err(form_error)? {
         seen += 1;
         if seen > MAX_PARTS {
-            return Err(bad(&format!("more than {MAX_PARTS} parts")));
+            return Err(bad(&format!("the form has more than {MAX_PARTS} parts")));
         }
         let name = part.name().unwrap_or_default().to_owned();
         let file_name = part.file_name().map(|name| upload::base_name(name).to_owned());
@@ -75,7 +78,7 @@ async fn read_parts(spool: &Spool, mut form: Form) -> Result<(RunRequest, Option
                 let text = text_part(part).await?;
                 json = Some(RunRequest::from_body(Route::RunAsync, text.as_bytes())?);
             }
-            Some(_) if jar.is_some() => return Err(bad("two files were sent; send the one JAR")),
+            Some(_) if jar.is_some() => return Err(bad("two files were sent; send exactly one JAR")),
             Some(file_name) => jar = Some(spool.store(upload::check_name(file_name)?, part).await?),
             None => pairs.push((name, text_part(part).await?)),
         }
@@ -84,14 +87,15 @@ async fn read_parts(spool: &Spool, mut form: Form) -> Result<(RunRequest, Option
     Ok((RunRequest::merge(form, json.unwrap_or_default())?, jar))
 }
 
-/// The header's value; the standard's quotes around it are dropped.
+/// Returns the `Idempotency-Key` header, without the quotes that the standard puts around it.
 fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, RestError> {
     let mut values = headers.get_all(IDEMPOTENCY_KEY).iter();
     let Some(value) = values.next() else { return Ok(None) };
     if values.any(|other| other != value) {
-        return Err(bad("two different Idempotency-Key headers"));
+        return Err(bad("the request has two different Idempotency-Key headers"));
     }
-    let text = value.to_str().map_err(|_| bad("Idempotency-Key: 1 to 64 visible ASCII characters"))?.trim();
+    let text =
+        value.to_str().map_err(|_| bad("Idempotency-Key: expected 1 to 64 visible ASCII characters"))?.trim();
     let bare = text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(text);
     Ok(Some(bare.to_owned()))
 }
@@ -107,9 +111,9 @@ fn trigger_of(stated: Option<&str>, header: Option<&str>) -> Result<Option<Trigg
     stated.or(header).map(parse_trigger).transpose()
 }
 
-/// A trigger id that is also safe as a path: no step of it is `.` or `..`.
+/// Parses a trigger id. It must be safe in a path, so no segment may be `.` or `..`.
 pub fn parse_trigger(text: &str) -> Result<TriggerId, RestError> {
-    let trigger: TriggerId = text.parse().map_err(|refusal: records::Refusal| bad(&refusal.text))?;
+    let trigger: TriggerId = text.parse().map_err(|rejection: records::Refusal| bad(&rejection.text))?;
     if text.split('/').any(|step| step == "." || step == "..") {
         return Err(bad(&format!(
             "triggerId \"{text}\" has \".\" or \"..\" between slashes; choose another"
@@ -118,7 +122,7 @@ pub fn parse_trigger(text: &str) -> Result<TriggerId, RestError> {
     Ok(trigger)
 }
 
-/// The record's form of what was stated.
+/// Converts a request to the form in which the run's record stores it.
 pub fn stated_of(request: RunRequest) -> Result<StatedRequest, RestError> {
     let job_id = request.job_id.map(|id| id.parse()).transpose();
     Ok(StatedRequest {
@@ -127,7 +131,7 @@ pub fn stated_of(request: RunRequest) -> Result<StatedRequest, RestError> {
         entry_class: request.entry_class,
         program_args: request.program_args,
         parallelism: request.parallelism.and_then(|p| u32::try_from(p).ok()),
-        job_id: job_id.map_err(|refusal: records::Refusal| bad(&refusal.text))?,
+        job_id: job_id.map_err(|rejection: records::Refusal| bad(&rejection.text))?,
         allow_non_restored_state: request.allow_non_restored_state,
         savepoint_path: request.savepoint_path,
         restore_mode: request.restore_mode.map(recorded),

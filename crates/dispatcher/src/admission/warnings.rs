@@ -20,11 +20,11 @@ use crate::services::warning::add_warning;
 /// Keys of a run that are not in [`JobDefaults`], including those of Flink that engine `process` applies.
 const RUN_KEYS: [&str; 5] =
     ["on-lost-store", "engine.process.created", "parallelism.default", "restart-strategy", "env.java.opts"];
-/// Namespaces in which every key is known, so any other is a mistake however much it differs.
+/// Namespaces in which every key is known, so an unknown one is always a mistake.
 const CLOSED: [&str; 2] = ["engine.", "restart-strategy."];
 /// Flink's keys in those namespaces.
 const FLINK_ONLY: &str = "restart-strategy.failure-rate.";
-/// Warnings in one response. nginx rejects a response whose headers exceed 4 KiB.
+/// The maximum number of warnings in one response. nginx rejects a response whose headers exceed 4 KiB.
 const MAX_WARNINGS: usize = 8;
 /// Characters of a key that are compared and shown.
 const MAX_KEY_CHARS: usize = 100;

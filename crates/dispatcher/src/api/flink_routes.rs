@@ -13,7 +13,7 @@ use crate::error::needs_flink;
 use crate::params::{check_ids, raw_path};
 use crate::state::AppState;
 
-/// What only a Flink cluster can do.
+/// The routes that only a Flink cluster can serve.
 const NEEDS_FLINK: &[(MethodFilter, &str)] = &[
     (MethodFilter::GET, "/applications/overview"),
     (MethodFilter::GET, "/applications/{applicationid}"),
@@ -62,8 +62,8 @@ const NEEDS_FLINK: &[(MethodFilter, &str)] = &[
     (MethodFilter::GET, "/taskmanagers/{taskmanagerid}/thread-dump"),
 ];
 
-/// Paths below a vertex, of which our jobs have none.
-const OF_A_VERTEX: [&str; 14] = [
+/// The routes below a vertex. They return 404, because a process job has no vertices.
+const VERTEX_ROUTES: [&str; 14] = [
     "accumulators",
     "backpressure",
     "flamegraph",
@@ -80,10 +80,10 @@ const OF_A_VERTEX: [&str; 14] = [
     "watermarks",
 ];
 
-/// All of them.
+/// Returns a router with all of Flink's routes.
 pub fn routes() -> Router<AppState> {
-    let answered = cluster_routes().merge(job_routes());
-    NEEDS_FLINK.iter().fold(answered, |router, (method, path)| router.route(path, on(*method, refuse)))
+    let served = cluster_routes().merge(job_routes());
+    NEEDS_FLINK.iter().fold(served, |router, (method, path)| router.route(path, on(*method, not_implemented)))
 }
 
 fn cluster_routes() -> Router<AppState> {
@@ -109,7 +109,7 @@ fn cluster_routes() -> Router<AppState> {
 
 fn job_routes() -> Router<AppState> {
     let vertex = "/jobs/{jobid}/vertices/{vertexid}";
-    let router = OF_A_VERTEX.iter().fold(Router::new(), |router, below| {
+    let router = VERTEX_ROUTES.iter().fold(Router::new(), |router, below| {
         router.route(&format!("{vertex}/{below}"), get(jobs::details::no_vertex))
     });
     router
@@ -137,7 +137,11 @@ fn job_routes() -> Router<AppState> {
 }
 
 /// Explains why a route that only Flink has was not forwarded.
-async fn refuse(State(app): State<AppState>, parameters: RawPathParams, request: Request) -> RestError {
+async fn not_implemented(
+    State(app): State<AppState>,
+    parameters: RawPathParams,
+    request: Request,
+) -> RestError {
     if let Err(error) = check_ids(&parameters) {
         return error;
     }
@@ -145,7 +149,7 @@ async fn refuse(State(app): State<AppState>, parameters: RawPathParams, request:
     if app.flink.is_none() {
         return needs_flink(method, &path);
     }
-    let why = match parameters.iter().find(|(name, _)| *name == "jobid") {
+    let reason = match parameters.iter().find(|(name, _)| *name == "jobid") {
         Some((_, job)) => {
             format!("job {job} runs as a process, not on the cluster; submit it with engine flink")
         }
@@ -153,5 +157,8 @@ async fn refuse(State(app): State<AppState>, parameters: RawPathParams, request:
             "this dispatcher forwards it only with engine = \"flink\"; send it to a JobManager".to_owned()
         }
     };
-    RestError::new(StatusCode::NOT_IMPLEMENTED, format!("{method} {} needs a Flink cluster: {why}", path.0))
+    RestError::new(
+        StatusCode::NOT_IMPLEMENTED,
+        format!("{method} {} needs a Flink cluster: {reason}", path.0),
+    )
 }

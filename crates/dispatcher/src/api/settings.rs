@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-/// Settings as Flink lists them.
+/// Formats settings as Flink's list of keys and values.
 pub fn pairs<'a>(settings: impl Iterator<Item = (&'a str, &'a str)>) -> Value {
     settings.map(|(key, value)| json!({ "key": key, "value": value })).collect()
 }

@@ -15,27 +15,27 @@ use serde_json::{Value, json};
 
 use crate::flink_proxy::journal::{buffer, in_progress, kept, note, noted, put, repeat, whole_answer};
 
-/// Where disposals are asked for.
+/// Flink's route for disposing of a savepoint.
 const PATH: &str = "/savepoint-disposal";
-/// How Flink says that a savepoint is not there.
-const NOT_THERE: &str = "FileNotFoundException";
+/// The exception with which Flink reports a missing savepoint.
+const FILE_NOT_FOUND: &str = "FileNotFoundException";
 
-/// Asks for one.
+/// Forwards a disposal request, and journals it under the trigger id that Flink returns.
 pub async fn begin(kv: &dyn Kv, flink: &Cluster, request: Request) -> Result<Response, ClusterError> {
     let (head, body) = match buffer(request).await {
         Ok(request) => request,
-        Err(refused) => return Ok(refused),
+        Err(rejection) => return Ok(rejection),
     };
     let text = String::from_utf8_lossy(&body).into_owned();
-    let (status, answer) = read_json(flink.pass_on(Request::from_parts(head, body.into())).await?).await?;
-    if let Some(trigger) = trigger_of(&answer) {
+    let (status, reply) = read_json(flink.pass_on(Request::from_parts(head, body.into())).await?).await?;
+    if let Some(trigger) = trigger_of(&reply) {
         let noted = note(kv, &FlinkDisposalKey { trigger }, PATH, &text).await;
-        let _ = noted.inspect_err(|error| tracing::warn!(%error, "a disposal is not noted"));
+        let _ = noted.inspect_err(|error| tracing::warn!(%error, "failed to journal a savepoint disposal; it will not survive a JobManager failover"));
     }
-    Ok(respond::json(status, &answer))
+    Ok(respond::json(status, &reply))
 }
 
-/// Reads what became of one.
+/// Returns the status of a disposal, and resubmits it if the cluster has lost it.
 pub async fn read(
     kv: &dyn Kv,
     flink: &Cluster,
@@ -46,44 +46,44 @@ pub async fn read(
     if let Some(result) = operation.result {
         return Ok(kept(result));
     }
-    let there = operation.trigger.as_deref().unwrap_or(&key.trigger);
-    let answer = match flink.get(&format!("{PATH}/{there}")).await {
+    let current_trigger = operation.trigger.as_deref().unwrap_or(&key.trigger);
+    let reply = match flink.get(&format!("{PATH}/{current_trigger}")).await {
         Err(ClusterError::Refused { status: StatusCode::NOT_FOUND, .. }) => {
-            tracing::info!(trigger = key.trigger, "its JobManager died; disposing again");
-            let (status, answer) = read_json(repeat(flink, &operation).await?).await?;
-            let Some(trigger) = trigger_of(&answer) else { return Ok(respond::json(status, &answer)) };
-            // If this fails it is asked for once more, which does no harm.
+            tracing::info!(trigger = key.trigger, "Flink lost a savepoint disposal; resubmitting it");
+            let (status, reply) = read_json(repeat(flink, &operation).await?).await?;
+            let Some(trigger) = trigger_of(&reply) else { return Ok(respond::json(status, &reply)) };
+            // If this write fails, the next poll resubmits the disposal, which is harmless.
             let _ = put(kv, key, &FlinkOperation { trigger: Some(trigger), ..operation }).await;
             return Ok(in_progress());
         }
-        answer => outcome(answer?, operation.trigger.is_some()),
+        reply => outcome(reply?, operation.trigger.is_some()),
     };
-    if answer["status"]["id"] == "COMPLETED" {
-        let _ = put(kv, key, &FlinkOperation { result: Some(answer.to_string()), ..operation }).await;
+    if reply["status"]["id"] == "COMPLETED" {
+        let _ = put(kv, key, &FlinkOperation { result: Some(reply.to_string()), ..operation }).await;
     }
-    Ok(respond::ok(&answer))
+    Ok(respond::ok(&reply))
 }
 
-/// What the client is told. A savepoint that is not there when it is disposed of again went with the first try.
-fn outcome(answer: Value, is_repeated: bool) -> Value {
-    let cause = &answer["operation"]["failure-cause"];
-    match is_repeated && cause.to_string().contains(NOT_THERE) {
+/// Returns the result for the client. If a resubmitted disposal finds no savepoint, the first one deleted it.
+fn outcome(reply: Value, is_repeated: bool) -> Value {
+    let cause = &reply["operation"]["failure-cause"];
+    match is_repeated && cause.to_string().contains(FILE_NOT_FOUND) {
         true => json!({ "status": { "id": "COMPLETED" }, "operation": {} }),
-        false => answer,
+        false => reply,
     }
 }
 
-/// An answer of the cluster's, which is small here.
-async fn read_json(answer: Response) -> Result<(StatusCode, Value), ClusterError> {
-    let (head, body) = answer.into_parts();
+/// Reads a small JSON response of the cluster.
+async fn read_json(reply: Response) -> Result<(StatusCode, Value), ClusterError> {
+    let (head, body) = reply.into_parts();
     let body = whole_answer(body).await?;
-    let unreadable = |error| ClusterError::Silent(format!("its answer is no JSON: {error}"));
+    let unreadable = |error| ClusterError::Silent(format!("the response is not JSON: {error}"));
     Ok((head.status, serde_json::from_slice(&body).map_err(unreadable)?))
 }
 
-/// The id that Flink gave it.
-fn trigger_of(answer: &Value) -> Option<String> {
-    job_id::parse(answer["request-id"].as_str()?)
+/// Extracts the trigger id that Flink generated.
+fn trigger_of(reply: &Value) -> Option<String> {
+    job_id::parse(reply["request-id"].as_str()?)
 }
 
 #[cfg(test)]

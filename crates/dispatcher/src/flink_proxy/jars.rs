@@ -7,7 +7,7 @@ pub fn name_on_flink(jar_id: &str) -> String {
     format!("metastore-{}.jar", jar_id.split('_').next().unwrap_or(jar_id))
 }
 
-/// Deletes the copies of a JAR in the background. A copy that is missed goes with the JobManager's upload directory.
+/// Deletes the copies of a JAR in the background. A missed copy is deleted with the JobManager's upload directory.
 pub fn delete_copies(app: &AppState, jar_id: &str) {
     let Some(flink) = app.flink.clone() else { return };
     let name = name_on_flink(jar_id);

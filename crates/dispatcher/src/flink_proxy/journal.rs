@@ -20,14 +20,14 @@ use serde_json::json;
 
 use crate::body::text_body;
 
-/// As long as a JobManager keeps a result at least, from its request on: Flink's `rest.async.store-duration`.
-const KEPT: Duration = Duration::from_secs(300);
-/// Longest body of a request: a directory and some words.
+/// The TTL of a journal entry, counted from the request. It equals the default of Flink's `rest.async.store-duration`.
+const ENTRY_TTL: Duration = Duration::from_secs(300);
+/// The maximum size of a request body, which holds a directory and a few options.
 const REQUEST_BYTES: usize = 64 << 10;
-/// Longest result: a failure has a serialized Java exception.
+/// The maximum size of a result. A failure includes a serialized Java exception.
 const RESULT_BYTES: usize = 16 << 20;
 
-/// Notes what was asked for; the note's lease, or none if it is known already.
+/// Journals a request. Returns the entry's lease, or `None` if the entry already exists.
 pub async fn note<K: TypedKey<Value = FlinkOperation>>(
     kv: &dyn Kv,
     key: &K,
@@ -37,7 +37,7 @@ pub async fn note<K: TypedKey<Value = FlinkOperation>>(
     if noted(kv, key).await?.is_some() {
         return Ok(None);
     }
-    let lease = kv.lease_grant(0, KEPT).await?.id;
+    let lease = kv.lease_grant(0, ENTRY_TTL).await?.id;
     let (path, body) = (path.to_owned(), body.to_owned());
     let operation =
         FlinkOperation { path, body, result: None, trigger: None, lease, extra: Default::default() };
@@ -45,7 +45,7 @@ pub async fn note<K: TypedKey<Value = FlinkOperation>>(
     Ok(Some(lease))
 }
 
-/// Writes a note; it lives as long as it would have.
+/// Writes a journal entry under its existing lease, so that its expiry does not change.
 pub async fn put<K: TypedKey<Value = FlinkOperation>>(
     kv: &dyn Kv,
     key: &K,
@@ -55,7 +55,7 @@ pub async fn put<K: TypedKey<Value = FlinkOperation>>(
     kv.put(PutRequest { key: key.encode().into(), value, lease, ..PutRequest::default() }).await.map(drop)
 }
 
-/// The note, if there is one.
+/// Reads a journal entry.
 pub async fn noted<K: TypedKey<Value = FlinkOperation>>(
     kv: &dyn Kv,
     key: &K,
@@ -64,7 +64,7 @@ pub async fn noted<K: TypedKey<Value = FlinkOperation>>(
     Ok(found.first().and_then(|kv| Stored::read(kv).ok()).map(|stored| stored.value))
 }
 
-/// Asks the cluster for the same again.
+/// Resubmits a journaled request to the cluster.
 pub async fn repeat(flink: &Cluster, operation: &FlinkOperation) -> Result<Response, ClusterError> {
     let request = Request::post(&operation.path).header(CONTENT_TYPE, "application/json");
     let request = request.header(CONTENT_LENGTH, operation.body.len()).body(operation.body.clone().into());
@@ -85,20 +85,20 @@ pub(crate) async fn buffer(request: Request) -> Result<(Parts, Bytes), Response>
     Ok((head, text.into()))
 }
 
-/// The whole body of the cluster's answer.
+/// Reads the whole body of a response from the cluster.
 pub async fn whole_answer(body: Body) -> Result<Bytes, ClusterError> {
     let body = to_bytes(body, RESULT_BYTES).await;
-    body.map_err(|error| ClusterError::Silent(format!("its answer was cut off: {error}")))
+    body.map_err(|error| ClusterError::Silent(format!("the response was truncated: {error}")))
 }
 
-/// A result as it was kept.
+/// Builds the response from a journaled result.
 pub fn kept(result: String) -> Response {
     let mut response = Response::new(result.into());
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json; charset=UTF-8"));
     response
 }
 
-/// There is no result yet.
+/// Builds the response for an operation that has no result yet.
 pub fn in_progress() -> Response {
     respond::ok(&json!({ "status": { "id": "IN_PROGRESS" }, "operation": null }))
 }

@@ -42,13 +42,13 @@ use crate::public_url::PublicUrl;
 use crate::services::created::with_created;
 use crate::state::AppState;
 
-/// How long a list waits for what the cluster adds to it.
+/// How long a list waits for the cluster's entries before it is returned without them.
 const LIST_WAIT: Duration = Duration::from_secs(1);
-/// How long our own record waits for what the cluster says of a job.
+/// How long a request about a job waits for the cluster before it falls back to the job's record.
 const JOB_WAIT: Duration = Duration::from_secs(5);
-/// What is looked at of a submission, for the id of its job.
+/// The number of bytes at the start of a submission that are searched for the job id.
 const SUBMISSION_HEAD_BYTES: usize = 4096;
-/// Files of these names hold the job of a submission; its id follows.
+/// The prefixes of the file name that holds a submission's job graph. The job id follows the prefix.
 const JOB_FILES: [&str; 2] = ["flink-jobgraph-", "flink-executionPlan-"];
 
 /// The backend that serves a request.
@@ -56,13 +56,13 @@ const JOB_FILES: [&str; 2] = ["flink-jobgraph-", "flink-executionPlan-"];
 enum Backend {
     Dispatcher,
     Flink,
-    /// Ours, if only we have something good to say.
+    /// Flink, with the dispatcher as the fallback if Flink's response is an error.
     FlinkFirst,
-    /// It gets a job.
+    /// Flink, for a job submission through `POST /jobs`.
     Submission,
 }
 
-/// Sends what is the cluster's to the cluster. Around the routes that Flink has.
+/// Forwards a request to the Flink cluster if it belongs there. This middleware wraps Flink's routes.
 pub async fn route(State(app): State<AppState>, request: Request, next: Next) -> Response {
     let Some(flink) = &app.flink else { return next.run(request).await };
     let backend = backend_for(&app, request.method(), request.uri().path());
@@ -70,13 +70,16 @@ pub async fn route(State(app): State<AppState>, request: Request, next: Next) ->
         && let Some(operation) = Operation::of(request.method(), request.uri().path())
     {
         let raw = raw_path(&request).0;
-        return operation.carry_out(&app, flink, request).await.unwrap_or_else(|error| silent(&raw, &error));
+        return operation
+            .carry_out(&app, flink, request)
+            .await
+            .unwrap_or_else(|error| unavailable(&raw, &error));
     }
     let max_bytes = app.options.upload_max_bytes.0;
     if matches!(backend, Backend::Flink | Backend::Submission)
         && declared_length(request.headers()).is_some_and(|bytes| bytes > max_bytes)
     {
-        let text = format!("more than {max_bytes} bytes, which web.upload.max-bytes allows");
+        let text = format!("the request body exceeds {max_bytes} bytes (web.upload.max-bytes)");
         return RestError::new(StatusCode::PAYLOAD_TOO_LARGE, text).into_response();
     }
     match backend {
@@ -95,19 +98,19 @@ pub async fn route(State(app): State<AppState>, request: Request, next: Next) ->
         Backend::FlinkFirst => {
             let mut same = Request::new(axum::body::Body::empty());
             *same.uri_mut() = request.uri().clone();
-            let late = |_| Err(ClusterError::Silent(format!("nothing within {JOB_WAIT:?}")));
-            let theirs = timeout(JOB_WAIT, flink.pass_on(same)).await.unwrap_or_else(late);
-            let theirs = theirs.unwrap_or_else(|error| silent(&raw_path(&request).0, &error));
-            if theirs.status().is_success() {
-                return theirs;
+            let late = |_| Err(ClusterError::Silent(format!("no response within {JOB_WAIT:?}")));
+            let remote = timeout(JOB_WAIT, flink.pass_on(same)).await.unwrap_or_else(late);
+            let remote = remote.unwrap_or_else(|error| unavailable(&raw_path(&request).0, &error));
+            if remote.status().is_success() {
+                return remote;
             }
-            let ours = next.run(request).await;
-            if ours.status().is_success() { ours } else { theirs }
+            let local = next.run(request).await;
+            if local.status().is_success() { local } else { remote }
         }
     }
 }
 
-/// What is no route: a file of Flink's web page, if Flink is what jobs run on here.
+/// Handles a path without a route. If the default engine is `flink`, a GET is forwarded as a file of Flink's web UI.
 pub async fn fallback(State(app): State<AppState>, request: Request) -> Response {
     match &app.flink {
         Some(flink) if is_default(&app) && request.method() == Method::GET => pass_on(flink, request).await,
@@ -131,14 +134,14 @@ fn backend_for(app: &AppState, method: &Method, path: &str) -> Backend {
         }
         ("jobs", Some(job), below) => {
             let Ok(job) = job.to_ascii_lowercase().parse::<JobId>() else { return Backend::Dispatcher };
-            // Which engine a job has never changes, so that a moment's delay of this view does no harm.
+            // A job's engine never changes, so a slightly stale view is safe.
             let found = app.mirror.views().borrow().get(&JobKey::new(&job)).ok().flatten();
             let is_cancel = matches!(below, None | Some("yarn-cancel" | "yarn-stop"))
                 && (method == Method::PATCH || below.is_some());
             match found.map(|found| found.spec.engine) {
                 Some(Engine::Process) => Backend::Dispatcher,
                 Some(Engine::Flink) if is_cancel => Backend::Dispatcher,
-                // It may be one that the view does not have yet.
+                // The view may not have the job yet.
                 None | Some(Engine::Flink) if is_get => Backend::FlinkFirst,
                 None | Some(Engine::Flink) => Backend::Flink,
             }
@@ -150,24 +153,26 @@ fn backend_for(app: &AppState, method: &Method, path: &str) -> Backend {
 
 async fn pass_on(flink: &Cluster, request: Request) -> Response {
     let raw = raw_path(&request).0;
-    flink.pass_on(request).await.unwrap_or_else(|error| silent(&raw, &error))
+    flink.pass_on(request).await.unwrap_or_else(|error| unavailable(&raw, &error))
 }
 
-fn silent(path: &str, error: &ClusterError) -> Response {
-    let text = format!("{path} is for the Flink cluster: {error}");
+fn unavailable(path: &str, error: &ClusterError) -> Response {
+    let text = format!("failed to forward {path} to the Flink cluster: {error}");
     retry_later(RestError::new(StatusCode::SERVICE_UNAVAILABLE, text)).into_response()
 }
 
-/// The answer to what was asked of the cluster for somebody.
+/// Converts the failure of a call to the cluster to the response for the client.
 pub fn refused(path: &str, error: &ClusterError) -> Response {
     match error {
         ClusterError::Refused { status, text } => RestError::new(*status, text).into_response(),
-        ClusterError::Silent(_) | ClusterError::Unreadable(..) => silent(path, error),
+        ClusterError::Silent(_) | ClusterError::Unreadable(..) => unavailable(path, error),
     }
 }
 
-/// `POST /jobs`: a client has run main() itself, and brings the job. The name of its file has the job's id, so that one
-/// that comes again, because the answer was lost, is answered as before; Flink itself refuses it.
+/// Handles `POST /jobs`, with which a client that has run main() itself submits the job graph.
+///
+/// Flink rejects the retry of a submission whose response was lost as a duplicate. The graph's file name contains the
+/// job id, so this function can return the original response instead.
 async fn submit(app: &AppState, flink: &Cluster, request: Request, max_bytes: u64) -> Response {
     let raw = raw_path(&request).0;
     let public = PublicUrl::of(&request);
@@ -176,28 +181,28 @@ async fn submit(app: &AppState, flink: &Cluster, request: Request, max_bytes: u6
     let seen = head.clone();
     let request = request.map(|body| {
         let mut left = max_bytes;
-        let noted = body.into_data_stream().map_err(io::Error::other).and_then(move |bytes: Bytes| {
+        let inspected = body.into_data_stream().map_err(io::Error::other).and_then(move |bytes: Bytes| {
             let mut seen = seen.lock();
-            let room = SUBMISSION_HEAD_BYTES.saturating_sub(seen.len());
-            seen.extend_from_slice(&bytes[..bytes.len().min(room)]);
+            let capacity = SUBMISSION_HEAD_BYTES.saturating_sub(seen.len());
+            seen.extend_from_slice(&bytes[..bytes.len().min(capacity)]);
             let rest = left.checked_sub(bytes.len() as u64);
             left = rest.unwrap_or(0);
-            // The cluster gets no end of it, and so no job.
+            // The cluster never receives the end of the body, so it creates no job.
             ready(rest.map(|_| bytes).ok_or_else(|| io::Error::other("larger than web.upload.max-bytes")))
         });
-        axum::body::Body::from_stream(noted)
+        axum::body::Body::from_stream(inspected)
     });
-    let answer = match flink.pass_on(request).await {
-        Ok(answer) => answer,
-        Err(error) => return silent(&raw, &error),
+    let reply = match flink.pass_on(request).await {
+        Ok(reply) => reply,
+        Err(error) => return unavailable(&raw, &error),
     };
-    if ![StatusCode::ACCEPTED, StatusCode::INTERNAL_SERVER_ERROR].contains(&answer.status()) {
-        return answer;
+    if ![StatusCode::ACCEPTED, StatusCode::INTERNAL_SERVER_ERROR].contains(&reply.status()) {
+        return reply;
     }
-    let (mut parts, body) = answer.into_parts();
+    let (mut parts, body) = reply.into_parts();
     let body = match whole_answer(body).await {
         Ok(body) => body,
-        Err(error) => return silent(&raw, &error),
+        Err(error) => return unavailable(&raw, &error),
     };
     if let Ok(mut accepted) = serde_json::from_slice::<Value>(&body)
         && let Some(Value::String(route)) = accepted.get_mut("jobUrl")
@@ -226,49 +231,49 @@ async fn submit(app: &AppState, flink: &Cluster, request: Request, max_bytes: u6
     }
 }
 
-/// The id of the job that a submission begins with.
+/// Extracts the job id from the first bytes of a submission.
 fn job_of(head: &[u8]) -> Option<String> {
     let text = String::from_utf8_lossy(head);
     let (_, rest) = JOB_FILES.iter().find_map(|name| text.split_once(name))?;
     flink_rest::job_id::parse(rest.get(..32)?)
 }
 
-/// Rows of a list of jobs, with those that only the cluster knows behind them. Of a job that runs there its word counts.
-pub async fn merge_job_list(app: &AppState, path: &str, id: &str, ours: Vec<Value>) -> Vec<Value> {
-    let Some(theirs) = ask(app, path).await else { return ours };
-    let rows = theirs["jobs"].as_array().cloned().unwrap_or_default();
+/// Appends the jobs that only the cluster knows to a job list. For a job in both lists, the cluster's entry wins.
+pub async fn merge_job_list(app: &AppState, path: &str, id: &str, local: Vec<Value>) -> Vec<Value> {
+    let Some(remote) = try_get(app, path).await else { return local };
+    let rows = remote["jobs"].as_array().cloned().unwrap_or_default();
     let id_of = |row: &Value| row[id].as_str().unwrap_or_default().to_owned();
     let order: Vec<String> = rows.iter().map(id_of).collect();
     let mut rows: HashMap<String, Value> = rows.into_iter().map(|row| (id_of(&row), row)).collect();
-    let mut all: Vec<Value> = ours.into_iter().map(|row| rows.remove(&id_of(&row)).unwrap_or(row)).collect();
+    let mut all: Vec<Value> = local.into_iter().map(|row| rows.remove(&id_of(&row)).unwrap_or(row)).collect();
     all.extend(order.iter().filter_map(|id| rows.remove(id)));
     all
 }
 
-/// The figures of both. Where jobs run on Flink by default, its version is told, and its slots.
-pub async fn merge_overview(app: &AppState, mut ours: Overview) -> Overview {
-    let Some(theirs) = ask(app, "/overview").await else { return ours };
-    let number = |name: &str| theirs[name].as_u64().unwrap_or(0);
+/// Adds the cluster's job counts. If the default engine is `flink`, the version and the slots are the cluster's too.
+pub async fn merge_overview(app: &AppState, mut local: Overview) -> Overview {
+    let Some(remote) = try_get(app, "/overview").await else { return local };
+    let number = |name: &str| remote[name].as_u64().unwrap_or(0);
     let count = |name: &str| usize::try_from(number(name)).unwrap_or(usize::MAX);
-    ours.jobs_running += count("jobs-running");
-    ours.jobs_finished += count("jobs-finished");
-    ours.jobs_cancelled += count("jobs-cancelled");
-    ours.jobs_failed += count("jobs-failed");
+    local.jobs_running += count("jobs-running");
+    local.jobs_finished += count("jobs-finished");
+    local.jobs_cancelled += count("jobs-cancelled");
+    local.jobs_failed += count("jobs-failed");
     if is_default(app) {
-        let text = |name: &str| theirs[name].as_str().unwrap_or_default().to_owned();
-        ours.taskmanagers = count("taskmanagers");
-        (ours.slots_total, ours.slots_available) = (number("slots-total"), number("slots-available"));
-        (ours.flink_version, ours.flink_commit) = (text("flink-version"), text("flink-commit"));
+        let text = |name: &str| remote[name].as_str().unwrap_or_default().to_owned();
+        local.taskmanagers = count("taskmanagers");
+        (local.slots_total, local.slots_available) = (number("slots-total"), number("slots-available"));
+        (local.flink_version, local.flink_commit) = (text("flink-version"), text("flink-commit"));
     }
-    ours
+    local
 }
 
-/// What the cluster answers, if there is one and it does so soon.
-async fn ask(app: &AppState, path: &str) -> Option<Value> {
+/// Sends a GET to the cluster. Returns `None` if there is no cluster, or if it fails or responds too late.
+async fn try_get(app: &AppState, path: &str) -> Option<Value> {
     match timeout(LIST_WAIT, app.flink.as_ref()?.get(path)).await {
-        Ok(Ok(answer)) => Some(answer),
+        Ok(Ok(reply)) => Some(reply),
         Ok(Err(error)) => {
-            tracing::debug!(path, %error, "answered without the Flink cluster");
+            tracing::debug!(path, %error, "failed to query the Flink cluster; responding without its data");
             None
         }
         Err(_) => None,

@@ -19,27 +19,27 @@ use crate::flink_proxy::disposal;
 use crate::flink_proxy::journal::{buffer, in_progress, kept, note, noted, put, repeat, whole_answer};
 use crate::state::AppState;
 
-/// What a request is about.
+/// A request that starts or polls an asynchronous Flink operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Operation {
-    /// It asks for one.
+    /// Triggers a savepoint, a Flink checkpoint or a stop.
     Begin(JobId),
-    /// It reads what became of one.
+    /// Polls the status of such an operation.
     Read(FlinkOperationKey),
-    /// It asks for a savepoint to be deleted.
+    /// Triggers the disposal of a savepoint.
     Dispose,
-    /// It reads what became of that.
+    /// Polls the status of a disposal.
     ReadDisposal(FlinkDisposalKey),
 }
 
 impl Operation {
-    /// `None` if it is no such request.
+    /// Classifies a request. Returns `None` if it is not about an asynchronous operation.
     pub fn of(method: &Method, path: &str) -> Option<Self> {
         let job_of = |text: &str| job_id::parse(text)?.parse().ok();
         let steps: Vec<&str> = path.split('/').skip(1).collect();
         match (method.as_str(), steps.as_slice()) {
             ("POST", ["jobs", job, "savepoints" | "checkpoints" | "stop"]) => Some(Self::Begin(job_of(job)?)),
-            // A stop is read as the savepoint that it makes.
+            // A stop is polled through the savepoint that it takes.
             ("GET", ["jobs", job, "savepoints" | "checkpoints", trigger]) => {
                 Some(Self::Read(FlinkOperationKey { job: job_of(job)?, trigger: job_id::parse(trigger)? }))
             }
@@ -51,7 +51,7 @@ impl Operation {
         }
     }
 
-    /// Asks the cluster.
+    /// Forwards the request to the cluster and updates the journal.
     pub async fn carry_out(
         self,
         app: &AppState,
@@ -75,27 +75,28 @@ async fn begin(
 ) -> Result<Response, ClusterError> {
     let (mut head, body) = match buffer(request).await {
         Ok(request) => request,
-        Err(refused) => return Ok(refused),
+        Err(rejection) => return Ok(rejection),
     };
     let Some((trigger, body)) = with_trigger(&body) else {
-        // Flink says what is wrong with it.
+        // Forward the invalid body, so that the client gets Flink's own error.
         return flink.pass_on(Request::from_parts(head, body.into())).await;
     };
     let key = FlinkOperationKey { job, trigger };
     let noted = note(&*app.kv, &key, head.uri.path(), &body).await;
-    let noted = noted.inspect_err(|error| tracing::warn!(%error, "an operation is not noted"));
+    let noted = noted.inspect_err(|error| tracing::warn!(%error, "failed to journal a Flink operation; it will not survive a JobManager failover"));
     head.headers.insert(CONTENT_LENGTH, HeaderValue::from(body.len()));
-    let answer = flink.pass_on(Request::from_parts(head, body.into())).await?;
+    let response = flink.pass_on(Request::from_parts(head, body.into())).await?;
     if let Ok(Some(lease)) = noted
-        && !answer.status().is_success()
+        && !response.status().is_success()
     {
-        // Best effort: it runs out by itself.
+        // Best effort: the lease expires anyway.
         let _ = app.kv.lease_revoke(lease).await;
     }
-    Ok(answer)
+    Ok(response)
 }
 
-/// The body with a trigger id, its own or a new one. `None` if Flink would refuse it.
+/// Returns the trigger id and the body, with a generated id if it had none. Returns `None` if Flink would reject the
+/// body.
 fn with_trigger(body: &Bytes) -> Option<(String, String)> {
     let mut stated: Value = if body.is_empty() { json!({}) } else { serde_json::from_slice(body).ok()? };
     let trigger = match stated.get("triggerId") {
@@ -112,8 +113,8 @@ async fn read(
     key: &FlinkOperationKey,
     request: Request,
 ) -> Result<Response, ClusterError> {
-    let answer = flink.pass_on(request).await?;
-    let (head, body) = answer.into_parts();
+    let response = flink.pass_on(request).await?;
+    let (head, body) = response.into_parts();
     let body = whole_answer(body).await?;
     let is_lost = head.status == StatusCode::NOT_FOUND;
     if (is_lost || is_done(&body))
@@ -121,10 +122,10 @@ async fn read(
     {
         match &operation.result {
             Some(result) => return Ok(kept(result.clone())),
-            None if is_lost => return again(flink, key, operation).await,
+            None if is_lost => return resubmit(flink, key, operation).await,
             None => {
                 let result = Some(String::from_utf8_lossy(&body).into_owned());
-                // What is not kept is asked for again.
+                // If this write fails, a failover resubmits the operation.
                 let _ = put(&*app.kv, key, &FlinkOperation { result, ..operation }).await;
             }
         }
@@ -133,30 +134,31 @@ async fn read(
 }
 
 fn is_done(body: &[u8]) -> bool {
-    let answer: Option<Value> = serde_json::from_slice(body).ok();
-    answer.is_some_and(|answer| answer["status"]["id"] == "COMPLETED")
+    let response: Option<Value> = serde_json::from_slice(body).ok();
+    response.is_some_and(|response| response["status"]["id"] == "COMPLETED")
 }
 
-/// Asks for what a JobManager took with it, as soon as the next one has the job at work; until then it is in progress.
-async fn again(
+/// Resubmits an operation that was lost in a failover, once the new JobManager runs the job. Until then, the operation
+/// is reported as in progress.
+async fn resubmit(
     flink: &Cluster,
     key: &FlinkOperationKey,
     operation: FlinkOperation,
 ) -> Result<Response, ClusterError> {
     let jobs = flink.get("/jobs/overview").await?;
     let jobs = jobs["jobs"].as_array().map(Vec::as_slice).unwrap_or_default();
-    if jobs.iter().any(|job| job["jid"] == key.job.as_str() && may_be_asked(job)) {
-        tracing::info!(job = %key.job, trigger = key.trigger, "its JobManager died; asking again");
-        let answer = repeat(flink, &operation).await?;
-        if !answer.status().is_success() {
-            return Ok(answer);
+    if jobs.iter().any(|job| job["jid"] == key.job.as_str() && is_ready_for_resubmit(job)) {
+        tracing::info!(job = %key.job, trigger = key.trigger, "Flink lost an operation; resubmitting it");
+        let response = repeat(flink, &operation).await?;
+        if !response.status().is_success() {
+            return Ok(response);
         }
     }
     Ok(in_progress())
 }
 
-/// True if all of its tasks run, or it is over, which Flink then says.
-fn may_be_asked(job: &Value) -> bool {
+/// Returns true if all of the job's tasks are running, or if it has ended, in which case Flink reports that error.
+fn is_ready_for_resubmit(job: &Value) -> bool {
     match job["state"].as_str() {
         Some("RUNNING") => job["tasks"]["running"] == job["tasks"]["total"],
         Some("FINISHED" | "FAILED" | "CANCELED") => true,

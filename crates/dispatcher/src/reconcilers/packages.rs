@@ -26,7 +26,7 @@ use crate::limits::RECONCILE_EVERY;
 use crate::reconcilers::runner::skip_record;
 use crate::state::AppState;
 
-/// The reconciler.
+/// Cleans up package records after their grace period, and completes removals.
 pub struct PackageReconciler {
     app: AppState,
     units: Parsed<UnitKey>,
@@ -35,17 +35,17 @@ pub struct PackageReconciler {
     jars: Changes<JarKey>,
     pins: Changes<PinKey>,
     uses: Changes<UseKey>,
-    /// When all packages were last looked at to the end.
-    looked_at: Option<Instant>,
-    seen: HashMap<Due, Instant>,
+    /// When the last full scan of the packages finished.
+    scanned_at: Option<Instant>,
+    seen: HashMap<Cleanup, Instant>,
 }
 
-/// Something that waits for its grace.
+/// A cleanup that is performed after the grace period.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-enum Due {
-    /// A create whose coordinator, this boot of it, is gone.
+enum Cleanup {
+    /// A create whose coordinator's incarnation is no longer registered.
     Create { unit: UnitId, op: String, incarnation: Revision },
-    /// A row of a node that is not alive.
+    /// The record of a copy on a node that is down.
     Row { unit: UnitId, node: String, incarnation: Revision },
     /// A package that nothing refers to.
     Unreferenced { unit: UnitId, op: String },
@@ -53,8 +53,8 @@ enum Due {
     Manifest { digest: String },
 }
 
-impl Due {
-    /// What its settling is counted as.
+impl Cleanup {
+    /// Returns the name of the counter for this cleanup.
     fn kind(&self) -> &'static str {
         match self {
             Self::Create { .. } => "creates-aborted",
@@ -64,20 +64,20 @@ impl Due {
         }
     }
 
-    /// Names it if what it is about cannot be settled.
-    fn leave_aside(&self, did: &mut Did, error: ApiError) -> Result<(), ApiError> {
+    /// Reports the affected record as skipped after the cleanup failed.
+    fn skip(&self, report: &mut Did, error: ApiError) -> Result<(), ApiError> {
         match self {
             Self::Create { unit, .. } | Self::Unreferenced { unit, .. } => {
-                skip_record(did, &UnitKey::new(unit), error)
+                skip_record(report, &UnitKey::new(unit), error)
             }
-            Self::Row { unit, node, .. } => skip_record(did, &CopyKey::new(unit, node), error),
-            Self::Manifest { digest } => skip_record(did, &ManifestKey { digest: digest.clone() }, error),
+            Self::Row { unit, node, .. } => skip_record(report, &CopyKey::new(unit, node), error),
+            Self::Manifest { digest } => skip_record(report, &ManifestKey { digest: digest.clone() }, error),
         }
     }
 }
 
 impl PackageReconciler {
-    /// A reconciler that has seen nothing yet.
+    /// Creates a reconciler that has not seen any record.
     pub fn new(app: AppState) -> Self {
         Self {
             app,
@@ -87,14 +87,14 @@ impl PackageReconciler {
             jars: Changes::default(),
             pins: Changes::default(),
             uses: Changes::default(),
-            looked_at: None,
+            scanned_at: None,
             seen: HashMap::new(),
         }
     }
 
-    /// Takes over what changed; true if a package could be concerned. Runs that begin and wait do not count: they
-    /// add pins and uses, and only one that goes away lets something be done.
-    fn note(&mut self, view: &View) -> bool {
+    /// Applies the changes since the last view, and returns true if they can affect a package. New pins and uses do not
+    /// count, because only their removal enables a cleanup.
+    fn apply_changes(&mut self, view: &View) -> bool {
         let units = !self.units.update(view).is_empty();
         let copies = !self.copies.update(view).is_empty();
         let nodes = !self.nodes.keys_since(view).is_empty();
@@ -104,54 +104,56 @@ impl PackageReconciler {
         units || copies || nodes || jars || unpinned || unused
     }
 
-    /// What waits for a grace now.
-    fn waiting(&self, view: &View) -> Result<Vec<Due>, Refusal> {
-        let mut due = Vec::new();
+    /// Lists the cleanups whose condition currently holds.
+    fn waiting(&self, view: &View) -> Result<Vec<Cleanup>, Refusal> {
+        let mut cleanup = Vec::new();
         for (UnitKey { unit }, found) in self.units.iter() {
             let (unit, op) = (unit.clone(), found.op.clone());
             if found.state == UnitState::Creating && !nodes::is_alive(view, &found.coordinator)? {
-                due.push(Due::Create { unit, op, incarnation: found.coordinator.incarnation });
+                cleanup.push(Cleanup::Create { unit, op, incarnation: found.coordinator.incarnation });
             } else if found.state == UnitState::Ready && is_unreferenced(view, &unit, found)? {
-                due.push(Due::Unreferenced { unit, op });
+                cleanup.push(Cleanup::Unreferenced { unit, op });
             }
         }
         for (CopyKey { unit, node }, copy) in self.copies.iter() {
             if nodes::current(view, node)?.is_none() {
                 let (unit, node) = (unit.clone(), node.clone());
-                due.push(Due::Row { unit, node, incarnation: copy.incarnation });
+                cleanup.push(Cleanup::Row { unit, node, incarnation: copy.incarnation });
             }
         }
         let named = self.units.iter().filter_map(|(_, unit)| unit.manifest.as_deref()).collect();
-        due.extend(unreferenced_manifests(view, &named)?.into_iter().map(|digest| Due::Manifest { digest }));
-        Ok(due)
+        cleanup.extend(
+            unreferenced_manifests(view, &named)?.into_iter().map(|digest| Cleanup::Manifest { digest }),
+        );
+        Ok(cleanup)
     }
 
-    /// Those whose grace is over; forgets what is no longer waiting.
-    fn ripe(&mut self, waiting: Vec<Due>) -> Vec<Due> {
+    /// Returns the cleanups whose grace period has expired, and forgets those whose condition no longer holds.
+    fn expired(&mut self, waiting: Vec<Cleanup>) -> Vec<Cleanup> {
         let now = Instant::now();
-        let current: HashSet<&Due> = waiting.iter().collect();
-        self.seen.retain(|due, _| current.contains(due));
+        let current: HashSet<&Cleanup> = waiting.iter().collect();
+        self.seen.retain(|cleanup, _| current.contains(cleanup));
         let grace = self.app.options.icp_grace;
-        let mut ripe = Vec::new();
-        for due in waiting {
-            let since = *self.seen.entry(due.clone()).or_insert(now);
+        let mut expired = Vec::new();
+        for cleanup in waiting {
+            let since = *self.seen.entry(cleanup.clone()).or_insert(now);
             if now.duration_since(since) >= grace {
-                ripe.push(due);
+                expired.push(cleanup);
             }
         }
-        ripe
+        expired
     }
 
-    async fn settle(&self, due: &Due, did: &mut Did) -> Result<(), ApiError> {
-        let wrote = match due {
-            Due::Create { unit, op, .. } => {
+    async fn clean_up(&self, cleanup: &Cleanup, report: &mut Did) -> Result<(), ApiError> {
+        let wrote = match cleanup {
+            Cleanup::Create { unit, op, .. } => {
                 let scope = self.with_request(unit).await?;
                 self.carry(&scope, |view| coordinator_lost(view, unit, op)).await?
             }
-            Due::Row { unit, node, .. } => {
+            Cleanup::Row { unit, node, .. } => {
                 self.carry(&Scope::package(unit), |view| dead_copy(view, unit, node)).await?
             }
-            Due::Unreferenced { unit, .. } => {
+            Cleanup::Unreferenced { unit, .. } => {
                 let scope = Scope::package(unit).and_all::<JarKey>();
                 self.carry(&scope, |view| match view.get(&UnitKey::new(unit))?.map(|found| found.origin) {
                     Some(UnitOrigin::Private) => sweep_private(view, unit),
@@ -159,15 +161,15 @@ impl PackageReconciler {
                 })
                 .await?
             }
-            Due::Manifest { digest } => {
+            Cleanup::Manifest { digest } => {
                 let view = self.app.fresh(Scope::default().and_manifest(digest)).await?;
                 self.carry(&manifest_scope(&view, digest)?, |view| collect_manifest(view, digest)).await?
             }
         };
         if wrote {
-            tracing::info!(?due, "settled what was left behind");
+            tracing::info!(?cleanup, "cleaned up abandoned package records");
         }
-        did.add(due.kind(), u64::from(wrote));
+        report.add(cleanup.kind(), u64::from(wrote));
         Ok(())
     }
 
@@ -181,7 +183,8 @@ impl PackageReconciler {
         })
     }
 
-    /// Carries a plan out; a refusal means that the situation is another by now, unless a record cannot be read.
+    /// Commits a plan and returns whether it wrote anything. A rejection means that the state has changed, and is
+    /// ignored unless a record is unreadable.
     async fn carry(
         &self,
         scope: &Scope,
@@ -189,16 +192,16 @@ impl PackageReconciler {
     ) -> Result<bool, ApiError> {
         match self.app.carry(scope, planner).await {
             Ok(done) => Ok(done.wrote),
-            Err(Failure::Refused(refusal)) if refusal.class == Class::Unreadable => Err(refusal.into()),
+            Err(Failure::Refused(rejection)) if rejection.class == Class::Unreadable => Err(rejection.into()),
             Err(failure @ (Failure::Refused(_) | Failure::Contended)) => {
-                tracing::debug!(%failure, "nothing to do");
+                tracing::debug!(%failure, "skipped a package cleanup; the records have changed");
                 Ok(false)
             }
             Err(Failure::Store(error)) => Err(error.into()),
         }
     }
 
-    async fn finish_removals(&self, view: &View, did: &mut Did) -> Result<(), ApiError> {
+    async fn finish_removals(&self, view: &View, report: &mut Did) -> Result<(), ApiError> {
         for (key, found) in self.units.iter() {
             if found.state < UnitState::Removing || is_held(view, &key.unit)? {
                 continue;
@@ -209,15 +212,15 @@ impl PackageReconciler {
                 None => scope,
             };
             match self.carry(&scope, |view| finish(view, &key.unit, &found.op)).await {
-                Ok(wrote) => did.add("removals-finished", u64::from(wrote)),
-                Err(error) => skip_record(did, key, error)?,
+                Ok(wrote) => report.add("removals-finished", u64::from(wrote)),
+                Err(error) => skip_record(report, key, error)?,
             }
         }
         Ok(())
     }
 }
 
-/// True if a copy, a pin or a use is left.
+/// Returns true if the package still has a copy, a pin or a use.
 fn is_held(view: &View, unit: &UnitId) -> Result<bool, Refusal> {
     for prefix in [CopyKey::PREFIX, PinKey::PREFIX, UseKey::PREFIX] {
         if view.count(&below(prefix, unit))? > 0 {
@@ -227,7 +230,7 @@ fn is_held(view: &View, unit: &UnitId) -> Result<bool, Refusal> {
     Ok(false)
 }
 
-/// A private package that no job pins, an uploaded JAR that no id names.
+/// Returns true for a private package that no job pins, and for an uploaded JAR that no JAR id refers to.
 fn is_unreferenced(view: &View, unit: &UnitId, found: &Unit) -> Result<bool, Refusal> {
     match found.origin {
         UnitOrigin::Private => Ok(view.count(&below(PinKey::PREFIX, unit))? == 0),
@@ -244,22 +247,22 @@ impl Reconciler for PackageReconciler {
 
     type Error = ApiError;
 
-    async fn round(&mut self, view: &View, did: &mut Did) -> Result<(), ApiError> {
-        let is_news = self.note(view);
-        if !is_news && self.looked_at.is_some_and(|at| at.elapsed() < RECONCILE_EVERY) {
-            did.in_part();
+    async fn round(&mut self, view: &View, report: &mut Did) -> Result<(), ApiError> {
+        let has_changes = self.apply_changes(view);
+        if !has_changes && self.scanned_at.is_some_and(|at| at.elapsed() < RECONCILE_EVERY) {
+            report.in_part();
             return Ok(());
         }
-        self.looked_at = None;
-        skip_unreadable(did, &self.units);
-        skip_unreadable(did, &self.copies);
-        self.finish_removals(view, did).await?;
-        for due in self.ripe(self.waiting(view)?) {
-            if let Err(error) = self.settle(&due, did).await {
-                due.leave_aside(did, error)?;
+        self.scanned_at = None;
+        skip_unreadable(report, &self.units);
+        skip_unreadable(report, &self.copies);
+        self.finish_removals(view, report).await?;
+        for cleanup in self.expired(self.waiting(view)?) {
+            if let Err(error) = self.clean_up(&cleanup, report).await {
+                cleanup.skip(report, error)?;
             }
         }
-        self.looked_at = Some(Instant::now());
+        self.scanned_at = Some(Instant::now());
         Ok(())
     }
 }

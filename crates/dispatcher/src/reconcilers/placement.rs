@@ -40,21 +40,21 @@ pub struct PlacementReconciler {
     owners: Parsed<JobOwnerKey>,
     cancels: Changes<JobCancelKey>,
     run_owners: Parsed<RunOwnerKey>,
-    /// Jobs that take slots: not over, and owned or placed.
-    taking: HashSet<JobId>,
-    /// Since when this process sees a job, without an owner, as it is now.
+    /// The jobs that occupy slots: those that have not ended and are owned or placed.
+    occupying: HashSet<JobId>,
+    /// For each unowned job, when this process first saw its current revision.
     seen: HashMap<JobId, Seen>,
-    /// Of those the ones to look at, oldest first.
+    /// The unowned jobs to evaluate, oldest first.
     open: BTreeSet<(Revision, JobId)>,
-    /// And those with which there is nothing to do until they or the free slots change, however many they are.
+    /// The unowned jobs that need no evaluation until they or the free slots change. They cost nothing per round.
     settled: BTreeSet<(Revision, JobId)>,
-    /// The free slots that the last look was made with.
+    /// The free slots at the start of the previous round.
     last_slots: Slots,
-    /// When the next pause is over.
+    /// The time until the next restart delay expires.
     next_due: Duration,
-    /// Jobs to be cancelled by force: as soon as their host is away.
+    /// The jobs with a forced cancel request. They are ended as soon as their host is unreachable.
     forced: HashSet<JobId>,
-    /// A job ended: slots may have been free and taken in between, so that they look the same as before.
+    /// Whether a job has ended. Its slots may have been reused since, so the free slots can look unchanged.
     some_ended: bool,
 }
 
@@ -74,7 +74,7 @@ impl PlacementReconciler {
             owners: Parsed::default(),
             cancels: Changes::default(),
             run_owners: Parsed::default(),
-            taking: HashSet::new(),
+            occupying: HashSet::new(),
             seen: HashMap::new(),
             open: BTreeSet::new(),
             settled: BTreeSet::new(),
@@ -85,8 +85,8 @@ impl PlacementReconciler {
         }
     }
 
-    /// Takes over what changed since the last view.
-    fn note(&mut self, view: &View) {
+    /// Applies the changes since the last view.
+    fn apply_changes(&mut self, view: &View) {
         self.run_owners.update(view);
         let jobs = self.jobs.update(view).into_iter().map(|key| key.job);
         let owners = self.owners.update(view).into_iter().map(|key| key.job);
@@ -99,18 +99,18 @@ impl PlacementReconciler {
         }
         let changed: BTreeSet<JobId> = jobs.chain(owners).chain(cancels).collect();
         for id in changed {
-            self.note_job(view, id);
+            self.apply_job_change(view, id);
         }
     }
 
-    fn note_job(&mut self, view: &View, id: JobId) {
+    fn apply_job_change(&mut self, view: &View, id: JobId) {
         let before = self.seen.remove(&id);
         if let Some(before) = before {
             let at = (before.create_revision, id.clone());
             self.open.remove(&at);
             self.settled.remove(&at);
         }
-        self.taking.remove(&id);
+        self.occupying.remove(&id);
         let job = self.jobs.get(&JobKey::new(&id)).filter(|job| !job.state.is_terminal());
         let Some(job) = job else {
             self.some_ended = true;
@@ -118,7 +118,7 @@ impl PlacementReconciler {
         };
         let is_owned = mod_revision(view, &JobOwnerKey::new(&id)) != 0;
         if is_owned || job.placed.is_some() {
-            self.taking.insert(id.clone());
+            self.occupying.insert(id.clone());
         }
         if is_owned {
             return;
@@ -130,8 +130,8 @@ impl PlacementReconciler {
         self.seen.insert(id, Seen { mod_revision, create_revision, since });
     }
 
-    /// The free slots changed: of the jobs that wait, as many of the oldest as could be placed are looked at, or all
-    /// if it is a change that each of them tells about.
+    /// Reopens waiting jobs after the free slots changed: the oldest ones that could be placed, or all of them if the
+    /// nodes changed, because that affects every job's wait reason.
     fn wake(&mut self, view: &View, slots: &Slots) {
         let offers = |slots: &Slots| -> Vec<(NodeRef, u32, bool)> {
             slots.iter().map(|(node, slots)| (node.clone(), slots.slots, slots.closed)).collect()
@@ -162,7 +162,7 @@ impl PlacementReconciler {
         }
     }
 
-    /// Those to look at now, oldest first.
+    /// Returns the jobs to evaluate in this round, oldest first.
     fn due(&mut self, view: &View, slots: &Slots) -> Vec<(JobId, Arc<Stored<Job>>)> {
         if self.last_slots != *slots || std::mem::take(&mut self.some_ended) {
             self.wake(view, slots);
@@ -181,15 +181,15 @@ impl PlacementReconciler {
         }
         let age = seen.since.elapsed();
         if job.placed.is_some() {
-            return age >= CLAIM_WITHIN || !is_takable(slots, job);
+            return age >= CLAIM_WITHIN || !is_claimable(slots, job);
         }
-        // A job that may not start again is ended, not placed: nothing to wait for.
+        // A job that must not restart has no delay, because it is ended instead of placed.
         let Some(age) = age.checked_sub(pause_of(job)) else { return false };
         let driver = self.run_owners.get(&RunOwnerKey::new(&job.trigger));
         driver.is_none_or(|owner| owner.node == self.app.options.node_name) || age >= STEP_IN_AFTER
     }
 
-    /// How long until the first pause of an open job is over.
+    /// Returns the time until the earliest restart delay of an open job expires.
     fn first_pause(&self) -> Duration {
         let left = self.open.iter().filter_map(|(_, id)| {
             let pause = pause_of(self.jobs.get(&JobKey::new(id))?);
@@ -199,7 +199,7 @@ impl PlacementReconciler {
         left.min().unwrap_or(RECONCILE_EVERY)
     }
 
-    /// The boot to give up on, if the job has waited for its claim long enough.
+    /// Returns the node incarnation that has failed to claim the job in time, if any.
     fn give_up_on(&self, id: &JobId, job: &Job) -> Option<NodeRef> {
         let waited = self.seen.get(id)?.since.elapsed();
         placed_on(job).filter(|_| waited >= CLAIM_WITHIN)
@@ -210,7 +210,7 @@ impl PlacementReconciler {
         u64::try_from(waited.as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// The step for a job that is due, if there is something to write.
+    /// Plans the next step for a job. Returns `None` if there is nothing to write.
     async fn step(
         &mut self,
         view: &View,
@@ -222,22 +222,22 @@ impl PlacementReconciler {
             job: id.clone(),
             waited_ms: self.waited_ms(id),
             give_up_on: self.give_up_on(id, job),
-            // Only an end needs it, and a job ends here only if it was cancelled or its owner was lost.
+            // The lease is used only if the job ends here, because it was cancelled or its owner was lost.
             retention: self.app.retentions.job.lease(&*self.app.kv).await?,
             now_ms: now_ms(),
         };
         let step = match drive_among(view, slots, &intent) {
             Ok(step) => step,
-            Err(refusal) if refusal.class == Class::Unreadable => return Err(refusal.into()),
-            Err(refusal) => {
-                tracing::debug!(job = %id, %refusal, "not placed");
+            Err(rejection) if rejection.class == Class::Unreadable => return Err(rejection.into()),
+            Err(rejection) => {
+                tracing::debug!(job = %id, reason = %rejection, "skipped placing a job");
                 return Ok(None);
             }
         };
         if !step.writes.is_empty() {
             return Ok(Some(step));
         }
-        // One that is placed is watched until it is claimed, one that pauses until the pause is over.
+        // A placed job stays open until it is claimed, and a delayed one until its delay expires.
         let at = (job.create_revision, id.clone());
         if job.placed.is_none() && job.pause_ms.is_none() && self.open.remove(&at) {
             self.settled.insert(at);
@@ -245,70 +245,70 @@ impl PlacementReconciler {
         Ok(None)
     }
 
-    /// Hosts went away after their jobs were to be cancelled by force.
-    async fn end_forced(&self, view: &View, did: &mut Did) -> Result<(), ApiError> {
+    /// Ends the jobs whose host became unreachable after their forced cancellation was requested.
+    async fn end_forced(&self, view: &View, report: &mut Did) -> Result<(), ApiError> {
         for id in &self.forced {
             let Some(job) = job_view(view, id)? else { continue };
             if lost_host(view, &job)?.is_none() {
                 continue;
             }
             cancel_job(&self.app, id, true, &Actor::ANONYMOUS).await?;
-            did.add("cancelled-by-force", 1);
+            report.add("cancelled-by-force", 1);
         }
         Ok(())
     }
 
-    /// Carries out what was planned on the view; false if a guard failed: the next view tells why.
+    /// Commits writes that were planned on `view`. Returns false if a precondition failed; a later round replans.
     async fn write(&self, view: &View, writes: Steps) -> Result<bool, ApiError> {
         let plan = writes.answer(());
         Ok(matches!(commit(&*self.app.kv, plan.txn(), view.revision()).await?, Commit::Done(_)))
     }
 
-    /// Tells jobs why they wait, many in one transaction: after a flood there are thousands. Where one of them
-    /// changed meanwhile, each is told alone.
-    async fn tell(&self, view: &View, waits: Vec<Wait>, did: &mut Did) -> Result<(), ApiError> {
+    /// Records why jobs are waiting. A burst can leave thousands waiting, so the writes are batched. If a batch
+    /// conflicts with a change, its jobs are written one by one.
+    async fn record_waits(&self, view: &View, waits: Vec<Wait>, report: &mut Did) -> Result<(), ApiError> {
         let mut waits = waits.into_iter().peekable();
         while let Some(first) = waits.next() {
-            let mut together = first.writes.clone();
-            let mut some = vec![first];
-            while let Some(next) = waits.next_if(|next| together.has_room_for(&next.writes)) {
-                together = together.and(next.writes.clone());
-                some.push(next);
+            let mut batch = first.writes.clone();
+            let mut members = vec![first];
+            while let Some(next) = waits.next_if(|next| batch.has_room_for(&next.writes)) {
+                batch = batch.and(next.writes.clone());
+                members.push(next);
             }
-            if some.len() > 1 && self.write(view, together).await? {
-                some.iter().for_each(|wait| self.told(wait, did));
+            if members.len() > 1 && self.write(view, batch).await? {
+                members.iter().for_each(|wait| self.report_wait(wait, report));
                 continue;
             }
-            for wait in some {
+            for wait in members {
                 match self.write(view, wait.writes.clone()).await {
-                    Ok(true) => self.told(&wait, did),
+                    Ok(true) => self.report_wait(&wait, report),
                     Ok(false) => {}
-                    Err(error) => skip_record(did, &JobKey::new(&wait.job), error)?,
+                    Err(error) => skip_record(report, &JobKey::new(&wait.job), error)?,
                 }
             }
         }
         Ok(())
     }
 
-    fn told(&self, wait: &Wait, did: &mut Did) {
-        let Wait { job, trigger, why, .. } = wait;
-        tracing::info!(%trigger, %job, node = self.app.options.node_name, why, "job waits");
-        did.add("told-to-wait", 1);
+    fn report_wait(&self, wait: &Wait, report: &mut Did) {
+        let Wait { job, trigger, reason, .. } = wait;
+        tracing::info!(%trigger, %job, node = self.app.options.node_name, reason, "job is waiting for placement");
+        report.add("told-to-wait", 1);
     }
 
-    /// Looks at the jobs that are due, oldest first, and places those that can be; answers the others.
+    /// Places the due jobs, oldest first, and returns those that must wait.
     async fn place(
         &mut self,
         view: &View,
         slots: &mut Slots,
         due: Vec<(JobId, Arc<Stored<Job>>)>,
-        did: &mut Did,
+        report: &mut Did,
     ) -> Result<Vec<Wait>, ApiError> {
         let mut waits = Vec::new();
         for (id, job) in due {
-            match self.place_one(view, slots, &id, &job, did).await {
+            match self.place_one(view, slots, &id, &job, report).await {
                 Ok(wait) => waits.extend(wait),
-                Err(error) => skip_record(did, &JobKey { job: id }, error)?,
+                Err(error) => skip_record(report, &JobKey { job: id }, error)?,
             }
         }
         Ok(waits)
@@ -320,12 +320,12 @@ impl PlacementReconciler {
         slots: &mut Slots,
         id: &JobId,
         job: &Stored<Job>,
-        did: &mut Did,
+        report: &mut Did,
     ) -> Result<Option<Wait>, ApiError> {
         let Some(Step { driven, writes }) = self.step(view, slots, id, job).await? else { return Ok(None) };
         let (trigger, me) = (&job.trigger, &self.app.options.node_name);
-        if let Driven::Waiting(why) = driven {
-            return Ok(Some(Wait { trigger: trigger.clone(), job: id.clone(), why, writes }));
+        if let Driven::Waiting(reason) = driven {
+            return Ok(Some(Wait { trigger: trigger.clone(), job: id.clone(), reason, writes }));
         }
         if !self.write(view, writes).await? {
             return Ok(None);
@@ -333,7 +333,7 @@ impl PlacementReconciler {
         let kind = match driven {
             Driven::Placed(node) => {
                 tracing::info!(%trigger, job = %id, node = node.node, attempt = job.attempt + 1, "job placed");
-                take(slots, job, &node);
+                reserve_slots(slots, job, &node);
                 "placed"
             }
             Driven::Ended(state) => {
@@ -342,17 +342,17 @@ impl PlacementReconciler {
             }
             Driven::Waiting(_) | Driven::Settled | Driven::Pausing => "settled",
         };
-        did.add(kind, 1);
+        report.add(kind, 1);
         Ok(None)
     }
 }
 
-/// A job that no node can take now.
+/// A job that no node can accept now.
 struct Wait {
     job: JobId,
     trigger: TriggerId,
-    why: String,
-    /// What tells it.
+    reason: String,
+    /// The writes that record the reason in the job.
     writes: Steps,
 }
 
@@ -361,8 +361,8 @@ fn placed_on(job: &Job) -> Option<NodeRef> {
     Some(NodeRef { node: placed.node.clone(), incarnation: placed.incarnation })
 }
 
-/// True if the boot that the job is placed on still lives and takes jobs.
-fn is_takable(slots: &Slots, job: &Job) -> bool {
+/// Returns true if the node incarnation that the job is placed on is alive and accepts jobs.
+fn is_claimable(slots: &Slots, job: &Job) -> bool {
     placed_on(job).and_then(|node| slots.get(&node)).is_some_and(|slots| !slots.closed)
 }
 
@@ -374,8 +374,8 @@ fn is_cancelled(view: &View, id: &JobId) -> bool {
     mod_revision(view, &JobCancelKey::new(id)) != 0
 }
 
-/// Moves a job's slots to where it was placed, so that the next job of this round sees it.
-fn take(slots: &mut Slots, job: &Job, node: &NodeRef) {
+/// Charges a job's slots to its new node, so that the next job in this round sees the reduced capacity.
+fn reserve_slots(slots: &mut Slots, job: &Job, node: &NodeRef) {
     let needed = i64::from(job.spec.slots());
     if let Some(slots) = placed_on(job).and_then(|before| slots.get_mut(&before)) {
         slots.free += needed;
@@ -394,18 +394,18 @@ impl Reconciler for PlacementReconciler {
         self.next_due
     }
 
-    async fn round(&mut self, view: &View, did: &mut Did) -> Result<(), ApiError> {
-        self.note(view);
-        skip_unreadable(did, &self.jobs);
-        skip_unreadable(did, &self.owners);
-        let taking = self.taking.iter();
-        let counted = taking.filter_map(|id| Some((id, &self.jobs.get(&JobKey::new(id))?.value)));
+    async fn round(&mut self, view: &View, report: &mut Did) -> Result<(), ApiError> {
+        self.apply_changes(view);
+        skip_unreadable(report, &self.jobs);
+        skip_unreadable(report, &self.owners);
+        let occupying = self.occupying.iter();
+        let counted = occupying.filter_map(|id| Some((id, &self.jobs.get(&JobKey::new(id))?.value)));
         let mut slots = count_slots(view, counted)?;
         let seen_slots = slots.clone();
         let due = self.due(view, &seen_slots);
-        let waits = self.place(view, &mut slots, due, did).await?;
-        self.tell(view, waits, did).await?;
-        self.end_forced(view, did).await?;
+        let waits = self.place(view, &mut slots, due, report).await?;
+        self.record_waits(view, waits, report).await?;
+        self.end_forced(view, report).await?;
         self.last_slots = seen_slots;
         self.next_due = self.first_pause();
         Ok(())

@@ -12,11 +12,11 @@ use crate::state::metrics::Reconciler as Label;
 
 /// Skips the record if `error` concerns only that record, so that the round continues. Returns any other error, which
 /// the next record would run into as well.
-pub fn skip_record(did: &mut Did, key: &impl TypedKey, error: ApiError) -> Result<(), ApiError> {
+pub fn skip_record(report: &mut Did, key: &impl TypedKey, error: ApiError) -> Result<(), ApiError> {
     if !error.is_of_its_records() {
         return Err(error);
     }
-    did.leave_aside(key.encode(), error);
+    report.leave_aside(key.encode(), error);
     Ok(())
 }
 
@@ -29,8 +29,8 @@ pub async fn run<R: Reconciler>(
 ) {
     let AppState { session, rounds, metrics, .. } = app;
     let label = Label { name: R::NAME };
-    let count = move |did: &Did, failed: bool| {
-        metrics.reconciled.get_or_create(&label).inc_by(did.total());
+    let count = move |report: &Did, failed: bool| {
+        metrics.reconciled.get_or_create(&label).inc_by(report.total());
         if failed {
             metrics.reconcile_failures.get_or_create(&label).inc();
         }

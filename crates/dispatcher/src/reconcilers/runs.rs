@@ -21,34 +21,34 @@ use crate::error::ApiError;
 use crate::reconcilers::runner::skip_record;
 use crate::state::AppState;
 
-/// Transactions under way at once.
+/// The maximum number of transactions in flight.
 const IN_FLIGHT: usize = 16;
 
-/// The reconciler.
+/// Adopts runs without an owner, and advances the runs that this dispatcher owns.
 pub struct RunReconciler {
     app: AppState,
     runs: Parsed<RunKey>,
     owners: Parsed<RunOwnerKey>,
     jobs: Changes<JobKey>,
     job_owners: Changes<JobOwnerKey>,
-    /// The run of each job whose run is not over.
+    /// Maps the job of each run in progress to its run.
     of_job: HashMap<JobId, TriggerId>,
-    /// Runs to look at: something changed that they depend on, or the last look could not do what was due. A run
-    /// that waits is not among them, however many do.
+    /// The runs to evaluate, because one of their records changed or their last step did not succeed. Runs that only
+    /// wait are not included, so they cost nothing per round.
     open: BTreeSet<TriggerId>,
-    /// The registration that the looks so far were made with.
+    /// The session of the previous round. A new session reevaluates all runs.
     me: Option<NodeRef>,
 }
 
-/// What is due.
+/// The runs that a round must adopt or advance.
 #[derive(Default)]
 struct Due {
     orphans: Vec<TriggerId>,
-    mine: Vec<(TriggerId, Run, Revision)>,
+    owned: Vec<(TriggerId, Run, Revision)>,
 }
 
 impl RunReconciler {
-    /// A reconciler for this dispatcher's runs.
+    /// Creates a reconciler that has not seen any record.
     pub fn new(app: AppState) -> Self {
         Self {
             app,
@@ -62,8 +62,8 @@ impl RunReconciler {
         }
     }
 
-    /// Notes which runs are to be looked at because of what changed.
-    fn note(&mut self, view: &View) {
+    /// Marks the runs that the changes since the last view affect.
+    fn apply_changes(&mut self, view: &View) {
         for RunKey { trigger } in self.runs.update(view) {
             if let Some(run) = self.runs.get(&RunKey::new(&trigger)) {
                 match run.phase {
@@ -80,7 +80,7 @@ impl RunReconciler {
     }
 
     fn due(&mut self, view: &View, session: &Session) -> Due {
-        self.note(view);
+        self.apply_changes(view);
         if self.me.as_ref() != Some(&session.me) {
             self.me = Some(session.me.clone());
             self.open.extend(self.runs.iter().map(|(key, _)| key.trigger.clone()));
@@ -94,11 +94,11 @@ impl RunReconciler {
                 due.orphans.push(trigger.clone());
                 return true;
             };
-            let is_mine = owner.node == session.me.node && owner.incarnation == session.me.incarnation;
-            if is_mine {
-                due.mine.push((trigger.clone(), run.value.clone(), owner.create_revision));
+            let is_owned = owner.node == session.me.node && owner.incarnation == session.me.incarnation;
+            if is_owned {
+                due.owned.push((trigger.clone(), run.value.clone(), owner.create_revision));
             }
-            is_mine
+            is_owned
         });
         due
     }
@@ -108,15 +108,15 @@ impl RunReconciler {
         view: &View,
         session: &Session,
         orphans: Vec<TriggerId>,
-        did: &mut Did,
+        report: &mut Did,
     ) -> Result<(), ApiError> {
         let adopting = stream::iter(orphans)
             .map(|trigger| async move { (self.adopt_one(view, session, &trigger).await, trigger) });
         let mut adopting = std::pin::pin!(adopting.buffer_unordered(IN_FLIGHT));
         while let Some((adopted, trigger)) = adopting.next().await {
             match adopted {
-                Ok(done) => did.add("adopted", done.count()),
-                Err(error) => skip_record(did, &RunKey { trigger }, error)?,
+                Ok(done) => report.add("adopted", done.count()),
+                Err(error) => skip_record(report, &RunKey { trigger }, error)?,
             }
         }
         Ok(())
@@ -133,14 +133,14 @@ impl RunReconciler {
         Ok(done)
     }
 
-    /// Answers the runs with which there is nothing to do until a record changes.
+    /// Advances this dispatcher's runs. Returns those that need no further step until a record changes.
     async fn advance_all(
         &self,
         view: &View,
-        mine: Vec<(TriggerId, Run, Revision)>,
-        did: &mut Did,
+        owned: Vec<(TriggerId, Run, Revision)>,
+        report: &mut Did,
     ) -> Result<Vec<TriggerId>, ApiError> {
-        let advancing = stream::iter(mine).map(|(trigger, run, epoch)| async move {
+        let advancing = stream::iter(owned).map(|(trigger, run, epoch)| async move {
             (self.advance_one(view, &trigger, &run, epoch).await, trigger)
         });
         let mut advancing = std::pin::pin!(advancing.buffer_unordered(IN_FLIGHT));
@@ -148,12 +148,12 @@ impl RunReconciler {
         while let Some((advanced, trigger)) = advancing.next().await {
             match advanced {
                 Ok((done, completes)) => {
-                    did.add(if completes { "completed" } else { "advanced" }, done.count());
+                    report.add(if completes { "completed" } else { "advanced" }, done.count());
                     if done == Done::Nothing {
                         settled.push(trigger);
                     }
                 }
-                Err(error) => skip_record(did, &RunKey { trigger }, error)?,
+                Err(error) => skip_record(report, &RunKey { trigger }, error)?,
             }
         }
         Ok(settled)
@@ -182,8 +182,8 @@ impl RunReconciler {
         Ok((done, completes))
     }
 
-    /// Carries a plan out if there is something to write; a conflict or a refusal is for the next round. A record that
-    /// cannot be read is an error: no round will do.
+    /// Commits a plan unless it is empty. A conflict or rejection is retried in the next round. An unreadable record is
+    /// an error, because retrying cannot fix it.
     async fn commit<T: Send + 'static>(
         &self,
         view: &View,
@@ -193,26 +193,26 @@ impl RunReconciler {
             Ok(plan) if plan.is_empty() => Ok(Done::Nothing),
             Ok(plan) => match commit(&*self.app.kv, plan.txn(), view.revision()).await? {
                 Commit::Done(_) => Ok(Done::Written),
-                Commit::Conflict => Ok(Done::NotNow),
+                Commit::Conflict => Ok(Done::Retry),
             },
-            Err(refusal) if refusal.class == Class::Unreadable => Err(refusal.into()),
-            Err(refusal) => {
-                tracing::debug!(%refusal, "not now");
-                Ok(Done::NotNow)
+            Err(rejection) if rejection.class == Class::Unreadable => Err(rejection.into()),
+            Err(rejection) => {
+                tracing::debug!(reason = %rejection, "run update rejected; retrying in the next round");
+                Ok(Done::Retry)
             }
         }
     }
 }
 
-/// What became of a step.
+/// The outcome of one step for a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Done {
     /// There is nothing to do until a record changes.
     Nothing,
-    /// A transaction took place.
+    /// The transaction was committed.
     Written,
-    /// The view was too old, or something is in the way.
-    NotNow,
+    /// The view was stale or the planner rejected the step. The next round retries.
+    Retry,
 }
 
 impl Done {
@@ -226,12 +226,12 @@ impl Reconciler for RunReconciler {
 
     type Error = ApiError;
 
-    async fn round(&mut self, view: &View, did: &mut Did) -> Result<(), ApiError> {
+    async fn round(&mut self, view: &View, report: &mut Did) -> Result<(), ApiError> {
         let Some(session) = self.app.session.borrow().clone() else { return Ok(()) };
         let due = self.due(view, &session);
-        skip_unreadable(did, &self.runs);
-        self.adopt_all(view, &session, due.orphans, did).await?;
-        let settled = self.advance_all(view, due.mine, did).await?;
+        skip_unreadable(report, &self.runs);
+        self.adopt_all(view, &session, due.orphans, report).await?;
+        let settled = self.advance_all(view, due.owned, report).await?;
         for trigger in settled {
             self.open.remove(&trigger);
         }

@@ -20,15 +20,16 @@ use tokio_util::sync::CancellationToken;
 use crate::config::DispatcherOptions;
 use crate::server::registrar::Registrar;
 
-/// What a dispatcher is besides its front: a server node, or only registered.
+/// The dispatcher's registration, and its server node if it hosts JobMasters.
 pub struct Hosting {
-    /// Who it is in the store, while it is registered.
+    /// The current session, or `None` while the process is not registered.
     pub session: watch::Receiver<Option<Session>>,
     /// The JobMasters hosted here, with `single.enable = false`.
     pub node: Option<jobmaster::Node>,
 }
 
-/// Registers this process in the mode its options say. `drained`: its front has answered all, once it stops.
+/// Registers this process in the configured mode. `drained` is cancelled at shutdown, once the REST server has finished
+/// its requests.
 pub async fn start(
     kv: Arc<dyn Kv>,
     options: &DispatcherOptions,
@@ -51,25 +52,25 @@ pub(super) async fn start_reporting(
     security: Option<Security>,
 ) -> Result<Hosting, jobmaster::NodeError> {
     if options.single_enable {
-        tracing::info!("single.enable = true: JobMaster processes run the jobs");
-        let (told, session) = watch::channel(None);
+        tracing::info!("single.enable = true: jobs run in separate JobMaster processes");
+        let (sender, session) = watch::channel(None);
         let mut node = record(options, advertised);
         if let Some(security) = security {
             node.set_security(&security_status(&security));
             tokio::spawn(report_security(kv.clone(), security, session.clone()));
         }
         let registrar = Registrar { kv, name: options.node_name.clone(), node, ttl: options.lease, drained };
-        shutdown.spawn("registration", registrar.run(told, shutdown.clone()));
+        shutdown.spawn("registration", registrar.run(sender, shutdown.clone()));
         return Ok(Hosting { session, node: None });
     }
-    tracing::info!(slots = options.slots, "single.enable = false: this process runs JobMasters itself");
+    tracing::info!(slots = options.slots, "single.enable = false: jobs run in this process");
     let node =
         NodeOptions { rest_address: Some(advertised.to_owned()), drained, ..node_options(options, host) };
     let node = jobmaster::Node::start(kv, node, shutdown.clone()).await?;
     Ok(Hosting { session: node.session(), node: Some(node) })
 }
 
-/// The server node that a dispatcher is while it hosts JobMasters.
+/// Returns the options of the server node that a dispatcher embeds when it hosts JobMasters.
 pub fn node_options(options: &DispatcherOptions, host: HostConfig) -> NodeOptions {
     NodeOptions {
         name: options.node_name.clone(),
@@ -84,7 +85,7 @@ pub fn node_options(options: &DispatcherOptions, host: HostConfig) -> NodeOption
     }
 }
 
-/// What a dispatcher that hosts nothing says about itself.
+/// Builds the node record of a dispatcher that hosts no JobMasters.
 fn record(options: &DispatcherOptions, advertised: &str) -> Node {
     let mut node = Node {
         roles: vec![Role::Dispatcher],

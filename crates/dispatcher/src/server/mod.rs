@@ -39,49 +39,49 @@ use crate::state::metrics::DispatcherMetrics;
 use crate::state::retention::{Retention, Retentions};
 use crate::state::run_queue::RunQueue;
 
-/// Why a dispatcher did not start.
+/// The reason why a dispatcher failed to start.
 #[derive(Debug, Error)]
 pub enum StartError {
-    /// Its port.
+    /// The REST port could not be bound.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// A value that cannot be.
+    /// A configuration value is invalid.
     #[error("{0}")]
     Options(String),
-    /// Its spool directory.
+    /// The directory for buffered uploads could not be opened.
     #[error("web.tmpdir = \"{directory}\": {source}")]
     Spool {
-        /// The directory.
+        /// The path of the directory.
         directory: String,
-        /// The system's words.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// The HTTP client for nodes.
-    #[error("the HTTP client cannot be made: {0}")]
+    /// The HTTP client for the node API could not be created.
+    #[error("failed to create the HTTP client: {0}")]
     Client(#[from] reqwest::Error),
-    /// The JobMasters hosted here.
+    /// The embedded server node failed to start.
     #[error(transparent)]
     Host(#[from] jobmaster::NodeError),
 }
 
 /// A running dispatcher.
 pub struct Dispatcher {
-    /// Where the REST front listens.
+    /// The address on which the REST server listens.
     pub rest_address: SocketAddr,
-    /// `HOST:PORT[/PREFIX]` under which others reach it.
+    /// The advertised address, as `HOST:PORT[/PREFIX]`.
     pub advertised: String,
-    /// The front without its port, for tests and for embedding.
+    /// The REST service without its listener, for tests and for embedding.
     pub service: RestService,
-    /// What it is in the store.
+    /// The current session, or `None` while the dispatcher is not registered.
     pub session: watch::Receiver<Option<Session>>,
-    /// Its figures.
+    /// The registry that `/metrics` serves.
     pub metrics: Metrics,
     /// The JobMasters hosted here, with `single.enable = false`.
     pub node: Option<jobmaster::Node>,
 }
 
 impl Dispatcher {
-    /// Refuses options that no start could work with.
+    /// Validates the options without starting anything.
     pub fn check(options: &DispatcherOptions, host: &HostConfig) -> Result<(), StartError> {
         prepare(options, host)?;
         if !options.single_enable {
@@ -90,8 +90,9 @@ impl Dispatcher {
         Ok(())
     }
 
-    /// Binds, registers, serves, reconciles; everything ends with `shutdown`. `host` counts while JobMasters are
-    /// hosted here (`single.enable = false`).
+    /// Binds the REST port, registers the process, and starts the server and the reconcilers, which run until
+    /// `shutdown`. `host` provides the security and Flink settings, and configures the embedded server node if
+    /// `single.enable = false`.
     pub async fn start(
         kv: Arc<dyn Kv>,
         options: DispatcherOptions,
@@ -109,15 +110,15 @@ impl Dispatcher {
         let advertised = if url.is_https() { url.absolute() } else { url.address() };
         let (metrics, readiness) = (Metrics::new("dispatcher"), Readiness::new());
         let drained = CancellationToken::new();
-        // Also if the start fails: nothing is left to be answered then.
+        // The guard also fires if startup fails, when there are no requests to drain.
         let draining = drained.clone().drop_guard();
         let is_secured = host.security.enable;
         let security = Some(port.protection.security.clone());
         let Hosting { session, node } =
             hosting::start_reporting(kv.clone(), &options, host, &advertised, &shutdown, drained, security)
                 .await?;
-        let mirror = WatchCache::start(kv.clone(), readiness.clone(), &shutdown);
-        let mut app = app_state(kv, options, &advertised, session.clone(), &metrics, mirror, &shutdown)?;
+        let watch_cache = WatchCache::start(kv.clone(), readiness.clone(), &shutdown);
+        let mut app = app_state(kv, options, &advertised, session.clone(), &metrics, watch_cache, &shutdown)?;
         app.nodes = NodeClient::with_transport(app.mirror.views(), port.protection.transport())?;
         app.flink = flink.map(Arc::new);
         let gate = is_secured.then(|| Gate::start(app.clone(), &shutdown));
@@ -126,11 +127,11 @@ impl Dispatcher {
         spawn_readiness(session.clone(), readiness, &shutdown);
         let acceptor = port.protection.acceptor;
         let served = serve_with(ListenerKind::Rest, listener, acceptor, service.clone(), shutdown.token());
-        shutdown.spawn("rest front", async move {
+        shutdown.spawn("rest server", async move {
             served.await;
             drop(draining);
         });
-        tracing::info!(address = %rest_address, advertised, "dispatcher serves");
+        tracing::info!(address = %rest_address, advertised, "serving the REST API");
         Ok(Self { rest_address, advertised: url.address(), service, session, metrics, node })
     }
 }
@@ -142,10 +143,10 @@ fn prepare(
 ) -> Result<(RestPort, Option<Cluster>), StartError> {
     options.check().map_err(StartError::Options)?;
     records::names::check_node(&options.node_name)
-        .map_err(|refusal| StartError::Options(format!("node.name: {refusal}")))?;
-    options.restart.check().map_err(|refusal| StartError::Options(refusal.text))?;
+        .map_err(|rejection| StartError::Options(format!("node.name: {rejection}")))?;
+    options.restart.check().map_err(|rejection| StartError::Options(rejection.text))?;
     records::jobs::on_lost_store(&Default::default(), &options.on_lost_store)
-        .map_err(|refusal| StartError::Options(refusal.text))?;
+        .map_err(|rejection| StartError::Options(rejection.text))?;
     let invalid = |error: ConfigError| StartError::Options(error.to_string());
     let flink = host.flink_cluster().map_err(invalid)?;
     if !host.security.enable {
@@ -158,7 +159,7 @@ fn listen_of(options: &DispatcherOptions) -> Listen {
     Listen {
         addr: options.listen_rest,
         key: "listen.rest",
-        exposes: "anybody who reaches the port can upload a JAR and run it",
+        exposes: "any client that reaches the port can upload a JAR and run it",
         insecure: options.insecure,
     }
 }
@@ -169,7 +170,7 @@ fn app_state(
     advertised: &str,
     session: watch::Receiver<Option<Session>>,
     metrics: &Metrics,
-    mirror: WatchCache,
+    watch_cache: WatchCache,
     shutdown: &Shutdown,
 ) -> Result<AppState, StartError> {
     let directory = options.spool_directory();
@@ -183,8 +184,8 @@ fn app_state(
     let counters = DispatcherMetrics::default();
     metrics.with(|registry| counters.register(registry));
     Ok(AppState {
-        nodes: NodeClient::new(mirror.views())?,
-        mirror,
+        nodes: NodeClient::new(watch_cache.views())?,
+        mirror: watch_cache,
         last_jobs: JobCache::default(),
         flink: None,
         kv,
@@ -211,8 +212,8 @@ fn spawn_reconcilers(app: &AppState, shutdown: &Shutdown) {
     shutdown.spawn("package reconciler", runner::run(app.clone(), packages, views, shutdown.clone()));
 }
 
-/// `/readyz` says no while the dispatcher is not registered: it could take no run. The mirror says whether the store
-/// answers, which a registration outlives by its lease.
+/// Keeps `/readyz` failing while the dispatcher is not registered, because it cannot admit runs then. The watch cache
+/// reports the store's availability separately, since a registration outlasts an outage by its lease.
 fn spawn_readiness(mut session: watch::Receiver<Option<Session>>, readiness: Readiness, shutdown: &Shutdown) {
     let token = shutdown.token();
     shutdown.spawn("readiness", async move {

@@ -13,26 +13,26 @@ use records::record::Node;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// What keeps a registration.
+/// The task that maintains a dispatcher's registration.
 pub struct Registrar {
-    /// The store.
+    /// The client of the store.
     pub kv: Arc<dyn Kv>,
-    /// Name of the node.
+    /// The dispatcher's `node.name`.
     pub name: String,
-    /// What it says about itself.
+    /// The record to register.
     pub node: Node,
     /// Time to live of the lease.
     pub ttl: Duration,
-    /// Cancelled when the last request that came before the end is answered.
+    /// Cancelled at shutdown, once all requests in flight have completed.
     pub drained: CancellationToken,
 }
 
-/// How long the revocation at the end may take.
+/// The timeout for revoking the lease at shutdown.
 const REVOKE_WITHIN: Duration = Duration::from_secs(2);
 
 impl Registrar {
-    /// Registers, renews and registers again until the end. Then it answers what came before under this registration,
-    /// for a bounded time, and gives the lease back, so that others take over at once.
+    /// Registers, renews the lease, and registers again after losing it. At shutdown it waits a bounded time for
+    /// requests in flight, then revokes the lease so that other dispatchers take over immediately.
     pub async fn run(self, session: watch::Sender<Option<Session>>, shutdown: Shutdown) {
         let token = shutdown.token();
         let registration = Registration::new(&*self.kv, &self.name, &self.node, self.ttl);
@@ -43,7 +43,11 @@ impl Registrar {
                 registered = registration.register(|| (), |_| ()) => registered.session,
             };
             session.send_replace(Some(held.clone()));
-            tracing::info!(node = held.me.node, incarnation = held.me.incarnation, "registered");
+            tracing::info!(
+                node = held.me.node,
+                incarnation = held.me.incarnation,
+                "registered the dispatcher"
+            );
             let over = async {
                 token.cancelled().await;
                 until_drained(&self.drained, &held.me).await;

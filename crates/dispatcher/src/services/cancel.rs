@@ -12,7 +12,7 @@ use records::{Class, Failure, JobId, Scope};
 use crate::error::{ApiError, of_failure};
 use crate::state::AppState;
 
-/// `force`: without waiting for a host that is away ([`cancel_by_force`]).
+/// Stores a cancel request. With `force`, the job ends without waiting for an unreachable host ([`cancel_by_force`]).
 pub(crate) async fn cancel_job(
     app: &AppState,
     id: &JobId,
@@ -50,12 +50,12 @@ pub(crate) async fn cancel_job(
         .await
     {
         Ok(_) => Ok(()),
-        Err(Failure::Refused(refusal)) if refusal.class == Class::NotFound => {
+        Err(Failure::Refused(rejection)) if rejection.class == Class::NotFound => {
             Err(RestError::handler(StatusCode::NOT_FOUND, "Job could not be found.").into())
         }
-        Err(Failure::Refused(refusal)) if refusal.class == Class::WrongState => {
+        Err(Failure::Refused(rejection)) if rejection.class == Class::WrongState => {
             let text = "Job cancellation failed because the job has already reached another terminal state";
-            Err(RestError::handler(StatusCode::CONFLICT, format!("{text}: {refusal}.")).into())
+            Err(RestError::handler(StatusCode::CONFLICT, format!("{text}: {rejection}.")).into())
         }
         Err(failure) => Err(of_failure(failure, &format!("GET /jobs/{id}/status"))),
     }

@@ -11,7 +11,7 @@ use records::{Refusal, Scope, UnitId, View};
 use crate::error::ApiError;
 use crate::state::AppState;
 
-/// The file from the first node that gives it, or its answer to `range`.
+/// Streams the file, or the requested `range` of it, from the first node that can provide it.
 pub async fn file_of(
     app: &AppState,
     unit: &UnitId,
@@ -22,24 +22,26 @@ pub async fn file_of(
     ready_package(&view, unit)?;
     let addresses = holders_of(app, &view, unit, digest).await?;
     let path = format!("/blobs/{digest}");
-    let mut said = Vec::new();
+    let mut failures = Vec::new();
     for address in addresses {
         match app.nodes.pass_get_with(&address, &path, range.clone()).await {
-            Ok(answer)
-                if answer.status().is_success() || answer.status() == StatusCode::RANGE_NOT_SATISFIABLE =>
+            Ok(response)
+                if response.status().is_success()
+                    || response.status() == StatusCode::RANGE_NOT_SATISFIABLE =>
             {
-                return Ok(answer);
+                return Ok(response);
             }
-            Ok(answer) => said.push(format!("{address} says {}", answer.status())),
-            Err(error) => said.push(error.to_string()),
+            Ok(response) => failures.push(format!("{address} responded with {}", response.status())),
+            Err(error) => failures.push(error.to_string()),
         }
     }
-    let said = if said.is_empty() { "none is alive".to_owned() } else { said.join("; ") };
-    let text = format!("no node that holds {unit} gave the file: {said}; try again");
+    let failures =
+        if failures.is_empty() { "no node with a copy is alive".to_owned() } else { failures.join("; ") };
+    let text = format!("failed to download the file of {unit} from any node: {failures}; try again");
     Err(RestError::new(StatusCode::BAD_GATEWAY, text).into())
 }
 
-/// Addresses of those that hold the package, if the file is one of its own.
+/// Returns the addresses of the nodes that hold the package. Fails if the package does not contain the file.
 async fn holders_of(
     app: &AppState,
     view: &View,

@@ -6,16 +6,16 @@ use serde_json::Value;
 
 use crate::services::warning::add_warning;
 
-/// So many nodes hold what was acknowledged, or the answer warns.
+/// The number of copies below which a response has a warning.
 const COPIES: usize = 2;
 
-/// What holds a package, of its status.
+/// Returns the live nodes that hold a package, from its status.
 pub fn holders_of(status: &PackageStatus) -> Vec<String> {
     let present = status.nodes.iter().filter(|row| row.alive && row.status == "PRESENT");
     present.map(|row| row.node.clone()).collect()
 }
 
-/// The same of a status that a node answered.
+/// Like [`holders_of`], for the JSON status that a node returned.
 pub fn holders_in(status: &Value) -> Vec<String> {
     let rows = status["nodes"].as_array().into_iter().flatten();
     let present = rows.filter(|row| row["alive"] == true && row["status"] == "PRESENT");
@@ -24,17 +24,17 @@ pub fn holders_in(status: &Value) -> Vec<String> {
 
 /// Adds the header if fewer than two nodes hold `what`.
 pub fn warn_if_under_replicated(mut response: Response, what: &str, holders: &[String]) -> Response {
-    if let Some(text) = few_hold(what, holders) {
+    if let Some(text) = replication_warning(what, holders) {
         add_warning(&mut response, &text);
     }
     response
 }
 
-fn few_hold(what: &str, holders: &[String]) -> Option<String> {
+fn replication_warning(what: &str, holders: &[String]) -> Option<String> {
     match holders {
-        [] => Some(format!("no live node holds {what} any more")),
+        [] => Some(format!("no live node holds {what}")),
         [only] if COPIES > 1 => Some(format!(
-            "only node {only} holds {what}: it is lost if that node is lost before others have it"
+            "only node {only} holds {what}: the package is lost if that node fails before another has a copy"
         )),
         _ => None,
     }
@@ -47,8 +47,8 @@ mod tests {
     #[test]
     fn two_holders_are_enough() {
         let two = ["a".to_owned(), "b".to_owned()];
-        assert_eq!(few_hold("x", &two), None);
-        assert!(few_hold("x", &two[..1]).unwrap().starts_with("only node a holds x"));
-        assert!(few_hold("x", &[]).unwrap().starts_with("no live node"));
+        assert_eq!(replication_warning("x", &two), None);
+        assert!(replication_warning("x", &two[..1]).unwrap().starts_with("only node a holds x"));
+        assert!(replication_warning("x", &[]).unwrap().starts_with("no live node"));
     }
 }

@@ -19,36 +19,36 @@ use crate::error::ApiError;
 use crate::services::holders::holders_of;
 use crate::state::AppState;
 
-/// The path of the JAR in its package. Users' names may hold what a class path cannot.
+/// The path of the JAR in its package. It is fixed, because a user's file name may not be valid in a class path.
 pub const JAR_PATH: &str = "job.jar";
-/// The one version of a package that was made from a JAR.
+/// The version of every package that is created from a JAR.
 pub const JAR_VERSION: &str = "1";
-/// Nodes that hold an uploaded JAR, if there are so many.
+/// The number of nodes that must hold an uploaded JAR, if that many are alive.
 const JAR_COPIES: usize = 2;
-/// How long the store is watched for the end of a deploy whose node gave no answer.
+/// How long to poll the store for the outcome of a deploy whose node did not respond.
 const LOST_NODE_WAIT: Duration = Duration::from_secs(5);
-/// Pause between two looks.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// The interval between two polls.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A JAR's package.
+/// The package that stores an uploaded JAR.
 #[derive(Debug, Clone)]
 pub struct JarPackage {
-    /// The random part of its name and of a jar id.
+    /// The random part of the package name and of the JAR id.
     pub uuid: String,
-    /// The package.
+    /// The package's name, version and operation id.
     pub package: PackageRef,
-    /// Live nodes that held it when it was READY.
+    /// The live nodes that held the package when it became READY.
     pub holders: Vec<String>,
 }
 
-/// 128 random bits in the usual spelling.
+/// Returns a random (version 4) UUID.
 pub fn random_uuid() -> String {
     let bits = (rand::random::<u128>() & !(0xf << 76) & !(0x3 << 62)) | (0x4 << 76) | (0x2 << 62);
     let hex = format!("{bits:032x}");
     [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
 }
 
-/// Name of the package of a JAR.
+/// Returns the id of the package that stores a JAR.
 pub fn jar_unit(uuid: &str) -> Result<UnitId, ApiError> {
     Ok(UnitId::new(&format!("{JAR_UNIT_PREFIX}{uuid}"), JAR_VERSION)?)
 }
@@ -77,15 +77,15 @@ pub(crate) async fn deploy_jar_as(
         let uuid = random_uuid();
         let unit = jar_unit(&uuid)?;
         match app.nodes.put_file_as(address, &unit, &deploy, file, JAR_PATH, actor).await {
-            Ok(answer) if answer.status.is_success() => {
+            Ok(response) if response.status.is_success() => {
                 return find_ready(app, &uuid, &unit).await;
             }
-            Ok(answer) => {
-                let refusal = of_answer(&name, &answer);
-                if !answer.status.is_server_error() {
-                    return Err(refusal.into());
+            Ok(response) => {
+                let rejection = node_error(&name, &response);
+                if !response.status.is_server_error() {
+                    return Err(rejection.into());
                 }
-                last = refusal;
+                last = rejection;
             }
             Err(error @ NodeError::NotReached { .. }) => last = error.into(),
             Err(error @ NodeError::Lost { .. }) => {
@@ -95,7 +95,7 @@ pub(crate) async fn deploy_jar_as(
                 last = error.into();
             }
         }
-        tracing::warn!(node = name, error = %last, "the node did not take an upload; trying the next");
+        tracing::warn!(node = name, error = %last, "failed to upload a JAR to a node; trying the next one");
     }
     Err(last.into())
 }
@@ -106,29 +106,29 @@ async fn find_ready(app: &AppState, uuid: &str, unit: &UnitId) -> Result<JarPack
     Ok(JarPackage { uuid: uuid.to_owned(), package, holders: holders_of(&package_status(&view, unit)?) })
 }
 
-/// The node is lost, its create may go on: the record knows.
+/// Polls the package's record after the connection to its coordinator was lost, because the create may still complete.
 async fn await_ready(app: &AppState, uuid: &str, unit: &UnitId) -> Option<JarPackage> {
     let deadline = Instant::now() + LOST_NODE_WAIT;
     loop {
         match find_ready(app, uuid, unit).await {
             Ok(jar) => return Some(jar),
-            Err(ApiError::Refused(refusal)) if refusal.class == Class::NotFound => return None,
+            Err(ApiError::Refused(rejection)) if rejection.class == Class::NotFound => return None,
             Err(_) if Instant::now() >= deadline => return None,
-            Err(_) => tokio::time::sleep(LOOK_EVERY).await,
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
 
-/// A node's refusal as ours.
-fn of_answer(name: &str, answer: &NodeResponse) -> RestError {
-    let status = match answer.status {
+/// Converts a node's error response to the error for the client.
+fn node_error(name: &str, response: &NodeResponse) -> RestError {
+    let status = match response.status {
         status if status.is_client_error() || status.is_server_error() => status,
         _ => StatusCode::BAD_GATEWAY,
     };
-    RestError::new(status, format!("node {name}: {}", text_of(&answer.body)))
+    RestError::new(status, format!("node {name}: {}", text_of(&response.body)))
 }
 
-/// The sentence in a node's answer.
+/// Extracts the error message from a node's response.
 pub fn text_of(body: &Value) -> String {
     let first = body.get("errors").and_then(|errors| errors.get(0)).or_else(|| body.get("error"));
     match first.unwrap_or(body) {
@@ -137,7 +137,7 @@ pub fn text_of(body: &Value) -> String {
     }
 }
 
-/// What the JAR says about itself; what cannot be read says nothing.
+/// Reads the entry classes of a JAR. An unreadable file has none.
 pub async fn inspect(file: &SpooledFile) -> jar::JarInfo {
     let Ok(opened) = file.open() else { return jar::JarInfo::default() };
     tokio::task::spawn_blocking(move || jar::inspect(opened)).await.unwrap_or_default()

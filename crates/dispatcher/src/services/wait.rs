@@ -9,26 +9,26 @@ use tokio::time::Instant;
 use crate::error::ApiError;
 use crate::state::AppState;
 
-/// Without a word from the watch it is looked again after so long.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+/// The interval after which the condition is checked again without a watch event.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What `look` finds in the scope, as soon as it finds something; `None` at the deadline, and when this dispatcher stops.
+/// Evaluates `check` on the scope until it returns a value. Returns `None` at the deadline or at shutdown.
 pub async fn wait_until<T>(
     app: &AppState,
     scope: Scope,
     deadline: Instant,
-    look: impl Fn(&View) -> Result<Option<T>, Refusal>,
+    check: impl Fn(&View) -> Result<Option<T>, Refusal>,
 ) -> Result<Option<T>, ApiError> {
     loop {
         let view = app.fresh(scope.clone()).await?;
-        if let Some(found) = look(&view)? {
+        if let Some(found) = check(&view)? {
             return Ok(Some(found));
         }
         let now = Instant::now();
         if now >= deadline {
             return Ok(None);
         }
-        let pause = LOOK_EVERY.min(deadline - now);
+        let pause = POLL_INTERVAL.min(deadline - now);
         tokio::select! {
             () = app.ending.cancelled() => return Ok(None),
             _ = tokio::time::timeout(pause, change_after(&*app.kv, &scope, view.revision())) => {}

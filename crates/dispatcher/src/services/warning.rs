@@ -3,7 +3,7 @@
 use axum::response::Response;
 use http::{HeaderValue, header};
 
-/// Bytes of a text that fit in the header; proxies limit the size of a response head.
+/// The maximum length of a warning in bytes, because proxies limit the size of response headers.
 const MAX_TEXT_BYTES: usize = 400;
 
 /// Appends a warning with code 199, "miscellaneous". Characters outside printable ASCII become `?`.

@@ -10,7 +10,7 @@ use records::record::{Job, NodeRef};
 use records::{JobId, Parsed, Refusal, View};
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 
-/// Jobs as of one view.
+/// The parsed jobs of one view.
 #[derive(Default)]
 pub struct JobSnapshot {
     view: View,
@@ -23,43 +23,43 @@ impl JobSnapshot {
         self.view = view;
     }
 
-    /// What they are of; covers [`records::Scope::jobs`].
+    /// Returns the view that the jobs were parsed from. It covers [`records::Scope::jobs`].
     pub fn view(&self) -> &View {
         &self.view
     }
 
-    /// Each job, by id.
+    /// Iterates over the jobs in the order of their ids.
     pub fn iter(&self) -> impl Iterator<Item = (&JobId, &Arc<Stored<Job>>)> {
         self.jobs.iter().map(|(key, job)| (&key.job, job))
     }
 
-    /// Each job joined with its owner, oldest first.
+    /// Returns each job with its owner, oldest first.
     pub fn joined(&self) -> Result<Vec<JobView>, Refusal> {
         jobs_among(&self.view, self.iter().map(|(id, job)| (id.clone(), job.clone())))
     }
 
-    /// The slots of every live server node.
+    /// Counts the slots of every live server node.
     pub fn slots(&self) -> Result<BTreeMap<NodeRef, NodeSlots>, Refusal> {
         count_slots(&self.view, self.iter().map(|(id, job)| (id, &job.value)))
     }
 }
 
-/// The last jobs that were asked for. Clones share them.
+/// The most recent [`JobSnapshot`]. Clones share it.
 #[derive(Clone, Default)]
 pub struct JobCache(Arc<RwLock<JobSnapshot>>);
 
 impl JobCache {
-    /// Jobs as of this view or a later one. Not to be held across a wait: nobody else gets later ones meanwhile.
+    /// Returns the jobs of this view or a later one. Do not hold the guard across an await: it blocks all updates.
     pub async fn at(&self, view: View) -> OwnedRwLockReadGuard<JobSnapshot> {
-        let known = self.0.clone().read_owned().await;
-        if known.view.revision() >= view.revision() {
-            return known;
+        let snapshot = self.0.clone().read_owned().await;
+        if snapshot.view.revision() >= view.revision() {
+            return snapshot;
         }
-        drop(known);
-        let mut known = self.0.clone().write_owned().await;
-        if known.view.revision() < view.revision() {
-            known.update(view);
+        drop(snapshot);
+        let mut snapshot = self.0.clone().write_owned().await;
+        if snapshot.view.revision() < view.revision() {
+            snapshot.update(view);
         }
-        known.downgrade()
+        snapshot.downgrade()
     }
 }

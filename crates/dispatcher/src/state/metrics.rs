@@ -5,14 +5,14 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
 
-/// What became of a run request.
+/// The label for the outcome of a run request.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct Outcome {
     /// `accepted`, `repeated`, `refused`, `limited` or `unknown`.
     pub outcome: &'static str,
 }
 
-/// Which reconciler.
+/// The label that identifies a reconciler.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct Reconciler {
     /// `runs`, `placement` or `packages`.
@@ -22,35 +22,35 @@ pub struct Reconciler {
 const OUTCOMES: [&str; 5] = ["accepted", "repeated", "refused", "limited", "unknown"];
 const RECONCILERS: [&str; 3] = ["runs", "placement", "packages"];
 
-/// The counters; clones share them.
+/// The dispatcher's counters. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub struct DispatcherMetrics {
-    /// Run requests by what became of them.
+    /// Run requests by outcome.
     pub runs: Family<Outcome, Counter>,
     /// JARs uploaded.
     pub uploads: Counter,
-    /// Transactions that reconcilers carried out.
+    /// Transactions that reconcilers committed.
     pub reconciled: Family<Reconciler, Counter>,
-    /// Rounds of reconcilers that failed and are tried again.
+    /// Reconciler rounds that failed and are retried.
     pub reconcile_failures: Family<Reconciler, Counter>,
-    /// Runs taken over from a dispatcher that is gone.
+    /// Runs adopted from a dispatcher whose lease ended.
     pub adopted: Counter,
 }
 
 impl DispatcherMetrics {
-    /// Registers them.
+    /// Registers the counters with the prefix `metastore_dispatcher`.
     pub fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("metastore_dispatcher");
         registry.register("run_requests", "Run requests by outcome", self.runs.clone());
         registry.register("jar_uploads", "JARs uploaded", self.uploads.clone());
-        registry.register("reconciled", "Transactions of reconcilers", self.reconciled.clone());
+        registry.register("reconciled", "Transactions committed by each reconciler", self.reconciled.clone());
+        registry.register("reconcile_failures", "Failed reconciler rounds", self.reconcile_failures.clone());
         registry.register(
-            "reconcile_failures",
-            "Failed rounds of reconcilers",
-            self.reconcile_failures.clone(),
+            "runs_adopted",
+            "Runs adopted from a failed or stopped dispatcher",
+            self.adopted.clone(),
         );
-        registry.register("runs_adopted", "Runs taken over from a lost dispatcher", self.adopted.clone());
-        // A figure that is zero is shown, so that it can be watched before it is needed.
+        // Export every series from the start, so that alerts can refer to it before its first event.
         for outcome in OUTCOMES {
             drop(self.runs.get_or_create(&Outcome { outcome }));
         }

@@ -36,49 +36,49 @@ use crate::state::run_queue::RunQueue;
 /// The state that handlers and reconcilers work with. Clones share it.
 #[derive(Clone)]
 pub struct AppState {
-    /// The store.
+    /// The client of the store.
     pub kv: Arc<dyn Kv>,
-    /// The configuration.
+    /// The dispatcher's configuration.
     pub options: Arc<DispatcherOptions>,
     /// The advertised address of the REST server, `HOST:PORT[/PREFIX]`, after `https://` if it uses TLS.
     pub address: Arc<str>,
-    /// A copy of all records.
+    /// The watch cache of all records.
     pub mirror: WatchCache,
-    /// Jobs parsed for whoever asked last.
+    /// The parsed jobs of the most recent list request.
     pub last_jobs: JobCache,
-    /// Who this dispatcher is in the store, while it is registered.
+    /// The current session, or `None` while this dispatcher is not registered.
     pub session: watch::Receiver<Option<Session>>,
-    /// The nodes.
+    /// The client of the node API.
     pub nodes: NodeClient,
-    /// The Flink cluster that this dispatcher stands before, if any.
+    /// The Flink cluster that this dispatcher proxies, if any.
     pub flink: Option<Arc<Cluster>>,
-    /// Where uploads wait.
+    /// The directory that buffers uploads.
     pub spool: Spool,
-    /// Leases of what is over.
+    /// The leases that expire the records of ended runs and jobs.
     pub retentions: Arc<Retentions>,
-    /// Figures.
+    /// The dispatcher's counters.
     pub metrics: DispatcherMetrics,
-    /// What the reconcilers of this process did last.
+    /// The recent results of this process's reconcilers.
     pub rounds: Rounds,
-    /// How many runs may be in progress.
+    /// Enforces `run.queue.max`.
     pub queue: Arc<RunQueue>,
-    /// Room for runs that are being taken.
+    /// Enforces `run.submit.concurrent`.
     pub submits: Arc<Semaphore>,
-    /// Cancelled when this dispatcher stops: whoever waits answers what is known.
+    /// Cancelled at shutdown, which makes long polls return the current state.
     pub ending: CancellationToken,
 }
 
 /// Whether a read may be stale.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Freshness {
-    /// As of a moment after the request came.
+    /// The read reflects every write that completed before the request arrived.
     Linearizable,
-    /// What the next replica has.
+    /// Any replica may serve the read from its local state.
     Stale,
 }
 
 impl Freshness {
-    /// What a request's query asks for.
+    /// Returns the freshness that the query parameter `stale` selects.
     pub fn of(query: &flink_rest::query::Query) -> Self {
         if query.flag("stale") { Self::Stale } else { Self::Linearizable }
     }
@@ -95,12 +95,14 @@ impl AppState {
         self.read(scope, Freshness::Linearizable, Some(counted)).await
     }
 
-    /// All jobs and live nodes: from the mirror once it is as far as the store was when this was called, so that no
-    /// record is read or parsed that did not change; read from the store if the mirror does not come that far soon.
+    /// Returns all jobs and live nodes. It waits for the watch cache to reach the store's current revision, so that
+    /// unchanged records are not read or parsed again. If the cache lags for too long, it reads from the store.
     pub async fn all_jobs(&self, freshness: Freshness) -> Result<OwnedRwLockReadGuard<JobSnapshot>, KvError> {
         let revision = match freshness {
-            Freshness::Linearizable => in_time(self.kv.range(RangeRequest::get("/node/"))).await?.revision,
-            // Any that was read once.
+            Freshness::Linearizable => {
+                with_deadline(self.kv.range(RangeRequest::get("/node/"))).await?.revision
+            }
+            // Accept any view that the cache has loaded.
             Freshness::Stale => 1,
         };
         let view = match self.mirror.view_at(revision).await {
@@ -110,9 +112,9 @@ impl AppState {
         Ok(self.last_jobs.at(view).await)
     }
 
-    /// Reads a piece of a long range.
+    /// Reads one batch of a long range.
     pub async fn piece(&self, request: RangeRequest) -> Result<Revisioned<RangeReply>, KvError> {
-        in_time(self.kv.range(request)).await
+        with_deadline(self.kv.range(request)).await
     }
 
     async fn read(
@@ -128,7 +130,7 @@ impl AppState {
         let count = |range| Op::Range(RangeRequest { range, count_only: true, ..RangeRequest::default() });
         let counts = counted.is_some();
         let success = scope.ranges().iter().map(read).chain(counted.map(count)).collect();
-        let reply = in_time(self.kv.txn(Txn { success, ..Txn::default() })).await?;
+        let reply = with_deadline(self.kv.txn(Txn { success, ..Txn::default() })).await?;
         let count = match reply.value.replies.last() {
             Some(OpReply::Range(range)) if counts => range.count,
             _ => 0,
@@ -145,7 +147,7 @@ impl AppState {
         self.view(scope, Freshness::Linearizable).await
     }
 
-    /// Carries a plan out within [`WRITE_DEADLINE`]; past it the outcome is unknown, as the store's would be.
+    /// Plans and commits a transaction. After [`WRITE_DEADLINE`] it fails with an unknown outcome.
     pub async fn carry<T: Send>(
         &self,
         scope: &Scope,
@@ -153,11 +155,12 @@ impl AppState {
     ) -> Result<Carried<T>, Failure> {
         match tokio::time::timeout(WRITE_DEADLINE, carry_out(&*self.kv, scope, planner)).await {
             Ok(done) => done,
-            Err(_) => Err(KvError::Unknown(format!("no answer within {WRITE_DEADLINE:?}")).into()),
+            Err(_) => Err(KvError::Unknown(format!("no response within {WRITE_DEADLINE:?}")).into()),
         }
     }
 
-    /// Live server nodes in random order, those that are drained last.
+    /// Returns the live server nodes in random order. Drained nodes come later, and those without support for file
+    /// modes last.
     pub async fn live_servers(&self) -> Result<Vec<(String, Stored<Node>)>, ApiError> {
         let view = self.fresh(Scope::nodes()).await?;
         let mut servers: Vec<_> =
@@ -172,48 +175,49 @@ impl AppState {
         Ok(servers)
     }
 
-    /// Who this dispatcher is; 503 while it is not registered.
+    /// Returns the current session. Fails with 503 while this dispatcher is not registered.
     pub fn session(&self) -> Result<Session, RestError> {
         self.session.borrow().clone().ok_or_else(|| {
             error::of_store(&KvError::NotSent("this dispatcher is not registered yet".to_owned()))
         })
     }
 
-    /// The same, waiting a little for a registration that is being made.
+    /// Like [`Self::session`], but waits up to [`SESSION_WAIT`] for a registration in progress.
     pub async fn session_soon(&self) -> Result<Session, RestError> {
         let mut session = self.session.clone();
         if let Ok(Ok(_)) = tokio::time::timeout(SESSION_WAIT, session.wait_for(Option::is_some)).await {
             return self.session();
         }
-        // Whoever asked is told the reason if it is one that only an operator ends.
+        // If the cluster is frozen, report that instead, because only an operator can end it.
         if let Ok(view) = View::load(&*self.kv, Scope::default().and_all::<FrozenKey>()).await {
-            refuse_if_frozen(&view).map_err(|refusal| error::of_refusal(&refusal))?;
+            refuse_if_frozen(&view).map_err(|rejection| error::of_refusal(&rejection))?;
         }
         self.session()
     }
 
-    /// Waits a little for another registration than this one.
+    /// Waits up to [`SESSION_WAIT`] for a session other than `lost`.
     pub async fn session_changed(&self, lost: &Session) {
         let mut session = self.session.clone();
         let is_other = |now: &Option<Session>| now.as_ref().is_some_and(|now| now != lost);
         let _ = tokio::time::timeout(SESSION_WAIT, session.wait_for(is_other)).await;
     }
 
-    /// Room to take a run; 503 when this dispatcher takes as many as it may. To be held until the run is stored.
+    /// Acquires a submission permit, or fails with 503 at `run.submit.concurrent`. Hold it until the run is stored.
     pub fn room_for_a_run(&self) -> Result<OwnedSemaphorePermit, RestError> {
         self.submits.clone().try_acquire_owned().map_err(|_| {
             self.metrics.run("limited");
             error::retry_later(RestError::new(
                 http::StatusCode::SERVICE_UNAVAILABLE,
                 format!(
-                    "this dispatcher takes {} runs at once (run.submit.concurrent); try again, or another dispatcher",
+                    "this dispatcher is already handling {} submissions (run.submit.concurrent); try again, \
+                     or use another dispatcher",
                     self.options.run_submit_concurrent
                 ),
             ))
         })
     }
 
-    /// 429 when as many runs are in progress as there may be.
+    /// Fails with 429 if the number of runs in progress has reached `run.queue.max`.
     pub fn check_queue(&self, in_progress: u64) -> Result<(), RestError> {
         if !self.queue.is_full(in_progress) {
             return Ok(());
@@ -221,29 +225,30 @@ impl AppState {
         Err(self.queue_is_full(&format!("{in_progress} runs are in progress")))
     }
 
-    /// 429.
-    pub fn queue_is_full(&self, why: &str) -> RestError {
+    /// Counts a throttled submission and returns its 429.
+    pub fn queue_is_full(&self, reason: &str) -> RestError {
         self.metrics.run("limited");
-        let text = format!("{why}, as many as run.queue.max allows; try again when some ended");
+        let text =
+            format!("{reason}, and the limit run.queue.max is reached; try again when some have completed");
         error::retry_later(RestError::new(http::StatusCode::TOO_MANY_REQUESTS, text))
     }
 
-    /// Refuses when uploads and runs are turned off.
+    /// Fails with 403 if `web.submit.enable` is false.
     pub fn check_submit_enabled(&self) -> Result<(), RestError> {
         if self.options.web_submit {
             return Ok(());
         }
         Err(RestError::new(
             http::StatusCode::FORBIDDEN,
-            "uploads and runs are turned off here; set web.submit.enable = true to turn them on",
+            "uploads and runs are disabled on this dispatcher; set web.submit.enable = true to enable them",
         ))
     }
 }
 
-/// A read within [`STORE_DEADLINE`].
-async fn in_time<T>(read: impl Future<Output = Result<T, KvError>>) -> Result<T, KvError> {
+/// Limits a read to [`STORE_DEADLINE`].
+async fn with_deadline<T>(read: impl Future<Output = Result<T, KvError>>) -> Result<T, KvError> {
     match tokio::time::timeout(STORE_DEADLINE, read).await {
         Ok(reply) => reply,
-        Err(_) => Err(KvError::NotSent(format!("no answer within {STORE_DEADLINE:?}"))),
+        Err(_) => Err(KvError::NotSent(format!("no response within {STORE_DEADLINE:?}"))),
     }
 }

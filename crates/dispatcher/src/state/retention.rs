@@ -10,10 +10,10 @@ use meta_types::LeaseId;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-/// A lease is used for new records for at most so long.
+/// The maximum time for which new records are attached to the same lease.
 const MAX_SHARED: Duration = Duration::from_secs(300);
 
-/// One kind of retention.
+/// The shared lease for one retention period.
 #[derive(Debug)]
 pub struct Retention {
     keep: Duration,
@@ -21,17 +21,17 @@ pub struct Retention {
 }
 
 impl Retention {
-    /// Records are kept at least so long; zero = for ever.
+    /// Creates a retention that keeps records for at least `keep`. Zero keeps them forever.
     pub fn new(keep: Duration) -> Self {
         Self { keep, current: Mutex::new(None) }
     }
 
-    /// The lease for a record that is over now; 0 = none.
+    /// Returns the lease for a record that has just ended, or 0 if it never expires.
     pub async fn lease(&self, kv: &dyn Kv) -> Result<LeaseId, KvError> {
         if self.keep.is_zero() {
             return Ok(0);
         }
-        // An async lock: the first of many waits for the grant, the others take its lease.
+        // The lock is held across the grant, so that concurrent callers share one lease.
         let mut current = self.current.lock().await;
         if let Some((id, until)) = *current
             && Instant::now() < until
@@ -45,13 +45,13 @@ impl Retention {
     }
 }
 
-/// The three kinds.
+/// The retention periods of the records that expire.
 #[derive(Debug)]
 pub struct Retentions {
-    /// Of completed runs.
+    /// `run.retention`, for completed runs.
     pub run: Retention,
-    /// Of tokens.
+    /// `run.token-retention`, for the tokens that reserve trigger ids.
     pub token: Retention,
-    /// Of jobs that are over.
+    /// `job.retention`, for ended jobs.
     pub job: Retention,
 }

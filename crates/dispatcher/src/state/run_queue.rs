@@ -10,24 +10,24 @@ use tokio::sync::{Mutex, MutexGuard, watch};
 /// Counts the permits issued and returned. Both counters only grow.
 #[derive(Debug, Clone, Copy, Default)]
 struct Permits {
-    given: u64,
+    issued: u64,
     returned: u64,
 }
 
-/// The queue as this dispatcher knows it.
+/// This dispatcher's share of enforcing `run.queue.max`.
 #[derive(Debug)]
 pub struct RunQueue {
-    most: u64,
+    limit: u64,
     permits: watch::Sender<Permits>,
     turn: Mutex<()>,
 }
 
-/// What the store has counted.
+/// The number of runs in progress, as read from the store.
 #[derive(Debug, Clone, Copy)]
 pub struct RunCount {
-    /// Runs that have an owner, hidden ones too.
+    /// The runs that have an owner, including hidden ones.
     pub in_progress: u64,
-    /// Places that had been given back before: their runs are in the count.
+    /// The permits that were returned before the read. Their runs are included in `in_progress`.
     pub returned: u64,
 }
 
@@ -36,39 +36,39 @@ pub struct RunCount {
 pub struct Permit<'a>(&'a RunQueue);
 
 impl RunQueue {
-    /// A queue for so many; 0 = no limit.
-    pub fn new(most: u64) -> Self {
-        Self { most, permits: watch::Sender::new(Permits::default()), turn: Mutex::new(()) }
+    /// Creates a queue for up to `limit` runs. 0 means no limit.
+    pub fn new(limit: u64) -> Self {
+        Self { limit, permits: watch::Sender::new(Permits::default()), turn: Mutex::new(()) }
     }
 
-    /// To be noted before the store counts.
+    /// Returns the number of permits returned so far. Read it before counting the runs in the store.
     pub fn returned(&self) -> u64 {
         self.permits.borrow().returned
     }
 
-    /// True if the store has as many as there may be.
+    /// Returns true if `in_progress` has reached the limit.
     pub fn is_full(&self, in_progress: u64) -> bool {
-        self.most > 0 && in_progress >= self.most
+        self.limit > 0 && in_progress >= self.limit
     }
 
-    /// A place, if there certainly is one.
+    /// Returns a permit if the queue is certain to have capacity.
     pub fn enter(&self, counted: &RunCount) -> Option<Permit<'_>> {
-        let is_given = self.permits.send_if_modified(|permits| {
-            // Those that were being stored when the store counted, and those that came later.
-            let not_counted = permits.given - counted.returned;
+        let is_issued = self.permits.send_if_modified(|permits| {
+            // The runs that were in flight when the store counted, and those that arrived later.
+            let not_counted = permits.issued - counted.returned;
             let is_free = !self.is_full(counted.in_progress.saturating_add(not_counted));
-            permits.given += u64::from(is_free);
+            permits.issued += u64::from(is_free);
             is_free
         });
-        is_given.then(|| Permit(self))
+        is_issued.then(|| Permit(self))
     }
 
-    /// Whoever found no place counts again, one at a time.
+    /// Serializes the requests that got no permit and must count again.
     pub async fn turn(&self) -> MutexGuard<'_, ()> {
         self.turn.lock().await
     }
 
-    /// Returns when a place was given back after this count.
+    /// Waits until a permit is returned after this count.
     pub async fn returned_after(&self, counted: &RunCount) {
         // The sender lives as long as the queue.
         let _ = self.permits.subscribe().wait_for(|permits| permits.returned > counted.returned).await;

@@ -83,7 +83,11 @@ async fn one_missing_package_refuses_the_run_and_nothing_is_pinned() {
     }
     let two = json!({ "jarId": jar, "packages": ["lib"], "classPaths": ["lib:1.0.0"] }).to_string();
     let answer = cluster.post(0, "/run-async", &two).await;
-    assert!(answer.status == 400 && answer.error().contains("two names of one field"), "{}", answer.text);
+    assert!(
+        answer.status == 400 && answer.error().contains("set the same field to different values"),
+        "{}",
+        answer.text
+    );
     let counts = ["/run/", "/job/", "/icp/pin/"].map(|prefix| cluster.count(prefix));
     assert_eq!(counts, [0, 0, 0]);
     cluster.stop().await;

@@ -142,7 +142,7 @@ async fn an_outcome_nobody_can_find_is_said_to_be_unknown() {
     lossy.lose(u32::MAX);
     let answer = cluster.post(0, "/run-async", &body).await;
     assert_eq!(answer.status, 503);
-    assert!(answer.error().contains("may have been accepted; ask GET /run-async/T1"), "{}", answer.text);
+    assert!(answer.error().contains("may have been accepted; check GET /run-async/T1"), "{}", answer.text);
     assert!(answer.headers.contains_key("retry-after"));
     lossy.lose(0);
     // It was accepted, as asking tells; a retry anywhere gets the answer and makes no second job.

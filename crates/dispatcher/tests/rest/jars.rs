@@ -15,7 +15,7 @@ async fn without_a_server_node_an_upload_is_503_and_says_what_to_do() {
     let jar = hello_jar();
     let answer = cluster.post_multipart(0, "/jars/upload", &[Part::file("f", "x.jar", &jar)]).await;
     assert_eq!(answer.status, 503);
-    assert!(answer.error().contains("start a jobmaster or set single.enable=false"), "{}", answer.text);
+    assert!(answer.error().contains("or set jobmanager.jobmaster.single.enable = false"), "{}", answer.text);
     let parts = [Part::text("triggerId", "T1"), Part::file("f", "x.jar", &jar)];
     assert_eq!(cluster.post_multipart(0, "/run-async", &parts).await.status, 503);
     assert_eq!((cluster.count("/jar/"), cluster.count("/run/")), (0, 0));

@@ -208,8 +208,8 @@ async fn a_pull_brings_a_package_to_a_node() {
         assert!(answer.error().contains(text), "{text}: {}", answer.text);
     };
     is(&asked("/icp/lib/1.0.0/pull?node=n3").await, 404, "no live node n3; live server nodes: n1, n2");
-    is(&asked("/icp/lib/1.0.0/pull?node=d1").await, 400, "d1 is no server node");
-    is(&asked("/icp/lib/1.0.0/pull").await, 400, "node is missing");
+    is(&asked("/icp/lib/1.0.0/pull?node=d1").await, 400, "d1 is not a server node");
+    is(&asked("/icp/lib/1.0.0/pull").await, 400, "node is required");
     is(&asked("/icp/lib/1.0.0/pull?node=").await, 400, "live server nodes: n1, n2");
     is(&asked("/icp/lib/1.0.0/pull?node=a%2Fb").await, 400, "a node name");
     is(&asked("/icp/lib/1.0.0/pull?nodes=n2").await, 400, "did you mean \"node\"?");

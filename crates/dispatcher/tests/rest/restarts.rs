@@ -95,7 +95,7 @@ async fn a_strategy_that_is_none_is_refused_before_anything_is_stored() {
         ),
         ("restart-strategy.type", "failure-rate", "restart-strategy.type = \"failure-rate\""),
         ("on-lost-store", "stay", "on-lost-store = \"stay\": expected kill or keep"),
-        ("engine", "fink", "engine = \"fink\": wants process or flink"),
+        ("engine", "fink", "engine = \"fink\": expected process or flink"),
     ] {
         let body = json!({ "triggerId": "T1", "jarId": jar, "flinkConfiguration": { key: value } });
         let answer = cluster.post(0, "/run-async", &body.to_string()).await;

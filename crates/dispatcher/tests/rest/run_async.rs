@@ -140,7 +140,7 @@ async fn bad_requests_are_refused_and_leave_nothing() {
     let not_a_jar = [Part::file("a", "a.jar", b"not a jar")];
     assert_eq!(cluster.post_multipart(0, "/run-async", &not_a_jar).await.status, 400);
     for (body, status, says) in [
-        (json!({ "triggerId": "T" }), 400, "neither a JAR nor a jarId"),
+        (json!({ "triggerId": "T" }), 400, "neither an attached JAR nor a jarId"),
         (json!({ "jarId": "none.jar" }), 404, "there is no JAR \"none.jar\""),
         (json!({ "jarId": id, "paralelism": 1 }), 400, "did you mean \"parallelism\""),
         (json!({ "jarId": id, "parallelism": 0 }), 400, "at least 1"),
@@ -150,7 +150,7 @@ async fn bad_requests_are_refused_and_leave_nothing() {
         (
             json!({ "jarId": id, "programArgs": "a b\0" }),
             400,
-            "programArgs, programArgsList: argument 2 has a NUL",
+            "programArgs, programArgsList: argument 2 contains a NUL",
         ),
         (
             json!({ "jarId": id, "programArgsList": ["\0"] }),
@@ -162,8 +162,8 @@ async fn bad_requests_are_refused_and_leave_nothing() {
             400,
             "argument 1 has 131072 bytes",
         ),
-        (json!({ "jarId": id, "savepointPath": "s3://\0" }), 400, "savepointPath: it has a NUL"),
-        (json!({ "jarId": id, "entryClass": "A\0" }), 400, "entryClass: it has a NUL"),
+        (json!({ "jarId": id, "savepointPath": "s3://\0" }), 400, "savepointPath: the value contains a NUL"),
+        (json!({ "jarId": id, "entryClass": "A\0" }), 400, "entryClass: the value contains a NUL"),
     ] {
         let answer = cluster.post(0, "/run-async", &body.to_string()).await;
         assert_eq!(answer.status, status, "{body}: {}", answer.text);

@@ -34,7 +34,7 @@ async fn a_package_is_pulled_and_waited_for() {
     assert_eq!((&waited["status"], &waited["nodes"]), (&json!("READY"), &json!(["n1", "n2"])));
     site.fails("icp wait lib:1.0 --nodes n1,n9", 5, "no server node n9; live server nodes: n1, n2, n3").await;
     site.fails("icp pull lib:1.0 --node n9", 5, "live server nodes: n1, n2, n3").await;
-    site.fails("icp pull lib:1.0 --node d1", 2, "no server node").await;
+    site.fails("icp pull lib:1.0 --node d1", 2, "not a server node").await;
     site.fails("icp pull lib:9.0 --node n3", 5, "there is no package lib:9.0").await;
 
     site.stuck().await;

@@ -98,6 +98,6 @@ fn an_open_dispatcher_that_logs_in_to_the_store_warns() {
     {
         command.args(["--set", setting]);
     }
-    let log = log_of(command, dir.path(), "dispatcher serves");
+    let log = log_of(command, dir.path(), "serving the REST API");
     assert!(log.contains("its REST API requires no credential") && !log.contains("sesame"), "{log}");
 }

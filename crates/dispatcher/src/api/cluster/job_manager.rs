@@ -11,13 +11,13 @@ use crate::api::cluster::version::VERSION;
 use crate::api::settings::pairs;
 use crate::state::AppState;
 
-/// `GET /jobmanager/config`: every key of this dispatcher with its value. None of them is a secret.
+/// Handles `GET /jobmanager/config`, which lists this dispatcher's configuration. None of its keys is a secret.
 pub async fn config(State(app): State<AppState>) -> Response {
     let settings = app.options.settings();
     respond::ok(&pairs(settings.iter().map(|(key, value)| (*key, value.as_str()))))
 }
 
-/// `GET /jobmanager/environment`: there is no JVM, so its options and its class path are empty.
+/// Handles `GET /jobmanager/environment`. There is no JVM, so the options and the class path are empty.
 pub async fn environment() -> Response {
     let version = format!("none: metastore {VERSION} is a native program");
     respond::ok(&json!({
@@ -26,17 +26,17 @@ pub async fn environment() -> Response {
     }))
 }
 
-/// `GET /jobmanager/logs`: the log goes to standard error; this process keeps no files of it.
+/// Handles `GET /jobmanager/logs`. The list is empty, because the log goes to standard error.
 pub async fn logs() -> Response {
     respond::ok(&json!({ "logs": [] }))
 }
 
-/// `GET /jobmanager/log`, `/jobmanager/stdout`, `/jobmanager/logs/:filename`: none of the files in [`logs`].
+/// Returns 404 for `GET /jobmanager/log`, `/jobmanager/stdout` and `/jobmanager/logs/:filename`.
 pub async fn no_log() -> RestError {
     RestError::handler(StatusCode::NOT_FOUND, "This file does not exist in JobManager log dir.")
 }
 
-/// `GET /datasets`.
+/// Handles `GET /datasets`. The list is empty, because only Flink jobs create data sets.
 pub async fn datasets() -> Response {
     respond::ok(&json!({ "dataSets": [] }))
 }

@@ -17,8 +17,8 @@ pub(super) struct NodeFacts {
 }
 
 impl NodeFacts {
-    pub(super) fn all(known: &JobSnapshot) -> Result<Vec<Self>, Refusal> {
-        let (view, slots) = (known.view(), known.slots()?);
+    pub(super) fn all(jobs: &JobSnapshot) -> Result<Vec<Self>, Refusal> {
+        let (view, slots) = (jobs.view(), jobs.slots()?);
         let nodes = live(view)?.into_iter().map(|(of, node)| {
             let draining = is_draining(view, &of.node)?;
             let free = slots.get(&of).map_or(0, |slots| u64::try_from(slots.free).unwrap_or(0));
@@ -51,7 +51,7 @@ impl NodeFacts {
         })
     }
 
-    /// A node as a task manager. What only a JVM has is zero.
+    /// Describes the node as a Flink task manager. JVM measurements are zero.
     pub(super) fn to_task_manager(&self) -> Value {
         let resource = json!({
             "cpuCores": self.slots() as f64, "taskHeapMemory": 0, "taskOffHeapMemory": 0,
@@ -79,8 +79,8 @@ impl NodeFacts {
     }
 }
 
-/// A live server node as `/taskmanagers` lists it.
-pub(crate) fn task_manager_of(known: &JobSnapshot, id: &str) -> Result<Option<Value>, Refusal> {
-    let node = NodeFacts::all(known)?.into_iter().find(|node| node.name == id && node.node.is_server());
+/// Returns the `/taskmanagers` entry of a live server node.
+pub(crate) fn task_manager_of(jobs: &JobSnapshot, id: &str) -> Result<Option<Value>, Refusal> {
+    let node = NodeFacts::all(jobs)?.into_iter().find(|node| node.name == id && node.node.is_server());
     Ok(node.map(|node| node.to_task_manager()))
 }

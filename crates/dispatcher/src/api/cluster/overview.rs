@@ -15,7 +15,7 @@ use crate::flink_proxy::merge_overview;
 use crate::params::{freshness_of, parameters_of, stale_of};
 use crate::state::AppState;
 
-/// `GET /overview`.
+/// Handles `GET /overview`, which counts nodes, slots and jobs.
 pub async fn overview(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let known = app.all_jobs(freshness_of(&request)?).await?;
     let servers: Vec<_> = NodeFacts::all(&known)?.into_iter().filter(|n| n.node.is_server()).collect();
@@ -38,7 +38,7 @@ pub async fn overview(State(app): State<AppState>, request: Request) -> Result<R
     Ok(respond::ok(&merge_overview(&app, ours).await))
 }
 
-/// `GET /config`.
+/// Handles `GET /config`, which configures Flink's web UI.
 pub async fn config(State(app): State<AppState>) -> Response {
     respond::ok(&Config {
         refresh_interval: 3_000,
@@ -55,7 +55,7 @@ pub async fn config(State(app): State<AppState>) -> Response {
     })
 }
 
-/// `GET /taskmanagers`: the server nodes.
+/// Handles `GET /taskmanagers`, which lists the server nodes.
 pub async fn task_managers(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let known = app.all_jobs(freshness_of(&request)?).await?;
     let servers = NodeFacts::all(&known)?.into_iter().filter(|node| node.node.is_server());
@@ -63,9 +63,9 @@ pub async fn task_managers(State(app): State<AppState>, request: Request) -> Res
     Ok(respond::ok(&json!({ "taskmanagers": servers })))
 }
 
-/// `GET /nodes`: every live process of ours that is not a replica.
-#[utoipa::path(get, path = "/nodes", tag = "nodes", operation_id = "nodes", params(("stale" = Option<bool>, Query, description = "Take the answer of any replica, which may lag")),
-    responses((status = 200, description = "What is alive", body = Nodes)))]
+/// Lists the live dispatchers and server nodes.
+#[utoipa::path(get, path = "/nodes", tag = "nodes", operation_id = "nodes", params(("stale" = Option<bool>, Query, description = "Allow any replica to serve the read, which may return stale data")),
+    responses((status = 200, description = "The live processes", body = Nodes)))]
 pub async fn nodes(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
     let known = app.all_jobs(freshness).await?;

@@ -20,37 +20,39 @@ use crate::error::ApiError;
 use crate::params::{flag_of, parameters_of};
 use crate::state::AppState;
 
-/// How long a process is waited for. All are asked at once, and a page of status must not hang on one of them.
-const ANSWER: Duration = Duration::from_secs(2);
+/// The timeout for each process. All are queried concurrently, and a status report must not hang on one of them.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What a process answers about its own.
+/// The response of one process about its own reconcilers.
 #[derive(Debug, Deserialize)]
-struct Own {
+struct LocalResults {
     reconcilers: Vec<LastResult>,
 }
 
-/// One process, and where it is asked.
-struct Asked {
+/// A process to query.
+struct Target {
     node: String,
     role: &'static str,
-    /// None: this one.
+    /// The process's address, or `None` for this dispatcher.
     address: Option<String>,
     /// The URL to request from a dispatcher. A node's follows `tls.mode`.
     url: Option<String>,
 }
 
-/// `GET /reconcilers[?local=true]`: `{reconcilers: [{node, name, ...}], unreachable: [{node, role, error}]}`. `local`:
-/// only those of this dispatcher.
+/// Reports the recent activity of every reconciler in the cluster.
+///
+/// The dispatcher queries each live process and waits 2 seconds for it. Results are kept in memory, so a restart resets
+/// them.
 #[utoipa::path(get, path = "/reconcilers", tag = "nodes", operation_id = "reconcilers",
-    params(("local" = Option<bool>, Query, description = "Only those of this dispatcher")),
-    responses((status = 200, description = "What each did last", body = Reconcilers)))]
+    params(("local" = Option<bool>, Query, description = "Report only this dispatcher's reconcilers")),
+    responses((status = 200, description = "The status of each reconciler", body = Reconcilers)))]
 pub async fn reconcilers(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let query = parameters_of(&request, &["local"])?;
     if flag_of(&query, "local")? {
         return Ok(respond::ok(&json!({ "reconcilers": app.rounds.all() })));
     }
     let nodes = app.fresh(Scope::nodes()).await?.all::<NodeKey>()?;
-    let asked: Vec<Asked> = nodes.iter().flat_map(|(key, node)| asked_of(&app, key, node)).collect();
+    let asked: Vec<Target> = nodes.iter().flat_map(|(key, node)| targets_of(&app, key, node)).collect();
     let is_shared = |address: &String| {
         nodes.iter().filter(|(_, node)| node.rest_address.as_ref() == Some(address)).count() > 1
     };
@@ -59,12 +61,12 @@ pub async fn reconcilers(State(app): State<AppState>, request: Request) -> Resul
         Some(address) => Err(format!(
             "several dispatchers advertise {address}; give each its own advertise.rest, and set web.public-url to the shared URL"
         )),
-        None => ask(&app, asked).await,
+        None => fetch_results(&app, asked).await,
     }}))
     .await;
     let (mut rows, mut unreachable) = (Vec::new(), Vec::new());
-    for (asked, answer) in asked.iter().zip(answers) {
-        match answer {
+    for (asked, response) in asked.iter().zip(answers) {
+        match response {
             Ok(results) => rows.extend(results.iter().map(|result| row(&asked.node, result))),
             Err(error) => {
                 unreachable.push(json!({ "node": asked.node, "role": asked.role, "error": error }));
@@ -74,22 +76,22 @@ pub async fn reconcilers(State(app): State<AppState>, request: Request) -> Resul
     Ok(respond::ok(&json!({ "reconcilers": rows, "unreachable": unreachable })))
 }
 
-/// A dispatcher that hosts JobMasters answers at both of its ports, at each for that part.
-fn asked_of(app: &AppState, key: &NodeKey, node: &Node) -> Vec<Asked> {
+/// Lists the ports to query for a process. A dispatcher that hosts JobMasters has one port for each role.
+fn targets_of(app: &AppState, key: &NodeKey, node: &Node) -> Vec<Target> {
     let mut asked = Vec::new();
     if node.is_dispatcher() {
         let address = node.rest_address.clone().filter(|_| key.node != app.options.node_name);
         let url = node.rest_url().map(|base| format!("{base}/reconcilers?local=true"));
-        asked.push(Asked { node: key.node.clone(), role: "dispatcher", address, url });
+        asked.push(Target { node: key.node.clone(), role: "dispatcher", address, url });
     }
     if node.is_server() && node.node_address.is_some() {
         let (node, address) = (key.node.clone(), node.node_address.clone());
-        asked.push(Asked { node, role: "server", address, url: None });
+        asked.push(Target { node, role: "server", address, url: None });
     }
     asked
 }
 
-async fn ask(app: &AppState, asked: &Asked) -> Result<Vec<LastResult>, String> {
+async fn fetch_results(app: &AppState, asked: &Target) -> Result<Vec<LastResult>, String> {
     let Some(address) = &asked.address else { return Ok(app.rounds.all()) };
     let request = async {
         match &asked.url {
@@ -97,12 +99,13 @@ async fn ask(app: &AppState, asked: &Asked) -> Result<Vec<LastResult>, String> {
             None => app.nodes.get_json(address, "/reconcilers").await,
         }
     };
-    let answer = tokio::time::timeout(ANSWER, request).await;
-    let answer = answer.map_err(|_| format!("{address} gave no answer within {ANSWER:?}"))?;
-    let own: Own = serde_json::from_value(answer.map_err(|error| error.to_string())?).map_err(|error| {
-        format!("the answer of {address} makes no sense: {error}; it is of another version of this program")
-    })?;
-    Ok(own.reconcilers)
+    let response = tokio::time::timeout(QUERY_TIMEOUT, request).await;
+    let response = response.map_err(|_| format!("no response from {address} within {QUERY_TIMEOUT:?}"))?;
+    let local: LocalResults =
+        serde_json::from_value(response.map_err(|error| error.to_string())?).map_err(|error| {
+            format!("failed to parse the response of {address}: {error}; it may run a different version")
+        })?;
+    Ok(local.reconcilers)
 }
 
 fn row(node: &str, result: &LastResult) -> Value {

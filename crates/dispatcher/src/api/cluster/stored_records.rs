@@ -21,7 +21,7 @@ use crate::state::AppState;
 #[derive(ToSchema)]
 #[allow(dead_code, reason = "only describes the response")]
 struct Records {
-    /// The revision.
+    /// The store revision at which the records were read.
     revision: i64,
     /// The selected records, ordered by key.
     #[schema(inline)]
@@ -33,7 +33,7 @@ struct Records {
 #[schema(rename_all = "kebab-case")]
 #[allow(dead_code, reason = "only describes the response")]
 struct StoredRecord {
-    /// The key.
+    /// The record's key in the store.
     key: String,
     /// The record in its stored format `v`, without a run's arguments, configuration and savepoint path.
     value: Value,
@@ -53,7 +53,9 @@ struct RecordChanges {
     changed: bool,
 }
 
-/// `GET /records`: reads records of runs, jobs, packages and nodes, linearizably and at one revision.
+/// Reads the stored records of runs, jobs, packages and nodes.
+///
+/// The read is linearizable, and all records are from one revision.
 #[utoipa::path(get, path = "/records", tag = "about", operation_id = "records",
     params(("select" = String, Query, description = "Up to 16 keys and prefixes, separated by commas; a prefix ends with a slash")),
     responses((status = 200, description = "The records", body = Records)))]
@@ -62,7 +64,7 @@ pub async fn read(State(app): State<AppState>, request: Request) -> Result<Respo
     Ok(respond::ok(&Export::of(&app.fresh(scope).await?)))
 }
 
-/// `GET /records/changes`: waits until a selected record changes.
+/// Waits until a selected record changes.
 #[utoipa::path(get, path = "/records/changes", tag = "about", operation_id = "record_changes",
     params(
         ("select" = String, Query, description = "Keys and prefixes, as for /records"),

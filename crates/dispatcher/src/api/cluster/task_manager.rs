@@ -13,7 +13,7 @@ use crate::error::ApiError;
 use crate::params::freshness_of;
 use crate::state::AppState;
 
-/// What Flink measures of a JVM. There is none, and each is 0.
+/// Flink's JVM metrics of a task manager. A node has no JVM, so each is reported as 0.
 const JVM_METRICS: [&str; 20] = [
     "heapUsed",
     "heapCommitted",
@@ -37,7 +37,7 @@ const JVM_METRICS: [&str; 20] = [
     "nettyShuffleMemoryTotal",
 ];
 
-/// The handler.
+/// Handles `GET /taskmanagers/:taskmanagerid`.
 pub async fn details(
     State(app): State<AppState>,
     Path(id): Path<String>,
@@ -56,7 +56,7 @@ pub async fn details(
     Ok(respond::ok(&node))
 }
 
-/// The jobs that a node runs, each with the slots it takes as its processor cores.
+/// Lists the jobs that a node runs. Each job's slots are reported as its CPU cores.
 fn allocated(view: &View, node: &str) -> Result<Vec<Value>, Refusal> {
     let owners = view.all::<JobOwnerKey>()?;
     let of_node = owners.into_iter().filter(|(_, owner)| owner.node == node);

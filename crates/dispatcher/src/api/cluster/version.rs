@@ -1,7 +1,7 @@
 //! Defines the version and commit that are reported in place of Flink's.
 
-/// Version in the answers that name Flink's: ours, since no Flink runs here.
+/// Metastore's version, which responses report in place of Flink's.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Commit in the answers that name Flink's.
+/// The text that responses report in place of Flink's commit id.
 pub const COMMIT: &str = "metastore";

@@ -5,7 +5,7 @@ use flink_rest::RestError;
 /// The prefix with which Flink reports a failed asynchronous call.
 pub(super) const COMPLETION: &str = "java.util.concurrent.CompletionException: ";
 
-/// Flink's 500 of a JAR that is not there.
+/// Returns Flink's 500 for a missing JAR.
 pub fn missing_jar(jar_id: &str) -> RestError {
     RestError::internal(format!(
         "{COMPLETION}{}: Jar file /flink-web-upload/{jar_id} does not exist",

@@ -28,7 +28,8 @@ use crate::services::jar_deploy;
 use crate::services::jar_deploy::{JarPackage, inspect};
 use crate::state::AppState;
 
-/// `POST /jars/upload`. 200 when two live nodes hold it, synced; if there is only one, a `Warning` says so.
+/// Handles `POST /jars/upload`. It responds once two live nodes have synced the JAR, or with a `Warning` header if
+/// there is only one node.
 pub async fn upload(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     app.check_submit_enabled()?;
     let actor = actor_of(&request);
@@ -66,7 +67,7 @@ async fn receive_jar(app: &AppState, request: Request) -> Result<SpooledFile, Re
     let Ok(mut form) = Form::of(request).await else { return Err(upload::unexpected_body()) };
     let mut rules = upload::UploadRules::default();
     let mut stored = None;
-    while let Some(part) = form.next_part().await.map_err(broken)? {
+    while let Some(part) = form.next_part().await.map_err(upload_error)? {
         let (field, file_name) = (part.name().map(str::to_owned), part.file_name().map(str::to_owned));
         if rules.part(field.as_deref(), file_name.as_deref())? {
             let name = upload::base_name(file_name.as_deref().unwrap_or_default()).to_owned();
@@ -75,7 +76,7 @@ async fn receive_jar(app: &AppState, request: Request) -> Result<SpooledFile, Re
                 _ => error,
             })?);
         } else {
-            part.skip().await.map_err(broken)?;
+            part.skip().await.map_err(upload_error)?;
         }
     }
     let name = rules.finish()?;
@@ -84,8 +85,8 @@ async fn receive_jar(app: &AppState, request: Request) -> Result<SpooledFile, Re
     Ok(file)
 }
 
-/// A body that breaks off holds no whole file.
-fn broken(error: FormError) -> RestError {
+/// Maps a form error to Flink's response. A truncated body counts as zero files.
+fn upload_error(error: FormError) -> RestError {
     match error {
         FormError::TooSlow => form_error(error),
         FormError::NoForm(_) | FormError::Broken(_) | FormError::Head | FormError::FileName => {
@@ -94,7 +95,7 @@ fn broken(error: FormError) -> RestError {
     }
 }
 
-/// `GET /jars`.
+/// Handles `GET /jars`, which lists the uploaded JARs.
 pub async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let view = app.view(Scope::default().and_all::<JarKey>(), freshness_of(&request)?).await?;
     let files = jars(&view)?.into_iter().map(|(id, jar)| JarFile {
@@ -106,7 +107,7 @@ pub async fn list(State(app): State<AppState>, request: Request) -> Result<Respo
     Ok(respond::ok(&JarList { address: PublicUrl::of(&request).absolute(), files: files.collect() }))
 }
 
-/// `DELETE /jars/:jarid`: the id goes at once, the package when no job needs it any more.
+/// Handles `DELETE /jars/:jarid`. The id is deleted immediately, and the package once no job uses it.
 pub async fn delete(
     State(app): State<AppState>,
     path: Path<String>,
@@ -144,16 +145,16 @@ pub async fn delete(
             flink_proxy::jars::delete_copies(&app, &id);
             Ok(respond::empty(StatusCode::OK))
         }
-        // Another DELETE was faster.
-        Err(Failure::Refused(refusal)) if refusal.class == records::Class::NotFound => {
+        // A concurrent request has already deleted it.
+        Err(Failure::Refused(rejection)) if rejection.class == records::Class::NotFound => {
             Ok(respond::empty(StatusCode::OK))
         }
         Err(failure) => Err(of_failure(failure, "GET /jars")),
     }
 }
 
-/// `GET|POST /jars/:jarid/plan`: Flink runs main() for it and looks at the graph, which only a Flink cluster can. The JAR is
-/// there for as long as that takes.
+/// Handles `GET` and `POST /jars/:jarid/plan`. Building the plan runs main(), which needs a Flink cluster. The JAR is
+/// uploaded there for the duration of the request.
 pub async fn plan(
     State(app): State<AppState>,
     path: Path<String>,

@@ -28,7 +28,7 @@ use crate::state::AppState;
 
 const NOT_EXECUTED: &str = "Could not execute application.";
 
-/// The handler. A client that hangs up changes nothing.
+/// Handles the request. The run continues if the client disconnects.
 pub async fn run(
     State(app): State<AppState>,
     path: Path<String>,
@@ -47,7 +47,7 @@ pub async fn run(
         admitted
     });
     let accepted = accepted.await;
-    let accepted = accepted.map_err(|error| in_flinks_words(error, &jar_id))?;
+    let accepted = accepted.map_err(|error| to_flink_error(error, &jar_id))?;
     let response = respond_when_created(&app, &accepted, &warnings).await.into_response();
     Ok(with_created(response, format!("job {}", accepted.admitted.job)))
 }
@@ -62,7 +62,9 @@ async fn respond_when_created(
         Some(RunResult::Jobid(job)) => Ok(respond_with(json!(JarRun { jobid: job.to_string() }), warnings)),
         Some(RunResult::FailureCause(cause)) => Err(main_failed(job, &cause).into()),
         None => {
-            let text = format!("job {job} is not created yet; it goes on: ask GET /jobs/{job}/status");
+            let text = format!(
+                "timed out waiting for job {job} to be created; the run continues: check GET /jobs/{job}/status"
+            );
             Err(RestError::new(StatusCode::GATEWAY_TIMEOUT, text).into())
         }
     }
@@ -80,7 +82,7 @@ async fn read(jar_id: String, request: Request) -> Result<Submission, RestError>
     Ok(Submission { trigger: None, stated, jar: None })
 }
 
-/// The result of the inner run; `None` if there is none within the longest wait.
+/// Waits for the result of the hidden run. Returns `None` on timeout or shutdown.
 async fn await_result(app: &AppState, accepted: &Accepted) -> Result<Option<RunResult>, ApiError> {
     let trigger: &TriggerId = &accepted.trigger;
     let key = RunKey::new(trigger);
@@ -91,8 +93,8 @@ async fn await_result(app: &AppState, accepted: &Accepted) -> Result<Option<RunR
     .await
 }
 
-/// Flink's codes and texts where its clients know them.
-fn in_flinks_words(error: ApiError, jar_id: &str) -> ApiError {
+/// Converts an error to Flink's status and message where Flink's clients expect them.
+fn to_flink_error(error: ApiError, jar_id: &str) -> ApiError {
     const INVOCATION: &str = "org.apache.flink.client.program.ProgramInvocationException: ";
     match error {
         ApiError::Rest(rest) if rest.status() == StatusCode::NOT_FOUND => missing_jar(jar_id).into(),
@@ -103,12 +105,12 @@ fn in_flinks_words(error: ApiError, jar_id: &str) -> ApiError {
             ))
             .into()
         }
-        ApiError::Refused(refusal) if refusal.class == Class::JobIdInUse => {
+        ApiError::Refused(rejection) if rejection.class == Class::JobIdInUse => {
             RestError::handler(StatusCode::BAD_REQUEST, NOT_EXECUTED)
                 .caused_by(&format!(
                     "org.apache.flink.runtime.client.DuplicateJobSubmissionException: Job has already been \
                      submitted. {}",
-                    refusal.text
+                    rejection.text
                 ))
                 .into()
         }
@@ -116,20 +118,21 @@ fn in_flinks_words(error: ApiError, jar_id: &str) -> ApiError {
     }
 }
 
-/// How main() ended and the first of the last lines of its errors. All that it wrote is in its log, if it was started.
+/// Builds the error for a failed main(), with its exit status and the first line of the recorded stderr tail. If main()
+/// was started, the error points to the full output.
 fn main_failed(job: &JobId, cause: &FailureCause) -> RestError {
     if cause.stack_trace.contains("No jobs included in application.") {
         return RestError::handler(StatusCode::BAD_REQUEST, "No jobs included in application.");
     }
     let mut lines = cause.stack_trace.lines();
     let exit = lines.next().unwrap_or_default();
-    let said = lines.next().map(|line| format!(": {line}")).unwrap_or_default();
+    let detail = lines.next().map(|line| format!(": {line}")).unwrap_or_default();
     let was_started = ["exit code ", "killed by signal "].iter().any(|how| exit.starts_with(how));
     let log = if was_started {
-        format!(" (GET /jobs/{job}/attempts/latest/stderr has all that it wrote there)")
+        format!(" (for the full output, see GET /jobs/{job}/attempts/latest/stderr)")
     } else {
         String::new()
     };
     RestError::handler(StatusCode::BAD_REQUEST, NOT_EXECUTED)
-        .caused_by(&format!("{}: {exit}{said}{log}", cause.class))
+        .caused_by(&format!("{}: {exit}{detail}{log}", cause.class))
 }

@@ -10,7 +10,7 @@ use crate::error::ApiError;
 use crate::params::{check_ids, freshness_of};
 use crate::state::AppState;
 
-/// `GET /jobs/:jobid/checkpoints`.
+/// Handles `GET /jobs/:jobid/checkpoints`, which returns empty statistics.
 pub async fn checkpoints(
     State(app): State<AppState>,
     Path(id): Path<String>,
@@ -20,7 +20,7 @@ pub async fn checkpoints(
     Ok(respond::ok(&answers::none()))
 }
 
-/// `GET /jobs/:jobid/checkpoints/config`.
+/// Returns Flink's 404 for `GET /jobs/:jobid/checkpoints/config`.
 pub async fn config(
     State(app): State<AppState>,
     Path(id): Path<String>,
@@ -31,7 +31,7 @@ pub async fn config(
     Err(RestError::handler(StatusCode::NOT_FOUND, text).into())
 }
 
-/// `GET /jobs/:jobid/checkpoints/details/:checkpointid`, and of one vertex of it.
+/// Returns Flink's 404 for `GET /jobs/:jobid/checkpoints/details/:checkpointid` and the route below it.
 pub async fn details(
     State(app): State<AppState>,
     parameters: RawPathParams,

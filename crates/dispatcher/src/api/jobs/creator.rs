@@ -18,13 +18,13 @@ use crate::state::AppState;
 /// A job and its creator.
 #[derive(Debug, serde::Serialize, ToSchema)]
 struct JobCreator {
-    /// The job.
+    /// The job id.
     jobid: String,
 }
 
 /// Returns the user who created a job.
 #[utoipa::path(get, path = "/jobs/{jobid}/creator", tag = "runs", operation_id = "job_creator",
-    params(("jobid" = String, Path, description = "32 hex digits")),
+    params(("jobid" = String, Path, description = "The job id: 32 hexadecimal digits")),
     responses((status = 200, description = "The job and its creator", body = JobCreator),
         (status = 404, description = "The store has no record of the job", body = Refused)))]
 pub(crate) async fn creator(

@@ -15,27 +15,27 @@ use crate::error::ApiError;
 use crate::params::{check_ids, freshness_of, query_of};
 use crate::state::AppState;
 
-/// `GET /jobs/:jobid/exceptions`.
+/// Handles `GET /jobs/:jobid/exceptions`, which returns the job's recorded failures.
 pub async fn exceptions(
     State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let query = query_of(&request)?;
-    let most = match query.non_empty("maxExceptions") {
+    let limit = match query.non_empty("maxExceptions") {
         None => DEFAULT_EXCEPTIONS,
         Some(text) => text.parse().map_err(|_| RestError::bad_query_parameter("maxExceptions", text))?,
     };
     let job = job_in_path(&app, &id, freshness_of(&request)?).await?;
-    // No failure of ours has a label.
+    // Recorded failures have no labels, so a label filter matches none.
     let failures = match query.non_empty("failureLabelFilter") {
         Some(_) => JobFailures::default(),
         None => failures(&job.job),
     };
-    Ok(respond::ok(&failures.to_json(most)))
+    Ok(respond::ok(&failures.to_json(limit)))
 }
 
-/// The failure that ended the job, and the last of those that it was started again after.
+/// Returns the failure that ended the job, and the last failure that caused a restart.
 fn failures(job: &Job) -> JobFailures {
     let failed = job.state == JobState::Failed;
     let last = job.attempts.last();
@@ -45,7 +45,7 @@ fn failures(job: &Job) -> JobFailures {
         JobFailure { node: node.clone(), ..failure(exit, at_ms) }
     });
     let restarted = job.last_failure.as_ref().map(|exit| {
-        // Nobody wrote when that was. The newest attempt's start is near it.
+        // The time of this failure is not recorded. The start of the newest attempt approximates it.
         failure(exit, last.map_or(job.admitted_at_ms, |attempt| attempt.started_at_ms))
     });
     let more = job.failures > 1;
@@ -58,7 +58,7 @@ fn failure(exit: &Exit, at_ms: u64) -> JobFailure {
     JobFailure { class, text, at_ms, node: None }
 }
 
-/// `GET /jobs/:jobid/config`.
+/// Handles `GET /jobs/:jobid/config`. Secret values are masked.
 pub async fn config(
     State(app): State<AppState>,
     Path(id): Path<String>,
@@ -73,7 +73,7 @@ pub async fn config(
         "jid": job.id.as_str(),
         "name": spec.name,
         "execution-config": {
-            "restart-strategy": in_words(&spec.restart),
+            "restart-strategy": describe_strategy(&spec.restart),
             "job-parallelism": spec.parallelism,
             "object-reuse-mode": false,
             "user-config": stated,
@@ -81,7 +81,7 @@ pub async fn config(
     })))
 }
 
-fn in_words(strategy: &RestartStrategy) -> String {
+fn describe_strategy(strategy: &RestartStrategy) -> String {
     match strategy {
         RestartStrategy::None => "Restart deactivated.".to_owned(),
         RestartStrategy::OnContainerLoss => "Restart after the loss of a container only.".to_owned(),
@@ -97,7 +97,8 @@ fn in_words(strategy: &RestartStrategy) -> String {
     }
 }
 
-/// `GET /jobs/:jobid/jobmanager/config`: what was stated for this job, and what became of what was not.
+/// Handles `GET /jobs/:jobid/jobmanager/config`, which returns the job's configuration and the defaults that were
+/// applied.
 pub async fn job_manager_config(
     State(app): State<AppState>,
     Path(id): Path<String>,
@@ -113,7 +114,7 @@ pub async fn job_manager_config(
     Ok(respond::ok(&pairs(settings)))
 }
 
-/// `GET /jobs/:jobid/plan`.
+/// Handles `GET /jobs/:jobid/plan`. The plan of a process job has no nodes.
 pub async fn plan(
     State(app): State<AppState>,
     Path(id): Path<String>,
@@ -123,8 +124,8 @@ pub async fn plan(
     Ok(respond::ok(&json!({ "plan": facts(&job).plan() })))
 }
 
-/// `GET /jobs/:jobid/metrics`: their names, or with `get` the values of some. Names that we do not have are left out, as
-/// by Flink.
+/// Handles `GET /jobs/:jobid/metrics`, which lists the metric names, or the values of those in `get`. As in Flink,
+/// unknown names are omitted.
 pub async fn metrics(
     State(app): State<AppState>,
     Path(id): Path<String>,
@@ -133,17 +134,17 @@ pub async fn metrics(
     let query = query_of(&request)?;
     let job = job_in_path(&app, &id, freshness_of(&request)?).await?;
     let known = job_metrics(&job, now_ms());
-    let answer: Value = match query.non_empty("get") {
+    let body: Value = match query.non_empty("get") {
         None => known.iter().map(|(name, _)| json!({ "id": name })).collect(),
         Some(wanted) => {
             let wanted = wanted.split(',').filter_map(|name| known.iter().find(|(known, _)| *known == name));
             wanted.map(|(name, value)| json!({ "id": name, "value": value.to_string() })).collect()
         }
     };
-    Ok(respond::ok(&answer))
+    Ok(respond::ok(&body))
 }
 
-/// Those of Flink's figures of a job that its record tells.
+/// Returns the Flink job metrics that can be derived from the job's record.
 fn job_metrics(view: &JobView, now_ms: u64) -> [(&'static str, i64); 2] {
     let job = &view.job;
     let since = job.attempts.last().map(|attempt| attempt.started_at_ms).max(job.created_at_ms);
@@ -155,7 +156,7 @@ fn job_metrics(view: &JobView, now_ms: u64) -> [(&'static str, i64); 2] {
     [("numRestarts", i64::from(job.main_starts().saturating_sub(1))), ("uptime", uptime)]
 }
 
-/// `GET /jobs/:jobid/accumulators`: a process of ours has no way to have any.
+/// Handles `GET /jobs/:jobid/accumulators`. A process job has none.
 pub async fn accumulators(
     State(app): State<AppState>,
     Path(id): Path<String>,
@@ -169,7 +170,8 @@ pub async fn accumulators(
     })))
 }
 
-/// `GET /jobs/:jobid/vertices/:vertexid` and what is below: the job is a process and has no vertices.
+/// Returns 404 for `GET /jobs/:jobid/vertices/:vertexid` and the routes below it, because a process job has no
+/// vertices.
 pub async fn no_vertex(
     State(app): State<AppState>,
     parameters: RawPathParams,

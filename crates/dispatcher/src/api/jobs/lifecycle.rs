@@ -16,14 +16,14 @@ use crate::params::{actor_of, flag_of, freshness_of, job_id_in_path, query_of};
 use crate::services::cancel::cancel_job;
 use crate::state::{AppState, Freshness};
 
-/// Jobs newest first, as Flink lists them.
+/// Returns all jobs in Flink's order, newest first.
 async fn all_jobs(app: &AppState, freshness: Freshness) -> Result<Vec<JobView>, ApiError> {
     let mut jobs = app.all_jobs(freshness).await?.joined()?;
     jobs.reverse();
     Ok(jobs)
 }
 
-/// `GET /jobs`.
+/// Handles `GET /jobs`, which lists the id and state of each job.
 pub async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let jobs = all_jobs(&app, freshness_of(&request)?).await?;
     let jobs: Vec<Value> = jobs.iter().map(|job| facts(job).id_with_status()).collect();
@@ -31,7 +31,7 @@ pub async fn list(State(app): State<AppState>, request: Request) -> Result<Respo
     Ok(respond::ok(&json!({ "jobs": jobs })))
 }
 
-/// `GET /jobs/overview`.
+/// Handles `GET /jobs/overview`, which lists a summary of each job.
 pub async fn overview(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let jobs = all_jobs(&app, freshness_of(&request)?).await?;
     let now = now_ms();
@@ -40,7 +40,7 @@ pub async fn overview(State(app): State<AppState>, request: Request) -> Result<R
     Ok(respond::ok(&json!({ "jobs": jobs })))
 }
 
-/// `GET /jobs/:jobid`.
+/// Handles `GET /jobs/:jobid`, which returns a job's details.
 pub async fn details(
     State(app): State<AppState>,
     Path(id): Path<String>,
@@ -50,7 +50,7 @@ pub async fn details(
     Ok(respond::ok(&facts(&job).details(now_ms())))
 }
 
-/// `GET /jobs/:jobid/status`. Flink answers 500 for an unknown job here; 404 is right, and its clients take both.
+/// Handles `GET /jobs/:jobid/status`. An unknown job gets 404, not Flink's 500; Flink's clients accept both.
 pub async fn status(
     State(app): State<AppState>,
     Path(id): Path<String>,
@@ -58,14 +58,14 @@ pub async fn status(
 ) -> Result<Response, ApiError> {
     let job = job_in_path(&app, &id, freshness_of(&request)?).await?;
     let mut status = json!({ "status": job.state().as_str() });
-    // The record responds in place of an unreachable Flink, so its state may be out of date.
-    if let (Engine::Flink, Some(why)) = (job.job.spec.engine, &job.job.waiting) {
-        status["waiting"] = json!(why);
+    // While Flink is unreachable the state comes from the record, and may be out of date.
+    if let (Engine::Flink, Some(reason)) = (job.job.spec.engine, &job.job.waiting) {
+        status["waiting"] = json!(reason);
     }
     Ok(respond::ok(&status))
 }
 
-/// `GET /jobs/:jobid/execution-result`, which `bin/flink` polls.
+/// Handles `GET /jobs/:jobid/execution-result`, which `bin/flink` polls.
 pub async fn execution_result(
     State(app): State<AppState>,
     Path(id): Path<String>,
@@ -97,8 +97,10 @@ pub async fn execution_result(
     Ok(respond::ok(&json!({ "status": { "id": "COMPLETED" }, "job-execution-result": result })))
 }
 
-/// `PATCH /jobs/:jobid?mode=cancel` and `GET /jobs/:jobid/yarn-cancel`, for clients that can only GET: 202 once the
-/// request is stored; the owner kills the job. With `force=true`, a job that waits for an unreachable host ends at once.
+/// Handles `PATCH /jobs/:jobid?mode=cancel`, and `GET /jobs/:jobid/yarn-cancel` for clients that can only send GET.
+///
+/// It responds with 202 once the request is stored, and the job's owner then kills the job. With `force=true`, a job
+/// that waits for an unreachable host ends immediately.
 pub async fn cancel(
     State(app): State<AppState>,
     Path(id): Path<String>,
@@ -112,7 +114,8 @@ pub async fn cancel(
     Ok(respond::empty(StatusCode::ACCEPTED))
 }
 
-/// `GET /jobs/:jobid/yarn-stop`: the same, and to stop is the default, which Flink has taken away.
+/// Handles `GET /jobs/:jobid/yarn-stop`. It works like [`cancel`], but defaults to the mode `stop`, which Flink has
+/// removed.
 pub async fn stop(
     State(app): State<AppState>,
     Path(id): Path<String>,

@@ -10,7 +10,7 @@ use crate::error::ApiError;
 use crate::params::job_id_in_path;
 use crate::state::{AppState, Freshness};
 
-/// The job that a path names, or Flink's refusal.
+/// Looks up the job whose id is in a path. Fails with Flink's error if the id is invalid or unknown.
 pub(crate) async fn job_in_path(app: &AppState, id: &str, freshness: Freshness) -> Result<JobView, ApiError> {
     one_job(app, &job_id_in_path(id)?, freshness).await
 }
@@ -24,7 +24,7 @@ fn job_not_found(id: &JobId) -> RestError {
     RestError::not_found(format!("Job {id} not found"))
 }
 
-/// What Flink's answers are made of.
+/// Extracts the data for Flink's responses from a job's record.
 pub fn facts(view: &JobView) -> JobFacts {
     let job: &Job = &view.job;
     let state = view.state();
@@ -49,12 +49,12 @@ pub fn facts(view: &JobView) -> JobFacts {
     }
 }
 
-/// What a job failed of, as a class and a text: the exit code or the signal, as far as there is one, then the last lines
-/// of its errors. The result of a run says it in the same words.
+/// Returns the class and the text of a job's failure. The text has the exit code or signal, if any, and then the last
+/// lines of stderr. A run's result uses the same format.
 pub(crate) fn cause_of(exit: &Exit) -> (String, String) {
     let code = exit.code.map(|code| format!("exit code {code}"));
     let signal = exit.signal.map(|signal| format!("killed by signal {signal}"));
-    let said = Some(exit.text.clone()).filter(|text| !text.is_empty());
-    let lines: Vec<String> = [code, signal, said].into_iter().flatten().collect();
+    let detail = Some(exit.text.clone()).filter(|text| !text.is_empty());
+    let lines: Vec<String> = [code, signal, detail].into_iter().flatten().collect();
     (exit.class.clone().unwrap_or_else(|| "MAIN_FAILED".to_owned()), lines.join("\n"))
 }

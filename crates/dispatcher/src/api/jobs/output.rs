@@ -14,18 +14,21 @@ use crate::error::ApiError;
 use crate::params::{job_id_in_path, number_of, parameters_of};
 use crate::state::AppState;
 
-/// The handler. `n` is an attempt's number or `latest`. Without a `limit` the answer is all that is kept.
+/// Reads the stdout or stderr of a job's attempt.
+///
+/// Output beyond `job.output.max-bytes` is dropped from the middle of the stream. Without `limit`, the response has
+/// everything that is retained and skips that gap.
 #[utoipa::path(get, path = "/jobs/{jobid}/attempts/{attempt}/{stream}", tag = "runs", operation_id = "job_output",
-    params(("jobid" = String, Path, description = "32 hex digits"),
-        ("attempt" = String, Path, description = "Its number, or `latest`"),
+    params(("jobid" = String, Path, description = "The job id: 32 hexadecimal digits"),
+        ("attempt" = String, Path, description = "The attempt number, or `latest`"),
         ("stream" = String, Path, description = "`stdout` or `stderr`"),
-        ("offset" = Option<i64>, Query, description = "First byte; negative: so many from the end"),
-        ("limit" = Option<u64>, Query, description = "Most bytes, of which an answer has 4 MiB at most: go on at `x-log-offset` and what came. Without it, all of them")),
-    responses((status = 200, description = "Output as it was written. Of a stream beyond `job.output.max-bytes` the middle is not kept: without a `limit` it is left out", content_type = "text/plain", body = String, headers(
-            ("x-log-offset" = u64, description = "Where the answer begins: later than asked for if that part is gone"),
-            ("x-log-size" = u64, description = "How long the stream is by now"))),
-        (status = 404, description = "No such job or attempt", body = Refused),
-        (status = 503, description = "Its node is not alive", body = Refused)))]
+        ("offset" = Option<i64>, Query, description = "The offset of the first byte. A negative offset counts from the end"),
+        ("limit" = Option<u64>, Query, description = "The maximum number of bytes, capped at 4 MiB. Continue at `x-log-offset` plus the number of bytes received")),
+    responses((status = 200, description = "The output, as the job wrote it", content_type = "text/plain", body = String, headers(
+            ("x-log-offset" = u64, description = "The offset at which the response starts. It is higher than requested if that part was dropped"),
+            ("x-log-size" = u64, description = "The current length of the stream in bytes"))),
+        (status = 404, description = "The job or the attempt does not exist", body = Refused),
+        (status = 503, description = "The node that has the output is down", body = Refused)))]
 pub async fn output(
     State(app): State<AppState>,
     Path((id, attempt, stream)): Path<(String, String, String)>,
@@ -37,7 +40,7 @@ pub async fn output(
         .unwrap_or(0);
     let limit = number_of::<u64>(&query, "limit", "a number of bytes")?;
     if stream != "stdout" && stream != "stderr" {
-        let text = format!("\"{stream}\" is no output; ask for stdout or stderr");
+        let text = format!("unknown output stream \"{stream}\"; use stdout or stderr");
         return Err(RestError::new(StatusCode::NOT_FOUND, text).into());
     }
     let key = JobKey::new(&id);
@@ -46,11 +49,11 @@ pub async fn output(
     let attempt = find_attempt(&id, &job, &attempt)?;
     let address = address_of(&view, &attempt.owner)?;
     let path = format!("/jobs/{id}/attempts/{}/{stream}", attempt.number);
-    let answer = match limit {
+    let response = match limit {
         Some(limit) => app.nodes.pass_get(&address, &format!("{path}?offset={offset}&limit={limit}")).await,
         None => output_stream::whole(&app.nodes, &address, &path, offset).await,
     };
-    Ok(answer.map_err(RestError::from)?)
+    Ok(response.map_err(RestError::from)?)
 }
 
 fn no_job(id: &JobId) -> RestError {
@@ -69,10 +72,10 @@ fn find_attempt<'a>(id: &JobId, job: &'a Job, wanted: &str) -> Result<&'a Attemp
         }
     };
     found.ok_or_else(|| {
-        let waiting = job.waiting.as_deref().map(|why| format!("; it waits: {why}")).unwrap_or_default();
+        let waiting = job.waiting.as_deref().map(|reason| format!("; waiting: {reason}")).unwrap_or_default();
         let known: Vec<String> = job.attempts.iter().map(|attempt| attempt.number.to_string()).collect();
         let known = if known.is_empty() {
-            "it was not started yet".to_owned()
+            "it has not started yet".to_owned()
         } else {
             format!("known: {}", known.join(", "))
         };
@@ -80,13 +83,13 @@ fn find_attempt<'a>(id: &JobId, job: &'a Job, wanted: &str) -> Result<&'a Attemp
     })
 }
 
-/// Where a node is reached now. A restarted node still has the output of its earlier attempts.
+/// Returns a node's current address. A restarted node still has the output of its earlier attempts.
 fn address_of(view: &View, owner: &NodeRef) -> Result<String, ApiError> {
     let node = view.get(&NodeKey { node: owner.node.clone() })?;
     let address = node.and_then(|node| node.value.node_address);
     address.ok_or_else(|| {
         let text =
-            format!("the output is on node {}, which is not alive; start it again to read it", owner.node);
+            format!("the output is on node {}, which is not alive; start the node to read it", owner.node);
         RestError::new(StatusCode::SERVICE_UNAVAILABLE, text).into()
     })
 }

@@ -9,8 +9,8 @@ use futures_util::StreamExt;
 use futures_util::stream::try_unfold;
 use http::header;
 
-/// The output at `path` of a node, from `offset` on, up to where it ends now. What a node has dropped in the middle of a
-/// very long one is left out.
+/// Streams the output at `path` on a node, from `offset` to its current end. It skips the part that the node has
+/// dropped from the middle of a long stream.
 pub async fn whole(
     nodes: &NodeClient,
     address: &str,
@@ -19,7 +19,7 @@ pub async fn whole(
 ) -> Result<Response, NodeError> {
     let first = nodes.pass_get(address, &format!("{path}?offset={offset}")).await?;
     let (Some(at), Some(end)) = (number(&first, LOG_OFFSET), number(&first, LOG_SIZE)) else {
-        // A refusal.
+        // The node returned an error; relay it.
         return Ok(first);
     };
     let (mut head, body) = first.into_parts();
@@ -28,52 +28,52 @@ pub async fn whole(
         nodes: nodes.clone(),
         address: address.to_owned(),
         path: path.to_owned(),
-        piece: body.into_data_stream(),
-        begins: at,
+        chunk: body.into_data_stream(),
+        chunk_start: at,
         at,
         end,
     };
     Ok(Response::from_parts(head, Body::from_stream(try_unfold(chunks, Chunks::next))))
 }
 
-/// What is still to be passed on.
+/// The state of a stream that is read from a node chunk by chunk.
 struct Chunks {
     nodes: NodeClient,
     address: String,
     path: String,
-    piece: BodyDataStream,
-    /// Where the piece begins.
-    begins: u64,
-    /// What comes next.
+    chunk: BodyDataStream,
+    /// The offset at which the current chunk starts.
+    chunk_start: u64,
+    /// The offset of the next byte.
     at: u64,
-    /// Where the output ended when it was asked for.
+    /// The length of the output at the time of the first request.
     end: u64,
 }
 
 impl Chunks {
-    /// The next bytes. What cannot be had breaks the answer off, so that nobody takes it for the whole.
+    /// Returns the next bytes. A failed read aborts the response, so that truncated output never looks complete.
     async fn next(mut self) -> io::Result<Option<(Bytes, Self)>> {
         loop {
-            if let Some(bytes) = self.piece.next().await {
+            if let Some(bytes) = self.chunk.next().await {
                 let bytes = bytes.map_err(io::Error::other)?;
                 self.at += bytes.len() as u64;
                 return Ok(Some((bytes, self)));
             }
-            // An empty piece is the end too: there would be no end of them.
-            if self.at >= self.end || self.at == self.begins {
+            // Also stop at an empty chunk, which would otherwise be requested forever.
+            if self.at >= self.end || self.at == self.chunk_start {
                 return Ok(None);
             }
             let path = format!("{}?offset={}&limit={}", self.path, self.at, self.end - self.at);
             let next = self.nodes.pass_get(&self.address, &path).await.map_err(io::Error::other)?;
-            let begins = number(&next, LOG_OFFSET).filter(|_| next.status().is_success());
-            self.begins =
-                begins.ok_or_else(|| io::Error::other(format!("the node says {}", next.status())))?;
-            self.at = self.begins;
-            self.piece = next.into_body().into_data_stream();
+            let chunk_start = number(&next, LOG_OFFSET).filter(|_| next.status().is_success());
+            self.chunk_start = chunk_start
+                .ok_or_else(|| io::Error::other(format!("the node responded with {}", next.status())))?;
+            self.at = self.chunk_start;
+            self.chunk = next.into_body().into_data_stream();
         }
     }
 }
 
-fn number(piece: &Response, header: &str) -> Option<u64> {
-    piece.headers().get(header)?.to_str().ok()?.parse().ok()
+fn number(chunk: &Response, header: &str) -> Option<u64> {
+    chunk.headers().get(header)?.to_str().ok()?.parse().ok()
 }

@@ -3,28 +3,28 @@
 
 use utoipa::ToSchema;
 
-/// The files of a package, listed before any is sent.
+/// The manifest of a package, which is sent before its files.
 #[derive(ToSchema)]
 #[schema(as = FileList)]
 pub(crate) struct FileListWithModes {
-    /// At least one, at most 4096.
+    /// The package's files: 1 to 4096.
     files: Vec<ListedFileWithMode>,
-    /// Paths of empty directories, at most 4096. If a file is executable, send it even when it is empty: a node that
-    /// does not support file modes then rejects the list instead of ignoring them.
+    /// The paths of up to 4096 empty directories. If any file is executable, send this field even if it is empty, so
+    /// that a node without support for file modes rejects the list instead of ignoring the modes.
     directories: Option<Vec<String>>,
 }
 
-/// A file of a list.
+/// A file in a package's manifest.
 #[derive(ToSchema)]
 #[schema(as = ListedFile)]
 struct ListedFileWithMode {
-    /// Its path in the package: relative, `/` between parts.
+    /// The file's relative path in the package, with `/` as the separator.
     #[schema(example = "lib/a.jar")]
     path: String,
-    /// Its size.
+    /// The file's size in bytes.
     size: u64,
-    /// BLAKE3 of its bytes: 64 hex digits.
+    /// The BLAKE3 hash of the file's content: 64 hexadecimal digits.
     blake3: String,
-    /// Whether it is published as an executable file.
+    /// Whether the file is executable.
     executable: Option<bool>,
 }

@@ -18,15 +18,15 @@ pub use self::run_schemas::*;
 pub use self::schemas::*;
 use crate::api::creator::CREATED_BY;
 
-const DESCRIPTION: &str = "Code packages, asynchronous runs and nodes. Every path is also served below `/v1`. Beside \
-                           these, a dispatcher serves Flink's own routes as Flink describes them, and `/metrics`, \
-                           `/livez`, `/readyz`.";
+const DESCRIPTION: &str = "The API for packages, asynchronous runs and nodes. Every path is also served under \
+                           `/v1`. A dispatcher also serves Flink's REST API, `/metrics`, `/livez` and `/readyz`, which \
+                           this document does not describe.";
 
 const WARNINGS: &str = "Keys of `flinkConfiguration` that are probably mistakes. Absent if there are none.";
 
 const CREATOR: &str = "The user who created it. Absent if it was created without authentication.";
 
-/// Finishes what the router collected.
+/// Adds the metadata, shared schemas and security schemes to the document that the router collected.
 pub fn finish(mut api: OpenApi) -> OpenApi {
     api.info = InfoBuilder::new()
         .title("Metastore dispatcher")
@@ -49,7 +49,7 @@ pub fn finish(mut api: OpenApi) -> OpenApi {
     }
     add_security(&mut api);
     for operation in api.paths.paths.values_mut().flat_map(operations) {
-        operation.responses.responses.insert("default".to_owned(), RefOr::T(refused()));
+        operation.responses.responses.insert("default".to_owned(), RefOr::T(error_response()));
     }
     api
 }
@@ -72,10 +72,10 @@ fn add_security(api: &mut OpenApi) {
     api.security = Some(schemes.into_iter().chain([SecurityRequirement::default()]).collect());
 }
 
-/// Every route may refuse, and always in the same form.
-fn refused() -> Response {
+/// Returns the default response of every route: an error in the common format.
+fn error_response() -> Response {
     let content = ContentBuilder::new().schema(Some(utoipa::openapi::Ref::from_schema_name(Refused::name())));
-    let mut response = Response::new("Refused: the status is the kind, the text the reason");
+    let mut response = Response::new("An error. `errors` describes the cause");
     response.content.insert("application/json".to_owned(), content.build().into());
     response
 }

@@ -3,175 +3,176 @@
 use serde::Serialize;
 use utoipa::ToSchema;
 
-/// What is stated about a run, as JSON, in the query, or as fields of a form; the JSON counts where two state the same.
-/// In query and form a list is JSON or separated by commas, an object is JSON. Flink's other names `entry-class`,
-/// `program-args` (as `programArgs`) and `programArg` (a list separated by commas) are taken too.
+/// The fields of a run request. They can be sent as JSON, as query parameters or as form fields, and the JSON takes
+/// precedence. In a query or form, a list is JSON or comma-separated, and an object is JSON. Flink's aliases
+/// `entry-class`, `program-args` and `programArg` (a comma-separated list) are also accepted.
 #[derive(Debug, Default, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RunRequest {
-    /// Names the run, so that the request can be sent again: 1 to 64 visible ASCII characters. Also as the header
-    /// `Idempotency-Key`. Made by the server if absent.
+    /// The run's idempotency key: 1 to 64 visible ASCII characters. It can also be sent as the header
+    /// `Idempotency-Key`. The server generates one if it is absent.
     #[schema(required = false)]
     pub trigger_id: Option<String>,
-    /// The id or the `filename` of an uploaded JAR; excludes one that is sent along.
+    /// The id or the `filename` of an uploaded JAR. Omit it if a JAR is attached.
     #[schema(required = false)]
     pub jar_id: Option<String>,
-    /// The class with main(), if the JAR's manifest names none.
+    /// The class whose main() is run. Defaults to the entry class in the JAR's manifest.
     #[schema(required = false)]
     pub entry_class: Option<String>,
-    /// Arguments of main(), split as a shell does.
+    /// The arguments of main() as one string, split at white space outside of quotes.
     #[schema(required = false)]
     pub program_args: Option<String>,
-    /// Arguments of main(), one by one; excludes `programArgs`.
+    /// The arguments of main() as a list. Use it instead of `programArgs`.
     #[schema(required = false)]
     pub program_args_list: Option<Vec<String>>,
-    /// Slots that the job takes.
+    /// The job's parallelism, which is the number of slots that it takes.
     #[schema(required = false)]
     pub parallelism: Option<i32>,
-    /// 32 hex digits; made by the server if absent.
+    /// The job id: 32 hexadecimal digits. The server generates one if it is absent.
     #[schema(required = false)]
     pub job_id: Option<String>,
-    /// Further code packages for the class path: `NAME`, `NAME:VERSION`.
+    /// Additional packages for the class path, each as `NAME:VERSION`, or as `NAME` for the latest version.
     #[schema(required = false)]
     pub packages: Option<Vec<String>>,
-    /// The same by Flink's name for a class path; both at once must be equal.
+    /// An alias of `packages`. If both are set, they must be equal.
     #[schema(required = false)]
     pub class_paths: Option<Vec<String>>,
-    /// Where the job restores its state from.
+    /// The savepoint from which the job restores its state.
     #[schema(required = false)]
     pub savepoint_path: Option<String>,
-    /// Whether state that no operator takes may be left out.
+    /// Whether to skip savepoint state that the job cannot restore.
     #[schema(required = false)]
     pub allow_non_restored_state: Option<bool>,
-    /// CLAIM, NO_CLAIM or LEGACY.
+    /// The ownership mode of the savepoint: CLAIM, NO_CLAIM or LEGACY.
     #[schema(required = false)]
     pub restore_mode: Option<String>,
-    /// The same by its newer name.
+    /// An alias of `restoreMode`.
     #[schema(required = false)]
     pub claim_mode: Option<String>,
-    /// Further configuration of the job.
+    /// The job's configuration, such as its engine and restart strategy.
     #[schema(required = false)]
     pub flink_configuration: Option<std::collections::BTreeMap<String, String>>,
 }
 
-/// A run, and the JAR it runs: a file part of any name. The JSON is the part `request`; parts named as its fields count
-/// too.
+/// A run request with an attached JAR. The JAR is the only file part and can have any field name. The other fields are
+/// JSON in the part `request`, or text parts named after them.
 #[derive(Debug, ToSchema)]
 pub struct RunForm {
-    /// The JAR.
+    /// The JAR to run.
     #[schema(value_type = String, content_media_type = "application/java-archive", required = false)]
     pub jarfile: Vec<u8>,
-    /// The rest.
+    /// The fields of the run request.
     #[schema(required = false)]
     pub request: Option<RunRequest>,
 }
 
-/// A run that is stored.
+/// The response to an accepted run request.
 #[derive(Debug, ToSchema)]
 #[schema(rename_all = "kebab-case")]
 pub struct Triggered {
-    /// Its trigger id.
+    /// The run's trigger id.
     pub request_id: String,
 }
 
-/// One run of the list.
+/// A run in the list of runs.
 #[derive(Debug, ToSchema)]
 #[schema(rename_all = "kebab-case")]
 pub struct RunRow {
-    /// Its trigger id.
+    /// The run's trigger id.
     pub request_id: String,
-    /// How far it is.
+    /// Whether the run has completed.
     pub status: QueueStatus,
 }
 
-/// How far a run is, as Flink says it.
+/// The status of a run, in Flink's format for asynchronous operations.
 #[derive(Debug, ToSchema)]
 pub struct QueueStatus {
     /// IN_PROGRESS or COMPLETED.
     pub id: String,
 }
 
-/// A run.
+/// The status and result of a run.
 #[derive(Debug, ToSchema)]
 pub struct RunStatus {
-    /// How far it is.
+    /// Whether the run has completed.
     pub status: QueueStatus,
-    /// Its outcome once it is COMPLETED: `{"jobid": ..}`, or `{"failure-cause": {"class": .., "stack-trace": ..}}`.
+    /// The result, or null until the run is COMPLETED: `{"jobid": ..}` or `{"failure-cause": {"class": ..,
+    /// "stack-trace": ..}}`.
     pub operation: Option<serde_json::Value>,
-    /// More about it.
+    /// The details of the run and its job.
     pub run: RunFacts,
 }
 
-/// A run that was completed and whose details are gone.
+/// A completed run whose details have expired (`run.retention`).
 #[derive(Debug, ToSchema)]
 pub struct RunGone {
-    /// The outcome and its time in words.
+    /// A message with the run's result and completion time.
     pub errors: Vec<String>,
-    /// COMPLETED.
+    /// Always COMPLETED.
     pub status: QueueStatus,
-    /// Its outcome, as before.
+    /// The run's result.
     pub operation: serde_json::Value,
-    /// `phase`, `jobid` and `completed-at` are left.
+    /// Only `phase`, `jobid`, `completed-at` and `created-by` remain.
     pub run: RunFacts,
 }
 
-/// More about a run than Flink would say.
+/// The details of a run and its job.
 #[derive(Debug, ToSchema)]
 #[schema(rename_all = "kebab-case")]
 pub struct RunFacts {
-    /// ACCEPTED, STAGING, LAUNCHING, SUBMITTED, COMPLETED.
+    /// ACCEPTED, STAGING, LAUNCHING, SUBMITTED or COMPLETED.
     pub phase: String,
-    /// Its job.
+    /// The id of the run's job.
     pub jobid: String,
-    /// Milliseconds since the epoch.
+    /// The completion time, in milliseconds since the Unix epoch.
     pub completed_at: Option<u64>,
-    /// The store's revision that all of it is of, for the next `wait`.
+    /// The store revision of this response. Pass it as `revision` with `wait` to wait for the next change.
     #[schema(required = false)]
     pub revision: Option<i64>,
-    /// The dispatcher that drives it.
+    /// The dispatcher that owns the run while it is in progress.
     #[schema(required = false)]
     pub owner: Option<String>,
-    /// The job's state in Flink's words.
+    /// The job's state, such as RUNNING or FINISHED.
     #[schema(required = false)]
     pub job_state: Option<String>,
-    /// Where the job runs.
+    /// The node that owns the job.
     #[schema(required = false)]
     pub job_node: Option<String>,
-    /// The job's epoch.
+    /// The epoch of the job's current owner.
     #[schema(required = false)]
     pub job_epoch: Option<i64>,
-    /// How often main() was started.
+    /// The number of attempts so far.
     #[schema(required = false)]
     pub attempts: Option<u32>,
-    /// What the run waits for; once it is completed, what its job waits for.
+    /// The reason why the run is waiting or, once it has completed, why its job is.
     #[schema(required = false)]
     pub waiting: Option<String>,
-    /// `class` and `stack-trace` of a main() that failed after it submitted its job to a Flink cluster. The run has
-    /// failed, even if it completed with the job's id before.
+    /// The `class` and `stack-trace` of a main() that failed after it submitted its job to a Flink cluster. If it is
+    /// set, the run has failed, even if its result is a job id.
     #[schema(required = false)]
     pub main_failure: Option<serde_json::Value>,
-    /// Milliseconds since the epoch.
+    /// The admission time, in milliseconds since the Unix epoch.
     #[schema(required = false)]
     pub accepted_at: Option<u64>,
-    /// The dispatcher that took it.
+    /// The dispatcher that admitted the run.
     #[schema(required = false)]
     pub accepted_by: Option<String>,
-    /// The package with its main(), `NAME:VERSION`.
+    /// The package that contains the run's JAR, as `NAME:VERSION`.
     #[schema(required = false)]
     pub program: Option<String>,
-    /// The packages on its class path as they were resolved when it was taken, `NAME:VERSION`.
+    /// The packages on the class path, as `NAME:VERSION`, with the versions that were resolved at admission.
     #[schema(required = false)]
     pub packages: Option<Vec<String>>,
-    /// Paths of the output of the last attempt: `stdout`, `stderr`.
+    /// The paths from which the latest attempt's `stdout` and `stderr` can be read.
     #[schema(required = false)]
     pub output: Option<serde_json::Value>,
 }
 
-/// A delete that goes on.
+/// A deleted run whose job is still being cancelled.
 #[derive(Debug, ToSchema)]
 pub struct Cancelling {
-    /// `cancelling`.
+    /// Always `cancelling`.
     pub status: String,
-    /// The job.
+    /// The id of the run's job.
     pub jobid: String,
 }

@@ -8,340 +8,340 @@ use records::record::UnitState;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-/// A refusal, of whatever status.
+/// An error response.
 #[derive(Debug, ToSchema)]
 pub struct Refused {
-    /// What is wrong, where, what would be right; the first text is the one to show.
+    /// The error messages. Show the first one to the user.
     pub errors: Vec<String>,
-    /// A code for programs, where a node or a record said no: `EXISTS`, `IN_PROGRESS`, `REMOVING`, `NOT_EQUAL`,
-    /// `UNIT_NOT_READY`, ...
+    /// A stable error code, such as `EXISTS` or `NOT_EQUAL`, in errors from a server node. An error from the dispatcher
+    /// itself has its code, if any, at the start of the first message.
     #[schema(required = false)]
     pub reason: Option<String>,
-    /// Of a register: which file of which node is not as it should be.
+    /// For a failed register, the findings for each node and file.
     #[schema(required = false)]
     pub rows: Option<Vec<FileRow>>,
-    /// How many rows more there would be.
+    /// The number of findings that were omitted from `rows`.
     #[schema(required = false)]
     #[serde(rename = "rows-left-out")]
     pub rows_left_out: Option<u64>,
 }
 
-/// A package in a path.
+/// The path parameters that identify a package.
 #[derive(Debug, IntoParams)]
 #[into_params(parameter_in = Path)]
 pub struct UnitPath {
-    /// Its name: a letter or digit, then up to 127 letters, digits, dots, dashes, underscores.
+    /// The package name: a letter or digit, then up to 127 letters, digits, dots, dashes or underscores.
     #[param(example = "mylib")]
     pub name: String,
-    /// Its version, `latest` for the newest SemVer release where it is only looked at.
+    /// The package version. `GET /icp/{name}/{version}` also accepts `latest` for the newest SemVer release.
     #[param(example = "1.0.0")]
     pub version: String,
 }
 
-/// The files of a package, listed before any is sent.
+/// The manifest of a package, which is sent before its files.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct FileList {
-    /// At least one, at most 4096.
+    /// The package's files: 1 to 4096.
     pub files: Vec<ListedFile>,
 }
 
-/// A file of a list.
+/// A file in a package's manifest.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct ListedFile {
-    /// Its path in the package: relative, `/` between parts.
+    /// The file's relative path in the package, with `/` as the separator.
     #[schema(example = "lib/a.jar")]
     pub path: String,
-    /// Its size.
+    /// The file's size in bytes.
     pub size: u64,
-    /// BLAKE3 of its bytes: 64 hex digits.
+    /// The BLAKE3 hash of the file's content: 64 hexadecimal digits.
     pub blake3: String,
 }
 
-/// The files of a package in a form: the file name of each part is its path in the package.
+/// The files of a package as a multipart form. Each part's file name is its path in the package.
 #[derive(Debug, ToSchema)]
 pub struct FilesForm {
-    /// One part a file, of any field name.
+    /// One part for each file, with any field name.
     #[schema(value_type = Vec<String>, content_media_type = "application/octet-stream")]
     pub file: Vec<Vec<u8>>,
 }
 
-/// A create that waits for files.
+/// A package that is reserved and waits for its files.
 #[derive(Debug, ToSchema)]
 pub struct Begun {
     /// The package's name.
     pub name: String,
-    /// Its version.
+    /// The package's version.
     pub version: String,
-    /// CREATING.
+    /// Always CREATING.
     pub status: String,
-    /// The operation, for the calls about its files.
+    /// The operation id. Pass it as `op` when you upload files.
     pub op: String,
-    /// BLAKE3 of the list.
+    /// The BLAKE3 digest of the manifest.
     pub digest: String,
-    /// The node that carries it.
+    /// The node that coordinates the create.
     pub coordinator: String,
-    /// What no node has.
+    /// The files to upload, because no node has them.
     pub missing: Vec<MissingFile>,
 }
 
-/// A file that is to be sent.
+/// A file that the client must upload.
 #[derive(Debug, ToSchema)]
 pub struct MissingFile {
-    /// Its hash.
+    /// The file's BLAKE3 hash.
     pub blake3: String,
-    /// Its size.
+    /// The file's size in bytes.
     pub size: u64,
-    /// Bytes that are there already: send from here.
+    /// The number of bytes received so far. Resume the upload at this offset.
     pub received: u64,
 }
 
-/// What is still to be sent.
+/// The progress of a package upload.
 #[derive(Debug, ToSchema)]
 pub struct Missing {
-    /// The operation.
+    /// The operation id of the create.
     pub op: String,
-    /// What no node has.
+    /// The files that remain to be uploaded.
     pub missing: Vec<MissingFile>,
 }
 
-/// Bytes that were taken.
+/// The progress of a file upload.
 #[derive(Debug, ToSchema)]
 pub struct Received {
-    /// The file.
+    /// The file's BLAKE3 hash.
     pub blake3: String,
-    /// How many of its bytes are there: all of them means that they were verified.
+    /// The number of bytes received so far. If it equals the file's size, the hash was verified.
     pub received: u64,
 }
 
-/// Packages.
+/// A list of packages.
 #[derive(Debug, ToSchema)]
 pub struct Packages {
-    /// By name and version.
+    /// The packages, ordered by name and version.
     pub packages: Vec<PackageStatus>,
 }
 
-/// A package after a register, with what each node found.
+/// A registered package, with the findings of each node.
 #[derive(Debug, ToSchema)]
 pub struct Registered {
-    /// The package.
+    /// The package's status.
     #[serde(flatten)]
     pub package: PackageStatus,
-    /// One row a node: OK. A refusal has rows too, of what differs.
+    /// One row for each node, with the state of its copy.
     pub rows: Vec<FileRow>,
 }
 
-/// One finding about one file on one node.
+/// The finding for one file on one node.
 #[derive(Debug, ToSchema)]
 pub struct FileRow {
-    /// The node.
+    /// The node's name.
     pub node: String,
-    /// The file; `*` is the whole package.
+    /// The file's path, or `*` for the whole package.
     pub file: String,
-    /// OK, or what is wrong: MISSING, EXTRA, CORRUPT, DIFFERENT, UNREACHABLE, ...
+    /// OK, or the problem, such as MISSING, EXTRA, CORRUPT, DIFFERENT or UNREACHABLE.
     pub state: String,
-    /// More about it.
+    /// An explanation of the state.
     #[schema(required = false)]
     pub detail: Option<String>,
 }
 
-/// What every copy of a package is like, read anew.
+/// The result of verifying every copy of a package.
 #[derive(Debug, ToSchema)]
 pub struct Checked {
-    /// Its name.
+    /// The package's name.
     pub name: String,
-    /// Its version.
+    /// The package's version.
     pub version: String,
-    /// Its operation.
+    /// The id of the operation that created the package.
     pub op: String,
-    /// BLAKE3 of its list of files.
+    /// The BLAKE3 digest of the manifest.
     pub digest: Option<String>,
-    /// Number of files.
+    /// The number of files.
     pub files: u64,
-    /// Bytes of all files.
+    /// The total size of the files in bytes.
     pub bytes: u64,
-    /// True if there is a copy and all are as they should be.
+    /// True if there is at least one copy and all copies are intact.
     pub clean: bool,
-    /// One row for a copy that is fine, else one a file.
+    /// One row for each intact copy, and one for each problem in the other copies.
     pub rows: Vec<FileRow>,
-    /// With `repair`: what becomes of the damaged copies.
+    /// With `repair`, the repair status of each damaged copy.
     #[schema(required = false)]
     pub repair: Option<Vec<RepairRow>>,
 }
 
-/// What becomes of a damaged copy.
+/// The repair status of a damaged copy.
 #[derive(Debug, ToSchema)]
 pub struct RepairRow {
-    /// The node.
+    /// The node that holds the copy.
     pub node: String,
-    /// BEGUN, WAITING for running uses to end, or NONE.
+    /// BEGUN, WAITING (jobs still use the copy), or NONE (the copy was already marked as unusable).
     pub state: String,
-    /// Uses that run on it.
+    /// The number of running attempts that use the copy.
     pub uses: u64,
 }
 
-/// A package that is on a node now.
+/// A package that was pulled to a node.
 #[derive(Debug, ToSchema)]
 pub struct Pulled {
     /// The package's name.
     pub name: String,
-    /// Its version.
+    /// The package's version.
     pub version: String,
-    /// Its operation.
+    /// The id of the operation that created the package.
     pub op: String,
-    /// The node.
+    /// The node that now holds the package.
     pub node: String,
-    /// PRESENT.
+    /// Always PRESENT.
     pub status: String,
-    /// Bytes of all files.
+    /// The total size of the files in bytes.
     pub bytes: u64,
-    /// Number of files.
+    /// The number of files.
     pub files: u64,
 }
 
-/// A removal that was begun; with `dry-run` what it would do, and nothing else.
+/// The status of a removal or, with `dry-run`, its preview.
 #[derive(Debug, ToSchema)]
 #[serde(untagged)]
 pub enum Removed {
-    /// Begun, or going on.
+    /// The removal has started or was already in progress.
     Begun(Removal),
-    /// What it would do.
+    /// The effects that the removal would have.
     DryRun(Preview),
 }
 
-/// A removal that was begun.
+/// A removal in progress.
 #[derive(Debug, ToSchema)]
 pub struct Removal {
     /// The package's name.
     pub name: String,
-    /// Its version.
+    /// The package's version.
     pub version: String,
     /// REMOVING or PURGING.
     pub status: UnitState,
-    /// Its operation.
+    /// The id of the operation that created the package.
     pub op: String,
-    /// Who it waits for, in words.
+    /// A readable description of each reference that the removal waits for.
     pub holders: Vec<String>,
-    /// Who it waits for.
+    /// The same references in structured form.
     pub refs: Refs,
 }
 
-/// The packages of a node: the records, joined with its disk.
+/// The packages of a node, from the store's records and from the node's disk.
 #[derive(Debug, ToSchema)]
 pub struct NodePackages {
-    /// The node.
+    /// The node's name.
     pub node: String,
-    /// ALIVE, UNREACHABLE (registered, does not answer), OFFLINE.
+    /// ALIVE, UNREACHABLE (registered but not responding) or OFFLINE.
     pub status: String,
-    /// By name and version.
+    /// The packages, ordered by name and version.
     pub packages: Vec<NodePackage>,
-    /// Why its disk is not known.
+    /// The reason why the node's disk could not be listed.
     #[schema(rename = "disk-error")]
     pub disk_error: Option<String>,
 }
 
-/// What the reconcilers did last.
+/// The recent activity of the reconcilers.
 #[derive(Debug, ToSchema)]
 pub struct Reconcilers {
-    /// A row each.
+    /// One row for each reconciler of each process.
     pub reconcilers: Vec<ReconcilerRow>,
-    /// Processes that did not answer; not there with `local`.
+    /// The processes that did not respond. Absent with `local`.
     #[schema(required = false)]
     pub unreachable: Option<Vec<Unreachable>>,
 }
 
-/// A reconciler of a process.
+/// The status of one reconciler in one process.
 #[derive(Debug, ToSchema)]
 #[schema(rename_all = "kebab-case")]
 pub struct ReconcilerRow {
-    /// Its process; not there with `local`.
+    /// The name of the process. Absent with `local`.
     #[schema(required = false)]
     pub node: Option<String>,
-    /// Its name.
+    /// The reconciler's name, such as `runs`, `placement` or `packages`.
     pub name: String,
-    /// Rounds since the process started.
+    /// The number of rounds since the process started.
     pub rounds: u64,
-    /// When the last one ended, ms since 1970; null before the first.
+    /// The end of the last round, in milliseconds since the Unix epoch. Null before the first round.
     pub last_run: Option<u64>,
-    /// How long it took.
+    /// The duration of the last round in milliseconds.
     pub took_ms: f64,
-    /// The last round that did something.
+    /// The last round that changed something.
     pub last_did: Option<RoundDone>,
-    /// What all rounds since the start did, by kind.
+    /// The number of actions since the process started, by kind.
     pub did: BTreeMap<String, u64>,
-    /// The last error, even if a later round went well.
+    /// The last error. It stays set after later rounds succeed.
     pub last_error: Option<RoundError>,
-    /// Records that something is wrong with, by key, and what. Its rounds go on with all others.
+    /// The records that the reconciler skips, by key, with the error for each. It continues with all other records.
     pub left_aside: BTreeMap<String, String>,
 }
 
-/// What one round did.
+/// The actions of one reconciler round.
 #[derive(Debug, ToSchema)]
 pub struct RoundDone {
-    /// When it ended, ms since 1970.
+    /// The end of the round, in milliseconds since the Unix epoch.
     pub at: u64,
-    /// How many of each kind.
+    /// The number of actions, by kind.
     pub counts: BTreeMap<String, u64>,
 }
 
 /// An error of a reconciler.
 #[derive(Debug, ToSchema)]
 pub struct RoundError {
-    /// When, ms since 1970.
+    /// The time of the error, in milliseconds since the Unix epoch.
     pub at: u64,
-    /// In words.
+    /// The error message.
     pub text: String,
 }
 
-/// A process that did not answer.
+/// A process that did not respond.
 #[derive(Debug, ToSchema)]
 pub struct Unreachable {
-    /// Its name.
+    /// The name of the process.
     pub node: String,
     /// `dispatcher` or `server`.
     pub role: String,
-    /// Why.
+    /// The error of the request to the process.
     pub error: String,
 }
 
-/// Dispatchers and JobMaster processes.
+/// A list of dispatchers and JobMaster processes.
 #[derive(Debug, ToSchema)]
 pub struct Nodes {
-    /// Those that live.
+    /// The processes that hold a lease.
     pub nodes: Vec<NodeRow>,
 }
 
-/// A live process.
+/// A live dispatcher or JobMaster process.
 #[derive(Debug, ToSchema)]
 #[schema(rename_all = "kebab-case")]
 pub struct NodeRow {
-    /// Its name.
+    /// The process's `node.name`.
     pub node: String,
-    /// `dispatcher`, `jobmaster`.
+    /// `dispatcher`, `jobmaster` or both.
     pub roles: Vec<String>,
     /// Always true.
     pub alive: bool,
-    /// Whether an operator drains it: it gets no more jobs.
+    /// Whether the node is drained and so gets no new jobs.
     pub draining: bool,
-    /// Its registration.
+    /// The store revision at which the process registered. It increases with each registration.
     pub incarnation: i64,
-    /// HOST:PORT of its REST front.
+    /// The `HOST:PORT` of a dispatcher's REST API.
     pub rest_address: Option<String>,
-    /// Base URL of its REST API, with the scheme.
+    /// The base URL of a dispatcher's REST API, with the scheme.
     pub rest_url: Option<String>,
-    /// HOST:PORT of its node API.
+    /// The `HOST:PORT` of a server node's node API.
     pub node_address: Option<String>,
-    /// How much parallelism it takes.
+    /// The node's number of slots.
     pub slots: u64,
-    /// How much of it is free.
+    /// The number of free slots.
     pub free_slots: u64,
-    /// Its program's version.
+    /// The Metastore version that the process runs.
     pub version: String,
-    /// Features that jobs and packages can require. Processes of earlier releases have none.
+    /// The features that jobs and packages can require. Processes of earlier releases have none.
     pub capabilities: Vec<String>,
-    /// The Java it found.
+    /// The Java installation that the node found.
     pub java: Option<String>,
-    /// `jobmanager.jobmaster.single.enable` of a dispatcher.
+    /// A dispatcher's `jobmanager.jobmaster.single.enable`.
     pub single_enable: Option<bool>,
-    /// Milliseconds since the epoch.
+    /// The start time of the process, in milliseconds since the Unix epoch.
     pub started_at: u64,
 }

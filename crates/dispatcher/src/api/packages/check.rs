@@ -29,7 +29,7 @@ use crate::limits::{CHECK_ANSWER, CHECK_BYTES_PER_SECOND, CHECK_LONGEST};
 use crate::params::{flag_of, parameters_of, timeout_of};
 use crate::state::AppState;
 
-/// One finding. A copy that is as it should be is one row with file `*`.
+/// A finding for one file on one node. An intact copy has a single row with the file `*`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 struct Row {
     node: String,
@@ -39,28 +39,31 @@ struct Row {
     detail: Option<String>,
 }
 
-/// A node that has a row of the package.
+/// A node that has a record of a copy of the package.
 struct Holder {
     node: String,
-    /// Where it is asked; none if it is not alive.
+    /// The node's address, or `None` if it is down.
     address: Option<String>,
-    /// What its row says, unless PRESENT.
-    says: Option<String>,
+    /// The recorded state of the copy, unless it is PRESENT.
+    recorded_state: Option<String>,
 }
 
-/// What one node answered.
+/// The findings of one node.
 struct NodeReport {
     rows: Vec<Row>,
     repair: Option<Value>,
 }
 
-/// `POST /icp/:name/:version/check[?repair=true][&timeout_ms=N]`.
+/// Verifies a package's checksums on every node.
+///
+/// Each node with a copy hashes all of its files and compares them with the manifest. Nothing is changed without
+/// `repair`.
 #[utoipa::path(post, path = "/icp/{name}/{version}/check", tag = "packages", operation_id = "icp_check",
     params(UnitPath, ("repair" = Option<bool>, Query, description = "Replace damaged copies"),
-        ("timeout_ms" = Option<u64>, Query, description = "How long a node may take")),
-    responses((status = 200, description = "What every copy is like", body = Checked),
-        (status = 404, description = "There is none", body = Refused),
-        (status = 409, description = "UNIT_NOT_READY, CHANGED_DURING_CHECK", body = Refused)))]
+        ("timeout_ms" = Option<u64>, Query, description = "The timeout for each node. Defaults to 30 seconds plus one second for every 16 MiB")),
+    responses((status = 200, description = "The findings for each copy", body = Checked),
+        (status = 404, description = "The package does not exist", body = Refused),
+        (status = 409, description = "UNIT_NOT_READY or CHANGED_DURING_CHECK", body = Refused)))]
 pub async fn check(
     State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
@@ -69,22 +72,22 @@ pub async fn check(
     let unit = UnitId::new(&name, &version)?;
     let query = parameters_of(&request, &["repair", "timeout_ms"])?;
     let repair = flag_of(&query, "repair")?;
-    let asked_limit = timeout_of(&query)?;
+    let requested_limit = timeout_of(&query)?;
     let before = app.fresh(Scope::package(&unit)).await?;
     let package = ready_package(&before, &unit)?;
     let Some(found) = before.get(&UnitKey::new(&unit))? else {
         return Err(Refusal::not_found(format!("there is no package {unit}")).into());
     };
-    let limit = asked_limit.unwrap_or_else(|| time_for(found.bytes));
+    let limit = requested_limit.unwrap_or_else(|| default_timeout(found.bytes));
     let holders = holders(&before, &unit, &package.op)?;
-    let asked = holders.iter().map(|holder| ask(&app, &unit, &package.op, holder, repair, limit));
-    let answers = join_all(asked).await;
+    let requests = holders.iter().map(|holder| verify_copy(&app, &unit, &package.op, holder, repair, limit));
+    let reports = join_all(requests).await;
     let after = app.fresh(Scope::package(&unit)).await?;
     unchanged(&unit, &found, after.get(&UnitKey::new(&unit))?.as_ref())?;
-    let repairs: Vec<&Value> = answers.iter().filter_map(|answer| answer.repair.as_ref()).collect();
-    let rows: Vec<&Row> = answers.iter().flat_map(|answer| &answer.rows).collect();
+    let repairs: Vec<&Value> = reports.iter().filter_map(|response| response.repair.as_ref()).collect();
+    let rows: Vec<&Row> = reports.iter().flat_map(|response| &response.rows).collect();
     let clean = !rows.is_empty() && rows.iter().all(|row| row.state == "OK");
-    tracing::info!(package = %unit, clean, nodes = holders.len(), repair, "checked");
+    tracing::info!(package = %unit, clean, nodes = holders.len(), repair, "verified the package's copies");
     let mut body = json!({
         "name": name, "version": version, "op": package.op, "digest": found.manifest, "files": found.files,
         "bytes": found.bytes, "clean": clean, "rows": rows,
@@ -95,8 +98,8 @@ pub async fn check(
     Ok(respond::ok(&body))
 }
 
-/// So long a node may read so many bytes.
-fn time_for(bytes: u64) -> Duration {
+/// Returns the default timeout for a node to verify a package of this size.
+fn default_timeout(bytes: u64) -> Duration {
     (CHECK_ANSWER + Duration::from_secs(bytes / CHECK_BYTES_PER_SECOND)).min(CHECK_LONGEST)
 }
 
@@ -108,24 +111,24 @@ fn holders(view: &View, unit: &UnitId, op: &str) -> Result<Vec<Holder>, Refusal>
         }
         let address = view.readable(&NodeKey::new(&key.node))?.and_then(|node| node.value.node_address);
         let state = serde_json::to_value(copy.state).ok().and_then(|word| word.as_str().map(str::to_owned));
-        let says = state.filter(|word| word != "PRESENT");
-        holders.push(Holder { node: key.node, address, says });
+        let recorded_state = state.filter(|word| word != "PRESENT");
+        holders.push(Holder { node: key.node, address, recorded_state });
     }
     Ok(holders)
 }
 
-/// Still the package that was asked about, and READY.
+/// Fails if the package was replaced or removed during the check.
 fn unchanged(unit: &UnitId, before: &Unit, after: Option<&Stored<Unit>>) -> Result<(), Refusal> {
-    let how = match after {
-        Some(after) if after.op != before.op => "it is another package by now",
-        Some(after) if after.state != before.state => "it is being removed by now",
+    let change = match after {
+        Some(after) if after.op != before.op => "it was replaced",
+        Some(after) if after.state != before.state => "it is being removed",
         Some(_) => return Ok(()),
-        None => "it is gone by now",
+        None => "it was removed",
     };
-    Err(Refusal::new(Class::ChangedDuringCheck, format!("{unit} changed while it was checked: {how}")))
+    Err(Refusal::new(Class::ChangedDuringCheck, format!("{unit} changed during the check: {change}")))
 }
 
-async fn ask(
+async fn verify_copy(
     app: &AppState,
     unit: &UnitId,
     op: &str,
@@ -141,18 +144,23 @@ async fn ask(
     };
     let (name, version) = (encode_segment(&unit.name), encode_segment(&unit.version));
     let path = format!("/packages/{name}/{version}/verify?op={}&repair={repair}", encode_value(op));
-    let answer = match app.nodes.post(address, &path, limit).await {
-        Ok(answer) if answer.status == StatusCode::OK => answer.body,
-        Ok(answer) => {
-            let text = answer.body["errors"][0].as_str().map(str::to_owned);
-            let text = text.unwrap_or_else(|| answer.body.to_string());
-            return only(whole("UNREACHABLE", Some(format!("it says {}: {text}", answer.status.as_u16()))));
+    let response = match app.nodes.post(address, &path, limit).await {
+        Ok(response) if response.status == StatusCode::OK => response.body,
+        Ok(response) => {
+            let text = response.body["errors"][0].as_str().map(str::to_owned);
+            let text = text.unwrap_or_else(|| response.body.to_string());
+            return only(whole(
+                "UNREACHABLE",
+                Some(format!("the node responded with {}: {text}", response.status.as_u16())),
+            ));
         }
         Err(error) => return only(whole("UNREACHABLE", Some(error.to_string()))),
     };
-    let verified: Verified = match serde_json::from_value(answer) {
+    let verified: Verified = match serde_json::from_value(response) {
         Ok(verified) => verified,
-        Err(error) => return only(whole("UNREACHABLE", Some(format!("its answer makes no sense: {error}")))),
+        Err(error) => {
+            return only(whole("UNREACHABLE", Some(format!("failed to parse the node's response: {error}"))));
+        }
     };
     let mut rows: Vec<Row> = verified
         .rows
@@ -167,14 +175,14 @@ async fn ask(
     if verified.left_off > 0
         && let Some(last) = rows.last()
     {
-        rows.push(whole(last.state, Some(format!("and {} files more", verified.left_off))));
+        rows.push(whole(last.state, Some(format!("and {} more files", verified.left_off))));
     }
     if rows.is_empty() {
         rows.push(whole("OK", None));
     }
-    if let Some(says) = &holder.says {
+    if let Some(recorded_state) = &holder.recorded_state {
         rows.iter_mut().filter(|row| row.file == WHOLE).for_each(|row| {
-            row.detail = Some(format!("its record says {says}"));
+            row.detail = Some(format!("the copy is recorded as {recorded_state}"));
         });
     }
     let repair = verified

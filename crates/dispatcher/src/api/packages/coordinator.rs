@@ -14,17 +14,18 @@ use crate::error::ApiError;
 use crate::services::holders::{holders_in, warn_if_under_replicated};
 use crate::state::AppState;
 
-/// A live server node that answers: a body can be sent only once.
+/// Returns the address of a server node that responds to a probe. The probe is needed because a streamed body cannot be
+/// retried.
 pub async fn reachable_server(app: &AppState) -> Result<String, ApiError> {
     let mut last = error::no_server_node();
     for (_, node) in app.live_servers().await? {
         let Some(address) = node.value.node_address else { continue };
         match app.nodes.pass_get(&address, "/livez").await {
-            Ok(answer) if answer.status().is_success() => return Ok(address),
-            Ok(answer) => {
+            Ok(reply) if reply.status().is_success() => return Ok(address),
+            Ok(reply) => {
                 last = RestError::new(
                     StatusCode::BAD_GATEWAY,
-                    format!("node {address} says {}", answer.status()),
+                    format!("node {address} responded with {}", reply.status()),
                 )
             }
             Err(error) => last = error.into(),
@@ -33,16 +34,17 @@ pub async fn reachable_server(app: &AppState) -> Result<String, ApiError> {
     Err(last.into())
 }
 
-/// A coordinator's answer to a create. Of a package that is READY on fewer than two live nodes a `Warning` says so.
-pub fn created(unit: &UnitId, answer: &NodeResponse) -> Response {
-    let response = respond::json(answer.status, &answer.body);
-    match answer.status {
-        StatusCode::OK => warn_if_under_replicated(response, &unit.to_string(), &holders_in(&answer.body)),
+/// Relays the coordinator's response to a create. Adds a `Warning` if the package is READY on fewer than two live
+/// nodes.
+pub fn created(unit: &UnitId, reply: &NodeResponse) -> Response {
+    let response = respond::json(reply.status, &reply.body);
+    match reply.status {
+        StatusCode::OK => warn_if_under_replicated(response, &unit.to_string(), &holders_in(&reply.body)),
         _ => response,
     }
 }
 
-/// `PUT /icp/:name/:version` with a list of files as JSON.
+/// Starts a create from a JSON file list, for `PUT /icp/:name/:version`.
 pub async fn begin(
     app: &AppState,
     unit: &UnitId,
@@ -51,18 +53,18 @@ pub async fn begin(
 ) -> Result<Response, ApiError> {
     let list = text_body(request, MAX_FILE_LIST_BYTES, "the list of files").await?.into();
     let address = reachable_server(app).await?;
-    let answer = app.nodes.post_json(&address, &format!("{}?{passed}", path_of(unit)), list).await;
-    let answer = answer.map_err(|error| unknown(&error, unit))?;
-    Ok(created(unit, &answer))
+    let reply = app.nodes.post_json(&address, &format!("{}?{passed}", path_of(unit)), list).await;
+    let reply = reply.map_err(|error| unknown(&error, unit))?;
+    Ok(created(unit, &reply))
 }
 
-/// A node that was asked to change something and did not answer.
+/// Returns the 502 for a change that a node did not respond to, whose outcome is unknown.
 pub fn unknown(error: &NodeError, unit: &UnitId) -> RestError {
-    let ask = format!("{error}; it may go on: ask GET /icp/{}/{}", unit.name, unit.version);
-    RestError::new(StatusCode::BAD_GATEWAY, ask)
+    let text = format!("{error}; outcome unknown: check GET /icp/{}/{}", unit.name, unit.version);
+    RestError::new(StatusCode::BAD_GATEWAY, text)
 }
 
-/// The package on the node API.
+/// Returns the package's path in the node API.
 pub fn path_of(unit: &UnitId) -> String {
     format!("/packages/{}/{}", encode_segment(&unit.name), encode_segment(&unit.version))
 }

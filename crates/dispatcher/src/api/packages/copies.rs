@@ -20,11 +20,11 @@ use crate::limits::{DEPLOY_DEADLINE, NODE_ANSWER};
 use crate::params::{parameters_of, stale_of, timeout_of};
 use crate::state::AppState;
 
-/// `GET /icp/:name/:version/refs`: every run, job and node that holds the package.
+/// Lists the runs, jobs and nodes that hold a package.
 #[utoipa::path(get, path = "/icp/{name}/{version}/refs", tag = "packages", operation_id = "icp_refs",
-    params(UnitPath, ("stale" = Option<bool>, Query, description = "Take the answer of any replica, which may lag")),
-    responses((status = 200, description = "Who holds it", body = Refs),
-        (status = 404, description = "There is none", body = Refused)))]
+    params(UnitPath, ("stale" = Option<bool>, Query, description = "Allow any replica to serve the read, which may return stale data")),
+    responses((status = 200, description = "The package's references", body = Refs),
+        (status = 404, description = "The package does not exist", body = Refused)))]
 pub async fn refs(
     State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
@@ -36,15 +36,17 @@ pub async fn refs(
     Ok(respond::ok(&plan_refs(&view, &unit)?))
 }
 
-/// `POST /icp/:name/:version/pull?node=NODE[&timeout_ms=N]`: brings the package to a node.
+/// Copies a package to a node.
+///
+/// The request returns when the node has fetched and verified all files.
 #[utoipa::path(post, path = "/icp/{name}/{version}/pull", tag = "packages", operation_id = "icp_pull",
-    params(UnitPath, ("node" = String, Query, description = "The server node to bring it to"),
-        ("timeout_ms" = Option<u64>, Query, description = "How long it may take; 5 minutes by default")),
-    responses((status = 200, description = "It is there", body = Pulled),
-        (status = 404, description = "No such package or node", body = Refused),
-        (status = 409, description = "UNIT_NOT_READY, OCCUPIED", body = Refused),
-        (status = 502, description = "NO_SOURCE, and what each node said", body = Refused),
-        (status = 504, description = "TIMEOUT: the node goes on by itself", body = Refused)))]
+    params(UnitPath, ("node" = String, Query, description = "The server node that fetches the package"),
+        ("timeout_ms" = Option<u64>, Query, description = "The timeout in milliseconds. Defaults to 5 minutes")),
+    responses((status = 200, description = "The node holds the package", body = Pulled),
+        (status = 404, description = "The package or the node does not exist", body = Refused),
+        (status = 409, description = "UNIT_NOT_READY or OCCUPIED", body = Refused),
+        (status = 502, description = "NO_SOURCE: no live node could provide the files", body = Refused),
+        (status = 504, description = "TIMEOUT: the node continues the transfer in the background", body = Refused)))]
 pub async fn pull(
     State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
@@ -55,7 +57,7 @@ pub async fn pull(
     let limit = timeout_of(&query)?.unwrap_or(DEPLOY_DEADLINE);
     let view = app.fresh(Scope::nodes().and_key(&UnitKey::new(&unit))).await?;
     let Some(node) = query.non_empty("node") else {
-        let text = format!("node is missing: the node to bring {unit} to; {}", servers_line(&view)?);
+        let text = format!("node is required: name the node to pull {unit} to; {}", servers_line(&view)?);
         return Err(RestError::new(StatusCode::BAD_REQUEST, text).into());
     };
     let address = server_address(&view, node)?;
@@ -66,12 +68,12 @@ pub async fn pull(
         encode_segment(&unit.version),
         limit.as_millis()
     );
-    let answer = app.nodes.post(&address, &path, limit + NODE_ANSWER).await.map_err(|error| {
-        let ask = format!("node {node}: {error}; it may go on: ask GET /nodes/{node}/icp");
-        RestError::new(StatusCode::BAD_GATEWAY, ask)
+    let response = app.nodes.post(&address, &path, limit + NODE_ANSWER).await.map_err(|error| {
+        let text = format!("node {node}: {error}; outcome unknown: check GET /nodes/{node}/icp");
+        RestError::new(StatusCode::BAD_GATEWAY, text)
     })?;
-    tracing::info!(package = %unit, node, status = answer.status.as_u16(), "pulled");
-    Ok(respond::json(answer.status, &answer.body))
+    tracing::info!(package = %unit, node, status = response.status.as_u16(), "package pull ended");
+    Ok(respond::json(response.status, &response.body))
 }
 
 /// Rejects a pull to a node that cannot store the package's file modes. The node itself would blame the manifest.
@@ -89,7 +91,7 @@ fn check_supports_modes(view: &View, unit: &UnitId, node: &str) -> Result<(), Re
     Ok(())
 }
 
-/// Where a live server node is asked.
+/// Returns the address of a live server node.
 fn server_address(view: &View, name: &str) -> Result<String, ApiError> {
     check_node(name)?;
     let Some(node) = view.get(&NodeKey { node: name.to_owned() })? else {
@@ -99,17 +101,19 @@ fn server_address(view: &View, name: &str) -> Result<String, ApiError> {
     match node.value.node_address.clone() {
         Some(address) if node.is_server() => Ok(address),
         _ => {
-            let text = format!("{name} is no server node, it holds no packages; {}", servers_line(view)?);
+            let text = format!("{name} is not a server node and holds no packages; {}", servers_line(view)?);
             Err(RestError::new(StatusCode::BAD_REQUEST, text).into())
         }
     }
 }
 
-/// `GET /nodes/:node/icp`: what the records say of a node, joined with what the node finds on its disk.
+/// Lists the packages on a node.
+///
+/// The response compares the store's records with the node's disk. `drift` marks each package for which they disagree.
 #[utoipa::path(get, path = "/nodes/{node}/icp", tag = "nodes", operation_id = "node_icp",
-    params(("node" = String, Path, description = "The node"), ("stale" = Option<bool>, Query, description = "Take the answer of any replica, which may lag")),
-    responses((status = 200, description = "Its packages", body = NodePackages),
-        (status = 404, description = "No such node", body = Refused)))]
+    params(("node" = String, Path, description = "The node's name"), ("stale" = Option<bool>, Query, description = "Allow any replica to serve the read, which may return stale data")),
+    responses((status = 200, description = "The node's packages", body = NodePackages),
+        (status = 404, description = "The node does not exist", body = Refused)))]
 pub async fn on_node(
     State(app): State<AppState>,
     Path(node): Path<String>,
@@ -123,10 +127,10 @@ pub async fn on_node(
         None => ("OFFLINE", None, Some("the node is not alive".to_owned())),
         Some(_) => match disk_of(&app, &server_address(&view, &node)?).await {
             Ok(disk) => ("ALIVE", Some(disk), None),
-            Err(why) => ("UNREACHABLE", None, Some(why)),
+            Err(reason) => ("UNREACHABLE", None, Some(reason)),
         },
     };
-    // What the node did while it was asked is in the records by now: no drift is told that is none.
+    // Read the records again, so that changes made during the request to the node are not reported as drift.
     let view = match disk {
         Some(_) => app.view(Scope::packages(), freshness).await?,
         None => view,
@@ -139,7 +143,7 @@ pub async fn on_node(
         if let Some((row, damage)) = row.filter(|row| row.status == Some("PRESENT") && !row.drift).zip(damage)
         {
             (row.drift, row.why) =
-                (true, Some(format!("the record says PRESENT, but the copy is damaged: {damage}")));
+                (true, Some(format!("the copy is recorded as PRESENT, but is damaged: {damage}")));
         }
     }
     if status == "OFFLINE" && packages.is_empty() {
@@ -156,17 +160,15 @@ pub async fn on_node(
 struct Listed {
     #[serde(flatten)]
     package: OnDisk,
-    /// What the node's quick check found.
+    /// The damage that the node's quick check found.
     damage: Option<String>,
 }
 
-/// What a node finds on its disk.
+/// Lists the packages on a node's disk.
 async fn disk_of(app: &AppState, address: &str) -> Result<Vec<Listed>, String> {
     let listed: Value = app.nodes.get_json(address, "/packages").await.map_err(|error| error.to_string())?;
     serde_json::from_value(listed).map_err(|error| {
-        format!(
-            "the answer of node {address} makes no sense: {error}; it is of another version of this program"
-        )
+        format!("failed to parse the response of node {address}: {error}; it may run a different version")
     })
 }
 

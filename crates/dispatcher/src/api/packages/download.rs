@@ -11,16 +11,18 @@ use crate::params::parameters_of;
 use crate::services::download::file_of;
 use crate::state::AppState;
 
-/// The handler. `Range: bytes=N-` goes on where a broken connection was.
+/// Downloads one file of a package.
+///
+/// Send `Range: bytes=N-` to resume an interrupted download.
 #[utoipa::path(get, path = "/icp/{name}/{version}/files/{digest}", tag = "packages", operation_id = "icp_file",
-    params(UnitPath, ("digest" = String, Path, description = "The file's hash, as the manifest has it"),
-        ("range" = Option<String>, Header, description = "`bytes=N-`: from that byte on")),
-    responses((status = 200, description = "The bytes", content_type = "application/octet-stream", body = Vec<u8>),
-        (status = 206, description = "The rest", content_type = "application/octet-stream", body = Vec<u8>),
-        (status = 404, description = "No such package, or no such file in it", body = Refused),
+    params(UnitPath, ("digest" = String, Path, description = "The file's BLAKE3 hash from the manifest"),
+        ("range" = Option<String>, Header, description = "`bytes=N-` starts the download at offset N")),
+    responses((status = 200, description = "The file's content", content_type = "application/octet-stream", body = Vec<u8>),
+        (status = 206, description = "The file's content from the requested offset", content_type = "application/octet-stream", body = Vec<u8>),
+        (status = 404, description = "The package does not exist or does not contain the file", body = Refused),
         (status = 409, description = "UNIT_NOT_READY", body = Refused),
-        (status = 416, description = "It has fewer bytes", body = Refused),
-        (status = 502, description = "No live node gave it, and what each said", body = Refused)))]
+        (status = 416, description = "RANGE: the offset is beyond the end of the file", body = Refused),
+        (status = 502, description = "No live node could provide the file", body = Refused)))]
 pub async fn file(
     State(app): State<AppState>,
     Path((name, version, digest)): Path<(String, String, String)>,

@@ -26,23 +26,26 @@ use crate::error::{ApiError, not_owner, of_failure};
 use crate::params::{actor_of, flag_of, parameters_of, stale_of};
 use crate::state::AppState;
 
-/// Parameters that are passed on to the coordinator.
+/// The query parameters of a create. They are forwarded to the coordinator.
 const CREATE_PARAMETERS: &[&str] = &["nodes", "timeout_ms", "request", "private"];
 
-/// `PUT /icp/:name/:version`: the body goes on to the coordinator as it comes.
+/// Creates a package.
+///
+/// Send the files as a multipart form, or send their list as JSON and then upload the missing ones. Repeating a create
+/// with the same content verifies and repairs the package's copies.
 #[utoipa::path(put, path = "/icp/{name}/{version}", tag = "packages", operation_id = "icp_create",
     params(UnitPath,
-        ("nodes" = Option<String>, Query, description = "`all` (default), `majority`, or names parted by commas"),
-        ("timeout_ms" = Option<u64>, Query, description = "How long it may take; 5 minutes by default"),
-        ("request" = Option<String>, Query, description = "Names the request: the same one again is the same create"),
-        ("private" = Option<bool>, Query, description = "For runs alone: it goes when no job needs it any more")),
+        ("nodes" = Option<String>, Query, description = "The nodes that must hold the package: `all` (default), `majority`, or comma-separated names"),
+        ("timeout_ms" = Option<u64>, Query, description = "The timeout in milliseconds. Defaults to 5 minutes"),
+        ("request" = Option<String>, Query, description = "An idempotency key: a retry with the same key refers to the same create"),
+        ("private" = Option<bool>, Query, description = "Remove the package automatically once no job uses it")),
     request_body(content((FilesForm = "multipart/form-data"), (FileListWithModes = "application/json"))),
-    responses((status = 200, description = "READY. If it existed with the same content, its copies were verified and repaired", body = PackageStatus),
-        (status = 202, description = "Of a list: send what is missing", body = Begun),
-        (status = 400, description = "A path that could leave the package, a bad name, a limit, a broken body", body = Refused),
-        (status = 409, description = "EXISTS with other content, IN_PROGRESS or REMOVING. UNIT_NOT_READY: it exists, but no intact copy is left; send the files as a form", body = Refused),
-        (status = 503, description = "No server node is alive", body = Refused),
-        (status = 507, description = "A disk is full: undone on every node", body = Refused)))]
+    responses((status = 200, description = "The package is READY. If it already existed with the same content, its copies were verified and repaired", body = PackageStatus),
+        (status = 202, description = "The file list was accepted; upload the files in `missing`", body = Begun),
+        (status = 400, description = "An invalid name, version or path, an exceeded limit, or a malformed body", body = Refused),
+        (status = 409, description = "EXISTS (with different content), IN_PROGRESS, REMOVING or NAME_CASE. UNIT_NOT_READY: the package exists but has no intact copy; send the files as a form", body = Refused),
+        (status = 503, description = "No server node is available, or the outcome is unknown", body = Refused),
+        (status = 507, description = "ENOSPC: a node's disk is full, and the create was rolled back on every node", body = Refused)))]
 pub async fn create(
     State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
@@ -64,32 +67,32 @@ pub async fn create(
         return coordinator::begin(&app, &unit, &passed, request).await;
     }
     if !is_multipart(&request) {
-        let text = "send the files as multipart/form-data, a part's file name being its path in the package, or \
-                    their list as application/json";
+        let text = "unsupported content type; send the files as multipart/form-data with each file's path as its file \
+         name, or send the file list as application/json";
         return Err(RestError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, text).into());
     }
     let address = reachable_server(&app).await?;
     let path = format!("{}?{passed}", coordinator::path_of(&unit));
-    let answer = app.nodes.put_body(&address, &path, request).await.map_err(|error| match error {
+    let response = app.nodes.put_body(&address, &path, request).await.map_err(|error| match error {
         ForwardError::Node(error) => coordinator::unknown(&error, &unit),
         ForwardError::Body(_) => error.into(),
     })?;
-    Ok(created(&unit, &answer))
+    Ok(created(&unit, &response))
 }
 
-/// `GET /icp`.
-#[utoipa::path(get, path = "/icp", tag = "packages", operation_id = "icp_list", params(("stale" = Option<bool>, Query, description = "Take the answer of any replica, which may lag")),
-    responses((status = 200, description = "Every package", body = Packages)))]
+/// Lists all packages.
+#[utoipa::path(get, path = "/icp", tag = "packages", operation_id = "icp_list", params(("stale" = Option<bool>, Query, description = "Allow any replica to serve the read, which may return stale data")),
+    responses((status = 200, description = "The status of every package", body = Packages)))]
 pub async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
     let view = app.view(Scope::packages(), freshness).await?;
     Ok(respond::ok(&json!({ "packages": describe_all(&view, &packages(&view)?)? })))
 }
 
-/// `GET /icp/:name`.
+/// Lists the versions of a package.
 #[utoipa::path(get, path = "/icp/{name}", tag = "packages", operation_id = "icp_versions",
-    params(("name" = String, Path, description = "The name"), ("stale" = Option<bool>, Query, description = "Take the answer of any replica, which may lag")),
-    responses((status = 200, description = "Every version of the name", body = Packages)))]
+    params(("name" = String, Path, description = "The package name"), ("stale" = Option<bool>, Query, description = "Allow any replica to serve the read, which may return stale data")),
+    responses((status = 200, description = "The status of every version", body = Packages)))]
 pub async fn versions(
     State(app): State<AppState>,
     Path(name): Path<String>,
@@ -101,11 +104,11 @@ pub async fn versions(
     Ok(respond::ok(&json!({ "packages": describe_all(&view, &versions_status(&view, &name)?)? })))
 }
 
-/// `GET /icp/:name/:version`.
+/// Returns the status of a package.
 #[utoipa::path(get, path = "/icp/{name}/{version}", tag = "packages", operation_id = "icp_status",
-    params(UnitPath, ("stale" = Option<bool>, Query, description = "Take the answer of any replica, which may lag")),
-    responses((status = 200, description = "The package on every node", body = PackageStatus),
-        (status = 404, description = "There is none", body = Refused)))]
+    params(UnitPath, ("stale" = Option<bool>, Query, description = "Allow any replica to serve the read, which may return stale data")),
+    responses((status = 200, description = "The package's status, with the state of its copy on each node", body = PackageStatus),
+        (status = 404, description = "The package does not exist", body = Refused)))]
 pub async fn status(
     State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
@@ -131,16 +134,18 @@ fn describe_all(view: &View, packages: &[PackageStatus]) -> Result<Vec<Value>, R
     packages.iter().map(|package| describe(view, package)).collect()
 }
 
-/// `DELETE /icp/:name/:version?mode=safe|force[&op=OP][&dry-run=true]`: answers at once; `holders` says what a safe
-/// removal waits for, `refs` the same in detail. A dry run says what would happen and changes nothing.
+/// Removes a package.
+///
+/// The request returns immediately, and the removal continues in the background. `holders` and `refs` list what a safe
+/// removal waits for.
 #[utoipa::path(delete, path = "/icp/{name}/{version}", tag = "packages", operation_id = "icp_remove",
     params(UnitPath,
-        ("mode" = Option<String>, Query, description = "`safe` (default): waits for jobs and uses; `force`: ends them"),
-        ("op" = Option<String>, Query, description = "Only if it is still of this operation"),
-        ("dry-run" = Option<bool>, Query, description = "Only says what would happen")),
-    responses((status = 200, description = "It goes as soon as nobody holds it", body = Removed),
-        (status = 404, description = "There is none", body = Refused),
-        (status = 409, description = "IN_PROGRESS, or of another operation", body = Refused)))]
+        ("mode" = Option<String>, Query, description = "`safe` (default) waits for the jobs that use the package; `force` ends them"),
+        ("op" = Option<String>, Query, description = "Remove the package only if this operation created it"),
+        ("dry-run" = Option<bool>, Query, description = "Report the effects without changing anything")),
+    responses((status = 200, description = "The removal has started, or its preview with `dry-run`", body = Removed),
+        (status = 404, description = "The package does not exist", body = Refused),
+        (status = 409, description = "IN_PROGRESS, or `op` does not match", body = Refused)))]
 pub async fn remove(
     State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
@@ -166,7 +171,7 @@ pub async fn remove(
         let view = app.fresh(Scope::package(&unit)).await?;
         return Ok(respond::ok(&preview(&view, &intent, forced)?));
     }
-    let ask = format!("GET /icp/{name}/{version}");
+    let status_route = format!("GET /icp/{name}/{version}");
     let (actor, key) = (actor_of(&request), UnitKey::new(&unit));
     if intent.op.is_none() {
         let salvaged = app
@@ -175,10 +180,10 @@ pub async fn remove(
                 salvage_package(view, &unit)
             })
             .await;
-        salvaged.map_err(|failure| of_failure(failure, &ask))?;
+        salvaged.map_err(|failure| of_failure(failure, &status_route))?;
     }
     let removal = if forced {
-        // A create that is forced away settles its request too.
+        // Force-removing a package that is being created also records the outcome of its create request.
         let view = app.fresh(Scope::package(&unit)).await?;
         actor.check_force_remove(&view, &unit).map_err(not_owner)?;
         let found = view.get(&key)?;
@@ -192,8 +197,8 @@ pub async fn remove(
         })
         .await
     };
-    let removal = removal.map_err(|failure| of_failure(failure, &ask))?.answer;
-    tracing::info!(package = %unit, forced, "package is being removed");
+    let removal = removal.map_err(|failure| of_failure(failure, &status_route))?.answer;
+    tracing::info!(package = %unit, forced, "package removal started");
     Ok(respond::ok(&json!({
         "name": name, "version": version, "status": removal.state, "op": removal.op,
         "holders": removal.refs.holders(), "refs": removal.refs,

@@ -19,21 +19,23 @@ use crate::limits::DEPLOY_DEADLINE;
 use crate::params::{actor_of, parameters_of};
 use crate::state::AppState;
 
-/// Parameters that are passed on to the coordinator.
+/// The query parameters of a register. They are forwarded to the coordinator.
 const PARAMETERS: &[&str] = &["nodes", "from", "expect", "timeout_ms"];
-/// What a coordinator needs beyond the time it may take: the undoing.
-const UNDOING: Duration = Duration::from_secs(10);
+/// The time that a coordinator may need after its timeout to roll back.
+const ROLLBACK_TIME: Duration = Duration::from_secs(10);
 
-/// The handler.
+/// Creates a package from files that are already on the nodes.
+///
+/// Each node hashes its files. The package becomes READY only if they are identical on all of the nodes.
 #[utoipa::path(post, path = "/icp/{name}/{version}/register", tag = "packages", operation_id = "icp_register",
     params(UnitPath,
-        ("nodes" = Option<String>, Query, description = "`all` (default: every live server node), or names parted by commas"),
-        ("from" = Option<String>, Query, description = "An allowed directory on each node; else the package's place"),
-        ("expect" = Option<String>, Query, description = "Digest of the list that the files must have"),
-        ("timeout_ms" = Option<u64>, Query, description = "How long it may take; 5 minutes by default")),
-    responses((status = 200, description = "READY", body = Registered),
-        (status = 404, description = "CONTENT_MISSING: no node has a file", body = Refused),
-        (status = 409, description = "NOT_EQUAL, with rows; EXISTS, IN_PROGRESS, REMOVING", body = Refused)))]
+        ("nodes" = Option<String>, Query, description = "The nodes that have the files: `all` live server nodes (default), or comma-separated names"),
+        ("from" = Option<String>, Query, description = "A directory under `icp.register-from` to copy the files from. Defaults to using the files in `<work-dir>/icp/NAME/VERSION` in place"),
+        ("expect" = Option<String>, Query, description = "The manifest digest that the files must have"),
+        ("timeout_ms" = Option<u64>, Query, description = "The timeout in milliseconds. Defaults to 5 minutes")),
+    responses((status = 200, description = "The package is READY", body = Registered),
+        (status = 404, description = "CONTENT_MISSING: no node has any file", body = Refused),
+        (status = 409, description = "NOT_EQUAL or UNUSABLE, with `rows`; EXISTS, IN_PROGRESS or REMOVING", body = Refused)))]
 pub async fn register(
     State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
@@ -58,13 +60,13 @@ pub async fn register(
     let mut last = error::no_server_node();
     for (_, node) in app.live_servers().await? {
         let Some(address) = node.value.node_address else { continue };
-        match app.nodes.post_register(&address, &unit, &passed, within.saturating_add(UNDOING)).await {
-            Ok(answer) => return Ok(respond::json(answer.status, &answer.body)),
-            // Nothing was begun there.
+        match app.nodes.post_register(&address, &unit, &passed, within.saturating_add(ROLLBACK_TIME)).await {
+            Ok(response) => return Ok(respond::json(response.status, &response.body)),
+            // The request was not sent, so it is safe to try the next node.
             Err(error @ NodeError::NotReached { .. }) => last = error.into(),
             Err(error @ NodeError::Lost { .. }) => {
-                let ask = format!("{error}; it may go on: ask GET /icp/{name}/{version}");
-                return Err(RestError::new(StatusCode::BAD_GATEWAY, ask).into());
+                let text = format!("{error}; outcome unknown: check GET /icp/{name}/{version}");
+                return Err(RestError::new(StatusCode::BAD_GATEWAY, text).into());
             }
         }
     }

@@ -12,12 +12,12 @@ use crate::params::parameters_of;
 use crate::public_url::PublicUrl;
 use crate::state::AppState;
 
-/// The route of the description itself.
+/// Returns the route that serves the OpenAPI document.
 pub fn openapi_route() -> OpenApiRouter<AppState> {
     OpenApiRouter::new().routes(routes!(get_openapi))
 }
 
-/// The description of these routes.
+/// Returns this OpenAPI document.
 #[utoipa::path(get, path = "/openapi.json", tag = "about", operation_id = "openapi",
     responses((status = 200, description = "An OpenAPI 3.1 document", body = Object)))]
 pub async fn get_openapi(request: Request) -> Result<Json<OpenApi>, RestError> {

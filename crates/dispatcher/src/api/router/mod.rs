@@ -43,7 +43,7 @@ pub(crate) fn service_with(
         .fallback(flink_proxy::fallback)
         .method_not_allowed_fallback(params::fallback)
         .layer(DefaultBodyLimit::disable())
-        .layer(middleware::from_fn(refuse_paths))
+        .layer(middleware::from_fn(reject_unroutable))
         .with_state(app.clone())
         .merge(ops_routes(metrics, readiness))
         .layer(middleware::from_fn_with_state(gate, access::enforce))
@@ -51,7 +51,7 @@ pub(crate) fn service_with(
     reverse_proxy::wrap(&app, router)
 }
 
-/// Our own routes, each from the annotation of its handler: so none is without its description (`openapi`).
+/// Returns Metastore's own routes. Each is built from its handler's annotation, so all are in the OpenAPI document.
 fn own_routes() -> OpenApiRouter<AppState> {
     document::openapi_route()
         .routes(routes!(run_async::submit::submit, run_async::list::list))
@@ -78,7 +78,7 @@ fn own_routes() -> OpenApiRouter<AppState> {
         .routes(routes!(jobs::output::output))
 }
 
-/// The description of our own routes.
+/// Returns the OpenAPI document of Metastore's own routes.
 pub fn openapi() -> OpenApi {
     openapi::finish(own_routes().into_openapi())
 }
@@ -90,8 +90,8 @@ pub fn openapi_json() -> String {
     api.to_pretty_json().unwrap_or_default() + "\n"
 }
 
-/// HEAD is no route in Flink, whatever has a GET. A path that is no text is none at all.
-async fn refuse_paths(request: Request, next: Next) -> Response {
+/// Rejects HEAD requests, which Flink does not route, and paths that are not UTF-8.
+async fn reject_unroutable(request: Request, next: Next) -> Response {
     if request.method() == Method::HEAD {
         return RestError::no_route(&params::raw_path(&request).0).into_response();
     }

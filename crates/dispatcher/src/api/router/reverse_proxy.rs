@@ -16,7 +16,7 @@ use super::RestService;
 use crate::public_url::PublicUrl;
 use crate::state::AppState;
 
-/// What the configuration says about this dispatcher's URL.
+/// The configured URLs of this dispatcher.
 struct Urls {
     advertised: PublicUrl,
     /// `web.public-url`, which overrides the headers of a proxy.

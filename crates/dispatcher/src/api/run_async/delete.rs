@@ -29,13 +29,16 @@ use crate::services::cancel::cancel_job;
 use crate::services::wait::wait_until;
 use crate::state::AppState;
 
-/// The handler. `timeout_ms` bounds the wait for the kill; past it the answer is 202.
+/// Deletes a run.
+///
+/// If the run is still in progress, its job is cancelled, and the request waits for the job to stop. The job of a
+/// completed run keeps running. The trigger id stays reserved for `run.token-retention`.
 #[utoipa::path(delete, path = "/run-async/{triggerid}", tag = "runs", operation_id = "run_delete",
     params(("triggerid" = String, Path, description = "The trigger id, percent-encoded"),
-        ("timeout_ms" = Option<u64>, Query, description = "How long the answer may wait for the kill")),
-    responses((status = 200, description = "Deleted, and nothing of its job runs", body = Object),
-        (status = 202, description = "Deleted, and its job is still being killed", body = Cancelling),
-        (status = 404, description = "There is none", body = Refused)))]
+        ("timeout_ms" = Option<u64>, Query, description = "How long to wait for the job to stop, in milliseconds. The default and maximum is 20 seconds")),
+    responses((status = 200, description = "The run is deleted, and any cancellation is complete", body = Object),
+        (status = 202, description = "The run is deleted, and its job is still being cancelled", body = Cancelling),
+        (status = 404, description = "The run does not exist", body = Refused)))]
 pub async fn delete(
     State(app): State<AppState>,
     Path(trigger): Path<String>,
@@ -47,17 +50,17 @@ pub async fn delete(
     let wait = wait.map_or(CANCEL_WAIT, |ms| Duration::from_millis(ms).min(CANCEL_WAIT));
     let deadline = Instant::now() + wait;
     let (deleting, of, actor) = (app.clone(), trigger.clone(), actor_of(&request));
-    let deleted = detached(async move { carry_delete(&deleting, &of, &actor).await }).await?;
+    let deleted = detached(async move { commit_delete(&deleting, &of, &actor).await }).await?;
     let node = &app.options.node_name;
     tracing::info!(%trigger, job = %deleted.job, node, settled = deleted.settled, "run deleted");
-    if deleted.settled || killed(&app, &deleted.job, deadline).await? {
+    if deleted.settled || wait_until_stopped(&app, &deleted.job, deadline).await? {
         return Ok(respond::empty(StatusCode::OK));
     }
     Ok(respond::json(StatusCode::ACCEPTED, &json!({ "status": "cancelling", "jobid": deleted.job })))
 }
 
-async fn carry_delete(app: &AppState, trigger: &TriggerId, actor: &Actor) -> Result<Deleted, ApiError> {
-    let ask = format!("GET /run-async/{}", records::keys::encode_segment(trigger.as_str()));
+async fn commit_delete(app: &AppState, trigger: &TriggerId, actor: &Actor) -> Result<Deleted, ApiError> {
+    let status_route = format!("GET /run-async/{}", records::keys::encode_segment(trigger.as_str()));
     let intent = Delete {
         trigger: trigger.clone(),
         token_retention: app.retentions.token.lease(&*app.kv).await?,
@@ -72,7 +75,7 @@ async fn carry_delete(app: &AppState, trigger: &TriggerId, actor: &Actor) -> Res
                 salvage_run(view, &intent)
             })
             .await;
-        salvaged.map_err(|failure| of_failure(failure, &ask))?;
+        salvaged.map_err(|failure| of_failure(failure, &status_route))?;
         tracing::warn!(%trigger, "replaced the damaged records of a run with a tombstone");
         view = app.fresh(Scope::run(trigger)).await?;
     }
@@ -98,7 +101,7 @@ async fn carry_delete(app: &AppState, trigger: &TriggerId, actor: &Actor) -> Res
             plan_delete(view, &intent)
         })
         .await;
-    Ok(done.map_err(|failure| of_failure(failure, &ask))?.answer)
+    Ok(done.map_err(|failure| of_failure(failure, &status_route))?.answer)
 }
 
 /// True if the job has neither an owner nor a pin. Deleting a completed run must leave a live job running.
@@ -108,8 +111,8 @@ async fn has_ended(app: &AppState, job: &JobId) -> Result<bool, ApiError> {
     Ok(!is_pinned && view.created_at(&JobOwnerKey::new(job))?.is_none())
 }
 
-/// Waits until nothing of the job runs: the owner said so, or its lease ran out.
-async fn killed(app: &AppState, job: &JobId, deadline: Instant) -> Result<bool, ApiError> {
+/// Waits until the job has no running process, because its owner reported that or the owner's lease expired.
+async fn wait_until_stopped(app: &AppState, job: &JobId, deadline: Instant) -> Result<bool, ApiError> {
     let settled = wait_until(app, Scope::default().and_job(job), deadline, |view| {
         Ok(is_settled(view, job)?.then_some(()))
     })

@@ -27,19 +27,21 @@ use crate::state::{AppState, Freshness};
 
 const PARAMETERS: &[&str] = &["after", "limit", "revision", "since", "stale", "status"];
 
-/// The handler. Order: by trigger id as its path has it, percent-encoded.
+/// Lists runs.
+///
+/// Runs are ordered by their percent-encoded trigger id. All pages of a list are read at one revision.
 #[utoipa::path(get, path = "/run-async", tag = "runs", operation_id = "run_list",
-    params(("status" = Option<String>, Query, description = "Only IN_PROGRESS or only COMPLETED ones"),
-        ("since" = Option<String>, Query, description = "Only those accepted then or later: RFC 3339, or milliseconds since 1970"),
-        ("limit" = Option<u64>, Query, description = "Most rows of an answer; the next page is in `Link`"),
-        ("after" = Option<String>, Query, description = "Only trigger ids after this one"),
-        ("revision" = Option<i64>, Query, description = "The list as it was then; `Link` has it, so that all pages are of one moment"),
-        ("stale" = Option<bool>, Query, description = "Take the answer of any replica, which may lag")),
+    params(("status" = Option<String>, Query, description = "Return only IN_PROGRESS or only COMPLETED runs"),
+        ("since" = Option<String>, Query, description = "Return only runs accepted at or after this time: RFC 3339, or milliseconds since the Unix epoch"),
+        ("limit" = Option<u64>, Query, description = "The maximum number of runs in the response. The `Link` header points to the next page"),
+        ("after" = Option<String>, Query, description = "Start after this trigger id"),
+        ("revision" = Option<i64>, Query, description = "Read the list at this store revision. The `Link` header sets it, so that pages are consistent"),
+        ("stale" = Option<bool>, Query, description = "Allow any replica to serve the read, which may return stale data")),
     responses((status = 200, description = "The runs, by trigger id", body = [RunRow], headers(
-            ("link" = String, description = "The next page, if there is one"))),
-        (status = 410, description = "The store has forgotten that revision: list from the beginning", body = Refused)))]
+            ("link" = String, description = "The URL of the next page, if there is one"))),
+        (status = 410, description = "The revision has been compacted; restart from the first page", body = Refused)))]
 pub async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
-    let wanted = Wanted::of(&parameters_of(&request, PARAMETERS)?)?;
+    let wanted = ListQuery::of(&parameters_of(&request, PARAMETERS)?)?;
     let page = wanted.page(&app).await?;
     let rows: Vec<Value> = page.runs.iter().map(|(trigger, run)| row(trigger, run)).collect();
     let mut response = respond::json(StatusCode::OK, &rows);
@@ -51,8 +53,8 @@ pub async fn list(State(app): State<AppState>, request: Request) -> Result<Respo
     Ok(response)
 }
 
-/// What is asked for.
-struct Wanted {
+/// The parsed query of a list request.
+struct ListQuery {
     is_completed: Option<bool>,
     since_ms: Option<u64>,
     limit: Option<usize>,
@@ -61,14 +63,14 @@ struct Wanted {
     freshness: Freshness,
 }
 
-/// Some of the runs, all as of one revision.
+/// One page of runs, read at one revision.
 struct Page {
     runs: Vec<(TriggerId, Run)>,
     revision: Revision,
     more: bool,
 }
 
-impl Wanted {
+impl ListQuery {
     fn of(query: &Query) -> Result<Self, RestError> {
         Ok(Self {
             is_completed: status_of(query)?,
@@ -80,28 +82,28 @@ impl Wanted {
         })
     }
 
-    fn takes(&self, run: &Run) -> bool {
+    fn matches(&self, run: &Run) -> bool {
         let is_completed = run.phase == Phase::Completed;
         !run.hidden
             && self.is_completed.is_none_or(|wanted| wanted == is_completed)
             && self.since_ms.is_none_or(|since| run.accepted_at_ms >= since)
     }
 
-    /// Reads pieces until the page is full and one more run is seen, or there are no more.
+    /// Reads batches until it has a full page and one further run, or reaches the end.
     async fn page(&self, app: &AppState) -> Result<Page, ApiError> {
         let mut page = Page { runs: Vec::new(), revision: self.revision.unwrap_or(0), more: false };
         let limit = self.limit.unwrap_or(usize::MAX);
         let mut range = KeyRange::prefix(RunKey::PREFIX);
         if let Some(after) = &self.after {
-            range.key = behind(format!("{}{}", RunKey::PREFIX, encode_segment(after)).as_bytes());
+            range.key = key_after(format!("{}{}", RunKey::PREFIX, encode_segment(after)).as_bytes());
         }
         loop {
-            let piece = app.piece(self.request(range.clone(), &page)).await.map_err(of_old_revision)?;
+            let batch = app.piece(self.request(range.clone(), &page)).await.map_err(revision_error)?;
             if page.revision == 0 {
-                page.revision = piece.revision;
+                page.revision = batch.revision;
             }
-            for (trigger, run) in piece.value.kvs.iter().filter_map(|kv| read(kv)) {
-                if !self.takes(&run) {
+            for (trigger, run) in batch.value.kvs.iter().filter_map(|kv| read(kv)) {
+                if !self.matches(&run) {
                     continue;
                 }
                 if page.runs.len() == limit {
@@ -110,14 +112,15 @@ impl Wanted {
                 }
                 page.runs.push((trigger, run));
             }
-            match piece.value.kvs.last().filter(|_| piece.value.more) {
-                Some(last) => range.key = behind(&last.key),
+            match batch.value.kvs.last().filter(|_| batch.value.more) {
+                Some(last) => range.key = key_after(&last.key),
                 None => return Ok(page),
             }
         }
     }
 
-    /// One more than the page still takes, as whether there are more is told too; filters take a part of what is read.
+    /// Builds the read of the next batch. Without filters it asks for one run more than the page needs, to detect a
+    /// next page. With filters it asks for a full batch.
     fn request(&self, range: KeyRange, page: &Page) -> RangeRequest {
         let is_filtered = self.is_completed.is_some() || self.since_ms.is_some();
         let wanted =
@@ -126,13 +129,13 @@ impl Wanted {
             range,
             limit: wanted.unwrap_or(LIST_PIECE).min(LIST_PIECE) as i64,
             revision: page.revision,
-            // A replica that lags may not have the first piece's revision yet.
+            // A lagging replica may not have the first batch's revision yet.
             serializable: self.freshness == Freshness::Stale && page.revision == 0,
             ..RangeRequest::default()
         }
     }
 
-    /// The header that leads to the next page.
+    /// Builds the `Link` header for the next page.
     fn next(&self, prefix: &str, last: &TriggerId, revision: Revision) -> String {
         let mut query = format!("revision={revision}&after={}", encode_value(last.as_str()));
         let parameters = [
@@ -147,12 +150,12 @@ impl Wanted {
     }
 }
 
-/// The first key behind this one.
-fn behind(key: &[u8]) -> Bytes {
+/// Returns the smallest key that sorts after `key`.
+fn key_after(key: &[u8]) -> Bytes {
     [key, b"\0"].concat().into()
 }
 
-/// Unreadable records are left to the invariant that names them.
+/// Decodes a run. Unreadable records are skipped; `metactl doctor` reports them.
 fn read(kv: &KeyValue) -> Option<(TriggerId, Run)> {
     let key = RunKey::decode(std::str::from_utf8(&kv.key).ok()?)?;
     Some((key.trigger, Stored::<Run>::read(kv).ok()?.value))
@@ -188,20 +191,20 @@ fn bad(text: String) -> RestError {
     RestError::new(StatusCode::BAD_REQUEST, text)
 }
 
-/// gRPC's code for a revision that is not there yet.
+/// The gRPC code with which the store rejects a future revision.
 const OUT_OF_RANGE: i32 = 11;
 
-fn of_old_revision(error: KvError) -> ApiError {
+fn revision_error(error: KvError) -> ApiError {
     match error {
         KvError::Compacted { compact_revision } => RestError::new(
             StatusCode::GONE,
             format!(
-                "the store has forgotten what was before revision {compact_revision}: list from the beginning"
+                "revisions before {compact_revision} have been compacted; restart the list from the first page"
             ),
         )
         .into(),
         KvError::Rejected { code: OUT_OF_RANGE, .. } => {
-            bad("revision: the store is not that far; take it from Link".to_owned()).into()
+            bad("revision: the store has not reached this revision; use the one from the Link header".to_owned()).into()
         }
         error => error.into(),
     }

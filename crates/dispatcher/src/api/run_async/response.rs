@@ -6,12 +6,12 @@ use http::StatusCode;
 use records::TriggerId;
 use records::record::{Phase, Run};
 
-/// IN_PROGRESS until there is a result.
+/// Returns COMPLETED if the run has a result, and IN_PROGRESS otherwise.
 pub fn queue_status(run: &Run) -> QueueStatus {
     if run.phase == Phase::Completed { QueueStatus::Completed } else { QueueStatus::InProgress }
 }
 
-/// 404 of a run.
-pub fn not_found(trigger: &TriggerId, why: &str) -> RestError {
-    RestError::new(StatusCode::NOT_FOUND, format!("run \"{trigger}\": {why}"))
+/// Returns the 404 for a run that does not exist or was deleted.
+pub fn not_found(trigger: &TriggerId, reason: &str) -> RestError {
+    RestError::new(StatusCode::NOT_FOUND, format!("run \"{trigger}\": {reason}"))
 }

@@ -28,15 +28,18 @@ use crate::public_url::PublicUrl;
 use crate::services::wait::wait_until;
 use crate::state::AppState;
 
-/// The handler.
+/// Returns the status and result of a run.
+///
+/// A run completes when its job has been created or has failed to start. `run.job-state` shows whether the job has
+/// ended.
 #[utoipa::path(get, path = "/run-async/{triggerid}", tag = "runs", operation_id = "run_status",
     params(("triggerid" = String, Path, description = "The trigger id, percent-encoded"),
-        ("wait" = Option<String>, Query, description = "Answer when the run is completed, at the latest after so long: `30s`, `500ms`; at most 5 minutes"),
-        ("revision" = Option<i64>, Query, description = "With `wait`: answer already when the run or its job changed behind this revision, which the last answer had in `run`"),
-        ("stale" = Option<bool>, Query, description = "Take the answer of any replica, which may lag")),
-    responses((status = 200, description = "How far it is", body = RunStatus),
-        (status = 404, description = "There is none, or it was deleted", body = Refused),
-        (status = 410, description = "It was completed, and its details are gone; its outcome is not", body = RunGone)))]
+        ("wait" = Option<String>, Query, description = "Wait up to this long for the run to complete, such as `30s` or `500ms`. The maximum is 5 minutes"),
+        ("revision" = Option<i64>, Query, description = "With `wait`: wait instead for any change of the run or its job after this revision. Pass `run.revision` from the previous response"),
+        ("stale" = Option<bool>, Query, description = "Allow any replica to serve the read, which may return stale data")),
+    responses((status = 200, description = "The run's status", body = RunStatus),
+        (status = 404, description = "The run does not exist or was deleted", body = Refused),
+        (status = 410, description = "The run completed and its details have expired. The body still has its result", body = RunGone)))]
 pub async fn status(
     State(app): State<AppState>,
     Path(trigger): Path<String>,
@@ -49,7 +52,7 @@ pub async fn status(
     let public = PublicUrl::of(&request);
     let view = app.view(Scope::run(&trigger), freshness).await?;
     let Some(run) = view.get(&RunKey::new(&trigger))? else {
-        return answer(&view, &trigger, None, &public);
+        return status_response(&view, &trigger, None, &public);
     };
     // The job id never changes once a run is admitted, so the job can be read in a second step.
     let scope = Scope::run(&trigger).and_job(&run.job);
@@ -61,11 +64,12 @@ pub async fn status(
         Some(job) => lost_host(&app.view(Scope::nodes(), freshness).await?, &job)?,
         None => None,
     };
-    answer(&view, &trigger, waits, &public)
+    status_response(&view, &trigger, waits, &public)
 }
 
-/// What the view says of the run: its record, or what is left of it. `waits`: for a host that is away.
-fn answer(
+/// Builds the response from the run's record, or from its token if the record is gone. `waits` is set while the job
+/// waits for an unreachable host.
+fn status_response(
     view: &View,
     trigger: &TriggerId,
     waits: Option<String>,
@@ -88,21 +92,21 @@ fn answer(
     Ok(respond::ok(&facts.to_json()))
 }
 
-/// A wish to be answered later.
+/// The parameters of a long poll.
 struct Wait {
     until: Instant,
-    /// The caller knows everything up to here.
-    behind: Option<Revision>,
+    /// The revision that the client has already seen.
+    seen_revision: Option<Revision>,
 }
 
 impl Wait {
     fn of(query: &Query) -> Result<Option<Self>, RestError> {
-        let behind = revision_of(query)?;
-        match (wait_of(query)?, behind) {
-            (Some(wait), behind) => Ok(Some(Self { until: Instant::now() + wait, behind })),
+        let seen_revision = revision_of(query)?;
+        match (wait_of(query)?, seen_revision) {
+            (Some(wait), seen_revision) => Ok(Some(Self { until: Instant::now() + wait, seen_revision })),
             (None, None) => Ok(None),
             (None, Some(_)) => {
-                let text = "revision: says what the caller knows, and needs wait=DURATION, such as wait=30s";
+                let text = "revision requires wait=DURATION, such as wait=30s";
                 Err(RestError::new(StatusCode::BAD_REQUEST, text))
             }
         }
@@ -120,7 +124,7 @@ impl Wait {
 
     fn is_due(&self, view: &View, trigger: &TriggerId) -> Result<bool, Refusal> {
         let Some(run) = view.get(&RunKey::new(trigger))? else { return Ok(true) };
-        Ok(match self.behind {
+        Ok(match self.seen_revision {
             None => run.phase == Phase::Completed,
             Some(known) => view.snapshot().iter().any(|kv| kv.mod_revision > known),
         })
@@ -177,7 +181,7 @@ impl RunFacts<'_> {
     }
 }
 
-/// Where the output of the last attempt is read.
+/// Returns the paths of the latest attempt's output.
 fn output(run: &Run, attempts: u32, public: &PublicUrl) -> Value {
     if attempts == 0 {
         return Value::Null;
@@ -194,7 +198,7 @@ fn operation(result: Option<&RunResult>) -> Value {
     }
 }
 
-/// The record is gone; its token may still know the end.
+/// Builds the response for a run without a record. Its token may still hold the result.
 fn of_token(trigger: &TriggerId, token: Option<&RunToken>) -> Result<Response, ApiError> {
     match token.map(|token| (token, &token.end)) {
         None => Err(not_found(trigger, "there is no such run").into()),
@@ -205,18 +209,18 @@ fn of_token(trigger: &TriggerId, token: Option<&RunToken>) -> Result<Response, A
     }
 }
 
-/// 410 of a run whose details are gone: how it ended, and when.
+/// Builds the 410 for a run whose details have expired, with its result and completion time.
 fn gone(trigger: &TriggerId, token: &RunToken, result: &RunResult) -> Response {
     let outcome = match result {
         RunResult::Jobid(job) => format!("job {job} was created"),
         RunResult::FailureCause(cause) => {
-            let why = cause.stack_trace.lines().next().map(|line| format!(": {line}")).unwrap_or_default();
-            format!("main() failed or no job was created: {}{why}", cause.class)
+            let reason = cause.stack_trace.lines().next().map(|line| format!(": {line}")).unwrap_or_default();
+            format!("main() failed or no job was created: {}{reason}", cause.class)
         }
     };
     let at = rfc3339(token.ended_at_ms);
     let text =
-        format!("run \"{trigger}\" was completed at {at}: {outcome}; its details are gone (run.retention)");
+        format!("run \"{trigger}\" completed at {at}: {outcome}; its details have expired (run.retention)");
     let facts = json!({ "phase": Phase::Completed, "jobid": token.job, "completed-at": token.ended_at_ms });
     let body = json!({
         "errors": [text],

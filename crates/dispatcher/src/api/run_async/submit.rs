@@ -14,23 +14,26 @@ use crate::params::actor_of;
 use crate::services::created::with_created;
 use crate::state::AppState;
 
-/// Says that an equal request was answered before, and this is its answer.
+/// The header that marks the response to a retry of a run that was already admitted.
 pub const IDEMPOTENCY_REPLAYED: HeaderName = HeaderName::from_static("idempotency-replayed");
 
-/// The handler. Once the request was read whole, it is carried out even if the client hangs up.
+/// Submits a run.
+///
+/// The response is sent as soon as the run is stored. A retry with the same trigger id returns the same run. Once the
+/// whole request has arrived, it is processed even if the client disconnects.
 #[utoipa::path(post, path = "/run-async", tag = "runs", operation_id = "run_submit",
-    params(("triggerId" = Option<String>, Query, description = "As in the body; every field may stand in the query"),
-        ("Idempotency-Key" = Option<String>, Header, description = "The trigger id once more")),
+    params(("triggerId" = Option<String>, Query, description = "The run's idempotency key. Every field of the body is also a query parameter"),
+        ("Idempotency-Key" = Option<String>, Header, description = "An alternative to `triggerId`")),
     request_body(content((RunRequest = "application/json"), (RunForm = "multipart/form-data"))),
-    responses((status = 200, description = "Stored: it runs whatever happens to this dispatcher", body = Triggered, headers(
-            ("idempotency-replayed" = String, description = "`true`: an equal request was stored before"),
+    responses((status = 200, description = "The run is stored and survives a failure of this dispatcher", body = Triggered, headers(
+            ("idempotency-replayed" = String, description = "`true` if an equal request was admitted before"),
             ("warning" = String, description = "One for each item of `warnings`"))),
-        (status = 403, description = "Runs are turned off here, the role is too low, or the trigger id or job id belongs to another user", body = Refused),
-        (status = 404, description = "No such JAR or package", body = Refused),
-        (status = 409, description = "The trigger id is of another request, or deleted; UNIT_NOT_READY", body = Refused),
-        (status = 413, description = "It states more than can be kept of a run", body = Refused),
-        (status = 429, description = "As many runs are in progress as may be; see `Retry-After`", body = Refused),
-        (status = 503, description = "No server node is alive, or too many runs are being taken here", body = Refused)))]
+        (status = 403, description = "Submissions are disabled, the role is too low, or the trigger id or job id belongs to another user", body = Refused),
+        (status = 404, description = "The JAR or a package does not exist", body = Refused),
+        (status = 409, description = "DIFFERENT, DELETED, JOB_ID_IN_USE or UNIT_NOT_READY", body = Refused),
+        (status = 413, description = "The request or the attached JAR is too large", body = Refused),
+        (status = 429, description = "Too many runs in progress (`run.queue.max`); retry after `Retry-After`", body = Refused),
+        (status = 503, description = "No server node is available, this dispatcher is overloaded, or the store did not respond; retry with the same trigger id", body = Refused)))]
 pub async fn submit(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     app.check_submit_enabled()?;
     let permit = app.room_for_a_run()?;

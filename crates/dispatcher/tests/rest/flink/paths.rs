@@ -95,10 +95,7 @@ async fn each_path_is_what_the_page_says() {
                     assert_eq!(answer.json["errors"].as_array().unwrap().len(), 1, "{at}");
                     let (start, end) = answer.error().split_once(" needs a Flink cluster: ").expect(&at);
                     assert_eq!(start, format!("{method} {path}"));
-                    assert!(
-                        end.starts_with("a job is a process here; engine.flink.rest names a cluster"),
-                        "{at}"
-                    );
+                    assert!(end.starts_with("this dispatcher has none; set engine.flink.rest"), "{at}");
                     assert_eq!(answer.header("access-control-allow-origin"), None, "{at}");
                 }
                 other => panic!("{at}: {other} is no kind"),

@@ -144,8 +144,12 @@ async fn a_run_takes_one_jar_and_no_second_source_of_it() {
         |name: &str, text: &str| part(format!("form-data; name=\"{name}\"").as_bytes(), text.as_bytes());
     let request_json = |text: &str| part(b"form-data; name=\"request\"", text.as_bytes());
     for (case, parts, why) in [
-        ("a JAR and a jarId", vec![jar(), text("jarId", "x.jar")], "a JAR and a jarId"),
-        ("a JAR and a jarId in JSON", vec![request_json(r#"{"jarId":"x"}"#), jar()], "a JAR and a jarId"),
+        ("a JAR and a jarId", vec![jar(), text("jarId", "x.jar")], "an attached JAR and a jarId"),
+        (
+            "a JAR and a jarId in JSON",
+            vec![request_json(r#"{"jarId":"x"}"#), jar()],
+            "an attached JAR and a jarId",
+        ),
         ("two JARs", vec![jar(), jar()], "two files"),
         ("two requests", vec![request_json("{}"), request_json("{}"), jar()], "two parts named request"),
         ("65 parts", vec![text("a", "b"); 65], "more than 64 parts"),

@@ -113,7 +113,7 @@ async fn files_that_are_not_as_listed_are_refused() {
         ),
         ("a hash that is a path", format!("..%2F..%2F..%2Fx?op={op}"), of(b"x"), b"x", 400, ""),
         ("a hash that is none", format!("{}?op={op}", "g".repeat(64)), of(b"x"), b"x", 400, ""),
-        ("an operation that is a path", format!("{hash}?op=..%2F..%2Fx"), of(b"x"), b"x", 404, "is over"),
+        ("an operation that is a path", format!("{hash}?op=..%2F..%2Fx"), of(b"x"), b"x", 404, "has ended"),
         ("no operation", hash.clone(), of(b"x"), b"x", 400, "op"),
         ("an offset beyond the end", at("18446744073709551615"), of(b"x"), b"x", 409, "OFFSET"),
         ("an offset beyond numbers", at("18446744073709551616"), of(b"x"), b"x", 400, "offset"),

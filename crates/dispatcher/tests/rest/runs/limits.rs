@@ -42,7 +42,7 @@ async fn a_full_queue_is_429_for_new_runs_only_and_until_one_ends() {
         let full = cluster.post(dispatcher, "/run-async", &body("T3")).await;
         assert_eq!((full.status, full.headers["retry-after"].to_str().unwrap()), (429, "1"));
         assert!(
-            full.error().contains("2 runs are in progress, as many as run.queue.max allows"),
+            full.error().contains("2 runs are in progress, and the limit run.queue.max is reached"),
             "{}",
             full.text
         );
@@ -168,7 +168,7 @@ async fn a_run_of_the_largest_size_completes_and_one_byte_more_is_413() {
     let before = cluster.kv.snapshot().revision();
     let refused = cluster.post(0, "/run-async", &body("T1", &longer)).await;
     assert_eq!(refused.status, 413, "{}", refused.text);
-    for words in ["states 393217 bytes", "393216 are the most", "programArgs"] {
+    for words in ["has 393217 bytes", "the limit of 393216", "programArgs"] {
         assert!(refused.error().contains(words), "{}", refused.text);
     }
     let sync = json!({ "entryClass": "Finish", "programArgsList": longer }).to_string();

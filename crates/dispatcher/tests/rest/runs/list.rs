@@ -89,7 +89,7 @@ async fn a_page_of_a_forgotten_revision_is_410_and_one_of_the_future_400() {
     cluster.kv.compact(cluster.kv.revision()).await.unwrap();
     let gone = cluster.get(0, &next(&first).unwrap()).await;
     assert_eq!(gone.status, 410, "{}", gone.text);
-    assert!(gone.error().contains("list from the beginning"), "{}", gone.text);
+    assert!(gone.error().contains("restart the list from the first page"), "{}", gone.text);
     let future = cluster.get(0, "/run-async?revision=1000000").await;
     assert_eq!((future.status, future.error().contains("Link")), (400, true), "{}", future.text);
     cluster.stop().await;
@@ -155,7 +155,7 @@ async fn what_a_list_or_a_run_cannot_be_asked_is_refused() {
         ("/run-async?limits=7", "unknown query parameter \"limits\"; did you mean \"limit\"?"),
         ("/run-async/T?wait=soon", "wait: expected a duration such as 15s"),
         ("/run-async/T?wait=30", "wait: expected a duration such as 15s"),
-        ("/run-async/T?revision=7", "needs wait=DURATION"),
+        ("/run-async/T?revision=7", "requires wait=DURATION"),
         ("/run-async/T?timeout=3s", "unknown query parameter \"timeout\""),
     ] {
         let answer = cluster.get(0, path).await;

@@ -57,7 +57,7 @@ async fn when_the_details_are_gone_the_outcome_and_its_time_are_still_told() {
     let at = records::time::rfc3339(finished.json["run"]["completed-at"].as_u64().unwrap());
     let gone = cluster.get(1, "/run-async/Finish").await;
     assert_eq!(gone.status, 410, "{}", gone.text);
-    let says = format!("run \"Finish\" was completed at {at}: job {job} was created");
+    let says = format!("run \"Finish\" completed at {at}: job {job} was created");
     assert!(gone.error().starts_with(&says), "{}", gone.text);
     assert_eq!(gone.json["operation"], finished.json["operation"]);
     assert_eq!(gone.json["run"]["completed-at"], finished.json["run"]["completed-at"]);

@@ -184,7 +184,7 @@ async fn waits_end_with_it() {
     let poll = read_all(poll).await;
     assert!(poll.starts_with("HTTP/1.1 200 OK") && poll.contains("IN_PROGRESS"), "{poll}");
     let sync = read_all(sync).await;
-    assert!(sync.starts_with("HTTP/1.1 504") && sync.contains("it goes on"), "{sync}");
+    assert!(sync.starts_with("HTTP/1.1 504") && sync.contains("the run continues"), "{sync}");
     assert_eq!(first.finish(GRACE).await, [""; 0]);
     cluster.stop().await;
 }
