@@ -4,6 +4,7 @@ mod access;
 mod all_jobs;
 mod class_paths;
 mod declared_length;
+mod error_codes;
 mod faults;
 mod flink;
 mod flink_client;
