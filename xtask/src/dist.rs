@@ -70,8 +70,22 @@ fn lay_out(root: &Path, built: &Path, tree: &Path) -> anyhow::Result<()> {
             copy(&file, &tree.join(to).join(file.file_name().context("a file has a name")?))?;
         }
     }
-    copy(&root.join("LICENSE"), &tree.join("LICENSE"))?;
-    copy(&root.join("README.md"), &tree.join("README.md"))
+    for file in ["LICENSE", "README.md", "ARCHITECTURE.md", "CONTRIBUTING.md"] {
+        copy(&root.join(file), &tree.join(file))?;
+    }
+    copy_tree(&root.join("docs"), &tree.join("docs"))
+}
+
+fn copy_tree(from: &Path, to: &Path) -> anyhow::Result<()> {
+    if !from.is_dir() {
+        return copy(from, to);
+    }
+    fs::create_dir_all(to)?;
+    for entry in fs::read_dir(from)? {
+        let name = entry?.file_name();
+        copy_tree(&from.join(&name), &to.join(&name))?;
+    }
+    Ok(())
 }
 
 /// The files directly in a directory, sorted.
@@ -148,6 +162,7 @@ mod tests {
         }
         for file in [
             "LICENSE",
+            "docs/guides/getting-started.md",
             "bin/lib.sh",
             "bin/lists.sh",
             "bin/names.sh",

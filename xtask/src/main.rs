@@ -2,9 +2,9 @@
 
 mod bench;
 mod check;
-mod conf;
 mod conformance;
 mod dist;
+mod generate;
 mod lint;
 mod prove;
 mod servers;
@@ -20,29 +20,29 @@ use clap::Parser;
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask", disable_help_subcommand = true)]
 enum Xtask {
-    /// Everything a change must pass: lints, tests and the simulation.
+    /// Run everything that a change must pass: lints, tests and the simulation.
     Check,
-    /// The static checks: format, tidy, scripts, clippy, rustdoc.
+    /// Run the static checks: format, tidy, scripts, clippy, rustdoc.
     Lint,
-    /// Taste that the compiler does not know: crate arrows, file heads and lengths.
+    /// Check the repository's conventions: crate dependencies, import cycles, file lengths and links.
     Tidy,
-    /// Writes conf/*.toml from the config structs.
+    /// Generate conf/*.toml, the OpenAPI document and the reference pages.
     Conf {
-        /// Only says whether the files are up to date.
+        /// Only check whether the files are up to date.
         #[arg(long)]
         check: bool,
     },
-    /// Writes metastore-VERSION-linux-ARCH.tar.gz.
+    /// Build metastore-VERSION-linux-ARCH.tar.gz.
     Dist {
-        /// Where to.
+        /// The output directory.
         #[arg(long, value_name = "DIR", default_value = "dist")]
         out: PathBuf,
     },
-    /// Runs seeds of the simulated cluster and prints what they came to.
+    /// Run the deterministic simulation and print its results.
     Prove(prove::Prove),
-    /// Holds the store against etcd: its clients, its answers, its own judges. Exit code 3: nothing could run.
+    /// Test compatibility with etcd's and Flink's clients and test suites. Exits 3 if nothing could run.
     Conformance(conformance::Conformance),
-    /// Measures the store beside etcd, and beside what no server of this kind can go below.
+    /// Benchmark the store beside etcd and minimal baseline servers.
     Bench(bench::Bench),
 }
 
@@ -51,7 +51,7 @@ fn main() -> ExitCode {
         Xtask::Check => check::run(),
         Xtask::Lint => lint::run(),
         Xtask::Tidy => tidy::run(),
-        Xtask::Conf { check } => conf::run(check),
+        Xtask::Conf { check } => generate::run(check),
         Xtask::Dist { out } => dist::run(&out),
         Xtask::Prove(prove) => prove::run(&prove),
         Xtask::Bench(bench) => bench::run(&bench),

@@ -1,10 +1,11 @@
-//! `cargo xtask tidy`: taste that the compiler does not know.
+//! Implements `cargo xtask tidy`, which checks conventions that the compiler cannot.
 
 mod arrows;
-mod cases;
 pub mod controls;
 mod cycles;
 mod imports;
+mod links;
+mod named_tests;
 mod reasons;
 mod text;
 
@@ -17,9 +18,10 @@ pub fn run() -> anyhow::Result<()> {
     let mut broken = arrows::check()?;
     broken.extend(reasons::check()?);
     broken.extend(controls::check()?);
-    broken.extend(cases::check()?);
+    broken.extend(named_tests::check()?);
     let files = files()?;
     broken.extend(text::check(&files)?);
+    broken.extend(links::check(&files)?);
     broken.extend(cycles::check(&files)?);
     for line in &broken {
         eprintln!("tidy: {line}");

@@ -10,8 +10,8 @@ const LONGEST_README: usize = 150;
 const LEFTOVERS: &[&str] =
     &[concat!("todo", "!("), concat!("unimplemented", "!("), concat!("#[", "ignore"), concat!("FIX", "ME")];
 
-/// Ends of a statement that keeps a look at a watched value in a variable.
-const KEPT_LOOKS: &[&str] = &[".borrow();", ".borrow_and_update();"];
+/// Ends of a statement that holds a `watch::Ref` in a variable.
+const HELD_BORROWS: &[&str] = &[".borrow();", ".borrow_and_update();"];
 
 /// What is broken, a line each.
 pub fn check(files: &[String]) -> anyhow::Result<Vec<String>> {
@@ -42,18 +42,17 @@ fn rust(file: &str, text: &str, broken: &mut Vec<String>) {
         }
     }
     if file.starts_with("crates/") {
-        kept_looks(file, text, broken);
+        held_borrows(file, text, broken);
     }
 }
 
-/// Whoever keeps a look at a watched value (`tokio::sync::watch`) and looks again, while the writer waits for the first
-/// look to end, waits for ever, and all others with it.
-fn kept_looks(file: &str, text: &str, broken: &mut Vec<String>) {
+/// Rejects a `watch::Ref` in a variable: a second `borrow()` deadlocks if a sender is waiting.
+fn held_borrows(file: &str, text: &str, broken: &mut Vec<String>) {
     for (number, line) in text.lines().enumerate() {
-        let kept = KEPT_LOOKS.iter().any(|end| line.ends_with(end));
+        let kept = HELD_BORROWS.iter().any(|end| line.ends_with(end));
         if kept && line.trim_start().starts_with("let ") && !line.contains("= *") {
             broken.push(format!(
-                "{file}:{}: a look at a watched value is kept; clone it, or give it to a function",
+                "{file}:{}: a watch::Ref is held in a variable; clone the value, or pass it to a function",
                 number + 1
             ));
         }
@@ -83,9 +82,9 @@ mod tests {
         }
         rust("crates/a/src/good.rs", "//! Looks.\nlet applied = *self.applied.borrow();\n", &mut broken);
         assert!(broken.is_empty(), "{broken:?}");
-        for bad in KEPT_LOOKS {
+        for bad in HELD_BORROWS {
             rust("crates/a/src/bad.rs", &looks(bad), &mut broken);
         }
-        assert_eq!(broken.len(), KEPT_LOOKS.len(), "{broken:?}");
+        assert_eq!(broken.len(), HELD_BORROWS.len(), "{broken:?}");
     }
 }

@@ -1,5 +1,6 @@
-//! Tests what the repository ships: the example JAR, the systemd units and the binaries' features.
+//! Tests what the repository ships: generated files, the example JAR, the systemd units and the binaries' features.
 
 mod features;
+mod generated;
 mod hello;
 mod systemd;

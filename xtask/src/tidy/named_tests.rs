@@ -1,4 +1,4 @@
-//! Each test that docs/internals/regressions.md names is there: a page that says what is shown must not outlive what shows it.
+//! Checks that every test named in docs/internals/regressions.md exists.
 
 use anyhow::Context as _;
 
@@ -6,7 +6,7 @@ use crate::tools;
 
 const PAGE: &str = "docs/internals/regressions.md";
 
-/// What is named and not there, a line each.
+/// Returns one line for each missing test.
 pub fn check() -> anyhow::Result<Vec<String>> {
     let page = std::fs::read_to_string(tools::root().join(PAGE)).context(PAGE)?;
     let has = |file: &str, test: &str| {
