@@ -2,5 +2,6 @@
 
 mod harness;
 mod health;
+mod pasted;
 mod recipes;
 mod scripts;

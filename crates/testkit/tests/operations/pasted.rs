@@ -1,0 +1,84 @@
+//! Runs the `sh` blocks of the README and the getting-started guide in one shell, as a user pastes them.
+//!
+//! Two things differ from a user's shell: `cargo` links the binaries under test instead of building, and the standalone
+//! server gets a loopback address of its own. Each line of a `text` block must appear in the output; `...` matches anything.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::process::Command;
+
+use testkit::binaries;
+
+const PRELUDE: &str = r#"
+set -e
+exec 2>&1
+cargo() {
+  case "$*" in
+    test) ;;
+    "build --release -p metastored -p metactl") mkdir -p target && ln -s "$METASTORE_BIN" target/release ;;
+    *) echo "unexpected: cargo $*"; return 1 ;;
+  esac
+}
+clean_up() {
+  kill $(jobs -p) 2> /dev/null || true
+  wait
+  [ ! -d target/cluster ] || deploy/local-cluster.sh stop --dir target/cluster || true
+}
+trap clean_up EXIT
+"#;
+
+fn blocks<'a>(page: &'a str, language: &'a str) -> impl Iterator<Item = &'a str> {
+    page.split("\n```").skip(1).step_by(2).filter_map(move |block| block.strip_prefix(language))
+}
+
+fn paste(file: &str, needs: &[&str]) -> Option<String> {
+    if let Some(missing) = needs.iter().find(|name| Command::new(name).arg("--version").output().is_err()) {
+        eprintln!("skipped: {file} needs {missing}");
+        return None;
+    }
+    let page = fs::read_to_string(binaries::root().join(file)).unwrap();
+    let clone = tempfile::tempdir().unwrap();
+    for folder in ["deploy", "examples", "conf"] {
+        symlink(binaries::root().join(folder), clone.path().join(folder)).unwrap();
+    }
+    let host = testkit::loopback::own_address();
+    let context = clone.path().join(".config/metastore");
+    fs::create_dir_all(&context).unwrap();
+    let listeners = [(); 4].map(|()| std::net::TcpListener::bind((host, 0)).unwrap());
+    let [client, peer, rest, node] = listeners.map(|listener| listener.local_addr().unwrap());
+    fs::write(context.join("context.toml"), format!("endpoints = [\"{client}\"]\n")).unwrap();
+    let standalone = format!(
+        "metastored standalone --set listen.client={client} --set listen.peer={peer} \
+         --set listen.rest={rest} --set listen.node={node}"
+    );
+    let script: String = blocks(&page, "sh").collect();
+    let script =
+        script.replace("metastored standalone", &standalone).replace("127.0.0.1:8081", &rest.to_string());
+
+    let mut shell = Command::new("timeout");
+    shell.args(["300", "bash", "-c", &format!("{PRELUDE}{script}")]).current_dir(clone.path()).env_clear();
+    shell.envs(std::env::vars().filter(|(name, _)| ["PATH", "JAVA_HOME", "TMPDIR"].contains(&name.as_str())));
+    let done = shell.env("HOME", clone.path()).env("METASTORE_BIN", binaries::directory()).output().unwrap();
+    let output = String::from_utf8_lossy(&done.stdout).into_owned();
+    assert!(done.status.success(), "{file} ended with {}:\n{output}", done.status);
+
+    let mut unread = output.as_str();
+    for part in blocks(&page, "text").flat_map(str::lines).flat_map(|line| line.split("...")) {
+        unread =
+            unread.split_once(part).unwrap_or_else(|| panic!("{file} shows {part:?}, but got:\n{output}")).1;
+    }
+    Some(output)
+}
+
+#[test]
+fn the_readme_works_as_pasted() {
+    if let Some(output) = paste("README.md", &["java", "curl"]) {
+        // One from the demo, and one from the first job.
+        assert_eq!(output.matches("Hello from job").count(), 2, "{output}");
+    }
+}
+
+#[test]
+fn getting_started_works_as_pasted() {
+    paste("docs/guides/getting-started.md", &["java", "curl"]);
+}
