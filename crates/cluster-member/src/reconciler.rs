@@ -4,8 +4,8 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use meta_client::TypedKey;
-use process_kit::rounds::RoundsOf;
-use process_kit::{Did, Rounds, Shutdown};
+use process_kit::rounds::RoundRecorder;
+use process_kit::{RoundReport, Rounds, Shutdown};
 use records::{Parsed, View};
 use retry_policy::Policy;
 use tokio::sync::watch;
@@ -26,7 +26,11 @@ pub trait Reconciler: Send + 'static {
 
     /// Does the work that is due, and counts each committed transaction in `did`. The view may be stale, so every
     /// write must check its preconditions. An error ends the round for all records; skip a single bad one instead.
-    fn round(&mut self, view: &View, did: &mut Did) -> impl Future<Output = Result<(), Self::Error>> + Send;
+    fn round(
+        &mut self,
+        view: &View,
+        did: &mut RoundReport,
+    ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
     /// Returns how long after a round the next one is due if no record changes.
     fn next_due(&self) -> Duration {
@@ -40,23 +44,23 @@ pub trait Reconciler: Send + 'static {
 pub struct Round {
     started: Instant,
     /// The work done and the records skipped so far.
-    pub did: Did,
+    pub did: RoundReport,
 }
 
 impl Round {
     /// Starts the timer.
     pub fn begin() -> Self {
-        Self { started: Instant::now(), did: Did::default() }
+        Self { started: Instant::now(), did: RoundReport::default() }
     }
 
     /// Records the round in `history`.
-    pub fn finish(&self, history: &RoundsOf, error: Option<&str>) {
+    pub fn finish(&self, history: &RoundRecorder, error: Option<&str>) {
         history.ended(self.started.elapsed(), &self.did, error);
     }
 }
 
 /// Reports the records that cannot be parsed as skipped.
-pub fn skip_unreadable<K: TypedKey + Clone>(did: &mut Did, records: &Parsed<K>) {
+pub fn skip_unreadable<K: TypedKey + Clone>(did: &mut RoundReport, records: &Parsed<K>) {
     for (key, error) in records.unreadable() {
         did.leave_aside(key, error);
     }
@@ -69,7 +73,7 @@ pub async fn run<R: Reconciler>(
     session: watch::Receiver<Option<Session>>,
     rounds: Rounds,
     shutdown: Shutdown,
-    observe: impl Fn(&Did, bool),
+    observe: impl Fn(&RoundReport, bool),
 ) {
     let end = shutdown.token();
     let history = rounds.of(R::NAME);

@@ -277,7 +277,7 @@ pub mod reconcile {
 
     use cluster_member::reconciler as shared;
     pub use cluster_member::reconciler::skip_unreadable as name_unreadable;
-    use process_kit::{Did, Shutdown};
+    use process_kit::{RoundReport, Shutdown};
     use records::View;
     use tokio::sync::watch;
 
@@ -288,7 +288,11 @@ pub mod reconcile {
     pub trait Reconciler: Send + 'static {
         const NAME: &'static str;
 
-        fn round(&mut self, view: &View, did: &mut Did) -> impl Future<Output = Result<(), ApiError>> + Send;
+        fn round(
+            &mut self,
+            view: &View,
+            did: &mut RoundReport,
+        ) -> impl Future<Output = Result<(), ApiError>> + Send;
 
         fn next_due(&self) -> Duration {
             shared::RECONCILE_EVERY
@@ -298,7 +302,11 @@ pub mod reconcile {
     impl<R: shared::Reconciler<Error = ApiError>> Reconciler for R {
         const NAME: &'static str = <R as shared::Reconciler>::NAME;
 
-        fn round(&mut self, view: &View, did: &mut Did) -> impl Future<Output = Result<(), ApiError>> + Send {
+        fn round(
+            &mut self,
+            view: &View,
+            did: &mut RoundReport,
+        ) -> impl Future<Output = Result<(), ApiError>> + Send {
             shared::Reconciler::round(self, view, did)
         }
 
@@ -314,7 +322,11 @@ pub mod reconcile {
 
         type Error = ApiError;
 
-        fn round(&mut self, view: &View, did: &mut Did) -> impl Future<Output = Result<(), ApiError>> + Send {
+        fn round(
+            &mut self,
+            view: &View,
+            did: &mut RoundReport,
+        ) -> impl Future<Output = Result<(), ApiError>> + Send {
             self.0.round(view, did)
         }
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use process_kit::ByteSize;
-use records::Refusal;
+use records::Rejection;
 use records::jobs::{STRATEGY_TYPE, restart_strategy};
 use records::record::Engine;
 
@@ -44,11 +44,11 @@ process_kit::config! {
 }
 
 /// Parses the name of an engine.
-pub fn engine(text: &str) -> Result<Engine, Refusal> {
+pub fn engine(text: &str) -> Result<Engine, Rejection> {
     match text.trim() {
         "process" => Ok(Engine::Process),
         "flink" => Ok(Engine::Flink),
-        other => Err(Refusal::bad_request(format!("engine = \"{other}\": expected process or flink"))),
+        other => Err(Rejection::bad_request(format!("engine = \"{other}\": expected process or flink"))),
     }
 }
 
@@ -72,7 +72,7 @@ impl JobDefaults {
     }
 
     /// Rejects defaults with which no job could start.
-    pub fn check(&self) -> Result<(), Refusal> {
+    pub fn check(&self) -> Result<(), Rejection> {
         engine(&self.engine)?;
         let settings = self.settings();
         for strategy in ["fixed-delay", "exponential-delay", self.strategy.as_str()] {

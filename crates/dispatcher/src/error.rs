@@ -4,7 +4,7 @@ use flink_rest::RestError;
 use flink_rest::path::RawPath;
 use http::{HeaderValue, Method, StatusCode, header};
 use meta_client::{KvError, RecordError};
-use records::{Class, Failure, Refusal};
+use records::{Class, Failure, Rejection};
 use thiserror::Error;
 
 /// The error of a handler or reconciler.
@@ -15,7 +15,7 @@ pub enum ApiError {
     Rest(#[from] RestError),
     /// A planner rejected the request.
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] Rejection),
     /// A call to the store failed.
     #[error(transparent)]
     Store(#[from] KvError),
@@ -60,7 +60,7 @@ impl axum::response::IntoResponse for ApiError {
 }
 
 /// Converts a planner's rejection to a response. Except for 400 and 404, the message starts with the error code.
-pub fn of_refusal(rejection: &Refusal) -> RestError {
+pub fn of_refusal(rejection: &Rejection) -> RestError {
     let status = StatusCode::from_u16(rejection.class.http_status()).unwrap_or(StatusCode::CONFLICT);
     let text = match rejection.class {
         Class::BadRequest | Class::NotFound => rejection.text.clone(),
@@ -71,7 +71,7 @@ pub fn of_refusal(rejection: &Refusal) -> RestError {
 }
 
 /// Maps the failure of an ownership check to 403.
-pub(crate) fn not_owner(rejection: Refusal) -> ApiError {
+pub(crate) fn not_owner(rejection: Rejection) -> ApiError {
     match rejection.class {
         Class::WrongState => RestError::new(StatusCode::FORBIDDEN, rejection.text).into(),
         _ => rejection.into(),

@@ -45,12 +45,15 @@ use crate::staging::Sealed;
 use crate::store::PackageStore;
 use crate::walk::{Purpose, at};
 
+#[doc(hidden)]
+pub use crate::compat::GivenUp;
+
 /// The write permission bits of owner, group and others.
 const WRITE: u32 = 0o222;
 
 /// What [`PackageStore::give_up`] did with a package's directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum GivenUp {
+pub enum Disposal {
     /// The operation has no directory on this node.
     Absent,
     /// The files were released to the user.
@@ -199,11 +202,11 @@ impl PackageStore {
 
     /// Disposes of the package of `op`. Tentatively registered files are released; any other package is moved to the
     /// trash.
-    pub fn give_up(&self, name: &str, version: &str, op: &str) -> Result<GivenUp, StoreError> {
+    pub fn give_up(&self, name: &str, version: &str, op: &str) -> Result<Disposal, StoreError> {
         if self.release(name, version, op)? {
-            return Ok(GivenUp::Released);
+            return Ok(Disposal::Released);
         }
-        Ok(if self.retire(name, version, op)? { GivenUp::Retired } else { GivenUp::Absent })
+        Ok(if self.retire(name, version, op)? { Disposal::Retired } else { Disposal::Absent })
     }
 }
 

@@ -6,7 +6,7 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use crate::adopt::{Adopt, GivenUp, Release};
+use crate::adopt::{Adopt, Disposal, Release};
 use crate::descriptor::Descriptor;
 use crate::inspect::{InspectError, Inspection};
 use crate::store::{DiskState, PackageStore, StoreOptions};
@@ -107,7 +107,7 @@ fn a_crash_between_any_two_steps_of_adopting_loses_nothing_and_can_go_either_way
             assert!(steps == 0 || is_tentative(&store));
             if undone {
                 let given_up = store.give_up("app", "1.0.0", "op1").unwrap();
-                assert_eq!(given_up, if steps == 0 { GivenUp::Absent } else { GivenUp::Released });
+                assert_eq!(given_up, if steps == 0 { Disposal::Absent } else { Disposal::Released });
                 assert!(no_descriptor(&store), "after {steps}");
                 assert_eq!(picture(&root), before, "after {steps}");
                 continue;
@@ -160,7 +160,7 @@ fn only_what_was_confirmed_is_ever_deleted() {
     store.sweep(|_| false).unwrap();
     assert!(!is_tentative(&store) && store.verify("app", "1.0.0").unwrap().is_clean());
     assert!(!store.release("app", "1.0.0", "op1").unwrap(), "what is confirmed is not given back");
-    assert_eq!(store.give_up("app", "1.0.0", "op1").unwrap(), GivenUp::Retired);
+    assert_eq!(store.give_up("app", "1.0.0", "op1").unwrap(), Disposal::Retired);
     store.empty_trash("op1").unwrap();
     assert!(!root.exists() && no_descriptor(&store));
 }
@@ -298,7 +298,7 @@ fn a_directory_that_was_replaced_meanwhile_is_not_ours() {
     assert_eq!(report.dropped, ["app:1.0.0"]);
     assert_eq!(picture(&root), before);
     assert!(no_descriptor(&store));
-    assert_eq!(store.give_up("app", "1.0.0", "op1").unwrap(), GivenUp::Absent);
+    assert_eq!(store.give_up("app", "1.0.0", "op1").unwrap(), Disposal::Absent);
     assert!(aside.join("d.jar").exists());
 }
 

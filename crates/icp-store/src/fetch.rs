@@ -21,6 +21,9 @@ use crate::peer::{Peer, PeerError, Peers};
 use crate::staging::{Sealed, Staging};
 use crate::store::PackageStore;
 
+#[doc(hidden)]
+pub use crate::compat::Wanted;
+
 /// How many times each source is tried for one file.
 const ROUNDS: usize = 2;
 /// Delay before the next source is tried when one is busy. It does not grow, because a job may be waiting for the
@@ -31,7 +34,7 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A package to fetch.
 #[derive(Debug, Clone)]
-pub struct Wanted {
+pub struct FetchRequest {
     /// The id of the operation that created the package.
     pub op: String,
     /// The package's name.
@@ -99,7 +102,7 @@ impl Fetcher {
 
     /// Fetches, verifies and publishes a package, unless it is installed. Concurrent calls for one operation share one
     /// transfer and its outcome. A call after a failure starts a new transfer.
-    pub async fn fetch(&self, wanted: &Wanted, sources: &[String]) -> Result<(), Arc<FetchError>> {
+    pub async fn fetch(&self, wanted: &FetchRequest, sources: &[String]) -> Result<(), Arc<FetchError>> {
         let shared = self.transfers().entry(wanted.op.clone()).or_default().clone();
         let outcome = shared.get_or_init(|| self.transfer(wanted, sources)).await.clone();
         let mut transfers = self.transfers();
@@ -113,11 +116,11 @@ impl Fetcher {
         self.transfers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn transfer(&self, wanted: &Wanted, sources: &[String]) -> Result<(), Arc<FetchError>> {
+    async fn transfer(&self, wanted: &FetchRequest, sources: &[String]) -> Result<(), Arc<FetchError>> {
         self.try_transfer(wanted, sources).await.map_err(Arc::new)
     }
 
-    async fn try_transfer(&self, wanted: &Wanted, sources: &[String]) -> Result<(), FetchError> {
+    async fn try_transfer(&self, wanted: &FetchRequest, sources: &[String]) -> Result<(), FetchError> {
         let (store, w) = (self.store.clone(), wanted.clone());
         let is_installed =
             blocking(move || Ok(store.installed(&w.name, &w.version)?.is_some_and(|d| d.op == w.op))).await?;
@@ -131,7 +134,7 @@ impl Fetcher {
 
     /// Stages a complete, verified copy without publishing it, even if a copy is already published. Intact local files
     /// are reused, and the others are fetched. Transfers are not shared: allow only one caller per operation.
-    pub async fn receive(&self, wanted: &Wanted, sources: &[String]) -> Result<Sealed, FetchError> {
+    pub async fn receive(&self, wanted: &FetchRequest, sources: &[String]) -> Result<Sealed, FetchError> {
         let (store, w) = (self.store.clone(), wanted.clone());
         let mut staging = blocking(move || {
             store.check_space(w.manifest.total_bytes())?;

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use crate::adopt::GivenUp;
+use crate::adopt::Disposal;
 use crate::adopt_tests::{inspect, open, picture, put_files};
 
 #[test]
@@ -86,7 +86,7 @@ fn a_copy_leaves_its_source_alone_and_only_allowed_directories_are_read() {
     let found = look(&root, std::slice::from_ref(&allowed)).unwrap();
     store.adopt("app", "1.0.0", "op1", &found).unwrap();
     assert!(store.verify("app", "1.0.0").unwrap().is_clean());
-    assert_eq!(store.give_up("app", "1.0.0", "op1").unwrap(), GivenUp::Retired, "a copy is ours");
+    assert_eq!(store.give_up("app", "1.0.0", "op1").unwrap(), Disposal::Retired, "a copy is ours");
     assert_eq!(picture(&root), before);
 
     // What changed since the look is not taken, and nothing stays of the try.

@@ -23,6 +23,7 @@
 //! This crate does not know the cluster's state. `jobmaster` decides which packages a node should have.
 
 pub mod adopt;
+mod compat;
 pub mod descriptor;
 pub mod digest;
 pub mod error;
@@ -56,11 +57,11 @@ mod modes_tests;
 #[cfg(test)]
 mod staging_tests;
 
-pub use adopt::GivenUp;
+pub use adopt::Disposal;
 pub use descriptor::Descriptor;
 pub use digest::Digest;
 pub use error::StoreError;
-pub use fetch::{FetchError, Fetcher, Wanted};
+pub use fetch::{FetchError, FetchRequest, Fetcher};
 pub use inspect::{Finding, InspectError, Inspection};
 pub use layout::Layout;
 pub use manifest::{FileEntry, Manifest};
@@ -70,6 +71,9 @@ pub use staging::{FileWriter, Sealed, Staging};
 pub use store::{DiskState, OnDisk, PackageStore, StoreOptions};
 pub use sweep::SweepReport;
 pub use verify::{FileState, VerifyReport};
+
+#[doc(hidden)]
+pub use crate::compat::{GivenUp, Wanted};
 
 /// Limits on a package's size and paths.
 pub mod limits {

@@ -12,7 +12,8 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::{Router, routing::get};
 use icp_store::{
-    Digest, FetchError, Fetcher, FileState, Manifest, PackageStore, StoreError, StoreOptions, Wanted, peer,
+    Digest, FetchError, FetchRequest, Fetcher, FileState, Manifest, PackageStore, StoreError, StoreOptions,
+    peer,
 };
 
 fn open(dir: &Path) -> PackageStore {
@@ -226,7 +227,7 @@ async fn serve(peer: FakePeer) -> String {
 struct Source {
     _dir: tempfile::TempDir,
     peer: FakePeer,
-    wanted: Wanted,
+    wanted: FetchRequest,
 }
 
 fn source() -> Source {
@@ -236,7 +237,7 @@ fn source() -> Source {
     let manifest = publish(&open(dir.path()), "op1", "u", &files);
     let blobs = files.iter().map(|(_, b)| (Digest::of(b).to_string(), b.to_vec())).collect();
     let peer = FakePeer { blobs: Arc::new(blobs), ..FakePeer::default() };
-    let wanted = Wanted { op: "op1".into(), name: "u".into(), version: "1.0.0".into(), manifest };
+    let wanted = FetchRequest { op: "op1".into(), name: "u".into(), version: "1.0.0".into(), manifest };
     Source { _dir: dir, peer, wanted }
 }
 

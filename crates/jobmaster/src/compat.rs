@@ -86,7 +86,7 @@ pub mod halt {
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod host {
-    use records::{Plan, Refusal, Scope, View};
+    use records::{Plan, Rejection, Scope, View};
 
     pub use crate::blocking::blocking;
     pub use cluster_member::now_ms;
@@ -99,8 +99,8 @@ pub mod host {
             &self,
             tenure: &super::session::Tenure,
             scope: &Scope,
-            planner: impl Fn(&View) -> Result<Plan<T>, Refusal> + Send + Sync,
-        ) -> Result<T, Refusal> {
+            planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
+        ) -> Result<T, Rejection> {
             self.commit(tenure, scope, planner).await
         }
     }
@@ -284,7 +284,7 @@ pub mod register_coordinator {
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod register_report {
     pub use crate::packages::register::report::{
-        Blame, Findings, MAX_ROWS, Report, Row, WHOLE, compare, unexpected,
+        FailureKind as Blame, Findings, MAX_ROWS, Report, Row, WHOLE, compare, unexpected,
     };
 }
 
@@ -322,3 +322,6 @@ pub mod take_over {
 pub mod upload_api {
     pub use crate::api::uploads::{FileList, UploadQuery, begin, have, missing, put_file};
 }
+
+#[deprecated(note = "renamed to `LogChunk`")]
+pub use crate::guard::logs::LogChunk as LogPiece;

@@ -1,5 +1,5 @@
 //! Converts between protobuf messages and `meta_types`. Conversion to protobuf never fails. Conversion from it can fail
-//! with [`WireError`] for a request, or [`BadAnswer`] for a response.
+//! with [`WireError`] for a request, or [`BadResponse`] for a response.
 
 mod event;
 mod kv;
@@ -14,17 +14,20 @@ pub use kv::{
 };
 pub use txn::{txn_from_wire, txn_reply_from_wire, txn_reply_to_wire, txn_to_wire};
 
-use meta_types::{Refusal, Revision};
+use meta_types::{Rejection, Revision};
 use thiserror::Error;
 
 use crate::pb::etcdserverpb::ResponseHeader;
+
+#[doc(hidden)]
+pub use crate::compat::BadAnswer;
 
 /// The reason that a client's request cannot be converted.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum WireError {
     /// The request is invalid, and the store would reject it.
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] Rejection),
     /// An enum field has an unknown value.
     #[error("metastore: unknown {field} {value}")]
     UnknownEnum {
@@ -41,7 +44,7 @@ pub enum WireError {
 /// A server's response is malformed. The text names the missing part.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("malformed server response: missing {0}")]
-pub struct BadAnswer(pub &'static str);
+pub struct BadResponse(pub &'static str);
 
 /// Builds a header that has only a revision, as used inside a transaction's response.
 pub(crate) fn bare_header(revision: Revision) -> Option<ResponseHeader> {

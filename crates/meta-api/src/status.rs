@@ -4,7 +4,7 @@
 
 use std::error::Error;
 
-use meta_types::{AuthRefusal, Refusal, Revision};
+use meta_types::{AuthRejection, Rejection, Revision};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, ConnectError, Status};
 
@@ -36,49 +36,51 @@ pub const TOKEN: &str = "token";
 pub const COMPACT_REVISION_HEADER: &str = "metastore-compact-revision";
 
 /// Returns the gRPC status for a rejection.
-pub fn refusal_to_status(rejection: &Refusal) -> Status {
+pub fn refusal_to_status(rejection: &Rejection) -> Status {
     let code = match rejection {
-        Refusal::EmptyKey
-        | Refusal::KeyNotFound
-        | Refusal::ValueProvided
-        | Refusal::LeaseProvided
-        | Refusal::TooManyOps
-        | Refusal::DuplicateKey
-        | Refusal::InvalidSortOption
-        | Refusal::RequestTooLarge => Code::InvalidArgument,
-        Refusal::Compacted { .. } | Refusal::FutureRevision | Refusal::LeaseTtlTooLarge => Code::OutOfRange,
-        Refusal::NoSpace => Code::ResourceExhausted,
-        Refusal::LeaseNotFound => Code::NotFound,
-        Refusal::LeaseExists | Refusal::NotReadOnly | Refusal::OtherCluster => Code::FailedPrecondition,
-        Refusal::OriginRetired | Refusal::BelowLowWater => Code::Unavailable,
-        Refusal::Auth(rejection) => auth_code(*rejection),
+        Rejection::EmptyKey
+        | Rejection::KeyNotFound
+        | Rejection::ValueProvided
+        | Rejection::LeaseProvided
+        | Rejection::TooManyOps
+        | Rejection::DuplicateKey
+        | Rejection::InvalidSortOption
+        | Rejection::RequestTooLarge => Code::InvalidArgument,
+        Rejection::Compacted { .. } | Rejection::FutureRevision | Rejection::LeaseTtlTooLarge => {
+            Code::OutOfRange
+        }
+        Rejection::NoSpace => Code::ResourceExhausted,
+        Rejection::LeaseNotFound => Code::NotFound,
+        Rejection::LeaseExists | Rejection::NotReadOnly | Rejection::OtherCluster => Code::FailedPrecondition,
+        Rejection::OriginRetired | Rejection::BelowLowWater => Code::Unavailable,
+        Rejection::Auth(rejection) => auth_code(*rejection),
     };
     let mut status = Status::new(code, rejection.to_string());
-    if let Refusal::Compacted { compact_revision } = rejection {
+    if let Rejection::Compacted { compact_revision } = rejection {
         status.metadata_mut().insert(COMPACT_REVISION_HEADER, MetadataValue::from(*compact_revision));
     }
     status
 }
 
-fn auth_code(rejection: AuthRefusal) -> Code {
+fn auth_code(rejection: AuthRejection) -> Code {
     match rejection {
-        AuthRefusal::NoUser
-        | AuthRefusal::Failed
-        | AuthRefusal::EmptyRole
-        | AuthRefusal::RootIsNeeded
-        | AuthRefusal::PermissionNotGiven => Code::InvalidArgument,
-        AuthRefusal::InvalidToken => Code::Unauthenticated,
-        AuthRefusal::Denied => Code::PermissionDenied,
-        AuthRefusal::NoPassword => Code::Unknown,
-        AuthRefusal::NotEnabled
-        | AuthRefusal::NoRootUser
-        | AuthRefusal::NoRootRole
-        | AuthRefusal::UserExists
-        | AuthRefusal::UserNotFound
-        | AuthRefusal::RoleExists
-        | AuthRefusal::RoleNotFound
-        | AuthRefusal::RoleNotGranted
-        | AuthRefusal::PermissionNotGranted => Code::FailedPrecondition,
+        AuthRejection::NoUser
+        | AuthRejection::Failed
+        | AuthRejection::EmptyRole
+        | AuthRejection::RootIsNeeded
+        | AuthRejection::PermissionNotGiven => Code::InvalidArgument,
+        AuthRejection::InvalidToken => Code::Unauthenticated,
+        AuthRejection::Denied => Code::PermissionDenied,
+        AuthRejection::NoPassword => Code::Unknown,
+        AuthRejection::NotEnabled
+        | AuthRejection::NoRootUser
+        | AuthRejection::NoRootRole
+        | AuthRejection::UserExists
+        | AuthRejection::UserNotFound
+        | AuthRejection::RoleExists
+        | AuthRejection::RoleNotFound
+        | AuthRejection::RoleNotGranted
+        | AuthRejection::PermissionNotGranted => Code::FailedPrecondition,
     }
 }
 
@@ -176,13 +178,13 @@ mod tests {
     #[test]
     fn refusals_have_etcds_codes() {
         let cases = [
-            (Refusal::EmptyKey, 3, "etcdserver: key is not provided"),
-            (Refusal::TooManyOps, 3, "etcdserver: too many operations in txn request"),
-            (Refusal::NoSpace, 8, "etcdserver: mvcc: database space exceeded"),
-            (Refusal::LeaseNotFound, 5, "etcdserver: requested lease not found"),
-            (Refusal::LeaseExists, 9, "etcdserver: lease already exists"),
-            (Refusal::LeaseTtlTooLarge, 11, "etcdserver: too large lease TTL"),
-            (Refusal::FutureRevision, 11, "etcdserver: mvcc: required revision is a future revision"),
+            (Rejection::EmptyKey, 3, "etcdserver: key is not provided"),
+            (Rejection::TooManyOps, 3, "etcdserver: too many operations in txn request"),
+            (Rejection::NoSpace, 8, "etcdserver: mvcc: database space exceeded"),
+            (Rejection::LeaseNotFound, 5, "etcdserver: requested lease not found"),
+            (Rejection::LeaseExists, 9, "etcdserver: lease already exists"),
+            (Rejection::LeaseTtlTooLarge, 11, "etcdserver: too large lease TTL"),
+            (Rejection::FutureRevision, 11, "etcdserver: mvcc: required revision is a future revision"),
         ];
         for (rejection, code, text) in cases {
             let status = refusal_to_status(&rejection);
@@ -194,7 +196,7 @@ mod tests {
 
     #[test]
     fn the_compact_revision_travels_beside_the_text() {
-        let status = refusal_to_status(&Refusal::Compacted { compact_revision: 42 });
+        let status = refusal_to_status(&Rejection::Compacted { compact_revision: 42 });
         assert_eq!(status.code(), Code::OutOfRange);
         assert_eq!(classify(&status), ErrorClass::Compacted { compact_revision: 42 });
     }

@@ -1,7 +1,11 @@
 //! Provides the client of the store: the trait [`Kv`] with a network and an in-memory implementation, typed keys,
 //! guarded transactions, watches that resume, and lease keep-alive.
 
+#[doc(hidden)]
+pub use crate::compat::Mirrored;
+
 pub mod commit;
+mod compat;
 pub mod etcd;
 pub mod key;
 mod key_map;
@@ -23,7 +27,7 @@ pub use key::{Stored, TypedKey};
 pub use kv::{Kv, KvError, LeaseGranted, Progress, Revisioned, WatchBatch, WatchRequest, Watcher};
 pub use lease::{LeaseKeeper, LeaseState};
 pub use mem::MemKv;
-pub use mirror::{Mirrored, follow};
+pub use mirror::{FollowOptions, follow};
 pub use record::{Extra, Record, RecordError, to_bytes};
 pub use snapshot::Snapshot;
 pub use tx::{Tx, TxError, transact};

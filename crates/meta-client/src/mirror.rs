@@ -12,12 +12,15 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use crate::kv::{Kv, KvError, Progress, WatchRequest};
 use crate::snapshot::Snapshot;
 
+#[doc(hidden)]
+pub use crate::compat::Mirrored;
+
 /// If a watch delivers nothing for this long, [`follow`] returns so that the caller reloads the ranges.
 pub const MAX_SILENCE: Duration = Duration::from_secs(30);
 
 /// The options of [`follow`].
 #[derive(Debug, Clone)]
-pub struct Mirrored {
+pub struct FollowOptions {
     /// The ranges to cache.
     pub kept: Vec<KeyRange>,
     /// One range that covers all of `kept`, so that a single watch sees the changes in order. Other keys are ignored.
@@ -37,7 +40,7 @@ pub struct Mirrored {
 /// Returns the store's error if the read or the watch fails.
 pub async fn follow(
     kv: &dyn Kv,
-    options: &Mirrored,
+    options: &FollowOptions,
     mut publish: impl FnMut(&Snapshot) -> ControlFlow<()> + Send,
 ) -> Result<(), KvError> {
     let mut snapshot = Snapshot::load(kv, options.kept.clone()).await?;

@@ -11,11 +11,11 @@ use futures_util::StreamExt;
 use meta_types::{Compare, KeyRange, Op, PutRequest, RangeRequest, Txn};
 
 use crate::kv::{Kv, KvError, WatchRequest};
-use crate::testing::faulty::{Accident, Faulty};
+use crate::testing::faulty::{Fault, Faulty};
 use crate::testing::server::TestServer;
 use crate::testing::suite::{self, next_events};
 use crate::{
-    Commit, EtcdKv, EtcdOptions, LeaseKeeper, LeaseState, MemKv, Mirrored, Progress, Snapshot, commit,
+    Commit, EtcdKv, EtcdOptions, FollowOptions, LeaseKeeper, LeaseState, MemKv, Progress, Snapshot, commit,
     follow, transact,
 };
 
@@ -151,8 +151,8 @@ fn guarded(value: &str) -> Txn {
 
 #[tokio::test(start_paused = true)]
 async fn a_guarded_transaction_takes_place_once_whatever_gets_lost() {
-    use Accident::{AnswerLost, Late, NotSent, RequestLost};
-    let scripts: [&[Accident]; 7] = [
+    use Fault::{AnswerLost, Late, NotSent, RequestLost};
+    let scripts: [&[Fault]; 7] = [
         &[],
         &[NotSent, NotSent],
         &[AnswerLost],
@@ -173,7 +173,7 @@ async fn a_guarded_transaction_takes_place_once_whatever_gets_lost() {
 
 #[tokio::test(start_paused = true)]
 async fn whoever_lost_the_race_is_told_to_plan_again() {
-    for script in [vec![Accident::RequestLost], vec![Accident::NotSent], vec![]] {
+    for script in [vec![Fault::RequestLost], vec![Fault::NotSent], vec![]] {
         let kv = MemKv::new();
         let faulty = Faulty::new(kv.clone(), script);
         kv.put(put("/k", "theirs")).await.unwrap();
@@ -182,19 +182,19 @@ async fn whoever_lost_the_race_is_told_to_plan_again() {
     // Equal bytes that were there before we planned are not ours.
     let kv = MemKv::new();
     kv.put(put("/k", "ours")).await.unwrap();
-    let faulty = Faulty::new(kv.clone(), [Accident::RequestLost]);
+    let faulty = Faulty::new(kv.clone(), [Fault::RequestLost]);
     assert_eq!(commit(&faulty, &guarded("ours"), kv.revision()).await.unwrap(), Commit::Conflict);
     // A store that stays away: unknown only if a copy may be on its way.
-    let faulty = Faulty::new(MemKv::new(), [Accident::NotSent; 20]);
+    let faulty = Faulty::new(MemKv::new(), [Fault::NotSent; 20]);
     assert!(matches!(commit(&faulty, &guarded("ours"), 1).await, Err(KvError::NotSent(_))));
-    let mut script = vec![Accident::Late];
-    script.extend([Accident::NotSent; 20]);
+    let mut script = vec![Fault::Late];
+    script.extend([Fault::NotSent; 20]);
     let faulty = Faulty::new(MemKv::new(), script);
     assert!(matches!(commit(&faulty, &guarded("ours"), 1).await, Err(KvError::Unknown(_))));
 }
 
-fn mirrored() -> Mirrored {
-    Mirrored {
+fn mirrored() -> FollowOptions {
+    FollowOptions {
         kept: vec![KeyRange::prefix("/m/"), KeyRange::one("/z")],
         watched: KeyRange::between("/m/", "/z\0"),
         coalesce: Duration::from_millis(1),
@@ -234,7 +234,7 @@ async fn a_mirror_shows_what_it_keeps_and_passes_over_the_rest() {
 async fn a_mirror_shows_the_first_change_at_once_and_a_burst_seldom() {
     let kv = MemKv::new();
     let coalesce = Duration::from_secs(10);
-    let mirrored = Mirrored { coalesce, ..mirrored() };
+    let mirrored = FollowOptions { coalesce, ..mirrored() };
     let (shown, mut states) = tokio::sync::mpsc::unbounded_channel();
     let source = kv.clone();
     let following = tokio::spawn(async move {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meta_types::limits::RequestLimits;
 use meta_types::{
-    Alarm, Batch, LeaseId, Outcome, RangeReply, RangeRequest, Refusal, Revision, RevisionEvents, Sequenced,
+    Alarm, Batch, LeaseId, Outcome, RangeReply, RangeRequest, Rejection, Revision, RevisionEvents, Sequenced,
     Txn, TxnReply,
 };
 
@@ -163,12 +163,12 @@ impl Core {
     }
 
     /// Reads a range at its revision, or at the newest.
-    pub fn range(&self, request: &RangeRequest) -> Result<RangeReply, Refusal> {
+    pub fn range(&self, request: &RangeRequest) -> Result<RangeReply, Rejection> {
         self.keys.now.range(request)
     }
 
     /// Like [`Core::range`], but returns references to the versions instead of building a response.
-    pub fn find(&self, request: &RangeRequest) -> Result<Found, Refusal> {
+    pub fn find(&self, request: &RangeRequest) -> Result<Found, Rejection> {
         self.keys.now.find(request)
     }
 
@@ -179,13 +179,13 @@ impl Core {
     }
 
     /// Runs a read-only transaction with the default limits.
-    pub fn read_txn(&self, txn: &Txn) -> Result<TxnReply, Refusal> {
+    pub fn read_txn(&self, txn: &Txn) -> Result<TxnReply, Rejection> {
         self.keys.now.read_txn(txn, &RequestLimits::default())
     }
 
     /// Returns the events of whole revisions, starting at `from`. It stops at about `max` events, but returns at least
     /// one revision if any exists.
-    pub fn history(&self, from: Revision, max: usize) -> Result<Vec<RevisionEvents>, Refusal> {
+    pub fn history(&self, from: Revision, max: usize) -> Result<Vec<RevisionEvents>, Rejection> {
         self.keys.history(from, max)
     }
 

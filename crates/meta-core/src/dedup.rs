@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use meta_types::controls::{Control, active};
 use meta_types::limits::MAX_DEDUP_WINDOW;
-use meta_types::{Origin, Refusal};
+use meta_types::{Origin, Rejection};
 
 use crate::hash::{Digest, Kind, Sum};
 
@@ -32,7 +32,7 @@ pub(crate) enum Admission {
     /// The command was already applied. It has no effect and no outcome.
     Duplicate,
     /// The command must not be executed.
-    Rejected(Refusal),
+    Rejected(Rejection),
 }
 
 /// The deduplication table: each member's registered origin and its applied sequence numbers.
@@ -95,14 +95,14 @@ impl Dedup {
     }
 
     /// Registers an origin and retires the member's previous boot. Registering the current origin changes nothing.
-    pub(crate) fn register(&mut self, origin: Origin, low_water: u64) -> Result<(), Refusal> {
+    pub(crate) fn register(&mut self, origin: Origin, low_water: u64) -> Result<(), Rejection> {
         let mut retired = VecDeque::new();
         if let Some(old) = self.members.get(&origin.member) {
             if old.boot == origin.boot {
                 return Ok(());
             }
             if old.retired.contains(&origin.boot) {
-                return Err(Refusal::OriginRetired);
+                return Err(Rejection::OriginRetired);
             }
         }
         if let Some(old) = self.members.remove(&origin.member) {
@@ -141,13 +141,13 @@ impl Dedup {
     /// Checks a sequence number and, if it is new, records it as applied.
     pub(crate) fn admit(&mut self, origin: Origin, seq: u64) -> Admission {
         let Some(registered) = self.registered(origin) else {
-            return Admission::Rejected(Refusal::OriginRetired);
+            return Admission::Rejected(Rejection::OriginRetired);
         };
         if registered.applied.contains(&seq) {
             return Admission::Duplicate;
         }
         if seq < registered.low_water {
-            return Admission::Rejected(Refusal::BelowLowWater);
+            return Admission::Rejected(Rejection::BelowLowWater);
         }
         registered.applied.insert(seq);
         // A proposer that respects its in-flight limit never fills the window. If it does fill, raise the low-water

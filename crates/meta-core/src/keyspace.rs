@@ -1,7 +1,7 @@
 //! Maintains the multi-version keyspace: writes versions, compacts them, and tracks the hash and memory usage.
 
 use bytes::Bytes;
-use meta_types::{LeaseId, Refusal, Revision, RevisionEvents};
+use meta_types::{LeaseId, Rejection, Revision, RevisionEvents};
 
 use crate::hash::{Sum, of_version};
 use crate::history::{Change, Changes, History, events};
@@ -107,12 +107,12 @@ impl Keyspace {
     }
 
     /// Makes everything below `revision` unreadable at once; `sweep` frees the memory.
-    pub(crate) fn compact(&mut self, revision: Revision) -> Result<(), Refusal> {
+    pub(crate) fn compact(&mut self, revision: Revision) -> Result<(), Rejection> {
         if revision <= self.now.compact_revision {
-            return Err(Refusal::Compacted { compact_revision: self.now.compact_revision() });
+            return Err(Rejection::Compacted { compact_revision: self.now.compact_revision() });
         }
         if revision > self.now.revision {
-            return Err(Refusal::FutureRevision);
+            return Err(Rejection::FutureRevision);
         }
         self.now.compact_revision = revision;
         self.swept = false;
@@ -163,9 +163,9 @@ impl Keyspace {
     }
 
     /// Returns the events of whole revisions from `from` on: about `max` events, but at least one revision.
-    pub(crate) fn history(&self, from: Revision, max: usize) -> Result<Vec<RevisionEvents>, Refusal> {
+    pub(crate) fn history(&self, from: Revision, max: usize) -> Result<Vec<RevisionEvents>, Rejection> {
         if from < self.now.compact_revision {
-            return Err(Refusal::Compacted { compact_revision: self.now.compact_revision() });
+            return Err(Rejection::Compacted { compact_revision: self.now.compact_revision() });
         }
         let mut found = Vec::new();
         let mut count = 0;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use meta_types::limits::{MAX_LEASE_TTL_S, MIN_LEASE_TTL_S};
-use meta_types::{LeaseId, Refusal};
+use meta_types::{LeaseId, Rejection};
 
 use crate::hash::{Sum, of_lease};
 use crate::tree::{Tree, Weigh};
@@ -83,15 +83,15 @@ impl Leases {
     }
 
     /// Creates a lease and returns the granted TTL in seconds.
-    pub(crate) fn grant(&mut self, id: LeaseId, ttl_s: i64) -> Result<i64, Refusal> {
+    pub(crate) fn grant(&mut self, id: LeaseId, ttl_s: i64) -> Result<i64, Rejection> {
         if id == 0 {
-            return Err(Refusal::LeaseNotFound);
+            return Err(Rejection::LeaseNotFound);
         }
         if ttl_s > MAX_LEASE_TTL_S {
-            return Err(Refusal::LeaseTtlTooLarge);
+            return Err(Rejection::LeaseTtlTooLarge);
         }
         if self.exists(id) {
-            return Err(Refusal::LeaseExists);
+            return Err(Rejection::LeaseExists);
         }
         let ttl_s = ttl_s.max(MIN_LEASE_TTL_S);
         self.set(id, ttl_s);

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use meta_types::limits::RequestLimits;
 use meta_types::{
-    Compare, CompareResult, CompareTarget, KeyRange, OpReply, RangeReply, RangeRequest, Refusal, Revision,
+    Compare, CompareResult, CompareTarget, KeyRange, OpReply, RangeReply, RangeRequest, Rejection, Revision,
     SortOrder, SortTarget, Txn, TxnReply,
 };
 
@@ -36,14 +36,14 @@ impl Snapshot {
     }
 
     /// Reads a range at the requested revision, or at the snapshot's revision if none is given.
-    pub fn range(&self, request: &RangeRequest) -> Result<RangeReply, Refusal> {
+    pub fn range(&self, request: &RangeRequest) -> Result<RangeReply, Rejection> {
         self.find(request).map(Found::reply)
     }
 
     /// Like [`Snapshot::range`], but returns references to the versions instead of building a response.
-    pub fn find(&self, request: &RangeRequest) -> Result<Found, Refusal> {
+    pub fn find(&self, request: &RangeRequest) -> Result<Found, Rejection> {
         if request.range.key.is_empty() {
-            return Err(Refusal::EmptyKey);
+            return Err(Rejection::EmptyKey);
         }
         self.check_readable(request.revision)?;
         // At the newest revision, the tree's weights give the count. At older ones, the range must be walked.
@@ -66,7 +66,7 @@ impl Snapshot {
 
     /// Hashes every retained version up to `revision`, including tombstones. The result is equal on all replicas with
     /// the same compact revision. This walks the whole keyspace.
-    pub fn hash_at(&self, revision: Revision) -> Result<u64, Refusal> {
+    pub fn hash_at(&self, revision: Revision) -> Result<u64, Rejection> {
         self.check_readable(revision)?;
         let last = if revision > 0 { revision } else { self.revision };
         let mut sum = Sum::default();
@@ -79,32 +79,32 @@ impl Snapshot {
     }
 
     /// Rejects a compacted or future revision.
-    pub(crate) fn check_readable(&self, revision: Revision) -> Result<(), Refusal> {
+    pub(crate) fn check_readable(&self, revision: Revision) -> Result<(), Rejection> {
         if revision > self.revision {
-            return Err(Refusal::FutureRevision);
+            return Err(Rejection::FutureRevision);
         }
         if revision > 0 && revision < self.compact_revision {
-            return Err(Refusal::Compacted { compact_revision: self.compact_revision() });
+            return Err(Rejection::Compacted { compact_revision: self.compact_revision() });
         }
         Ok(())
     }
 
     /// Like `check_readable`, but inside a transaction. There, as in etcd, a negative revision can count as compacted.
-    pub(crate) fn check_readable_in_txn(&self, revision: Revision) -> Result<(), Refusal> {
+    pub(crate) fn check_readable_in_txn(&self, revision: Revision) -> Result<(), Rejection> {
         if revision < 0 && revision < self.compact_revision {
-            return Err(Refusal::Compacted { compact_revision: self.compact_revision() });
+            return Err(Rejection::Compacted { compact_revision: self.compact_revision() });
         }
         self.check_readable(revision)
     }
 
     /// Runs a read-only transaction.
-    pub fn read_txn(&self, txn: &Txn, limits: &RequestLimits) -> Result<TxnReply, Refusal> {
+    pub fn read_txn(&self, txn: &Txn, limits: &RequestLimits) -> Result<TxnReply, Rejection> {
         let (succeeded, found) = self.find_txn(txn, limits)?;
         Ok(TxnReply { succeeded, replies: found.into_iter().map(Found::reply).map(OpReply::Range).collect() })
     }
 
     /// Like [`Snapshot::read_txn`], but returns whether the compares held and each range's result as a [`Found`].
-    pub fn find_txn(&self, txn: &Txn, limits: &RequestLimits) -> Result<(bool, Vec<Found>), Refusal> {
+    pub fn find_txn(&self, txn: &Txn, limits: &RequestLimits) -> Result<(bool, Vec<Found>), Rejection> {
         apply::find_txn(self, txn, limits)
     }
 

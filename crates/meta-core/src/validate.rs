@@ -2,7 +2,7 @@
 //! the state's invariants run again when it is applied.
 
 use meta_types::limits::{MAX_LEASE_TTL_S, RequestLimits};
-use meta_types::{AuthChange, Command, Compare, CompareTarget, KeyRange, Op, PutRequest, Refusal, Txn};
+use meta_types::{AuthChange, Command, Compare, CompareTarget, KeyRange, Op, PutRequest, Rejection, Txn};
 
 use crate::core::Core;
 use crate::writes::Writes;
@@ -12,19 +12,19 @@ const OP_BYTES: usize = 16;
 
 impl Core {
     /// Runs the checks that need no state, with the default limits. Call it before proposing a command.
-    pub fn validate(command: &Command) -> Result<(), Refusal> {
+    pub fn validate(command: &Command) -> Result<(), Rejection> {
         Self::validate_within(command, &RequestLimits::default())
     }
 
     /// Like [`Core::validate`], with the given limits.
-    pub fn validate_within(command: &Command, limits: &RequestLimits) -> Result<(), Refusal> {
+    pub fn validate_within(command: &Command, limits: &RequestLimits) -> Result<(), Rejection> {
         check(command)?;
         let inner = if let Command::AsUser { command, .. } = command { command } else { command };
         if let Command::Txn(txn) = inner {
             check_op_count(txn, limits)?;
         }
         if request_bytes(command) > limits.bytes {
-            return Err(Refusal::RequestTooLarge);
+            return Err(Rejection::RequestTooLarge);
         }
         Ok(())
     }
@@ -32,13 +32,13 @@ impl Core {
 
 /// Runs the checks that also apply to a command in the log. Size and operation limits are excluded, because limits are
 /// configurable and must not change the result of applying an entry.
-pub(crate) fn check(command: &Command) -> Result<(), Refusal> {
+pub(crate) fn check(command: &Command) -> Result<(), Rejection> {
     match command {
         Command::Put(put) => put.check(),
         Command::DeleteRange(delete) => delete.range.check(),
         Command::Txn(txn) => check_txn(txn),
-        Command::LeaseGrant { id: 0, .. } => Err(Refusal::LeaseNotFound),
-        Command::LeaseGrant { ttl, .. } if *ttl > MAX_LEASE_TTL_S => Err(Refusal::LeaseTtlTooLarge),
+        Command::LeaseGrant { id: 0, .. } => Err(Rejection::LeaseNotFound),
+        Command::LeaseGrant { ttl, .. } if *ttl > MAX_LEASE_TTL_S => Err(Rejection::LeaseTtlTooLarge),
         Command::RegisterOrigin
         | Command::Compact(_)
         | Command::LeaseGrant { .. }
@@ -55,13 +55,13 @@ pub(crate) fn check(command: &Command) -> Result<(), Refusal> {
 
 /// Rejects a transaction with too many compares, or too many operations in a branch. As in etcd, a nested transaction
 /// gets the part of the limit that its parent does not use, which also bounds the nesting depth.
-pub(crate) fn check_op_count(txn: &Txn, limits: &RequestLimits) -> Result<(), Refusal> {
+pub(crate) fn check_op_count(txn: &Txn, limits: &RequestLimits) -> Result<(), Rejection> {
     check_op_budget(txn, limits.txn_ops)
 }
 
-fn check_op_budget(txn: &Txn, budget: usize) -> Result<(), Refusal> {
+fn check_op_budget(txn: &Txn, budget: usize) -> Result<(), Rejection> {
     let used = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
-    let left = budget.checked_sub(used).ok_or(Refusal::TooManyOps)?;
+    let left = budget.checked_sub(used).ok_or(Rejection::TooManyOps)?;
     txn.ops().try_for_each(|op| match op {
         Op::Txn(inner) => check_op_budget(inner, left),
         Op::Range(_) | Op::Put(_) | Op::DeleteRange(_) => Ok(()),
@@ -69,7 +69,7 @@ fn check_op_budget(txn: &Txn, budget: usize) -> Result<(), Refusal> {
 }
 
 /// Rejects empty keys, contradictory flags, and two writes to one key that can run in the same execution.
-pub(crate) fn check_txn(txn: &Txn) -> Result<(), Refusal> {
+pub(crate) fn check_txn(txn: &Txn) -> Result<(), Rejection> {
     check_shape(txn)?;
     for branch in [&txn.success, &txn.failure] {
         Writes::of(branch)?;
@@ -77,12 +77,12 @@ pub(crate) fn check_txn(txn: &Txn) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn check_shape(txn: &Txn) -> Result<(), Refusal> {
+fn check_shape(txn: &Txn) -> Result<(), Rejection> {
     txn.compare.iter().try_for_each(|compare| compare.range.check())?;
     txn.ops().try_for_each(check_op)
 }
 
-fn check_op(op: &Op) -> Result<(), Refusal> {
+fn check_op(op: &Op) -> Result<(), Rejection> {
     match op {
         Op::Range(range) => range.range.check(),
         Op::Put(put) => put.check(),

@@ -1,7 +1,7 @@
 //! Writes one revision. All changes of a command go through [`Write`] and get the same revision.
 
 use bytes::Bytes;
-use meta_types::{DeleteRangeReply, DeleteRangeRequest, PutReply, PutRequest, Refusal, Revision};
+use meta_types::{DeleteRangeReply, DeleteRangeRequest, PutReply, PutRequest, Rejection, Revision};
 
 use crate::history::{Changes, Written};
 use crate::keyspace::Keyspace;
@@ -77,18 +77,18 @@ impl<'a> Write<'a> {
 }
 
 /// Rejects `ignore_value` and `ignore_lease` on a key that does not exist.
-pub(crate) fn check_ignored(keys: &Keyspace, request: &PutRequest) -> Result<(), Refusal> {
+pub(crate) fn check_ignored(keys: &Keyspace, request: &PutRequest) -> Result<(), Rejection> {
     let needs_key = request.ignore_value || request.ignore_lease;
     if needs_key && keys.now.current(&request.key).is_none() {
-        return Err(Refusal::KeyNotFound);
+        return Err(Rejection::KeyNotFound);
     }
     Ok(())
 }
 
 /// Rejects a put whose lease does not exist.
-pub(crate) fn check_lease(leases: &Leases, request: &PutRequest) -> Result<(), Refusal> {
+pub(crate) fn check_lease(leases: &Leases, request: &PutRequest) -> Result<(), Rejection> {
     if request.lease != 0 && !leases.exists(request.lease) {
-        return Err(Refusal::LeaseNotFound);
+        return Err(Rejection::LeaseNotFound);
     }
     Ok(())
 }

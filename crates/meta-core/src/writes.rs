@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use meta_types::{KeyRange, Op, Refusal};
+use meta_types::{KeyRange, Op, Rejection};
 
 /// The keys and ranges that a branch may write, borrowed from the transaction.
 #[derive(Default)]
@@ -19,7 +19,7 @@ pub(crate) struct Writes<'a> {
 
 impl<'a> Writes<'a> {
     /// Collects a branch's writes, and rejects a key that is written twice.
-    pub(crate) fn of(branch: &'a [Op]) -> Result<Self, Refusal> {
+    pub(crate) fn of(branch: &'a [Op]) -> Result<Self, Rejection> {
         let mut writes = Self::default();
         for op in branch {
             match op {
@@ -35,14 +35,14 @@ impl<'a> Writes<'a> {
         Ok(writes)
     }
 
-    fn put(&mut self, key: &'a Bytes) -> Result<(), Refusal> {
+    fn put(&mut self, key: &'a Bytes) -> Result<(), Rejection> {
         let deleted = self.deletes.iter().any(|range| range.contains(key));
-        if deleted || !self.puts.insert(key) { Err(Refusal::DuplicateKey) } else { Ok(()) }
+        if deleted || !self.puts.insert(key) { Err(Rejection::DuplicateKey) } else { Ok(()) }
     }
 
-    fn delete(&mut self, range: &'a KeyRange) -> Result<(), Refusal> {
+    fn delete(&mut self, range: &'a KeyRange) -> Result<(), Rejection> {
         if self.puts_in(range) {
-            return Err(Refusal::DuplicateKey);
+            return Err(Rejection::DuplicateKey);
         }
         self.deletes.push(range);
         Ok(())
@@ -53,12 +53,12 @@ impl<'a> Writes<'a> {
     }
 
     /// Combines the writes of operations that run together, and rejects a conflict between them.
-    fn merged_without_conflict(self, other: Self) -> Result<Self, Refusal> {
+    fn merged_without_conflict(self, other: Self) -> Result<Self, Rejection> {
         let (few, many) = if self.puts.len() < other.puts.len() { (&self, &other) } else { (&other, &self) };
         let twice = few.puts.iter().any(|key| many.puts.contains(key))
             || self.deletes.iter().any(|range| other.puts_in(range))
             || other.deletes.iter().any(|range| self.puts_in(range));
-        if twice { Err(Refusal::DuplicateKey) } else { Ok(self.merged(other)) }
+        if twice { Err(Rejection::DuplicateKey) } else { Ok(self.merged(other)) }
     }
 
     fn merged(self, other: Self) -> Self {

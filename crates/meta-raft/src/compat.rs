@@ -16,3 +16,6 @@ impl RaftHandle {
         self.disk_space().await
     }
 }
+
+#[deprecated(note = "renamed to `ChangeRejection`")]
+pub use crate::ChangeRejection as ChangeRefusal;

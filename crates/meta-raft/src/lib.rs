@@ -62,6 +62,9 @@ pub use seams::net::{
 pub use seams::workers::{Priority, Threads, Workers, blocking};
 pub use state::hook::{AppliedBatch, ApplyHook, NoHook};
 pub use types::member::{
-    ChangeError, ChangeRefusal, HTTPS, MAX_MEMBERS, Member, MemberChange, without_scheme,
+    ChangeError, ChangeRejection, HTTPS, MAX_MEMBERS, Member, MemberChange, without_scheme,
 };
 pub use types::status::{MemberStatus, RaftStatus};
+
+#[doc(hidden)]
+pub use crate::compat::ChangeRefusal;

@@ -5,6 +5,9 @@ use thiserror::Error;
 
 use crate::kv::KeyRange;
 
+#[doc(hidden)]
+pub use crate::compat::AuthRefusal;
+
 /// The name of both the superuser and the role that grants full access.
 pub const ROOT: &str = "root";
 
@@ -108,7 +111,7 @@ pub enum AuthChange {
 
 /// The reason for rejecting a caller, or a change to users and roles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-pub enum AuthRefusal {
+pub enum AuthRejection {
     /// Authentication is enabled and the request has no user, or the name of a new user is empty.
     #[error("etcdserver: user name is empty")]
     NoUser,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::alarm::Alarm;
 use crate::auth::{AuthChange, Identity};
 use crate::kv::{DeleteRangeReply, DeleteRangeRequest, LeaseId, PutReply, PutRequest, Revision};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::txn::{Op, Txn, TxnReply};
 
 /// One boot of one member, which assigns sequence numbers to its commands. A later boot retires the earlier one.
@@ -172,5 +172,5 @@ pub struct Outcome {
     /// The store's revision after the command.
     pub revision: Revision,
     /// The response, or the reason for the rejection. A rejected command changes nothing.
-    pub result: Result<Response, Refusal>,
+    pub result: Result<Response, Rejection>,
 }

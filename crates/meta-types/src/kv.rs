@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::Refusal;
+use crate::Rejection;
 
 /// A store revision. An empty store is at revision 1, and each write that changes a key increments it by one.
 pub type Revision = i64;
@@ -72,8 +72,8 @@ impl KeyRange {
     }
 
     /// Rejects a range whose first key is empty.
-    pub fn check(&self) -> Result<(), Refusal> {
-        if self.key.is_empty() { Err(Refusal::EmptyKey) } else { Ok(()) }
+    pub fn check(&self) -> Result<(), Rejection> {
+        if self.key.is_empty() { Err(Rejection::EmptyKey) } else { Ok(()) }
     }
 
     /// True if `key` is in the range.
@@ -197,13 +197,13 @@ pub struct PutRequest {
 
 impl PutRequest {
     /// Rejects an empty key, a value with `ignore_value`, and a lease with `ignore_lease`.
-    pub fn check(&self) -> Result<(), Refusal> {
+    pub fn check(&self) -> Result<(), Rejection> {
         if self.key.is_empty() {
-            Err(Refusal::EmptyKey)
+            Err(Rejection::EmptyKey)
         } else if self.ignore_value && !self.value.is_empty() {
-            Err(Refusal::ValueProvided)
+            Err(Rejection::ValueProvided)
         } else if self.ignore_lease && self.lease != 0 {
-            Err(Refusal::LeaseProvided)
+            Err(Rejection::LeaseProvided)
         } else {
             Ok(())
         }

@@ -7,6 +7,7 @@ pub mod alarm;
 pub mod auth;
 pub mod codec;
 pub mod command;
+mod compat;
 pub mod controls;
 pub mod duration;
 pub mod event;
@@ -17,12 +18,15 @@ pub mod seams;
 pub mod txn;
 
 pub use alarm::{Alarm, AlarmKind};
-pub use auth::{Access, AuthChange, AuthRefusal, Identity, Permission};
+pub use auth::{Access, AuthChange, AuthRejection, Identity, Permission};
 pub use command::{Batch, Command, LeaseStamp, Origin, Outcome, Response, Sequenced};
 pub use event::{Event, EventKind, Events, RevisionEvents};
 pub use kv::{
     DeleteRangeReply, DeleteRangeRequest, KeyRange, KeyValue, LeaseId, PutReply, PutRequest, RangeReply,
     RangeRequest, Revision, SortOrder, SortTarget,
 };
-pub use refusal::Refusal;
+pub use refusal::Rejection;
 pub use txn::{Compare, CompareResult, CompareTarget, Leaf, Op, OpReply, Txn, TxnReply};
+
+#[doc(hidden)]
+pub use crate::compat::{AuthRefusal, Refusal};

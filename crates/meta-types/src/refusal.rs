@@ -4,11 +4,14 @@
 
 use thiserror::Error;
 
-use crate::auth::AuthRefusal;
+use crate::auth::AuthRejection;
+
+#[doc(hidden)]
+pub use crate::compat::Refusal;
 
 /// A definite rejection: the request changed nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum Refusal {
+pub enum Rejection {
     /// The key is empty.
     #[error("etcdserver: key is not provided")]
     EmptyKey,
@@ -68,5 +71,5 @@ pub enum Refusal {
     OtherCluster,
     /// Authentication or authorization failed, or a change to users and roles is invalid.
     #[error(transparent)]
-    Auth(#[from] AuthRefusal),
+    Auth(#[from] AuthRejection),
 }

@@ -4,7 +4,7 @@ use std::{error::Error as _, fmt, io};
 
 use meta_api::status::{ErrorClass, classify};
 use meta_client::{KvError, etcd::requires_tls};
-use meta_types::AuthRefusal;
+use meta_types::AuthRejection;
 use tonic::Code;
 
 /// The command succeeded.
@@ -175,7 +175,7 @@ impl Failure {
 
     /// The store at `endpoint` rejected a request with a gRPC code.
     fn rejected(endpoint: &str, code: i32, message: String) -> Self {
-        if message == AuthRefusal::NoUser.to_string() {
+        if message == AuthRejection::NoUser.to_string() {
             let text =
                 format!("{endpoint} requires authentication: pass --user, --cert and --key, or --context");
             return Self::new(of_grpc(code), text).of_kind(Kind::Denied);
@@ -239,8 +239,8 @@ impl From<io::Error> for Failure {
     }
 }
 
-impl From<records::Refusal> for Failure {
-    fn from(rejection: records::Refusal) -> Self {
+impl From<records::Rejection> for Failure {
+    fn from(rejection: records::Rejection) -> Self {
         Self::of_http(rejection.class.http_status(), rejection.text)
     }
 }

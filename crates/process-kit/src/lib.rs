@@ -7,6 +7,7 @@ pub mod address;
 pub mod audit;
 pub mod boot;
 pub mod browser;
+mod compat;
 pub mod config;
 mod connection_metrics;
 pub mod form;
@@ -32,7 +33,10 @@ pub use config::{ByteSize, Config, ConfigError, Loaded, Row};
 pub use form::{Form, FormError, Part};
 pub use metrics::{Metrics, Readiness, ops_routes};
 pub use net::{BindError, bind};
-pub use rounds::{Did, LastResult, Rounds};
+pub use rounds::{LastResult, RoundReport, Rounds};
 pub use seams::{SystemClock, SystemRng};
 pub use serve::serve;
 pub use shutdown::Shutdown;
+
+#[doc(hidden)]
+pub use crate::compat::Did;

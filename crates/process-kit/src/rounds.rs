@@ -9,6 +9,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::compat::{Did, RoundsOf};
+
 /// Maximum length of a recorded error, in bytes. The text is only displayed.
 const ERROR_BYTES: usize = 1024;
 
@@ -17,13 +20,13 @@ const MAX_SKIPPED: usize = 100;
 
 /// The result of one round: its actions, counted by kind, and the records that it skipped.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Did {
+pub struct RoundReport {
     counts: BTreeMap<&'static str, u64>,
     skipped: BTreeMap<String, String>,
     is_partial: bool,
 }
 
-impl Did {
+impl RoundReport {
     /// Counts `count` actions of a kind. A count of zero creates no entry.
     pub fn add(&mut self, kind: &'static str, count: u64) {
         if count > 0 {
@@ -94,19 +97,19 @@ pub struct Rounds(Arc<Mutex<Vec<LastResult>>>);
 
 /// The handle with which one reconciler records its rounds.
 #[derive(Debug, Clone)]
-pub struct RoundsOf {
+pub struct RoundRecorder {
     name: &'static str,
     all: Rounds,
 }
 
 impl Rounds {
     /// Registers a reconciler, unless it is already listed, and returns its handle.
-    pub fn of(&self, name: &'static str) -> RoundsOf {
+    pub fn of(&self, name: &'static str) -> RoundRecorder {
         let mut all = self.0.lock();
         if !all.iter().any(|known| known.name == name) {
             all.push(LastResult { name: name.to_owned(), ..LastResult::default() });
         }
-        RoundsOf { name, all: self.clone() }
+        RoundRecorder { name, all: self.clone() }
     }
 
     /// Returns the status of every reconciler, in order of registration.
@@ -115,9 +118,9 @@ impl Rounds {
     }
 }
 
-impl RoundsOf {
+impl RoundRecorder {
     /// Records the end of a round. With an `error` the round ended early; its actions until then still count.
-    pub fn ended(&self, took: Duration, did: &Did, error: Option<&str>) {
+    pub fn ended(&self, took: Duration, did: &RoundReport, error: Option<&str>) {
         let at = now_ms();
         let mut newly_skipped = Vec::new();
         self.change(|result| {
@@ -139,7 +142,7 @@ impl RoundsOf {
     }
 
     /// Records the result of background work that an earlier round started.
-    pub fn finished(&self, did: &Did, error: Option<&str>) {
+    pub fn finished(&self, did: &RoundReport, error: Option<&str>) {
         let at = now_ms();
         self.change(|result| {
             result.note(at, did);
@@ -156,7 +159,7 @@ impl RoundsOf {
 }
 
 impl LastResult {
-    fn note(&mut self, at: u64, did: &Did) {
+    fn note(&mut self, at: u64, did: &RoundReport) {
         if did.total() == 0 {
             return;
         }
@@ -176,7 +179,7 @@ impl LastResult {
     }
 
     /// Updates the list of skipped records, and returns the entries that are new or have a different error.
-    fn note_skipped(&mut self, did: &Did, ended_early: bool) -> Vec<(String, String)> {
+    fn note_skipped(&mut self, did: &RoundReport, ended_early: bool) -> Vec<(String, String)> {
         let before = std::mem::take(&mut self.left_aside);
         let named = did.skipped.iter().take(MAX_SKIPPED).map(|(record, why)| (record.clone(), why.clone()));
         self.left_aside = named.collect();
@@ -206,11 +209,11 @@ mod tests {
         let rounds = Rounds::default();
         let packages = rounds.of("packages");
         assert_eq!(rounds.all()[0].last_run, None, "known before its first round");
-        let mut did = Did::default();
+        let mut did = RoundReport::default();
         did.add("rows-dropped", 2);
         did.add("removals-finished", 0);
         packages.ended(Duration::from_micros(1500), &did, Some("the store is away"));
-        rounds.of("packages").ended(Duration::ZERO, &Did::default(), None);
+        rounds.of("packages").ended(Duration::ZERO, &RoundReport::default(), None);
         packages.finished(&did, None);
         let [result] = rounds.all().try_into().unwrap();
         assert_eq!((result.rounds, result.took_ms), (2, 0.0));
@@ -223,7 +226,7 @@ mod tests {
     fn a_record_is_left_aside_until_a_whole_round_does_not_say_so_and_is_news_once() {
         let mut runs = LastResult::default();
         let aside = |records: &[&str]| {
-            let mut did = Did::default();
+            let mut did = RoundReport::default();
             records.iter().for_each(|record| did.leave_aside(*record, "of a newer version"));
             did
         };
@@ -246,7 +249,7 @@ mod tests {
     #[test]
     fn a_long_error_is_cut_at_a_character() {
         let rounds = Rounds::default();
-        rounds.of("a").ended(Duration::ZERO, &Did::default(), Some(&"\u{e4}".repeat(ERROR_BYTES)));
+        rounds.of("a").ended(Duration::ZERO, &RoundReport::default(), Some(&"\u{e4}".repeat(ERROR_BYTES)));
         assert_eq!(rounds.all()[0].last_error.as_ref().unwrap().text.len(), ERROR_BYTES);
     }
 }

@@ -15,7 +15,7 @@ use crate::keys::{
     RunKey, RunOwnerKey, RunTokenKey, UnitKey, UseKey,
 };
 use crate::record::{Job, Run, RunToken};
-use crate::refusal::{Class, Refusal};
+use crate::refusal::{Class, Rejection};
 use crate::view::{Scope, View};
 
 /// The most keys and prefixes in one selection.
@@ -61,8 +61,8 @@ pub fn selection(scope: &Scope) -> String {
 }
 
 /// Parses a [`selection`], and rejects keys that are not exported.
-pub fn parse_selection(text: &str) -> Result<Scope, Refusal> {
-    let bad = |reason: String| Refusal::new(Class::BadRequest, format!("select: {reason}"));
+pub fn parse_selection(text: &str) -> Result<Scope, Rejection> {
+    let bad = |reason: String| Rejection::new(Class::BadRequest, format!("select: {reason}"));
     let mut items: Vec<&str> = text.split(',').map(str::trim).collect();
     if items.len() > MAX_SELECTED {
         return Err(bad(format!("expected at most {MAX_SELECTED} keys and prefixes, found {}", items.len())));

@@ -5,24 +5,24 @@
 
 use meta_client::{Stored, TypedKey as _};
 
-use crate::jobs::{self, Cancel, CancelAnswer, End, terminate};
+use crate::jobs::{self, Cancel, CancelResponse, End, terminate};
 use crate::keys::{FrozenKey, JobKey, JobOwnerKey};
 use crate::plan::{Plan, Steps};
 use crate::record::{Exit, Frozen, JobState};
-use crate::refusal::{Class, Refusal};
+use crate::refusal::{Class, Rejection};
 use crate::view::View;
 
 /// Returns the freeze marker, if there is a readable one. Scope: every [`FrozenKey`].
-pub fn frozen(view: &View) -> Result<Option<(FrozenKey, Stored<Frozen>)>, Refusal> {
+pub fn frozen(view: &View) -> Result<Option<(FrozenKey, Stored<Frozen>)>, Rejection> {
     Ok(view.all::<FrozenKey>()?.into_iter().next())
 }
 
 /// Fails with [`Class::Frozen`] if a freeze marker exists, even an unreadable one. Scope: every [`FrozenKey`].
-pub fn refuse_if_frozen(view: &View) -> Result<(), Refusal> {
+pub fn refuse_if_frozen(view: &View) -> Result<(), Rejection> {
     if view.count(FrozenKey::PREFIX)? == 0 {
         return Ok(());
     }
-    Err(Refusal::new(
+    Err(Rejection::new(
         Class::Frozen,
         "the cluster was restored from a snapshot and is frozen: review the restored runs and jobs, then run \
          metactl cluster unfreeze",
@@ -30,7 +30,7 @@ pub fn refuse_if_frozen(view: &View) -> Result<(), Refusal> {
 }
 
 /// Deletes the freeze markers, so that processes can register. Scope: every [`FrozenKey`].
-pub fn unfreeze(view: &View) -> Result<Plan<()>, Refusal> {
+pub fn unfreeze(view: &View) -> Result<Plan<()>, Rejection> {
     let markers = view.all::<FrozenKey>()?;
     if markers.is_empty() {
         // Either there is no marker, or only the newer binary that wrote it can read and delete it.
@@ -44,10 +44,10 @@ pub fn unfreeze(view: &View) -> Result<Plan<()>, Refusal> {
 /// Ends a job that was active when the snapshot was taken, because its outcome is unknown. A job that a node may still
 /// be running (`on-lost-store: keep`) is cancelled by force. Any other job becomes FAILED, and its run fails too if the
 /// job was not yet created. Scope: the job and the nodes.
-pub fn give_up(view: &View, request: &Cancel) -> Result<Plan<JobState>, Refusal> {
+pub fn give_up(view: &View, request: &Cancel) -> Result<Plan<JobState>, Rejection> {
     let key = JobKey::new(&request.job);
     let Some(found) = view.get(&key)? else {
-        return Err(Refusal::not_found(format!("Job {} not found", request.job)));
+        return Err(Rejection::not_found(format!("Job {} not found", request.job)));
     };
     if found.state.is_terminal() {
         return Ok(Plan::already(found.state));
@@ -56,8 +56,8 @@ pub fn give_up(view: &View, request: &Cancel) -> Result<Plan<JobState>, Refusal>
     if view.get(&owner)?.is_some() {
         let state = found.state;
         let canceled = move |outcome| match outcome {
-            CancelAnswer::Canceled => JobState::Canceled,
-            CancelAnswer::Asked => state,
+            CancelResponse::Canceled => JobState::Canceled,
+            CancelResponse::Asked => state,
         };
         return Ok(jobs::cancel_by_force(view, request)?.map(canceled));
     }

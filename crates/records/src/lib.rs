@@ -2,13 +2,14 @@
 //! change them.
 //!
 //! A *planner* is a pure function. It takes a [`View`] (the records at one revision) and a request, and returns a
-//! [`Plan`] (one transaction with preconditions, and the result if it commits) or a [`Refusal`]. It does no I/O and
+//! [`Plan`] (one transaction with preconditions, and the result if it commits) or a [`Rejection`]. It does no I/O and
 //! uses no clock or randomness: times, ids and leases are part of the request. The line `Scope:` in its documentation
 //! names the records that the view must contain.
 //!
 //! [`carry_out`] loads a view, plans and commits, and plans again if a precondition fails. Planners are idempotent:
 //! they recognize their own effect, so planning again recovers the result after a lost response.
 
+mod compat;
 pub mod damaged;
 pub mod export;
 pub mod frozen;
@@ -31,6 +32,9 @@ pub mod view;
 pub use invariants::{Violation, invariants, step_violations};
 pub use names::{JobId, TriggerId, UnitId};
 pub use parsed::{Changes, Parsed, mod_revision};
-pub use plan::{Carried, Failure, Plan, Steps, carry_out};
-pub use refusal::{Class, Refusal};
+pub use plan::{Executed, Failure, Plan, Steps, carry_out};
+pub use refusal::{Class, Rejection};
 pub use view::{Scope, View};
+
+#[doc(hidden)]
+pub use crate::compat::{Carried, Refusal};

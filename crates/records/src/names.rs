@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 
 /// The maximum length of a package or node name, in bytes.
 pub const MAX_NAME: usize = 128;
@@ -27,7 +27,7 @@ pub struct UnitId {
 
 impl UnitId {
     /// Validates `name` and `version`, and returns the id.
-    pub fn new(name: &str, version: &str) -> Result<Self, Refusal> {
+    pub fn new(name: &str, version: &str) -> Result<Self, Rejection> {
         check_name(name)?;
         check_version(version)?;
         Ok(Self { name: name.into(), version: version.into() })
@@ -41,11 +41,11 @@ impl fmt::Display for UnitId {
 }
 
 impl FromStr for UnitId {
-    type Err = Refusal;
-    fn from_str(text: &str) -> Result<Self, Refusal> {
+    type Err = Rejection;
+    fn from_str(text: &str) -> Result<Self, Rejection> {
         let (name, version) = text
             .split_once(':')
-            .ok_or_else(|| Refusal::bad_request(format!("\"{text}\" is not NAME:VERSION")))?;
+            .ok_or_else(|| Rejection::bad_request(format!("\"{text}\" is not NAME:VERSION")))?;
         Self::new(name, version)
     }
 }
@@ -73,11 +73,11 @@ impl fmt::Display for TriggerId {
 }
 
 impl FromStr for TriggerId {
-    type Err = Refusal;
-    fn from_str(text: &str) -> Result<Self, Refusal> {
+    type Err = Rejection;
+    fn from_str(text: &str) -> Result<Self, Rejection> {
         let graphic = text.bytes().all(|byte| (0x21..=0x7e).contains(&byte));
         if text.is_empty() || text.len() > MAX_TRIGGER || !graphic || text == "." || text == ".." {
-            return Err(Refusal::bad_request(format!(
+            return Err(Rejection::bad_request(format!(
                 "a triggerId is 1 to {MAX_TRIGGER} visible ASCII characters without spaces, and not \".\" or \"..\"; \
                  got \"{}\"",
                 printable(text)
@@ -110,10 +110,10 @@ impl fmt::Display for JobId {
 }
 
 impl FromStr for JobId {
-    type Err = Refusal;
-    fn from_str(text: &str) -> Result<Self, Refusal> {
+    type Err = Rejection;
+    fn from_str(text: &str) -> Result<Self, Rejection> {
         if text.len() != 32 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return Err(Refusal::bad_request(format!(
+            return Err(Rejection::bad_request(format!(
                 "a job id is 32 hexadecimal digits; got \"{}\"",
                 printable(text)
             )));
@@ -123,34 +123,36 @@ impl FromStr for JobId {
 }
 
 /// Validates a package name.
-pub fn check_name(name: &str) -> Result<(), Refusal> {
+pub fn check_name(name: &str) -> Result<(), Rejection> {
     if !is_word(name, MAX_NAME, b"._-") {
-        return Err(Refusal::bad_request(format!(
+        return Err(Rejection::bad_request(format!(
             "a package name starts with a letter or digit, contains only letters, digits, '.', '_' or '-', and has at \
              most {MAX_NAME} characters; got \"{}\"",
             printable(name)
         )));
     }
     if is_device(name) {
-        return Err(Refusal::bad_request(format!("\"{name}\" is a device name on Windows: choose another")));
+        return Err(Rejection::bad_request(format!(
+            "\"{name}\" is a device name on Windows: choose another"
+        )));
     }
     Ok(())
 }
 
 /// Validates a package version.
-pub fn check_version(version: &str) -> Result<(), Refusal> {
+pub fn check_version(version: &str) -> Result<(), Rejection> {
     if version == LATEST {
-        return Err(Refusal::bad_request("\"latest\" means the newest release and cannot be a version"));
+        return Err(Rejection::bad_request("\"latest\" means the newest release and cannot be a version"));
     }
     if !is_word(version, MAX_VERSION, b"._+-") {
-        return Err(Refusal::bad_request(format!(
+        return Err(Rejection::bad_request(format!(
             "a package version starts with a letter or digit, contains only letters, digits, '.', '_', '+' or '-', and \
              has at most {MAX_VERSION} characters; got \"{}\"",
             printable(version)
         )));
     }
     if is_device(version) {
-        return Err(Refusal::bad_request(format!(
+        return Err(Rejection::bad_request(format!(
             "\"{version}\" is a device name on Windows: choose another"
         )));
     }
@@ -158,11 +160,11 @@ pub fn check_version(version: &str) -> Result<(), Refusal> {
 }
 
 /// Validates a node name, which becomes part of keys and directory names.
-pub fn check_node(name: &str) -> Result<(), Refusal> {
+pub fn check_node(name: &str) -> Result<(), Rejection> {
     if is_word(name, MAX_NAME, b"._-") {
         return Ok(());
     }
-    Err(Refusal::bad_request(format!(
+    Err(Rejection::bad_request(format!(
         "a node name starts with a letter or digit, contains only letters, digits, '.', '_' or '-', and has at most \
          {MAX_NAME} characters; got \"{}\"",
         printable(name)

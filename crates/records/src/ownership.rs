@@ -8,7 +8,7 @@ use meta_client::{Extra, TypedKey};
 use crate::keys::{FlinkJobKey, JarKey, JobKey, NameKey, PinKey, RunKey, RunTokenKey, UnitKey, below};
 use crate::names::{JobId, TriggerId, UnitId};
 use crate::record::{FlinkJob, Jar, Job, NameHolder, Run, RunToken, Unit};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::{Scope, View};
 
 const CREATED_BY: &str = "created_by";
@@ -64,7 +64,7 @@ pub fn job_scope(job: &JobId) -> Scope {
 }
 
 /// Returns true if the job has one of the records in [`job_scope`].
-pub fn is_job_recorded(view: &View, job: &JobId) -> Result<bool, Refusal> {
+pub fn is_job_recorded(view: &View, job: &JobId) -> Result<bool, Rejection> {
     Ok(view.created_at(&JobKey::new(job))?.or(view.created_at(&FlinkJobKey::new(job))?).is_some())
 }
 
@@ -105,7 +105,7 @@ impl Actor {
     }
 
     /// Fails with [`crate::Class::WrongState`] if the record exists and the actor may not change it. Scope: the key.
-    pub fn check<K: OwnedKey>(&self, view: &View, key: &K) -> Result<(), Refusal> {
+    pub fn check<K: OwnedKey>(&self, view: &View, key: &K) -> Result<(), Rejection> {
         if !self.is_restricted || view.created_at(key)?.is_none() {
             return Ok(());
         }
@@ -115,26 +115,29 @@ impl Actor {
             Some(creator) => format!("belongs to user {creator}"),
             None => "has no recorded owner".to_owned(),
         };
-        Err(Refusal::wrong_state(format!("{} {reason}: changing it requires the role admin", key.describe())))
+        Err(Rejection::wrong_state(format!(
+            "{} {reason}: changing it requires the role admin",
+            key.describe()
+        )))
     }
 
     /// Checks a run, or the record that outlives it. Scope: [`crate::Scope::run`].
-    pub fn check_run(&self, view: &View, trigger: &TriggerId) -> Result<(), Refusal> {
+    pub fn check_run(&self, view: &View, trigger: &TriggerId) -> Result<(), Rejection> {
         self.check(view, &RunKey::new(trigger))?;
         self.check(view, &RunTokenKey::new(trigger))
     }
 
     /// Checks a job, whether a run or `POST /jobs` created it. Scope: [`job_scope`].
-    pub fn check_job(&self, view: &View, job: &JobId) -> Result<(), Refusal> {
+    pub fn check_job(&self, view: &View, job: &JobId) -> Result<(), Rejection> {
         self.check(view, &JobKey::new(job))?;
         self.check(view, &FlinkJobKey::new(job))
     }
 
     /// Checks that the actor may remove `unit` by force. Scope: [`crate::Scope::package`].
-    pub fn check_force_remove(&self, view: &View, unit: &UnitId) -> Result<(), Refusal> {
+    pub fn check_force_remove(&self, view: &View, unit: &UnitId) -> Result<(), Rejection> {
         self.check(view, &UnitKey::new(unit))?;
         if self.is_restricted && view.count(&below(PinKey::PREFIX, unit))? > 0 {
-            return Err(Refusal::wrong_state(format!(
+            return Err(Rejection::wrong_state(format!(
                 "jobs use package {unit}: removing it by force requires the role admin; a safe removal waits for them"
             )));
         }

@@ -7,8 +7,11 @@ use meta_types::limits::MAX_TXN_OPS;
 use meta_types::{Compare, CompareResult, CompareTarget, KeyRange, LeaseId, Op, Revision, Txn};
 use thiserror::Error;
 
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::{Scope, View};
+
+#[doc(hidden)]
+pub use crate::compat::Carried;
 
 /// The number of planning attempts after which [`carry_out`] gives up on failing preconditions.
 pub const MAX_REPLANS: u32 = 32;
@@ -221,7 +224,7 @@ where
 pub enum Failure {
     /// The planner rejected the request.
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] Rejection),
     /// A call to the store failed. The error tells whether the outcome is unknown.
     #[error(transparent)]
     Store(#[from] KvError),
@@ -232,7 +235,7 @@ pub enum Failure {
 
 /// The result of an executed plan, and the revision at which it holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Carried<T> {
+pub struct Executed<T> {
     /// The plan's result.
     pub answer: T,
     /// The revision of its transaction, or of the view if there was nothing to write.
@@ -245,17 +248,17 @@ pub struct Carried<T> {
 pub async fn carry_out<T: Send>(
     kv: &dyn Kv,
     scope: &Scope,
-    planner: impl Fn(&View) -> Result<Plan<T>, Refusal> + Send + Sync,
-) -> Result<Carried<T>, Failure> {
+    planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
+) -> Result<Executed<T>, Failure> {
     for _ in 0..MAX_REPLANS {
         let view = View::load(kv, scope.clone()).await?;
         let plan = planner(&view)?;
         if plan.is_empty() {
             let revision = view.revision();
-            return Ok(Carried { answer: plan.answer(revision), revision, wrote: false });
+            return Ok(Executed { answer: plan.answer(revision), revision, wrote: false });
         }
         if let Commit::Done(revision) = commit(kv, plan.txn(), view.revision()).await? {
-            return Ok(Carried { answer: plan.answer(revision), revision, wrote: true });
+            return Ok(Executed { answer: plan.answer(revision), revision, wrote: true });
         }
     }
     Err(Failure::Contended)

@@ -3,6 +3,9 @@
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+#[doc(hidden)]
+pub use crate::compat::Refusal;
+
 /// The class of a rejection. Its code is stable, and callers map it to an HTTP status or an exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
@@ -96,7 +99,7 @@ impl Class {
 /// A definite rejection: the request has written nothing, and will not.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{text}")]
-pub struct Refusal {
+pub struct Rejection {
     /// The class, which determines the error code.
     pub class: Class,
     /// The message for the user.
@@ -105,7 +108,7 @@ pub struct Refusal {
     pub transient: bool,
 }
 
-impl Refusal {
+impl Rejection {
     /// Creates a rejection. It is transient only if the class is [`Class::NotYet`].
     pub fn new(class: Class, text: impl Into<String>) -> Self {
         Self { class, text: text.into(), transient: class == Class::NotYet }

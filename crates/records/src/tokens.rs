@@ -10,7 +10,7 @@ use meta_client::TypedKey;
 use crate::keys::TokenKey;
 use crate::plan::{Plan, Steps};
 use crate::record::{Token, UserRole};
-use crate::refusal::{Class, Refusal};
+use crate::refusal::{Class, Rejection};
 use crate::view::{Found, Scope, View};
 
 /// The start of every token, by which secret scanners can recognize one.
@@ -101,9 +101,9 @@ pub fn scope() -> Scope {
 }
 
 /// Validates a user's name. The error does not quote it, because it may be a token in the wrong place.
-pub fn check_user_name(name: &str) -> Result<(), Refusal> {
+pub fn check_user_name(name: &str) -> Result<(), Rejection> {
     if name.starts_with(TOKEN_PREFIX) {
-        return Err(Refusal::bad_request(format!(
+        return Err(Rejection::bad_request(format!(
             "a name cannot start with {TOKEN_PREFIX}: pass the user's name, not a token"
         )));
     }
@@ -113,14 +113,14 @@ pub fn check_user_name(name: &str) -> Result<(), Refusal> {
     if is_valid {
         return Ok(());
     }
-    Err(Refusal::bad_request(format!(
+    Err(Rejection::bad_request(format!(
         "a name has 1 to {MAX_NAME_BYTES} ASCII letters, digits and the characters . _ - @, and starts with a letter \
          or a digit"
     )))
 }
 
 /// Returns the readable tokens by name and age.
-pub fn list(view: &View) -> Result<Found<TokenKey>, Refusal> {
+pub fn list(view: &View) -> Result<Found<TokenKey>, Rejection> {
     let mut tokens = view.all::<TokenKey>()?;
     tokens.sort_by_key(|(_, token)| (token.name.clone(), token.create_revision));
     Ok(tokens)
@@ -132,7 +132,7 @@ pub(crate) fn is_token_key(key: &str) -> bool {
 }
 
 /// Stores a token and deletes the user's expired ones.
-pub fn create(view: &View, request: &NewToken) -> Result<Plan<()>, Refusal> {
+pub fn create(view: &View, request: &NewToken) -> Result<Plan<()>, Rejection> {
     let (name, key) = (&request.name, request.secret.key());
     check_user_name(name)?;
     if view.get(&key)?.is_some_and(|stored| request.secret.matches(&stored)) {
@@ -143,11 +143,11 @@ pub fn create(view: &View, request: &NewToken) -> Result<Plan<()>, Refusal> {
     if !valid.is_empty() && !request.is_additional {
         let text =
             format!("user {name} already has a token: choose another name, or pass --add to rotate it");
-        return Err(Refusal::new(Class::Exists, text));
+        return Err(Rejection::new(Class::Exists, text));
     }
     if valid.len() >= MAX_TOKENS_PER_USER {
         let text = format!("user {name} has {MAX_TOKENS_PER_USER} tokens, which is the limit: revoke one");
-        return Err(Refusal::wrong_state(text));
+        return Err(Rejection::wrong_state(text));
     }
     let token = Token {
         name: name.clone(),
@@ -164,7 +164,7 @@ pub fn create(view: &View, request: &NewToken) -> Result<Plan<()>, Refusal> {
 
 /// Deletes the token with the id `id`, or all tokens of the user, and returns their ids. The list is empty if there
 /// are none.
-pub fn revoke(view: &View, name: &str, id: Option<&str>) -> Result<Plan<Vec<String>>, Refusal> {
+pub fn revoke(view: &View, name: &str, id: Option<&str>) -> Result<Plan<Vec<String>>, Rejection> {
     let mut tokens = of_user(view, name)?;
     tokens.retain(|(key, _)| id.is_none_or(|id| id == key.id));
     let steps = Steps::new().none_written_since(TokenKey::PREFIX, view.revision());
@@ -172,6 +172,6 @@ pub fn revoke(view: &View, name: &str, id: Option<&str>) -> Result<Plan<Vec<Stri
     Ok(steps.answer(tokens.into_iter().map(|(key, _)| key.id).collect()))
 }
 
-fn of_user(view: &View, name: &str) -> Result<Found<TokenKey>, Refusal> {
+fn of_user(view: &View, name: &str) -> Result<Found<TokenKey>, Rejection> {
     Ok(list(view)?.into_iter().filter(|(_, token)| token.name == name).collect())
 }

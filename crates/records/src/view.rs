@@ -10,7 +10,7 @@ use crate::keys::{
     NodeKey, PinKey, ReqKey, RunKey, RunOwnerKey, RunTokenKey, UnitKey, UseKey, below, versions,
 };
 use crate::names::{JobId, TriggerId, UnitId};
-use crate::refusal::{Class, Refusal};
+use crate::refusal::{Class, Rejection};
 
 /// The records of one kind, in key order.
 pub type Found<K> = Vec<(K, Stored<<K as TypedKey>::Value>)>;
@@ -45,47 +45,47 @@ impl View {
     }
 
     /// Returns a record, or `None` if the key is absent. Fails if the record is unreadable.
-    pub fn get<K: TypedKey>(&self, key: &K) -> Result<Option<Stored<K::Value>>, Refusal> {
+    pub fn get<K: TypedKey>(&self, key: &K) -> Result<Option<Stored<K::Value>>, Rejection> {
         let text = key.encode();
         let Some(kv) = self.find(&text)? else { return Ok(None) };
-        Stored::read(kv).map(Some).map_err(|e| Refusal::new(Class::Unreadable, format!("{text}: {e}")))
+        Stored::read(kv).map(Some).map_err(|e| Rejection::new(Class::Unreadable, format!("{text}: {e}")))
     }
 
     /// Returns a record, or `None` if it is absent or unreadable. Use it for listings, which one bad record must not
     /// break. A planner that acts on the absence of a record uses [`Self::get`].
-    pub fn readable<K: TypedKey>(&self, key: &K) -> Result<Option<Stored<K::Value>>, Refusal> {
+    pub fn readable<K: TypedKey>(&self, key: &K) -> Result<Option<Stored<K::Value>>, Rejection> {
         Ok(self.find(&key.encode())?.and_then(|kv| Stored::read(kv).ok()))
     }
 
     /// Returns the error of an unreadable record, or `None` if the record is readable or absent.
-    pub fn read_error<K: TypedKey>(&self, key: &K) -> Result<Option<RecordError>, Refusal> {
+    pub fn read_error<K: TypedKey>(&self, key: &K) -> Result<Option<RecordError>, Rejection> {
         Ok(self.find(&key.encode())?.and_then(|kv| Stored::<K::Value>::read(kv).err()))
     }
 
     /// True if the record is malformed. A record of a newer version is unreadable too, but it is not damaged.
-    pub fn is_damaged<K: TypedKey>(&self, key: &K) -> Result<bool, Refusal> {
+    pub fn is_damaged<K: TypedKey>(&self, key: &K) -> Result<bool, Rejection> {
         Ok(matches!(self.read_error(key)?, Some(RecordError::Malformed(_))))
     }
 
     /// Returns a key's create revision without parsing its record, or `None` if the key is absent.
-    pub fn created_at<K: TypedKey>(&self, key: &K) -> Result<Option<Revision>, Refusal> {
+    pub fn created_at<K: TypedKey>(&self, key: &K) -> Result<Option<Revision>, Rejection> {
         Ok(self.find(&key.encode())?.map(|kv| kv.create_revision))
     }
 
-    fn find(&self, key: &str) -> Result<Option<&Arc<KeyValue>>, Refusal> {
+    fn find(&self, key: &str) -> Result<Option<&Arc<KeyValue>>, Rejection> {
         if !self.snapshot.covers_key(key.as_bytes()) {
-            return Err(Refusal::new(Class::Internal, format!("{key} is outside the loaded view")));
+            return Err(Rejection::new(Class::Internal, format!("{key} is outside the loaded view")));
         }
         Ok(self.snapshot.get(key.as_bytes()))
     }
 
     /// Returns every readable record of a kind, in key order. Invariant I1 reports the unreadable ones.
-    pub fn all<K: TypedKey>(&self) -> Result<Found<K>, Refusal> {
+    pub fn all<K: TypedKey>(&self) -> Result<Found<K>, Rejection> {
         self.under(K::PREFIX)
     }
 
     /// Every readable record whose key starts with `prefix`.
-    pub fn under<K: TypedKey>(&self, prefix: &str) -> Result<Found<K>, Refusal> {
+    pub fn under<K: TypedKey>(&self, prefix: &str) -> Result<Found<K>, Rejection> {
         self.covered(prefix)?;
         let read = |kv: &Arc<KeyValue>| {
             let key = K::decode(std::str::from_utf8(&kv.key).ok()?)?;
@@ -95,23 +95,23 @@ impl View {
     }
 
     /// Every key of a kind, whether its record can be read or not.
-    pub fn keys<K: TypedKey>(&self) -> Result<Vec<K>, Refusal> {
+    pub fn keys<K: TypedKey>(&self) -> Result<Vec<K>, Rejection> {
         self.covered(K::PREFIX)?;
         let decoded = |kv: &Arc<KeyValue>| K::decode(std::str::from_utf8(&kv.key).ok()?);
         Ok(self.snapshot.scan(K::PREFIX.as_bytes()).filter_map(decoded).collect())
     }
 
     /// Number of keys with the prefix, readable or not.
-    pub fn count(&self, prefix: &str) -> Result<usize, Refusal> {
+    pub fn count(&self, prefix: &str) -> Result<usize, Rejection> {
         self.covered(prefix)?;
         Ok(self.snapshot.scan(prefix.as_bytes()).count())
     }
 
-    fn covered(&self, prefix: &str) -> Result<(), Refusal> {
+    fn covered(&self, prefix: &str) -> Result<(), Rejection> {
         if self.snapshot.covers_prefix(prefix.as_bytes()) {
             return Ok(());
         }
-        Err(Refusal::new(Class::Internal, format!("{prefix} is outside the loaded view")))
+        Err(Rejection::new(Class::Internal, format!("{prefix} is outside the loaded view")))
     }
 }
 

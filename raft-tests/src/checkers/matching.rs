@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use meta_types::codec::encode_body;
-use meta_types::{Command, LeaseId, Op, Refusal, Response};
+use meta_types::{Command, LeaseId, Op, Rejection, Response};
 
 use super::replay::{Executed, Replay};
 use super::{Finding, Findings};
@@ -248,7 +248,7 @@ fn is_answered_by(operation: &Operation, step: &Executed) -> bool {
         (Outcome::Failed(Failure::Rejected { .. } | Failure::Compacted { .. }), Err(_)) => true,
         // A client that asked again takes "no such lease" for success: gone is what it wanted.
         (Outcome::Ok { .. }, Err(error)) => {
-            *error == Refusal::LeaseNotFound && matches!(step.command, Command::LeaseRevoke { .. })
+            *error == Rejection::LeaseNotFound && matches!(step.command, Command::LeaseRevoke { .. })
         }
         _ => false,
     }

@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use meta_types::{Op, OpReply, Refusal, Revision, Txn, TxnReply};
+use meta_types::{Op, OpReply, Rejection, Revision, Txn, TxnReply};
 
 use super::matching::{Matching, is_reply};
 use super::replay::Replay;
@@ -51,7 +51,7 @@ fn answers(replay: &Replay, operation: &Operation, executed: Option<usize>, find
             Ok(response) => is_reply(reply, response),
             // Asked again, "no such lease" is what was wanted.
             Err(error) => {
-                *error == Refusal::LeaseNotFound && matches!(operation.input, Input::LeaseRevoke(_))
+                *error == Rejection::LeaseNotFound && matches!(operation.input, Input::LeaseRevoke(_))
             }
         },
         (Input::Range(request), Reply::Range(is), Some(revision), None) => {
@@ -215,7 +215,7 @@ impl Sweep<'_> {
                 )
             }
             Outcome::Failed(Failure::Rejected { message, .. })
-                if *message == Refusal::FutureRevision.to_string() && asked <= self.seen =>
+                if *message == Rejection::FutureRevision.to_string() && asked <= self.seen =>
             {
                 format!("revision {asked} was refused as a future one after revision {} was seen", self.seen)
             }

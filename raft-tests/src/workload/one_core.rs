@@ -13,7 +13,7 @@ use meta_client::{Kv, KvError, LeaseGranted, Progress, Revisioned, WatchBatch, W
 use meta_core::{Core, EntryPosition, Snapshot};
 use meta_types::{
     Batch, Command, DeleteRangeReply, DeleteRangeRequest, Event, LeaseId, LeaseStamp, Origin, PutReply,
-    PutRequest, RangeReply, RangeRequest, Refusal, Response, Revision, Sequenced, Txn, TxnReply,
+    PutRequest, RangeReply, RangeRequest, Rejection, Response, Revision, Sequenced, Txn, TxnReply,
 };
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -213,7 +213,7 @@ fn lost() -> KvError {
 }
 
 /// A refusal as a client of the network sees it.
-fn rejected(refusal: Refusal) -> KvError {
+fn rejected(refusal: Rejection) -> KvError {
     match classify(&refusal_to_status(&refusal)) {
         ErrorClass::Rejected { code, message } => KvError::Rejected { code, message },
         ErrorClass::Compacted { compact_revision } => KvError::Compacted { compact_revision },

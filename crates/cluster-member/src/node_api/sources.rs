@@ -6,12 +6,12 @@ use meta_client::TypedKey;
 use rand::seq::SliceRandom;
 use records::keys::{CopyKey, NodeKey, below};
 use records::record::{CopyState, NodeRef, Unit, UnitState};
-use records::{Refusal, UnitId, View, nodes};
+use records::{Rejection, UnitId, View, nodes};
 
 /// Returns the addresses of the live nodes other than `not` that hold the package, in random order. The coordinator of
 /// a create in progress comes last.
-pub fn sources(view: &View, unit: &UnitId, found: &Unit, not: &str) -> Result<Vec<String>, Refusal> {
-    let address = |node: &str| -> Result<Option<String>, Refusal> {
+pub fn sources(view: &View, unit: &UnitId, found: &Unit, not: &str) -> Result<Vec<String>, Rejection> {
+    let address = |node: &str| -> Result<Option<String>, Rejection> {
         Ok(view.readable(&NodeKey { node: node.into() })?.and_then(|node| node.value.node_address))
     };
     let mut addresses = Vec::new();

@@ -8,7 +8,7 @@ use process_kit::config::ConfigValue as _;
 use process_kit::security::Security;
 use records::keys::NodeKey;
 use records::record::{NodeRef, SecurityStatus};
-use records::{Plan, Refusal, Scope, View, carry_out, nodes};
+use records::{Plan, Rejection, Scope, View, carry_out, nodes};
 use tls_kit::RELOAD_INTERVAL;
 use tokio::sync::watch;
 
@@ -49,7 +49,7 @@ pub async fn report_security(kv: Arc<dyn Kv>, security: Security, session: watch
     }
 }
 
-fn record(view: &View, me: &NodeRef, status: &SecurityStatus) -> Result<Plan<()>, Refusal> {
+fn record(view: &View, me: &NodeRef, status: &SecurityStatus) -> Result<Plan<()>, Rejection> {
     // Without a record the session is over, and the next one is reported again.
     let Some(mut node) = view.get(&NodeKey::new(&me.node))?.map(|held| held.value) else {
         return Ok(Plan::already(()));

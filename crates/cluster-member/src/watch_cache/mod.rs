@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use meta_client::{Kv, Mirrored, Progress, Snapshot, follow};
+use meta_client::{FollowOptions, Kv, Progress, Snapshot, follow};
 use meta_types::{KeyRange, Revision};
 use process_kit::{Readiness, Shutdown};
 use records::{Scope, View};
@@ -125,7 +125,7 @@ struct Updater {
 impl Updater {
     async fn run(self, kv: Arc<dyn Kv>, progress: Progress) {
         let CacheOptions { kept, watched, coalesce, .. } = self.options.clone();
-        let ranges = Mirrored { kept, watched, coalesce, progress };
+        let ranges = FollowOptions { kept, watched, coalesce, progress };
         let mut backoff = self.options.retry.start();
         loop {
             let mut loaded = false;

@@ -113,7 +113,7 @@ fn trigger_of(stated: Option<&str>, header: Option<&str>) -> Result<Option<Trigg
 
 /// Parses a trigger id. It must be safe in a path, so no segment may be `.` or `..`.
 pub fn parse_trigger(text: &str) -> Result<TriggerId, RestError> {
-    let trigger: TriggerId = text.parse().map_err(|rejection: records::Refusal| bad(&rejection.text))?;
+    let trigger: TriggerId = text.parse().map_err(|rejection: records::Rejection| bad(&rejection.text))?;
     if text.split('/').any(|step| step == "." || step == "..") {
         return Err(bad(&format!(
             "triggerId \"{text}\" has \".\" or \"..\" between slashes; choose another"
@@ -131,7 +131,7 @@ pub fn stated_of(request: RunRequest) -> Result<StatedRequest, RestError> {
         entry_class: request.entry_class,
         program_args: request.program_args,
         parallelism: request.parallelism.and_then(|p| u32::try_from(p).ok()),
-        job_id: job_id.map_err(|rejection: records::Refusal| bad(&rejection.text))?,
+        job_id: job_id.map_err(|rejection: records::Rejection| bad(&rejection.text))?,
         allow_non_restored_state: request.allow_non_restored_state,
         savepoint_path: request.savepoint_path,
         restore_mode: request.restore_mode.map(recorded),

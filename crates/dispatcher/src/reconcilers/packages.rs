@@ -11,14 +11,14 @@ use std::collections::{HashMap, HashSet};
 use cluster_member::reconciler::{Reconciler, skip_unreadable};
 use meta_client::TypedKey;
 use meta_types::Revision;
-use process_kit::Did;
+use process_kit::RoundReport;
 use records::keys::{CopyKey, JarKey, ManifestKey, NodeKey, PinKey, UnitKey, UseKey, below};
 use records::packages::{
     JAR_UNIT_PREFIX, collect_manifest, coordinator_lost, dead_copy, finish, manifest_scope, sweep_orphan_jar,
     sweep_private, unreferenced_manifests,
 };
 use records::record::{Unit, UnitOrigin, UnitState};
-use records::{Changes, Class, Failure, Parsed, Plan, Refusal, Scope, UnitId, View, nodes};
+use records::{Changes, Class, Failure, Parsed, Plan, Rejection, Scope, UnitId, View, nodes};
 use tokio::time::Instant;
 
 use crate::error::ApiError;
@@ -65,7 +65,7 @@ impl Cleanup {
     }
 
     /// Reports the affected record as skipped after the cleanup failed.
-    fn skip(&self, report: &mut Did, error: ApiError) -> Result<(), ApiError> {
+    fn skip(&self, report: &mut RoundReport, error: ApiError) -> Result<(), ApiError> {
         match self {
             Self::Create { unit, .. } | Self::Unreferenced { unit, .. } => {
                 skip_record(report, &UnitKey::new(unit), error)
@@ -105,7 +105,7 @@ impl PackageReconciler {
     }
 
     /// Lists the cleanups whose condition currently holds.
-    fn waiting(&self, view: &View) -> Result<Vec<Cleanup>, Refusal> {
+    fn waiting(&self, view: &View) -> Result<Vec<Cleanup>, Rejection> {
         let mut cleanup = Vec::new();
         for (UnitKey { unit }, found) in self.units.iter() {
             let (unit, op) = (unit.clone(), found.op.clone());
@@ -144,7 +144,7 @@ impl PackageReconciler {
         expired
     }
 
-    async fn clean_up(&self, cleanup: &Cleanup, report: &mut Did) -> Result<(), ApiError> {
+    async fn clean_up(&self, cleanup: &Cleanup, report: &mut RoundReport) -> Result<(), ApiError> {
         let wrote = match cleanup {
             Cleanup::Create { unit, op, .. } => {
                 let scope = self.with_request(unit).await?;
@@ -188,7 +188,7 @@ impl PackageReconciler {
     async fn carry(
         &self,
         scope: &Scope,
-        planner: impl Fn(&View) -> Result<Plan<()>, Refusal> + Send + Sync,
+        planner: impl Fn(&View) -> Result<Plan<()>, Rejection> + Send + Sync,
     ) -> Result<bool, ApiError> {
         match self.app.carry(scope, planner).await {
             Ok(done) => Ok(done.wrote),
@@ -201,7 +201,7 @@ impl PackageReconciler {
         }
     }
 
-    async fn finish_removals(&self, view: &View, report: &mut Did) -> Result<(), ApiError> {
+    async fn finish_removals(&self, view: &View, report: &mut RoundReport) -> Result<(), ApiError> {
         for (key, found) in self.units.iter() {
             if found.state < UnitState::Removing || is_held(view, &key.unit)? {
                 continue;
@@ -221,7 +221,7 @@ impl PackageReconciler {
 }
 
 /// Returns true if the package still has a copy, a pin or a use.
-fn is_held(view: &View, unit: &UnitId) -> Result<bool, Refusal> {
+fn is_held(view: &View, unit: &UnitId) -> Result<bool, Rejection> {
     for prefix in [CopyKey::PREFIX, PinKey::PREFIX, UseKey::PREFIX] {
         if view.count(&below(prefix, unit))? > 0 {
             return Ok(true);
@@ -231,7 +231,7 @@ fn is_held(view: &View, unit: &UnitId) -> Result<bool, Refusal> {
 }
 
 /// Returns true for a private package that no job pins, and for an uploaded JAR that no JAR id refers to.
-fn is_unreferenced(view: &View, unit: &UnitId, found: &Unit) -> Result<bool, Refusal> {
+fn is_unreferenced(view: &View, unit: &UnitId, found: &Unit) -> Result<bool, Rejection> {
     match found.origin {
         UnitOrigin::Private => Ok(view.count(&below(PinKey::PREFIX, unit))? == 0),
         UnitOrigin::Jar => match unit.name.strip_prefix(JAR_UNIT_PREFIX) {
@@ -247,7 +247,7 @@ impl Reconciler for PackageReconciler {
 
     type Error = ApiError;
 
-    async fn round(&mut self, view: &View, report: &mut Did) -> Result<(), ApiError> {
+    async fn round(&mut self, view: &View, report: &mut RoundReport) -> Result<(), ApiError> {
         let has_changes = self.apply_changes(view);
         if !has_changes && self.scanned_at.is_some_and(|at| at.elapsed() < RECONCILE_EVERY) {
             report.in_part();

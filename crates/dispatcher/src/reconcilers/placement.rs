@@ -14,7 +14,7 @@ use cluster_member::now_ms;
 use cluster_member::reconciler::{Reconciler, skip_unreadable};
 use meta_client::{Commit, Stored, commit};
 use meta_types::Revision;
-use process_kit::Did;
+use process_kit::RoundReport;
 use records::jobs::{
     Drive, Driven, NodeSlots, Step, capable_nodes, count_slots, drive_among, job as job_view, lost_host,
 };
@@ -246,7 +246,7 @@ impl PlacementReconciler {
     }
 
     /// Ends the jobs whose host became unreachable after their forced cancellation was requested.
-    async fn end_forced(&self, view: &View, report: &mut Did) -> Result<(), ApiError> {
+    async fn end_forced(&self, view: &View, report: &mut RoundReport) -> Result<(), ApiError> {
         for id in &self.forced {
             let Some(job) = job_view(view, id)? else { continue };
             if lost_host(view, &job)?.is_none() {
@@ -266,7 +266,12 @@ impl PlacementReconciler {
 
     /// Records why jobs are waiting. A burst can leave thousands waiting, so the writes are batched. If a batch
     /// conflicts with a change, its jobs are written one by one.
-    async fn record_waits(&self, view: &View, waits: Vec<Wait>, report: &mut Did) -> Result<(), ApiError> {
+    async fn record_waits(
+        &self,
+        view: &View,
+        waits: Vec<Wait>,
+        report: &mut RoundReport,
+    ) -> Result<(), ApiError> {
         let mut waits = waits.into_iter().peekable();
         while let Some(first) = waits.next() {
             let mut batch = first.writes.clone();
@@ -290,7 +295,7 @@ impl PlacementReconciler {
         Ok(())
     }
 
-    fn report_wait(&self, wait: &Wait, report: &mut Did) {
+    fn report_wait(&self, wait: &Wait, report: &mut RoundReport) {
         let Wait { job, trigger, reason, .. } = wait;
         tracing::info!(%trigger, %job, node = self.app.options.node_name, reason, "job is waiting for placement");
         report.add("told-to-wait", 1);
@@ -302,7 +307,7 @@ impl PlacementReconciler {
         view: &View,
         slots: &mut Slots,
         due: Vec<(JobId, Arc<Stored<Job>>)>,
-        report: &mut Did,
+        report: &mut RoundReport,
     ) -> Result<Vec<Wait>, ApiError> {
         let mut waits = Vec::new();
         for (id, job) in due {
@@ -320,7 +325,7 @@ impl PlacementReconciler {
         slots: &mut Slots,
         id: &JobId,
         job: &Stored<Job>,
-        report: &mut Did,
+        report: &mut RoundReport,
     ) -> Result<Option<Wait>, ApiError> {
         let Some(Step { driven, writes }) = self.step(view, slots, id, job).await? else { return Ok(None) };
         let (trigger, me) = (&job.trigger, &self.app.options.node_name);
@@ -394,7 +399,7 @@ impl Reconciler for PlacementReconciler {
         self.next_due
     }
 
-    async fn round(&mut self, view: &View, report: &mut Did) -> Result<(), ApiError> {
+    async fn round(&mut self, view: &View, report: &mut RoundReport) -> Result<(), ApiError> {
         self.apply_changes(view);
         skip_unreadable(report, &self.jobs);
         skip_unreadable(report, &self.owners);

@@ -2,7 +2,7 @@
 
 use cluster_member::reconciler::{self, Reconciler};
 use meta_client::TypedKey;
-use process_kit::{Did, Shutdown};
+use process_kit::{RoundReport, Shutdown};
 use records::View;
 use tokio::sync::watch;
 
@@ -12,7 +12,7 @@ use crate::state::metrics::Reconciler as Label;
 
 /// Skips the record if `error` concerns only that record, so that the round continues. Returns any other error, which
 /// the next record would run into as well.
-pub fn skip_record(report: &mut Did, key: &impl TypedKey, error: ApiError) -> Result<(), ApiError> {
+pub fn skip_record(report: &mut RoundReport, key: &impl TypedKey, error: ApiError) -> Result<(), ApiError> {
     if !error.is_of_its_records() {
         return Err(error);
     }
@@ -29,7 +29,7 @@ pub async fn run<R: Reconciler>(
 ) {
     let AppState { session, rounds, metrics, .. } = app;
     let label = Label { name: R::NAME };
-    let count = move |report: &Did, failed: bool| {
+    let count = move |report: &RoundReport, failed: bool| {
         metrics.reconciled.get_or_create(&label).inc_by(report.total());
         if failed {
             metrics.reconcile_failures.get_or_create(&label).inc();

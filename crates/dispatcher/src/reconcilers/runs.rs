@@ -11,11 +11,11 @@ use cluster_member::session::Session;
 use futures_util::{StreamExt, stream};
 use meta_client::{Commit, commit};
 use meta_types::Revision;
-use process_kit::Did;
+use process_kit::RoundReport;
 use records::keys::{JobKey, JobOwnerKey, RunKey, RunOwnerKey};
 use records::record::{NodeRef, Phase, Run};
 use records::runs::{Advance, adopt, advance, would_complete};
-use records::{Changes, Class, JobId, Parsed, Plan, Refusal, TriggerId, View};
+use records::{Changes, Class, JobId, Parsed, Plan, Rejection, TriggerId, View};
 
 use crate::error::ApiError;
 use crate::reconcilers::runner::skip_record;
@@ -108,7 +108,7 @@ impl RunReconciler {
         view: &View,
         session: &Session,
         orphans: Vec<TriggerId>,
-        report: &mut Did,
+        report: &mut RoundReport,
     ) -> Result<(), ApiError> {
         let adopting = stream::iter(orphans)
             .map(|trigger| async move { (self.adopt_one(view, session, &trigger).await, trigger) });
@@ -138,7 +138,7 @@ impl RunReconciler {
         &self,
         view: &View,
         owned: Vec<(TriggerId, Run, Revision)>,
-        report: &mut Did,
+        report: &mut RoundReport,
     ) -> Result<Vec<TriggerId>, ApiError> {
         let advancing = stream::iter(owned).map(|(trigger, run, epoch)| async move {
             (self.advance_one(view, &trigger, &run, epoch).await, trigger)
@@ -187,7 +187,7 @@ impl RunReconciler {
     async fn commit<T: Send + 'static>(
         &self,
         view: &View,
-        plan: Result<Plan<T>, Refusal>,
+        plan: Result<Plan<T>, Rejection>,
     ) -> Result<Done, ApiError> {
         match plan {
             Ok(plan) if plan.is_empty() => Ok(Done::Nothing),
@@ -226,7 +226,7 @@ impl Reconciler for RunReconciler {
 
     type Error = ApiError;
 
-    async fn round(&mut self, view: &View, report: &mut Did) -> Result<(), ApiError> {
+    async fn round(&mut self, view: &View, report: &mut RoundReport) -> Result<(), ApiError> {
         let Some(session) = self.app.session.borrow().clone() else { return Ok(()) };
         let due = self.due(view, &session);
         skip_unreadable(report, &self.runs);

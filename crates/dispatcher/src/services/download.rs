@@ -6,7 +6,7 @@ use flink_rest::RestError;
 use http::{HeaderMap, StatusCode};
 use records::keys::{ManifestKey, UnitKey};
 use records::packages::ready_package;
-use records::{Refusal, Scope, UnitId, View};
+use records::{Rejection, Scope, UnitId, View};
 
 use crate::error::ApiError;
 use crate::state::AppState;
@@ -48,7 +48,7 @@ async fn holders_of(
     unit: &UnitId,
     digest: &str,
 ) -> Result<Vec<String>, ApiError> {
-    let none = || Refusal::not_found(format!("{unit} has no file with hash {digest}"));
+    let none = || Rejection::not_found(format!("{unit} has no file with hash {digest}"));
     let found = view.get(&UnitKey::new(unit))?.ok_or_else(none)?;
     let key = ManifestKey { digest: found.manifest.clone().ok_or_else(none)? };
     let manifest = app.fresh(Scope::default().and_key(&key)).await?.get(&key)?.ok_or_else(none)?;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cluster_member::watch_cache::change_after;
-use records::{Refusal, Scope, View};
+use records::{Rejection, Scope, View};
 use tokio::time::Instant;
 
 use crate::error::ApiError;
@@ -17,7 +17,7 @@ pub async fn wait_until<T>(
     app: &AppState,
     scope: Scope,
     deadline: Instant,
-    check: impl Fn(&View) -> Result<Option<T>, Refusal>,
+    check: impl Fn(&View) -> Result<Option<T>, Rejection>,
 ) -> Result<Option<T>, ApiError> {
     loop {
         let view = app.fresh(scope.clone()).await?;

@@ -7,7 +7,7 @@ use meta_client::Stored;
 use records::jobs::{JobView, NodeSlots, count_slots, jobs_among};
 use records::keys::JobKey;
 use records::record::{Job, NodeRef};
-use records::{JobId, Parsed, Refusal, View};
+use records::{JobId, Parsed, Rejection, View};
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 
 /// The parsed jobs of one view.
@@ -34,12 +34,12 @@ impl JobSnapshot {
     }
 
     /// Returns each job with its owner, oldest first.
-    pub fn joined(&self) -> Result<Vec<JobView>, Refusal> {
+    pub fn joined(&self) -> Result<Vec<JobView>, Rejection> {
         jobs_among(&self.view, self.iter().map(|(id, job)| (id.clone(), job.clone())))
     }
 
     /// Counts the slots of every live server node.
-    pub fn slots(&self) -> Result<BTreeMap<NodeRef, NodeSlots>, Refusal> {
+    pub fn slots(&self) -> Result<BTreeMap<NodeRef, NodeSlots>, Rejection> {
         count_slots(&self.view, self.iter().map(|(id, job)| (id, &job.value)))
     }
 }

@@ -20,7 +20,7 @@ use records::frozen::refuse_if_frozen;
 use records::keys::FrozenKey;
 use records::nodes::{is_draining, live_servers};
 use records::record::{Capability, Node};
-use records::{Carried, Failure, Plan, Refusal, Scope, View, carry_out};
+use records::{Executed, Failure, Plan, Rejection, Scope, View, carry_out};
 use tokio::sync::{OwnedRwLockReadGuard, OwnedSemaphorePermit, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -151,8 +151,8 @@ impl AppState {
     pub async fn carry<T: Send>(
         &self,
         scope: &Scope,
-        planner: impl Fn(&View) -> Result<Plan<T>, Refusal> + Send + Sync,
-    ) -> Result<Carried<T>, Failure> {
+        planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
+    ) -> Result<Executed<T>, Failure> {
         match tokio::time::timeout(WRITE_DEADLINE, carry_out(&*self.kv, scope, planner)).await {
             Ok(done) => done,
             Err(_) => Err(KvError::Unknown(format!("no response within {WRITE_DEADLINE:?}")).into()),

@@ -3,7 +3,7 @@
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use cluster_member::body::form_error_status;
-use records::Refusal;
+use records::Rejection;
 use serde_json::json;
 
 use crate::packages::copy::{CopyError, EnsureError};
@@ -43,8 +43,8 @@ impl IntoResponse for ApiError {
     }
 }
 
-impl From<Refusal> for ApiError {
-    fn from(rejection: Refusal) -> Self {
+impl From<Rejection> for ApiError {
+    fn from(rejection: Rejection) -> Self {
         let status =
             StatusCode::from_u16(rejection.class.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         Self(status, rejection.class.code(), rejection.text)

@@ -17,7 +17,7 @@ use icp_store::{FileState, StoreError, VerifyReport};
 use records::keys::UnitKey;
 use records::packages::ready_package;
 use records::record::{PackageRef, Unit};
-use records::{Refusal, Scope, UnitId};
+use records::{Rejection, Scope, UnitId};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::oneshot;
@@ -92,9 +92,9 @@ async fn load_record(host: &Host, session: &ActiveSession, package: &PackageRef)
         Some(found) if found.op == package.op => Ok(found),
         Some(found) => {
             let text = format!("{} now has operation id {}, not {}", package.unit, found.op, package.op);
-            Err(Refusal::fenced(text).into())
+            Err(Rejection::fenced(text).into())
         }
-        None => Err(Refusal::not_found(format!("there is no package {}", package.unit)).into()),
+        None => Err(Rejection::not_found(format!("there is no package {}", package.unit)).into()),
     }
 }
 
@@ -178,7 +178,7 @@ async fn pull_now(host: &Arc<Host>, unit: &UnitId) -> Result<Unit, ApiError> {
     tokio::spawn(async move {
         let done = tokio::select! {
             done = ensure(&host, &session, &package, Requester::Node) => done,
-            () = session.lost.cancelled() => Err(Refusal::fenced("this node lost its registration").into()),
+            () = session.lost.cancelled() => Err(Rejection::fenced("this node lost its registration").into()),
         };
         session.lost.cancel();
         let _ = sender.send(done);

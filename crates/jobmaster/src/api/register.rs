@@ -19,7 +19,7 @@ use serde_json::json;
 use crate::api::error::{ApiError, bad_request, not_found};
 use crate::config::limits::{CREATE_DEADLINE, CREATE_DEADLINE_MAX};
 use crate::packages::register::coordinator::{Register, RegisterError, register_as};
-use crate::packages::register::report::{Blame, Report};
+use crate::packages::register::report::{FailureKind, Report};
 use crate::state::Host;
 
 /// Maximum length of the `from` path.
@@ -94,10 +94,10 @@ pub(crate) async fn post(
 
 fn report_response(report: &Report) -> Response {
     let (status, reason) = match report.blame {
-        Blame::NothingThere => (StatusCode::NOT_FOUND, "CONTENT_MISSING"),
-        Blame::NotAllowed => (StatusCode::BAD_REQUEST, "NOT_ALLOWED"),
-        Blame::Unusable => (StatusCode::CONFLICT, "UNUSABLE"),
-        Blame::NotEqual => (StatusCode::CONFLICT, "NOT_EQUAL"),
+        FailureKind::NothingThere => (StatusCode::NOT_FOUND, "CONTENT_MISSING"),
+        FailureKind::NotAllowed => (StatusCode::BAD_REQUEST, "NOT_ALLOWED"),
+        FailureKind::Unusable => (StatusCode::CONFLICT, "UNUSABLE"),
+        FailureKind::NotEqual => (StatusCode::CONFLICT, "NOT_EQUAL"),
     };
     let body = json!({
         "errors": [report.text], "reason": reason, "rows": report.rows, "rows-left-out": report.left_out,

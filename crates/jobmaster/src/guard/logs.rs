@@ -8,6 +8,9 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
+#[doc(hidden)]
+pub use crate::compat::LogPiece;
+
 /// Default bytes kept of a stream.
 pub const STREAM_LIMIT_BYTES: u64 = 64 * 1024 * 1024;
 /// Segments of the tail that are kept.
@@ -101,7 +104,7 @@ fn segments(dir: &Path, name: &str) -> io::Result<Vec<(u64, PathBuf)>> {
 
 /// A contiguous chunk of a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LogPiece {
+pub struct LogChunk {
     /// The offset of the first byte. It is greater than the requested one if that part was dropped.
     pub offset: u64,
     /// The captured bytes.
@@ -112,7 +115,7 @@ pub struct LogPiece {
 
 /// Reads at most `limit` bytes from `offset` on; a negative offset counts from the end. A stream that was never
 /// written is empty.
-pub fn read(dir: &Path, name: &str, offset: i64, limit: usize) -> io::Result<LogPiece> {
+pub fn read(dir: &Path, name: &str, offset: i64, limit: usize) -> io::Result<LogChunk> {
     let segments = segments(dir, name)?;
     let mut sized = Vec::new();
     for (start, path) in segments {
@@ -123,7 +126,7 @@ pub fn read(dir: &Path, name: &str, offset: i64, limit: usize) -> io::Result<Log
     }
     let end = sized.last().map_or(0, |(_, end, _)| *end);
     let mut at = if offset < 0 { end.saturating_sub(offset.unsigned_abs()) } else { offset as u64 };
-    let mut chunk = LogPiece { offset: at.min(end), bytes: Vec::new(), end };
+    let mut chunk = LogChunk { offset: at.min(end), bytes: Vec::new(), end };
     for (start, stop, path) in sized {
         if stop <= at {
             continue;
@@ -189,7 +192,7 @@ mod tests {
     fn a_short_stream_is_whole() {
         let (dir, all) = written(1_000_000);
         let chunk = read(dir.path(), "stdout", 0, usize::MAX).unwrap();
-        assert_eq!(chunk, LogPiece { offset: 0, bytes: all.clone(), end: 8000 });
+        assert_eq!(chunk, LogChunk { offset: 0, bytes: all.clone(), end: 8000 });
         let chunk = read(dir.path(), "stdout", 100, 50).unwrap();
         assert_eq!((chunk.offset, &chunk.bytes[..]), (100, &all[100..150]));
         assert_eq!(read(dir.path(), "stdout", 9000, 10).unwrap().bytes, b"");

@@ -7,7 +7,7 @@ use meta_types::LeaseId;
 use records::jobs::{AfterFailure, Ending, MainFailed, ended, main_failed, release, release_unstarted};
 use records::packages::end_use;
 use records::record::{Exit, JobState, PackageRef};
-use records::{Class, Plan, Refusal, Scope, View};
+use records::{Class, Plan, Rejection, Scope, View};
 use retry_policy::Policy;
 use tokio::time::{sleep, timeout};
 
@@ -47,7 +47,7 @@ impl JobMaster {
         }
     }
 
-    async fn write_end(&self, halt: StopReason, progress: &JobProgress) -> Result<(), Refusal> {
+    async fn write_end(&self, halt: StopReason, progress: &JobProgress) -> Result<(), Rejection> {
         let (id, epoch) = (&self.id, self.epoch);
         match halt {
             StopReason::Fenced(reason) => {
@@ -71,7 +71,7 @@ impl JobMaster {
         }
     }
 
-    async fn end(&self, state: JobState, exit: Exit, created: bool) -> Result<(), Refusal> {
+    async fn end(&self, state: JobState, exit: Exit, created: bool) -> Result<(), Rejection> {
         let retention = self.retention().await;
         let ending = Ending { state, exit, created, retention, now_ms: now_ms() };
         let written = self.write_last(|view| ended(view, &self.id, self.epoch, &ending)).await;
@@ -84,7 +84,7 @@ impl JobMaster {
     }
 
     /// Records a failure of main(). The job's restart strategy decides whether it restarts or fails.
-    async fn main_failed(&self, exit: Exit, created: bool, ran: Duration) -> Result<(), Refusal> {
+    async fn main_failed(&self, exit: Exit, created: bool, ran: Duration) -> Result<(), Rejection> {
         let retention = self.retention().await;
         let ending = Ending { state: JobState::Failed, exit, created, retention, now_ms: now_ms() };
         let ran_ms = u64::try_from(ran.as_millis()).unwrap_or(u64::MAX);
@@ -105,8 +105,8 @@ impl JobMaster {
     /// its final record, the job would then start again.
     async fn write_last<T: Send>(
         &self,
-        planner: impl Fn(&View) -> Result<Plan<T>, Refusal> + Send + Sync,
-    ) -> Result<T, Refusal> {
+        planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
+    ) -> Result<T, Rejection> {
         let mut is_logged = false;
         let mut backoff = Policy::BACKGROUND.start();
         loop {

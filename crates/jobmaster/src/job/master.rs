@@ -19,7 +19,7 @@ use records::keys::{JobCancelKey, JobOwnerKey};
 use records::nodes::live_servers;
 use records::packages::{BeginUse, begin_use};
 use records::record::{Engine, Exit, Job, JobState, PackageRef};
-use records::{Class, JobId, Plan, Refusal, Scope, View};
+use records::{Class, JobId, Plan, Rejection, Scope, View};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
@@ -168,7 +168,7 @@ impl JobMaster {
     pub(crate) async fn count(
         &self,
         job: &Job,
-        planner: impl Fn(&View) -> Result<Plan<u32>, Refusal> + Send + Sync,
+        planner: impl Fn(&View) -> Result<Plan<u32>, Rejection> + Send + Sync,
     ) -> Result<u32, StopReason> {
         let packages: Vec<PackageRef> = job.packages().cloned().collect();
         let scope = Scope::start(&self.id, &packages, &self.session.me.node);
@@ -398,7 +398,7 @@ impl JobMaster {
 
     /// Converts a rejected write to a stop reason. A pending cancellation is the reason if the job was in the wrong
     /// state.
-    pub(crate) async fn or_cancelled(&self, rejection: Refusal) -> StopReason {
+    pub(crate) async fn or_cancelled(&self, rejection: Rejection) -> StopReason {
         let intent = match View::load(&*self.host.kv, self.scope()).await {
             Ok(view) => view.get(&JobCancelKey::new(&self.id)).ok().flatten(),
             Err(_) => None,

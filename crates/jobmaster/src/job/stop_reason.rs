@@ -6,7 +6,7 @@ use meta_types::Revision;
 use records::keys::{JobCancelKey, JobKey, JobOwnerKey, UnitKey};
 use records::nodes::is_draining;
 use records::record::{Exit, Job, JobState, PackageRef, UnitState};
-use records::{Class, JobId, Refusal, View};
+use records::{Class, JobId, Rejection, View};
 use retry_policy::Policy;
 use tokio::time::sleep;
 
@@ -59,8 +59,8 @@ impl StopReason {
     }
 }
 
-impl From<Refusal> for StopReason {
-    fn from(rejection: Refusal) -> Self {
+impl From<Rejection> for StopReason {
+    fn from(rejection: Rejection) -> Self {
         match rejection.class {
             Class::Fenced | Class::NotFound => Self::Fenced(rejection.text),
             Class::UnitNotReady => Self::failed(failure("UNIT_NOT_READY", rejection.text), false),
@@ -126,7 +126,7 @@ impl JobMaster {
     }
 
     /// The inner error means that the record is unreadable.
-    async fn read_once(&self) -> Result<Result<Job, Refusal>, StopReason> {
+    async fn read_once(&self) -> Result<Result<Job, Rejection>, StopReason> {
         let mut backoff = Policy::UNAVAILABLE.start();
         let view = loop {
             match View::load(&*self.host.kv, self.scope()).await {

@@ -4,14 +4,14 @@
 use std::sync::Arc;
 
 use cluster_member::session::ActiveSession;
-use icp_store::{FetchError, FileEntry, GivenUp, Manifest as DiskManifest, Modes, StoreError, Wanted};
+use icp_store::{Disposal, FetchError, FetchRequest, FileEntry, Manifest as DiskManifest, Modes, StoreError};
 use records::damaged::discard;
 use records::keys::{CopyKey, ManifestKey, UnitKey};
 use records::packages::{
     CopyReport, corrupt, disk_full, drains, dropped, failed, fetching, present, was_ready,
 };
 use records::record::{Copy, CopyState, Manifest, ManifestFile, PackageRef, Unit};
-use records::{Class, JobId, Plan, Refusal, Scope, UnitId, View};
+use records::{Class, JobId, Plan, Rejection, Scope, UnitId, View};
 use retry_policy::Policy;
 use tokio::time::sleep;
 
@@ -26,7 +26,7 @@ use crate::state::metrics::End;
 #[derive(Debug)]
 pub enum EnsureError {
     /// The records do not allow it.
-    Refused(Refusal),
+    Refused(Rejection),
     /// The disk or the sources failed.
     Failed(CopyError),
 }
@@ -42,7 +42,7 @@ pub struct CopyError {
 
 impl CopyError {
     /// Plans the write that marks this node's copy as FAILED with this error.
-    pub fn plan(&self, view: &View, report: &CopyReport) -> Result<Plan<()>, Refusal> {
+    pub fn plan(&self, view: &View, report: &CopyReport) -> Result<Plan<()>, Rejection> {
         let planner = if self.code == "ENOSPC" { disk_full } else { failed };
         planner(view, report, &self.why)
     }
@@ -66,8 +66,8 @@ impl From<FetchError> for CopyError {
     }
 }
 
-impl From<Refusal> for CopyError {
-    fn from(rejection: Refusal) -> Self {
+impl From<Rejection> for CopyError {
+    fn from(rejection: Rejection) -> Self {
         Self { code: rejection.class.code(), why: rejection.text }
     }
 }
@@ -89,8 +89,8 @@ pub enum Requester<'a> {
     Start(&'a JobId),
 }
 
-impl From<Refusal> for EnsureError {
-    fn from(rejection: Refusal) -> Self {
+impl From<Rejection> for EnsureError {
+    fn from(rejection: Rejection) -> Self {
         Self::Refused(rejection)
     }
 }
@@ -170,7 +170,7 @@ async fn ensure_locked(
         view = load(host, session, scope.clone()).await?;
     }
     let Some(found) = view.get(&UnitKey::new(unit))?.filter(|found| found.op == package.op) else {
-        return Err(Refusal::new(Class::UnitNotReady, format!("package {unit} was removed")).into());
+        return Err(Rejection::new(Class::UnitNotReady, format!("package {unit} was removed")).into());
     };
     let on_disk = match installed(host, unit).await {
         Ok(on_disk) => on_disk,
@@ -229,7 +229,7 @@ fn is_usable(row: &Copy, report: &CopyReport) -> bool {
 }
 
 /// Reads a scope from the store, retrying until that succeeds or the session is lost.
-pub async fn load(host: &Host, session: &ActiveSession, scope: Scope) -> Result<View, Refusal> {
+pub async fn load(host: &Host, session: &ActiveSession, scope: Scope) -> Result<View, Rejection> {
     let mut backoff = Policy::UNAVAILABLE.start();
     loop {
         match View::load(&*host.kv, scope.clone()).await {
@@ -237,7 +237,7 @@ pub async fn load(host: &Host, session: &ActiveSession, scope: Scope) -> Result<
             Err(error) => tracing::warn!(%error, "failed to read from the store; retrying"),
         }
         if session.lost.is_cancelled() {
-            return Err(Refusal::fenced("this node lost its registration"));
+            return Err(Rejection::fenced("this node lost its registration"));
         }
         sleep(backoff.next_delay()).await;
     }
@@ -252,7 +252,7 @@ pub(crate) async fn installed(host: &Host, unit: &UnitId) -> Result<Option<(Stri
 
 /// Deletes the copy of an operation that the records no longer have. The package may never have been READY, so
 /// registered files that were not confirmed are returned to their owner instead.
-pub(crate) async fn delete(host: &Host, unit: &UnitId, op: &str) -> Result<GivenUp, StoreError> {
+pub(crate) async fn delete(host: &Host, unit: &UnitId, op: &str) -> Result<Disposal, StoreError> {
     let (unit, op) = (unit.clone(), op.to_owned());
     host.on_disk(move |store| {
         let given_up = store.give_up(&unit.name, &unit.version, &op)?;
@@ -276,8 +276,12 @@ async fn fetch(
     let manifest = manifest_of(host, session, found).await?;
     let bytes = manifest.total_bytes();
     let sources = find_sources(host, view, unit, found, &manifest, false).await?;
-    let wanted =
-        Wanted { op: found.op.clone(), name: unit.name.clone(), version: unit.version.clone(), manifest };
+    let wanted = FetchRequest {
+        op: found.op.clone(),
+        name: unit.name.clone(),
+        version: unit.version.clone(),
+        manifest,
+    };
     let fetched = host.fetcher.fetch(&wanted, &sources).await;
     fetched.map_err(|error| CopyError { code: error.code(), why: error.to_string() })?;
     Ok(bytes)
@@ -318,7 +322,7 @@ pub async fn drop_copy(
     let view = load(host, session, scope.clone()).await?;
     dropped(&view, &report)?;
     if host.gates.count(&package.op) > 0 {
-        return Err(Refusal::not_yet("the package is still in use on this node").into());
+        return Err(Rejection::not_yet("the package is still in use on this node").into());
     }
     let failed = |e: StoreError| EnsureError::from(CopyError::from(e));
     let found = view.get(&UnitKey::new(&package.unit))?.filter(|found| found.op == package.op);

@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use cluster_member::reconciler::Round;
 use cluster_member::session::ActiveSession;
-use process_kit::Did;
+use process_kit::RoundReport;
 use records::keys::UnitKey;
-use records::{Refusal, Scope};
+use records::{Rejection, Scope};
 use tokio::time::sleep;
 
 use crate::config::limits::{LEFTOVERS_EVERY, LEFTOVERS_PAUSE};
@@ -44,7 +44,7 @@ pub async fn run(host: Arc<Host>, session: ActiveSession) {
 }
 
 /// Runs one round. The error is a message for the operator.
-async fn collect(host: &Arc<Host>, session: &ActiveSession, did: &mut Did) -> Result<(), String> {
+async fn collect(host: &Arc<Host>, session: &ActiveSession, did: &mut RoundReport) -> Result<(), String> {
     let unfinished = host.on_disk(icp_store::PackageStore::unfinished).await.map_err(|e| e.to_string())?;
     if !unfinished.is_empty() {
         let known = known_ops(host, session).await.map_err(|rejection| rejection.to_string())?;
@@ -60,7 +60,7 @@ async fn collect(host: &Arc<Host>, session: &ActiveSession, did: &mut Did) -> Re
     Ok(())
 }
 
-async fn known_ops(host: &Arc<Host>, session: &ActiveSession) -> Result<HashSet<String>, Refusal> {
+async fn known_ops(host: &Arc<Host>, session: &ActiveSession) -> Result<HashSet<String>, Rejection> {
     let view = load(host, session, Scope::packages()).await?;
     Ok(view.all::<UnitKey>()?.into_iter().map(|(_, unit)| unit.value.op).collect())
 }

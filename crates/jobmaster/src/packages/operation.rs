@@ -8,7 +8,7 @@ use meta_client::TypedKey;
 use records::keys::{CopyKey, UnitKey, below};
 use records::packages::{PackageStatus, Progress, abort, finish, package_status, progress, ready, stand_in};
 use records::record::PackageRef;
-use records::{Class, Failure, Plan, Refusal, Scope, UnitId, View, carry_out};
+use records::{Class, Failure, Plan, Rejection, Scope, UnitId, View, carry_out};
 use retry_policy::Policy;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -95,7 +95,7 @@ impl Operation {
         &self,
         scope: &Scope,
         retry_transient: bool,
-        planner: impl Fn(&View) -> Result<Plan<T>, Refusal> + Send + Sync,
+        planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
     ) -> Result<T, CreateError> {
         let mut backoff = Policy::UNAVAILABLE.start();
         loop {
@@ -115,7 +115,7 @@ impl Operation {
     /// at the deadline.
     pub async fn next<T>(
         &self,
-        mut check: impl FnMut(&View) -> Result<Option<T>, Refusal>,
+        mut check: impl FnMut(&View) -> Result<Option<T>, Rejection>,
     ) -> Result<Option<T>, CreateError> {
         let mut views = self.host.views.clone();
         let known = View::load(&*self.host.kv, self.scope()).await.map_or(0, |view| view.revision());
@@ -210,8 +210,8 @@ impl Operation {
 
     async fn commit<T: Send>(
         &self,
-        planner: impl Fn(&View) -> Result<Plan<T>, Refusal> + Send + Sync,
-    ) -> Result<T, Refusal> {
+        planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
+    ) -> Result<T, Rejection> {
         let mut backoff = Policy::UNAVAILABLE.start();
         loop {
             match carry_out(&*self.host.kv, &self.scope(), &planner).await {

@@ -13,11 +13,11 @@
 //! agent retries. The damaged copy stays until step 5, so its intact files are not lost.
 
 use cluster_member::session::ActiveSession;
-use icp_store::{Manifest as DiskManifest, StoreError, VerifyReport, Wanted};
+use icp_store::{FetchRequest, Manifest as DiskManifest, StoreError, VerifyReport};
 use records::keys::CopyKey;
 use records::packages::{CopyReport, corrupt, fetching, present, was_ready};
 use records::record::{CopyState, PackageRef, Unit};
-use records::{Plan, Refusal, Scope, UnitId, View};
+use records::{Plan, Rejection, Scope, UnitId, View};
 
 use crate::packages::copy::{CopyError, EnsureError, manifest_of};
 use crate::packages::sources::find_sources;
@@ -63,7 +63,7 @@ impl UnverifiedCopy<'_> {
         };
         let running = self.host.gates.running(op);
         if running > 0 {
-            return Err(Refusal::not_yet(format!(
+            return Err(Rejection::not_yet(format!(
                 "the copy on node {} is damaged ({damage}); it will be replaced when its {running} running uses \
                  have ended",
                 self.host.options.name
@@ -95,7 +95,7 @@ impl UnverifiedCopy<'_> {
         let is_first_try = row.is_none_or(|row| row.state != CopyState::Failed);
         let sources = find_sources(self.host, self.view, unit, self.found, &manifest, is_first_try).await?;
         let (name, version) = (unit.name.clone(), unit.version.clone());
-        let wanted = Wanted { op: op.clone(), name: name.clone(), version: version.clone(), manifest };
+        let wanted = FetchRequest { op: op.clone(), name: name.clone(), version: version.clone(), manifest };
         let good = self.host.fetcher.receive(&wanted, &sources).await?;
         let (turn, op, proven) = (self.turn.clone(), op.clone(), was_ready(self.found));
         self.host
@@ -153,7 +153,7 @@ pub async fn mark_corrupt(
     session: &ActiveSession,
     package: &PackageRef,
     damage: &str,
-) -> Result<bool, Refusal> {
+) -> Result<bool, Rejection> {
     let report = crate::packages::copy::report(session, package);
     let key = CopyKey::new(&package.unit, &report.me.node);
     let scope = Scope::package(&package.unit);

@@ -12,7 +12,7 @@ use records::keys::{CopyKey, UnitKey, encode_segment, encode_value};
 use records::nodes::live_servers;
 use records::packages::{PackageStatus, ready_package};
 use records::record::{CopyState, Unit};
-use records::{Class, Refusal, View};
+use records::{Class, Rejection, View};
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -27,7 +27,8 @@ pub(crate) async fn load_ready(operation: &Operation) -> Result<(View, Unit), Cr
     let view = view.map_err(|error| CreateError::Unknown(error.to_string()))?;
     ready_package(&view, &operation.unit)?;
     let found = view.get(&UnitKey::new(&operation.unit))?;
-    let found = found.ok_or_else(|| Refusal::not_found(format!("there is no package {}", operation.unit)))?;
+    let found =
+        found.ok_or_else(|| Rejection::not_found(format!("there is no package {}", operation.unit)))?;
     Ok((view, found.value))
 }
 
@@ -57,7 +58,7 @@ pub(crate) async fn check_same_content(
         "{} already exists with {difference}: remove it first or use another version",
         operation.unit
     );
-    Err(Refusal::new(Class::Exists, text).into())
+    Err(Rejection::new(Class::Exists, text).into())
 }
 
 /// Verifies and repairs every copy, and returns the package's status. `staged` means that this node has all the files
@@ -91,7 +92,7 @@ pub(crate) async fn restore(operation: &Operation, staged: bool) -> Result<Packa
         let advice =
             if staged { "" } else { "; send its files to restore it, for example with metactl icp create" };
         let text = format!("{unit} is LOST: no live node has an intact copy{advice}{reasons}");
-        return Err(Refusal::new(Class::UnitNotReady, text).into());
+        return Err(Rejection::new(Class::UnitNotReady, text).into());
     }
     // A node that had no source at first has one now.
     let failed = holders.iter().filter(|holder| failures.contains_key(&holder.node));

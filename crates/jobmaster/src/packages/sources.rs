@@ -6,7 +6,7 @@ use icp_store::{Digest, Manifest};
 use records::keys::CopyKey;
 use records::nodes::live_servers;
 use records::record::Unit;
-use records::{Refusal, UnitId, View};
+use records::{Rejection, UnitId, View};
 
 use crate::state::Host;
 
@@ -21,7 +21,7 @@ pub(crate) async fn find_sources(
     found: &Unit,
     manifest: &Manifest,
     include_damaged: bool,
-) -> Result<Vec<String>, Refusal> {
+) -> Result<Vec<String>, Rejection> {
     let holders = sources(view, unit, found, &host.options.name)?;
     if !holders.is_empty() {
         return Ok(holders);

@@ -13,7 +13,7 @@ use cluster_member::session::{ActiveSession, Session};
 use icp_store::{Fetcher, PackageStore};
 use meta_client::Kv;
 use process_kit::{Rounds, Shutdown};
-use records::{Failure, Plan, Refusal, Scope, View, carry_out};
+use records::{Failure, Plan, Rejection, Scope, View, carry_out};
 use retry_policy::Policy;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -87,8 +87,8 @@ impl Host {
         &self,
         session: &ActiveSession,
         scope: &Scope,
-        planner: impl Fn(&View) -> Result<Plan<T>, Refusal> + Send + Sync,
-    ) -> Result<T, Refusal> {
+        planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
+    ) -> Result<T, Rejection> {
         let mut backoff = Policy::UNAVAILABLE.start();
         loop {
             match carry_out(&*self.kv, scope, &planner).await {
@@ -98,7 +98,7 @@ impl Host {
             }
             tokio::select! {
                 () = session.lost.cancelled() => {
-                    return Err(Refusal::fenced("this node lost its registration"));
+                    return Err(Rejection::fenced("this node lost its registration"));
                 }
                 () = tokio::time::sleep(backoff.next_delay()) => {}
             }

@@ -2,7 +2,7 @@
 
 use icp_store::StoreError;
 use process_kit::FormError;
-use records::{Failure, Refusal};
+use records::{Failure, Rejection};
 
 use crate::transfer::multipart::ReceiveError;
 
@@ -10,7 +10,7 @@ use crate::transfer::multipart::ReceiveError;
 #[derive(Debug)]
 pub enum CreateError {
     /// A planner rejected the request.
-    Refused(Refusal),
+    Refused(Rejection),
     /// The request body could not be received or stored.
     Received(ReceiveError),
     /// The create failed and was rolled back.
@@ -33,8 +33,8 @@ impl CreateError {
     }
 }
 
-impl From<Refusal> for CreateError {
-    fn from(rejection: Refusal) -> Self {
+impl From<Rejection> for CreateError {
+    fn from(rejection: Rejection) -> Self {
         Self::Refused(rejection)
     }
 }

@@ -2,7 +2,7 @@
 
 use meta_types::{Event, EventKind};
 
-use super::BadAnswer;
+use super::BadResponse;
 use super::kv::{key_value_from_wire, key_value_to_wire};
 use crate::pb::mvccpb;
 use crate::pb::mvccpb::event::EventType;
@@ -21,12 +21,12 @@ pub fn event_to_wire(event: &Event, prev_kv: bool) -> mvccpb::Event {
 }
 
 /// Converts an event from protobuf. Fails if its type is unknown or its key is missing.
-pub fn event_from_wire(event: mvccpb::Event) -> Result<Event, BadAnswer> {
+pub fn event_from_wire(event: mvccpb::Event) -> Result<Event, BadResponse> {
     let kind = match EventType::try_from(event.r#type) {
         Ok(EventType::Put) => EventKind::Put,
         Ok(EventType::Delete) => EventKind::Delete,
-        Err(_) => return Err(BadAnswer("a known event type")),
+        Err(_) => return Err(BadResponse("a known event type")),
     };
-    let kv = event.kv.ok_or(BadAnswer("the event's key"))?;
+    let kv = event.kv.ok_or(BadResponse("the event's key"))?;
     Ok(Event { kind, kv: key_value_from_wire(kv), prev: event.prev_kv.map(key_value_from_wire) })
 }

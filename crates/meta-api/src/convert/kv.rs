@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use meta_types::{
     DeleteRangeReply, DeleteRangeRequest, KeyRange, KeyValue, PutReply, PutRequest, RangeReply, RangeRequest,
-    Refusal, SortOrder, SortTarget,
+    Rejection, SortOrder, SortTarget,
 };
 
 use super::WireError;
@@ -43,7 +43,7 @@ pub fn range_request_from_wire(request: pb::RangeRequest) -> Result<RangeRequest
         Ok(WireOrder::None) => SortOrder::None,
         Ok(WireOrder::Ascend) => SortOrder::Ascend,
         Ok(WireOrder::Descend) => SortOrder::Descend,
-        Err(_) => return Err(Refusal::InvalidSortOption.into()),
+        Err(_) => return Err(Rejection::InvalidSortOption.into()),
     };
     let sort_target = match WireTarget::try_from(request.sort_target) {
         Ok(WireTarget::Key) => SortTarget::Key,
@@ -51,7 +51,7 @@ pub fn range_request_from_wire(request: pb::RangeRequest) -> Result<RangeRequest
         Ok(WireTarget::Create) => SortTarget::Create,
         Ok(WireTarget::Mod) => SortTarget::Mod,
         Ok(WireTarget::Value) => SortTarget::Value,
-        Err(_) => return Err(Refusal::InvalidSortOption.into()),
+        Err(_) => return Err(Rejection::InvalidSortOption.into()),
     };
     Ok(RangeRequest {
         range,

@@ -1,7 +1,7 @@
 //! Converts transactions and their responses.
 
 use meta_types::{
-    Compare, CompareResult, CompareTarget, KeyRange, Op, OpReply, Refusal, Revision, Txn, TxnReply,
+    Compare, CompareResult, CompareTarget, KeyRange, Op, OpReply, Rejection, Revision, Txn, TxnReply,
 };
 
 use super::kv::{
@@ -9,7 +9,7 @@ use super::kv::{
     put_reply_from_wire, put_reply_to_wire, put_request_from_wire, put_request_to_wire,
     range_reply_from_wire, range_reply_to_wire, range_request_from_wire, range_request_to_wire,
 };
-use super::{BadAnswer, WireError, bare_header};
+use super::{BadResponse, WireError, bare_header};
 use crate::pb::etcdserverpb as pb;
 use crate::pb::etcdserverpb::compare::{
     CompareResult as WireResult, CompareTarget as WireTarget, TargetUnion as Union,
@@ -24,7 +24,7 @@ use crate::pb::etcdserverpb::response_op::Response;
 /// with the same one as in etcd.
 pub fn txn_from_wire(request: pb::TxnRequest, max_ops: usize) -> Result<Txn, WireError> {
     let used = request.compare.len().max(request.success.len()).max(request.failure.len());
-    let left = max_ops.checked_sub(used).ok_or(Refusal::TooManyOps)?;
+    let left = max_ops.checked_sub(used).ok_or(Rejection::TooManyOps)?;
     let branch = |ops: Vec<pb::RequestOp>| {
         ops.into_iter().map(|op| op_from_wire(op, left)).collect::<Result<Vec<_>, _>>()
     };
@@ -58,7 +58,7 @@ fn op_from_wire(op: pb::RequestOp, max_ops: usize) -> Result<Op, WireError> {
             Ok(Op::DeleteRange(delete))
         }
         Some(Request::RequestTxn(inner)) => Ok(Op::Txn(txn_from_wire(inner, max_ops)?)),
-        None => Err(Refusal::KeyNotFound.into()),
+        None => Err(Rejection::KeyNotFound.into()),
     }
 }
 
@@ -183,7 +183,7 @@ fn changes_something(reply: &OpReply) -> bool {
 }
 
 /// Converts a transaction's response from protobuf. Fails if an operation's response is empty.
-pub fn txn_reply_from_wire(response: pb::TxnResponse) -> Result<TxnReply, BadAnswer> {
+pub fn txn_reply_from_wire(response: pb::TxnResponse) -> Result<TxnReply, BadResponse> {
     let replies = response
         .responses
         .into_iter()
@@ -192,7 +192,7 @@ pub fn txn_reply_from_wire(response: pb::TxnResponse) -> Result<TxnReply, BadAns
             Some(Response::ResponsePut(r)) => Ok(OpReply::Put(put_reply_from_wire(r))),
             Some(Response::ResponseDeleteRange(r)) => Ok(OpReply::DeleteRange(delete_reply_from_wire(r))),
             Some(Response::ResponseTxn(r)) => Ok(OpReply::Txn(txn_reply_from_wire(r)?)),
-            None => Err(BadAnswer("an operation's result")),
+            None => Err(BadResponse("an operation's result")),
         })
         .collect::<Result<_, _>>()?;
     Ok(TxnReply { succeeded: response.succeeded, replies })
@@ -290,7 +290,7 @@ mod tests {
     #[test]
     fn an_empty_operation_is_refused() {
         let request = pb::TxnRequest { success: vec![pb::RequestOp { request: None }], ..Default::default() };
-        assert_eq!(txn_from_wire(request, MAX_TXN_OPS), Err(WireError::Refused(Refusal::KeyNotFound)));
+        assert_eq!(txn_from_wire(request, MAX_TXN_OPS), Err(WireError::Refused(Rejection::KeyNotFound)));
     }
 
     /// The order is etcd 3.7.3's: each operation with all its checks, then the next one.
@@ -306,11 +306,11 @@ mod tests {
             let request = pb::TxnRequest { success, ..Default::default() };
             txn_from_wire(request, max_ops).unwrap_err()
         };
-        assert_eq!(refused(vec![nameless(), unsorted()], 2), Refusal::EmptyKey.into());
-        assert_eq!(refused(vec![unsorted(), nameless()], 2), Refusal::InvalidSortOption.into());
-        assert_eq!(refused(vec![nameless(), unsorted()], 1), Refusal::TooManyOps.into());
+        assert_eq!(refused(vec![nameless(), unsorted()], 2), Rejection::EmptyKey.into());
+        assert_eq!(refused(vec![unsorted(), nameless()], 2), Rejection::InvalidSortOption.into());
+        assert_eq!(refused(vec![nameless(), unsorted()], 1), Rejection::TooManyOps.into());
         let inner = pb::TxnRequest { success: vec![nameless()], ..Default::default() };
         let inner = op(Some(Request::RequestTxn(inner)));
-        assert_eq!(refused(vec![inner, op(None)], 2), Refusal::TooManyOps.into());
+        assert_eq!(refused(vec![inner, op(None)], 2), Rejection::TooManyOps.into());
     }
 }

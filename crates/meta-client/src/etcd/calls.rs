@@ -39,7 +39,7 @@ fn revision(header: Option<&pb::ResponseHeader>) -> Revision {
 }
 
 /// Maps a response that violates the protocol to an unknown outcome.
-fn bad_response(error: convert::BadAnswer) -> KvError {
+fn bad_response(error: convert::BadResponse) -> KvError {
     KvError::Unknown(error.to_string())
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use meta_api::pb::etcdserverpb::AuthenticateRequest;
 use meta_api::pb::etcdserverpb::auth_client::AuthClient;
 use meta_api::status::TOKEN;
-use meta_types::AuthRefusal;
+use meta_types::AuthRejection;
 use parking_lot::Mutex;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
@@ -91,7 +91,7 @@ impl Token {
         for password in login.spellings() {
             let request = AuthenticateRequest { name: login.user.clone(), password };
             result = self.authenticate(request, channel.clone(), limit).await;
-            if !result.as_ref().is_err_and(|status| status.message() == AuthRefusal::Failed.to_string()) {
+            if !result.as_ref().is_err_and(|status| status.message() == AuthRejection::Failed.to_string()) {
                 break;
             }
         }
@@ -114,7 +114,7 @@ impl Token {
                         Status::unauthenticated("the store's token is not a valid header value")
                     })?)
                 }
-                Err(status) if status.message() == AuthRefusal::NotEnabled.to_string() => None,
+                Err(status) if status.message() == AuthRejection::NotEnabled.to_string() => None,
                 Err(status) => return Err(status),
             };
         *self.0.lock() = token;
@@ -124,15 +124,15 @@ impl Token {
 
 /// True if the store rejected the call for a missing or invalid token.
 fn wants_login(status: &Status) -> bool {
-    status.code() == Code::Unauthenticated || status.message() == AuthRefusal::NoUser.to_string()
+    status.code() == Code::Unauthenticated || status.message() == AuthRejection::NoUser.to_string()
 }
 
 /// Recognizes an authentication error in a watch's cancel reason, which has no status code.
 pub(super) fn watch_rejection(reason: &str) -> Option<Status> {
-    let of = |code, rejection: AuthRefusal| {
+    let of = |code, rejection: AuthRejection| {
         reason.ends_with(&rejection.to_string()).then(|| Status::new(code, rejection.to_string()))
     };
-    of(Code::Unauthenticated, AuthRefusal::InvalidToken)
-        .or_else(|| of(Code::InvalidArgument, AuthRefusal::NoUser))
-        .or_else(|| of(Code::PermissionDenied, AuthRefusal::Denied))
+    of(Code::Unauthenticated, AuthRejection::InvalidToken)
+        .or_else(|| of(Code::InvalidArgument, AuthRejection::NoUser))
+        .or_else(|| of(Code::PermissionDenied, AuthRejection::Denied))
 }

@@ -13,7 +13,7 @@ use futures_util::{StreamExt, stream};
 use meta_api::status::{ErrorClass, classify, refusal_to_status};
 use meta_types::{
     DeleteRangeReply, DeleteRangeRequest, LeaseId, Op, OpReply, PutReply, PutRequest, RangeReply,
-    RangeRequest, Refusal, Revision, Txn, TxnReply,
+    RangeRequest, Rejection, Revision, Txn, TxnReply,
 };
 use parking_lot::Mutex;
 
@@ -86,7 +86,7 @@ impl MemKv {
 }
 
 /// Converts a rejection to the error that the network client would return.
-fn rejected(rejection: Refusal) -> KvError {
+fn rejected(rejection: Rejection) -> KvError {
     match classify(&refusal_to_status(&rejection)) {
         ErrorClass::Rejected { code, message } => KvError::Rejected { code, message },
         ErrorClass::Compacted { compact_revision } => KvError::Compacted { compact_revision },

@@ -6,19 +6,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meta_types::{
-    Compare, CompareResult, CompareTarget, EventKind, KeyValue, RangeReply, RangeRequest, Refusal, Revision,
-    SortOrder, SortTarget,
+    Compare, CompareResult, CompareTarget, EventKind, KeyValue, RangeReply, RangeRequest, Rejection,
+    Revision, SortOrder, SortTarget,
 };
 
 use super::state::State;
 
 impl State {
-    pub fn check_readable(&self, revision: Revision) -> Result<(), Refusal> {
+    pub fn check_readable(&self, revision: Revision) -> Result<(), Rejection> {
         if revision > self.revision {
-            return Err(Refusal::FutureRevision);
+            return Err(Rejection::FutureRevision);
         }
         if revision > 0 && revision < self.compact_revision {
-            return Err(Refusal::Compacted { compact_revision: self.compact_revision });
+            return Err(Rejection::Compacted { compact_revision: self.compact_revision });
         }
         Ok(())
     }

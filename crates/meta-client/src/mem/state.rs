@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use meta_types::limits::{MAX_LEASE_TTL_S, MIN_LEASE_TTL_S};
-use meta_types::{Event, KeyValue, LeaseId, Refusal, Revision};
+use meta_types::{Event, KeyValue, LeaseId, Rejection, Revision};
 use tokio::sync::mpsc;
 
 use crate::kv::{LeaseGranted, WatchBatch, WatchRequest};
@@ -69,10 +69,10 @@ impl State {
     }
 
     /// Starts a watch, and immediately queues the past events from its start revision.
-    pub fn watch(&mut self, request: WatchRequest) -> Result<Delivery, Refusal> {
+    pub fn watch(&mut self, request: WatchRequest) -> Result<Delivery, Rejection> {
         let from = if request.start_revision > 0 { request.start_revision } else { self.revision + 1 };
         if from < self.compact_revision {
-            return Err(Refusal::Compacted { compact_revision: self.compact_revision });
+            return Err(Rejection::Compacted { compact_revision: self.compact_revision });
         }
         let (sender, receiver) = mpsc::unbounded_channel();
         let watcher = MemWatcher { request: WatchRequest { start_revision: from, ..request }, sender };
@@ -91,24 +91,24 @@ impl State {
         }
     }
 
-    pub fn compact(&mut self, revision: Revision) -> Result<(), Refusal> {
+    pub fn compact(&mut self, revision: Revision) -> Result<(), Rejection> {
         if revision <= self.compact_revision {
-            return Err(Refusal::Compacted { compact_revision: self.compact_revision });
+            return Err(Rejection::Compacted { compact_revision: self.compact_revision });
         }
         if revision > self.revision {
-            return Err(Refusal::FutureRevision);
+            return Err(Rejection::FutureRevision);
         }
         self.compact_revision = revision;
         Ok(())
     }
 
-    pub fn grant(&mut self, id: LeaseId, ttl: Duration) -> Result<LeaseGranted, Refusal> {
+    pub fn grant(&mut self, id: LeaseId, ttl: Duration) -> Result<LeaseGranted, Rejection> {
         if ttl.as_secs() > MAX_LEASE_TTL_S as u64 {
-            return Err(Refusal::LeaseTtlTooLarge);
+            return Err(Rejection::LeaseTtlTooLarge);
         }
         let id = if id == 0 { self.free_lease_id() } else { id };
         if self.leases.contains_key(&id) {
-            return Err(Refusal::LeaseExists);
+            return Err(Rejection::LeaseExists);
         }
         let ttl = Duration::from_secs(ttl.as_secs().max(MIN_LEASE_TTL_S as u64));
         self.leases.insert(id, Lease { ttl, ends: self.now + ttl });
@@ -132,8 +132,8 @@ impl State {
         })
     }
 
-    pub fn revoke(&mut self, id: LeaseId) -> Result<(), Refusal> {
-        self.leases.remove(&id).ok_or(Refusal::LeaseNotFound)?;
+    pub fn revoke(&mut self, id: LeaseId) -> Result<(), Rejection> {
+        self.leases.remove(&id).ok_or(Rejection::LeaseNotFound)?;
         let keys: Vec<Bytes> =
             self.keys.values().filter(|kv| kv.lease == id).map(|kv| kv.key.clone()).collect();
         let at = self.revision + 1;

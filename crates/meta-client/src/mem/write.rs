@@ -7,13 +7,13 @@ use bytes::Bytes;
 use meta_types::limits::{MAX_REQUEST_BYTES, MAX_TXN_OPS};
 use meta_types::{
     DeleteRangeReply, DeleteRangeRequest, Event, EventKind, KeyValue, Leaf, Op, OpReply, PutReply,
-    PutRequest, Refusal, Revision, Txn, TxnReply,
+    PutRequest, Rejection, Revision, Txn, TxnReply,
 };
 
 use super::state::State;
 
 impl State {
-    pub fn txn(&mut self, txn: &Txn) -> Result<TxnReply, Refusal> {
+    pub fn txn(&mut self, txn: &Txn) -> Result<TxnReply, Rejection> {
         check_txn(txn)?;
         let mut decided = VecDeque::new();
         self.decide(txn, &mut decided)?;
@@ -24,7 +24,7 @@ impl State {
     }
 
     /// Selects the branch of every transaction, outer ones first, and validates the operations that will run.
-    fn decide(&self, txn: &Txn, decided: &mut VecDeque<bool>) -> Result<(), Refusal> {
+    fn decide(&self, txn: &Txn, decided: &mut VecDeque<bool>) -> Result<(), Rejection> {
         let succeeded = txn.compare.iter().all(|compare| self.holds(compare));
         decided.push_back(succeeded);
         txn.branch(succeeded).iter().try_for_each(|op| match op {
@@ -53,16 +53,16 @@ impl State {
         TxnReply { succeeded, replies }
     }
 
-    fn check(&self, op: &Op) -> Result<(), Refusal> {
+    fn check(&self, op: &Op) -> Result<(), Rejection> {
         match op {
             Op::Range(request) => self.check_readable(request.revision),
             Op::Put(put) => {
                 if put.lease != 0 && !self.leases.contains_key(&put.lease) {
-                    return Err(Refusal::LeaseNotFound);
+                    return Err(Rejection::LeaseNotFound);
                 }
                 let must_exist = put.ignore_value || put.ignore_lease;
                 if must_exist && !self.keys.contains_key(&put.key) {
-                    return Err(Refusal::KeyNotFound);
+                    return Err(Rejection::KeyNotFound);
                 }
                 Ok(())
             }
@@ -115,7 +115,7 @@ impl State {
     }
 }
 
-fn check_txn(txn: &Txn) -> Result<(), Refusal> {
+fn check_txn(txn: &Txn) -> Result<(), Rejection> {
     check_op_count(txn, MAX_TXN_OPS)?;
     let leaves = txn.leaves();
     leaves.iter().try_for_each(|leaf| check_shape(leaf.op))?;
@@ -124,21 +124,21 @@ fn check_txn(txn: &Txn) -> Result<(), Refusal> {
         Op::Range(_) | Op::DeleteRange(_) | Op::Txn(_) => 0,
     });
     if put_bytes.sum::<usize>() > MAX_REQUEST_BYTES {
-        return Err(Refusal::RequestTooLarge);
+        return Err(Rejection::RequestTooLarge);
     }
     let together = |(index, one): (usize, &Leaf<'_>)| {
         leaves[index + 1..].iter().any(|other| one.runs_with(other) && is_clash(one.op, other.op))
     };
-    if leaves.iter().enumerate().any(together) { Err(Refusal::DuplicateKey) } else { Ok(()) }
+    if leaves.iter().enumerate().any(together) { Err(Rejection::DuplicateKey) } else { Ok(()) }
 }
 
-fn check_op_count(txn: &Txn, max_ops: usize) -> Result<(), Refusal> {
+fn check_op_count(txn: &Txn, max_ops: usize) -> Result<(), Rejection> {
     let most = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
     if most > max_ops {
-        return Err(Refusal::TooManyOps);
+        return Err(Rejection::TooManyOps);
     }
     if txn.compare.iter().any(|compare| compare.range.key.is_empty()) {
-        return Err(Refusal::EmptyKey);
+        return Err(Rejection::EmptyKey);
     }
     txn.ops().try_for_each(|op| match op {
         Op::Txn(inner) => check_op_count(inner, max_ops - most),
@@ -146,13 +146,15 @@ fn check_op_count(txn: &Txn, max_ops: usize) -> Result<(), Refusal> {
     })
 }
 
-fn check_shape(op: &Op) -> Result<(), Refusal> {
+fn check_shape(op: &Op) -> Result<(), Rejection> {
     match op {
-        Op::Range(request) if request.range.key.is_empty() => Err(Refusal::EmptyKey),
-        Op::DeleteRange(request) if request.range.key.is_empty() => Err(Refusal::EmptyKey),
-        Op::Put(request) if request.key.is_empty() => Err(Refusal::EmptyKey),
-        Op::Put(request) if request.ignore_value && !request.value.is_empty() => Err(Refusal::ValueProvided),
-        Op::Put(request) if request.ignore_lease && request.lease != 0 => Err(Refusal::LeaseProvided),
+        Op::Range(request) if request.range.key.is_empty() => Err(Rejection::EmptyKey),
+        Op::DeleteRange(request) if request.range.key.is_empty() => Err(Rejection::EmptyKey),
+        Op::Put(request) if request.key.is_empty() => Err(Rejection::EmptyKey),
+        Op::Put(request) if request.ignore_value && !request.value.is_empty() => {
+            Err(Rejection::ValueProvided)
+        }
+        Op::Put(request) if request.ignore_lease && request.lease != 0 => Err(Rejection::LeaseProvided),
         Op::Range(_) | Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) => Ok(()),
     }
 }

@@ -17,7 +17,7 @@ use crate::mem::MemKv;
 
 /// The fault injected into one write transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Accident {
+pub enum Fault {
     /// No fault.
     None,
     /// The request is not sent.
@@ -33,14 +33,14 @@ pub enum Accident {
 /// A [`MemKv`] with fault injection.
 pub struct Faulty {
     inner: MemKv,
-    script: Mutex<VecDeque<Accident>>,
+    script: Mutex<VecDeque<Fault>>,
     late: Mutex<Vec<Txn>>,
     held: watch::Sender<bool>,
 }
 
 impl Faulty {
     /// Injects the faults of `script` into the next write transactions, one each.
-    pub fn new(inner: MemKv, script: impl IntoIterator<Item = Accident>) -> Self {
+    pub fn new(inner: MemKv, script: impl IntoIterator<Item = Fault>) -> Self {
         Self {
             inner,
             script: Mutex::new(script.into_iter().collect()),
@@ -71,16 +71,16 @@ impl Kv for Faulty {
         if txn.is_read_only() {
             return self.inner.txn(txn).await;
         }
-        let accident = self.script.lock().pop_front().unwrap_or(Accident::None);
+        let accident = self.script.lock().pop_front().unwrap_or(Fault::None);
         match accident {
-            Accident::None => self.inner.txn(txn).await,
-            Accident::NotSent => Err(KvError::NotSent("no leader".into())),
-            Accident::RequestLost => Err(unknown_outcome()),
-            Accident::AnswerLost => {
+            Fault::None => self.inner.txn(txn).await,
+            Fault::NotSent => Err(KvError::NotSent("no leader".into())),
+            Fault::RequestLost => Err(unknown_outcome()),
+            Fault::AnswerLost => {
                 let _ = self.inner.txn(txn).await;
                 Err(unknown_outcome())
             }
-            Accident::Late => {
+            Fault::Late => {
                 self.late.lock().push(txn);
                 Err(unknown_outcome())
             }

@@ -1,14 +1,14 @@
 //! Checks a command against the users and roles as of its log entry. A revoked permission therefore takes effect at the
 //! same entry on every replica.
 
-use meta_types::{Access, AuthRefusal, Command, Identity, LeaseId, Op, PutRequest, Txn};
+use meta_types::{Access, AuthRejection, Command, Identity, LeaseId, Op, PutRequest, Txn};
 
 use crate::auth::Rights;
 use crate::core::Core;
 
 /// `who` is `None` for a replica's internal commands, and for client commands from a replica that has not yet applied
 /// the entry that enabled authentication.
-pub(super) fn check(core: &Core, who: Option<&Identity>, command: &Command) -> Result<(), AuthRefusal> {
+pub(super) fn check(core: &Core, who: Option<&Identity>, command: &Command) -> Result<(), AuthRejection> {
     if !core.auth.is_enabled() {
         return Ok(());
     }
@@ -35,21 +35,21 @@ pub(super) fn check(core: &Core, who: Option<&Identity>, command: &Command) -> R
         Command::LeaseGrant { .. } => rights().map(drop),
         Command::LeaseRevoke { id } => may_revoke(core, rights()?, *id),
         // A nested `AsUser` would let one user act as another.
-        Command::AsUser { .. } => Err(AuthRefusal::Denied),
+        Command::AsUser { .. } => Err(AuthRejection::Denied),
     }
 }
 
 /// Revoking a lease deletes its keys, so it requires write access to all of them.
-fn may_revoke(core: &Core, rights: Rights<'_>, id: LeaseId) -> Result<(), AuthRefusal> {
+fn may_revoke(core: &Core, rights: Rights<'_>, id: LeaseId) -> Result<(), AuthRejection> {
     if rights.are_all() { Ok(()) } else { rights.keys(&core.leases.keys(id), Access::Write) }
 }
 
 /// Attaching a key to a lease requires permission to revoke that lease.
-fn may_attach(core: &Core, rights: Rights<'_>, put: &PutRequest) -> Result<(), AuthRefusal> {
+fn may_attach(core: &Core, rights: Rights<'_>, put: &PutRequest) -> Result<(), AuthRejection> {
     if put.lease == 0 { Ok(()) } else { may_revoke(core, rights, put.lease) }
 }
 
-fn may_attach_all(core: &Core, rights: Rights<'_>, txn: &Txn) -> Result<(), AuthRefusal> {
+fn may_attach_all(core: &Core, rights: Rights<'_>, txn: &Txn) -> Result<(), AuthRejection> {
     txn.ops().try_for_each(|op| match op {
         Op::Put(put) => may_attach(core, rights, put),
         Op::Txn(inner) => may_attach_all(core, rights, inner),

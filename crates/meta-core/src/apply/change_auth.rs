@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use meta_types::{AuthChange, Refusal, Response};
+use meta_types::{AuthChange, Rejection, Response};
 
 use super::Effect;
 use crate::core::Core;
 
-pub(super) fn apply(core: &mut Core, change: &AuthChange) -> Result<Effect, Refusal> {
+pub(super) fn apply(core: &mut Core, change: &AuthChange) -> Result<Effect, Rejection> {
     Arc::make_mut(&mut core.auth).change(change)?;
     Ok(Effect::silent(Response::Done))
 }

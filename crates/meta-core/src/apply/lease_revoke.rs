@@ -1,15 +1,15 @@
 //! Revokes a lease and deletes its keys, in key order and in one revision.
 
-use meta_types::{LeaseId, Refusal, Response};
+use meta_types::{LeaseId, Rejection, Response};
 
 use super::Effect;
 use crate::core::Core;
 use crate::history::Written;
 use crate::write::Write;
 
-pub(super) fn apply(core: &mut Core, id: LeaseId) -> Result<Effect, Refusal> {
+pub(super) fn apply(core: &mut Core, id: LeaseId) -> Result<Effect, Rejection> {
     if !core.leases.exists(id) {
-        return Err(Refusal::LeaseNotFound);
+        return Err(Rejection::LeaseNotFound);
     }
     Ok(Effect::new(Response::Done, revoke(core, id)))
 }

@@ -14,7 +14,7 @@ mod set_alarm;
 mod set_cluster;
 mod txn;
 
-use meta_types::{AuthRefusal, Command, Origin, Refusal, Response};
+use meta_types::{AuthRejection, Command, Origin, Rejection, Response};
 use smallvec::SmallVec;
 
 pub(crate) use self::txn::find_txn;
@@ -58,7 +58,7 @@ pub(crate) fn admit(
 }
 
 /// Executes a command of the entry `at`. A rejected command changes nothing.
-pub(crate) fn execute(core: &mut Core, at: EntryPosition, command: Command) -> Result<Effect, Refusal> {
+pub(crate) fn execute(core: &mut Core, at: EntryPosition, command: Command) -> Result<Effect, Rejection> {
     validate::check(&command)?;
     match command {
         Command::AsUser { who, command } => {
@@ -72,7 +72,7 @@ pub(crate) fn execute(core: &mut Core, at: EntryPosition, command: Command) -> R
     }
 }
 
-fn run(core: &mut Core, at: EntryPosition, command: Command) -> Result<Effect, Refusal> {
+fn run(core: &mut Core, at: EntryPosition, command: Command) -> Result<Effect, Rejection> {
     match command {
         Command::RegisterOrigin | Command::LeaseTick => Ok(Effect::silent(Response::Done)),
         Command::Put(request) => put::apply(core, request),
@@ -89,6 +89,6 @@ fn run(core: &mut Core, at: EntryPosition, command: Command) -> Result<Effect, R
         Command::SetAlarm { alarm, raised } => Ok(set_alarm::apply(core, alarm, raised)),
         Command::Auth(change) => change_auth::apply(core, &change),
         // A nested `AsUser` would let one user act as another.
-        Command::AsUser { .. } => Err(AuthRefusal::Denied.into()),
+        Command::AsUser { .. } => Err(AuthRejection::Denied.into()),
     }
 }

@@ -1,12 +1,12 @@
 //! Writes one key.
 
-use meta_types::{PutRequest, Refusal, Response};
+use meta_types::{PutRequest, Rejection, Response};
 
 use super::Effect;
 use crate::core::Core;
 use crate::write::{Write, check_ignored, check_lease};
 
-pub(super) fn apply(core: &mut Core, request: PutRequest) -> Result<Effect, Refusal> {
+pub(super) fn apply(core: &mut Core, request: PutRequest) -> Result<Effect, Rejection> {
     check_lease(&core.leases, &request)?;
     check_ignored(&core.keys, &request)?;
     let mut write = Write::begin(&mut core.keys, &mut core.leases);

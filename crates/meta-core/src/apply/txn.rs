@@ -5,7 +5,7 @@
 //! of the replicated state.
 
 use meta_types::limits::RequestLimits;
-use meta_types::{Op, OpReply, Refusal, Response, Txn, TxnReply};
+use meta_types::{Op, OpReply, Rejection, Response, Txn, TxnReply};
 
 use super::Effect;
 use crate::core::Core;
@@ -14,7 +14,7 @@ use crate::snapshot::Snapshot;
 use crate::validate::{check_op_count, check_txn};
 use crate::write::{Write, check_ignored, check_lease};
 
-pub(super) fn apply(core: &mut Core, txn: Txn) -> Result<Effect, Refusal> {
+pub(super) fn apply(core: &mut Core, txn: Txn) -> Result<Effect, Rejection> {
     let choice = BranchChoice::evaluate(&core.keys.now, &txn);
     choice.check(core, &txn)?;
     let mut write = Write::begin(&mut core.keys, &mut core.leases);
@@ -39,7 +39,7 @@ impl BranchChoice {
         Self { succeeded, nested: txn.branch(succeeded).iter().filter_map(inner).collect() }
     }
 
-    fn check(&self, core: &Core, txn: &Txn) -> Result<(), Refusal> {
+    fn check(&self, core: &Core, txn: &Txn) -> Result<(), Rejection> {
         let mut nested = self.nested.iter();
         txn.branch(self.succeeded).iter().try_for_each(|op| match op {
             Op::Txn(txn) => nested.next().map_or(Ok(()), |inner| inner.check(core, txn)),
@@ -65,7 +65,7 @@ impl BranchChoice {
     }
 }
 
-fn check(core: &Core, op: &Op) -> Result<(), Refusal> {
+fn check(core: &Core, op: &Op) -> Result<(), Rejection> {
     match op {
         Op::Range(request) => core.keys.now.check_readable_in_txn(request.revision),
         Op::Put(request) => {
@@ -81,9 +81,9 @@ pub(crate) fn find_txn(
     now: &Snapshot,
     txn: &Txn,
     limits: &RequestLimits,
-) -> Result<(bool, Vec<Found>), Refusal> {
+) -> Result<(bool, Vec<Found>), Rejection> {
     if !txn.is_read_only() {
-        return Err(Refusal::NotReadOnly);
+        return Err(Rejection::NotReadOnly);
     }
     check_op_count(txn, limits)?;
     check_txn(txn)?;

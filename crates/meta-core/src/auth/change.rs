@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use meta_types::auth::ROOT;
-use meta_types::{AuthChange, AuthRefusal, KeyRange, Permission};
+use meta_types::{AuthChange, AuthRejection, KeyRange, Permission};
 
 use super::{Auth, User};
 
-type ChangeResult = Result<ChangeEffect, AuthRefusal>;
+type ChangeResult = Result<ChangeEffect, AuthRejection>;
 
 /// The effect of an accepted change.
 #[derive(PartialEq, Eq)]
@@ -22,7 +22,7 @@ enum ChangeEffect {
 
 impl Auth {
     /// Applies a change. A rejected change leaves the state as it was.
-    pub(crate) fn change(&mut self, change: &AuthChange) -> Result<(), AuthRefusal> {
+    pub(crate) fn change(&mut self, change: &AuthChange) -> Result<(), AuthRejection> {
         let effect = match change {
             AuthChange::Enable { token_key } => self.enable(token_key),
             AuthChange::Disable => self.disable(),
@@ -50,26 +50,26 @@ impl Auth {
         self.settings.revision + 1
     }
 
-    fn user(&mut self, name: &str) -> Result<&mut User, AuthRefusal> {
-        self.users.get_mut(name).ok_or(AuthRefusal::UserNotFound)
+    fn user(&mut self, name: &str) -> Result<&mut User, AuthRejection> {
+        self.users.get_mut(name).ok_or(AuthRejection::UserNotFound)
     }
 
-    fn role(&mut self, name: &str) -> Result<&mut Vec<Permission>, AuthRefusal> {
-        self.roles.get_mut(name).ok_or(AuthRefusal::RoleNotFound)
+    fn role(&mut self, name: &str) -> Result<&mut Vec<Permission>, AuthRejection> {
+        self.roles.get_mut(name).ok_or(AuthRejection::RoleNotFound)
     }
 
     /// Rejects a change that removes the root user or role while authentication is enabled.
-    fn protect_root(&self, removes_root: bool) -> Result<(), AuthRefusal> {
-        if self.settings.enabled && removes_root { Err(AuthRefusal::RootIsNeeded) } else { Ok(()) }
+    fn protect_root(&self, removes_root: bool) -> Result<(), AuthRejection> {
+        if self.settings.enabled && removes_root { Err(AuthRejection::RootIsNeeded) } else { Ok(()) }
     }
 
     fn enable(&mut self, token_key: &[u8; 32]) -> ChangeResult {
         if self.settings.enabled {
             return Ok(ChangeEffect::Unchanged);
         }
-        let root = self.users.get(ROOT).ok_or(AuthRefusal::NoRootUser)?;
+        let root = self.users.get(ROOT).ok_or(AuthRejection::NoRootUser)?;
         if !root.roles.contains(ROOT) {
-            return Err(AuthRefusal::NoRootRole);
+            return Err(AuthRejection::NoRootRole);
         }
         self.settings.enabled = true;
         self.settings.token_key = *token_key;
@@ -83,10 +83,10 @@ impl Auth {
 
     fn add_user(&mut self, name: &str, password: Option<&String>) -> ChangeResult {
         if name.is_empty() {
-            return Err(AuthRefusal::NoUser);
+            return Err(AuthRejection::NoUser);
         }
         if self.users.contains_key(name) {
-            return Err(AuthRefusal::UserExists);
+            return Err(AuthRejection::UserExists);
         }
         let user = User { password: password.cloned(), since: self.next_revision(), roles: BTreeSet::new() };
         self.users.insert(name.to_owned(), user);
@@ -95,7 +95,7 @@ impl Auth {
 
     fn delete_user(&mut self, name: &str) -> ChangeResult {
         self.protect_root(name == ROOT)?;
-        self.users.remove(name).ok_or(AuthRefusal::UserNotFound)?;
+        self.users.remove(name).ok_or(AuthRejection::UserNotFound)?;
         Ok(ChangeEffect::NewRevision)
     }
 
@@ -121,15 +121,15 @@ impl Auth {
     fn revoke_role(&mut self, user: &str, role: &str) -> ChangeResult {
         self.protect_root(user == ROOT && role == ROOT)?;
         let had = self.user(user)?.roles.remove(role);
-        if had { Ok(ChangeEffect::NewRevision) } else { Err(AuthRefusal::RoleNotGranted) }
+        if had { Ok(ChangeEffect::NewRevision) } else { Err(AuthRejection::RoleNotGranted) }
     }
 
     fn add_role(&mut self, name: &str) -> ChangeResult {
         if name.is_empty() {
-            return Err(AuthRefusal::EmptyRole);
+            return Err(AuthRejection::EmptyRole);
         }
         if self.roles.contains_key(name) {
-            return Err(AuthRefusal::RoleExists);
+            return Err(AuthRejection::RoleExists);
         }
         self.roles.insert(name.to_owned(), Vec::new());
         Ok(ChangeEffect::NewRevision)
@@ -137,7 +137,7 @@ impl Auth {
 
     fn delete_role(&mut self, name: &str) -> ChangeResult {
         self.protect_root(name == ROOT)?;
-        self.roles.remove(name).ok_or(AuthRefusal::RoleNotFound)?;
+        self.roles.remove(name).ok_or(AuthRejection::RoleNotFound)?;
         for user in self.users.values_mut() {
             user.roles.remove(name);
         }
@@ -160,7 +160,7 @@ impl Auth {
     fn revoke_permission(&mut self, role: &str, range: &KeyRange) -> ChangeResult {
         let granted = self.role(role)?;
         let index = granted.iter().position(|known| known.range == *range);
-        granted.remove(index.ok_or(AuthRefusal::PermissionNotGranted)?);
+        granted.remove(index.ok_or(AuthRejection::PermissionNotGranted)?);
         Ok(ChangeEffect::NewRevision)
     }
 }

@@ -10,7 +10,7 @@ mod spans;
 use std::collections::{BTreeMap, BTreeSet};
 
 use meta_types::auth::ROOT;
-use meta_types::{Access, AuthRefusal, Identity, Permission};
+use meta_types::{Access, AuthRejection, Identity, Permission};
 use serde::{Deserialize, Serialize};
 
 pub use self::rights::{Grants, Rights};
@@ -94,13 +94,13 @@ impl Auth {
     }
 
     /// Returns the caller's rights. If authentication is enabled, this rejects a missing or outdated identity.
-    pub fn rights(&self, who: Option<&Identity>) -> Result<Rights<'_>, AuthRefusal> {
+    pub fn rights(&self, who: Option<&Identity>) -> Result<Rights<'_>, AuthRejection> {
         if !self.settings.enabled {
             return Ok(Rights::All);
         }
-        let who = who.ok_or(AuthRefusal::NoUser)?;
+        let who = who.ok_or(AuthRejection::NoUser)?;
         let known = self.users.get(&who.user).filter(|user| user.since == who.since);
-        let user = known.ok_or(AuthRefusal::InvalidToken)?;
+        let user = known.ok_or(AuthRejection::InvalidToken)?;
         match self.grants.get(&who.user) {
             Some(grants) if !user.roles.contains(ROOT) => Ok(Rights::Granted(grants)),
             _ => Ok(Rights::All),

@@ -1,11 +1,11 @@
 //! Checks a caller's permissions for each kind of request.
 
 use bytes::Bytes;
-use meta_types::{Access, AuthRefusal, DeleteRangeRequest, KeyRange, Op, PutRequest, Txn};
+use meta_types::{Access, AuthRejection, DeleteRangeRequest, KeyRange, Op, PutRequest, Txn};
 
 use super::spans::Spans;
 
-type Authorization = Result<(), AuthRefusal>;
+type Authorization = Result<(), AuthRejection>;
 
 /// The union of the permissions of a user's roles.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -31,7 +31,7 @@ impl Rights<'_> {
 
     /// Requires full access, which managing users, roles and members, maintenance and compaction all need.
     pub fn admin(&self) -> Authorization {
-        if self.are_all() { Ok(()) } else { Err(AuthRefusal::Denied) }
+        if self.are_all() { Ok(()) } else { Err(AuthRejection::Denied) }
     }
 
     /// Requires `access` to every key of a range.
@@ -43,7 +43,7 @@ impl Rights<'_> {
             Access::ReadWrite => (true, true),
         };
         let granted = (!read || grants.read.cover(range)) && (!write || grants.write.cover(range));
-        if granted { Ok(()) } else { Err(AuthRefusal::Denied) }
+        if granted { Ok(()) } else { Err(AuthRejection::Denied) }
     }
 
     /// Requires `access` to each of the keys, such as those attached to a lease.

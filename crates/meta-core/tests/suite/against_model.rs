@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use meta_core::{Core, Frozen, Record};
 use meta_types::{
-    Batch, Command, KeyRange, LeaseStamp, Op, Origin, RangeRequest, Refusal, Sequenced, Txn, codec,
+    Batch, Command, KeyRange, LeaseStamp, Op, Origin, RangeRequest, Rejection, Sequenced, Txn, codec,
 };
 use proptest::prelude::*;
 
@@ -191,7 +191,7 @@ impl Pair {
             Step::Range(request) => {
                 let request = self.turn(request);
                 let expected = if request.range.key.is_empty() {
-                    Err(Refusal::EmptyKey)
+                    Err(Rejection::EmptyKey)
                 } else {
                     self.model.check_revision(request.revision).map(|()| self.model.range(&request))
                 };

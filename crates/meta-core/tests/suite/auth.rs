@@ -3,18 +3,18 @@
 use bytes::Bytes;
 use meta_core::{ClusterInfo, Core, EntryPosition};
 use meta_types::{
-    Access, AuthChange, AuthRefusal, Command, Compare, DeleteRangeRequest, Identity, KeyRange, Op,
-    Permission, PutRequest, Refusal, Response, Txn,
+    Access, AuthChange, AuthRejection, Command, Compare, DeleteRangeRequest, Identity, KeyRange, Op,
+    Permission, PutRequest, Rejection, Response, Txn,
 };
 
 use crate::rig::Rig;
 
-type Answer = Result<Response, Refusal>;
+type Answer = Result<Response, Rejection>;
 
 const DONE: Answer = Ok(Response::Done);
 
-fn refused(refusal: AuthRefusal) -> Answer {
-    Err(Refusal::Auth(refusal))
+fn refused(refusal: AuthRejection) -> Answer {
+    Err(Rejection::Auth(refusal))
 }
 
 fn put(key: &'static str) -> PutRequest {
@@ -93,7 +93,7 @@ fn a_user_may_do_what_its_roles_allow_and_root_everything() {
         if allowed {
             assert!(answer.is_ok(), "{command:?}: {answer:?}");
         } else {
-            assert_eq!(answer, refused(AuthRefusal::Denied), "{command:?}");
+            assert_eq!(answer, refused(AuthRejection::Denied), "{command:?}");
             assert_eq!(rig.core.revision(), revision, "a refused command changes nothing");
         }
         assert!(ask(&mut rig, &root, command.clone()).is_ok(), "{command:?}");
@@ -111,7 +111,7 @@ fn without_a_user_nothing_is_done_but_what_replicas_do() {
         Command::LeaseRevoke { id: 7 },
         Command::Auth(AuthChange::Disable),
     ] {
-        assert_eq!(rig.ask(command.clone()), refused(AuthRefusal::NoUser), "{command:?}");
+        assert_eq!(rig.ask(command.clone()), refused(AuthRejection::NoUser), "{command:?}");
     }
     assert_eq!(rig.ask(Command::Compact(1)), DONE);
     assert_eq!(rig.ask(Command::LeaseTick), DONE);
@@ -121,17 +121,17 @@ fn without_a_user_nothing_is_done_but_what_replicas_do() {
 fn a_token_ends_with_its_password_and_with_its_user() {
     let (mut rig, root, user) = enabled();
     let stranger = Identity { user: "nobody".into(), since: 2 };
-    assert_eq!(ask(&mut rig, &stranger, Command::Put(put("pa"))), refused(AuthRefusal::InvalidToken));
+    assert_eq!(ask(&mut rig, &stranger, Command::Put(put("pa"))), refused(AuthRejection::InvalidToken));
     let change = AuthChange::ChangePassword { name: "u".into(), password: "new".into() };
     assert_eq!(ask(&mut rig, &root, Command::Auth(change)), DONE);
-    assert_eq!(ask(&mut rig, &user, Command::Put(put("pa"))), refused(AuthRefusal::InvalidToken));
+    assert_eq!(ask(&mut rig, &user, Command::Put(put("pa"))), refused(AuthRejection::InvalidToken));
     let again = who(&rig.core, "u");
     assert!(ask(&mut rig, &again, Command::Put(put("pa"))).is_ok());
     // A user of the same name is another one.
     for change in [AuthChange::DeleteUser { name: "u".into() }, add_user("u"), grant_role("u", "r")] {
         assert_eq!(ask(&mut rig, &root, Command::Auth(change)), DONE);
     }
-    assert_eq!(ask(&mut rig, &again, Command::Put(put("pa"))), refused(AuthRefusal::InvalidToken));
+    assert_eq!(ask(&mut rig, &again, Command::Put(put("pa"))), refused(AuthRejection::InvalidToken));
     assert_eq!(ask(&mut rig, &root, Command::Auth(AuthChange::Disable)), DONE);
     assert!(ask(&mut rig, &again, Command::Put(put("zz"))).is_ok(), "nobody is asked any more");
 }
@@ -145,7 +145,7 @@ fn a_lease_with_keys_of_others_is_out_of_reach() {
     ask(&mut rig, &root, leased("zz")).unwrap();
     let in_txn = Command::Txn(Txn { success: vec![Op::put_leased("pb", "", 5)], ..Txn::default() });
     for command in [leased("pa"), in_txn, Command::LeaseRevoke { id: 5 }] {
-        assert_eq!(ask(&mut rig, &user, command), refused(AuthRefusal::Denied));
+        assert_eq!(ask(&mut rig, &user, command), refused(AuthRejection::Denied));
     }
     assert_eq!(ask(&mut rig, &root, Command::LeaseRevoke { id: 5 }), DONE);
 }
@@ -154,7 +154,7 @@ fn a_lease_with_keys_of_others_is_out_of_reach() {
 fn nobody_is_asked_for_in_the_name_of_another() {
     let (mut rig, root, user) = enabled();
     let as_root = Command::AsUser { who: root, command: Box::new(Command::Put(put("zz"))) };
-    assert_eq!(ask(&mut rig, &user, as_root), refused(AuthRefusal::Denied));
+    assert_eq!(ask(&mut rig, &user, as_root), refused(AuthRejection::Denied));
 }
 
 #[test]
@@ -165,13 +165,13 @@ fn what_root_needs_stays_while_authentication_is_on() {
         AuthChange::RevokeRole { user: "root".into(), role: "root".into() },
         AuthChange::DeleteRole { name: "root".into() },
     ] {
-        assert_eq!(ask(&mut rig, &root, Command::Auth(change)), refused(AuthRefusal::RootIsNeeded));
+        assert_eq!(ask(&mut rig, &root, Command::Auth(change)), refused(AuthRejection::RootIsNeeded));
     }
     let mut empty = Rig::new();
     let enable = || Command::Auth(AuthChange::Enable { token_key: [1; 32] });
-    assert_eq!(empty.ask(enable()), refused(AuthRefusal::NoRootUser));
+    assert_eq!(empty.ask(enable()), refused(AuthRejection::NoRootUser));
     empty.ask(Command::Auth(add_user("root"))).unwrap();
-    assert_eq!(empty.ask(enable()), refused(AuthRefusal::NoRootRole));
+    assert_eq!(empty.ask(enable()), refused(AuthRejection::NoRootRole));
 }
 
 #[test]

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use meta_core::{ClusterInfo, Core, EntryPosition, ImportError, Record};
 use meta_types::{
-    Alarm, AlarmKind, Command, DeleteRangeRequest, KeyRange, Op, PutRequest, RangeRequest, Refusal, Response,
-    Sequenced, Txn,
+    Alarm, AlarmKind, Command, DeleteRangeRequest, KeyRange, Op, PutRequest, RangeRequest, Rejection,
+    Response, Sequenced, Txn,
 };
 
 use crate::rig::Rig;
@@ -227,7 +227,7 @@ fn a_restored_state_goes_on_far_above_and_keeps_leases() {
         (rig.core.revision(), rig.core.compact_revision(), rig.core.lease(7)),
         (old + 1_000, old + 1_000, lease)
     );
-    assert_eq!(rig.core.history(old, 9).err(), Some(Refusal::Compacted { compact_revision: old + 1_000 }));
+    assert_eq!(rig.core.history(old, 9).err(), Some(Rejection::Compacted { compact_revision: old + 1_000 }));
     assert_eq!(rig.core.history(old + 1_000, 9), Ok(vec![]));
     rig.ask(Command::RegisterOrigin).unwrap();
     assert_eq!(rig.outcome(put(b"a", "new", 0)).revision, old + 1_001);

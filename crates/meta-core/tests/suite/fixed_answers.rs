@@ -5,7 +5,7 @@ use meta_core::Core;
 use meta_types::limits::{MAX_LEASE_TTL_S, MAX_REQUEST_BYTES, MAX_TXN_OPS};
 use meta_types::{
     Command, Compare, CompareResult, CompareTarget, DeleteRangeRequest, EventKind, KeyRange, Op, OpReply,
-    PutRequest, RangeReply, RangeRequest, Refusal, Response, SortOrder, SortTarget, Txn, TxnReply,
+    PutRequest, RangeReply, RangeRequest, Rejection, Response, SortOrder, SortTarget, Txn, TxnReply,
 };
 
 use crate::rig::Rig;
@@ -43,8 +43,8 @@ fn keys(reply: &RangeReply) -> Vec<&str> {
     reply.kvs.iter().map(|kv| std::str::from_utf8(&kv.key).unwrap()).collect()
 }
 
-fn compacted(compact_revision: i64) -> Refusal {
-    Refusal::Compacted { compact_revision }
+fn compacted(compact_revision: i64) -> Rejection {
+    Rejection::Compacted { compact_revision }
 }
 
 #[test]
@@ -70,10 +70,10 @@ fn an_empty_key_is_refused_everywhere() {
         txn(Op::Range(empty.clone())),
         Command::Txn(Txn { compare: vec![Compare::absent("")], ..Txn::default() }),
     ] {
-        assert_eq!(Core::validate(&command), Err(Refusal::EmptyKey));
-        assert_eq!(rig.ask(command), Err(Refusal::EmptyKey));
+        assert_eq!(Core::validate(&command), Err(Rejection::EmptyKey));
+        assert_eq!(rig.ask(command), Err(Rejection::EmptyKey));
     }
-    assert_eq!(rig.core.range(&empty), Err(Refusal::EmptyKey));
+    assert_eq!(rig.core.range(&empty), Err(Rejection::EmptyKey));
     assert_eq!(rig.core.revision(), 1);
 }
 
@@ -81,11 +81,11 @@ fn an_empty_key_is_refused_everywhere() {
 fn revisions_ahead_and_behind_are_refused() {
     let mut rig = store([put("a", "1"), put("a", "2"), put("a", "3"), Command::Compact(3)]);
     let at = |revision| RangeRequest { revision, ..RangeRequest::get("a") };
-    assert_eq!(rig.core.range(&at(1_000_000_000)), Err(Refusal::FutureRevision));
+    assert_eq!(rig.core.range(&at(1_000_000_000)), Err(Rejection::FutureRevision));
     assert_eq!(rig.core.range(&at(2)), Err(compacted(3)));
     assert_eq!(rig.core.range(&at(3)).unwrap().kvs[0].value, "2");
     assert_eq!(rig.core.range(&at(-5)).unwrap().kvs[0].value, "3");
-    assert_eq!(rig.ask(Command::Compact(1_000_000_000)), Err(Refusal::FutureRevision));
+    assert_eq!(rig.ask(Command::Compact(1_000_000_000)), Err(Rejection::FutureRevision));
     for revision in [3, 2, 0, -1] {
         assert_eq!(rig.ask(Command::Compact(revision)), Err(compacted(3)));
     }
@@ -118,20 +118,20 @@ fn ignore_value_and_ignore_lease_need_the_key_and_nothing_else() {
         PutRequest { key: "a".into(), value: "w".into(), ignore_lease: true, ..PutRequest::default() };
     let mut rig = Rig::new();
     for request in [&ignore_value, &ignore_lease] {
-        assert_eq!(rig.ask(Command::Put(request.clone())), Err(Refusal::KeyNotFound));
+        assert_eq!(rig.ask(Command::Put(request.clone())), Err(Rejection::KeyNotFound));
         let txn = just(vec![Op::put("b", "1"), Op::Put(request.clone())]);
-        assert_eq!(rig.ask(Command::Txn(txn)), Err(Refusal::KeyNotFound));
+        assert_eq!(rig.ask(Command::Txn(txn)), Err(Rejection::KeyNotFound));
     }
     // Without key and without lease: the lease is looked for first.
     let neither = PutRequest { lease: 5, ..ignore_value.clone() };
-    assert_eq!(rig.ask(Command::Put(neither.clone())), Err(Refusal::LeaseNotFound));
-    assert_eq!(rig.ask(Command::Txn(just(vec![Op::Put(neither)]))), Err(Refusal::LeaseNotFound));
+    assert_eq!(rig.ask(Command::Put(neither.clone())), Err(Rejection::LeaseNotFound));
+    assert_eq!(rig.ask(Command::Txn(just(vec![Op::Put(neither)]))), Err(Rejection::LeaseNotFound));
     assert_eq!(rig.core.revision(), 1, "a refused transaction leaves nothing");
     let with_value = PutRequest { value: "x".into(), ..ignore_value.clone() };
-    assert_eq!(Core::validate(&Command::Put(with_value.clone())), Err(Refusal::ValueProvided));
-    assert_eq!(rig.ask(Command::Put(with_value)), Err(Refusal::ValueProvided));
+    assert_eq!(Core::validate(&Command::Put(with_value.clone())), Err(Rejection::ValueProvided));
+    assert_eq!(rig.ask(Command::Put(with_value)), Err(Rejection::ValueProvided));
     let with_lease = PutRequest { lease: 5, ..ignore_lease.clone() };
-    assert_eq!(rig.ask(Command::Put(with_lease)), Err(Refusal::LeaseProvided));
+    assert_eq!(rig.ask(Command::Put(with_lease)), Err(Rejection::LeaseProvided));
 
     rig.ask(put("a", "v")).unwrap();
     rig.ask(Command::Put(ignore_value)).unwrap();
@@ -146,16 +146,16 @@ fn sizes_are_refused_before_the_log() {
     for txn in
         [just(ops.clone()), Txn { failure: ops[1..].to_vec(), compare: compare.clone(), ..Txn::default() }]
     {
-        assert_eq!(Core::validate(&Command::Txn(txn.clone())), Err(Refusal::TooManyOps));
-        assert_eq!(Core::new().read_txn(&txn), Err(Refusal::TooManyOps));
+        assert_eq!(Core::validate(&Command::Txn(txn.clone())), Err(Rejection::TooManyOps));
+        assert_eq!(Core::new().read_txn(&txn), Err(Rejection::TooManyOps));
     }
     assert_eq!(Core::validate(&Command::Txn(just(ops[1..].to_vec()))), Ok(()));
     let value = Bytes::from(vec![7; MAX_REQUEST_BYTES]);
     let large = PutRequest { key: "k".into(), value: value.clone(), ..PutRequest::default() };
-    assert_eq!(Core::validate(&Command::Put(large)), Err(Refusal::RequestTooLarge));
+    assert_eq!(Core::validate(&Command::Put(large)), Err(Rejection::RequestTooLarge));
     let half = Op::put("k", value.slice(..MAX_REQUEST_BYTES / 2));
     let other = Op::put("l", value.slice(..MAX_REQUEST_BYTES / 2));
-    assert_eq!(Core::validate(&Command::Txn(just(vec![half, other]))), Err(Refusal::RequestTooLarge));
+    assert_eq!(Core::validate(&Command::Txn(just(vec![half, other]))), Err(Rejection::RequestTooLarge));
 }
 
 #[test]
@@ -176,8 +176,8 @@ fn a_key_is_written_once_in_a_transaction() {
     ] {
         let other = Txn { failure: branch.clone(), ..Txn::default() };
         for txn in [just(branch), other] {
-            assert_eq!(Core::validate(&Command::Txn(txn.clone())), Err(Refusal::DuplicateKey), "{txn:?}");
-            assert_eq!(rig.ask(Command::Txn(txn)), Err(Refusal::DuplicateKey));
+            assert_eq!(Core::validate(&Command::Txn(txn.clone())), Err(Rejection::DuplicateKey), "{txn:?}");
+            assert_eq!(rig.ask(Command::Txn(txn)), Err(Rejection::DuplicateKey));
         }
     }
     assert_eq!(rig.core.revision(), 3);
@@ -280,7 +280,7 @@ fn later_operations_see_earlier_writes_under_one_revision() {
 #[test]
 fn a_read_refuses_a_transaction_that_could_write() {
     let txn = Txn { failure: vec![Op::put("a", "1")], ..Txn::default() };
-    assert_eq!(Core::new().read_txn(&txn), Err(Refusal::NotReadOnly));
+    assert_eq!(Core::new().read_txn(&txn), Err(Rejection::NotReadOnly));
 }
 
 #[test]
@@ -323,7 +323,7 @@ fn a6_a_range_at_a_compacted_revision_refuses_the_whole_transaction() {
     assert_eq!((outcome.revision, rig.core.range(&RangeRequest::get("q")).unwrap().count), (11, 0));
     let ahead = Op::Range(RangeRequest { revision: 12, ..RangeRequest::get("k") });
     let outcome = rig.outcome(Command::Txn(just(vec![Op::put("q", "1"), ahead])));
-    assert_eq!(outcome.result, Err(Refusal::FutureRevision));
+    assert_eq!(outcome.result, Err(Rejection::FutureRevision));
 }
 
 #[test]
@@ -392,12 +392,12 @@ fn lease_answers_are_etcds() {
     assert_eq!(rig.ask(grant(1, 0)), Ok(Response::LeaseGrant { id: 1, ttl: 2 }));
     assert_eq!(rig.ask(grant(2, -5)), Ok(Response::LeaseGrant { id: 2, ttl: 2 }));
     assert_eq!(rig.ask(grant(-3, 10)), Ok(Response::LeaseGrant { id: -3, ttl: 10 }));
-    assert_eq!(rig.ask(grant(4, MAX_LEASE_TTL_S + 1)), Err(Refusal::LeaseTtlTooLarge));
+    assert_eq!(rig.ask(grant(4, MAX_LEASE_TTL_S + 1)), Err(Rejection::LeaseTtlTooLarge));
     assert_eq!(rig.ask(grant(4, MAX_LEASE_TTL_S)), Ok(Response::LeaseGrant { id: 4, ttl: MAX_LEASE_TTL_S }));
-    assert_eq!(rig.ask(grant(1, 10)), Err(Refusal::LeaseExists));
-    assert_eq!(rig.ask(Command::LeaseRevoke { id: 99 }), Err(Refusal::LeaseNotFound));
+    assert_eq!(rig.ask(grant(1, 10)), Err(Rejection::LeaseExists));
+    assert_eq!(rig.ask(Command::LeaseRevoke { id: 99 }), Err(Rejection::LeaseNotFound));
     let request = PutRequest { key: "k".into(), lease: 99, ..PutRequest::default() };
-    assert_eq!(rig.ask(Command::Put(request)), Err(Refusal::LeaseNotFound));
+    assert_eq!(rig.ask(Command::Put(request)), Err(Rejection::LeaseNotFound));
     let ttls = vec![0, 10];
     assert_eq!(rig.ask(Command::LeaseKeepAlive { ids: vec![99, -3] }), Ok(Response::LeaseKeepAlive { ttls }));
     assert_eq!(rig.core.lease(99), None);

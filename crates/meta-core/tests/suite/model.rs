@@ -7,7 +7,7 @@ use bytes::Bytes;
 use meta_core::ClusterInfo;
 use meta_types::{
     Alarm, Compare, CompareResult, CompareTarget, Event, EventKind, KeyRange, KeyValue, LeaseId, RangeReply,
-    RangeRequest, Refusal, Revision, RevisionEvents, SortOrder, SortTarget,
+    RangeRequest, Rejection, Revision, RevisionEvents, SortOrder, SortTarget,
 };
 
 /// The whole state; nothing is ever dropped from `versions`.
@@ -73,11 +73,11 @@ impl Model {
         self.at(Revision::MAX)
     }
 
-    pub fn check_revision(&self, revision: Revision) -> Result<(), Refusal> {
+    pub fn check_revision(&self, revision: Revision) -> Result<(), Rejection> {
         if revision > self.revision {
-            Err(Refusal::FutureRevision)
+            Err(Rejection::FutureRevision)
         } else if revision > 0 && revision < self.compact {
-            Err(Refusal::Compacted { compact_revision: self.compact.max(0) })
+            Err(Rejection::Compacted { compact_revision: self.compact.max(0) })
         } else {
             Ok(())
         }
@@ -155,9 +155,9 @@ impl Model {
         (!events.is_empty()).then(|| RevisionEvents { revision, events: events.into() })
     }
 
-    pub fn history(&self, from: Revision) -> Result<Vec<RevisionEvents>, Refusal> {
+    pub fn history(&self, from: Revision) -> Result<Vec<RevisionEvents>, Rejection> {
         if from < self.compact {
-            return Err(Refusal::Compacted { compact_revision: self.compact.max(0) });
+            return Err(Rejection::Compacted { compact_revision: self.compact.max(0) });
         }
         Ok((from.max(0)..=self.revision).filter_map(|revision| self.events_of(revision)).collect())
     }

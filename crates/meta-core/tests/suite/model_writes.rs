@@ -7,7 +7,7 @@ use meta_core::{ClusterInfo, EntryPosition};
 use meta_types::limits::{MAX_LEASE_TTL_S, MIN_LEASE_TTL_S};
 use meta_types::{
     Batch, Command, DeleteRangeReply, DeleteRangeRequest, KeyValue, Leaf, LeaseId, Op, OpReply, Outcome,
-    PutReply, PutRequest, Refusal, Response, Revision, RevisionEvents, Txn, TxnReply,
+    PutReply, PutRequest, Rejection, Response, Revision, RevisionEvents, Txn, TxnReply,
 };
 
 use crate::model::{Model, OriginModel, in_range};
@@ -48,18 +48,18 @@ impl Model {
         batch: &Batch,
         seq: u64,
         command: &Command,
-    ) -> Option<Result<Response, Refusal>> {
+    ) -> Option<Result<Response, Rejection>> {
         if *command == Command::RegisterOrigin && !self.register(batch) {
-            return Some(Err(Refusal::OriginRetired));
+            return Some(Err(Rejection::OriginRetired));
         }
         let Some(origin) = self.origins.get_mut(&batch.origin.member) else {
-            return Some(Err(Refusal::OriginRetired));
+            return Some(Err(Rejection::OriginRetired));
         };
         if origin.boot != batch.origin.boot {
-            return Some(Err(Refusal::OriginRetired));
+            return Some(Err(Rejection::OriginRetired));
         }
         if seq < origin.low_water {
-            return Some(Err(Refusal::BelowLowWater));
+            return Some(Err(Rejection::BelowLowWater));
         }
         if !origin.applied.insert(seq) {
             return None;
@@ -86,7 +86,7 @@ impl Model {
         true
     }
 
-    fn execute(&mut self, at: EntryPosition, command: &Command) -> Result<Response, Refusal> {
+    fn execute(&mut self, at: EntryPosition, command: &Command) -> Result<Response, Rejection> {
         let next = self.revision + 1;
         let response = match command {
             Command::RegisterOrigin | Command::LeaseTick => Response::Done,
@@ -98,17 +98,17 @@ impl Model {
             }
             Command::DeleteRange(delete) => {
                 if delete.range.key.is_empty() {
-                    return Err(Refusal::EmptyKey);
+                    return Err(Rejection::EmptyKey);
                 }
                 Response::DeleteRange(self.delete(delete, next))
             }
             Command::Txn(txn) => Response::Txn(self.txn(txn, next)?),
             Command::Compact(revision) => {
                 if *revision <= self.compact {
-                    return Err(Refusal::Compacted { compact_revision: self.compact.max(0) });
+                    return Err(Rejection::Compacted { compact_revision: self.compact.max(0) });
                 }
                 if *revision > self.revision {
-                    return Err(Refusal::FutureRevision);
+                    return Err(Rejection::FutureRevision);
                 }
                 self.compact = *revision;
                 Response::Done
@@ -116,7 +116,7 @@ impl Model {
             Command::LeaseGrant { id, ttl } => self.grant(*id, *ttl)?,
             Command::LeaseRevoke { id } => {
                 if !self.leases.contains_key(id) {
-                    return Err(Refusal::LeaseNotFound);
+                    return Err(Rejection::LeaseNotFound);
                 }
                 self.revoke(*id);
                 Response::Done
@@ -137,7 +137,7 @@ impl Model {
                 let (cluster_id, name, feature_level) = (*cluster_id, name.clone(), *feature_level);
                 match &mut self.cluster {
                     Some(is) if is.cluster_id != cluster_id || is.name != name => {
-                        return Err(Refusal::OtherCluster);
+                        return Err(Rejection::OtherCluster);
                     }
                     Some(is) => is.feature_level = is.feature_level.max(feature_level),
                     None => self.cluster = Some(ClusterInfo { cluster_id, name, feature_level }),
@@ -158,23 +158,23 @@ impl Model {
         Ok(response)
     }
 
-    fn check_shape(&self, put: &PutRequest) -> Result<(), Refusal> {
+    fn check_shape(&self, put: &PutRequest) -> Result<(), Rejection> {
         match put {
-            put if put.key.is_empty() => Err(Refusal::EmptyKey),
-            put if put.ignore_value && !put.value.is_empty() => Err(Refusal::ValueProvided),
-            put if put.ignore_lease && put.lease != 0 => Err(Refusal::LeaseProvided),
+            put if put.key.is_empty() => Err(Rejection::EmptyKey),
+            put if put.ignore_value && !put.value.is_empty() => Err(Rejection::ValueProvided),
+            put if put.ignore_lease && put.lease != 0 => Err(Rejection::LeaseProvided),
             _ => Ok(()),
         }
     }
 
-    fn check_lease(&self, put: &PutRequest) -> Result<(), Refusal> {
+    fn check_lease(&self, put: &PutRequest) -> Result<(), Rejection> {
         let known = put.lease == 0 || self.leases.contains_key(&put.lease);
-        if known { Ok(()) } else { Err(Refusal::LeaseNotFound) }
+        if known { Ok(()) } else { Err(Rejection::LeaseNotFound) }
     }
 
-    fn check_ignored(&self, put: &PutRequest) -> Result<(), Refusal> {
+    fn check_ignored(&self, put: &PutRequest) -> Result<(), Rejection> {
         let needed = put.ignore_lease || put.ignore_value;
-        if needed && !self.now().contains_key(&put.key) { Err(Refusal::KeyNotFound) } else { Ok(()) }
+        if needed && !self.now().contains_key(&put.key) { Err(Rejection::KeyNotFound) } else { Ok(()) }
     }
 
     fn put(&mut self, put: &PutRequest, revision: Revision) -> PutReply {
@@ -216,30 +216,30 @@ impl Model {
         self.versions.push(KeyValue { key, mod_revision: revision, ..KeyValue::default() });
     }
 
-    fn txn(&mut self, txn: &Txn, revision: Revision) -> Result<TxnReply, Refusal> {
+    fn txn(&mut self, txn: &Txn, revision: Revision) -> Result<TxnReply, Rejection> {
         self.check_txn_shape(txn)?;
         if writes_twice(&txn.leaves()) {
-            return Err(Refusal::DuplicateKey);
+            return Err(Rejection::DuplicateKey);
         }
         self.check_chosen(txn)?;
         let before = self.clone();
         Ok(self.run(txn, &before, revision))
     }
 
-    fn check_txn_shape(&self, txn: &Txn) -> Result<(), Refusal> {
+    fn check_txn_shape(&self, txn: &Txn) -> Result<(), Rejection> {
         if txn.compare.iter().any(|compare| compare.range.key.is_empty()) {
-            return Err(Refusal::EmptyKey);
+            return Err(Rejection::EmptyKey);
         }
         txn.ops().try_for_each(|op| match op {
             Op::Put(put) => self.check_shape(put),
-            Op::Range(range) if range.range.key.is_empty() => Err(Refusal::EmptyKey),
-            Op::DeleteRange(delete) if delete.range.key.is_empty() => Err(Refusal::EmptyKey),
+            Op::Range(range) if range.range.key.is_empty() => Err(Rejection::EmptyKey),
+            Op::DeleteRange(delete) if delete.range.key.is_empty() => Err(Rejection::EmptyKey),
             Op::Range(_) | Op::DeleteRange(_) => Ok(()),
             Op::Txn(inner) => self.check_txn_shape(inner),
         })
     }
 
-    fn check_chosen(&self, txn: &Txn) -> Result<(), Refusal> {
+    fn check_chosen(&self, txn: &Txn) -> Result<(), Rejection> {
         let succeeded = txn.compare.iter().all(|compare| self.holds(compare));
         txn.branch(succeeded).iter().try_for_each(|op| match op {
             Op::Put(put) => {
@@ -247,7 +247,7 @@ impl Model {
                 self.check_ignored(put)
             }
             Op::Range(range) if range.revision < self.compact.min(0) => {
-                Err(Refusal::Compacted { compact_revision: self.compact.max(0) })
+                Err(Rejection::Compacted { compact_revision: self.compact.max(0) })
             }
             Op::Range(range) => self.check_revision(range.revision),
             Op::DeleteRange(_) => Ok(()),
@@ -268,15 +268,15 @@ impl Model {
         TxnReply { succeeded, replies }
     }
 
-    fn grant(&mut self, id: LeaseId, ttl: i64) -> Result<Response, Refusal> {
+    fn grant(&mut self, id: LeaseId, ttl: i64) -> Result<Response, Rejection> {
         if id == 0 {
-            return Err(Refusal::LeaseNotFound);
+            return Err(Rejection::LeaseNotFound);
         }
         if ttl > MAX_LEASE_TTL_S {
-            return Err(Refusal::LeaseTtlTooLarge);
+            return Err(Rejection::LeaseTtlTooLarge);
         }
         if self.leases.contains_key(&id) {
-            return Err(Refusal::LeaseExists);
+            return Err(Rejection::LeaseExists);
         }
         let ttl = ttl.max(MIN_LEASE_TTL_S);
         self.leases.insert(id, (ttl, self.time_ms + ttl as u64 * 1000));

@@ -1,7 +1,7 @@
 //! Drives the state machine: numbers commands and entries as a proposer and a log would.
 
 use meta_core::{Applied, Core, EntryPosition};
-use meta_types::{Batch, Command, LeaseStamp, Origin, Outcome, Refusal, Response, Sequenced};
+use meta_types::{Batch, Command, LeaseStamp, Origin, Outcome, Rejection, Response, Sequenced};
 
 /// A core with a log before it.
 pub struct Rig {
@@ -59,7 +59,7 @@ impl Rig {
     }
 
     /// Applies one command and gives its answer.
-    pub fn ask(&mut self, command: Command) -> Result<Response, Refusal> {
+    pub fn ask(&mut self, command: Command) -> Result<Response, Rejection> {
         self.outcome(command).result
     }
 

@@ -1,7 +1,7 @@
 //! A command is executed once, whatever is proposed twice, late, or by a boot that is gone.
 
 use meta_types::limits::MAX_DEDUP_WINDOW;
-use meta_types::{Batch, Command, Op, Origin, PutRequest, RangeRequest, Refusal, Response, Sequenced, Txn};
+use meta_types::{Batch, Command, Op, Origin, PutRequest, RangeRequest, Rejection, Response, Sequenced, Txn};
 
 use crate::rig::Rig;
 
@@ -41,7 +41,7 @@ fn a_refused_command_counts_as_applied() {
     let mut rig = Rig::new();
     let grant = Command::LeaseRevoke { id: 5 };
     let batch = rig.batch(vec![grant], None);
-    assert_eq!(rig.apply(batch.clone()).outcomes[0].1.result, Err(Refusal::LeaseNotFound));
+    assert_eq!(rig.apply(batch.clone()).outcomes[0].1.result, Err(Rejection::LeaseNotFound));
     rig.ask(Command::LeaseGrant { id: 5, ttl: 9 }).unwrap();
     assert!(rig.apply(batch).outcomes.is_empty(), "it would succeed now, but it was answered");
     assert_eq!(rig.core.leases(), [5]);
@@ -54,7 +54,7 @@ fn below_the_low_water_mark_nothing_is_executed() {
     rig.low_water = rig.next_seq;
     rig.ask(append("a")).unwrap();
     let outcome = &rig.apply(lost).outcomes[0];
-    assert_eq!(outcome.1.result, Err(Refusal::BelowLowWater));
+    assert_eq!(outcome.1.result, Err(Rejection::BelowLowWater));
     assert_eq!(version(&rig, "lost"), 0);
 }
 
@@ -64,7 +64,7 @@ fn an_unregistered_origin_is_refused() {
     let origin = Origin { member: 2, boot: 7 };
     let commands = vec![Sequenced { seq: 1, command: append("a") }];
     let outcomes = rig.apply(Batch { origin, low_water: 1, stamp: None, commands }).outcomes;
-    assert_eq!(outcomes[0].1.result, Err(Refusal::OriginRetired));
+    assert_eq!(outcomes[0].1.result, Err(Rejection::OriginRetired));
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn a_new_boot_retires_the_one_before_for_good() {
     let hash = rig.core.state_hash();
     // A copy of an old registration does not bring its boot back.
     let outcomes = rig.apply(first).outcomes;
-    assert!(outcomes.iter().all(|(_, outcome)| outcome.result == Err(Refusal::OriginRetired)));
+    assert!(outcomes.iter().all(|(_, outcome)| outcome.result == Err(Rejection::OriginRetired)));
     assert_eq!((rig.core.state_hash(), version(&rig, "late")), (hash, 0));
     assert_eq!(
         rig.ask(Command::RegisterOrigin),
@@ -103,7 +103,7 @@ fn the_window_is_bounded_and_what_falls_out_of_it_is_refused() {
     }
     assert_eq!(rig.core.state_hash(), rig.core.recompute_hash());
     for old in [skipped, first] {
-        assert_eq!(rig.apply(old).outcomes[0].1.result, Err(Refusal::BelowLowWater));
+        assert_eq!(rig.apply(old).outcomes[0].1.result, Err(Rejection::BelowLowWater));
     }
     assert_eq!((version(&rig, "skipped"), version(&rig, "first")), (0, 1));
 }
@@ -137,7 +137,7 @@ fn the_cluster_is_set_once_and_its_feature_level_only_rises() {
     rig.ask(set(1, 3)).unwrap();
     rig.ask(set(1, 2)).unwrap();
     assert_eq!(rig.core.cluster().unwrap().feature_level, 3);
-    assert_eq!(rig.ask(set(2, 9)), Err(Refusal::OtherCluster));
+    assert_eq!(rig.ask(set(2, 9)), Err(Rejection::OtherCluster));
     rig.ask(set(1, 4)).unwrap();
     assert_eq!(rig.core.cluster().unwrap().feature_level, 4);
     assert_eq!(rig.core.revision(), 1);

@@ -15,7 +15,7 @@ use crate::transport::message::{
     Admission, MembershipRequest, MembershipResponse, NotLeader, Reply, Request,
 };
 use crate::transport::peers::{Peers, Route};
-use crate::types::member::{ChangeError, ChangeRefusal, MemberChange};
+use crate::types::member::{ChangeError, ChangeRejection, MemberChange};
 use crate::types::member_record::MemberV1;
 use crate::types::status::RaftStatus;
 
@@ -32,7 +32,7 @@ enum ChangeOutcome {
     /// The request succeeded. A slot claim also has its result.
     Done(Option<Admission>),
     /// The request was rejected, possibly because an earlier attempt had already applied it.
-    Rejected(ChangeRefusal, MaybeApplied),
+    Rejected(ChangeRejection, MaybeApplied),
     /// No leader completed the request before the deadline.
     NoResponse(MaybeApplied),
 }
@@ -103,10 +103,10 @@ impl ChangeForwarder {
 }
 
 /// Returns true if the rejection implies that an earlier attempt succeeded.
-fn already_applied(change: &MemberChange, rejection: &ChangeRefusal) -> bool {
+fn already_applied(change: &MemberChange, rejection: &ChangeRejection) -> bool {
     match change {
-        MemberChange::Remove { .. } => *rejection == ChangeRefusal::NotFound,
-        MemberChange::Promote { .. } => *rejection == ChangeRefusal::NotLearner,
+        MemberChange::Remove { .. } => *rejection == ChangeRejection::NotFound,
+        MemberChange::Promote { .. } => *rejection == ChangeRejection::NotLearner,
         MemberChange::Add { .. } | MemberChange::Update { .. } => false,
     }
 }

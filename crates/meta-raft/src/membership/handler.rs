@@ -18,7 +18,7 @@ use crate::adapter::Raft;
 use crate::leader::handler::successor;
 use crate::state::State;
 use crate::transport::message::{Admission, MembershipRequest, MembershipResponse, NotLeader};
-use crate::types::member::{ChangeRefusal, HTTPS, MemberChange};
+use crate::types::member::{ChangeRejection, HTTPS, MemberChange};
 use crate::types::member_record::MemberV1;
 use crate::types::{EntryPayload, LogId, Membership, TypeConfig};
 
@@ -58,10 +58,10 @@ impl MembershipHandler {
             0 => return self.retry_later().await,
             // A removal needs no newer format, and a dead member may be what keeps the level from rising.
             level if level < SLOTS_LEVEL && !matches!(change, MemberChange::Remove { .. }) => {
-                return MembershipResponse::Rejected(ChangeRefusal::OldMember);
+                return MembershipResponse::Rejected(ChangeRejection::OldMember);
             }
             level if level < TLS_LEVEL && adds_tls_address(change) => {
-                return MembershipResponse::Rejected(ChangeRefusal::OldMember);
+                return MembershipResponse::Rejected(ChangeRejection::OldMember);
             }
             _ => {}
         }
@@ -93,7 +93,7 @@ impl MembershipHandler {
 
     async fn until_done(
         &self,
-        mut plan: impl FnMut(&Membership, &ReplicationStatus) -> Result<Step, ChangeRefusal>,
+        mut plan: impl FnMut(&Membership, &ReplicationStatus) -> Result<Step, ChangeRejection>,
     ) -> MembershipResponse {
         let started = tokio::time::Instant::now();
         let mut backoff = Policy::LEADER_CHANGE.start_seeded(self.member_id);
@@ -108,7 +108,7 @@ impl MembershipHandler {
             };
             let written = match plan(now, &self.replication(&metrics)) {
                 // A new leader has not heard from the other members yet.
-                Err(ChangeRefusal::LosesMajority) if started.elapsed() < self.unreachable_after => {
+                Err(ChangeRejection::LosesMajority) if started.elapsed() < self.unreachable_after => {
                     tokio::time::sleep(backoff.next_delay()).await;
                     continue;
                 }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::types::Membership;
-use crate::types::member::{ChangeRefusal, MAX_MEMBERS, Member, MemberChange, without_scheme};
+use crate::types::member::{ChangeRejection, MAX_MEMBERS, Member, MemberChange, without_scheme};
 use crate::types::member_record::MemberV1;
 
 /// Maximum lag, in entries, at which a learner counts as in sync.
@@ -57,14 +57,14 @@ pub(crate) fn step(
     now: &Membership,
     change: &MemberChange,
     replication: &ReplicationStatus,
-) -> Result<Step, ChangeRefusal> {
+) -> Result<Step, ChangeRejection> {
     match change {
         MemberChange::Add { id, peer_addr, learner } => add(now, *id, peer_addr, *learner, replication),
         MemberChange::Remove { id } => remove(now, *id, replication),
         MemberChange::Update { id, peer_addr } => {
-            let member = now.get_node(id).ok_or(ChangeRefusal::NotFound)?;
+            let member = now.get_node(id).ok_or(ChangeRejection::NotFound)?;
             if at(now, peer_addr).is_some_and(|(other, _)| other != *id) {
-                return Err(ChangeRefusal::AddressTaken);
+                return Err(ChangeRejection::AddressTaken);
             }
             Ok(details(*id, member, Member { peer_addr: peer_addr.clone(), ..member.clone() }))
         }
@@ -73,12 +73,12 @@ pub(crate) fn step(
 }
 
 /// Plans the update of a member to the name and addresses that it advertises.
-pub(crate) fn announce(now: &Membership, id: u64, advertised: &MemberV1) -> Result<Step, ChangeRefusal> {
-    let member = now.get_node(&id).ok_or(ChangeRefusal::NotFound)?;
+pub(crate) fn announce(now: &Membership, id: u64, advertised: &MemberV1) -> Result<Step, ChangeRejection> {
+    let member = now.get_node(&id).ok_or(ChangeRejection::NotFound)?;
     if advertised.peer_addr != member.peer_addr
         && at(now, &advertised.peer_addr).is_some_and(|(other, _)| other != id)
     {
-        return Err(ChangeRefusal::AddressTaken);
+        return Err(ChangeRejection::AddressTaken);
     }
     let (claim, stays_learner) = (member.claim, member.stays_learner);
     Ok(details(id, member, Member { claim, stays_learner, ..Member::from(advertised.clone()) }))
@@ -94,33 +94,33 @@ fn add(
     peer_addr: &str,
     stays_learner: bool,
     replication: &ReplicationStatus,
-) -> Result<Step, ChangeRefusal> {
+) -> Result<Step, ChangeRejection> {
     if now.get_node(&id).is_some() {
         return Ok(Step::Nothing);
     }
     if at(now, peer_addr).is_some() {
-        return Err(ChangeRefusal::AddressTaken);
+        return Err(ChangeRejection::AddressTaken);
     }
     let voters = voters(now);
     let waiting = now.nodes().filter(|(id, member)| member.stays_learner && !voters.contains(id));
     if stays_learner && waiting.count() >= replication.max_learners {
-        return Err(ChangeRefusal::TooManyLearners);
+        return Err(ChangeRejection::TooManyLearners);
     }
     let mut nodes = nodes(now);
     if nodes.len() >= MAX_MEMBERS {
-        return Err(ChangeRefusal::TooManyMembers);
+        return Err(ChangeRejection::TooManyMembers);
     }
     nodes.insert(id, Member { peer_addr: peer_addr.to_owned(), stays_learner, ..Member::default() });
     members(voters, nodes)
 }
 
-fn remove(now: &Membership, id: u64, replication: &ReplicationStatus) -> Result<Step, ChangeRefusal> {
+fn remove(now: &Membership, id: u64, replication: &ReplicationStatus) -> Result<Step, ChangeRejection> {
     if now.get_node(&id).is_none() {
-        return Err(ChangeRefusal::NotFound);
+        return Err(ChangeRejection::NotFound);
     }
     let mut voters = voters(now);
     if voters.remove(&id) && !replication.is_majority(&voters) {
-        return Err(ChangeRefusal::LosesMajority);
+        return Err(ChangeRejection::LosesMajority);
     }
     if id == replication.me {
         return Ok(Step::HandOver);
@@ -130,19 +130,19 @@ fn remove(now: &Membership, id: u64, replication: &ReplicationStatus) -> Result<
     members(voters, nodes)
 }
 
-fn promote(now: &Membership, id: u64, replication: &ReplicationStatus) -> Result<Step, ChangeRefusal> {
+fn promote(now: &Membership, id: u64, replication: &ReplicationStatus) -> Result<Step, ChangeRejection> {
     if now.get_node(&id).is_none() {
-        return Err(ChangeRefusal::NotFound);
+        return Err(ChangeRejection::NotFound);
     }
     let mut voters = voters(now);
     if !voters.insert(id) {
-        return Err(ChangeRefusal::NotLearner);
+        return Err(ChangeRejection::NotLearner);
     }
     if !replication.keeps_up(id) {
-        return Err(ChangeRefusal::NotInSync);
+        return Err(ChangeRejection::NotInSync);
     }
     if !replication.is_majority(&voters) {
-        return Err(ChangeRefusal::LosesMajority);
+        return Err(ChangeRejection::LosesMajority);
     }
     members(voters, nodes(now))
 }
@@ -194,9 +194,9 @@ fn nodes(now: &Membership) -> BTreeMap<u64, Member> {
     now.nodes().map(|(id, member)| (*id, member.clone())).collect()
 }
 
-fn members(voters: BTreeSet<u64>, nodes: BTreeMap<u64, Member>) -> Result<Step, ChangeRefusal> {
+fn members(voters: BTreeSet<u64>, nodes: BTreeMap<u64, Member>) -> Result<Step, ChangeRejection> {
     // Fails only if a voter has no member record or no voter remains, which the callers have ruled out.
-    Membership::new(vec![voters], nodes).map(Step::Members).map_err(|_| ChangeRefusal::LosesMajority)
+    Membership::new(vec![voters], nodes).map(Step::Members).map_err(|_| ChangeRejection::LosesMajority)
 }
 
 #[cfg(test)]

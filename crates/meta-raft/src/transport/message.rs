@@ -11,7 +11,7 @@ use super::wire::{
     WireAppendResult, WireLogId, WireTransferLeader, WireVote, WireVoteRequest, WireVoteResponse,
 };
 use crate::state::hashes::StateHash;
-use crate::types::member::{ChangeRefusal, MemberChange};
+use crate::types::member::{ChangeRejection, MemberChange};
 use crate::types::member_record::MemberV1;
 use crate::types::{LogId, TypeConfig, Vote};
 
@@ -159,7 +159,7 @@ pub(crate) enum MembershipResponse {
     /// The result of a claim.
     Claim(Admission),
     /// The change was rejected.
-    Rejected(ChangeRefusal),
+    Rejected(ChangeRejection),
     /// Nothing was changed: the receiver is not the leader.
     NotLeader(NotLeader),
     /// The entry was appended; whether it commits is unknown.

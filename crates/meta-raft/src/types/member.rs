@@ -77,7 +77,7 @@ pub enum MemberChange {
 
 /// The reason why a membership change was rejected. The membership is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Error, Serialize, Deserialize)]
-pub enum ChangeRefusal {
+pub enum ChangeRejection {
     /// No member has the given id.
     #[error("member not found")]
     NotFound,
@@ -109,7 +109,7 @@ pub enum ChangeRefusal {
 pub enum ChangeError {
     /// The leader rejected the change.
     #[error(transparent)]
-    Refused(#[from] ChangeRefusal),
+    Refused(#[from] ChangeRejection),
     /// No leader accepted the change before the deadline. It was not applied and never will be.
     #[error("timed out waiting for a leader")]
     NoLeader,

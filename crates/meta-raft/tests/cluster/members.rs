@@ -1,6 +1,6 @@
 //! Members come and go while the cluster works.
 
-use meta_raft::{ChangeError, ChangeRefusal, MemberChange, StartError};
+use meta_raft::{ChangeError, ChangeRejection, MemberChange, StartError};
 
 use crate::common::*;
 
@@ -85,7 +85,7 @@ async fn a_learner_stays_one_until_it_is_promoted() {
     let id = add(&cluster, 1, 3, true).await;
     let promote = MemberChange::Promote { id };
     let early = cluster.at(0).change_members(promote.clone(), SOON).await;
-    assert_eq!(early, Err(ChangeError::Refused(ChangeRefusal::NotInSync)));
+    assert_eq!(early, Err(ChangeError::Refused(ChangeRejection::NotInSync)));
     cluster.nodes[3].start().await;
     cluster.serving().await;
     write(cluster.at(0), "k", "v").await;
@@ -97,7 +97,7 @@ async fn a_learner_stays_one_until_it_is_promoted() {
     cluster.at(3).change_members(promote.clone(), SOON).await.unwrap();
     voters(&cluster, 0, 4).await;
     let again = cluster.at(2).change_members(promote, SOON).await;
-    assert_eq!(again, Err(ChangeError::Refused(ChangeRefusal::NotLearner)));
+    assert_eq!(again, Err(ChangeError::Refused(ChangeRejection::NotLearner)));
     cluster.stop().await;
 }
 
@@ -118,7 +118,7 @@ async fn a_leader_that_is_removed_hands_over_and_ends() {
     let error = cluster.nodes[leader].try_start().await.unwrap_err();
     assert!(matches!(&error, StartError::Refused(why) if why.contains("removed")), "{error}");
     let again = cluster.at(other).change_members(MemberChange::Remove { id }, SOON).await;
-    assert_eq!(again, Err(ChangeError::Refused(ChangeRefusal::NotFound)));
+    assert_eq!(again, Err(ChangeError::Refused(ChangeRejection::NotFound)));
     cluster.stop().await;
 }
 
@@ -133,7 +133,7 @@ async fn a_dead_member_is_replaced_and_the_last_majority_is_not_given_away() {
     // One of the two that are left cannot go, once the leader has noticed.
     let change = MemberChange::Remove { id: ids[other] };
     let refused = cluster.at(alive).change_members(change, SOON).await;
-    assert_eq!(refused, Err(ChangeError::Refused(ChangeRefusal::LosesMajority)));
+    assert_eq!(refused, Err(ChangeError::Refused(ChangeRejection::LosesMajority)));
     cluster.at(alive).change_members(MemberChange::Remove { id: ids[dead] }, SOON).await.unwrap();
     cluster.newcomer("r4").await;
     add(&cluster, other, 3, false).await;

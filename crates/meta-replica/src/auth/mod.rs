@@ -12,10 +12,10 @@ pub(crate) mod roles;
 pub(crate) mod tokens;
 
 use meta_api::status::refusal_to_status;
-use meta_types::{AuthRefusal, Refusal};
+use meta_types::{AuthRejection, Rejection};
 use tonic::Status;
 
 /// Returns etcd's status for an authentication or authorization error.
-pub(crate) fn auth_error(rejection: AuthRefusal) -> Status {
-    refusal_to_status(&Refusal::Auth(rejection))
+pub(crate) fn auth_error(rejection: AuthRejection) -> Status {
+    refusal_to_status(&Rejection::Auth(rejection))
 }

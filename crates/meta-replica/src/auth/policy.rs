@@ -2,7 +2,7 @@
 
 use meta_core::{Auth, Core};
 use meta_types::auth::ROOT;
-use meta_types::{AuthRefusal, Identity, KeyRange};
+use meta_types::{AuthRejection, Identity, KeyRange};
 use tls_kit::Role;
 use tonic::{Code, Status};
 
@@ -42,7 +42,7 @@ impl From<Status> for Denial {
 /// True if `status` reports a missing or invalid credential, or a missing permission.
 pub(crate) fn is_denial(status: &Status) -> bool {
     matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated)
-        || status.message() == AuthRefusal::NoUser.to_string()
+        || status.message() == AuthRejection::NoUser.to_string()
 }
 
 /// Decides which credentials a replica accepts.
@@ -63,7 +63,7 @@ impl Policy {
             && let Some(token) = &caller.token
         {
             let user = self.tokens.verify(core, token, caller.ignores_expiry);
-            return user.map(Principal::User).ok_or_else(|| auth_error(AuthRefusal::InvalidToken));
+            return user.map(Principal::User).ok_or_else(|| auth_error(AuthRejection::InvalidToken));
         }
         let certificate = caller.certificate.as_deref().filter(|_| self.secured || self.certificate_users);
         match certificate.filter(|_| self.secured).and_then(|certificate| certificate.role) {
@@ -75,13 +75,13 @@ impl Policy {
         if !auth.is_enabled() {
             return match (self.secured, certificate) {
                 (false, _) => Ok(Principal::Anonymous),
-                (true, Some(_)) => Err(auth_error(AuthRefusal::Denied)),
+                (true, Some(_)) => Err(auth_error(AuthRejection::Denied)),
                 (true, None) => Err(Status::unauthenticated(NO_CREDENTIAL)),
             };
         }
         let holder = certificate.filter(|holder| !holder.common_name.is_empty());
-        let holder = holder.ok_or_else(|| auth_error(AuthRefusal::NoUser))?;
-        certificate_user(auth, holder).map(Principal::User).ok_or_else(|| auth_error(AuthRefusal::Denied))
+        let holder = holder.ok_or_else(|| auth_error(AuthRejection::NoUser))?;
+        certificate_user(auth, holder).map(Principal::User).ok_or_else(|| auth_error(AuthRejection::Denied))
     }
 
     /// Authenticates a caller and checks its permissions against `core`.
@@ -100,7 +100,7 @@ impl Policy {
                 need.find(core, false, &|range, access| rights.range(range, access).is_err())
             }
             (Principal::Service(_), Need::User | Need::AllLeases) => {
-                return Err(auth_error(AuthRefusal::Denied).into());
+                return Err(auth_error(AuthRejection::Denied).into());
             }
             (Principal::Service(profile), Need::FilteredWatch(range)) => {
                 (!profile.allows_filtered_watch(range)).then(|| range.clone())
@@ -112,7 +112,7 @@ impl Policy {
             }
         };
         if forbidden.is_some() || need.is_administrative() {
-            return Err(Denial { status: auth_error(AuthRefusal::Denied), range: forbidden });
+            return Err(Denial { status: auth_error(AuthRejection::Denied), range: forbidden });
         }
         Ok(principal)
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use meta_types::{AuthRefusal, Identity};
+use meta_types::{AuthRejection, Identity};
 use tonic::{Code, Status};
 
 use super::Context;
@@ -48,14 +48,14 @@ impl Context {
         let (grant, hash) = {
             let core = self.core.read();
             if !core.auth().is_enabled() {
-                return Err(auth_error(AuthRefusal::NotEnabled));
+                return Err(auth_error(AuthRejection::NotEnabled));
             }
             let failed = |rejection| {
                 self.login_limit.record(source, false);
                 auth_error(rejection)
             };
-            let user = core.auth().users().get(name).ok_or_else(|| failed(AuthRefusal::Failed))?;
-            let hash = user.password.clone().ok_or_else(|| failed(AuthRefusal::NoPassword))?;
+            let user = core.auth().users().get(name).ok_or_else(|| failed(AuthRejection::Failed))?;
+            let hash = user.password.clone().ok_or_else(|| failed(AuthRejection::NoPassword))?;
             // If the password changes from here on, the token names the old one and is rejected on use.
             (Grant::new(&core, Identity { user: name.to_owned(), since: user.since }), hash)
         };
@@ -66,7 +66,7 @@ impl Context {
             limit.check(&source).map_err(rate_limited)?;
             let matches = passwords::matches(&password, &hash);
             limit.record(source, matches);
-            if matches { Ok(()) } else { Err(auth_error(AuthRefusal::Failed)) }
+            if matches { Ok(()) } else { Err(auth_error(AuthRejection::Failed)) }
         });
         tokio::time::timeout(deadline.timeout, verify).await.map_err(|_| deadline.expired())???;
         self.policy.tokens.issue(&grant)
@@ -82,6 +82,6 @@ fn rate_limited(wait: Duration) -> Status {
 
 /// True if a login failed because of its credentials or the rate limit, not because the cluster is unavailable.
 fn is_rejection(status: &Status) -> bool {
-    let is = |rejection: AuthRefusal| status.message() == rejection.to_string();
-    is(AuthRefusal::Failed) || is(AuthRefusal::NoPassword) || status.code() == Code::ResourceExhausted
+    let is = |rejection: AuthRejection| status.message() == rejection.to_string();
+    is(AuthRejection::Failed) || is(AuthRejection::NoPassword) || status.code() == Code::ResourceExhausted
 }

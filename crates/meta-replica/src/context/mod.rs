@@ -19,7 +19,7 @@ use meta_core::Core;
 use meta_raft::{ProposeError, RaftStatus, Workers};
 use meta_types::limits::RequestLimits;
 use meta_types::seams::{Clock, Rng};
-use meta_types::{AlarmKind, Command, KeyRange, Refusal, Response, Revision, RevisionEvents};
+use meta_types::{AlarmKind, Command, KeyRange, Rejection, Response, Revision, RevisionEvents};
 use parking_lot::RwLock;
 use prost::Message;
 use tokio::sync::watch;
@@ -157,7 +157,7 @@ impl Context {
     /// Rejects a request that exceeds `limits.request-bytes`. As in etcd, the encoded size counts.
     pub(crate) fn check_size(&self, request: &impl Message) -> Result<(), Status> {
         if request.encoded_len() > self.limits.bytes {
-            return Err(refusal_to_status(&Refusal::RequestTooLarge));
+            return Err(refusal_to_status(&Rejection::RequestTooLarge));
         }
         Ok(())
     }
@@ -196,7 +196,7 @@ impl Context {
             match outcome.result {
                 Ok(response) => Ok((outcome.revision, response)),
                 // Deduplication no longer tracks this sequence number, so an earlier copy may have been applied.
-                Err(Refusal::OriginRetired | Refusal::BelowLowWater) => Err(outcome_unknown()),
+                Err(Rejection::OriginRetired | Rejection::BelowLowWater) => Err(outcome_unknown()),
                 Err(rejection) => Err(refusal_to_status(&rejection)),
             }
         })
@@ -264,7 +264,7 @@ impl History for CoreHistory {
         self.0.read().revision()
     }
 
-    fn history(&self, from: Revision, max: usize) -> Result<Vec<RevisionEvents>, Refusal> {
+    fn history(&self, from: Revision, max: usize) -> Result<Vec<RevisionEvents>, Rejection> {
         self.0.read().history(from, max)
     }
 }

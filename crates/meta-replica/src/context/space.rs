@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use meta_api::status::refusal_to_status;
 use meta_raft::{NotSent, ProposeError, RaftStatus};
-use meta_types::{Command, Op, PutRequest, Refusal, Txn};
+use meta_types::{Command, Op, PutRequest, Rejection, Txn};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
@@ -88,7 +88,7 @@ impl Context {
         let members_if_serving =
             |status: &RaftStatus| status.serving.then(|| status.members.len().max(1) as u64);
         let Some(members) = members_if_serving(&self.status.borrow()) else { return Ok(None) };
-        let no_space = || refusal_to_status(&Refusal::NoSpace);
+        let no_space = || refusal_to_status(&Rejection::NoSpace);
         // Locked before the state is read: a write leaves `in_flight` only after it is applied.
         let mut accounts = self.space.accounts.lock();
         if self.check_alarms()? {

@@ -8,7 +8,7 @@ use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::auth_server::Auth;
 use meta_core::Auth as Users;
 use meta_types::auth::ROOT;
-use meta_types::{Access, AuthChange, AuthRefusal, Command, KeyRange, Permission};
+use meta_types::{Access, AuthChange, AuthRejection, Command, KeyRange, Permission};
 use tonic::{Request, Response, Status};
 
 use crate::auth::auth_error;
@@ -50,7 +50,7 @@ impl AuthService {
         request: &Request<T>,
         action: &str,
         is_own: impl FnOnce(&Users, &str) -> bool,
-        show: impl FnOnce(&Users) -> Result<A, AuthRefusal>,
+        show: impl FnOnce(&Users) -> Result<A, AuthRejection>,
     ) -> Result<(Header, A), Status> {
         let context = &self.0;
         let deadline = context.admit(request)?;
@@ -70,7 +70,7 @@ impl AuthService {
 
 /// Validates a permission that is to be granted.
 fn permission(sent: Option<authpb::Permission>) -> Result<Permission, Status> {
-    let sent = sent.ok_or_else(|| auth_error(AuthRefusal::PermissionNotGiven))?;
+    let sent = sent.ok_or_else(|| auth_error(AuthRejection::PermissionNotGiven))?;
     let access = match Type::try_from(sent.perm_type) {
         Ok(Type::Read) => Access::Read,
         Ok(Type::Write) => Access::Write,
@@ -100,8 +100,8 @@ fn to_wire(permission: &Permission) -> authpb::Permission {
 }
 
 /// Returns a role's permissions. The root role is shown with read and write access to all keys.
-fn permissions(users: &Users, role: &str) -> Result<Vec<authpb::Permission>, AuthRefusal> {
-    let granted = users.roles().get(role).ok_or(AuthRefusal::RoleNotFound)?;
+fn permissions(users: &Users, role: &str) -> Result<Vec<authpb::Permission>, AuthRejection> {
+    let granted = users.roles().get(role).ok_or(AuthRejection::RoleNotFound)?;
     if role == ROOT {
         let range = KeyRange::between("", "\0");
         return Ok(vec![to_wire(&Permission { access: Access::ReadWrite, range })]);
@@ -176,7 +176,7 @@ impl Auth for AuthService {
     async fn user_get(&self, request: Request<pb::AuthUserGetRequest>) -> RpcResult<pb::AuthUserGetResponse> {
         let name = &request.get_ref().name;
         let roles = |users: &Users| {
-            let user = users.users().get(name).ok_or(AuthRefusal::UserNotFound)?;
+            let user = users.users().get(name).ok_or(AuthRejection::UserNotFound)?;
             Ok(user.roles.iter().cloned().collect())
         };
         let (header, roles) = self.read(&request, "UserGet", |_, who| who == name, roles).await?;

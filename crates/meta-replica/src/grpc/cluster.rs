@@ -8,7 +8,7 @@ use std::sync::Arc;
 use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::cluster_server::Cluster;
 use meta_api::status::NO_LEADER;
-use meta_raft::{ChangeError, ChangeRefusal, HTTPS, MemberChange, MemberStatus};
+use meta_raft::{ChangeError, ChangeRejection, HTTPS, MemberChange, MemberStatus};
 use meta_types::controls::{Control, active};
 use tonic::{Request, Response, Status};
 
@@ -107,21 +107,21 @@ fn change_error(error: &ChangeError) -> Status {
         ChangeError::Unknown => return outcome_unknown(),
     };
     match rejection {
-        ChangeRefusal::NotFound => Status::not_found("etcdserver: member not found"),
-        ChangeRefusal::AddressTaken => Status::failed_precondition("etcdserver: Peer URLs already exists"),
-        ChangeRefusal::NotLearner => {
+        ChangeRejection::NotFound => Status::not_found("etcdserver: member not found"),
+        ChangeRejection::AddressTaken => Status::failed_precondition("etcdserver: Peer URLs already exists"),
+        ChangeRejection::NotLearner => {
             Status::failed_precondition("etcdserver: can only promote a learner member")
         }
-        ChangeRefusal::NotInSync => Status::failed_precondition(
+        ChangeRejection::NotInSync => Status::failed_precondition(
             "etcdserver: can only promote a learner member which is in sync with leader",
         ),
-        ChangeRefusal::TooManyLearners => {
+        ChangeRejection::TooManyLearners => {
             Status::failed_precondition("etcdserver: too many learner members in cluster")
         }
-        ChangeRefusal::LosesMajority => Status::failed_precondition(
+        ChangeRejection::LosesMajority => Status::failed_precondition(
             "etcdserver: re-configuration failed due to not enough started members",
         ),
-        ChangeRefusal::TooManyMembers | ChangeRefusal::OldMember => {
+        ChangeRejection::TooManyMembers | ChangeRejection::OldMember => {
             Status::failed_precondition(format!("metastore: {rejection}"))
         }
     }
@@ -202,7 +202,7 @@ impl Cluster for ClusterService {
             // As in etcd, "member not found" takes precedence over invalid URLs.
             context.read_index(&deadline).await?;
             if !context.consensus.members().iter().any(|member| member.id == id) {
-                return Err(change_error(&ChangeError::Refused(ChangeRefusal::NotFound)));
+                return Err(change_error(&ChangeError::Refused(ChangeRejection::NotFound)));
             }
             let change = MemberChange::Update { id, peer_addr: peer_addr(&peer_ur_ls, &context.security)? };
             let members = self.change(&caller, change, &deadline).await?;

@@ -8,7 +8,7 @@ use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::lease_server::Lease;
 use meta_api::status::{NO_LEADER, SERVER_STOPPED, refusal_to_status};
 use meta_types::limits::{MAX_LEASE_TTL_S, MIN_LEASE_TTL_S};
-use meta_types::{Access, Command, LeaseId, Refusal, Response as Applied, Revision};
+use meta_types::{Access, Command, LeaseId, Rejection, Response as Applied, Revision};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -79,7 +79,7 @@ impl Lease for LeaseService {
             let caller = Caller::of(&request);
             let pb::LeaseGrantRequest { ttl, id } = request.into_inner();
             if ttl > MAX_LEASE_TTL_S {
-                return Err(refusal_to_status(&Refusal::LeaseTtlTooLarge));
+                return Err(refusal_to_status(&Rejection::LeaseTtlTooLarge));
             }
             let command = Command::LeaseGrant { id: self.lease_id(id), ttl: ttl.max(MIN_LEASE_TTL_S) };
             let (revision, applied) = context.propose_for(caller, command, deadline).await?;

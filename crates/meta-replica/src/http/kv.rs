@@ -14,7 +14,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use futures_util::stream;
 use meta_core::Found;
-use meta_types::{KeyRange, KeyValue, RangeRequest, Refusal, Revision};
+use meta_types::{KeyRange, KeyValue, RangeRequest, Rejection, Revision};
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -71,7 +71,7 @@ pub(super) async fn read(
     };
     let found = match snapshot.find(&request) {
         Ok(found) => found,
-        Err(rejection @ Refusal::EmptyKey) => {
+        Err(rejection @ Rejection::EmptyKey) => {
             return problem(StatusCode::BAD_REQUEST, &rejection.to_string());
         }
         Err(rejection) => return problem(StatusCode::INTERNAL_SERVER_ERROR, &rejection.to_string()),

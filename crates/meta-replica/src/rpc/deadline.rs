@@ -7,7 +7,7 @@ use meta_api::status::{
     DEADLINE_EXCEEDED, NO_LEADER, REQUEST_TIMED_OUT, SERVER_STOPPED, TOO_MANY_REQUESTS, refusal_to_status,
 };
 use meta_raft::{NotSent, ProposeError, ReadError};
-use meta_types::Refusal;
+use meta_types::Rejection;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
@@ -45,7 +45,7 @@ impl Deadline {
             ProposeError::Unknown => outcome_unknown(),
             ProposeError::NotSent(NotSent::NoLeader) => Status::unavailable(NO_LEADER),
             ProposeError::NotSent(NotSent::Overloaded) => Status::resource_exhausted(TOO_MANY_REQUESTS),
-            ProposeError::NotSent(NotSent::TooLarge) => refusal_to_status(&Refusal::RequestTooLarge),
+            ProposeError::NotSent(NotSent::TooLarge) => refusal_to_status(&Rejection::RequestTooLarge),
             ProposeError::Stopped => Status::unavailable(SERVER_STOPPED),
         }
     }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use meta_core::Written;
 use meta_types::controls::{Control, active};
-use meta_types::{Refusal, Revision, RevisionEvents};
+use meta_types::{Rejection, Revision, RevisionEvents};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -150,7 +150,7 @@ impl Dispatcher {
             match self.history.history(from, HISTORY_STEP) {
                 Ok(revisions) if revisions.is_empty() => return,
                 Ok(revisions) => self.hub.offer(&revisions),
-                Err(Refusal::Compacted { compact_revision }) if compact_revision > from => {
+                Err(Rejection::Compacted { compact_revision }) if compact_revision > from => {
                     tracing::warn!(
                         from,
                         compact_revision,

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use meta_types::{Event, Refusal, Revision, RevisionEvents};
+use meta_types::{Event, Rejection, Revision, RevisionEvents};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
@@ -20,7 +20,7 @@ pub trait History: Send + Sync + 'static {
     /// Returns the latest applied revision.
     fn revision(&self) -> Revision;
     /// Returns the events of up to `max` complete revisions, starting at `from`. Fails if `from` is compacted.
-    fn history(&self, from: Revision, max: usize) -> Result<Vec<RevisionEvents>, Refusal>;
+    fn history(&self, from: Revision, max: usize) -> Result<Vec<RevisionEvents>, Rejection>;
 }
 
 /// The current numbers of streams and watches.

@@ -11,7 +11,7 @@ use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::watch_create_request::FilterType;
 use meta_api::pb::etcdserverpb::watch_request::RequestUnion;
 use meta_api::status::{NO_LEADER, SERVER_STOPPED};
-use meta_types::{KeyRange, Refusal, Revision};
+use meta_types::{KeyRange, Rejection, Revision};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -251,7 +251,7 @@ impl Control {
             Ok(revisions) => revisions,
             Err(rejection) => {
                 let compact_revision = match rejection {
-                    Refusal::Compacted { compact_revision } => compact_revision,
+                    Rejection::Compacted { compact_revision } => compact_revision,
                     // `history` returns no other error. If it did, the watch would still be canceled rather than skip
                     // events.
                     _ => 0,

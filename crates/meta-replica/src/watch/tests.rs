@@ -8,7 +8,9 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use meta_api::pb::etcdserverpb as pb;
 use meta_core::{Core, EntryPosition, Written};
-use meta_types::{Batch, Command, Op, Origin, PutRequest, Refusal, Revision, RevisionEvents, Sequenced, Txn};
+use meta_types::{
+    Batch, Command, Op, Origin, PutRequest, Rejection, Revision, RevisionEvents, Sequenced, Txn,
+};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -27,7 +29,7 @@ impl History for Store {
         self.0.lock().0.revision()
     }
 
-    fn history(&self, from: Revision, max: usize) -> Result<Vec<RevisionEvents>, Refusal> {
+    fn history(&self, from: Revision, max: usize) -> Result<Vec<RevisionEvents>, Rejection> {
         self.0.lock().0.history(from, max)
     }
 }

@@ -7,7 +7,7 @@ use std::{
 
 use clap::{Args, Subcommand};
 use records::{
-    Class, JobId, Plan, Refusal, Scope, View, carry_out,
+    Class, JobId, Plan, Rejection, Scope, View, carry_out,
     keys::{JobKey, JobOwnerKey, NodeDrainKey, NodeKey},
     nodes,
     record::{Node as NodeRecord, Role},
@@ -140,7 +140,7 @@ impl Drain {
                 && !found.is_server()
             {
                 let reason = format!("{node} is a dispatcher without JobMasters, so it has no jobs to drain");
-                return Err(Refusal::new(Class::WrongState, reason));
+                return Err(Rejection::new(Class::WrongState, reason));
             }
             nodes::drain(view, node, now_ms)
         })
@@ -182,7 +182,7 @@ impl Drain {
             let is_known = view.get(&NodeKey::new(node))?.is_some()
                 || view.created_at(&NodeDrainKey::new(node))?.is_some();
             if !is_known {
-                return Err(Refusal::not_found(format!(
+                return Err(Rejection::not_found(format!(
                     "there is no node {node}, and no drain for that name"
                 )));
             }
@@ -195,7 +195,7 @@ impl Drain {
     async fn write(
         &self,
         globals: &Globals,
-        planner: impl Fn(&View) -> Result<Plan<()>, Refusal> + Send + Sync,
+        planner: impl Fn(&View) -> Result<Plan<()>, Rejection> + Send + Sync,
     ) -> Result<(), Failure> {
         let result = carry_out(&changes::kv(globals)?, &Scope::nodes(), planner).await;
         result.map(|_| ()).map_err(|failure| Failure::of_plan(failure, "node list"))

@@ -154,7 +154,7 @@ impl Note {
 
 /// One line of `--print-config`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Shown {
+pub struct EffectiveValue {
     /// The key.
     pub key: &'static str,
     /// The value as TOML, with the passwords of URLs hidden; empty if there is none.
@@ -169,7 +169,7 @@ pub struct Loaded<C> {
     /// The config.
     pub config: C,
     /// Every key in order.
-    pub shown: Vec<Shown>,
+    pub shown: Vec<EffectiveValue>,
     /// Messages to log once logging has started.
     pub notes: Vec<Note>,
 }
@@ -177,7 +177,7 @@ pub struct Loaded<C> {
 impl<C> Loaded<C> {
     /// Returns the output of `--print-config`: TOML with each value's source in a trailing comment.
     pub fn print(&self) -> String {
-        let line = |shown: &Shown| match shown.value.as_str() {
+        let line = |shown: &EffectiveValue| match shown.value.as_str() {
             "" => format!("# {} is not set\n", shown.key),
             value => format!("{} = {value}  # {}\n", shown.key, shown.source),
         };
@@ -211,9 +211,9 @@ pub fn load<C: Config>(sources: &Sources) -> Result<Loaded<C>, ConfigError> {
     Ok(Loaded { config, shown, notes })
 }
 
-fn show(row: &Row, values: &Values) -> Shown {
+fn show(row: &Row, values: &Values) -> EffectiveValue {
     let value = (row.said)(values).unwrap_or_else(|| row.default.clone());
-    Shown { key: row.key, value: crate::redact::passwords(&value), source: values.source(row.key) }
+    EffectiveValue { key: row.key, value: crate::redact::passwords(&value), source: values.source(row.key) }
 }
 
 fn read_file(path: &PathBuf, rows: &[Row], values: &mut Values) -> Result<(), ConfigError> {

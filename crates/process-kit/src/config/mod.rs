@@ -12,12 +12,15 @@ mod units;
 mod value;
 
 pub use error::ConfigError;
-pub use load::{Loaded, Note, Shown, Source, Sources, Values, load};
+pub use load::{EffectiveValue, Loaded, Note, Source, Sources, Values, load};
 pub use path::expand_path;
 pub(crate) use path::warn_if_literal;
 pub use render::{ConfFile, render};
 pub use units::parse_duration;
 pub use value::{ByteSize, ConfigValue};
+
+#[doc(hidden)]
+pub use crate::compat::Shown;
 
 /// The definition of one config key: its name, default and description.
 #[derive(Debug, Clone)]

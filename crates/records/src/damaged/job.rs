@@ -11,11 +11,11 @@ use crate::record::{
     Attempt, CancelIntent, Engine, Job, JobOwner, JobSpec, JobState, NodeRef, OnLostStore, PackageRef,
     RestartStrategy, RunResult,
 };
-use crate::refusal::{Class, Refusal};
+use crate::refusal::{Class, Rejection};
 use crate::view::{Scope, View};
 
 /// True if [`salvage_job`] has work to do. Scope: the job ([`Scope::and_job`]).
-pub fn is_job_damaged(view: &View, job: &JobId) -> Result<bool, Refusal> {
+pub fn is_job_damaged(view: &View, job: &JobId) -> Result<bool, Rejection> {
     Ok(view.is_damaged(&JobKey::new(job))?
         || view.is_damaged(&JobOwnerKey::new(job))?
         || view.is_damaged(&JobCancelKey::new(job))?)
@@ -27,7 +27,7 @@ pub fn job_scope(job: &JobId) -> Scope {
 }
 
 /// Replaces the damaged records of a job that is to be cancelled. Scope: [`job_scope`].
-pub fn salvage_job(view: &View, cancel: &Cancel) -> Result<Plan<()>, Refusal> {
+pub fn salvage_job(view: &View, cancel: &Cancel) -> Result<Plan<()>, Rejection> {
     let id = &cancel.job;
     let (key, owner_key, cancel_key) = (JobKey::new(id), JobOwnerKey::new(id), JobCancelKey::new(id));
     let steps = Steps::new().as_in(view, &key).as_in(view, &owner_key).as_in(view, &cancel_key);
@@ -52,7 +52,7 @@ pub fn salvage_job(view: &View, cancel: &Cancel) -> Result<Plan<()>, Refusal> {
 }
 
 /// Rewrites the owner key from the job's record. A put keeps the create revision, which is the epoch.
-fn restore_owner(view: &View, steps: Steps, key: &JobOwnerKey, job: &Job) -> Result<Steps, Refusal> {
+fn restore_owner(view: &View, steps: Steps, key: &JobOwnerKey, job: &Job) -> Result<Steps, Rejection> {
     let epoch = view.created_at(key)?;
     let started = job.attempts.last().filter(|attempt| Some(attempt.epoch) == epoch);
     let placed = job.placed.as_ref().map(|at| NodeRef { node: at.node.clone(), incarnation: at.incarnation });
@@ -74,7 +74,7 @@ fn restore_owner(view: &View, steps: Steps, key: &JobOwnerKey, job: &Job) -> Res
 }
 
 /// A CANCELLING job that lists the pinned packages, so that its end releases their pins and uses.
-fn placeholder(view: &View, cancel: &Cancel) -> Result<Job, Refusal> {
+fn placeholder(view: &View, cancel: &Cancel) -> Result<Job, Rejection> {
     let id = &cancel.job;
     let owner_key = JobOwnerKey::new(id);
     if view.is_damaged(&owner_key)? {
@@ -83,7 +83,7 @@ fn placeholder(view: &View, cancel: &Cancel) -> Result<Job, Refusal> {
              key with metactl del {}, and cancel again",
             owner_key.encode()
         );
-        return Err(Refusal::new(Class::Unreadable, text));
+        return Err(Rejection::new(Class::Unreadable, text));
     }
     let owner = view.get(&owner_key)?;
     let run = view.all::<RunKey>()?.into_iter().find(|(_, run)| run.job == *id);

@@ -14,17 +14,17 @@ pub use self::job::{is_job_damaged, job_scope, salvage_job};
 pub use self::package::salvage_package;
 pub use self::run::{is_run_damaged, run_scope, salvage_run};
 use crate::plan::{Plan, Steps};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// Stands in for a name or an operation id that no other record holds.
 const UNKNOWN: &str = "unknown";
 
 /// Deletes the record if it is damaged. Scope: the key.
-pub fn discard<K: TypedKey>(view: &View, key: &K) -> Result<Plan<()>, Refusal> {
+pub fn discard<K: TypedKey>(view: &View, key: &K) -> Result<Plan<()>, Rejection> {
     Ok(discard_in(view, Steps::new(), key)?.answer(()))
 }
 
-fn discard_in<K: TypedKey>(view: &View, steps: Steps, key: &K) -> Result<Steps, Refusal> {
+fn discard_in<K: TypedKey>(view: &View, steps: Steps, key: &K) -> Result<Steps, Rejection> {
     Ok(steps.when(view.is_damaged(key)?, |steps| steps.as_in(view, key).delete(key)))
 }

@@ -7,13 +7,13 @@ use crate::keys::{CopyKey, PinKey, UnitKey, UseKey, below};
 use crate::names::UnitId;
 use crate::plan::{Plan, Steps};
 use crate::record::{NodeRef, Policy, Unit, UnitOrigin, UnitState};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// Starts the safe removal of a package whose record is damaged. Scope: [`crate::Scope::package`].
 ///
 /// Damaged copy records are deleted too, because the removal would wait for them forever.
-pub fn salvage_package(view: &View, unit: &UnitId) -> Result<Plan<()>, Refusal> {
+pub fn salvage_package(view: &View, unit: &UnitId) -> Result<Plan<()>, Rejection> {
     let key = UnitKey::new(unit);
     let mut steps = Steps::new().as_in(view, &key);
     if view.is_damaged(&key)? {
@@ -32,7 +32,7 @@ pub fn salvage_package(view: &View, unit: &UnitId) -> Result<Plan<()>, Refusal> 
 }
 
 /// Keeps the operation id of the pins, uses and copies: with another one, the nodes would stop the package's jobs.
-fn placeholder(view: &View, unit: &UnitId) -> Result<Unit, Refusal> {
+fn placeholder(view: &View, unit: &UnitId) -> Result<Unit, Rejection> {
     let (pins, uses) = (below(PinKey::PREFIX, unit), below(UseKey::PREFIX, unit));
     let pinned = view.under::<PinKey>(&pins)?.into_iter().map(|(_, pin)| pin.value.op);
     let used = view.under::<UseKey>(&uses)?.into_iter().map(|(_, used)| used.value.op);

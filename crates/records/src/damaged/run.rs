@@ -5,12 +5,12 @@ use crate::keys::{JobKey, RunKey, RunOwnerKey, RunTokenKey};
 use crate::names::{JobId, TriggerId};
 use crate::plan::{Plan, Steps};
 use crate::record::{RunToken, TokenEnd};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::runs::Delete;
 use crate::view::{Scope, View};
 
 /// True if [`salvage_run`] has work to do. Scope: [`Scope::run`].
-pub fn is_run_damaged(view: &View, trigger: &TriggerId) -> Result<bool, Refusal> {
+pub fn is_run_damaged(view: &View, trigger: &TriggerId) -> Result<bool, Rejection> {
     Ok(view.is_damaged(&RunKey::new(trigger))? || view.is_damaged(&RunTokenKey::new(trigger))?)
 }
 
@@ -21,7 +21,7 @@ pub fn run_scope(trigger: &TriggerId) -> Scope {
 }
 
 /// Replaces the damaged run with a tombstone, and cancels its job unless the run had completed. Scope: [`run_scope`].
-pub fn salvage_run(view: &View, delete: &Delete) -> Result<Plan<()>, Refusal> {
+pub fn salvage_run(view: &View, delete: &Delete) -> Result<Plan<()>, Rejection> {
     let trigger = &delete.trigger;
     if !is_run_damaged(view, trigger)? {
         return Ok(Plan::already(()));

@@ -9,17 +9,17 @@ use crate::jobs::is_kept;
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, NodeKey, PinKey, UnitKey, UseKey};
 use crate::nodes;
 use crate::record::{Attempt, NodeRef, OnLostStore, PackageRef, UnitState};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// True if the package was removed by force or has been replaced.
-fn is_removed_or_replaced(view: &View, package: &PackageRef) -> Result<bool, Refusal> {
+fn is_removed_or_replaced(view: &View, package: &PackageRef) -> Result<bool, Rejection> {
     let unit = view.get(&UnitKey::new(&package.unit))?;
     Ok(unit.is_none_or(|unit| unit.op != package.op || unit.state == UnitState::Purging))
 }
 
 /// I6: an active job has pinned each of its packages, except those removed by force.
-pub(super) fn pinned(view: &View, found: &mut Vec<Violation>) -> Result<(), Refusal> {
+pub(super) fn pinned(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
     for (key, job) in view.all::<JobKey>()? {
         if job.state.is_terminal() {
             continue;
@@ -37,7 +37,7 @@ pub(super) fn pinned(view: &View, found: &mut Vec<Violation>) -> Result<(), Refu
 
 /// I10: an owner key belongs to an active job, and either names a live node or has no lease and a kept attempt of its
 /// epoch.
-pub(super) fn owners(view: &View, found: &mut Vec<Violation>) -> Result<(), Refusal> {
+pub(super) fn owners(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
     for (key, owner) in view.all::<JobOwnerKey>()? {
         let job = or_skip!(view.get(&JobKey::new(&key.job))).filter(|job| !job.state.is_terminal());
         let Some(job) = job else {
@@ -70,7 +70,7 @@ pub(super) fn owners(view: &View, found: &mut Vec<Violation>) -> Result<(), Refu
 }
 
 /// I11: a job has an exit if and only if it has ended.
-pub(super) fn exits(view: &View, found: &mut Vec<Violation>) -> Result<(), Refusal> {
+pub(super) fn exits(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
     for (key, job) in view.all::<JobKey>()? {
         let has_ended = job.state.is_terminal();
         if has_ended != job.exit.is_some() || has_ended != job.ended_at_ms.is_some() {
@@ -90,7 +90,7 @@ pub(super) fn exits(view: &View, found: &mut Vec<Violation>) -> Result<(), Refus
 }
 
 /// I12: a cancel request belongs to an active job.
-pub(super) fn cancels(view: &View, found: &mut Vec<Violation>) -> Result<(), Refusal> {
+pub(super) fn cancels(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
     for (key, _) in view.all::<JobCancelKey>()? {
         if or_skip!(view.get(&JobKey::new(&key.job))).is_none_or(|job| job.state.is_terminal()) {
             note(found, "I12", key.encode(), "its job has ended or does not exist");
@@ -100,7 +100,7 @@ pub(super) fn cancels(view: &View, found: &mut Vec<Violation>) -> Result<(), Ref
 }
 
 /// I15: the jobs that a node owns take no more slots than it has.
-pub(super) fn slots(view: &View, found: &mut Vec<Violation>) -> Result<(), Refusal> {
+pub(super) fn slots(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
     let mut owned: BTreeMap<String, u64> = BTreeMap::new();
     for (key, owner) in view.all::<JobOwnerKey>()? {
         let node_ref = NodeRef { node: owner.node.clone(), incarnation: owner.incarnation };
@@ -126,7 +126,7 @@ pub(super) fn slots(view: &View, found: &mut Vec<Violation>) -> Result<(), Refus
 }
 
 /// I16: attempt numbers are consecutive and their epochs increase. Under strategy `none`, main() starts at most once.
-pub(super) fn attempts(view: &View, found: &mut Vec<Violation>) -> Result<(), Refusal> {
+pub(super) fn attempts(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
     for (key, job) in view.all::<JobKey>()? {
         let rising = job
             .attempts
@@ -158,7 +158,7 @@ pub(super) fn attempts(view: &View, found: &mut Vec<Violation>) -> Result<(), Re
 }
 
 /// I17: a started attempt on a live node holds a use of each package there, except those removed by force.
-pub(super) fn uses(view: &View, found: &mut Vec<Violation>) -> Result<(), Refusal> {
+pub(super) fn uses(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
     for (key, owner) in view.all::<JobOwnerKey>()? {
         let Some(job) = or_skip!(view.get(&JobKey::new(&key.job))) else { continue };
         let node_ref = NodeRef { node: owner.node.clone(), incarnation: owner.incarnation };
@@ -180,7 +180,7 @@ pub(super) fn uses(view: &View, found: &mut Vec<Violation>) -> Result<(), Refusa
 }
 
 /// I18: restarts stay within the strategy's limit, and a job in a restart delay is neither owned nor placed.
-pub(super) fn restarts(view: &View, found: &mut Vec<Violation>) -> Result<(), Refusal> {
+pub(super) fn restarts(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
     for (key, job) in view.all::<JobKey>()? {
         if job.spec.restart.budget().is_some_and(|budget| job.failures > budget) {
             let strategy = job.spec.restart.as_str();

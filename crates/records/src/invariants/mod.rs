@@ -65,7 +65,7 @@ impl fmt::Display for Violation {
     }
 }
 
-type Check = fn(&View, &mut Vec<Violation>) -> Result<(), crate::Refusal>;
+type Check = fn(&View, &mut Vec<Violation>) -> Result<(), crate::Rejection>;
 
 /// Every invariant, with its number.
 const CHECKS: [(&str, Check); 18] = [

@@ -5,11 +5,11 @@ use meta_client::TypedKey;
 use super::{Violation, note};
 use crate::keys::{CopyKey, JobKey, ManifestKey, NameKey, NodeKey, PinKey, UnitKey, UseKey};
 use crate::record::UnitState;
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// I2: every package has a name record with its exact spelling, and every name record has a package.
-pub(super) fn names(view: &View, found: &mut Vec<Violation>) -> Result<(), Refusal> {
+pub(super) fn names(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
     let units = view.keys::<UnitKey>()?;
     for key in &units {
         match or_skip!(view.get(&NameKey::of(&key.unit.name))) {
@@ -37,7 +37,7 @@ pub(super) fn names(view: &View, found: &mut Vec<Violation>) -> Result<(), Refus
 }
 
 /// I3: a copy belongs to a package with the same operation id.
-pub(super) fn copies(view: &View, found: &mut Vec<Violation>) -> Result<(), Refusal> {
+pub(super) fn copies(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
     for (key, copy) in view.all::<CopyKey>()? {
         match or_skip!(view.get(&UnitKey::new(&key.unit))) {
             Some(unit) if unit.op == copy.op => {}
@@ -54,7 +54,7 @@ pub(super) fn copies(view: &View, found: &mut Vec<Violation>) -> Result<(), Refu
 }
 
 /// I4: a use belongs to a package with the same operation id, and is attached to a live node's lease.
-pub(super) fn uses(view: &View, found: &mut Vec<Violation>) -> Result<(), Refusal> {
+pub(super) fn uses(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
     for (key, held) in view.all::<UseKey>()? {
         if or_skip!(view.get(&UnitKey::new(&key.unit))).is_none_or(|unit| unit.op != held.op) {
             note(found, "I4", key.encode(), "its package was removed or replaced");
@@ -68,7 +68,7 @@ pub(super) fn uses(view: &View, found: &mut Vec<Violation>) -> Result<(), Refusa
 }
 
 /// I5: a pin belongs to an active job and to a READY or REMOVING package with the same operation id.
-pub(super) fn pins(view: &View, found: &mut Vec<Violation>) -> Result<(), Refusal> {
+pub(super) fn pins(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
     for (key, pin) in view.all::<PinKey>()? {
         let job = or_skip!(view.get(&JobKey::new(&key.job))).filter(|job| !job.state.is_terminal());
         let lists = |package: &crate::record::PackageRef| package.unit == key.unit && package.op == pin.op;
@@ -91,7 +91,7 @@ pub(super) fn pins(view: &View, found: &mut Vec<Violation>) -> Result<(), Refusa
 }
 
 /// I14: a READY package has a manifest, and manifests and packages refer to each other.
-pub(super) fn manifests(view: &View, found: &mut Vec<Violation>) -> Result<(), Refusal> {
+pub(super) fn manifests(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
     for (key, unit) in view.all::<UnitKey>()? {
         let Some(digest) = &unit.manifest else {
             if matches!(unit.state, UnitState::Ready | UnitState::Removing) {

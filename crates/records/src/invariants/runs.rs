@@ -5,11 +5,11 @@ use meta_client::TypedKey;
 use super::{Violation, note};
 use crate::keys::{JobKey, NodeKey, RunKey, RunOwnerKey, RunTokenKey};
 use crate::record::{Phase, TokenEnd};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// I7: a trigger id has created only the job that its run names.
-pub(super) fn one_job(view: &View, found: &mut Vec<Violation>) -> Result<(), Refusal> {
+pub(super) fn one_job(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
     for (key, job) in view.all::<JobKey>()? {
         let run = or_skip!(view.get(&RunKey::new(&job.trigger)));
         let other = run.filter(|run| run.job != key.job && job.create_revision >= run.create_revision);
@@ -27,7 +27,7 @@ pub(super) fn one_job(view: &View, found: &mut Vec<Violation>) -> Result<(), Ref
 }
 
 /// I8: a run has a result if and only if it is COMPLETED; until then, its job's record exists.
-pub(super) fn results(view: &View, found: &mut Vec<Violation>) -> Result<(), Refusal> {
+pub(super) fn results(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
     for (key, run) in view.all::<RunKey>()? {
         let completed = run.phase == Phase::Completed;
         if completed != run.result.is_some() || completed != run.completed_at_ms.is_some() {
@@ -50,7 +50,7 @@ pub(super) fn results(view: &View, found: &mut Vec<Violation>) -> Result<(), Ref
 }
 
 /// I9: a run's owner is alive, and the run is in progress.
-pub(super) fn owners(view: &View, found: &mut Vec<Violation>) -> Result<(), Refusal> {
+pub(super) fn owners(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
     for (key, owner) in view.all::<RunOwnerKey>()? {
         if or_skip!(view.get(&RunKey::new(&key.trigger))).is_none_or(|run| run.phase == Phase::Completed) {
             note(found, "I9", key.encode(), "its run has completed or does not exist");
@@ -69,7 +69,7 @@ pub(super) fn owners(view: &View, found: &mut Vec<Violation>) -> Result<(), Refu
 }
 
 /// I13: a deleted run has no record, and a completed run has a token with the same result.
-pub(super) fn tokens(view: &View, found: &mut Vec<Violation>) -> Result<(), Refusal> {
+pub(super) fn tokens(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
     for (key, token) in view.all::<RunTokenKey>()? {
         let Some(run) = or_skip!(view.get(&RunKey::new(&key.trigger))) else { continue };
         let remembered = match &token.end {

@@ -9,12 +9,12 @@ use crate::keys::{
     ManifestKey, NameKey, NodeDrainKey, NodeKey, PinKey, ReqKey, RunKey, RunOwnerKey, RunTokenKey, TokenKey,
     UnitKey, UseKey,
 };
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::tokens::is_token_key;
 use crate::view::View;
 
 /// I1: every key under a known prefix is well formed, and its record is readable.
-pub(super) fn readable(view: &View, found: &mut Vec<Violation>) -> Result<(), Refusal> {
+pub(super) fn readable(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
     for kv in view.snapshot().iter() {
         if let Err(error) = read(kv) {
             note(found, "I1", String::from_utf8_lossy(&kv.key), error);

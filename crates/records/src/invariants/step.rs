@@ -5,7 +5,7 @@ use meta_client::TypedKey;
 use super::{Violation, note};
 use crate::keys::{JobKey, JobOwnerKey, RunKey, UnitKey};
 use crate::record::{Job, OnLostStore};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// Returns the violations of these rules by the transaction that turned `before` into `after`:
@@ -29,7 +29,7 @@ fn may_run(job: &Job) -> bool {
     last.is_some_and(|last| job.released_epoch.is_none_or(|released| released < last.epoch))
 }
 
-fn check(before: &View, after: &View, found: &mut Vec<Violation>) -> Result<(), Refusal> {
+fn check(before: &View, after: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
     for (key, was) in before.all::<UnitKey>()? {
         if after.get(&key)?.is_some_and(|is| is.op == was.op && is.state < was.state) {
             note(found, "S1", key.encode(), "its state moved backward");
@@ -60,8 +60,9 @@ fn check(before: &View, after: &View, found: &mut Vec<Violation>) -> Result<(), 
                 format!("attempt {} started while attempt {} may be running", is.attempt, was.attempt),
             );
         }
-        let owner =
-            |view: &View| Ok::<_, Refusal>(view.get(&JobOwnerKey::new(&key.job))?.map(|o| o.create_revision));
+        let owner = |view: &View| {
+            Ok::<_, Rejection>(view.get(&JobOwnerKey::new(&key.job))?.map(|o| o.create_revision))
+        };
         let moved = owner(before)? != owner(after)?;
         if keeps && moved && may_run(&is) && !is.state.is_terminal() {
             note(found, "S5", key.encode(), "lost its owner while an attempt may be running");

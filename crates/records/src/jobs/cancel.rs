@@ -11,7 +11,7 @@ use crate::keys::{JobCancelKey, JobKey, JobOwnerKey};
 use crate::names::JobId;
 use crate::plan::{Plan, Steps};
 use crate::record::{CancelIntent, Job, JobState};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// A request to cancel a job.
@@ -29,7 +29,7 @@ pub struct Cancel {
 
 /// The result of a cancel request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CancelAnswer {
+pub enum CancelResponse {
     /// The request is stored, and the owner will stop the job.
     Asked,
     /// The job is CANCELED.
@@ -38,18 +38,22 @@ pub enum CancelAnswer {
 
 /// Cancels a job. Fails with 404 if it is unknown, and with 409 if it is FINISHED or FAILED. Scope: the job
 /// ([`crate::Scope::and_job`]).
-pub fn request_cancel(view: &View, request: &Cancel) -> Result<Plan<CancelAnswer>, Refusal> {
+pub fn request_cancel(view: &View, request: &Cancel) -> Result<Plan<CancelResponse>, Rejection> {
     plan_cancel(view, request, false)
 }
 
 /// Like [`request_cancel`]. With `force`, the stored request does not wait for a node that becomes unreachable.
-pub(super) fn plan_cancel(view: &View, request: &Cancel, force: bool) -> Result<Plan<CancelAnswer>, Refusal> {
+pub(super) fn plan_cancel(
+    view: &View,
+    request: &Cancel,
+    force: bool,
+) -> Result<Plan<CancelResponse>, Rejection> {
     let found = view.get(&JobKey::new(&request.job))?;
-    let found = found.ok_or_else(|| Refusal::not_found(format!("Job {} not found", request.job)))?;
+    let found = found.ok_or_else(|| Rejection::not_found(format!("Job {} not found", request.job)))?;
     match found.state {
-        JobState::Canceled => Ok(Plan::already(CancelAnswer::Canceled)),
+        JobState::Canceled => Ok(Plan::already(CancelResponse::Canceled)),
         state if state.is_terminal() => {
-            Err(Refusal::wrong_state(format!("Job {} is already {}", request.job, state.as_str())))
+            Err(Rejection::wrong_state(format!("Job {} is already {}", request.job, state.as_str())))
         }
         _ => {
             let key = JobCancelKey::new(&request.job);
@@ -58,9 +62,9 @@ pub(super) fn plan_cancel(view: &View, request: &Cancel, force: bool) -> Result<
                 Some(intent) if force && !intent.force => {
                     let stronger = CancelIntent { force, ..intent.value.clone() };
                     let steps = Steps::new().unchanged(&key, &intent).put(&key, &stronger);
-                    Ok(steps.answer(CancelAnswer::Asked))
+                    Ok(steps.answer(CancelResponse::Asked))
                 }
-                Some(_) => Ok(Plan::already(CancelAnswer::Asked)),
+                Some(_) => Ok(Plan::already(CancelResponse::Asked)),
                 None => {
                     let (steps, outcome) = cancel_live(view, Steps::new(), &found, request, force)?;
                     Ok(steps.answer(outcome))
@@ -77,15 +81,15 @@ pub(crate) fn cancel_live(
     found: &Stored<Job>,
     request: &Cancel,
     force: bool,
-) -> Result<(Steps, CancelAnswer), Refusal> {
+) -> Result<(Steps, CancelResponse), Rejection> {
     let owner_key = JobOwnerKey::new(&request.job);
     let Some(owner) = view.get(&owner_key)? else {
         let end = End::canceled(&request.reason, request.retention, request.now_ms);
-        return Ok((terminate(steps.absent(&owner_key), &request.job, found, end), CancelAnswer::Canceled));
+        return Ok((terminate(steps.absent(&owner_key), &request.job, found, end), CancelResponse::Canceled));
     };
     let key = JobCancelKey::new(&request.job);
     if view.get(&key)?.is_some() {
-        return Ok((steps, CancelAnswer::Asked));
+        return Ok((steps, CancelResponse::Asked));
     }
     let intent = CancelIntent {
         reason: request.reason.clone(),
@@ -98,5 +102,5 @@ pub(crate) fn cancel_live(
         .unchanged(&JobKey::new(&request.job), found)
         .absent(&key)
         .put(&key, &intent);
-    Ok((steps, CancelAnswer::Asked))
+    Ok((steps, CancelResponse::Asked))
 }

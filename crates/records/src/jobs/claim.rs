@@ -11,11 +11,11 @@ use crate::names::JobId;
 use crate::nodes;
 use crate::plan::{Plan, Steps};
 use crate::record::{Job, JobOwner, NodeRef};
-use crate::refusal::{Class, Refusal};
+use crate::refusal::{Class, Rejection};
 use crate::view::View;
 
 /// Returns the jobs that are placed on `me` and have no owner, oldest first. Scope: [`crate::Scope::jobs`].
-pub fn claimable(view: &View, me: &NodeRef) -> Result<Vec<(JobId, Stored<Job>)>, Refusal> {
+pub fn claimable(view: &View, me: &NodeRef) -> Result<Vec<(JobId, Stored<Job>)>, Rejection> {
     let mut jobs = super::ownerless(view)?;
     jobs.retain(|(_, job)| is_placed_on(job, me));
     Ok(jobs)
@@ -30,45 +30,45 @@ pub fn is_claimable(job: &Job, me: &NodeRef) -> bool {
 ///
 /// A node must claim one job at a time, so that it does not allocate a slot twice. Unclaimed placements take no slots
 /// here, so two jobs that were placed on the same slot do not block each other. Scope: [`crate::Scope::claim`].
-pub fn claim(view: &View, job: &JobId, me: &NodeRef, lease: LeaseId) -> Result<Plan<Revision>, Refusal> {
+pub fn claim(view: &View, job: &JobId, me: &NodeRef, lease: LeaseId) -> Result<Plan<Revision>, Rejection> {
     let key = JobKey::new(job);
     let owner_key = JobOwnerKey::new(job);
     if let Some(owner) = view.get(&owner_key)? {
         if owner.node == me.node && owner.incarnation == me.incarnation {
             return Ok(Plan::already(owner.create_revision));
         }
-        return Err(Refusal::fenced(format!("job {job} is owned by node {}", owner.node)));
+        return Err(Rejection::fenced(format!("job {job} is owned by node {}", owner.node)));
     }
-    let found = view.get(&key)?.ok_or_else(|| Refusal::not_found(format!("there is no job {job}")))?;
+    let found = view.get(&key)?.ok_or_else(|| Rejection::not_found(format!("there is no job {job}")))?;
     if found.state.is_terminal() {
-        return Err(Refusal::wrong_state(format!("job {job} is {}", found.state.as_str())));
+        return Err(Rejection::wrong_state(format!("job {job} is {}", found.state.as_str())));
     }
     if !nodes::is_alive(view, me)? {
-        return Err(Refusal::fenced(format!(
+        return Err(Rejection::fenced(format!(
             "node {}: its registration has expired or was replaced",
             me.node
         )));
     }
     if !is_placed_on(&found, me) {
-        return Err(Refusal::fenced(format!("job {job} is not placed on node {}", me.node)));
+        return Err(Rejection::fenced(format!("job {job} is not placed on node {}", me.node)));
     }
     let required = found.requirements();
     if !required.is_empty() && !is_capable(view, me, &required) {
         let text = format!("job {job} requires the capabilities {required}; node {} lacks some", me.node);
-        return Err(Refusal::new(Class::NotYet, text));
+        return Err(Rejection::new(Class::NotYet, text));
     }
     let drain = NodeDrainKey::new(&me.node);
     if nodes::is_leaving(view, me)? || nodes::is_draining(view, &me.node)? {
-        return Err(Refusal::new(Class::NotYet, format!("node {} takes no new jobs", me.node)));
+        return Err(Rejection::new(Class::NotYet, format!("node {} takes no new jobs", me.node)));
     }
     let cancel = JobCancelKey::new(job);
     if view.get(&cancel)?.is_some() {
-        return Err(Refusal::wrong_state(format!("job {job} is being cancelled")));
+        return Err(Rejection::wrong_state(format!("job {job} is being cancelled")));
     }
     let free = own_free_slots(view, me)?;
     let needed = found.spec.slots();
     if needed > 0 && free < i64::from(needed) {
-        return Err(Refusal::new(
+        return Err(Rejection::new(
             Class::NotYet,
             format!("job {job} needs {needed} slots, but this node has {} free", free.max(0)),
         ));
@@ -91,7 +91,7 @@ pub fn claim(view: &View, job: &JobId, me: &NodeRef, lease: LeaseId) -> Result<P
 }
 
 /// Returns the node's slots minus those of its jobs, including the kept jobs of an earlier incarnation.
-fn own_free_slots(view: &View, me: &NodeRef) -> Result<i64, Refusal> {
+fn own_free_slots(view: &View, me: &NodeRef) -> Result<i64, Rejection> {
     let node = view.get(&NodeKey::new(&me.node))?.filter(|node| node.create_revision == me.incarnation);
     let offered = node.map_or(0, |node| i64::from(node.slots));
     let owners = view.all::<JobOwnerKey>()?.into_iter().map(|(_, owner)| owner);

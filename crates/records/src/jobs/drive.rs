@@ -15,7 +15,7 @@ use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, NodeKey};
 use crate::names::JobId;
 use crate::plan::{Plan, Steps};
 use crate::record::{Engine, Exit, Job, JobState, NodeRef, Placed};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// A request to plan the next step for a job without an owner.
@@ -64,7 +64,7 @@ impl Step {
 }
 
 /// Returns the active jobs without an owner, oldest first. Scope: [`crate::Scope::jobs`].
-pub fn ownerless(view: &View) -> Result<Vec<(JobId, Stored<Job>)>, Refusal> {
+pub fn ownerless(view: &View) -> Result<Vec<(JobId, Stored<Job>)>, Rejection> {
     let mut found = Vec::new();
     for (key, job) in view.all::<JobKey>()? {
         if !job.state.is_terminal() && view.get(&JobOwnerKey::new(&key.job))?.is_none() {
@@ -76,7 +76,7 @@ pub fn ownerless(view: &View) -> Result<Vec<(JobId, Stored<Job>)>, Refusal> {
 }
 
 /// Places or ends a job without an owner. Scope: [`crate::Scope::jobs`].
-pub fn drive(view: &View, request: &Drive) -> Result<Plan<Driven>, Refusal> {
+pub fn drive(view: &View, request: &Drive) -> Result<Plan<Driven>, Rejection> {
     let Step { driven, writes } = drive_among(view, &free_slots(view, None)?, request)?;
     Ok(writes.answer(driven))
 }
@@ -87,7 +87,7 @@ pub fn drive_among(
     view: &View,
     slots: &BTreeMap<NodeRef, NodeSlots>,
     request: &Drive,
-) -> Result<Step, Refusal> {
+) -> Result<Step, Rejection> {
     let key = JobKey::new(&request.job);
     let owner = JobOwnerKey::new(&request.job);
     let Some(found) = view.get(&key)? else { return Ok(Step::already(Driven::Settled)) };

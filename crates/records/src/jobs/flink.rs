@@ -8,7 +8,7 @@ use super::owner::owned;
 use crate::names::JobId;
 use crate::plan::Plan;
 use crate::record::{Engine, Exit, Job, JobState};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// Field of the job record that is set from a submission until main() has ended. It is kept in [`Job::extra`], which
@@ -35,7 +35,7 @@ pub fn main_ended(
     job: &JobId,
     epoch: Revision,
     failure: Option<&Exit>,
-) -> Result<Plan<()>, Refusal> {
+) -> Result<Plan<()>, Rejection> {
     update(view, job, epoch, |record| {
         record.extra.remove(MAIN_PENDING);
         record.last_failure = record.last_failure.take().or_else(|| failure.cloned());
@@ -50,7 +50,7 @@ pub fn report_health(
     epoch: Revision,
     is_restarting: bool,
     waiting: Option<&str>,
-) -> Result<Plan<()>, Refusal> {
+) -> Result<Plan<()>, Rejection> {
     update(view, job, epoch, |record| {
         if matches!(record.state, JobState::Running | JobState::Restarting) {
             record.state = if is_restarting { JobState::Restarting } else { JobState::Running };
@@ -64,7 +64,7 @@ fn update(
     job: &JobId,
     epoch: Revision,
     change: impl FnOnce(&mut Job),
-) -> Result<Plan<()>, Refusal> {
+) -> Result<Plan<()>, Rejection> {
     let owned = owned(view, job, epoch)?;
     let mut record = owned.found.value.clone();
     change(&mut record);

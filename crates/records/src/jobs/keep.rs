@@ -11,13 +11,13 @@ use meta_client::Stored;
 
 use super::cancel::plan_cancel;
 use super::owner::owned;
-use super::{Cancel, CancelAnswer, End, JobView, terminate};
+use super::{Cancel, CancelResponse, End, JobView, terminate};
 use crate::keys::NodeKey;
 use crate::names::JobId;
 use crate::nodes;
 use crate::plan::{Plan, Steps};
 use crate::record::{JobOwner, NodeRef, OnLostStore};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// The key that selects [`OnLostStore`], in a run's and in a dispatcher's configuration.
@@ -27,11 +27,11 @@ pub const ON_LOST_STORE: &str = "on-lost-store";
 pub fn on_lost_store(
     configuration: &BTreeMap<String, String>,
     default: &str,
-) -> Result<OnLostStore, Refusal> {
+) -> Result<OnLostStore, Rejection> {
     match configuration.get(ON_LOST_STORE).map_or(default, String::as_str).trim() {
         "kill" => Ok(OnLostStore::Kill),
         "keep" => Ok(OnLostStore::Keep),
-        other => Err(Refusal::bad_request(format!("{ON_LOST_STORE} = \"{other}\": expected kill or keep"))),
+        other => Err(Rejection::bad_request(format!("{ON_LOST_STORE} = \"{other}\": expected kill or keep"))),
     }
 }
 
@@ -43,18 +43,18 @@ pub fn is_kept(owner: &Stored<JobOwner>) -> bool {
 /// Transfers a kept attempt that is still running to the node's new incarnation. The epoch does not change, because
 /// main() is not restarted. The new incarnation must already hold a use of each of the job's packages.
 /// Scope: [`crate::Scope::start`] and the nodes.
-pub fn resume(view: &View, job: &JobId, epoch: i64, me: &NodeRef) -> Result<Plan<()>, Refusal> {
+pub fn resume(view: &View, job: &JobId, epoch: i64, me: &NodeRef) -> Result<Plan<()>, Rejection> {
     let mut owned = owned(view, job, epoch)?;
     let is_mine = owned.owner.node == me.node && is_kept(&owned.owner);
     let Some(node) = view.get(&NodeKey::new(&me.node))?.filter(|node| node.create_revision == me.incarnation)
     else {
-        return Err(Refusal::fenced(format!(
+        return Err(Rejection::fenced(format!(
             "node {}: its registration has expired or was replaced",
             me.node
         )));
     };
     if !is_mine || node.work_dir != owned.owner.work_dir {
-        return Err(Refusal::fenced(format!(
+        return Err(Rejection::fenced(format!(
             "job {job} is kept on node {}; this process has another name or work directory",
             owned.owner.node
         )));
@@ -71,7 +71,7 @@ pub fn resume(view: &View, job: &JobId, epoch: i64, me: &NodeRef) -> Result<Plan
 }
 
 /// Returns the wait reason of a kept job whose node is unreachable, and `None` for any other job. Scope: the nodes.
-pub fn lost_host(view: &View, job: &JobView) -> Result<Option<String>, Refusal> {
+pub fn lost_host(view: &View, job: &JobView) -> Result<Option<String>, Rejection> {
     let Some(owner) = job.owner.as_ref().filter(|_| job.is_kept) else { return Ok(None) };
     if nodes::is_alive(view, owner)? {
         return Ok(None);
@@ -89,7 +89,7 @@ pub fn lost_host(view: &View, job: &JobView) -> Result<Option<String>, Refusal> 
 /// processes when it returns. Any other job is cancelled as by [`super::request_cancel`]; if its node is lost before it
 /// has stopped, a dispatcher calls this function again. Scope: the job ([`crate::Scope::and_job`]) and the
 /// nodes.
-pub fn cancel_by_force(view: &View, request: &Cancel) -> Result<Plan<CancelAnswer>, Refusal> {
+pub fn cancel_by_force(view: &View, request: &Cancel) -> Result<Plan<CancelResponse>, Rejection> {
     let lost_epoch = match super::job(view, &request.job)? {
         Some(job) => lost_host(view, &job)?.and(job.epoch),
         None => None,
@@ -105,5 +105,5 @@ pub fn cancel_by_force(view: &View, request: &Cancel) -> Result<Plan<CancelAnswe
     // A concurrent `resume` rewrites the owner key, and so fails this precondition.
     let steps = terminate(Steps::new(), &request.job, &owned.found, end);
     let steps = owned.end_uses(steps.unchanged(&owned.owner_key, &owned.owner), &request.job);
-    Ok(steps.delete(&owned.owner_key).answer(CancelAnswer::Canceled))
+    Ok(steps.delete(&owned.owner_key).answer(CancelResponse::Canceled))
 }

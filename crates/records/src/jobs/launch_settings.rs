@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::jvm_options;
 use crate::record::{Engine, LaunchKey};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 
 /// The most bytes of JVM options in one run, over all keys.
 const MAX_OPTION_BYTES: usize = 32 << 10;
@@ -42,11 +42,11 @@ pub struct LaunchSettings {
 
 impl LaunchSettings {
     /// Reads the settings of a run. An error names the key and never quotes its value.
-    pub fn of(configuration: &BTreeMap<String, String>, engine: Engine) -> Result<Self, Refusal> {
+    pub fn of(configuration: &BTreeMap<String, String>, engine: Engine) -> Result<Self, Rejection> {
         let mut settings = Self::default();
         let mut ranked = BTreeMap::new();
         for (key, value) in configuration {
-            let invalid = |reason: String| Refusal::bad_request(format!("{key}: {reason}"));
+            let invalid = |reason: String| Rejection::bad_request(format!("{key}: {reason}"));
             match LaunchKey::of(key, engine) {
                 None => {}
                 Some(LaunchKey::NoEffect) => settings.warnings.push(no_effect(key, engine)),
@@ -102,11 +102,11 @@ fn check_name(name: &str, engine: Engine) -> Result<(), String> {
     Ok(())
 }
 
-fn check_size(what: &str, bytes: usize, limit: usize) -> Result<(), Refusal> {
+fn check_size(what: &str, bytes: usize, limit: usize) -> Result<(), Rejection> {
     if bytes <= limit {
         return Ok(());
     }
-    Err(Refusal::bad_request(format!(
+    Err(Rejection::bad_request(format!(
         "the {what} take {bytes} bytes, and the limit is {limit}; put large values into a file of a package"
     )))
 }

@@ -8,7 +8,7 @@ use meta_types::Revision;
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey};
 use crate::names::JobId;
 use crate::record::{Job, JobState, NodeRef};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// A job joined with its owner.
@@ -40,18 +40,18 @@ impl JobView {
 }
 
 /// Returns one job, or `None` if it does not exist. Scope: the job ([`crate::Scope::and_job`]).
-pub fn job(view: &View, id: &JobId) -> Result<Option<JobView>, Refusal> {
+pub fn job(view: &View, id: &JobId) -> Result<Option<JobView>, Rejection> {
     let Some(found) = view.get(&JobKey::new(id))? else { return Ok(None) };
     join(view, id.clone(), Arc::new(found)).map(Some)
 }
 
 /// Returns one job, or `None` if it does not exist or is unreadable. Scope: the job ([`crate::Scope::and_job`]).
-pub fn readable_job(view: &View, id: &JobId) -> Result<Option<JobView>, Refusal> {
+pub fn readable_job(view: &View, id: &JobId) -> Result<Option<JobView>, Rejection> {
     view.readable(&JobKey::new(id))?.map(|found| join(view, id.clone(), Arc::new(found))).transpose()
 }
 
 /// Returns every readable job, oldest first. Scope: [`crate::Scope::jobs`].
-pub fn jobs(view: &View) -> Result<Vec<JobView>, Refusal> {
+pub fn jobs(view: &View) -> Result<Vec<JobView>, Rejection> {
     let found = view.all::<JobKey>()?;
     jobs_among(view, found.into_iter().map(|(key, found)| (key.job, Arc::new(found))))
 }
@@ -60,13 +60,13 @@ pub fn jobs(view: &View) -> Result<Vec<JobView>, Refusal> {
 pub fn jobs_among(
     view: &View,
     parsed: impl Iterator<Item = (JobId, Arc<Stored<Job>>)>,
-) -> Result<Vec<JobView>, Refusal> {
+) -> Result<Vec<JobView>, Rejection> {
     let mut all: Vec<_> = parsed.map(|(id, found)| join(view, id, found)).collect::<Result<_, _>>()?;
     all.sort_by_key(|job| job.job.create_revision);
     Ok(all)
 }
 
-fn join(view: &View, id: JobId, job: Arc<Stored<Job>>) -> Result<JobView, Refusal> {
+fn join(view: &View, id: JobId, job: Arc<Stored<Job>>) -> Result<JobView, Rejection> {
     let owner = view.readable(&JobOwnerKey::new(&id))?;
     let cancel_wished = view.created_at(&JobCancelKey::new(&id))?.is_some();
     let is_kept = owner.as_ref().is_some_and(super::is_kept);

@@ -32,7 +32,7 @@ mod terminal;
 mod wait_reason;
 
 pub(crate) use cancel::cancel_live;
-pub use cancel::{Cancel, CancelAnswer, request_cancel};
+pub use cancel::{Cancel, CancelResponse, request_cancel};
 pub use capable::capable_nodes;
 pub use claim::{claim, claimable, is_claimable};
 pub use drive::{Drive, Driven, Step, drive, drive_among, ownerless};
@@ -46,4 +46,7 @@ pub use owner::{
 pub use restart::{AfterFailure, MainFailed, main_failed};
 pub use restart_settings::{STRATEGY_TYPE, restart_strategy};
 pub use slots::{NodeSlots, count_slots, free_slots};
+
+#[doc(hidden)]
+pub use crate::compat::CancelAnswer;
 pub(crate) use terminal::{End, terminate};

@@ -11,7 +11,7 @@ use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, UseKey};
 use crate::names::JobId;
 use crate::plan::{Plan, Steps};
 use crate::record::{Attempt, Engine, Exit, Job, JobOwner, JobState, NodeRef, OnLostStore};
-use crate::refusal::{Class, Refusal};
+use crate::refusal::{Class, Rejection};
 use crate::view::View;
 
 /// The end of a job, as its owner reports it.
@@ -35,7 +35,7 @@ pub struct Ending {
 /// The job must hold a use of each package on the owner's node ([`crate::packages::begin_use`], with the job id as the
 /// holder). Those uses are preconditions, so the attempt starts only on packages that are READY or pinned.
 /// Scope: [`crate::Scope::start`].
-pub fn start_attempt(view: &View, job: &JobId, epoch: Revision, now_ms: u64) -> Result<Plan<u32>, Refusal> {
+pub fn start_attempt(view: &View, job: &JobId, epoch: Revision, now_ms: u64) -> Result<Plan<u32>, Rejection> {
     begin(view, job, epoch, |attempt| attempt.started_at_ms = now_ms)
 }
 
@@ -47,7 +47,7 @@ pub fn submit(
     epoch: Revision,
     job_manager: Option<&str>,
     now_ms: u64,
-) -> Result<Plan<u32>, Refusal> {
+) -> Result<Plan<u32>, Rejection> {
     begin(view, job, epoch, |attempt| {
         attempt.started_at_ms = now_ms;
         attempt.job_manager = job_manager.map(Into::into);
@@ -56,7 +56,7 @@ pub fn submit(
 
 /// Like [`start_attempt`], for a job that the Flink cluster already has. main() is not started again, so the node needs
 /// none of the packages. Scope: the job ([`crate::Scope::and_job`]).
-pub fn adopt(view: &View, job: &JobId, epoch: Revision, now_ms: u64) -> Result<Plan<u32>, Refusal> {
+pub fn adopt(view: &View, job: &JobId, epoch: Revision, now_ms: u64) -> Result<Plan<u32>, Rejection> {
     begin(view, job, epoch, |attempt| {
         attempt.started_at_ms = now_ms;
         attempt.not_started = true;
@@ -68,7 +68,7 @@ fn begin(
     job: &JobId,
     epoch: Revision,
     describe: impl FnOnce(&mut Attempt),
-) -> Result<Plan<u32>, Refusal> {
+) -> Result<Plan<u32>, Rejection> {
     let owned = owned(view, job, epoch)?;
     if let Some(last) = owned.found.attempts.last()
         && last.epoch == epoch
@@ -80,7 +80,7 @@ fn begin(
         return Err(being_cancelled(job));
     }
     if !owned.found.may_start() {
-        return Err(Refusal::wrong_state(format!("job {job} may be started only once")));
+        return Err(Rejection::wrong_state(format!("job {job} may be started only once")));
     }
     let mut record = owned.found.value.clone();
     record.attempt += 1;
@@ -107,7 +107,7 @@ fn begin(
 /// Records that main() has created the job: it becomes RUNNING, and its run succeeds. Fails while a cancel request is
 /// pending, so that a run is either deleted without a job or completed with one. Scope: the job
 /// ([`crate::Scope::and_job`]).
-pub fn created(view: &View, job: &JobId, epoch: Revision, now_ms: u64) -> Result<Plan<()>, Refusal> {
+pub fn created(view: &View, job: &JobId, epoch: Revision, now_ms: u64) -> Result<Plan<()>, Rejection> {
     let owned = owned(view, job, epoch)?;
     if owned.found.is_created() && owned.found.state == JobState::Running {
         return Ok(Plan::already(()));
@@ -129,7 +129,7 @@ pub fn say_waiting(
     job: &JobId,
     epoch: Revision,
     reason: Option<&str>,
-) -> Result<Plan<()>, Refusal> {
+) -> Result<Plan<()>, Rejection> {
     let owned = owned(view, job, epoch)?;
     if owned.found.waiting.as_deref() == reason {
         return Ok(Plan::already(()));
@@ -139,7 +139,7 @@ pub fn say_waiting(
 }
 
 /// Records that the owner is stopping the job after a cancel request. Scope: the job ([`crate::Scope::and_job`]).
-pub fn cancelling(view: &View, job: &JobId, epoch: Revision) -> Result<Plan<()>, Refusal> {
+pub fn cancelling(view: &View, job: &JobId, epoch: Revision) -> Result<Plan<()>, Rejection> {
     let owned = owned(view, job, epoch)?;
     if owned.found.state == JobState::Cancelling {
         return Ok(Plan::already(()));
@@ -151,9 +151,14 @@ pub fn cancelling(view: &View, job: &JobId, epoch: Revision) -> Result<Plan<()>,
 
 /// Ends a job that has no process left. One transaction writes its state and exit, and deletes its pins, uses, owner
 /// key and cancel request. Scope: the job ([`crate::Scope::and_job`]).
-pub fn ended(view: &View, job: &JobId, epoch: Revision, ending: &Ending) -> Result<Plan<JobState>, Refusal> {
+pub fn ended(
+    view: &View,
+    job: &JobId,
+    epoch: Revision,
+    ending: &Ending,
+) -> Result<Plan<JobState>, Rejection> {
     if !ending.state.is_terminal() {
-        return Err(Refusal::bad_request(format!("{} is not a terminal job state", ending.state.as_str())));
+        return Err(Rejection::bad_request(format!("{} is not a terminal job state", ending.state.as_str())));
     }
     if let Some(found) = view.get(&JobKey::new(job))?
         && found.state.is_terminal()
@@ -168,7 +173,7 @@ pub fn ended(view: &View, job: &JobId, epoch: Revision, ending: &Ending) -> Resu
     let created = ending.created && (cancel.is_none() || owned.found.is_created());
     let state = if cancel.is_some() && !owned.found.is_created() { JobState::Canceled } else { ending.state };
     if state == JobState::Finished && !created && !owned.found.is_created() {
-        return Err(Refusal::bad_request("a job that was not created cannot have FINISHED"));
+        return Err(Rejection::bad_request("a job that was not created cannot have FINISHED"));
     }
     let end =
         End { state, exit: ending.exit.clone(), created, retention: ending.retention, now_ms: ending.now_ms };
@@ -179,7 +184,7 @@ pub fn ended(view: &View, job: &JobId, epoch: Revision, ending: &Ending) -> Resu
 
 /// Releases a job that has no process left, so that another node can claim it, and ends its uses. The owner does this
 /// at shutdown, for a drain, or if it cannot fetch a package. Scope: the job ([`crate::Scope::and_job`]).
-pub fn release(view: &View, job: &JobId, epoch: Revision, reason: &str) -> Result<Plan<()>, Refusal> {
+pub fn release(view: &View, job: &JobId, epoch: Revision, reason: &str) -> Result<Plan<()>, Rejection> {
     match view.get(&JobOwnerKey::new(job))? {
         Some(owner) if owner.create_revision == epoch => {}
         _ => return Ok(Plan::already(())),
@@ -199,7 +204,7 @@ pub fn release_unstarted(
     epoch: Revision,
     reason: &str,
     pause_ms: Option<u64>,
-) -> Result<Plan<()>, Refusal> {
+) -> Result<Plan<()>, Rejection> {
     match view.get(&JobOwnerKey::new(job))? {
         Some(owner) if owner.create_revision == epoch => {}
         _ => return Ok(Plan::already(())),
@@ -235,7 +240,7 @@ impl Owned {
     }
 
     /// Returns the owner's preconditions, plus one for the job's use of each package on the owner's node.
-    pub(super) fn packages_in_use(&self, view: &View, job: &JobId) -> Result<Steps, Refusal> {
+    pub(super) fn packages_in_use(&self, view: &View, job: &JobId) -> Result<Steps, Rejection> {
         let packages: BTreeMap<_, _> =
             self.found.packages().map(|package| (package.unit.clone(), package)).collect();
         let mut steps = self.steps();
@@ -245,7 +250,7 @@ impl Owned {
             let held =
                 held.filter(|held| held.op == package.op && held.incarnation == self.owner.incarnation);
             let Some(held) = held else {
-                return Err(Refusal::new(
+                return Err(Rejection::new(
                     Class::UnitNotReady,
                     format!(
                         "package {} is not in use by job {job} on node {}",
@@ -279,26 +284,26 @@ impl Owned {
         uses.iter().fold(steps, |steps, used| steps.delete(used))
     }
 
-    pub(super) fn started(&self) -> Result<(), Refusal> {
+    pub(super) fn started(&self) -> Result<(), Rejection> {
         if self.found.attempts.last().is_some_and(|attempt| attempt.epoch == self.epoch) {
             return Ok(());
         }
-        Err(Refusal::wrong_state("no attempt was started under this epoch"))
+        Err(Rejection::wrong_state("no attempt was started under this epoch"))
     }
 }
 
-pub(super) fn owned(view: &View, job: &JobId, epoch: Revision) -> Result<Owned, Refusal> {
+pub(super) fn owned(view: &View, job: &JobId, epoch: Revision) -> Result<Owned, Rejection> {
     let (key, owner_key) = (JobKey::new(job), JobOwnerKey::new(job));
     let owner = view.get(&owner_key)?.filter(|owner| owner.create_revision == epoch);
     let owner =
-        owner.ok_or_else(|| Refusal::fenced(format!("job {job}: epoch {epoch} is no longer current")))?;
-    let found = view.get(&key)?.ok_or_else(|| Refusal::fenced(format!("job {job} no longer exists")))?;
+        owner.ok_or_else(|| Rejection::fenced(format!("job {job}: epoch {epoch} is no longer current")))?;
+    let found = view.get(&key)?.ok_or_else(|| Rejection::fenced(format!("job {job} no longer exists")))?;
     if found.state.is_terminal() {
-        return Err(Refusal::fenced(format!("job {job} is {}", found.state.as_str())));
+        return Err(Rejection::fenced(format!("job {job} is {}", found.state.as_str())));
     }
     Ok(Owned { key, found, owner_key, owner, epoch })
 }
 
-fn being_cancelled(job: &JobId) -> Refusal {
-    Refusal::wrong_state(format!("job {job} is being cancelled"))
+fn being_cancelled(job: &JobId) -> Rejection {
+    Rejection::wrong_state(format!("job {job} is being cancelled"))
 }

@@ -11,7 +11,7 @@ use crate::keys::{JobCancelKey, JobKey};
 use crate::names::JobId;
 use crate::plan::Plan;
 use crate::record::{Exit, Job, JobState, RestartStrategy};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// A failure of main(), as the owner reports it.
@@ -44,7 +44,7 @@ pub fn main_failed(
     job: &JobId,
     epoch: Revision,
     request: &MainFailed,
-) -> Result<Plan<AfterFailure>, Refusal> {
+) -> Result<Plan<AfterFailure>, Rejection> {
     if let Some(found) = view.get(&JobKey::new(job))?
         && found.released_epoch == Some(epoch)
     {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::record::{Backoff, RestartStrategy};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 
 /// The key that names the strategy.
 pub const STRATEGY_TYPE: &str = "restart-strategy.type";
@@ -28,7 +28,7 @@ const MAX_MULTIPLIER: f64 = 1000.0;
 pub fn restart_strategy(
     configuration: &BTreeMap<String, String>,
     defaults: &BTreeMap<String, String>,
-) -> Result<RestartStrategy, Refusal> {
+) -> Result<RestartStrategy, Rejection> {
     let settings = Settings { configuration, defaults };
     let Some((key, name)) = settings.strategy() else { return Ok(RestartStrategy::default()) };
     match name.to_ascii_lowercase().as_str() {
@@ -62,12 +62,12 @@ impl<'a> Settings<'a> {
         named(self.configuration).or_else(|| named(self.defaults))
     }
 
-    fn fixed_delay(&self) -> Result<RestartStrategy, Refusal> {
+    fn fixed_delay(&self) -> Result<RestartStrategy, Rejection> {
         let attempts = self.integer(ATTEMPTS)?.unwrap_or(1);
         Ok(RestartStrategy::FixedDelay { attempts, delay_ms: self.duration(DELAY, 0, 1000)? })
     }
 
-    fn exponential_delay(&self) -> Result<RestartStrategy, Refusal> {
+    fn exponential_delay(&self) -> Result<RestartStrategy, Rejection> {
         let initial_ms = self.duration(INITIAL, 1, 1000)?;
         let max_ms = self.duration(MAX, 1, 60_000)?;
         if max_ms < initial_ms {
@@ -88,13 +88,13 @@ impl<'a> Settings<'a> {
         Ok(RestartStrategy::ExponentialDelay(backoff))
     }
 
-    fn integer(&self, key: &str) -> Result<Option<u32>, Refusal> {
+    fn integer(&self, key: &str) -> Result<Option<u32>, Rejection> {
         let Some(text) = self.get(key) else { return Ok(None) };
         let number = text.parse().ok().filter(|number| i32::try_from(*number).is_ok());
         number.map(Some).ok_or_else(|| invalid_value(key, text, "a whole number from 0 to 2147483647"))
     }
 
-    fn permille(&self, key: &str, least: f64, most: f64, default: f64) -> Result<u32, Refusal> {
+    fn permille(&self, key: &str, least: f64, most: f64, default: f64) -> Result<u32, Rejection> {
         let text = self.get(key);
         let number = text.map_or(Some(default), |text| text.parse().ok());
         let fits = number.filter(|number| (least..=most).contains(number));
@@ -104,7 +104,7 @@ impl<'a> Settings<'a> {
         Ok((number * 1000.0).round() as u32)
     }
 
-    fn duration(&self, key: &str, least_ms: u64, default_ms: u64) -> Result<u64, Refusal> {
+    fn duration(&self, key: &str, least_ms: u64, default_ms: u64) -> Result<u64, Rejection> {
         let Some(text) = self.get(key) else { return Ok(default_ms) };
         let as_config_value = || u64::try_from(meta_types::duration::parse(text).ok()?.as_millis()).ok();
         let millis = duration_ms(text)
@@ -120,8 +120,8 @@ impl<'a> Settings<'a> {
     }
 }
 
-fn invalid_value(key: &str, text: &str, expected: &str) -> Refusal {
-    Refusal::bad_request(format!("{key} = \"{text}\": expected {expected}"))
+fn invalid_value(key: &str, text: &str, expected: &str) -> Rejection {
+    Rejection::bad_request(format!("{key} = \"{text}\": expected {expected}"))
 }
 
 /// Parses a duration in Flink's syntax into milliseconds.
@@ -152,7 +152,7 @@ mod tests {
         settings.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
     }
 
-    fn of(job: &[(&str, &str)], defaults: &[(&str, &str)]) -> Result<RestartStrategy, Refusal> {
+    fn of(job: &[(&str, &str)], defaults: &[(&str, &str)]) -> Result<RestartStrategy, Rejection> {
         restart_strategy(&map(job), &map(defaults))
     }
 

@@ -7,7 +7,7 @@ use crate::keys::{JobKey, JobOwnerKey};
 use crate::names::JobId;
 use crate::nodes;
 use crate::record::{Job, NodeRef};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// A live server node's slots.
@@ -24,7 +24,7 @@ pub struct NodeSlots {
 }
 
 /// Returns the slots of every live server node, without counting the job `except`. Scope: [`crate::Scope::jobs`].
-pub fn free_slots(view: &View, except: Option<&JobId>) -> Result<BTreeMap<NodeRef, NodeSlots>, Refusal> {
+pub fn free_slots(view: &View, except: Option<&JobId>) -> Result<BTreeMap<NodeRef, NodeSlots>, Rejection> {
     let jobs = view.all::<JobKey>()?;
     let counted = jobs.iter().filter(|(key, _)| Some(&key.job) != except);
     count_slots(view, counted.map(|(key, job)| (&key.job, &job.value)))
@@ -34,7 +34,7 @@ pub fn free_slots(view: &View, except: Option<&JobId>) -> Result<BTreeMap<NodeRe
 pub fn count_slots<'a>(
     view: &View,
     jobs: impl Iterator<Item = (&'a JobId, &'a Job)>,
-) -> Result<BTreeMap<NodeRef, NodeSlots>, Refusal> {
+) -> Result<BTreeMap<NodeRef, NodeSlots>, Rejection> {
     let mut slots = BTreeMap::new();
     let servers = nodes::live_servers(view)?;
     // If no node has Java, the job is placed anyway, so that its node reports the error.

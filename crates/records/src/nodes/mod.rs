@@ -6,24 +6,24 @@ use meta_client::Stored;
 
 use crate::keys::{NodeDrainKey, NodeKey};
 use crate::record::{Node, NodeRef};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
 pub use register::{Register, cancel_drain, drain, register, say_stopping, update};
 
 /// True if this incarnation of the node is still registered.
-pub fn is_alive(view: &View, node: &NodeRef) -> Result<bool, Refusal> {
+pub fn is_alive(view: &View, node: &NodeRef) -> Result<bool, Rejection> {
     Ok(view.created_at(&NodeKey::new(&node.node))? == Some(node.incarnation))
 }
 
 /// Returns the node's current incarnation, or `None` if it is not registered.
-pub fn current(view: &View, node: &str) -> Result<Option<NodeRef>, Refusal> {
+pub fn current(view: &View, node: &str) -> Result<Option<NodeRef>, Rejection> {
     let incarnation = view.created_at(&NodeKey { node: node.into() })?;
     Ok(incarnation.map(|incarnation| NodeRef { node: node.into(), incarnation }))
 }
 
 /// Returns every registered process.
-pub fn live(view: &View) -> Result<Vec<(NodeRef, Stored<Node>)>, Refusal> {
+pub fn live(view: &View) -> Result<Vec<(NodeRef, Stored<Node>)>, Rejection> {
     let all = view.all::<NodeKey>()?;
     let named = |(key, node): (NodeKey, Stored<Node>)| {
         (NodeRef { node: key.node, incarnation: node.create_revision }, node)
@@ -32,19 +32,19 @@ pub fn live(view: &View) -> Result<Vec<(NodeRef, Stored<Node>)>, Refusal> {
 }
 
 /// Returns every registered server node.
-pub fn live_servers(view: &View) -> Result<Vec<(NodeRef, Stored<Node>)>, Refusal> {
+pub fn live_servers(view: &View) -> Result<Vec<(NodeRef, Stored<Node>)>, Rejection> {
     let mut nodes = live(view)?;
     nodes.retain(|(_, node)| node.is_server());
     Ok(nodes)
 }
 
 /// True if a server node with this name is registered.
-pub fn is_server(view: &View, node: &str) -> Result<bool, Refusal> {
+pub fn is_server(view: &View, node: &str) -> Result<bool, Rejection> {
     Ok(view.get(&NodeKey { node: node.into() })?.is_some_and(|node| node.is_server()))
 }
 
 /// Lists the live server nodes in one line, for an error about an unknown node.
-pub fn servers_line(view: &View) -> Result<String, Refusal> {
+pub fn servers_line(view: &View) -> Result<String, Rejection> {
     let names: Vec<String> = live_servers(view)?.into_iter().map(|(of, _)| of.node).collect();
     Ok(match names.as_slice() {
         [] => "no server node is alive".to_owned(),
@@ -53,12 +53,12 @@ pub fn servers_line(view: &View) -> Result<String, Refusal> {
 }
 
 /// True if this incarnation of the node has begun to shut down.
-pub fn is_leaving(view: &View, node: &NodeRef) -> Result<bool, Refusal> {
+pub fn is_leaving(view: &View, node: &NodeRef) -> Result<bool, Rejection> {
     let found = view.get(&NodeKey::new(&node.node))?;
     Ok(found.is_some_and(|found| found.create_revision == node.incarnation && found.stopping))
 }
 
 /// True if an operator has requested a drain of the node.
-pub fn is_draining(view: &View, node: &str) -> Result<bool, Refusal> {
+pub fn is_draining(view: &View, node: &str) -> Result<bool, Rejection> {
     Ok(view.created_at(&NodeDrainKey { node: node.into() })?.is_some())
 }

@@ -12,7 +12,7 @@ use crate::names::check_node;
 use crate::nodes::servers_line;
 use crate::plan::{Plan, Steps, put_kept};
 use crate::record::{Node, NodeDrain, NodeRef};
-use crate::refusal::{Class, Refusal};
+use crate::refusal::{Class, Rejection};
 use crate::view::View;
 
 /// A request to register a process.
@@ -28,7 +28,7 @@ pub struct Register {
 
 /// Registers a process and returns its incarnation. Fails with [`Class::NotYet`] while another process holds the name,
 /// and with [`Class::Frozen`] in a frozen cluster. Scope: [`crate::Scope::registration`].
-pub fn register(view: &View, request: &Register) -> Result<Plan<NodeRef>, Refusal> {
+pub fn register(view: &View, request: &Register) -> Result<Plan<NodeRef>, Rejection> {
     check_node(&request.name)?;
     refuse_if_frozen(view)?;
     let key = NodeKey::new(&request.name);
@@ -37,7 +37,7 @@ pub fn register(view: &View, request: &Register) -> Result<Plan<NodeRef>, Refusa
         Some(held) if held.boot == request.node.boot => {
             Ok(Plan::already(NodeRef { node: name, incarnation: held.create_revision }))
         }
-        Some(_) => Err(Refusal::new(
+        Some(_) => Err(Rejection::new(
             Class::NotYet,
             format!(
                 "a process named {name} is registered: it is running, or its lease has not expired yet; each process \
@@ -53,7 +53,7 @@ pub fn register(view: &View, request: &Register) -> Result<Plan<NodeRef>, Refusa
 }
 
 /// Replaces a node's own record, keeping its lease and incarnation. Scope: [`crate::Scope::nodes`].
-pub fn update(view: &View, me: &NodeRef, node: &Node) -> Result<Plan<()>, Refusal> {
+pub fn update(view: &View, me: &NodeRef, node: &Node) -> Result<Plan<()>, Rejection> {
     let key = NodeKey::new(&me.node);
     match view.get(&key)? {
         Some(held) if held.create_revision == me.incarnation => {
@@ -62,24 +62,28 @@ pub fn update(view: &View, me: &NodeRef, node: &Node) -> Result<Plan<()>, Refusa
             }
             Ok(put_kept(Steps::new().unchanged(&key, &held), &key, &held, node).answer(()))
         }
-        _ => Err(Refusal::fenced(format!("node {}: its registration has expired or was replaced", me.node))),
+        _ => {
+            Err(Rejection::fenced(format!("node {}: its registration has expired or was replaced", me.node)))
+        }
     }
 }
 
 /// Marks the node as stopping, so that the jobs that it releases are not placed on it again.
 /// Scope: [`crate::Scope::nodes`].
-pub fn say_stopping(view: &View, me: &NodeRef) -> Result<Plan<()>, Refusal> {
+pub fn say_stopping(view: &View, me: &NodeRef) -> Result<Plan<()>, Rejection> {
     match view.get(&NodeKey::new(&me.node))? {
         Some(held) if held.create_revision == me.incarnation => {
             update(view, me, &Node { stopping: true, ..held.value })
         }
-        _ => Err(Refusal::fenced(format!("node {}: its registration has expired or was replaced", me.node))),
+        _ => {
+            Err(Rejection::fenced(format!("node {}: its registration has expired or was replaced", me.node)))
+        }
     }
 }
 
 /// Requests that a node take no new jobs and release those that may move. A job whose main() may start only once stays
 /// until it ends. Scope: [`crate::Scope::nodes`].
-pub fn drain(view: &View, node: &str, now_ms: u64) -> Result<Plan<()>, Refusal> {
+pub fn drain(view: &View, node: &str, now_ms: u64) -> Result<Plan<()>, Rejection> {
     let key = NodeDrainKey { node: node.into() };
     if view.created_at(&key)?.is_some() {
         return Ok(Plan::already(()));
@@ -87,11 +91,13 @@ pub fn drain(view: &View, node: &str, now_ms: u64) -> Result<Plan<()>, Refusal> 
     match view.get(&NodeKey { node: node.into() })? {
         None => {
             let line = servers_line(view)?;
-            return Err(Refusal::not_found(format!("there is no live node {node}; {line}")));
+            return Err(Rejection::not_found(format!("there is no live node {node}; {line}")));
         }
         Some(found) if !found.is_server() => {
             let line = servers_line(view)?;
-            return Err(Refusal::wrong_state(format!("node {node} runs no jobs: nothing to drain; {line}")));
+            return Err(Rejection::wrong_state(format!(
+                "node {node} runs no jobs: nothing to drain; {line}"
+            )));
         }
         Some(_) => {}
     }
@@ -100,7 +106,7 @@ pub fn drain(view: &View, node: &str, now_ms: u64) -> Result<Plan<()>, Refusal> 
 }
 
 /// Deletes a node's drain request, if there is one. Scope: [`crate::Scope::nodes`].
-pub fn cancel_drain(view: &View, node: &str) -> Result<Plan<()>, Refusal> {
+pub fn cancel_drain(view: &View, node: &str) -> Result<Plan<()>, Rejection> {
     let key = NodeDrainKey { node: node.into() };
     if view.is_damaged(&key)? {
         return crate::damaged::discard(view, &key);

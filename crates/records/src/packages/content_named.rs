@@ -4,7 +4,7 @@
 
 use crate::names::UnitId;
 use crate::record::Manifest;
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 
 const NAME_PREFIX: &str = "cp-";
 const VERSION_DIGITS: usize = 32;
@@ -23,10 +23,10 @@ pub(super) fn is_content_named(unit: &UnitId) -> bool {
 }
 
 /// Fails unless the manifest is the one file that the version hashes.
-pub(super) fn check_content(unit: &UnitId, manifest: Option<&Manifest>) -> Result<(), Refusal> {
+pub(super) fn check_content(unit: &UnitId, manifest: Option<&Manifest>) -> Result<(), Rejection> {
     match manifest.map(|manifest| manifest.files.as_slice()) {
         Some([file]) if content_version(&file.path, &file.hash) == unit.version => Ok(()),
-        _ => Err(Refusal::bad_request(format!(
+        _ => Err(Rejection::bad_request(format!(
             "{unit} is reserved for the file that its version hashes: choose a name that does not start with {NAME_PREFIX}"
         ))),
     }

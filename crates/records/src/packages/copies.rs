@@ -9,7 +9,7 @@ use crate::names::{JobId, UnitId};
 use crate::nodes;
 use crate::plan::{Plan, Steps};
 use crate::record::{Copy, CopyState, NodeRef, Unit, UnitState};
-use crate::refusal::{Class, Refusal};
+use crate::refusal::{Class, Rejection};
 use crate::view::View;
 
 /// Identifies a copy and the node that reports on it.
@@ -27,22 +27,22 @@ pub struct CopyReport {
 
 /// N1: records that the node is fetching its copy. Allowed for targets while CREATING, for every server node while
 /// READY, and for a pinned job while REMOVING. Scope: [`crate::Scope::package`].
-pub fn fetching(view: &View, report: &CopyReport, bytes_done: u64) -> Result<Plan<()>, Refusal> {
+pub fn fetching(view: &View, report: &CopyReport, bytes_done: u64) -> Result<Plan<()>, Rejection> {
     write(view, report, CopyUpdate { bytes_done, ..CopyUpdate::new(CopyState::Fetching) })
 }
 
 /// N1: records that the copy is verified, published and durable. Scope: [`crate::Scope::package`].
-pub fn present(view: &View, report: &CopyReport, bytes: u64) -> Result<Plan<()>, Refusal> {
+pub fn present(view: &View, report: &CopyReport, bytes: u64) -> Result<Plan<()>, Rejection> {
     write(view, report, CopyUpdate { bytes_done: bytes, ..CopyUpdate::new(CopyState::Present) })
 }
 
 /// N1: records that the node failed to fetch its copy. Scope: [`crate::Scope::package`].
-pub fn failed(view: &View, report: &CopyReport, error: &str) -> Result<Plan<()>, Refusal> {
+pub fn failed(view: &View, report: &CopyReport, error: &str) -> Result<Plan<()>, Rejection> {
     write(view, report, CopyUpdate { error: Some(error), ..CopyUpdate::new(CopyState::Failed) })
 }
 
 /// Like [`failed`], for a full disk, which clients report separately. Scope: [`crate::Scope::package`].
-pub fn disk_full(view: &View, report: &CopyReport, error: &str) -> Result<Plan<()>, Refusal> {
+pub fn disk_full(view: &View, report: &CopyReport, error: &str) -> Result<Plan<()>, Rejection> {
     write(
         view,
         report,
@@ -51,7 +51,7 @@ pub fn disk_full(view: &View, report: &CopyReport, error: &str) -> Result<Plan<(
 }
 
 /// Records that a published copy was found damaged. Scope: [`crate::Scope::package`].
-pub fn corrupt(view: &View, report: &CopyReport, error: &str) -> Result<Plan<()>, Refusal> {
+pub fn corrupt(view: &View, report: &CopyReport, error: &str) -> Result<Plan<()>, Rejection> {
     write(view, report, CopyUpdate { error: Some(error), ..CopyUpdate::new(CopyState::Corrupt) })
 }
 
@@ -70,7 +70,7 @@ impl CopyUpdate<'_> {
     }
 }
 
-pub(super) fn write(view: &View, report: &CopyReport, update: CopyUpdate<'_>) -> Result<Plan<()>, Refusal> {
+pub(super) fn write(view: &View, report: &CopyReport, update: CopyUpdate<'_>) -> Result<Plan<()>, Rejection> {
     let (steps, row) = begin(view, report)?;
     let (unit_key, unit) = unit_of_op(view, &report.unit, &report.op)?;
     let steps = may_hold(view, steps, report, &unit_key, &unit)?;
@@ -93,9 +93,9 @@ pub(super) fn write(view: &View, report: &CopyReport, update: CopyUpdate<'_>) ->
 }
 
 /// Checks what every report requires: the node is still registered, and any copy record has the same operation id.
-fn begin(view: &View, report: &CopyReport) -> Result<(Steps, Option<Stored<Copy>>), Refusal> {
+fn begin(view: &View, report: &CopyReport) -> Result<(Steps, Option<Stored<Copy>>), Rejection> {
     if !nodes::is_alive(view, &report.me)? {
-        return Err(Refusal::fenced(format!(
+        return Err(Rejection::fenced(format!(
             "node {}: its registration has expired or was replaced",
             report.me.node
         )));
@@ -104,7 +104,7 @@ fn begin(view: &View, report: &CopyReport) -> Result<(Steps, Option<Stored<Copy>
     if let Some(row) = &row
         && row.op != report.op
     {
-        return Err(Refusal::fenced(format!(
+        return Err(Rejection::fenced(format!(
             "{}: the copy record belongs to operation {}",
             report.unit, row.op
         )));
@@ -119,11 +119,11 @@ fn may_hold(
     report: &CopyReport,
     key: &UnitKey,
     unit: &Stored<Unit>,
-) -> Result<Steps, Refusal> {
+) -> Result<Steps, Rejection> {
     let steps = steps.unchanged(key, unit);
     match unit.state {
         UnitState::Creating if unit.uploading => {
-            Err(Refusal::not_yet(format!("{} is still being uploaded", report.unit)))
+            Err(Rejection::not_yet(format!("{} is still being uploaded", report.unit)))
         }
         UnitState::Creating if unit.targets.contains(&report.me.node) => Ok(steps),
         UnitState::Creating => Err(not_ready(&report.unit, "is being created on other nodes")),
@@ -146,11 +146,11 @@ fn may_hold(
 /// N2: records that only pinned jobs may start on this copy, and that `uses` are still running. Only a usable copy
 /// drains: one that is FETCHING (for a pinned job), FAILED or CORRUPT keeps its state.
 /// Scope: [`crate::Scope::package`].
-pub fn draining(view: &View, report: &CopyReport, uses: u64) -> Result<Plan<()>, Refusal> {
+pub fn draining(view: &View, report: &CopyReport, uses: u64) -> Result<Plan<()>, Rejection> {
     let (steps, row) = begin(view, report)?;
     let (unit_key, unit) = unit_of_op(view, &report.unit, &report.op)?;
     if unit.state < UnitState::Removing {
-        return Err(Refusal::wrong_state(format!("{} is not being removed", report.unit)));
+        return Err(Rejection::wrong_state(format!("{} is not being removed", report.unit)));
     }
     let Some(row) = row.filter(|row| drains(row.state)) else { return Ok(Plan::already(())) };
     let mut record = row.value.clone();
@@ -175,7 +175,7 @@ pub const fn drains(state: CopyState) -> bool {
 /// N3: deletes the copy record, which allows the node to delete the files. While PURGING this is always allowed. While
 /// REMOVING it requires that no job pins the package and nothing runs on the copy, even if there is no record: a node
 /// that was down loses its record but keeps its files. Scope: [`crate::Scope::package`].
-pub fn dropped(view: &View, report: &CopyReport) -> Result<Plan<()>, Refusal> {
+pub fn dropped(view: &View, report: &CopyReport) -> Result<Plan<()>, Rejection> {
     let (steps, row) = begin(view, report)?;
     let (unit_key, unit) = match (unit_of_op(view, &report.unit, &report.op), &row) {
         (Ok(found), _) => found,
@@ -194,16 +194,16 @@ pub fn dropped(view: &View, report: &CopyReport) -> Result<Plan<()>, Refusal> {
         UnitState::Removing => {
             let (pins, uses) = (below(PinKey::PREFIX, &report.unit), uses_on(&report.unit, &report.me.node));
             if view.count(&pins)? + view.count(&uses)? > 0 {
-                return Err(Refusal::not_yet(format!("{} is still in use", report.unit)));
+                return Err(Rejection::not_yet(format!("{} is still in use", report.unit)));
             }
             gone(steps.empty(&pins).empty(&uses))
         }
         UnitState::Creating | UnitState::Ready => {
-            Err(Refusal::wrong_state(format!("{} is not being removed", report.unit)))
+            Err(Rejection::wrong_state(format!("{} is not being removed", report.unit)))
         }
     }
 }
 
-fn not_ready(unit: &UnitId, reason: &str) -> Refusal {
-    Refusal::new(Class::UnitNotReady, format!("package {unit} is not READY: it {reason}"))
+fn not_ready(unit: &UnitId, reason: &str) -> Rejection {
+    Rejection::new(Class::UnitNotReady, format!("package {unit} is not READY: it {reason}"))
 }

@@ -8,23 +8,23 @@ use crate::keys::{CopyKey, NameKey, PinKey, UseKey, below, versions};
 use crate::names::UnitId;
 use crate::plan::{Plan, Steps};
 use crate::record::UnitState;
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// Deletes the package's record and its reference to the manifest, and frees the name if this was the last version.
 /// Fails with [`crate::Class::NotYet`] while a copy, pin or use exists. Scope: [`crate::Scope::package`] and the
 /// manifest.
-pub fn finish(view: &View, unit: &UnitId, op: &str) -> Result<Plan<()>, Refusal> {
+pub fn finish(view: &View, unit: &UnitId, op: &str) -> Result<Plan<()>, Rejection> {
     let (key, found) = unit_of_op(view, unit, op)?;
     if found.state < UnitState::Removing {
-        return Err(Refusal::wrong_state(format!("{unit} is not being removed")));
+        return Err(Rejection::wrong_state(format!("{unit} is not being removed")));
     }
     let mut steps = Steps::new().unchanged(&key, &found);
     for (prefix, what) in [(CopyKey::PREFIX, "copies"), (PinKey::PREFIX, "pins"), (UseKey::PREFIX, "uses")] {
         let prefix = below(prefix, unit);
         let left = view.count(&prefix)?;
         if left > 0 {
-            return Err(Refusal::not_yet(format!("{unit} still has {left} {what}")));
+            return Err(Rejection::not_yet(format!("{unit} still has {left} {what}")));
         }
         steps = steps.empty(&prefix);
     }
@@ -39,7 +39,7 @@ pub fn finish(view: &View, unit: &UnitId, op: &str) -> Result<Plan<()>, Refusal>
 
 /// Frees the name along with its last version. Freeing requires that no other version exists, and keeping requires that
 /// the observed version still does, so concurrent removals cannot leak the name.
-fn release_name(view: &View, steps: Steps, unit: &UnitId, this: &str) -> Result<Steps, Refusal> {
+fn release_name(view: &View, steps: Steps, unit: &UnitId, this: &str) -> Result<Steps, Rejection> {
     let prefix = versions(&unit.name);
     let name = NameKey::of(&unit.name);
     let others: Vec<_> = view.under::<crate::keys::UnitKey>(&prefix)?;

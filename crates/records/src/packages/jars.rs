@@ -6,7 +6,7 @@ use super::resolve::guard_ready;
 use crate::keys::{JarKey, UnitKey};
 use crate::plan::{Plan, Steps};
 use crate::record::{Jar, PackageRef, UnitState};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// An uploaded JAR whose package is READY.
@@ -19,13 +19,13 @@ pub struct AddJar {
 }
 
 /// Stores the JAR id. Scope: the keys of the JAR and of its package.
-pub fn add_jar(view: &View, request: &AddJar) -> Result<Plan<()>, Refusal> {
+pub fn add_jar(view: &View, request: &AddJar) -> Result<Plan<()>, Rejection> {
     let key = JarKey { jar: request.id.clone() };
     if let Some(found) = view.get(&key)? {
         if found.op == request.jar.op {
             return Ok(Plan::already(()));
         }
-        return Err(Refusal::bad_request(format!("JAR id {} is already in use", request.id)));
+        return Err(Rejection::bad_request(format!("JAR id {} is already in use", request.id)));
     }
     let package = PackageRef { unit: request.jar.unit.clone(), op: request.jar.op.clone() };
     let steps = guard_ready(view, Steps::new().absent(&key), &package)?;
@@ -34,10 +34,10 @@ pub fn add_jar(view: &View, request: &AddJar) -> Result<Plan<()>, Refusal> {
 
 /// Deletes a JAR id and starts the safe removal of its package. Jobs that use the package keep running. Scope: the
 /// JAR's key and [`crate::Scope::package`] of its package, so load the JAR first.
-pub fn delete_jar(view: &View, id: &str) -> Result<Plan<()>, Refusal> {
+pub fn delete_jar(view: &View, id: &str) -> Result<Plan<()>, Rejection> {
     let key = JarKey { jar: id.into() };
     let Some(jar) = view.get(&key)? else {
-        return Err(Refusal::not_found(format!("File {id} does not exist.")));
+        return Err(Rejection::not_found(format!("File {id} does not exist.")));
     };
     let steps = Steps::new().unchanged(&key, &jar).delete(&key);
     let unit_key = UnitKey::new(&jar.unit);
@@ -54,7 +54,7 @@ pub fn delete_jar(view: &View, id: &str) -> Result<Plan<()>, Refusal> {
 }
 
 /// Returns every uploaded JAR, newest first. Scope: all JARs.
-pub fn jars(view: &View) -> Result<Vec<(String, Stored<Jar>)>, Refusal> {
+pub fn jars(view: &View) -> Result<Vec<(String, Stored<Jar>)>, Rejection> {
     let mut all: Vec<_> = view.all::<JarKey>()?.into_iter().map(|(key, jar)| (key.jar, jar)).collect();
     all.sort_by(|a, b| (b.1.uploaded_at_ms, &b.0).cmp(&(a.1.uploaded_at_ms, &a.0)));
     Ok(all)

@@ -11,21 +11,21 @@ use crate::names::UnitId;
 use crate::nodes;
 use crate::plan::{Plan, Steps};
 use crate::record::{CopyState, NodeRef, Unit, UnitOrigin, UnitState};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// T2: rolls back a create operation whose coordinator is lost. Scope: [`crate::Scope::package`].
-pub fn coordinator_lost(view: &View, unit: &UnitId, op: &str) -> Result<Plan<()>, Refusal> {
+pub fn coordinator_lost(view: &View, unit: &UnitId, op: &str) -> Result<Plan<()>, Rejection> {
     let (key, found) = unit_of_op(view, unit, op)?;
     match found.state {
         UnitState::Purging => return Ok(Plan::already(())),
         UnitState::Creating => {}
         UnitState::Ready | UnitState::Removing => {
-            return Err(Refusal::wrong_state(format!("{unit} is not being created")));
+            return Err(Rejection::wrong_state(format!("{unit} is not being created")));
         }
     }
     if nodes::is_alive(view, &found.coordinator)? {
-        return Err(Refusal::wrong_state(format!(
+        return Err(Rejection::wrong_state(format!(
             "{unit}: coordinator {} is still alive",
             found.coordinator.node
         )));
@@ -45,7 +45,7 @@ pub fn stranded(
     view: &View,
     me: &NodeRef,
     carried: impl Fn(&str) -> bool,
-) -> Result<Vec<(UnitId, String, u64)>, Refusal> {
+) -> Result<Vec<(UnitId, String, u64)>, Rejection> {
     let mut units = view.all::<UnitKey>()?;
     units.retain(|(_, unit)| is_stranded(unit, me, &carried));
     Ok(units.into_iter().map(|(key, unit)| (key.unit, unit.op.clone(), unit.epoch)).collect())
@@ -58,16 +58,16 @@ pub fn is_stranded(unit: &Unit, me: &NodeRef, carried: impl Fn(&str) -> bool) ->
 
 /// T2': makes `me` the coordinator of a create operation whose coordinator is lost, and returns the new epoch. Some
 /// live node must hold a verified copy. Scope: [`crate::Scope::package`].
-pub fn take_over(view: &View, unit: &UnitId, op: &str, me: &NodeRef) -> Result<Plan<u64>, Refusal> {
+pub fn take_over(view: &View, unit: &UnitId, op: &str, me: &NodeRef) -> Result<Plan<u64>, Rejection> {
     let (key, found) = unit_of_op(view, unit, op)?;
     if found.state != UnitState::Creating {
-        return Err(Refusal::wrong_state(format!("{unit} is not being created")));
+        return Err(Rejection::wrong_state(format!("{unit} is not being created")));
     }
     if found.coordinator == *me {
         return Ok(Plan::already(found.epoch));
     }
     if nodes::is_alive(view, &found.coordinator)? {
-        return Err(Refusal::wrong_state(format!(
+        return Err(Rejection::wrong_state(format!(
             "{unit}: coordinator {} is still alive",
             found.coordinator.node
         )));
@@ -79,7 +79,7 @@ pub fn take_over(view: &View, unit: &UnitId, op: &str, me: &NodeRef) -> Result<P
         held |= copy.op == op && copy.state == CopyState::Present && nodes::is_alive(view, &writer)?;
     }
     if found.manifest.is_none() || found.uploading || !held {
-        return Err(Refusal::wrong_state(format!("{unit}: no live node has a copy; create it again")));
+        return Err(Rejection::wrong_state(format!("{unit}: no live node has a copy; create it again")));
     }
     let mut record = found.value.clone();
     record.epoch += 1;
@@ -95,29 +95,29 @@ pub fn take_over(view: &View, unit: &UnitId, op: &str, me: &NodeRef) -> Result<P
 
 /// N4: deletes the copy record of a node that is not registered. A node that has returned updates its own record.
 /// Scope: [`crate::Scope::package`].
-pub fn dead_copy(view: &View, unit: &UnitId, node: &str) -> Result<Plan<()>, Refusal> {
+pub fn dead_copy(view: &View, unit: &UnitId, node: &str) -> Result<Plan<()>, Rejection> {
     let key = CopyKey::new(unit, &node.to_owned());
     let Some(row) = view.get(&key)? else { return Ok(Plan::already(())) };
     if nodes::current(view, node)?.is_some() {
-        return Err(Refusal::not_yet(format!("node {node} is alive and updates its own copy record")));
+        return Err(Rejection::not_yet(format!("node {node} is alive and updates its own copy record")));
     }
     Ok(Steps::new().absent(&NodeKey::new(&node.to_owned())).unchanged(&key, &row).delete(&key).answer(()))
 }
 
 /// Starts the removal of a READY private package that no job pins: its run lost the admission race, or its job has
 /// ended. Scope: [`crate::Scope::package`].
-pub fn sweep_private(view: &View, unit: &UnitId) -> Result<Plan<()>, Refusal> {
+pub fn sweep_private(view: &View, unit: &UnitId) -> Result<Plan<()>, Rejection> {
     let key = UnitKey::new(unit);
     let Some(found) = view.get(&key)? else { return Ok(Plan::already(())) };
     if found.state >= UnitState::Removing {
         return Ok(Plan::already(()));
     }
     if found.origin != UnitOrigin::Private || found.state != UnitState::Ready {
-        return Err(Refusal::wrong_state(format!("{unit} is not a private package that is READY")));
+        return Err(Rejection::wrong_state(format!("{unit} is not a private package that is READY")));
     }
     let pins = below(PinKey::PREFIX, unit);
     if view.count(&pins)? > 0 {
-        return Err(Refusal::not_yet(format!("a job still needs {unit}")));
+        return Err(Rejection::not_yet(format!("a job still needs {unit}")));
     }
     let mut record = found.value.clone();
     record.state = UnitState::Removing;

@@ -48,7 +48,7 @@ pub use replicate::{stand_in, substitutes};
 pub use reserve::{Reserve, Reserved, Targets, check_create, reserve, reserve_as, reserve_with_modes};
 pub(crate) use resolve::guard_ready;
 pub use resolve::{ready_package, resolve};
-pub use standing::{Standing, Wanted, standing, unknown_nodes};
+pub use standing::{Availability, NodeSelector, standing, unknown_nodes};
 pub use status::{CopyStatus, PackageStatus, package_status, packages, versions_status};
 pub use uses::{BeginUse, begin_use, end_use};
 
@@ -58,18 +58,21 @@ use crate::keys::{ManifestKey, UnitKey};
 use crate::names::UnitId;
 use crate::plan::Steps;
 use crate::record::{Manifest, Unit};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
+#[doc(hidden)]
+pub use crate::compat::{Standing, Wanted};
+
 /// Reads the package's record. Fails with `Fenced` unless it has the operation id `op`.
-fn unit_of_op(view: &View, unit: &UnitId, op: &str) -> Result<(UnitKey, Stored<Unit>), Refusal> {
+fn unit_of_op(view: &View, unit: &UnitId, op: &str) -> Result<(UnitKey, Stored<Unit>), Rejection> {
     let key = UnitKey::new(unit);
     match view.get(&key)? {
         Some(found) if found.op == op => Ok((key, found)),
         Some(found) => {
-            Err(Refusal::fenced(format!("{unit} was replaced: operation {} superseded {op}", found.op)))
+            Err(Rejection::fenced(format!("{unit} was replaced: operation {} superseded {op}", found.op)))
         }
-        None => Err(Refusal::fenced(format!("{unit} no longer exists: operation {op} has ended"))),
+        None => Err(Rejection::fenced(format!("{unit} no longer exists: operation {op} has ended"))),
     }
 }
 
@@ -80,7 +83,7 @@ fn hold_manifest(
     unit: &UnitId,
     digest: &str,
     manifest: &Manifest,
-) -> Result<Steps, Refusal> {
+) -> Result<Steps, Rejection> {
     let key = ManifestKey { digest: digest.into() };
     let found = view.get(&key)?;
     let mut record = found.as_ref().map_or_else(|| manifest.clone(), |found| found.value.clone());
@@ -95,7 +98,7 @@ fn hold_manifest(
 }
 
 /// Removes the package from its manifest's holders, and deletes the manifest if none is left.
-fn release_manifest(view: &View, steps: Steps, unit: &UnitId, digest: &str) -> Result<Steps, Refusal> {
+fn release_manifest(view: &View, steps: Steps, unit: &UnitId, digest: &str) -> Result<Steps, Rejection> {
     let key = ManifestKey { digest: digest.into() };
     if view.is_damaged(&key)? {
         // No package can use it, and it would block the removal forever.

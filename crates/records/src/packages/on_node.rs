@@ -11,7 +11,7 @@ use super::status::{CopyStatus, copy_status};
 use crate::keys::{CopyKey, UnitKey};
 use crate::names::UnitId;
 use crate::record::{Copy, CopyState, Unit, UnitState};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// One entry that a node finds in its package directory.
@@ -96,7 +96,7 @@ struct Expected<'a> {
 
 /// Returns every package that has a copy record for the node or is on its disk, sorted by name and version. `disk` is
 /// the node's listing, or `None` if the node did not respond. Scope: [`crate::Scope::packages`].
-pub fn node_packages(view: &View, node: &str, disk: Option<&[Found]>) -> Result<Vec<NodePackage>, Refusal> {
+pub fn node_packages(view: &View, node: &str, disk: Option<&[Found]>) -> Result<Vec<NodePackage>, Rejection> {
     let rows: BTreeMap<UnitId, Stored<Copy>> = view
         .all::<CopyKey>()?
         .into_iter()
@@ -125,7 +125,7 @@ fn join(
     id: &UnitId,
     row: Option<&Stored<Copy>>,
     found: Option<Option<&Found>>,
-) -> Result<NodePackage, Refusal> {
+) -> Result<NodePackage, Rejection> {
     let unit = view.readable(&UnitKey::new(id))?;
     let expected = Expected { unit: unit.as_ref(), row };
     let why = found.and_then(|found| expected.differs_from(found));

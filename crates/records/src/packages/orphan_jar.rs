@@ -7,7 +7,7 @@ use crate::keys::{JarKey, UnitKey};
 use crate::names::UnitId;
 use crate::plan::{Plan, Steps};
 use crate::record::{UnitOrigin, UnitState};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// The name prefix of an uploaded JAR's package. The random part that follows is also the start of the JAR id.
@@ -16,7 +16,7 @@ pub const JAR_UNIT_PREFIX: &str = "jar-";
 /// Starts the removal of a READY package of origin `jar` that has no JAR id. The precondition is that the range of its
 /// ids is empty, so a concurrent [`super::add_jar`] either prevents the removal or finds that the package is not READY.
 /// Scope: [`crate::Scope::package`] and all JARs.
-pub fn sweep_orphan_jar(view: &View, unit: &UnitId) -> Result<Plan<()>, Refusal> {
+pub fn sweep_orphan_jar(view: &View, unit: &UnitId) -> Result<Plan<()>, Rejection> {
     let key = UnitKey::new(unit);
     let Some(found) = view.get(&key)? else { return Ok(Plan::already(())) };
     if found.state >= UnitState::Removing {
@@ -24,11 +24,11 @@ pub fn sweep_orphan_jar(view: &View, unit: &UnitId) -> Result<Plan<()>, Refusal>
     }
     let uuid = unit.name.strip_prefix(JAR_UNIT_PREFIX);
     let (UnitOrigin::Jar, UnitState::Ready, Some(uuid)) = (found.origin, found.state, uuid) else {
-        return Err(Refusal::wrong_state(format!("{unit} is not an uploaded JAR that is READY")));
+        return Err(Rejection::wrong_state(format!("{unit} is not an uploaded JAR that is READY")));
     };
     let ids = format!("{}{uuid}_", JarKey::PREFIX);
     if view.count(&ids)? > 0 {
-        return Err(Refusal::not_yet(format!("a JAR id still refers to {unit}")));
+        return Err(Rejection::not_yet(format!("a JAR id still refers to {unit}")));
     }
     let mut record = found.value.clone();
     record.state = UnitState::Removing;

@@ -9,20 +9,20 @@ use std::collections::HashSet;
 use crate::keys::{ManifestKey, UnitKey};
 use crate::names::UnitId;
 use crate::plan::{Plan, Steps};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::{Scope, View};
 
 /// The number of holders checked per transaction, to stay within its operation limit.
 const HOLDERS_PER_TXN: usize = 100;
 
 /// Returns the digests of the manifests that are not in `named`, without parsing any manifest.
-pub fn unreferenced_manifests(view: &View, named: &HashSet<&str>) -> Result<Vec<String>, Refusal> {
+pub fn unreferenced_manifests(view: &View, named: &HashSet<&str>) -> Result<Vec<String>, Rejection> {
     let digests = view.keys::<ManifestKey>()?.into_iter().map(|key| key.digest);
     Ok(digests.filter(|digest| !named.contains(digest.as_str())).collect())
 }
 
 /// Returns the scope of [`collect_manifest`]: the manifest and its first holders. Scope: the manifest.
-pub fn manifest_scope(view: &View, digest: &str) -> Result<Scope, Refusal> {
+pub fn manifest_scope(view: &View, digest: &str) -> Result<Scope, Rejection> {
     let found = view.get(&ManifestKey { digest: digest.into() })?;
     let holders = found.map(|found| found.value.holders).unwrap_or_default();
     let units = holders.iter().take(HOLDERS_PER_TXN).filter_map(|holder| holder.parse::<UnitId>().ok());
@@ -31,7 +31,7 @@ pub fn manifest_scope(view: &View, digest: &str) -> Result<Scope, Refusal> {
 
 /// Removes the holders that do not refer to the manifest, and deletes the manifest if none is left.
 /// Scope: [`manifest_scope`]. Planning fails if holders outside that scope were added in the meantime.
-pub fn collect_manifest(view: &View, digest: &str) -> Result<Plan<()>, Refusal> {
+pub fn collect_manifest(view: &View, digest: &str) -> Result<Plan<()>, Rejection> {
     let key = ManifestKey { digest: digest.into() };
     let Some(found) = view.get(&key)? else { return Ok(Plan::already(())) };
     let mut record = found.value.clone();

@@ -12,7 +12,7 @@ use crate::names::UnitId;
 use crate::nodes;
 use crate::plan::{Plan, Steps, put_kept};
 use crate::record::{Capability, Copy, CopyState, Manifest, Policy, ReqOutcome, Unit, UnitOrigin, UnitState};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// The maximum number of copies in T3's preconditions, to stay within a transaction's limit of compares.
@@ -28,7 +28,7 @@ pub fn announce(
     epoch: u64,
     digest: &str,
     manifest: &Manifest,
-) -> Result<Plan<()>, Refusal> {
+) -> Result<Plan<()>, Rejection> {
     let (key, found) = creating(view, unit, op, epoch)?;
     match &found.manifest {
         Some(known) if known == digest && found.uploading => {
@@ -37,7 +37,7 @@ pub fn announce(
             return Ok(Steps::new().unchanged(&key, &found).put(&key, &record).answer(()));
         }
         Some(known) if known == digest => return Ok(Plan::already(())),
-        Some(_) => return Err(Refusal::fenced(format!("{unit} was announced with other content"))),
+        Some(_) => return Err(Rejection::fenced(format!("{unit} was announced with other content"))),
         None => {}
     }
     let mut record = found.value.clone();
@@ -74,7 +74,7 @@ pub enum Progress {
 
 /// Returns the progress of a create operation. Dead targets are ignored. A live target that failed makes the operation
 /// fail, unless the policy is met without it. Scope: [`crate::Scope::package`].
-pub fn progress(view: &View, unit: &UnitId, op: &str) -> Result<Progress, Refusal> {
+pub fn progress(view: &View, unit: &UnitId, op: &str) -> Result<Progress, Rejection> {
     let (_, found) = unit_of_op(view, unit, op)?;
     let states = target_states(view, unit, &found)?;
     if states.live == 0 {
@@ -95,18 +95,18 @@ pub fn progress(view: &View, unit: &UnitId, op: &str) -> Result<Progress, Refusa
 }
 
 /// T3: makes the package READY. Scope: [`crate::Scope::package`] and the request.
-pub fn ready(view: &View, unit: &UnitId, op: &str, epoch: u64) -> Result<Plan<()>, Refusal> {
+pub fn ready(view: &View, unit: &UnitId, op: &str, epoch: u64) -> Result<Plan<()>, Rejection> {
     let (_, found) = unit_of_op(view, unit, op)?;
     if found.state == UnitState::Ready {
         return Ok(Plan::already(()));
     }
     let (key, found) = creating(view, unit, op, epoch)?;
     if found.manifest.is_none() || found.uploading {
-        return Err(Refusal::wrong_state(format!("{unit} has no content yet")));
+        return Err(Rejection::wrong_state(format!("{unit} has no content yet")));
     }
     let states = target_states(view, unit, &found)?;
     if states.live == 0 || states.present.len() < required(found.policy, states.live) {
-        return Err(Refusal::not_yet(format!("{unit} is not yet on enough nodes")));
+        return Err(Rejection::not_yet(format!("{unit} is not yet on enough nodes")));
     }
     let mut record = found.value.clone();
     record.state = UnitState::Ready;
@@ -127,7 +127,7 @@ pub fn ready(view: &View, unit: &UnitId, op: &str, epoch: u64) -> Result<Plan<()
 
 /// T4: aborts a create operation, so that the nodes delete their copies. Scope: [`crate::Scope::package`] and the
 /// request.
-pub fn abort(view: &View, unit: &UnitId, op: &str, epoch: u64, reason: &str) -> Result<Plan<()>, Refusal> {
+pub fn abort(view: &View, unit: &UnitId, op: &str, epoch: u64, reason: &str) -> Result<Plan<()>, Rejection> {
     let key = UnitKey::new(unit);
     match view.get(&key)? {
         // The rollback has finished or is in progress.
@@ -146,7 +146,7 @@ pub(super) fn purge(
     found: &Stored<Unit>,
     steps: Steps,
     reason: &str,
-) -> Result<Plan<()>, Refusal> {
+) -> Result<Plan<()>, Rejection> {
     let mut record = found.value.clone();
     record.state = UnitState::Purging;
     record.aborted = true;
@@ -161,7 +161,7 @@ pub(super) fn settle_request(
     steps: Steps,
     found: &Unit,
     outcome: ReqOutcome,
-) -> Result<Steps, Refusal> {
+) -> Result<Steps, Rejection> {
     let Some(id) = &found.request else { return Ok(steps) };
     let key = ReqKey { request: id.clone() };
     // A reconciler does not load requests. The client then learns the outcome by finding the package gone.
@@ -176,17 +176,17 @@ pub(super) fn creating(
     unit: &UnitId,
     op: &str,
     epoch: u64,
-) -> Result<(UnitKey, Stored<Unit>), Refusal> {
+) -> Result<(UnitKey, Stored<Unit>), Rejection> {
     let (key, found) = unit_of_op(view, unit, op)?;
     if found.epoch != epoch {
-        return Err(Refusal::fenced(format!(
+        return Err(Rejection::fenced(format!(
             "{unit}: node {} took over as coordinator",
             found.coordinator.node
         )));
     }
     if found.state != UnitState::Creating {
         let reason = found.error.clone().unwrap_or_else(|| "it is being removed".into());
-        return Err(Refusal::fenced(format!("{unit} is no longer being created: {reason}")));
+        return Err(Rejection::fenced(format!("{unit} is no longer being created: {reason}")));
     }
     Ok((key, found))
 }
@@ -199,7 +199,7 @@ struct TargetStates {
 }
 
 /// Groups the live targets by the state of their copies. Records of an earlier incarnation are ignored.
-fn target_states(view: &View, unit: &UnitId, found: &Unit) -> Result<TargetStates, Refusal> {
+fn target_states(view: &View, unit: &UnitId, found: &Unit) -> Result<TargetStates, Rejection> {
     let mut states = TargetStates { live: 0, present: vec![], missing: vec![], failed: vec![] };
     let rows = view.under::<CopyKey>(&below(CopyKey::PREFIX, unit))?;
     for target in &found.targets {

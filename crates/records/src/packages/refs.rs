@@ -12,7 +12,7 @@ use crate::keys::{CopyKey, PinKey, UnitKey, UseKey, below};
 use crate::names::{JobId, TriggerId, UnitId};
 use crate::nodes;
 use crate::record::{CopyState, NodeRef, UnitState};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// The jobs, running uses and nodes that refer to one package.
@@ -83,9 +83,9 @@ impl Refs {
 }
 
 /// Returns the references to a package. Scope: [`crate::Scope::package`].
-pub fn refs(view: &View, unit: &UnitId) -> Result<Refs, Refusal> {
+pub fn refs(view: &View, unit: &UnitId) -> Result<Refs, Rejection> {
     let found = view.get(&UnitKey::new(unit))?;
-    let found = found.ok_or_else(|| Refusal::not_found(format!("there is no package {unit}")))?;
+    let found = found.ok_or_else(|| Rejection::not_found(format!("there is no package {unit}")))?;
     let pins = view.under::<PinKey>(&below(PinKey::PREFIX, unit))?;
     let runs: BTreeMap<String, TriggerId> =
         pins.iter().map(|(key, pin)| (key.job.to_string(), pin.trigger.clone())).collect();

@@ -16,11 +16,11 @@ use crate::names::UnitId;
 use crate::nodes;
 use crate::plan::Plan;
 use crate::record::{CopyState, Unit, UnitOrigin, UnitState};
-use crate::refusal::{Class, Refusal};
+use crate::refusal::{Class, Rejection};
 use crate::view::View;
 
 /// N1: records the digest of the files that this node found in its directory. Scope: [`crate::Scope::package`].
-pub fn inspected(view: &View, report: &CopyReport, digest: &str, bytes: u64) -> Result<Plan<()>, Refusal> {
+pub fn inspected(view: &View, report: &CopyReport, digest: &str, bytes: u64) -> Result<Plan<()>, Rejection> {
     registering(view, report)?;
     let update =
         CopyUpdate { bytes_done: bytes, digest: Some(digest), ..CopyUpdate::new(CopyState::Fetching) };
@@ -28,23 +28,23 @@ pub fn inspected(view: &View, report: &CopyReport, digest: &str, bytes: u64) -> 
 }
 
 /// N1: records that this node has adopted the files with this digest as its copy. Scope: [`crate::Scope::package`].
-pub fn adopted(view: &View, report: &CopyReport, digest: &str, bytes: u64) -> Result<Plan<()>, Refusal> {
+pub fn adopted(view: &View, report: &CopyReport, digest: &str, bytes: u64) -> Result<Plan<()>, Rejection> {
     let unit = registering(view, report)?;
     if unit.manifest.as_deref() != Some(digest) {
-        return Err(Refusal::wrong_state(format!("{} was not announced with this content", report.unit)));
+        return Err(Rejection::wrong_state(format!("{} was not announced with this content", report.unit)));
     }
     let update =
         CopyUpdate { bytes_done: bytes, digest: Some(digest), ..CopyUpdate::new(CopyState::Present) };
     write(view, report, update)
 }
 
-fn registering(view: &View, report: &CopyReport) -> Result<Unit, Refusal> {
+fn registering(view: &View, report: &CopyReport) -> Result<Unit, Rejection> {
     let (_, unit) = unit_of_op(view, &report.unit, &report.op)?;
     if unit.origin == UnitOrigin::Register && unit.state == UnitState::Creating {
         return Ok(unit.value);
     }
     let text = format!("package {} is not READY: it is not being registered", report.unit);
-    Err(Refusal::new(Class::UnitNotReady, text))
+    Err(Rejection::new(Class::UnitNotReady, text))
 }
 
 /// The reports of the live targets of a register operation.
@@ -60,11 +60,11 @@ pub struct Inspections {
 
 /// Collects the reports of the live targets. Records of an earlier incarnation are ignored.
 /// Scope: [`crate::Scope::package`].
-pub fn inspections(view: &View, unit: &UnitId, op: &str) -> Result<Inspections, Refusal> {
+pub fn inspections(view: &View, unit: &UnitId, op: &str) -> Result<Inspections, Rejection> {
     let (_, found) = unit_of_op(view, unit, op)?;
     if found.state != UnitState::Creating {
         let reason = found.error.clone().unwrap_or_else(|| "it is being removed".into());
-        return Err(Refusal::fenced(format!("{unit} is no longer being registered: {reason}")));
+        return Err(Rejection::fenced(format!("{unit} is no longer being registered: {reason}")));
     }
     let mut reports = Inspections::default();
     for target in &found.targets {

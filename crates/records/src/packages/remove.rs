@@ -11,7 +11,7 @@ use crate::names::UnitId;
 use crate::ownership::Actor;
 use crate::plan::{Plan, Steps};
 use crate::record::{ReqOutcome, Unit, UnitState};
-use crate::refusal::{Class, Refusal};
+use crate::refusal::{Class, Rejection};
 use crate::view::View;
 
 /// A request to remove a package.
@@ -62,15 +62,15 @@ pub struct Preview {
 
 /// T5: starts a safe removal. It is idempotent, and fails with 409 `IN_PROGRESS` while the package is CREATING.
 /// Scope: [`crate::Scope::package`].
-pub fn remove(view: &View, request: &Remove) -> Result<Plan<Removal>, Refusal> {
+pub fn remove(view: &View, request: &Remove) -> Result<Plan<Removal>, Rejection> {
     let (key, found) = find(view, request)?;
     let removal = |state| {
         let refs = Refs { status: state, ..refs(view, &request.unit)? };
-        Ok::<_, Refusal>(Removal { op: found.op.clone(), state, refs })
+        Ok::<_, Rejection>(Removal { op: found.op.clone(), state, refs })
     };
     match found.state {
         UnitState::Removing | UnitState::Purging => Ok(Plan::already(removal(found.state)?)),
-        UnitState::Creating => Err(Refusal::new(
+        UnitState::Creating => Err(Rejection::new(
             Class::InProgress,
             format!(
                 "{} is being created by node {}: wait, or force the removal",
@@ -89,13 +89,13 @@ pub fn remove(view: &View, request: &Remove) -> Result<Plan<Removal>, Refusal> {
 
 /// T6: makes the nodes delete their copies immediately, even if jobs run on them. A coordinator that is still creating
 /// the package is fenced. Scope: [`crate::Scope::package`] and the request.
-pub fn force_remove(view: &View, request: &Remove) -> Result<Plan<Removal>, Refusal> {
+pub fn force_remove(view: &View, request: &Remove) -> Result<Plan<Removal>, Rejection> {
     force_remove_as(view, request, &Actor::ANONYMOUS)
 }
 
 /// Like [`force_remove`], on behalf of a user. A restricted user must own the package, and no job may have pinned it:
 /// the removal would kill that job.
-pub fn force_remove_as(view: &View, request: &Remove, actor: &Actor) -> Result<Plan<Removal>, Refusal> {
+pub fn force_remove_as(view: &View, request: &Remove, actor: &Actor) -> Result<Plan<Removal>, Rejection> {
     let (key, found) = find(view, request)?;
     actor.check_force_remove(view, &request.unit)?;
     let pins = below(PinKey::PREFIX, &request.unit);
@@ -119,7 +119,7 @@ pub fn force_remove_as(view: &View, request: &Remove, actor: &Actor) -> Result<P
 
 /// Returns what [`remove`] or [`force_remove`] would do, or the error that it would return, without writing.
 /// Scope: [`crate::Scope::package`].
-pub fn preview(view: &View, request: &Remove, forced: bool) -> Result<Preview, Refusal> {
+pub fn preview(view: &View, request: &Remove, forced: bool) -> Result<Preview, Rejection> {
     let plan = if forced { force_remove(view, request)? } else { remove(view, request)? };
     let Removal { op, state, .. } = plan.answer(view.revision());
     let refs = refs(view, &request.unit)?;
@@ -138,11 +138,13 @@ pub fn preview(view: &View, request: &Remove, forced: bool) -> Result<Preview, R
     })
 }
 
-fn find(view: &View, request: &Remove) -> Result<(UnitKey, Stored<Unit>), Refusal> {
+fn find(view: &View, request: &Remove) -> Result<(UnitKey, Stored<Unit>), Rejection> {
     let key = UnitKey::new(&request.unit);
     match view.get(&key)? {
         Some(found) if request.op.as_ref().is_none_or(|op| *op == found.op) => Ok((key, found)),
-        Some(_) => Err(Refusal::not_found(format!("package {} was removed and created again", request.unit))),
-        None => Err(Refusal::not_found(format!("there is no package {}", request.unit))),
+        Some(_) => {
+            Err(Rejection::not_found(format!("package {} was removed and created again", request.unit)))
+        }
+        None => Err(Rejection::not_found(format!("there is no package {}", request.unit))),
     }
 }

@@ -9,7 +9,7 @@ use crate::names::UnitId;
 use crate::nodes;
 use crate::plan::{Plan, Steps};
 use crate::record::{CopyState, Policy, Unit, UnitState};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// Returns the additional nodes that should fetch the package, one for each missing copy. Every node computes the same
@@ -18,7 +18,7 @@ use crate::view::View;
 /// A copy record counts until it is deleted after its node's grace period, so a restart causes no replication. A node
 /// whose copy failed is skipped. A package without any copy is LOST, and has no source to fetch from.
 /// Scope: [`crate::Scope::package`].
-pub fn substitutes(view: &View, unit: &UnitId, found: &Unit) -> Result<Vec<String>, Refusal> {
+pub fn substitutes(view: &View, unit: &UnitId, found: &Unit) -> Result<Vec<String>, Rejection> {
     if found.state != UnitState::Ready {
         return Ok(Vec::new());
     }
@@ -37,7 +37,7 @@ pub fn substitutes(view: &View, unit: &UnitId, found: &Unit) -> Result<Vec<Strin
 
 /// Adds a target to a create operation in which one has failed. Returns false if the policy requires specific nodes, or
 /// if no other node is left. Scope: [`crate::Scope::package`].
-pub fn stand_in(view: &View, unit: &UnitId, op: &str, epoch: u64) -> Result<Plan<bool>, Refusal> {
+pub fn stand_in(view: &View, unit: &UnitId, op: &str, epoch: u64) -> Result<Plan<bool>, Rejection> {
     let (key, found) = creating(view, unit, op, epoch)?;
     if !matches!(found.policy, Policy::Copies(_)) {
         return Ok(Plan::already(false));
@@ -51,7 +51,7 @@ pub fn stand_in(view: &View, unit: &UnitId, op: &str, epoch: u64) -> Result<Plan
 }
 
 /// Returns the live server nodes in an order that depends on the operation id, so that packages spread out.
-pub(super) fn ranked_nodes(view: &View, op: &str) -> Result<Vec<String>, Refusal> {
+pub(super) fn ranked_nodes(view: &View, op: &str) -> Result<Vec<String>, Rejection> {
     let mut names: Vec<String> = nodes::live_servers(view)?.into_iter().map(|(of, _)| of.node).collect();
     names.sort_by_key(|node| rank(op, node));
     Ok(names)

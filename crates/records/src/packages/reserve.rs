@@ -16,7 +16,7 @@ use crate::plan::{Plan, Steps};
 use crate::record::{
     Capability, Manifest, NameHolder, NodeRef, Policy, Req, ReqOutcome, Unit, UnitOrigin, UnitState,
 };
-use crate::refusal::{Class, Refusal};
+use crate::refusal::{Class, Rejection};
 use crate::view::View;
 
 /// Selects the nodes that should hold a package.
@@ -81,18 +81,18 @@ pub enum Reserved {
 }
 
 /// Reserves name and version. Scope: [`crate::Scope::package`], the manifest, the request.
-pub fn reserve(view: &View, request: &Reserve) -> Result<Plan<Reserved>, Refusal> {
+pub fn reserve(view: &View, request: &Reserve) -> Result<Plan<Reserved>, Rejection> {
     reserve_as(view, request, false, &Actor::ANONYMOUS)
 }
 
 /// Like [`reserve`], for a package that records executable bits and empty directories ([`Unit::records_modes`]).
-pub fn reserve_with_modes(view: &View, request: &Reserve) -> Result<Plan<Reserved>, Refusal> {
+pub fn reserve_with_modes(view: &View, request: &Reserve) -> Result<Plan<Reserved>, Rejection> {
     reserve_as(view, request, true, &Actor::ANONYMOUS)
 }
 
 /// Checks that the actor may create `unit`. A new version requires owning the name, because it could become the `latest`
 /// that other users' jobs run. Offering an existing package again changes nothing. Scope: [`crate::Scope::package`].
-pub fn check_create(view: &View, unit: &UnitId, actor: &Actor) -> Result<(), Refusal> {
+pub fn check_create(view: &View, unit: &UnitId, actor: &Actor) -> Result<(), Rejection> {
     if is_content_named(unit) || view.created_at(&UnitKey::new(unit))?.is_some() {
         return Ok(());
     }
@@ -105,7 +105,7 @@ pub fn reserve_as(
     request: &Reserve,
     records_modes: bool,
     actor: &Actor,
-) -> Result<Plan<Reserved>, Refusal> {
+) -> Result<Plan<Reserved>, Rejection> {
     let key = UnitKey::new(&request.unit);
     let found = view.get(&key)?;
     if let Some(found) = &found
@@ -124,7 +124,7 @@ pub fn reserve_as(
         check_content(&request.unit, request.manifest.as_ref().map(|(_, manifest)| manifest))?;
     }
     if !nodes::is_alive(view, &request.coordinator)? {
-        return Err(Refusal::fenced(format!(
+        return Err(Rejection::fenced(format!(
             "node {}: its registration has expired or was replaced",
             request.coordinator.node
         )));
@@ -154,7 +154,7 @@ fn needs_modes(request: &Reserve) -> bool {
 }
 
 /// Those of the nodes `names` that are alive and can store executable bits and empty directories.
-fn supporting_modes(view: &View, mut names: Vec<String>) -> Result<Vec<String>, Refusal> {
+fn supporting_modes(view: &View, mut names: Vec<String>) -> Result<Vec<String>, Rejection> {
     let mut servers = nodes::live_servers(view)?;
     servers.retain(|(_, node)| node.capabilities().contains(Capability::FILE_MODES));
     names.retain(|name| servers.iter().any(|(server, _)| server.node == *name));
@@ -162,7 +162,7 @@ fn supporting_modes(view: &View, mut names: Vec<String>) -> Result<Vec<String>, 
 }
 
 /// Narrows the `live` nodes to those that can hold the package. A named target that cannot is an error.
-fn eligible(view: &View, request: &Reserve, live: Vec<String>) -> Result<Vec<String>, Refusal> {
+fn eligible(view: &View, request: &Reserve, live: Vec<String>) -> Result<Vec<String>, Rejection> {
     if !needs_modes(request) {
         return Ok(live);
     }
@@ -172,7 +172,7 @@ fn eligible(view: &View, request: &Reserve, live: Vec<String>) -> Result<Vec<Str
         Targets::Live | Targets::Some(_) => capable.is_empty(),
     };
     match live.iter().find(|node| !capable.contains(node) && is_required(node)) {
-        Some(node) => Err(Refusal::wrong_state(format!(
+        Some(node) => Err(Rejection::wrong_state(format!(
             "{} has executable files or empty directories, which node {node} does not support: upgrade it",
             request.unit
         ))),
@@ -205,38 +205,38 @@ fn new_unit(request: &Reserve, targets: Vec<String>) -> Unit {
 
 /// Returns the outcome of an earlier attempt of the same request, if there was one.
 #[allow(clippy::type_complexity)]
-fn earlier_outcome(view: &View, request: &Reserve) -> Result<Option<Result<Reserved, Refusal>>, Refusal> {
+fn earlier_outcome(view: &View, request: &Reserve) -> Result<Option<Result<Reserved, Rejection>>, Rejection> {
     let Some((id, _)) = &request.request else { return Ok(None) };
     let Some(req) = view.get(&ReqKey { request: id.clone() })? else { return Ok(None) };
     if req.unit != request.unit {
         let text = format!("request id {id} was already used for {}: use another request id", req.unit);
-        return Ok(Some(Err(Refusal::new(Class::Different, text))));
+        return Ok(Some(Err(Rejection::new(Class::Different, text))));
     }
     Ok(Some(match &req.outcome {
         ReqOutcome::Running => Ok(Reserved::Joined { op: req.op.clone() }),
         ReqOutcome::Ok => {
             Ok(Reserved::Ready { op: req.op.clone(), digest: request.manifest.as_ref().map(|m| m.0.clone()) })
         }
-        ReqOutcome::Failed(reason) => Err(Refusal::wrong_state(reason.clone())),
+        ReqOutcome::Failed(reason) => Err(Rejection::wrong_state(reason.clone())),
     }))
 }
 
 /// Returns the result for a name and version that already exist, which depends on that package's state.
-fn occupied(view: &View, request: &Reserve, found: &Stored<Unit>) -> Result<Reserved, Refusal> {
+fn occupied(view: &View, request: &Reserve, found: &Stored<Unit>) -> Result<Reserved, Rejection> {
     let unit = &request.unit;
     match found.state {
         UnitState::Ready => match (&request.manifest, &found.manifest) {
-            (Some((ours, _)), Some(theirs)) if ours != theirs => Err(Refusal::new(
+            (Some((ours, _)), Some(theirs)) if ours != theirs => Err(Rejection::new(
                 Class::Exists,
                 format!("{unit} already exists with other content: remove it first or use another version"),
             )),
             _ => Ok(Reserved::Ready { op: found.op.clone(), digest: found.manifest.clone() }),
         },
-        UnitState::Creating if nodes::is_alive(view, &found.coordinator)? => Err(Refusal::new(
+        UnitState::Creating if nodes::is_alive(view, &found.coordinator)? => Err(Rejection::new(
             Class::InProgress,
             format!("{unit} already exists: it is being created by node {}", found.coordinator.node),
         )),
-        UnitState::Creating => Err(Refusal::new(
+        UnitState::Creating => Err(Rejection::new(
             Class::InProgress,
             format!(
                 "{unit} is being created by node {}, which was lost: the operation will be rolled back shortly",
@@ -245,21 +245,21 @@ fn occupied(view: &View, request: &Reserve, found: &Stored<Unit>) -> Result<Rese
         )
         .for_now()),
         UnitState::Removing => {
-            Err(Refusal::new(Class::Removing, format!("{unit} is being removed and still in use: try again later")))
+            Err(Rejection::new(Class::Removing, format!("{unit} is being removed and still in use: try again later")))
         }
         UnitState::Purging => {
-            Err(Refusal::new(Class::Removing, format!("{unit} is being deleted on its nodes: try again later"))
+            Err(Rejection::new(Class::Removing, format!("{unit} is being deleted on its nodes: try again later"))
                 .for_now())
         }
     }
 }
 
 /// Reserves the lower-case name. If another version has already done so, requires that its record is unchanged.
-fn take_name(view: &View, steps: Steps, unit: &UnitId, actor: &Actor) -> Result<Steps, Refusal> {
+fn take_name(view: &View, steps: Steps, unit: &UnitId, actor: &Actor) -> Result<Steps, Rejection> {
     let key = NameKey::of(&unit.name);
     match view.get(&key)? {
         Some(held) if held.name == unit.name => Ok(steps.unchanged(&key, &held)),
-        Some(held) => Err(Refusal::new(
+        Some(held) => Err(Rejection::new(
             Class::NameCase,
             format!("package {} exists: {} differs from it only in letter case", held.name, unit.name),
         )),
@@ -270,7 +270,7 @@ fn take_name(view: &View, steps: Steps, unit: &UnitId, actor: &Actor) -> Result<
     }
 }
 
-fn remember_request(view: &View, steps: Steps, request: &Reserve) -> Result<Steps, Refusal> {
+fn remember_request(view: &View, steps: Steps, request: &Reserve) -> Result<Steps, Rejection> {
     let Some((id, lease)) = &request.request else { return Ok(steps) };
     let key = ReqKey { request: id.clone() };
     debug_assert!(view.get(&key)?.is_none(), "a known request id is handled before the reservation");
@@ -285,7 +285,7 @@ fn remember_request(view: &View, steps: Steps, request: &Reserve) -> Result<Step
     Ok(steps.absent(&key).put_leased(&key, &record, *lease))
 }
 
-fn choose_targets(view: &View, request: &Reserve) -> Result<Vec<String>, Refusal> {
+fn choose_targets(view: &View, request: &Reserve) -> Result<Vec<String>, Rejection> {
     let live = ranked_nodes(view, &request.op)?;
     if live.is_empty() {
         return Err(no_server_node());
@@ -295,10 +295,10 @@ fn choose_targets(view: &View, request: &Reserve) -> Result<Vec<String>, Refusal
         Targets::Live => Ok(sorted(live)),
         Targets::Named(names) => {
             if names.is_empty() {
-                return Err(Refusal::bad_request("the list of target nodes is empty"));
+                return Err(Rejection::bad_request("the list of target nodes is empty"));
             }
             if let Some(missing) = names.iter().find(|name| !live.contains(name)) {
-                return Err(Refusal::bad_request(format!("{missing} is not a live server node")));
+                return Err(Rejection::bad_request(format!("{missing} is not a live server node")));
             }
             let mut names = sorted(names.clone());
             names.dedup();
@@ -318,8 +318,8 @@ fn sorted(mut names: Vec<String>) -> Vec<String> {
 }
 
 /// Returns the error for a cluster without a live server node.
-fn no_server_node() -> Refusal {
-    Refusal::new(
+fn no_server_node() -> Rejection {
+    Rejection::new(
         Class::NoServerNode,
         "no server node is alive: start a JobMaster process, or set jobmanager.jobmaster.single.enable=false",
     )

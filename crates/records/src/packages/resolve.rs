@@ -6,12 +6,12 @@ use crate::keys::{UnitKey, versions};
 use crate::names::{LATEST, UnitId, check_name};
 use crate::plan::Steps;
 use crate::record::{PackageRef, UnitState};
-use crate::refusal::{Class, Refusal};
+use crate::refusal::{Class, Rejection};
 use crate::view::View;
 
 /// Returns the READY package that `text` names. Without a version, or with `latest`, it is the newest SemVer release
 /// that is READY. Scope: the versions of the name.
-pub fn resolve(view: &View, text: &str) -> Result<PackageRef, Refusal> {
+pub fn resolve(view: &View, text: &str) -> Result<PackageRef, Rejection> {
     let (name, version) = text.split_once(':').unwrap_or((text, LATEST));
     check_name(name)?;
     if version != LATEST {
@@ -26,30 +26,30 @@ pub fn resolve(view: &View, text: &str) -> Result<PackageRef, Refusal> {
     }
     let newest = releases.into_iter().max_by(|a, b| a.0.cmp(&b.0));
     newest.map(|(_, package)| package).ok_or_else(|| {
-        Refusal::not_found(format!("package {name} has no release that is READY: specify a version"))
+        Rejection::not_found(format!("package {name} has no release that is READY: specify a version"))
     })
 }
 
 /// Returns a reference to the package, or fails unless it is READY. Scope: the package's key.
-pub fn ready_package(view: &View, unit: &UnitId) -> Result<PackageRef, Refusal> {
+pub fn ready_package(view: &View, unit: &UnitId) -> Result<PackageRef, Rejection> {
     match view.get(&UnitKey::new(unit))? {
         Some(found) if found.state == UnitState::Ready => {
             Ok(PackageRef { unit: unit.clone(), op: found.op.clone() })
         }
         Some(found) => {
             let state = found.state.as_str();
-            Err(Refusal::new(Class::UnitNotReady, format!("package {unit} is not READY: it is {state}")))
+            Err(Rejection::new(Class::UnitNotReady, format!("package {unit} is not READY: it is {state}")))
         }
-        None => Err(Refusal::not_found(format!("there is no package {unit}"))),
+        None => Err(Rejection::not_found(format!("there is no package {unit}"))),
     }
 }
 
 /// Checks that the package is READY with the expected operation id, and adds the precondition that it is unchanged.
-pub(crate) fn guard_ready(view: &View, steps: Steps, package: &PackageRef) -> Result<Steps, Refusal> {
+pub(crate) fn guard_ready(view: &View, steps: Steps, package: &PackageRef) -> Result<Steps, Rejection> {
     let key = UnitKey::new(&package.unit);
     let ready = ready_package(view, &package.unit)?;
     if ready.op != package.op {
-        return Err(Refusal::new(
+        return Err(Rejection::new(
             Class::UnitNotReady,
             format!("package {} was replaced while the run was admitted: try again", package.unit),
         ));

@@ -7,12 +7,12 @@ use crate::keys::{CopyKey, UnitKey};
 use crate::names::{UnitId, check_node};
 use crate::nodes;
 use crate::record::{CopyState, NodeRef, Policy, Unit, UnitState};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// The nodes on which the caller waits for a package.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Wanted {
+pub enum NodeSelector {
     /// Every live target.
     All,
     /// More than half of the live targets.
@@ -21,10 +21,10 @@ pub enum Wanted {
     Named(Vec<String>),
 }
 
-impl FromStr for Wanted {
-    type Err = Refusal;
+impl FromStr for NodeSelector {
+    type Err = Rejection;
 
-    fn from_str(text: &str) -> Result<Self, Refusal> {
+    fn from_str(text: &str) -> Result<Self, Rejection> {
         match text {
             "all" => Ok(Self::All),
             "majority" => Ok(Self::Majority),
@@ -39,7 +39,7 @@ impl FromStr for Wanted {
 
 /// A package's availability on the wanted nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Standing {
+pub enum Availability {
     /// There is no such package.
     Absent,
     /// The package is READY, and PRESENT on enough of the wanted nodes.
@@ -68,22 +68,22 @@ pub enum Standing {
 }
 
 /// Returns a package's availability on the wanted nodes. Scope: [`crate::Scope::package`].
-pub fn standing(view: &View, unit: &UnitId, wanted: &Wanted) -> Result<Standing, Refusal> {
-    let Some(found) = view.get(&UnitKey::new(unit))? else { return Ok(Standing::Absent) };
+pub fn standing(view: &View, unit: &UnitId, wanted: &NodeSelector) -> Result<Availability, Rejection> {
+    let Some(found) = view.get(&UnitKey::new(unit))? else { return Ok(Availability::Absent) };
     let reason = || found.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
     match found.state {
         UnitState::Purging if found.aborted => {
-            return Ok(Standing::Over { why: format!("creating {unit} failed{}", reason()) });
+            return Ok(Availability::Over { why: format!("creating {unit} failed{}", reason()) });
         }
         UnitState::Removing | UnitState::Purging => {
-            return Ok(Standing::Over { why: format!("{unit} is being removed{}", reason()) });
+            return Ok(Availability::Over { why: format!("{unit} is being removed{}", reason()) });
         }
         UnitState::Creating | UnitState::Ready => {}
     }
     let (nodes, needed) = match wanted {
-        Wanted::All => targets(view, &found, Policy::All)?,
-        Wanted::Majority => targets(view, &found, Policy::Majority)?,
-        Wanted::Named(names) => (names.clone(), names.len()),
+        NodeSelector::All => targets(view, &found, Policy::All)?,
+        NodeSelector::Majority => targets(view, &found, Policy::Majority)?,
+        NodeSelector::Named(names) => (names.clone(), names.len()),
     };
     let (mut on, mut missing) = (Vec::new(), Vec::new());
     for node in nodes {
@@ -93,15 +93,15 @@ pub fn standing(view: &View, unit: &UnitId, wanted: &Wanted) -> Result<Standing,
         }
     }
     if found.state == UnitState::Ready && on.len() >= needed {
-        return Ok(Standing::Usable { on });
+        return Ok(Availability::Usable { on });
     }
-    Ok(Standing::Waiting { op: found.op.clone(), state: found.state, present: on.len(), needed, missing })
+    Ok(Availability::Waiting { op: found.op.clone(), state: found.state, present: on.len(), needed, missing })
 }
 
 /// Returns the wanted names that are neither a live server node, nor a target, nor the node of a copy record.
 /// Scope: [`crate::Scope::package`].
-pub fn unknown_nodes(view: &View, unit: &UnitId, wanted: &Wanted) -> Result<Vec<String>, Refusal> {
-    let Wanted::Named(names) = wanted else { return Ok(Vec::new()) };
+pub fn unknown_nodes(view: &View, unit: &UnitId, wanted: &NodeSelector) -> Result<Vec<String>, Rejection> {
+    let NodeSelector::Named(names) = wanted else { return Ok(Vec::new()) };
     let found = view.get(&UnitKey::new(unit))?;
     let mut unknown = Vec::new();
     for name in names {
@@ -115,7 +115,7 @@ pub fn unknown_nodes(view: &View, unit: &UnitId, wanted: &Wanted) -> Result<Vec<
 }
 
 /// Returns the live targets and how many must have the package. That is at least one, so an empty set never succeeds.
-fn targets(view: &View, found: &Unit, policy: Policy) -> Result<(Vec<String>, usize), Refusal> {
+fn targets(view: &View, found: &Unit, policy: Policy) -> Result<(Vec<String>, usize), Rejection> {
     let mut live = Vec::new();
     for target in &found.targets {
         if nodes::current(view, target)?.is_some() {
@@ -127,7 +127,7 @@ fn targets(view: &View, found: &Unit, policy: Policy) -> Result<(Vec<String>, us
 }
 
 /// Returns `None` if the node has the package, and otherwise its status as a message for users.
-fn status_on(view: &View, unit: &UnitId, found: &Unit, node: &String) -> Result<Option<String>, Refusal> {
+fn status_on(view: &View, unit: &UnitId, found: &Unit, node: &String) -> Result<Option<String>, Rejection> {
     let row = view.get(&CopyKey::new(unit, node))?.filter(|row| row.op == found.op);
     let Some(row) = row else {
         let lives = nodes::current(view, node)?.is_some();

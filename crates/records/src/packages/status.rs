@@ -12,7 +12,7 @@ use crate::keys::{CopyKey, PinKey, UnitKey, UseKey, below, versions};
 use crate::names::UnitId;
 use crate::nodes;
 use crate::record::{Copy, CopyState, NodeRef, Unit, UnitState};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// One package in the cluster, as `/icp` shows it.
@@ -63,19 +63,19 @@ pub struct CopyStatus {
 }
 
 /// Returns the status of one package. Scope: [`crate::Scope::package`].
-pub fn package_status(view: &View, unit: &UnitId) -> Result<PackageStatus, Refusal> {
+pub fn package_status(view: &View, unit: &UnitId) -> Result<PackageStatus, Rejection> {
     let found = view.get(&UnitKey::new(unit))?;
-    let found = found.ok_or_else(|| Refusal::not_found(format!("there is no package {unit}")))?;
+    let found = found.ok_or_else(|| Rejection::not_found(format!("there is no package {unit}")))?;
     join(view, unit, &found)
 }
 
 /// Returns the status of every package, sorted by name and version. Scope: [`crate::Scope::packages`].
-pub fn packages(view: &View) -> Result<Vec<PackageStatus>, Refusal> {
+pub fn packages(view: &View) -> Result<Vec<PackageStatus>, Rejection> {
     view.all::<UnitKey>()?.iter().map(|(key, found)| join(view, &key.unit, found)).collect()
 }
 
 /// Returns the status of every version of a name. Scope: [`crate::Scope::packages`].
-pub fn versions_status(view: &View, name: &str) -> Result<Vec<PackageStatus>, Refusal> {
+pub fn versions_status(view: &View, name: &str) -> Result<Vec<PackageStatus>, Rejection> {
     crate::names::check_name(name)?;
     let found: Vec<PackageStatus> = view
         .under::<UnitKey>(&versions(name))?
@@ -83,12 +83,12 @@ pub fn versions_status(view: &View, name: &str) -> Result<Vec<PackageStatus>, Re
         .map(|(key, found)| join(view, &key.unit, found))
         .collect::<Result<_, _>>()?;
     if found.is_empty() {
-        return Err(Refusal::not_found(format!("there is no package {name}")));
+        return Err(Rejection::not_found(format!("there is no package {name}")));
     }
     Ok(found)
 }
 
-fn join(view: &View, unit: &UnitId, found: &Stored<Unit>) -> Result<PackageStatus, Refusal> {
+fn join(view: &View, unit: &UnitId, found: &Stored<Unit>) -> Result<PackageStatus, Rejection> {
     let rows: BTreeMap<String, Stored<Copy>> = view
         .under::<CopyKey>(&below(CopyKey::PREFIX, unit))?
         .into_iter()
@@ -127,7 +127,7 @@ pub(super) fn copy_status(
     unit: &UnitId,
     node: &str,
     row: Option<&Stored<Copy>>,
-) -> Result<CopyStatus, Refusal> {
+) -> Result<CopyStatus, Rejection> {
     let uses = view.under::<UseKey>(&crate::keys::uses_on(unit, node))?;
     let holders: Vec<String> = uses.into_iter().map(|(key, _)| key.holder).collect();
     let alive = match row {

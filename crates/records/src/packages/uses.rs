@@ -11,7 +11,7 @@ use crate::names::{JobId, UnitId};
 use crate::nodes;
 use crate::plan::{Plan, Steps};
 use crate::record::{CopyState, NodeRef, UnitState, Use};
-use crate::refusal::{Class, Refusal};
+use crate::refusal::{Class, Rejection};
 use crate::view::View;
 
 /// A request to begin a use of a node's copy.
@@ -39,9 +39,9 @@ pub struct BeginUse {
 }
 
 /// Begins a use. Scope: [`crate::Scope::package`] and the job's owner ([`crate::Scope::and_key`]).
-pub fn begin_use(view: &View, request: &BeginUse) -> Result<Plan<()>, Refusal> {
+pub fn begin_use(view: &View, request: &BeginUse) -> Result<Plan<()>, Rejection> {
     if !nodes::is_alive(view, &request.me)? {
-        return Err(Refusal::fenced(format!(
+        return Err(Rejection::fenced(format!(
             "node {}: its registration has expired or was replaced",
             request.me.node
         )));
@@ -50,10 +50,13 @@ pub fn begin_use(view: &View, request: &BeginUse) -> Result<Plan<()>, Refusal> {
     if let Some((key, epoch)) = &owner
         && view.get(key)?.is_none_or(|owner| owner.create_revision != *epoch)
     {
-        return Err(Refusal::fenced(format!("job {}: epoch {epoch} is no longer current", key.job)));
+        return Err(Rejection::fenced(format!("job {}: epoch {epoch} is no longer current", key.job)));
     }
     let reject = |reason: &str| {
-        Err(Refusal::new(Class::UnitNotReady, format!("package {} is not READY: it {reason}", request.unit)))
+        Err(Rejection::new(
+            Class::UnitNotReady,
+            format!("package {} is not READY: it {reason}", request.unit),
+        ))
     };
     let Ok((unit_key, unit)) = unit_of_op(view, &request.unit, &request.op) else {
         return reject("no longer exists");
@@ -79,7 +82,7 @@ pub fn begin_use(view: &View, request: &BeginUse) -> Result<Plan<()>, Refusal> {
         // The package is usable, but this copy is being fetched or was just found damaged. That must not fail the job,
         // which can start elsewhere, or here later.
         _ => {
-            return Err(Refusal::not_yet(format!(
+            return Err(Rejection::not_yet(format!(
                 "package {} is not currently available on node {}",
                 request.unit, request.me.node
             )));
@@ -115,7 +118,7 @@ pub fn begin_use(view: &View, request: &BeginUse) -> Result<Plan<()>, Refusal> {
 
 /// Ends a use by this incarnation of the node, once its processes are gone. This is for holders other than jobs, whose
 /// uses end with [`crate::jobs::ended`] or [`crate::jobs::release`]. Scope: [`crate::Scope::package`].
-pub fn end_use(view: &View, unit: &UnitId, me: &NodeRef, holder: &str) -> Result<Plan<()>, Refusal> {
+pub fn end_use(view: &View, unit: &UnitId, me: &NodeRef, holder: &str) -> Result<Plan<()>, Rejection> {
     let key = UseKey::new(unit, &me.node, &holder.to_owned());
     match view.get(&key)? {
         Some(found) if found.incarnation == me.incarnation => {

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use meta_client::{Extra, Record};
 use serde::{Deserialize, Serialize};
 
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 
 /// What a user of the REST API may do. Each role includes the ones before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -39,12 +39,12 @@ impl fmt::Display for UserRole {
 }
 
 impl FromStr for UserRole {
-    type Err = Refusal;
+    type Err = Rejection;
 
-    fn from_str(text: &str) -> Result<Self, Refusal> {
+    fn from_str(text: &str) -> Result<Self, Rejection> {
         let mut roles = [Self::Viewer, Self::Submitter, Self::Admin].into_iter();
         let found = roles.find(|role| role.as_str().eq_ignore_ascii_case(text.trim()));
-        found.ok_or_else(|| Refusal::bad_request("expected viewer, submitter or admin"))
+        found.ok_or_else(|| Rejection::bad_request("expected viewer, submitter or admin"))
     }
 }
 

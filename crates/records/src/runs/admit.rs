@@ -19,7 +19,7 @@ use crate::record::{
     Capabilities, Job, JobSpec, JobState, NodeRef, PackageRef, Phase, Pin, Run, RunOwner, StatedRequest,
     TokenEnd,
 };
-use crate::refusal::{Class, Refusal};
+use crate::refusal::{Class, Rejection};
 use crate::time::rfc3339;
 use crate::view::View;
 
@@ -65,7 +65,11 @@ pub type Earlier = Admitted;
 /// Looks up an earlier request with this trigger id, and returns `None` if the run can be admitted. Fails with
 /// [`Class::Different`], naming the fields, if the requests differ, and with [`Class::Deleted`] while a tombstone
 /// exists. Scope: [`crate::Scope::run`].
-pub fn lookup(view: &View, trigger: &TriggerId, stated: &StatedRequest) -> Result<Option<Earlier>, Refusal> {
+pub fn lookup(
+    view: &View,
+    trigger: &TriggerId,
+    stated: &StatedRequest,
+) -> Result<Option<Earlier>, Rejection> {
     if let Some(run) = view.get(&RunKey::new(trigger))? {
         let first = First { stated: &run.stated, at_ms: run.accepted_at_ms, by: &run.accepted_by };
         same_request(trigger, &first, stated)?;
@@ -73,7 +77,7 @@ pub fn lookup(view: &View, trigger: &TriggerId, stated: &StatedRequest) -> Resul
     }
     let Some(token) = view.get(&RunTokenKey::new(trigger))? else { return Ok(None) };
     if token.end == TokenEnd::Deleted {
-        return Err(Refusal::new(
+        return Err(Rejection::new(
             Class::Deleted,
             format!(
                 "run {trigger} was deleted at {}: a new run needs another triggerId",
@@ -103,12 +107,12 @@ impl First<'_> {
     }
 }
 
-fn same_request(trigger: &TriggerId, first: &First<'_>, second: &StatedRequest) -> Result<(), Refusal> {
+fn same_request(trigger: &TriggerId, first: &First<'_>, second: &StatedRequest) -> Result<(), Rejection> {
     let differing = differing_fields(first.stated, second);
     if differing.is_empty() {
         return Ok(());
     }
-    Err(Refusal::new(
+    Err(Rejection::new(
         Class::Different,
         format!(
             "triggerId {trigger} was used for a different request{}; these fields differ: {}",
@@ -119,7 +123,7 @@ fn same_request(trigger: &TriggerId, first: &First<'_>, second: &StatedRequest) 
 }
 
 /// Admits the run. Scope: [`crate::Scope::run`], the job, the nodes and the key of every package of the spec.
-pub fn admit(view: &View, request: &Admit) -> Result<Plan<Admitted>, Refusal> {
+pub fn admit(view: &View, request: &Admit) -> Result<Plan<Admitted>, Rejection> {
     admit_requiring(view, request, &Capabilities::default())
 }
 
@@ -128,7 +132,7 @@ pub fn admit_requiring(
     view: &View,
     request: &Admit,
     required: &Capabilities,
-) -> Result<Plan<Admitted>, Refusal> {
+) -> Result<Plan<Admitted>, Rejection> {
     admit_as(view, request, required, &Actor::ANONYMOUS)
 }
 
@@ -139,20 +143,20 @@ pub fn admit_as(
     request: &Admit,
     required: &Capabilities,
     actor: &Actor,
-) -> Result<Plan<Admitted>, Refusal> {
+) -> Result<Plan<Admitted>, Rejection> {
     actor.check_run(view, &request.trigger)?;
     if let Some(earlier) = lookup(view, &request.trigger, &request.stated)? {
         return Ok(Plan::already(earlier));
     }
     let job_key = JobKey::new(&request.job);
     if let Some(job) = view.get(&job_key)? {
-        return Err(Refusal::new(
+        return Err(Rejection::new(
             Class::JobIdInUse,
             format!("job id {} is in use by run {}", request.job, job.trigger),
         ));
     }
     if !nodes::is_alive(view, &request.dispatcher)? {
-        return Err(Refusal::fenced(format!(
+        return Err(Rejection::fenced(format!(
             "node {}: its registration has expired or was replaced",
             request.dispatcher.node
         )));
@@ -183,13 +187,13 @@ pub fn admit_as(
 }
 
 /// Requires that every package is READY, and pins it for the job.
-fn pin_packages(view: &View, mut steps: Steps, request: &Admit) -> Result<Steps, Refusal> {
+fn pin_packages(view: &View, mut steps: Steps, request: &Admit) -> Result<Steps, Rejection> {
     let packages: BTreeMap<_, _> = std::iter::once(&request.spec.program)
         .chain(&request.spec.class_path)
         .map(|package| (package.unit.clone(), package))
         .collect();
     if packages.len() > MAX_PACKAGES {
-        return Err(Refusal::bad_request(format!("a job can have at most {MAX_PACKAGES} packages")));
+        return Err(Rejection::bad_request(format!("a job can have at most {MAX_PACKAGES} packages")));
     }
     for package in packages.into_values() {
         let pin = Pin { op: package.op.clone(), trigger: request.trigger.clone(), extra: Default::default() };
@@ -198,7 +202,7 @@ fn pin_packages(view: &View, mut steps: Steps, request: &Admit) -> Result<Steps,
     Ok(steps)
 }
 
-fn package_requirements(view: &View, job: &Job) -> Result<Capabilities, Refusal> {
+fn package_requirements(view: &View, job: &Job) -> Result<Capabilities, Rejection> {
     let mut required = Capabilities::default();
     for package in job.packages() {
         if let Some(unit) = view.get(&UnitKey::new(&package.unit))? {

@@ -8,11 +8,11 @@ use crate::keys::{NodeKey, RunKey, RunOwnerKey};
 use crate::names::TriggerId;
 use crate::plan::{Plan, Steps};
 use crate::record::{NodeRef, Phase, Run, RunOwner};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// Returns the runs in progress that have no owner. Scope: all runs and run owners.
-pub fn orphans(view: &View) -> Result<Vec<TriggerId>, Refusal> {
+pub fn orphans(view: &View) -> Result<Vec<TriggerId>, Rejection> {
     let mut found = Vec::new();
     for (key, run) in view.all::<RunKey>()? {
         if run.phase != Phase::Completed && view.get(&RunOwnerKey::new(&key.trigger))?.is_none() {
@@ -23,7 +23,7 @@ pub fn orphans(view: &View) -> Result<Vec<TriggerId>, Refusal> {
 }
 
 /// Returns the runs that `me` owns, each with its epoch. Scope: all runs and run owners.
-pub fn mine(view: &View, me: &NodeRef) -> Result<Vec<(TriggerId, Stored<Run>, Revision)>, Refusal> {
+pub fn mine(view: &View, me: &NodeRef) -> Result<Vec<(TriggerId, Stored<Run>, Revision)>, Rejection> {
     let mut found = Vec::new();
     for (key, run) in view.all::<RunKey>()? {
         let owner = view.get(&RunOwnerKey::new(&key.trigger))?;
@@ -40,17 +40,18 @@ pub fn adopt(
     trigger: &TriggerId,
     me: &NodeRef,
     lease: LeaseId,
-) -> Result<Plan<Revision>, Refusal> {
+) -> Result<Plan<Revision>, Rejection> {
     let (run_key, owner_key) = (RunKey::new(trigger), RunOwnerKey::new(trigger));
-    let run = view.get(&run_key)?.ok_or_else(|| Refusal::not_found(format!("there is no run {trigger}")))?;
+    let run =
+        view.get(&run_key)?.ok_or_else(|| Rejection::not_found(format!("there is no run {trigger}")))?;
     if run.phase == Phase::Completed {
-        return Err(Refusal::wrong_state(format!("run {trigger} is completed")));
+        return Err(Rejection::wrong_state(format!("run {trigger} is completed")));
     }
     match view.get(&owner_key)? {
         Some(owner) if owner.node == me.node && owner.incarnation == me.incarnation => {
             Ok(Plan::already(owner.create_revision))
         }
-        Some(owner) => Err(Refusal::fenced(format!("run {trigger} is owned by dispatcher {}", owner.node))),
+        Some(owner) => Err(Rejection::fenced(format!("run {trigger} is owned by dispatcher {}", owner.node))),
         None => {
             let record =
                 RunOwner { node: me.node.clone(), incarnation: me.incarnation, extra: Default::default() };

@@ -8,7 +8,7 @@ use crate::names::TriggerId;
 use crate::ownership::inherit;
 use crate::plan::{Plan, Steps};
 use crate::record::{Exit, FailureCause, Job, JobState, Phase, Run, RunResult, RunToken, TokenEnd};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// A request by a run's owner to update the run.
@@ -37,20 +37,20 @@ pub enum Advanced {
 
 /// True if [`advance()`] would complete the run. Only then does it need retention leases. Scope: [`crate::Scope::run`]
 /// and its job.
-pub fn would_complete(view: &View, run: &Run) -> Result<bool, Refusal> {
+pub fn would_complete(view: &View, run: &Run) -> Result<bool, Rejection> {
     Ok(result(view.get(&JobKey::new(&run.job))?.as_ref(), run).is_some())
 }
 
 /// Updates the run's phase from its job, or completes the run. Scope: [`crate::Scope::run`] and its job.
-pub fn advance(view: &View, request: &Advance) -> Result<Plan<Advanced>, Refusal> {
+pub fn advance(view: &View, request: &Advance) -> Result<Plan<Advanced>, Rejection> {
     let (run_key, owner_key) = (RunKey::new(&request.trigger), RunOwnerKey::new(&request.trigger));
     let run = view.get(&run_key)?;
-    let run = run.ok_or_else(|| Refusal::fenced(format!("run {} no longer exists", request.trigger)))?;
+    let run = run.ok_or_else(|| Rejection::fenced(format!("run {} no longer exists", request.trigger)))?;
     if let (Phase::Completed, Some(result)) = (run.phase, &run.result) {
         return Ok(Plan::already(Advanced::Completed(result.clone())));
     }
     if view.get(&owner_key)?.is_none_or(|owner| owner.create_revision != request.epoch) {
-        return Err(Refusal::fenced(format!(
+        return Err(Rejection::fenced(format!(
             "run {}: epoch {} is no longer current",
             request.trigger, request.epoch
         )));
@@ -60,7 +60,7 @@ pub fn advance(view: &View, request: &Advance) -> Result<Plan<Advanced>, Refusal
     if let Some(result) = result(job.as_ref(), &run) {
         return complete(view, request, steps, &run, job.as_ref(), result);
     }
-    let Some(job) = job else { return Err(Refusal::not_yet("the run's job is not in the loaded view")) };
+    let Some(job) = job else { return Err(Rejection::not_yet("the run's job is not in the loaded view")) };
     let mut record = run.value.clone();
     record.phase = run.phase.max(phase(view, &run, &job)?);
     record.attempts = job.attempt;
@@ -79,7 +79,7 @@ pub fn shown_phase(run: &Run, job: Option<&Job>) -> Phase {
     if submitted { run.phase.max(Phase::Submitted) } else { run.phase }
 }
 
-fn phase(view: &View, run: &Run, job: &Job) -> Result<Phase, Refusal> {
+fn phase(view: &View, run: &Run, job: &Job) -> Result<Phase, Rejection> {
     let epoch = view.created_at(&JobOwnerKey::new(&run.job))?;
     let launching =
         epoch.is_some_and(|epoch| job.attempts.last().is_some_and(|attempt| attempt.epoch == epoch));
@@ -135,7 +135,7 @@ fn complete(
     run: &Stored<Run>,
     job: Option<&Stored<Job>>,
     result: RunResult,
-) -> Result<Plan<Advanced>, Refusal> {
+) -> Result<Plan<Advanced>, Rejection> {
     let token_key = RunTokenKey::new(&request.trigger);
     let token = view.get(&token_key)?;
     let job_key = JobKey::new(&run.job);

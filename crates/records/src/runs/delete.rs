@@ -5,13 +5,13 @@
 use meta_client::Stored;
 use meta_types::LeaseId;
 
-use crate::jobs::{Cancel, CancelAnswer, cancel_live};
+use crate::jobs::{Cancel, CancelResponse, cancel_live};
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, RunKey, RunOwnerKey, RunTokenKey};
 use crate::names::{JobId, TriggerId};
 use crate::ownership::inherit;
 use crate::plan::{Plan, Steps};
 use crate::record::{Phase, Run, RunToken, TokenEnd};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// A request to delete a run.
@@ -38,7 +38,7 @@ pub struct Deleted {
 
 /// Deletes a run. It is idempotent while the tombstone exists. After that, and for an unknown run, it fails with 404.
 /// Scope: [`crate::Scope::run`] and the run's job (load the run first).
-pub fn delete(view: &View, request: &Delete) -> Result<Plan<Deleted>, Refusal> {
+pub fn delete(view: &View, request: &Delete) -> Result<Plan<Deleted>, Rejection> {
     let (run_key, token_key) = (RunKey::new(&request.trigger), RunTokenKey::new(&request.trigger));
     let token = view.get(&token_key)?;
     let Some(run) = view.get(&run_key)? else { return delete_token(view, request, &token_key, token) };
@@ -67,9 +67,9 @@ fn delete_token(
     request: &Delete,
     key: &RunTokenKey,
     token: Option<Stored<RunToken>>,
-) -> Result<Plan<Deleted>, Refusal> {
+) -> Result<Plan<Deleted>, Rejection> {
     let Some(token) = token else {
-        return Err(Refusal::not_found(format!("there is no run {}", request.trigger)));
+        return Err(Rejection::not_found(format!("there is no run {}", request.trigger)));
     };
     let job = token.job.clone();
     if token.end == TokenEnd::Deleted {
@@ -88,7 +88,7 @@ fn stop_job(
     request: &Delete,
     steps: Steps,
     run: &Stored<Run>,
-) -> Result<(Steps, bool), Refusal> {
+) -> Result<(Steps, bool), Rejection> {
     if run.phase == Phase::Completed {
         return Ok((steps, true));
     }
@@ -101,13 +101,13 @@ fn stop_job(
         now_ms: request.now_ms,
     };
     let (steps, outcome) = cancel_live(view, steps, &job, &cancel, false)?;
-    Ok((steps, outcome == CancelAnswer::Canceled))
+    Ok((steps, outcome == CancelResponse::Canceled))
 }
 
 /// True if there is nothing left to wait for after a delete. That is the case if the job has ended, if it has no cancel
 /// request (its run had completed), or if it has no owner (the cancel request keeps it from starting again). Scope: the
 /// job ([`crate::Scope::and_job`]).
-pub fn is_settled(view: &View, job: &JobId) -> Result<bool, Refusal> {
+pub fn is_settled(view: &View, job: &JobId) -> Result<bool, Rejection> {
     if view.created_at(&JobCancelKey::new(job))?.is_none()
         || view.created_at(&JobOwnerKey::new(job))?.is_none()
     {

@@ -6,7 +6,7 @@ use meta_types::Revision;
 use crate::keys::{RunKey, RunOwnerKey};
 use crate::names::TriggerId;
 use crate::record::{NodeRef, Phase, Run};
-use crate::refusal::Refusal;
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// A run joined with its owner.
@@ -30,13 +30,13 @@ impl RunView {
 }
 
 /// Returns one run, even a hidden one, or `None` if it does not exist. Scope: [`crate::Scope::run`].
-pub fn run(view: &View, trigger: &TriggerId) -> Result<Option<RunView>, Refusal> {
+pub fn run(view: &View, trigger: &TriggerId) -> Result<Option<RunView>, Rejection> {
     let Some(run) = view.get(&RunKey::new(trigger))? else { return Ok(None) };
     join(view, trigger.clone(), run).map(Some)
 }
 
 /// Returns every run that is not hidden, oldest first. Scope: all runs and run owners.
-pub fn runs(view: &View) -> Result<Vec<RunView>, Refusal> {
+pub fn runs(view: &View) -> Result<Vec<RunView>, Rejection> {
     let mut all: Vec<_> = view
         .all::<RunKey>()?
         .into_iter()
@@ -47,7 +47,7 @@ pub fn runs(view: &View) -> Result<Vec<RunView>, Refusal> {
     Ok(all)
 }
 
-fn join(view: &View, trigger: TriggerId, run: Stored<Run>) -> Result<RunView, Refusal> {
+fn join(view: &View, trigger: TriggerId, run: Stored<Run>) -> Result<RunView, Rejection> {
     let owner = view.readable(&RunOwnerKey::new(&trigger))?;
     let epoch = owner.as_ref().map(|owner| owner.create_revision);
     let owner = owner.map(|owner| NodeRef { node: owner.node.clone(), incarnation: owner.incarnation });

@@ -1,6 +1,6 @@
 //! Cancelling and deleting, before a claim, after it, and racing with the moment the job is created.
 
-use records::jobs::{self, Cancel, CancelAnswer, Driven, Ending};
+use records::jobs::{self, Cancel, CancelResponse, Driven, Ending};
 use records::record::{JobState, RunResult};
 use records::runs::{self, Advance, Advanced, Delete};
 use records::{Class, JobId};
@@ -37,7 +37,7 @@ fn before_a_claim_the_job_ends_at_once() {
     let (world, a, _) = setup();
     world.must(|view| jobs::drive(view, &drive_wish(&job(1))));
     let late_claim = jobs::claim(&world.view(), &job(1), &a.me, a.lease).unwrap();
-    assert_eq!(world.must(|view| jobs::request_cancel(view, &cancel(&job(1)))), CancelAnswer::Canceled);
+    assert_eq!(world.must(|view| jobs::request_cancel(view, &cancel(&job(1)))), CancelResponse::Canceled);
     assert!(world.commit(late_claim).is_none());
     assert_eq!(world.refused(|view| jobs::claim(view, &job(1), &a.me, a.lease)).class, Class::WrongState);
     let run_epoch = runs::run(&world.view(), &trigger("t")).unwrap().unwrap().epoch.unwrap();
@@ -54,15 +54,15 @@ fn before_a_claim_the_job_ends_at_once() {
 fn after_a_claim_the_owner_confirms_or_is_lost() {
     let (world, a, _) = setup();
     let epoch = launch(&world, &a);
-    assert_eq!(world.must(|view| jobs::request_cancel(view, &cancel(&job(1)))), CancelAnswer::Asked);
-    assert_eq!(world.must(|view| jobs::request_cancel(view, &cancel(&job(1)))), CancelAnswer::Asked);
+    assert_eq!(world.must(|view| jobs::request_cancel(view, &cancel(&job(1)))), CancelResponse::Asked);
+    assert_eq!(world.must(|view| jobs::request_cancel(view, &cancel(&job(1)))), CancelResponse::Asked);
     assert_eq!(world.refused(|view| jobs::created(view, &job(1), epoch, 0)).class, Class::WrongState);
     world.must(|view| jobs::cancelling(view, &job(1), epoch));
     world.kill(&a);
     let driven = world.must(|view| jobs::drive(view, &drive_wish(&job(1))));
     assert_eq!(driven, Driven::Ended(JobState::Canceled));
     let refusal = world.must(|view| jobs::request_cancel(view, &cancel(&job(1))));
-    assert_eq!(refusal, CancelAnswer::Canceled, "cancelling what is cancelled is fine");
+    assert_eq!(refusal, CancelResponse::Canceled, "cancelling what is cancelled is fine");
 }
 
 /// Deleting a run races with "created": either cancelled and no job, or completed and the job exists.

@@ -4,7 +4,7 @@ use records::keys::{
     CopyKey, JobCancelKey, JobKey, JobOwnerKey, PinKey, RunKey, RunOwnerKey, UnitKey, UseKey,
 };
 use records::record::{CopyState, OnLostStore, Phase, UnitState};
-use records::{Plan, Refusal, View};
+use records::{Plan, Rejection, View};
 
 use crate::sim::{DISPATCHERS, Effect, SERVERS, Sim};
 use crate::world::Proc;
@@ -138,7 +138,7 @@ impl Sim {
     }
 
     /// Sends a plan at once and knows its outcome.
-    pub fn send_now<T>(&mut self, what: &'static str, from: &Proc, plan: Result<Plan<T>, Refusal>) {
+    pub fn send_now<T>(&mut self, what: &'static str, from: &Proc, plan: Result<Plan<T>, Rejection>) {
         let calm = std::mem::replace(&mut self.calm, true);
         self.send(what, from, plan, Effect::None);
         self.calm = calm;

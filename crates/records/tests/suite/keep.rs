@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use records::jobs::{self, Cancel, CancelAnswer, Driven, Ending, ON_LOST_STORE, on_lost_store};
+use records::jobs::{self, Cancel, CancelResponse, Driven, Ending, ON_LOST_STORE, on_lost_store};
 use records::record::{Exit, JobOwner, JobSpec, JobState, OnLostStore, Role};
 use records::{Class, keys, packages};
 
@@ -103,14 +103,14 @@ fn when_nothing_of_it_is_left_it_moves_and_that_is_no_failure() {
 fn by_force_it_is_over_at_once_and_its_epoch_is_too() {
     let (s, first, _, epoch) = lost();
     // Without force it waits for the node.
-    assert_eq!(s.world.must(|view| jobs::request_cancel(view, &force())), CancelAnswer::Asked);
+    assert_eq!(s.world.must(|view| jobs::request_cancel(view, &force())), CancelResponse::Asked);
     assert_eq!(s.state(), JobState::Cancelling);
     // A node that is back and goes on with it just then, and an operator who saw it away: one of them is refused.
     let back = s.world.server(&first.me.node);
     use_again(&s, &back, epoch);
     let resumed = jobs::resume(&s.world.view(), &job(1), epoch, &back.me).unwrap();
     let forced = jobs::cancel_by_force(&s.world.view(), &force()).unwrap();
-    assert_eq!(s.world.commit(forced), Some(CancelAnswer::Canceled));
+    assert_eq!(s.world.commit(forced), Some(CancelResponse::Canceled));
     assert!(s.world.commit(resumed).is_none(), "its epoch is over");
     let refusal = s.world.refused(|view| jobs::resume(view, &job(1), epoch, &back.me));
     assert_eq!(refusal.class, Class::Fenced);
@@ -119,7 +119,7 @@ fn by_force_it_is_over_at_once_and_its_epoch_is_too() {
     let text = done.job.exit.clone().unwrap().text;
     assert!(text.contains(&first.me.node) && text.contains("by force"), "{text}");
     assert_eq!(s.world.view().count("/icp/use/").unwrap() + s.world.view().count("/icp/pin/").unwrap(), 0);
-    assert_eq!(s.world.must(|view| jobs::cancel_by_force(view, &force())), CancelAnswer::Canceled);
+    assert_eq!(s.world.must(|view| jobs::cancel_by_force(view, &force())), CancelResponse::Canceled);
 }
 
 #[test]
@@ -133,10 +133,10 @@ fn force_is_a_plain_cancel_for_a_job_whose_node_lives_or_that_is_not_kept() {
         assert_eq!(owner.create_revision, epoch, "the same epoch as before main() was started");
         // Of two wishes the stronger one stays, for a host that is away later.
         let is_forced = || s.world.view().get(&keys::JobCancelKey::new(&job(1))).unwrap().unwrap().force;
-        assert_eq!(s.world.must(|view| jobs::request_cancel(view, &force())), CancelAnswer::Asked);
+        assert_eq!(s.world.must(|view| jobs::request_cancel(view, &force())), CancelResponse::Asked);
         assert!(!is_forced());
-        assert_eq!(s.world.must(|view| jobs::cancel_by_force(view, &force())), CancelAnswer::Asked);
-        assert_eq!(s.world.must(|view| jobs::request_cancel(view, &force())), CancelAnswer::Asked);
+        assert_eq!(s.world.must(|view| jobs::cancel_by_force(view, &force())), CancelResponse::Asked);
+        assert_eq!(s.world.must(|view| jobs::request_cancel(view, &force())), CancelResponse::Asked);
         assert!(is_forced());
         assert_eq!(s.state(), JobState::Cancelling);
     }

@@ -141,7 +141,7 @@ fn who_wants_it_gone_comes_before_any_restart() {
     let (_, epoch) = s.run();
     s.fail(epoch, &failure(true));
     let answer = s.world.must(|view| jobs::request_cancel(view, &cancel()));
-    assert_eq!(answer, jobs::CancelAnswer::Canceled, "nothing runs during a pause");
+    assert_eq!(answer, jobs::CancelResponse::Canceled, "nothing runs during a pause");
     assert_eq!((s.state(), s.record().pause_ms), (JobState::Canceled, None));
 }
 

@@ -62,7 +62,7 @@ impl Setup {
         assert!(self.world.kv.revoke(details));
     }
 
-    fn lookup(&self, stated: &StatedRequest) -> Result<Option<runs::Earlier>, records::Refusal> {
+    fn lookup(&self, stated: &StatedRequest) -> Result<Option<runs::Earlier>, records::Rejection> {
         runs::lookup(&self.world.view(), &trigger("t"), stated)
     }
 }

@@ -12,7 +12,7 @@ use meta_client::Stored;
 use meta_types::Txn;
 use records::nodes::{Register, register};
 use records::record::{JobState, NodeRef, OnLostStore, PackageRef, Policy, Role, Unit, UnitState};
-use records::{JobId, Plan, Refusal, TriggerId, UnitId, View, keys, nodes};
+use records::{JobId, Plan, Rejection, TriggerId, UnitId, View, keys, nodes};
 
 use crate::sim_disk::Place;
 use crate::sim_literal::Literal;
@@ -223,7 +223,7 @@ impl Sim {
         &mut self,
         what: &'static str,
         from: &Proc,
-        plan: Result<Plan<T>, Refusal>,
+        plan: Result<Plan<T>, Rejection>,
         effect: Effect,
     ) {
         let Ok(plan) = plan else { return };

@@ -5,7 +5,7 @@ use meta_client::{Stored, TypedKey};
 use records::keys::{CopyKey, ManifestKey, NameKey, UnitKey, UseKey, uses_on};
 use records::packages::{BeginUse, CopyReport, Reserve};
 use records::record::{Manifest, NameHolder, Unit, UnitState, Use};
-use records::{Class, Plan, Refusal, Steps, UnitId, View, nodes};
+use records::{Class, Plan, Rejection, Steps, UnitId, View, nodes};
 
 use crate::sim_disk::content_of;
 use crate::world::content;
@@ -81,10 +81,10 @@ pub fn forget(view: &View, unit: &UnitId) -> Plan<()> {
 }
 
 /// Remove, step 4 and 5.1: "check status; when some user code starts, increase usageCount".
-pub fn begin_use(view: &View, wish: &BeginUse) -> Result<Plan<()>, Refusal> {
+pub fn begin_use(view: &View, wish: &BeginUse) -> Result<Plan<()>, Rejection> {
     let unit = view.get(&UnitKey::new(&wish.unit))?;
     if unit.is_none_or(|unit| unit.state != UnitState::Ready || unit.op != wish.op) {
-        return Err(Refusal::new(Class::UnitNotReady, "not READY"));
+        return Err(Rejection::new(Class::UnitNotReady, "not READY"));
     }
     let record = Use {
         op: wish.op.clone(),
@@ -98,9 +98,9 @@ pub fn begin_use(view: &View, wish: &BeginUse) -> Result<Plan<()>, Refusal> {
 }
 
 /// Remove, step 6: "eventually usageCount will become zero; node must clean local resources then".
-pub fn dropped(view: &View, report: &CopyReport) -> Result<Plan<()>, Refusal> {
+pub fn dropped(view: &View, report: &CopyReport) -> Result<Plan<()>, Rejection> {
     if view.count(&uses_on(&report.unit, &report.me.node))? > 0 {
-        return Err(Refusal::not_yet("in use"));
+        return Err(Rejection::not_yet("in use"));
     }
     Ok(Steps::new().delete(&CopyKey::new(&report.unit, &report.me.node)).answer(()))
 }

@@ -5,8 +5,8 @@ use records::Class;
 use records::keys::{CopyKey, UnitKey};
 use records::nodes;
 use records::packages::{
-    self, Found, NodePackage, Published, Remove, Standing, Wanted, node_packages, preview, refs, standing,
-    unknown_nodes,
+    self, Availability, Found, NodePackage, NodeSelector, Published, Remove, node_packages, preview, refs,
+    standing, unknown_nodes,
 };
 use records::record::{CopyState, PackageRef, UnitState};
 
@@ -164,11 +164,11 @@ fn a_dead_node_shows_what_its_records_say() {
 
 #[test]
 fn names_of_nodes_to_wait_for() {
-    assert_eq!("all".parse::<Wanted>().unwrap(), Wanted::All);
-    assert_eq!("majority".parse::<Wanted>().unwrap(), Wanted::Majority);
-    assert_eq!("a, b".parse::<Wanted>().unwrap(), Wanted::Named(vec!["a".into(), "b".into()]));
+    assert_eq!("all".parse::<NodeSelector>().unwrap(), NodeSelector::All);
+    assert_eq!("majority".parse::<NodeSelector>().unwrap(), NodeSelector::Majority);
+    assert_eq!("a, b".parse::<NodeSelector>().unwrap(), NodeSelector::Named(vec!["a".into(), "b".into()]));
     for bad in ["", "a,,b", ",", "a/b", "a b"] {
-        assert_eq!(bad.parse::<Wanted>().unwrap_err().class, Class::BadRequest, "{bad:?}");
+        assert_eq!(bad.parse::<NodeSelector>().unwrap_err().class, Class::BadRequest, "{bad:?}");
     }
 }
 
@@ -177,37 +177,40 @@ fn waiting_ends_when_enough_live_nodes_have_it() {
     let world = World::default();
     let (a, b, c) = (world.server("a"), world.server("b"), world.server("c"));
     let id = unit("p:1");
-    let stands = |wanted: &Wanted| standing(&world.view(), &id, wanted).unwrap();
-    assert_eq!(stands(&Wanted::All), Standing::Absent);
+    let stands = |wanted: &NodeSelector| standing(&world.view(), &id, wanted).unwrap();
+    assert_eq!(stands(&NodeSelector::All), Availability::Absent);
     let mut create = reserve("p:1", "x", &a);
     create.targets = packages::Targets::Live;
     create.policy = records::record::Policy::Majority;
     world.must(|view| packages::reserve(view, &create));
-    let Standing::Waiting { state, present, needed, missing, .. } = stands(&Wanted::All) else {
+    let Availability::Waiting { state, present, needed, missing, .. } = stands(&NodeSelector::All) else {
         panic!("nobody has it")
     };
     assert_eq!((state, present, needed, missing.len()), (UnitState::Creating, 0, 3, 3));
     for node in [&a, &b] {
         world.must(|view| packages::present(view, &report(&id, &create.op, node), 3));
     }
-    assert!(matches!(stands(&Wanted::Majority), Standing::Waiting { .. }), "not READY yet");
+    assert!(matches!(stands(&NodeSelector::Majority), Availability::Waiting { .. }), "not READY yet");
     world.must(|view| packages::ready(view, &id, &create.op, 1));
-    assert_eq!(stands(&Wanted::Majority), Standing::Usable { on: vec!["a".into(), "b".into()] });
+    assert_eq!(stands(&NodeSelector::Majority), Availability::Usable { on: vec!["a".into(), "b".into()] });
     let named = "a,c".parse().unwrap();
-    let Standing::Waiting { missing, .. } = stands(&named) else { panic!("c has none") };
+    let Availability::Waiting { missing, .. } = stands(&named) else { panic!("c has none") };
     assert_eq!(missing, [("c".to_owned(), "waiting".to_owned())]);
     world.must(|view| packages::failed(view, &report(&id, &create.op, &c), "disk full"));
-    let Standing::Waiting { missing, .. } = stands(&Wanted::All) else { panic!("c has none") };
+    let Availability::Waiting { missing, .. } = stands(&NodeSelector::All) else { panic!("c has none") };
     assert_eq!(missing, [("c".to_owned(), "FAILED: disk full".to_owned())]);
     // A target that dies is not waited for any more, as in a create; one that was named is.
     world.kill(&c);
-    assert!(matches!(stands(&Wanted::All), Standing::Usable { .. }));
-    assert!(matches!(stands(&named), Standing::Waiting { .. }));
+    assert!(matches!(stands(&NodeSelector::All), Availability::Usable { .. }));
+    assert!(matches!(stands(&named), Availability::Waiting { .. }));
     // A copy of a boot that is gone does not count.
     world.kill(&b);
-    assert_eq!(stands(&Wanted::All), Standing::Usable { on: vec!["a".into()] });
+    assert_eq!(stands(&NodeSelector::All), Availability::Usable { on: vec!["a".into()] });
     world.kill(&a);
-    assert!(matches!(stands(&Wanted::All), Standing::Waiting { needed: 1, .. }), "nobody is left to have it");
+    assert!(
+        matches!(stands(&NodeSelector::All), Availability::Waiting { needed: 1, .. }),
+        "nobody is left to have it"
+    );
 }
 
 #[test]
@@ -215,8 +218,8 @@ fn waiting_is_over_when_the_package_goes() {
     let world = World::default();
     let a = world.server("a");
     let package = world.package("p:1", &a, "x");
-    let over = |id: &str| match standing(&world.view(), &unit(id), &Wanted::All).unwrap() {
-        Standing::Over { why } => why,
+    let over = |id: &str| match standing(&world.view(), &unit(id), &NodeSelector::All).unwrap() {
+        Availability::Over { why } => why,
         other => panic!("{other:?}"),
     };
     world.must(|view| packages::remove(view, &wish("p:1")));

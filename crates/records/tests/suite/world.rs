@@ -12,7 +12,7 @@ use records::record::{
     UnitOrigin,
 };
 use records::runs::{self, Admit};
-use records::{JobId, Plan, Refusal, TriggerId, UnitId, View, invariants, step_violations};
+use records::{JobId, Plan, Rejection, TriggerId, UnitId, View, invariants, step_violations};
 
 /// A registered process.
 #[derive(Debug, Clone)]
@@ -118,13 +118,13 @@ impl World {
     }
 
     /// Plans on a fresh view and commits.
-    pub fn must<T>(&self, planner: impl FnOnce(&View) -> Result<Plan<T>, Refusal>) -> T {
+    pub fn must<T>(&self, planner: impl FnOnce(&View) -> Result<Plan<T>, Rejection>) -> T {
         let plan = planner(&self.view()).unwrap_or_else(|refusal| panic!("refused: {refusal}"));
         self.commit(plan).expect("nobody else writes")
     }
 
     /// Plans on a fresh view and expects a refusal.
-    pub fn refused<T>(&self, planner: impl FnOnce(&View) -> Result<Plan<T>, Refusal>) -> Refusal {
+    pub fn refused<T>(&self, planner: impl FnOnce(&View) -> Result<Plan<T>, Rejection>) -> Rejection {
         match planner(&self.view()) {
             Err(refusal) => refusal,
             Ok(plan) => panic!("not refused: {plan:?}"),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meta_types::{
     Compare, CompareResult, CompareTarget, KeyRange, KeyValue, LeaseId, PutRequest, RangeReply, RangeRequest,
-    Refusal, Revision, SortOrder, SortTarget,
+    Rejection, Revision, SortOrder, SortTarget,
 };
 
 use super::leases::Leases;
@@ -92,35 +92,35 @@ impl Keyspace {
     }
 
     /// Refuses a range whose revision is gone or not there yet.
-    pub(super) fn check_range(&self, request: &RangeRequest) -> Result<(), Refusal> {
+    pub(super) fn check_range(&self, request: &RangeRequest) -> Result<(), Rejection> {
         if request.revision > self.revision {
-            return Err(Refusal::FutureRevision);
+            return Err(Rejection::FutureRevision);
         }
         match self.compacted {
             Some(compact_revision) if request.revision > 0 && request.revision < compact_revision => {
-                Err(Refusal::Compacted { compact_revision })
+                Err(Rejection::Compacted { compact_revision })
             }
             _ => Ok(()),
         }
     }
 
-    pub(super) fn check_put(&self, request: &PutRequest, leases: &Leases) -> Result<(), Refusal> {
+    pub(super) fn check_put(&self, request: &PutRequest, leases: &Leases) -> Result<(), Rejection> {
         if (request.ignore_value || request.ignore_lease) && self.at(&request.key, NEWEST).is_none() {
-            return Err(Refusal::KeyNotFound);
+            return Err(Rejection::KeyNotFound);
         }
         if request.lease != 0 && leases.standing(request.lease).is_none() {
-            return Err(Refusal::LeaseNotFound);
+            return Err(Rejection::LeaseNotFound);
         }
         Ok(())
     }
 
-    pub(super) fn compact(&mut self, revision: Revision) -> Result<(), Refusal> {
+    pub(super) fn compact(&mut self, revision: Revision) -> Result<(), Rejection> {
         if revision > self.revision {
-            return Err(Refusal::FutureRevision);
+            return Err(Rejection::FutureRevision);
         }
         let last = self.compacted.unwrap_or(-1);
         if revision <= last {
-            return Err(Refusal::Compacted { compact_revision: last });
+            return Err(Rejection::Compacted { compact_revision: last });
         }
         self.compacted = Some(revision);
         Ok(())

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use meta_types::limits::{MAX_LEASE_TTL_S, MIN_LEASE_TTL_S};
-use meta_types::{LeaseId, Refusal};
+use meta_types::{LeaseId, Rejection};
 
 /// A lease that exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,15 +38,15 @@ impl Leases {
         }
     }
 
-    pub(super) fn grant(&mut self, id: LeaseId, ttl_s: i64) -> Result<i64, Refusal> {
+    pub(super) fn grant(&mut self, id: LeaseId, ttl_s: i64) -> Result<i64, Rejection> {
         if self.standing.contains_key(&id) {
-            return Err(Refusal::LeaseExists);
+            return Err(Rejection::LeaseExists);
         }
         if id == 0 {
-            return Err(Refusal::LeaseNotFound);
+            return Err(Rejection::LeaseNotFound);
         }
         if ttl_s > MAX_LEASE_TTL_S {
-            return Err(Refusal::LeaseTtlTooLarge);
+            return Err(Rejection::LeaseTtlTooLarge);
         }
         let ttl_s = if ttl_s < MIN_LEASE_TTL_S { MIN_LEASE_TTL_S } else { ttl_s };
         self.standing.insert(id, Standing { ttl_s, due_ms: self.now_ms + 1000 * ttl_s as u64 });

@@ -6,7 +6,9 @@ mod leases;
 mod origins;
 mod writing;
 
-use meta_types::{Batch, Command, LeaseId, Outcome, Refusal, Response, Revision, RevisionEvents, Sequenced};
+use meta_types::{
+    Batch, Command, LeaseId, Outcome, Rejection, Response, Revision, RevisionEvents, Sequenced,
+};
 
 pub use self::keyspace::Keyspace;
 pub(crate) use self::keyspace::holds;
@@ -36,7 +38,7 @@ pub struct Done {
     pub events: Vec<RevisionEvents>,
 }
 
-type Effect = Result<(Response, Vec<RevisionEvents>), Refusal>;
+type Effect = Result<(Response, Vec<RevisionEvents>), Rejection>;
 
 impl Model {
     /// Applies the entry of a term.
@@ -91,7 +93,7 @@ impl Model {
                 Ok((Response::LeaseGrant { id: *id, ttl }, Vec::new()))
             }
             Command::LeaseRevoke { id } => {
-                self.leases.standing(*id).ok_or(Refusal::LeaseNotFound)?;
+                self.leases.standing(*id).ok_or(Rejection::LeaseNotFound)?;
                 Ok((Response::Done, self.drop_lease(*id)))
             }
             Command::LeaseKeepAlive { ids } => {
@@ -112,7 +114,7 @@ impl Model {
                 let is = self.cluster.get_or_insert_with(|| (*cluster_id, name.clone()));
                 match (is.0, &is.1) == (*cluster_id, name) {
                     true => Ok((Response::Done, Vec::new())),
-                    false => Err(Refusal::OtherCluster),
+                    false => Err(Rejection::OtherCluster),
                 }
             }
             Command::SetAlarm { .. } => Ok((Response::Done, Vec::new())),

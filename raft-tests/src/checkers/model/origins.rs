@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meta_types::{Origin, Refusal};
+use meta_types::{Origin, Rejection};
 
 /// The boots of members and the numbers they used.
 #[derive(Debug, Clone, Default)]
@@ -26,11 +26,11 @@ impl Origins {
     }
 
     /// The origin's boot is the member's current one from now on, unless a later boot retired it.
-    pub(super) fn register(&mut self, origin: Origin, below: u64) -> Result<(), Refusal> {
+    pub(super) fn register(&mut self, origin: Origin, below: u64) -> Result<(), Rejection> {
         let boots = self.boots.entry(origin.member).or_default();
         match boots.iter().position(|boot| *boot == origin.boot) {
             Some(at) if at + 1 == boots.len() => Ok(()),
-            Some(_) => Err(Refusal::OriginRetired),
+            Some(_) => Err(Rejection::OriginRetired),
             None => {
                 boots.push(origin.boot);
                 self.settled.insert(origin, below);
@@ -40,13 +40,13 @@ impl Origins {
     }
 
     /// True if the number is new, false if it was applied before.
-    pub(super) fn admit(&mut self, origin: Origin, seq: u64) -> Result<bool, Refusal> {
+    pub(super) fn admit(&mut self, origin: Origin, seq: u64) -> Result<bool, Rejection> {
         if !self.is_current(origin) {
-            return Err(Refusal::OriginRetired);
+            return Err(Rejection::OriginRetired);
         }
         let is_settled = seq < self.settled.get(&origin).copied().unwrap_or(0);
         if is_settled {
-            return Err(Refusal::BelowLowWater);
+            return Err(Rejection::BelowLowWater);
         }
         Ok(self.applied.insert((origin, seq)))
     }

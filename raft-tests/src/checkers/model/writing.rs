@@ -6,7 +6,7 @@ use bytes::Bytes;
 use meta_types::limits::MAX_LEASE_TTL_S;
 use meta_types::{
     Command, DeleteRangeReply, DeleteRangeRequest, Event, EventKind, KeyRange, KeyValue, Leaf, Op, OpReply,
-    PutReply, PutRequest, Refusal, Response, Revision, RevisionEvents, Txn, TxnReply,
+    PutReply, PutRequest, Rejection, Response, Revision, RevisionEvents, Txn, TxnReply,
 };
 
 use super::Effect;
@@ -90,7 +90,7 @@ pub(super) fn run_txn(keys: &mut Keyspace, leases: &Leases, txn: &Txn) -> Effect
     Ok((Response::Txn(reply), write.finish()))
 }
 
-fn check_chosen(keys: &Keyspace, leases: &Leases, txn: &Txn) -> Result<(), Refusal> {
+fn check_chosen(keys: &Keyspace, leases: &Leases, txn: &Txn) -> Result<(), Rejection> {
     let succeeded = txn.compare.iter().all(|compare| keys.holds(compare, NEWEST));
     txn.branch(succeeded).iter().try_for_each(|op| match op {
         Op::Range(request) => keys.check_range(request),
@@ -116,7 +116,7 @@ fn run_chosen(write: &mut Write<'_>, txn: &Txn, before: Revision) -> TxnReply {
 }
 
 /// What is wrong with a command whatever the state is.
-pub(super) fn check_command(command: &Command) -> Result<(), Refusal> {
+pub(super) fn check_command(command: &Command) -> Result<(), Rejection> {
     match command {
         Command::Put(put) => check_put(put),
         Command::DeleteRange(delete) => check_key(&delete.range),
@@ -124,29 +124,29 @@ pub(super) fn check_command(command: &Command) -> Result<(), Refusal> {
             check_compares(txn)?;
             check_leaves(&txn.leaves())
         }
-        Command::LeaseGrant { id, .. } if *id == 0 => Err(Refusal::LeaseNotFound),
-        Command::LeaseGrant { ttl, .. } if *ttl > MAX_LEASE_TTL_S => Err(Refusal::LeaseTtlTooLarge),
+        Command::LeaseGrant { id, .. } if *id == 0 => Err(Rejection::LeaseNotFound),
+        Command::LeaseGrant { ttl, .. } if *ttl > MAX_LEASE_TTL_S => Err(Rejection::LeaseTtlTooLarge),
         _ => Ok(()),
     }
 }
 
-fn check_key(range: &KeyRange) -> Result<(), Refusal> {
+fn check_key(range: &KeyRange) -> Result<(), Rejection> {
     if range.key.is_empty() {
-        return Err(Refusal::EmptyKey);
+        return Err(Rejection::EmptyKey);
     }
     Ok(())
 }
 
-fn check_put(put: &PutRequest) -> Result<(), Refusal> {
+fn check_put(put: &PutRequest) -> Result<(), Rejection> {
     match put {
-        PutRequest { key, .. } if key.is_empty() => Err(Refusal::EmptyKey),
-        PutRequest { ignore_value: true, value, .. } if !value.is_empty() => Err(Refusal::ValueProvided),
-        PutRequest { ignore_lease: true, lease, .. } if *lease != 0 => Err(Refusal::LeaseProvided),
+        PutRequest { key, .. } if key.is_empty() => Err(Rejection::EmptyKey),
+        PutRequest { ignore_value: true, value, .. } if !value.is_empty() => Err(Rejection::ValueProvided),
+        PutRequest { ignore_lease: true, lease, .. } if *lease != 0 => Err(Rejection::LeaseProvided),
         _ => Ok(()),
     }
 }
 
-fn check_compares(txn: &Txn) -> Result<(), Refusal> {
+fn check_compares(txn: &Txn) -> Result<(), Rejection> {
     txn.compare.iter().try_for_each(|compare| check_key(&compare.range))?;
     txn.ops().try_for_each(|op| match op {
         Op::Txn(inner) => check_compares(inner),
@@ -155,7 +155,7 @@ fn check_compares(txn: &Txn) -> Result<(), Refusal> {
 }
 
 /// No key is put twice, or put and deleted, by two operations that can both run.
-fn check_leaves(leaves: &[Leaf<'_>]) -> Result<(), Refusal> {
+fn check_leaves(leaves: &[Leaf<'_>]) -> Result<(), Rejection> {
     for leaf in leaves {
         match leaf.op {
             Op::Range(request) => check_key(&request.range)?,
@@ -170,5 +170,5 @@ fn check_leaves(leaves: &[Leaf<'_>]) -> Result<(), Refusal> {
         _ => false,
     };
     let twice = |one: &Leaf<'_>| leaves.iter().any(|other| one.runs_with(other) && clashes(one, other));
-    if leaves.iter().any(twice) { Err(Refusal::DuplicateKey) } else { Ok(()) }
+    if leaves.iter().any(twice) { Err(Rejection::DuplicateKey) } else { Ok(()) }
 }

@@ -103,7 +103,7 @@ fn a_refusal_of_what_is_there() {
     let refusals = [
         (2, Failure::Compacted { compact_revision: 2 }),
         (1, Failure::Compacted { compact_revision: 2 }),
-        (2, Failure::Rejected { code: 11, message: meta_types::Refusal::FutureRevision.to_string() }),
+        (2, Failure::Rejected { code: 11, message: meta_types::Rejection::FutureRevision.to_string() }),
     ];
     for (revision, failure) in refusals {
         let mut story = Story::new();

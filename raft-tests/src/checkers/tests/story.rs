@@ -8,7 +8,7 @@ use std::time::Duration;
 use meta_client::WatchRequest;
 use meta_types::{
     Batch, Command, DeleteRangeRequest, Event, KeyRange, LeaseId, LeaseStamp, Op, Origin, PutRequest,
-    RangeRequest, Refusal, Response, Revision, Sequenced, Txn,
+    RangeRequest, Rejection, Response, Revision, Sequenced, Txn,
 };
 
 use crate::checkers::model::Model;
@@ -174,7 +174,7 @@ impl Story {
             Ok(Response::LeaseKeepAlive { ttls }) => {
                 Reply::LeaseKeepAlive((ttls[0] > 0).then(|| Duration::from_secs(ttls[0] as u64)))
             }
-            Err(Refusal::Compacted { compact_revision }) => {
+            Err(Rejection::Compacted { compact_revision }) => {
                 return Outcome::Failed(Failure::Compacted { compact_revision });
             }
             Err(refusal) => {

@@ -14,7 +14,7 @@ use records::record::{
     UnitState,
 };
 use records::runs::{self, Admit, Advance, Delete};
-use records::{Class, Failure, JobId, Refusal, Scope, TriggerId, UnitId, View, carry_out};
+use records::{Class, Failure, JobId, Rejection, Scope, TriggerId, UnitId, View, carry_out};
 use tokio::time::Instant;
 
 use super::process::Session;
@@ -223,7 +223,7 @@ async fn look(session: &Session, scope: Scope) -> Result<View, RunOutcome> {
     View::load(&*session.kv, scope).await.map_err(|error| RunOutcome::Failed(error.to_string()))
 }
 
-fn refused(refusal: Refusal) -> Result<Answer, RunOutcome> {
+fn refused(refusal: Rejection) -> Result<Answer, RunOutcome> {
     match refusal.class {
         Class::Different => Ok(Answer::OtherRequest),
         Class::Deleted => Ok(Answer::WasDeleted),

@@ -14,7 +14,7 @@ use meta_client::{Commit, Kv, commit};
 use meta_types::{LeaseId, Revision, Txn};
 use records::nodes::{Register, register};
 use records::record::{Node, NodeRef, Role};
-use records::{Failure, Plan, Refusal, Scope, View, carry_out};
+use records::{Failure, Plan, Rejection, Scope, View, carry_out};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -237,7 +237,12 @@ impl Session {
     }
 
     /// Commits a plan that was made on `view`, however old that is by now. The answer if it took place.
-    pub async fn act<T>(&self, what: &'static str, view: &View, plan: Result<Plan<T>, Refusal>) -> Option<T> {
+    pub async fn act<T>(
+        &self,
+        what: &'static str,
+        view: &View,
+        plan: Result<Plan<T>, Rejection>,
+    ) -> Option<T> {
         let plan = plan.ok()?;
         if plan.is_empty() {
             return Some(plan.answer(view.revision()));
@@ -263,8 +268,8 @@ impl Session {
         &self,
         what: &'static str,
         scope: &Scope,
-        planner: impl Fn(&View) -> Result<Plan<T>, Refusal> + Send + Sync,
-    ) -> Result<T, Refusal> {
+        planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
+    ) -> Result<T, Rejection> {
         if let Some(length) = self.freezes(what) {
             let view = self.see(scope.clone()).await;
             let plan = planner(&view)?;

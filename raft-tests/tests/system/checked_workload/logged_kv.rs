@@ -11,7 +11,7 @@ use meta_client::{Kv, KvError, LeaseGranted, Progress, Revisioned, WatchBatch, W
 use meta_core::{Core, EntryPosition};
 use meta_types::{
     Batch, Command, DeleteRangeReply, DeleteRangeRequest, Event, LeaseId, LeaseStamp, Origin, PutReply,
-    PutRequest, RangeReply, RangeRequest, Refusal, Response, Revision, RevisionEvents, Sequenced, Txn,
+    PutRequest, RangeReply, RangeRequest, Rejection, Response, Revision, RevisionEvents, Sequenced, Txn,
     TxnReply,
 };
 use parking_lot::Mutex;
@@ -115,7 +115,7 @@ impl LoggedKv {
         Ok(Revisioned { revision, value })
     }
 
-    fn read<T>(&self, read: impl FnOnce(&Core) -> Result<T, Refusal>) -> Result<Revisioned<T>, KvError> {
+    fn read<T>(&self, read: impl FnOnce(&Core) -> Result<T, Rejection>) -> Result<Revisioned<T>, KvError> {
         let state = self.state.lock();
         let value = read(&state.core).map_err(refused)?;
         Ok(Revisioned { revision: state.core.revision(), value })
@@ -123,10 +123,10 @@ impl LoggedKv {
 }
 
 /// A refusal, as it comes to a client.
-fn refused(refusal: Refusal) -> KvError {
+fn refused(refusal: Rejection) -> KvError {
     match refusal {
-        Refusal::Compacted { compact_revision } => KvError::Compacted { compact_revision },
-        Refusal::LeaseNotFound => KvError::Rejected { code: 5, message: refusal.to_string() },
+        Rejection::Compacted { compact_revision } => KvError::Compacted { compact_revision },
+        Rejection::LeaseNotFound => KvError::Rejected { code: 5, message: refusal.to_string() },
         other => KvError::Rejected { code: 3, message: other.to_string() },
     }
 }

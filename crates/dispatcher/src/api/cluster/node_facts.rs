@@ -1,7 +1,7 @@
 //! Describes the live nodes, in our format and as Flink task managers.
 
 use meta_client::Stored;
-use records::Refusal;
+use records::Rejection;
 use records::nodes::{is_draining, live};
 use records::record::Node;
 use serde_json::{Value, json};
@@ -17,7 +17,7 @@ pub(super) struct NodeFacts {
 }
 
 impl NodeFacts {
-    pub(super) fn all(jobs: &JobSnapshot) -> Result<Vec<Self>, Refusal> {
+    pub(super) fn all(jobs: &JobSnapshot) -> Result<Vec<Self>, Rejection> {
         let (view, slots) = (jobs.view(), jobs.slots()?);
         let nodes = live(view)?.into_iter().map(|(of, node)| {
             let draining = is_draining(view, &of.node)?;
@@ -80,7 +80,7 @@ impl NodeFacts {
 }
 
 /// Returns the `/taskmanagers` entry of a live server node.
-pub(crate) fn task_manager_of(jobs: &JobSnapshot, id: &str) -> Result<Option<Value>, Refusal> {
+pub(crate) fn task_manager_of(jobs: &JobSnapshot, id: &str) -> Result<Option<Value>, Rejection> {
     let node = NodeFacts::all(jobs)?.into_iter().find(|node| node.name == id && node.node.is_server());
     Ok(node.map(|node| node.to_task_manager()))
 }

@@ -5,7 +5,7 @@ use axum::response::Response;
 use flink_rest::{RestError, respond};
 use http::StatusCode;
 use records::keys::{JobKey, JobOwnerKey};
-use records::{Refusal, View};
+use records::{Rejection, View};
 use serde_json::{Map, Value, json};
 
 use crate::api::cluster::node_facts::task_manager_of;
@@ -57,11 +57,11 @@ pub async fn details(
 }
 
 /// Lists the jobs that a node runs. Each job's slots are reported as its CPU cores.
-fn allocated(view: &View, node: &str) -> Result<Vec<Value>, Refusal> {
+fn allocated(view: &View, node: &str) -> Result<Vec<Value>, Rejection> {
     let owners = view.all::<JobOwnerKey>()?;
     let of_node = owners.into_iter().filter(|(_, owner)| owner.node == node);
     let jobs = of_node.map(|(key, _)| Ok((key.job.clone(), view.readable(&JobKey { job: key.job })?)));
-    let jobs: Vec<_> = jobs.collect::<Result<_, Refusal>>()?;
+    let jobs: Vec<_> = jobs.collect::<Result<_, Rejection>>()?;
     let slots = jobs.into_iter().filter_map(|(id, job)| {
         let resource = json!({
             "cpuCores": f64::from(job?.spec.parallelism), "taskHeapMemory": 0, "taskOffHeapMemory": 0,

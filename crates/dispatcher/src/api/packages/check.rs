@@ -19,7 +19,7 @@ use meta_client::{Stored, TypedKey};
 use records::keys::{CopyKey, NodeKey, UnitKey, below, encode_segment, encode_value};
 use records::packages::ready_package;
 use records::record::Unit;
-use records::{Class, Refusal, Scope, UnitId, View};
+use records::{Class, Rejection, Scope, UnitId, View};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -76,7 +76,7 @@ pub async fn check(
     let before = app.fresh(Scope::package(&unit)).await?;
     let package = ready_package(&before, &unit)?;
     let Some(found) = before.get(&UnitKey::new(&unit))? else {
-        return Err(Refusal::not_found(format!("there is no package {unit}")).into());
+        return Err(Rejection::not_found(format!("there is no package {unit}")).into());
     };
     let limit = requested_limit.unwrap_or_else(|| default_timeout(found.bytes));
     let holders = holders(&before, &unit, &package.op)?;
@@ -103,7 +103,7 @@ fn default_timeout(bytes: u64) -> Duration {
     (CHECK_ANSWER + Duration::from_secs(bytes / CHECK_BYTES_PER_SECOND)).min(CHECK_LONGEST)
 }
 
-fn holders(view: &View, unit: &UnitId, op: &str) -> Result<Vec<Holder>, Refusal> {
+fn holders(view: &View, unit: &UnitId, op: &str) -> Result<Vec<Holder>, Rejection> {
     let mut holders = Vec::new();
     for (key, copy) in view.under::<CopyKey>(&below(CopyKey::PREFIX, unit))? {
         if copy.op != op {
@@ -118,14 +118,14 @@ fn holders(view: &View, unit: &UnitId, op: &str) -> Result<Vec<Holder>, Refusal>
 }
 
 /// Fails if the package was replaced or removed during the check.
-fn unchanged(unit: &UnitId, before: &Unit, after: Option<&Stored<Unit>>) -> Result<(), Refusal> {
+fn unchanged(unit: &UnitId, before: &Unit, after: Option<&Stored<Unit>>) -> Result<(), Rejection> {
     let change = match after {
         Some(after) if after.op != before.op => "it was replaced",
         Some(after) if after.state != before.state => "it is being removed",
         Some(_) => return Ok(()),
         None => "it was removed",
     };
-    Err(Refusal::new(Class::ChangedDuringCheck, format!("{unit} changed during the check: {change}")))
+    Err(Rejection::new(Class::ChangedDuringCheck, format!("{unit} changed during the check: {change}")))
 }
 
 async fn verify_copy(

@@ -10,7 +10,7 @@ use records::names::check_node;
 use records::nodes::servers_line;
 use records::packages::{Found, Published, Refs, node_packages, refs as plan_refs};
 use records::record::Capability;
-use records::{Refusal, Scope, UnitId, View};
+use records::{Rejection, Scope, UnitId, View};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -77,7 +77,7 @@ pub async fn pull(
 }
 
 /// Rejects a pull to a node that cannot store the package's file modes. The node itself would blame the manifest.
-fn check_supports_modes(view: &View, unit: &UnitId, node: &str) -> Result<(), Refusal> {
+fn check_supports_modes(view: &View, unit: &UnitId, node: &str) -> Result<(), Rejection> {
     let modes = Capability::FILE_MODES;
     let needed = view.get(&UnitKey::new(unit))?.is_some_and(|unit| unit.requirements().contains(modes));
     if needed
@@ -86,7 +86,7 @@ fn check_supports_modes(view: &View, unit: &UnitId, node: &str) -> Result<(), Re
         let text = format!(
             "{unit} has executable files or empty directories, which node {node} does not support: upgrade it"
         );
-        return Err(Refusal::wrong_state(text));
+        return Err(Rejection::wrong_state(text));
     }
     Ok(())
 }
@@ -96,7 +96,7 @@ fn server_address(view: &View, name: &str) -> Result<String, ApiError> {
     check_node(name)?;
     let Some(node) = view.get(&NodeKey { node: name.to_owned() })? else {
         let text = format!("there is no live node {name}; {}", servers_line(view)?);
-        return Err(Refusal::not_found(text).into());
+        return Err(Rejection::not_found(text).into());
     };
     match node.value.node_address.clone() {
         Some(address) if node.is_server() => Ok(address),
@@ -148,7 +148,7 @@ pub async fn on_node(
     }
     if status == "OFFLINE" && packages.is_empty() {
         let text = format!("there is no node {node}; {}", servers_line(&view)?);
-        return Err(Refusal::not_found(text).into());
+        return Err(Rejection::not_found(text).into());
     }
     Ok(respond::ok(&json!({
         "node": node, "status": status, "packages": packages, "disk-error": disk_error,

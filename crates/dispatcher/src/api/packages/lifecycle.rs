@@ -15,7 +15,7 @@ use records::packages::{
     PackageStatus, Remove, force_remove_as, package_status, packages, preview, remove as plan_remove,
     resolve, versions_status,
 };
-use records::{Refusal, Scope, UnitId, View};
+use records::{Rejection, Scope, UnitId, View};
 use serde_json::{Value, json};
 
 use crate::api::creator::with_creator;
@@ -125,12 +125,12 @@ pub async fn status(
     Ok(respond::ok(&describe(&view, &package_status(&view, &unit)?)?))
 }
 
-fn describe(view: &View, package: &PackageStatus) -> Result<Value, Refusal> {
+fn describe(view: &View, package: &PackageStatus) -> Result<Value, Rejection> {
     let record = view.get(&UnitKey::new(&UnitId::new(&package.name, &package.version)?))?;
     Ok(record.iter().fold(json!(package), |object, record| with_creator(object, &record.value)))
 }
 
-fn describe_all(view: &View, packages: &[PackageStatus]) -> Result<Vec<Value>, Refusal> {
+fn describe_all(view: &View, packages: &[PackageStatus]) -> Result<Vec<Value>, Rejection> {
     packages.iter().map(|package| describe(view, package)).collect()
 }
 

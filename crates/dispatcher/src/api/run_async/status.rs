@@ -14,7 +14,7 @@ use records::keys::{JobKey, RunKey, RunOwnerKey, RunTokenKey};
 use records::record::{Phase, Run, RunOwner, RunResult, RunToken, TokenEnd};
 use records::runs::{main_failure, shown_phase};
 use records::time::rfc3339;
-use records::{Refusal, Scope, TriggerId, View};
+use records::{Rejection, Scope, TriggerId, View};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -122,7 +122,7 @@ impl Wait {
         }
     }
 
-    fn is_due(&self, view: &View, trigger: &TriggerId) -> Result<bool, Refusal> {
+    fn is_due(&self, view: &View, trigger: &TriggerId) -> Result<bool, Rejection> {
         let Some(run) = view.get(&RunKey::new(trigger))? else { return Ok(true) };
         Ok(match self.seen_revision {
             None => run.phase == Phase::Completed,

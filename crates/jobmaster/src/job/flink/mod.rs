@@ -15,7 +15,7 @@ mod submit;
 
 use records::jobs::main_ended;
 use records::record::{Exit, Job, JobState};
-use records::{Plan, Refusal, View};
+use records::{Plan, Rejection, View};
 use tokio::time::{Instant, timeout};
 
 use self::health::{Condition, Health};
@@ -31,7 +31,7 @@ const RESTART_CAUSE_CHARS: usize = 300;
 
 impl JobMaster {
     /// Writes status information. A rejection means that ownership was lost, which `until_stop_reason` detects.
-    async fn note(&self, planner: impl Fn(&View) -> Result<Plan<()>, Refusal> + Send + Sync) {
+    async fn note(&self, planner: impl Fn(&View) -> Result<Plan<()>, Rejection> + Send + Sync) {
         if let Err(rejection) = self.host.commit(&self.session, &self.scope(), planner).await {
             tracing::debug!(%rejection, "job status update rejected");
         }

@@ -14,12 +14,12 @@ use cluster_member::reconciler::{Round, skip_unreadable};
 use cluster_member::session::ActiveSession;
 use icp_store::{DiskState, OnDisk};
 use meta_client::{Stored, TypedKey};
-use process_kit::Did;
-use process_kit::rounds::RoundsOf;
+use process_kit::RoundReport;
+use process_kit::rounds::RoundRecorder;
 use records::keys::{CopyKey, NodeKey, PinKey, UnitKey, below};
 use records::packages::{drains, is_stranded, substitutes};
 use records::record::{Copy, CopyState, PackageRef, Unit, UnitOrigin, UnitState};
-use records::{Changes, Class, Parsed, Refusal, UnitId, View, mod_revision, nodes};
+use records::{Changes, Class, Parsed, Rejection, UnitId, View, mod_revision, nodes};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
@@ -60,7 +60,7 @@ pub struct PackageAgent {
     busy: HashSet<PackageRef>,
     /// When each operation whose task failed may be retried.
     retry_at: HashMap<String, Instant>,
-    rounds: RoundsOf,
+    rounds: RoundRecorder,
 }
 
 impl PackageAgent {
@@ -126,14 +126,14 @@ impl PackageAgent {
         let Ok((task, outcome)) = done else {
             let text = "a task of the package agent panicked";
             tracing::error!("{text}");
-            self.rounds.finished(&Did::default(), Some(text));
+            self.rounds.finished(&RoundReport::default(), Some(text));
             return;
         };
         let op = &task.package().op;
         if task.leaves_something() {
             self.host.leftovers.notify_one();
         }
-        let mut did = Did::default();
+        let mut did = RoundReport::default();
         did.add(task.kind(), u64::from(outcome == Outcome::Done));
         let error = match &outcome {
             Outcome::Failed(reason) => Some(format!("{} {}: {reason}", task.kind(), task.package().unit)),
@@ -178,7 +178,7 @@ impl PackageAgent {
         &mut self,
         view: &View,
         tasks: &mut JoinSet<(Task, Outcome)>,
-        did: &mut Did,
+        did: &mut RoundReport,
     ) -> Result<(), String> {
         let todo = self.todo(view, did).map_err(|rejection| {
             tracing::error!(%rejection, "the package agent failed to read the records");
@@ -217,7 +217,7 @@ impl PackageAgent {
         changed
     }
 
-    fn todo(&mut self, view: &View, did: &mut Did) -> Result<Vec<Task>, Refusal> {
+    fn todo(&mut self, view: &View, did: &mut RoundReport) -> Result<Vec<Task>, Rejection> {
         let changed = self.changed(view);
         skip_unreadable(did, &self.units);
         let mut todo = Vec::new();
@@ -263,7 +263,7 @@ impl PackageAgent {
         Ok(todo)
     }
 
-    fn todo_for(&self, view: &View, key: &UnitKey, unit: &Unit) -> Result<Option<Task>, Refusal> {
+    fn todo_for(&self, view: &View, key: &UnitKey, unit: &Unit) -> Result<Option<Task>, Rejection> {
         let me = &self.session.me;
         let package = PackageRef { unit: key.unit.clone(), op: unit.op.clone() };
         if is_stranded(unit, me, |op| self.host.creates.count(op) > 0) {
@@ -287,7 +287,7 @@ impl PackageAgent {
             }
             UnitState::Creating => {
                 let known = unit.manifest.is_some() && !unit.uploading && unit.coordinator != *me;
-                let is_lost = || Ok::<_, Refusal>(!nodes::is_alive(view, &unit.coordinator)?);
+                let is_lost = || Ok::<_, Rejection>(!nodes::is_alive(view, &unit.coordinator)?);
                 if known && reported == Some(CopyState::Present) && is_lost()? {
                     return Ok(Some(Task::TakeOver(package)));
                 }

@@ -13,7 +13,7 @@ use records::packages::{
     CopyReport, PackageStatus, Reserve, Reserved, announce, present, reserve_as, take_over,
 };
 use records::record::{NodeRef, PackageRef, UnitState};
-use records::{Failure, Refusal, Scope, View, carry_out};
+use records::{Failure, Rejection, Scope, View, carry_out};
 use retry_policy::Policy;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -49,12 +49,12 @@ impl Coordinator {
         host: Arc<Host>,
         session: &ActiveSession,
         package: &PackageRef,
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, Rejection> {
         let me = session.me.clone();
         let PackageRef { unit, op } = package;
         let scope = Scope::package(unit);
         let epoch = host.commit(session, &scope, |view| take_over(view, unit, op, &me)).await?;
-        let view = View::load(&*host.kv, scope).await.map_err(|e| Refusal::not_yet(e.to_string()))?;
+        let view = View::load(&*host.kv, scope).await.map_err(|e| Rejection::not_yet(e.to_string()))?;
         let found = view.get(&UnitKey::new(unit))?;
         let request = found.and_then(|found| found.request.clone());
         let operation =
@@ -310,7 +310,7 @@ impl Coordinator {
             Ok((!ours).then(|| reason.unwrap_or_else(|| "it was removed".into())))
         };
         match self.operation.next(over).await? {
-            Some(reason) => Ok(Refusal::fenced(format!(
+            Some(reason) => Ok(Rejection::fenced(format!(
                 "this node no longer coordinates the create of {}: {reason}",
                 self.operation.unit
             ))

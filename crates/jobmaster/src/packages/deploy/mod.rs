@@ -21,7 +21,7 @@ use process_kit::Form;
 use records::ownership::Actor;
 use records::packages::{PackageStatus, Reserved, Targets};
 use records::record::{PackageRef, Policy, UnitOrigin};
-use records::{Class, Refusal, UnitId};
+use records::{Class, Rejection, UnitId};
 use tokio::sync::oneshot;
 
 use self::coordinator::Coordinator;
@@ -194,5 +194,5 @@ async fn counted<T>(
 const TAKEN_OVER_DEADLINE: Duration = CREATE_DEADLINE;
 
 fn busy(unit: &UnitId) -> CreateError {
-    Refusal::new(Class::InProgress, format!("{unit} is being created by the same request")).into()
+    Rejection::new(Class::InProgress, format!("{unit} is being created by the same request")).into()
 }

@@ -24,12 +24,12 @@ use records::packages::{
     Inspections, PackageStatus, Reserve, Reserved, Targets, announce, inspections, reserve_as,
 };
 use records::record::{Capability, PackageRef, Policy, UnitOrigin};
-use records::{Class, Refusal, UnitId, View};
+use records::{Class, Rejection, UnitId, View};
 use tokio::time::{Instant, sleep};
 
 use crate::packages::copy::to_record;
 use crate::packages::operation::Operation;
-use crate::packages::register::report::{Blame, Findings, Report, Row, compare, unexpected};
+use crate::packages::register::report::{FailureKind, Findings, Report, Row, compare, unexpected};
 use crate::packages::register::target::inspect;
 use crate::packages::restore::{load_ready, restore};
 use crate::state::Host;
@@ -132,7 +132,7 @@ impl Coordinator {
             }
             Reserved::Ready { digest, .. } => self.compare_with_ready(digest).await,
             Reserved::Joined { .. } => {
-                Err(Refusal::new(Class::InProgress, format!("{unit} is being created by the same request"))
+                Err(Rejection::new(Class::InProgress, format!("{unit} is being created by the same request"))
                     .into())
             }
         }
@@ -143,7 +143,7 @@ impl Coordinator {
         let unit = &self.params.unit;
         let exists = |found: &str| {
             let digest = digest.as_deref().unwrap_or("unknown");
-            Refusal::new(
+            Rejection::new(
                 Class::Exists,
                 format!(
                     "{unit} already exists with digest {digest}, not {found}: remove it first or use another version"
@@ -164,7 +164,7 @@ impl Coordinator {
         let (host, op) = (&self.operation.host, self.operation.op.clone());
         let package = PackageRef { unit: unit.clone(), op: op.clone() };
         let found = inspect(host, &package, Some(from), stored.records_modes()).await;
-        let found = found.map_err(|error| Refusal::bad_request(error.to_string()))?;
+        let found = found.map_err(|error| Rejection::bad_request(error.to_string()))?;
         if digest != Some(found.digest().to_string()) {
             return Err(exists(&found.digest().to_string()).into());
         }
@@ -240,7 +240,7 @@ impl Coordinator {
         match compare(&self.ask(&failed).await?, None) {
             Err(report) => {
                 let text = reason_of(&error);
-                Err(RegisterError::Files(Report { text, blame: Blame::Unusable, ..report }))
+                Err(RegisterError::Files(Report { text, blame: FailureKind::Unusable, ..report }))
             }
             Ok(_) => Err(error.into()),
         }

@@ -32,7 +32,7 @@ impl Row {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
     /// The kind of failure, which determines the HTTP status.
-    pub blame: Blame,
+    pub blame: FailureKind,
     /// The error message.
     pub text: String,
     /// The nodes and files that caused the failure.
@@ -43,7 +43,7 @@ pub struct Report {
 
 /// The kind of failure in a [`Report`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Blame {
+pub enum FailureKind {
     /// No node has a file.
     NothingThere,
     /// No node may register from that directory.
@@ -55,7 +55,7 @@ pub enum Blame {
 }
 
 impl Report {
-    fn new(blame: Blame, text: String, rows: BTreeSet<Row>) -> Self {
+    fn new(blame: FailureKind, text: String, rows: BTreeSet<Row>) -> Self {
         let left_out = rows.len().saturating_sub(MAX_ROWS);
         Self { blame, text, rows: rows.into_iter().take(MAX_ROWS).collect(), left_out }
     }
@@ -94,20 +94,22 @@ pub fn compare(findings: &Findings, expect: Option<&Digest>) -> Result<Manifest,
     let Some((node, _, _, error)) = rejected.first() else {
         return match reference {
             Some((manifest, _)) if rows.is_empty() => Ok(manifest.clone()),
-            Some(_) => Err(Report::new(Blame::NotEqual, not_equal(&rows, files.len()), rows)),
-            None => Err(Report::new(Blame::NotEqual, not_expected(&files, expect), rows)),
+            Some(_) => Err(Report::new(FailureKind::NotEqual, not_equal(&rows, files.len()), rows)),
+            None => Err(Report::new(FailureKind::NotEqual, not_expected(&files, expect), rows)),
         };
     };
     let all =
         |states: &[&str]| files.is_empty() && rejected.iter().all(|(_, state, ..)| states.contains(state));
     let blame = match () {
-        () if all(&["MISSING", "EMPTY"]) => Blame::NothingThere,
-        () if all(&["NOT_ALLOWED"]) => Blame::NotAllowed,
-        () => Blame::Unusable,
+        () if all(&["MISSING", "EMPTY"]) => FailureKind::NothingThere,
+        () if all(&["NOT_ALLOWED"]) => FailureKind::NotAllowed,
+        () => FailureKind::Unusable,
     };
     let text = match blame {
-        Blame::NothingThere => format!("no node has a file to register: node {node}: {error}"),
-        Blame::NotAllowed | Blame::Unusable | Blame::NotEqual => format!("node {node}: {error}"),
+        FailureKind::NothingThere => format!("no node has a file to register: node {node}: {error}"),
+        FailureKind::NotAllowed | FailureKind::Unusable | FailureKind::NotEqual => {
+            format!("node {node}: {error}")
+        }
     };
     Err(Report::new(blame, text, rows))
 }
@@ -116,7 +118,7 @@ pub fn compare(findings: &Findings, expect: Option<&Digest>) -> Result<Manifest,
 pub fn unexpected(nodes: &[&String], found: &str, expect: &Digest) -> Report {
     let rows = nodes.iter().map(|node| Row::whole(node, "DIFFERENT")).collect();
     let text = format!("no node has the expected digest {expect}; all of them have {found}");
-    Report::new(Blame::NotEqual, text, rows)
+    Report::new(FailureKind::NotEqual, text, rows)
 }
 
 /// Returns the manifest to compare with: the expected one, or without `expect` the most common one, with ties going to
@@ -209,7 +211,7 @@ mod tests {
         assert_eq!(&compare(&nodes(&[&x, &x, &x]), None).unwrap(), files);
         assert_eq!(&compare(&nodes(&[&x, &x]), Some(&files.digest())).unwrap(), files);
         let two_of_three = compare(&nodes(&[&x, &y, &x]), None).unwrap_err();
-        assert_eq!(two_of_three.blame, Blame::NotEqual);
+        assert_eq!(two_of_three.blame, FailureKind::NotEqual);
         assert_eq!(rows(&two_of_three), [("b", "b", "DIFFERENT")]);
         assert!(two_of_three.text.contains("(b differs)"), "{}", two_of_three.text);
         // Most are wrong: the expected one says who.
@@ -226,16 +228,16 @@ mod tests {
         let differ = compare(&nodes(&[&x, &y]), None).unwrap_err();
         assert_eq!(rows(&differ), [("b", "b", "MISSING"), ("b", "c", "EXTRA")]);
         let one_empty = compare(&nodes(&[&x, &rejected("EMPTY", None)]), None).unwrap_err();
-        assert_eq!((one_empty.blame, rows(&one_empty)), (Blame::Unusable, vec![("b", "*", "EMPTY")]));
+        assert_eq!((one_empty.blame, rows(&one_empty)), (FailureKind::Unusable, vec![("b", "*", "EMPTY")]));
         assert_eq!(one_empty.text, "node b: it is EMPTY");
         let link = compare(&nodes(&[&rejected("REFUSED", Some("l")), &x]), None).unwrap_err();
         assert_eq!(rows(&link), [("a", "l", "REFUSED")]);
         let none = [&rejected("EMPTY", None), &rejected("MISSING", None)];
-        assert_eq!(compare(&nodes(&none), None).unwrap_err().blame, Blame::NothingThere);
+        assert_eq!(compare(&nodes(&none), None).unwrap_err().blame, FailureKind::NothingThere);
         let not_allowed = rejected("NOT_ALLOWED", None);
         let report = compare(&nodes(&[&not_allowed, &not_allowed]), None).unwrap_err();
-        assert_eq!(report.blame, Blame::NotAllowed);
-        assert_eq!(compare(&nodes(&[&not_allowed, &x]), None).unwrap_err().blame, Blame::Unusable);
+        assert_eq!(report.blame, FailureKind::NotAllowed);
+        assert_eq!(compare(&nodes(&[&not_allowed, &x]), None).unwrap_err().blame, FailureKind::Unusable);
         assert_eq!(compare(&Findings::new(), None).unwrap_err().text, "no target node is alive");
     }
 

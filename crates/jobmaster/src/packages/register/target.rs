@@ -17,7 +17,7 @@ use icp_store::{InspectError, Inspection, StoreError};
 use records::keys::{CopyKey, UnitKey};
 use records::packages::{adopted, failed, inspected, was_ready};
 use records::record::{CopyState, PackageRef, Unit, UnitOrigin, UnitState};
-use records::{Refusal, Scope, UnitId};
+use records::{Rejection, Scope, UnitId};
 
 use crate::packages::copy::{CopyError, EnsureError, delete, installed, load, report};
 use crate::state::Host;
@@ -196,8 +196,8 @@ fn occupied(unit: &UnitId, reason: &str) -> CopyError {
 }
 
 /// Returns the digest of the files in `from` on this node, without their modes.
-pub async fn digest_of(host: &Host, unit: &UnitId, from: String) -> Result<String, Refusal> {
+pub async fn digest_of(host: &Host, unit: &UnitId, from: String) -> Result<String, Rejection> {
     let package = PackageRef { unit: unit.clone(), op: "compare".into() };
     let found = inspect(host, &package, Some(from), false).await;
-    found.map(|found| found.digest().to_string()).map_err(|e| Refusal::bad_request(e.to_string()))
+    found.map(|found| found.digest().to_string()).map_err(|e| Rejection::bad_request(e.to_string()))
 }

@@ -48,7 +48,7 @@ fn a_member_is_added_takes_its_place_and_votes() {
             &MemberChange::Add { id: 5, peer_addr: "new4:1".into(), learner: false },
             &all_reachable()
         ),
-        Err(ChangeRefusal::AddressTaken)
+        Err(ChangeRejection::AddressTaken)
     );
 
     let advertised = MemberV1 { name: "d".into(), peer_addr: "new4:1".into(), client_addr: "d:2".into() };
@@ -68,7 +68,7 @@ fn a_member_is_added_takes_its_place_and_votes() {
     assert_eq!(promoted.get_node(&4).unwrap().name, "d");
     assert_eq!(
         step(&promoted, &MemberChange::Promote { id: 4 }, &all_reachable()),
-        Err(ChangeRefusal::NotLearner)
+        Err(ChangeRejection::NotLearner)
     );
 }
 
@@ -82,13 +82,13 @@ fn a_name_is_held_by_one_member() {
 #[test]
 fn learners_wait_for_an_operator_one_at_a_time() {
     let one = after(&three(), &add(4, true));
-    assert_eq!(step(&one, &add(5, true), &all_reachable()), Err(ChangeRefusal::TooManyLearners));
+    assert_eq!(step(&one, &add(5, true), &all_reachable()), Err(ChangeRejection::TooManyLearners));
     let behind = ReplicationStatus {
         matched: [(4, 100)].into(),
         last_log: 100 + IN_SYNC_ENTRIES + 1,
         ..all_reachable()
     };
-    assert_eq!(step(&one, &MemberChange::Promote { id: 4 }, &behind), Err(ChangeRefusal::NotInSync));
+    assert_eq!(step(&one, &MemberChange::Promote { id: 4 }, &behind), Err(ChangeRejection::NotInSync));
     // Another address does not make it a voter.
     let moved = after(&one, &MemberChange::Update { id: 4, peer_addr: "moved:1".into() });
     assert_eq!(voters(&moved), [1, 2, 3].into());
@@ -100,23 +100,23 @@ fn learners_wait_for_an_operator_one_at_a_time() {
 fn nobody_is_removed_on_whom_the_majority_depends() {
     let remove = |id| MemberChange::Remove { id };
     assert_eq!(voters(&after(&three(), &remove(3))), [1, 2].into());
-    assert_eq!(step(&three(), &remove(9), &all_reachable()), Err(ChangeRefusal::NotFound));
+    assert_eq!(step(&three(), &remove(9), &all_reachable()), Err(ChangeRejection::NotFound));
     let without_two = ReplicationStatus { reachable: [1, 3].into(), ..all_reachable() };
-    assert_eq!(step(&three(), &remove(3), &without_two), Err(ChangeRefusal::LosesMajority));
+    assert_eq!(step(&three(), &remove(3), &without_two), Err(ChangeRejection::LosesMajority));
     assert!(matches!(step(&three(), &remove(2), &without_two), Ok(Step::Members(_))), "the dead one may go");
     assert_eq!(step(&three(), &remove(1), &all_reachable()), Ok(Step::HandOver), "the leader goes last");
     let single_voter = Membership::new(vec![[1].into()], BTreeMap::from([(1, member("a"))])).unwrap();
-    assert_eq!(step(&single_voter, &remove(1), &all_reachable()), Err(ChangeRefusal::LosesMajority));
+    assert_eq!(step(&single_voter, &remove(1), &all_reachable()), Err(ChangeRejection::LosesMajority));
 }
 
 #[test]
 fn there_are_so_many_members_at_most() {
     let full = (4..=MAX_MEMBERS as u64).fold(three(), |now, id| after(&now, &add(id, false)));
-    assert_eq!(step(&full, &add(99, false), &all_reachable()), Err(ChangeRefusal::TooManyMembers));
+    assert_eq!(step(&full, &add(99, false), &all_reachable()), Err(ChangeRejection::TooManyMembers));
 }
 
 #[test]
 fn a_member_cannot_announce_the_address_of_another() {
     let advertised = MemberV1 { peer_addr: "b:1".into(), ..MemberV1::from(&member("a")) };
-    assert_eq!(announce(&three(), 1, &advertised), Err(ChangeRefusal::AddressTaken));
+    assert_eq!(announce(&three(), 1, &advertised), Err(ChangeRejection::AddressTaken));
 }

@@ -8,7 +8,7 @@ use std::{
 use clap::Args;
 use futures_util::TryStreamExt as _;
 use records::{
-    Refusal, Scope, UnitId,
+    Rejection, Scope, UnitId,
     keys::{ManifestKey, UnitKey},
     packages::ready_package,
     record::{Manifest, ManifestFile},
@@ -60,7 +60,7 @@ impl Export {
         ready_package(&view, &self.unit)?;
         let found = view.get(&UnitKey::new(&self.unit))?;
         let gone =
-            || Failure::from(Refusal::not_found(format!("the manifest of {} no longer exists", self.unit)));
+            || Failure::from(Rejection::not_found(format!("the manifest of {} no longer exists", self.unit)));
         let digest = found.and_then(|found| found.manifest.clone()).ok_or_else(gone)?;
         let key = ManifestKey { digest: digest.clone() };
         let manifests = view::load(globals, Scope::default().and_key(&key)).await?;

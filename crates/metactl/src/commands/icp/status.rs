@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use clap::Args;
 use records::{
-    Refusal, Scope, UnitId,
+    Rejection, Scope, UnitId,
     keys::UnitKey,
     names::check_name,
     ownership::Owned as _,
@@ -49,9 +49,9 @@ pub enum PackageSelector {
 }
 
 impl FromStr for PackageSelector {
-    type Err = Refusal;
+    type Err = Rejection;
 
-    fn from_str(text: &str) -> Result<Self, Refusal> {
+    fn from_str(text: &str) -> Result<Self, Rejection> {
         if text.contains(':') {
             return text.parse().map(Self::Unit);
         }

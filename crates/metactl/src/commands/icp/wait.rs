@@ -6,7 +6,7 @@ use clap::Args;
 use records::{
     Scope, UnitId, View,
     nodes::servers_line,
-    packages::{Standing, Wanted, standing, unknown_nodes},
+    packages::{Availability, NodeSelector, standing, unknown_nodes},
 };
 use serde_json::json;
 
@@ -37,7 +37,7 @@ pub struct Wait {
     unit: UnitId,
     /// Nodes that must have a copy: all, majority, or a comma-separated list of names.
     #[arg(long, default_value = "all")]
-    nodes: Wanted,
+    nodes: NodeSelector,
     /// Maximum time to wait.
     #[arg(long, default_value = "5m", value_parser = duration)]
     timeout: Duration,
@@ -77,7 +77,7 @@ impl Wait {
     }
 
     fn check_names(&self, view: &View) -> Result<(), Failure> {
-        if matches!(standing(view, &self.unit, &self.nodes)?, Standing::Absent) {
+        if matches!(standing(view, &self.unit, &self.nodes)?, Availability::Absent) {
             return Err(Failure::not_found(format!("there is no package {}", self.unit)));
         }
         match unknown_nodes(view, &self.unit, &self.nodes)?.as_slice() {
@@ -97,15 +97,15 @@ impl Wait {
         let op = view.get(&records::keys::UnitKey::new(unit))?.map(|found| found.op.clone());
         let was = seen.get_or_insert_with(|| op.clone().unwrap_or_default());
         match standing(view, unit, &self.nodes)? {
-            Standing::Over { why } => Err(Failure::failed(why)),
-            Standing::Absent => Err(Failure::failed(format!(
+            Availability::Over { why } => Err(Failure::failed(why)),
+            Availability::Absent => Err(Failure::failed(format!(
                 "{unit} no longer exists: it was removed, or its creation failed"
             ))),
             _ if op.as_ref() != Some(was) => {
                 Err(Failure::failed(format!("{unit} was removed and created again during the wait")))
             }
-            Standing::Usable { on } => Ok(WaitStatus::Usable(on)),
-            Standing::Waiting { state, present, needed, missing, .. } => {
+            Availability::Usable { on } => Ok(WaitStatus::Usable(on)),
+            Availability::Waiting { state, present, needed, missing, .. } => {
                 let missing: Vec<_> =
                     missing.iter().map(|(node, detail)| format!("{node} ({detail})")).collect();
                 let on = if missing.is_empty() { "any live target".to_owned() } else { missing.join(", ") };

@@ -1,0 +1,16 @@
+//! Keeps the public paths of earlier releases resolving. New code must not use them.
+
+#[deprecated(note = "renamed to `Rejection`")]
+pub use crate::refusal::Rejection as Refusal;
+
+#[deprecated(note = "renamed to `CancelResponse`")]
+pub use crate::jobs::CancelResponse as CancelAnswer;
+
+#[deprecated(note = "renamed to `Executed`")]
+pub use crate::plan::Executed as Carried;
+
+#[deprecated(note = "renamed to `Availability`")]
+pub use crate::packages::Availability as Standing;
+
+#[deprecated(note = "renamed to `NodeSelector`")]
+pub use crate::packages::NodeSelector as Wanted;
