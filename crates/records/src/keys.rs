@@ -8,10 +8,11 @@ use std::str::FromStr;
 use meta_client::TypedKey;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
+use crate::index::{Facet, IndexStatus, NewestFirst};
 use crate::names::{JobId, TriggerId, UnitId};
 use crate::record::{
-    CancelIntent, Copy, FlinkJob, FlinkOperation, Frozen, Jar, Job, JobOwner, Manifest, NameHolder, Node,
-    NodeDrain, Pin, Req, Run, RunOwner, RunToken, Token, Unit, Use,
+    CancelIntent, Copy, FlinkJob, FlinkOperation, Frozen, IndexEntry, Jar, Job, JobOwner, Manifest,
+    NameHolder, Node, NodeDrain, Pin, Req, Run, RunOwner, RunToken, Token, Unit, Use,
 };
 
 /// The characters to escape in a segment: all but RFC 3986's unreserved set and `+`, which versions contain.
@@ -37,7 +38,7 @@ pub fn decode_segment(text: &str) -> Option<String> {
 }
 
 /// A part of a key: one or more segments.
-trait Part: Sized {
+pub(crate) trait Part: Sized {
     fn write(&self, key: &mut String);
     fn read<'a>(segments: &mut impl Iterator<Item = &'a str>) -> Option<Self>;
 }
@@ -153,6 +154,18 @@ keys! {
     JobOwnerKey("/job-owner/", job: JobId) => JobOwner;
     /// A pending request to cancel a job.
     JobCancelKey("/job-cancel/", job: JobId) => CancelIntent;
+    /// Marks a job that has not ended. [`crate::index`] describes this key and the next five.
+    JobLiveKey("/job-live/", job: JobId) => IndexEntry;
+    /// Marks an active job that is placed on a node.
+    JobAssignedKey("/job-assigned/", node: String, job: JobId) => IndexEntry;
+    /// Lists an ended job under one facet, by its admission time.
+    JobIndexKey("/job-index/", facet: Facet, time: NewestFirst, job: JobId) => IndexEntry;
+    /// Marks a run in progress.
+    RunLiveKey("/run-live/", trigger: TriggerId) => IndexEntry;
+    /// Lists a completed run by its admission time.
+    RunIndexKey("/run-index/", time: NewestFirst, trigger: TriggerId) => IndexEntry;
+    /// Says that the indexes of one layout are complete.
+    IndexStatusKey("/job-index-status/", layout: String) => IndexStatus;
     /// An asynchronous operation that was forwarded to a Flink cluster.
     FlinkOperationKey("/flink-operation/", job: JobId, trigger: String) => FlinkOperation;
     /// A savepoint that a Flink cluster is to delete.
@@ -163,6 +176,13 @@ keys! {
     TokenKey("/token/", id: String) => Token;
     /// Marks a restored cluster that an operator has not yet unfrozen.
     FrozenKey("/cluster-frozen/", cluster: String) => Frozen;
+}
+
+impl IndexStatusKey {
+    /// Returns the key for the layout that this release writes.
+    pub fn current() -> Self {
+        Self { layout: "v1".into() }
+    }
 }
 
 impl NameKey {
@@ -221,6 +241,16 @@ mod tests {
         pinned(FlinkOperationKey::new(&job, &"t".into()), &format!("/flink-operation/{job_text}/t"));
         pinned(FlinkDisposalKey::new(&"t".into()), "/flink-disposal/t");
         pinned(FlinkJobKey::new(&job), &format!("/flink-job/{job_text}"));
+        let (label, time) = (Facet::Label("a/b".into(), "c".into()), NewestFirst::of(255));
+        pinned(JobLiveKey::new(&job), &format!("/job-live/{job_text}"));
+        pinned(JobAssignedKey::new(&"n1".into(), &job), &format!("/job-assigned/n1/{job_text}"));
+        pinned(
+            JobIndexKey::new(&label, &time, &job),
+            &format!("/job-index/label/a%2Fb/c/ffffffffff00/{job_text}"),
+        );
+        pinned(RunLiveKey::new(&"t".parse().unwrap()), "/run-live/t");
+        pinned(RunIndexKey::new(&time, &"t".parse().unwrap()), "/run-index/ffffffffff00/t");
+        pinned(IndexStatusKey::current(), "/job-index-status/v1");
         pinned(TokenKey::new(&"1f".into()), "/token/1f");
     }
 

@@ -13,6 +13,7 @@ mod compat;
 pub mod damaged;
 pub mod export;
 pub mod frozen;
+pub mod index;
 pub mod invariants;
 pub mod jobs;
 pub mod keys;

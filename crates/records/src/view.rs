@@ -6,8 +6,9 @@ use meta_client::{Kv, KvError, RecordError, Snapshot, Stored, TypedKey};
 use meta_types::{KeyRange, KeyValue, Revision};
 
 use crate::keys::{
-    CopyKey, FrozenKey, JarKey, JobCancelKey, JobKey, JobOwnerKey, ManifestKey, NameKey, NodeDrainKey,
-    NodeKey, PinKey, ReqKey, RunKey, RunOwnerKey, RunTokenKey, UnitKey, UseKey, below, versions,
+    CopyKey, FrozenKey, IndexStatusKey, JarKey, JobCancelKey, JobKey, JobOwnerKey, ManifestKey, NameKey,
+    NodeDrainKey, NodeKey, PinKey, ReqKey, RunKey, RunOwnerKey, RunTokenKey, UnitKey, UseKey, below,
+    versions,
 };
 use crate::names::{JobId, TriggerId, UnitId};
 use crate::refusal::{Class, Rejection};
@@ -151,6 +152,11 @@ impl Scope {
     /// Selects the input of [`crate::nodes::register`]: the nodes and the freeze markers.
     pub fn registration() -> Self {
         Self::nodes().and_all::<FrozenKey>()
+    }
+
+    /// The scope of [`crate::index::is_trusted`].
+    pub fn index_status() -> Self {
+        Self::nodes().and_all::<IndexStatusKey>()
     }
 
     /// Selects one package's records, the other versions of its name, and the nodes.

@@ -21,11 +21,17 @@ pub(crate) static DISPATCHER: Profile = Profile {
         "/job/",
         "/job-owner/",
         "/job-cancel/",
+        "/job-live/",
+        "/job-assigned/",
+        "/job-index/",
+        "/job-index-status/",
         "/node/",
         "/node-drain/",
         "/run/",
         "/run-owner/",
         "/run-token/",
+        "/run-live/",
+        "/run-index/",
         "/jar/",
         "/flink-job/",
         "/flink-operation/",
@@ -35,8 +41,17 @@ pub(crate) static DISPATCHER: Profile = Profile {
 };
 
 pub(crate) static NODE: Profile = Profile {
-    read_write: &["/icp/", "/job/", "/job-owner/", "/job-cancel/", "/node/"],
-    read_only: &["/node-drain/", "/cluster-frozen/"],
+    read_write: &[
+        "/icp/",
+        "/job/",
+        "/job-owner/",
+        "/job-cancel/",
+        "/job-live/",
+        "/job-assigned/",
+        "/job-index/",
+        "/node/",
+    ],
+    read_only: &["/node-drain/", "/cluster-frozen/", "/job-index-status/"],
 };
 
 impl Profile {

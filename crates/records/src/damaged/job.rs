@@ -39,7 +39,7 @@ pub fn salvage_job(view: &View, cancel: &Cancel) -> Result<Plan<()>, Rejection> 
     };
     if view.is_damaged(&key)? {
         // Written together: the cancel request keeps every node from starting the placeholder.
-        let steps = steps.put(&key, &placeholder(view, cancel)?);
+        let steps = steps.put_job(id, None, &placeholder(view, cancel)?);
         return Ok(steps.put(&cancel_key, &intent).answer(()));
     }
     let Some(job) = view.get(&key)?.filter(|job| !job.state.is_terminal()) else {

@@ -32,7 +32,7 @@ pub fn salvage_run(view: &View, delete: &Delete) -> Result<Plan<()>, Rejection> 
     let token = if view.is_damaged(&token_key)? { None } else { view.get(&token_key)? };
     let jobs = view.all::<JobKey>()?.into_iter().filter(|(_, job)| job.trigger == *trigger);
     let job = jobs.max_by_key(|(_, job)| job.create_revision);
-    let known = run.map(|run| (run.value.stated, run.value.job));
+    let known = run.as_ref().map(|run| (run.stated.clone(), run.job.clone()));
     let (stated, id) =
         known.or(token.map(|token| (token.value.stated, token.value.job))).unwrap_or_else(|| {
             (
@@ -53,7 +53,7 @@ pub fn salvage_run(view: &View, delete: &Delete) -> Result<Plan<()>, Rejection> 
         .as_in(view, &run_key)
         .as_in(view, &token_key)
         .put_leased(&token_key, &tombstone, delete.token_retention)
-        .delete(&run_key)
+        .delete_run(trigger, run.as_deref())
         .delete(&RunOwnerKey::new(trigger));
     if let Some((key, job)) = job.filter(|(_, job)| !job.is_created() && !job.state.is_terminal()) {
         let reason = "its run was deleted".into();

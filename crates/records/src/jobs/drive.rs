@@ -177,7 +177,10 @@ fn place(
             });
             record.waiting = None;
             let steps = steps.stands(&NodeKey::new(&node.node), node.incarnation);
-            Step { driven: Driven::Placed(node), writes: steps.put(key, &record) }
+            Step {
+                driven: Driven::Placed(node),
+                writes: steps.put_job(&key.job, Some(&found.value), &record),
+            }
         }
         Err(reason) => {
             record.placed = None;
@@ -185,7 +188,10 @@ fn place(
             if record == found.value {
                 return Step::already(Driven::Waiting(reason));
             }
-            Step { driven: Driven::Waiting(reason), writes: steps.put(key, &record) }
+            Step {
+                driven: Driven::Waiting(reason),
+                writes: steps.put_job(&key.job, Some(&found.value), &record),
+            }
         }
     }
 }

@@ -71,5 +71,5 @@ fn update(
     if record == owned.found.value {
         return Ok(Plan::already(()));
     }
-    Ok(owned.steps().put(&owned.key, &record).answer(()))
+    Ok(owned.steps().put_job(job, Some(&owned.found.value), &record).answer(()))
 }

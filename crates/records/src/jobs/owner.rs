@@ -101,7 +101,7 @@ fn begin(
     // This needs a work directory id, without which a returning node cannot be recognized.
     let is_kept = record.spec.on_lost_store == OnLostStore::Keep && owned.owner.work_dir.is_some();
     let steps = steps.when(is_kept, |steps| steps.put(&owned.owner_key, &owned.owner.value));
-    Ok(steps.absent(&cancel).put(&owned.key, &record).answer(number))
+    Ok(steps.absent(&cancel).put_job(job, Some(&owned.found.value), &record).answer(number))
 }
 
 /// Records that main() has created the job: it becomes RUNNING, and its run succeeds. Fails while a cancel request is
@@ -120,7 +120,7 @@ pub fn created(view: &View, job: &JobId, epoch: Revision, now_ms: u64) -> Result
     let mut record = owned.found.value.clone();
     record.state = JobState::Running;
     record.created_at_ms = record.created_at_ms.or(Some(now_ms));
-    Ok(owned.steps().absent(&cancel).put(&owned.key, &record).answer(()))
+    Ok(owned.steps().absent(&cancel).put_job(job, Some(&owned.found.value), &record).answer(()))
 }
 
 /// Records what the owner is waiting for. `None` clears the reason. Scope: the job ([`crate::Scope::and_job`]).
@@ -135,7 +135,7 @@ pub fn say_waiting(
         return Ok(Plan::already(()));
     }
     let record = Job { waiting: reason.map(Into::into), ..owned.found.value.clone() };
-    Ok(owned.steps().put(&owned.key, &record).answer(()))
+    Ok(owned.steps().put_job(job, Some(&owned.found.value), &record).answer(()))
 }
 
 /// Records that the owner is stopping the job after a cancel request. Scope: the job ([`crate::Scope::and_job`]).
@@ -146,7 +146,7 @@ pub fn cancelling(view: &View, job: &JobId, epoch: Revision) -> Result<Plan<()>,
     }
     let mut record = owned.found.value.clone();
     record.state = JobState::Cancelling;
-    Ok(owned.steps().put(&owned.key, &record).answer(()))
+    Ok(owned.steps().put_job(job, Some(&owned.found.value), &record).answer(()))
 }
 
 /// Ends a job that has no process left. One transaction writes its state and exit, and deletes its pins, uses, owner
@@ -270,7 +270,7 @@ impl Owned {
 
     /// Writes the released record, and deletes the uses and the owner key.
     pub(super) fn release_steps(&self, job: &JobId, record: &Job) -> Steps {
-        self.end_uses(self.steps(), job).put(&self.key, record).delete(&self.owner_key)
+        self.end_uses(self.steps(), job).put_job(job, Some(&self.found.value), record).delete(&self.owner_key)
     }
 
     /// Deletes the job's uses on the owner's node.

@@ -46,7 +46,7 @@ pub(crate) fn terminate(steps: Steps, job: &JobId, found: &Stored<Job>, end: End
         record.created_at_ms = Some(end.now_ms);
     }
     let pins: BTreeSet<PinKey> = found.packages().map(|package| PinKey::new(&package.unit, job)).collect();
-    let steps = steps.unchanged(&key, found).put_leased(&key, &record, end.retention);
+    let steps = steps.unchanged(&key, found).put_ended_job(job, &record, end.retention);
     let steps = pins.iter().fold(steps, |steps, pin| steps.delete(pin));
     steps.delete(&JobCancelKey::new(job))
 }

@@ -38,6 +38,8 @@ impl Capability {
     pub const JAR_LAUNCH: Self = Self("jar-launch");
     /// Of a dispatcher: records the requirements of the jobs that it admits, and places them accordingly.
     pub const PLACEMENT: Self = Self("placement");
+    /// Writes the [index entries](crate::index) of the jobs and runs that it changes.
+    pub const INDEXES: Self = Self("indexes");
 
     /// Returns the name that records and listings use.
     pub fn as_str(self) -> &'static str {

@@ -99,3 +99,14 @@ pub struct Frozen {
 }
 
 impl Record for Frozen {}
+
+/// The value of an index key, whose information is all in the key.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct IndexEntry {
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: Extra,
+}
+
+impl Record for IndexEntry {}

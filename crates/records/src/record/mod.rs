@@ -7,6 +7,7 @@ mod capability;
 mod copy;
 mod flink;
 mod job;
+mod labels;
 mod launch_key;
 mod manifest;
 mod misc;
@@ -25,7 +26,7 @@ pub use job::{Attempt, CancelIntent, Engine, Exit, Job, JobOwner, JobSpec, JobSt
 pub use launch_key::ENV_PREFIX;
 pub(crate) use launch_key::LaunchKey;
 pub use manifest::{Manifest, ManifestFile};
-pub use misc::{Frozen, Jar, NameHolder, Pin, Req, ReqOutcome};
+pub use misc::{Frozen, IndexEntry, Jar, NameHolder, Pin, Req, ReqOutcome};
 pub use node::{Node, NodeDrain, NodeRef, Role};
 pub use node_security::SecurityStatus;
 pub use restart::{Backoff, OnLostStore, Restart, RestartStrategy};

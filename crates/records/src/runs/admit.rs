@@ -180,8 +180,8 @@ pub fn admit_as(
     let outcome =
         Admitted { job: request.job.clone(), program: Some(request.spec.program.clone()), new: true };
     Ok(steps
-        .put(&run_key, &Run { extra: actor.stamp(), ..new_run(request) })
-        .put(&job_key, &job)
+        .put_new_run(&request.trigger, &Run { extra: actor.stamp(), ..new_run(request) })
+        .put_job(&request.job, None, &job)
         .put_leased(&owner_key, &owner, request.lease)
         .answer(outcome))
 }

@@ -158,7 +158,7 @@ fn complete(
     let steps = if job.is_none() { steps.absent(&job_key) } else { steps };
     Ok(steps
         .as_read(&token_key, token.as_ref())
-        .put_leased(&RunKey::new(&request.trigger), &record, request.run_retention)
+        .put_completed_run(&request.trigger, &record, request.run_retention)
         .put_leased(&token_key, &remembered, request.token_retention)
         .delete(&RunOwnerKey::new(&request.trigger))
         .answer(Advanced::Completed(result)))

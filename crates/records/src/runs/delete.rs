@@ -55,7 +55,7 @@ pub fn delete(view: &View, request: &Delete) -> Result<Plan<Deleted>, Rejection>
         .unchanged(&run_key, &run)
         .as_read(&token_key, token.as_ref())
         .put_leased(&token_key, &tombstone, request.token_retention)
-        .delete(&run_key)
+        .delete_run(&request.trigger, Some(&run.value))
         .delete(&RunOwnerKey::new(&request.trigger));
     let (steps, settled) = stop_job(view, request, steps, &run)?;
     Ok(steps.answer(Deleted { job: run.job.clone(), settled }))

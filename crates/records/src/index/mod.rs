@@ -1,0 +1,20 @@
+//! Maintains the indexes of jobs and runs, so that no process has to read or hold all of them.
+//!
+//! | key | exists while | lease |
+//! |---|---|---|
+//! | `/job-live/<job>` | the job has not ended | none |
+//! | `/job-assigned/<node>/<job>` | the job has not ended and is placed on the node | none |
+//! | `/job-index/<facet>/<time>/<job>` | the job has ended; one key for each [`Facet`] | the job's |
+//! | `/run-live/<trigger>` | the run is in progress | none |
+//! | `/run-index/<time>/<trigger>` | the run has completed | the run's |
+//!
+//! The entries are a function of the record, and planners write them in the record's transaction. Earlier releases do
+//! not, so an index is complete only while [`IndexStatus`] says so. A reader must skip an entry whose record is gone.
+
+mod keys;
+mod status;
+mod write;
+
+pub use keys::{Facet, NewestFirst, assigned_to};
+pub use status::{IndexStatus, all_maintain_indexes, is_trusted};
+pub use write::facets;

@@ -1,0 +1,73 @@
+//! Writes a job or a run together with its index entries. Planners write these records in no other way.
+
+use std::collections::BTreeSet;
+
+use meta_types::LeaseId;
+
+use super::{Facet, NewestFirst};
+use crate::keys::{JobAssignedKey, JobIndexKey, JobKey, JobLiveKey, RunIndexKey, RunKey, RunLiveKey};
+use crate::names::{JobId, TriggerId};
+use crate::ownership::Owned as _;
+use crate::plan::Steps;
+use crate::record::{IndexEntry, Job, Phase, Run};
+
+/// Returns the facets under which a job is listed.
+pub fn facets(job: &Job) -> BTreeSet<Facet> {
+    let mut facets = BTreeSet::from([Facet::All, Facet::state(job.state)]);
+    facets.extend(job.labels().into_iter().map(|(name, value)| Facet::Label(name, value)));
+    facets.extend(job.created_by().map(|user| Facet::Submitter(user.to_owned())));
+    facets.extend(job.attempts.iter().map(|attempt| Facet::Node(attempt.owner.node.clone())));
+    facets
+}
+
+impl Steps {
+    /// Effect: put a job that has not ended. `before` is its stored record, if it has a readable one.
+    pub(crate) fn put_job(self, id: &JobId, before: Option<&Job>, job: &Job) -> Self {
+        let (was, is) = (before.and_then(|before| before.placed.as_ref()), job.placed.as_ref());
+        let mut steps = self.put(&JobKey::new(id), job);
+        if before.is_none() {
+            steps = steps.put(&JobLiveKey::new(id), &IndexEntry::default());
+        }
+        if let Some(was) = was.filter(|was| is.is_none_or(|is| is.node != was.node)) {
+            steps = steps.delete(&JobAssignedKey::new(&was.node, id));
+        }
+        if let Some(is) = is.filter(|is| was != Some(*is)) {
+            steps = steps.put(&JobAssignedKey::new(&is.node, id), &IndexEntry::default());
+        }
+        steps
+    }
+
+    /// Effect: put a job that has just ended. Its entries share its lease, so they expire with it.
+    pub(crate) fn put_ended_job(self, id: &JobId, job: &Job, lease: LeaseId) -> Self {
+        let mut steps = self.put_leased(&JobKey::new(id), job, lease).delete(&JobLiveKey::new(id));
+        if let Some(placed) = &job.placed {
+            steps = steps.delete(&JobAssignedKey::new(&placed.node, id));
+        }
+        let time = NewestFirst::of(job.admitted_at_ms);
+        let entry = |steps: Self, facet| {
+            steps.put_leased(&JobIndexKey::new(facet, &time, id), &IndexEntry::default(), lease)
+        };
+        facets(job).iter().fold(steps, entry)
+    }
+
+    /// Effect: put a new run.
+    pub(crate) fn put_new_run(self, trigger: &TriggerId, run: &Run) -> Self {
+        self.put(&RunKey::new(trigger), run).put(&RunLiveKey::new(trigger), &IndexEntry::default())
+    }
+
+    /// Effect: put a run that has just completed.
+    pub(crate) fn put_completed_run(self, trigger: &TriggerId, run: &Run, lease: LeaseId) -> Self {
+        let entry = RunIndexKey::new(&NewestFirst::of(run.accepted_at_ms), trigger);
+        let steps = self.put_leased(&RunKey::new(trigger), run, lease).delete(&RunLiveKey::new(trigger));
+        steps.put_leased(&entry, &IndexEntry::default(), lease)
+    }
+
+    /// Effect: delete a run. Without a readable record, its `/run-index/` entry stays until its lease expires.
+    pub(crate) fn delete_run(self, trigger: &TriggerId, run: Option<&Run>) -> Self {
+        let steps = self.delete(&RunKey::new(trigger));
+        match run.filter(|run| run.phase == Phase::Completed) {
+            Some(run) => steps.delete(&RunIndexKey::new(&NewestFirst::of(run.accepted_at_ms), trigger)),
+            None => steps.delete(&RunLiveKey::new(trigger)),
+        }
+    }
+}
