@@ -1,5 +1,7 @@
 //! Implements `metactl job`: lists, shows and cancels jobs, and prints their output.
 
+mod list;
+
 use clap::{Args, Subcommand};
 use records::{
     JobId, Scope, View,
@@ -64,38 +66,12 @@ pub struct Logs {
 impl Job {
     pub async fn run(self, globals: &Globals) -> CommandResult {
         match self {
-            Self::List => list(globals).await,
+            Self::List => list::list(globals).await,
             Self::Status { id } => status(globals, &id).await,
             Self::Cancel { id, force } => cancel(globals, &id, force).await,
             Self::Logs(logs) => logs::print(globals, &logs.id, &logs.options).await,
         }
     }
-}
-
-async fn list(globals: &Globals) -> CommandResult {
-    let view = view::load(globals, Scope::jobs()).await?;
-    view::warn_unreadable(&view);
-    let jobs = view.all::<JobKey>()?;
-    let jobs: Vec<_> = jobs.iter().map(|(key, _)| seen(&view, &key.job)).collect::<Result<_, _>>()?;
-    if globals.json() {
-        show::json_line(&jobs.iter().map(|job| object(&view, job)).collect())?;
-        return Ok(OK);
-    }
-    let row = |seen: &JobView| {
-        let job = &seen.job;
-        vec![
-            seen.id.to_string(),
-            seen.state().as_str().to_owned(),
-            job.attempt.to_string(),
-            owner(seen).unwrap_or_default(),
-            show::time(job.admitted_at_ms),
-            job.spec.name.clone(),
-            job.waiting.clone().unwrap_or_default(),
-        ]
-    };
-    let rows: Vec<_> = jobs.iter().map(row).collect();
-    show::table(&["job", "state", "attempt", "node", "admitted", "name", "waiting"], &rows)?;
-    Ok(OK)
 }
 
 /// Returns the job as users see it: with its owner, and CANCELLING as soon as a cancellation is requested.

@@ -1,5 +1,6 @@
 //! Implements `metactl run`: submits, inspects, waits for and deletes runs.
 
+mod list;
 mod progress;
 mod settings;
 mod submit;
@@ -81,7 +82,7 @@ impl Run {
     pub async fn run(self, globals: &Globals) -> CommandResult {
         match self {
             Self::Submit(submit) => submit.run(globals).await,
-            Self::List => list(globals).await,
+            Self::List => list::list(globals).await,
             Self::Status { trigger } => status(globals, &trigger).await,
             Self::Wait { trigger, timeout } => wait(globals, &trigger, timeout).await,
             Self::Delete { trigger } => delete(globals, &trigger).await,
@@ -211,31 +212,6 @@ fn phase(run: &RunRecord, job: Option<&JobView>) -> Phase {
 fn job_state(view: &View, id: &records::JobId, job: Option<&JobView>) -> Option<&'static str> {
     let unreadable = view.read_error(&JobKey::new(id)).ok().flatten().map(|_| "UNREADABLE");
     job.map(|job| job.state().as_str()).or(unreadable)
-}
-
-async fn list(globals: &Globals) -> CommandResult {
-    let view = view::load(globals, Scope::jobs().and_all::<RunKey>()).await?;
-    view::warn_unreadable(&view);
-    let (mut rows, mut objects) = (Vec::new(), Vec::new());
-    for (key, run) in view.all::<RunKey>()?.into_iter().filter(|(_, run)| !run.hidden) {
-        let job = job_view(&view, &run.job)?;
-        let job_state = job_state(&view, &run.job, job.as_ref());
-        rows.push(vec![
-            key.trigger.to_string(),
-            status_word(&run).to_owned(),
-            json!(phase(&run, job.as_ref())).as_str().unwrap_or_default().to_owned(),
-            run.job.to_string(),
-            job_state.unwrap_or_default().to_owned(),
-            waiting(&view, &run, job.as_ref()).unwrap_or_default(),
-        ]);
-        objects.push(RunEntry::Run(Box::new(run.value), None).object(&view, &key.trigger, job.as_ref()));
-    }
-    if globals.json() {
-        show::json_line(&Value::Array(objects))?;
-    } else {
-        show::table(&["trigger", "status", "phase", "job", "job-state", "waiting"], &rows)?;
-    }
-    Ok(OK)
 }
 
 /// Reads the run, then its job. Two reads are safe, because the job's id never changes after admission.
