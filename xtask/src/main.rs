@@ -7,6 +7,7 @@ mod dist;
 mod generate;
 mod lint;
 mod prove;
+mod releases;
 mod servers;
 mod shipped;
 mod tidy;

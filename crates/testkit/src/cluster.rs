@@ -38,6 +38,8 @@ impl ClusterOptions {
 pub struct Cluster {
     directory: Option<tempfile::TempDir>,
     path: PathBuf,
+    /// The directory of the binaries.
+    bin: PathBuf,
     /// The administrator's context file, if the cluster is secured.
     context: Option<PathBuf>,
     /// Client endpoints of the replicas, `host:port`, in order of their names.
@@ -51,15 +53,20 @@ pub struct Cluster {
 impl Cluster {
     /// Starts the processes and waits until they serve.
     pub fn start(options: &ClusterOptions) -> Self {
-        Self::start_with(options, &[])
+        Self::start_from(binaries::directory(), options)
+    }
+
+    /// Like [`Self::start`], with the binaries in `bin`.
+    pub fn start_from(bin: &Path, options: &ClusterOptions) -> Self {
+        Self::start_with(bin, options, &[])
     }
 
     /// Starts a secured cluster. [`Self::ctl`] and [`Self::rest`] act as its administrator.
     pub fn start_secured(options: &ClusterOptions) -> Self {
-        Self::start_with(options, &["--secure".into()])
+        Self::start_with(binaries::directory(), options, &["--secure".into()])
     }
 
-    fn start_with(options: &ClusterOptions, flags: &[String]) -> Self {
+    fn start_with(bin: &Path, options: &ClusterOptions, flags: &[String]) -> Self {
         let directory =
             tempfile::Builder::new().prefix("metastore-").tempdir().expect("a temporary directory");
         let path = directory.path().to_path_buf();
@@ -80,6 +87,7 @@ impl Cluster {
         let mut cluster = Self {
             directory: Some(directory),
             path,
+            bin: bin.to_owned(),
             context: None,
             endpoints: Vec::new(),
             dispatchers: Vec::new(),
@@ -179,7 +187,7 @@ impl Cluster {
             .args(args)
             .arg("--dir")
             .arg(&self.path)
-            .env("METASTORE_BIN", binaries::directory())
+            .env("METASTORE_BIN", &self.bin)
             .output()
             .expect("local-cluster.sh can be started")
     }

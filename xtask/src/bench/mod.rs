@@ -6,6 +6,7 @@ mod judge;
 mod others;
 mod peers;
 mod rounds;
+mod runs;
 mod scenes;
 mod works;
 
@@ -61,6 +62,9 @@ pub struct Bench {
     /// and replicas.
     #[arg(long)]
     growth: bool,
+    /// Measure the job service instead: runs per second beside the latest release, and the cost of many runs and nodes.
+    #[arg(long, conflicts_with_all = ["scenes", "growth"])]
+    runs: bool,
     /// Only these works, with commas: those that begin so.
     #[arg(long, value_delimiter = ',')]
     work: Vec<String>,
@@ -77,6 +81,9 @@ pub struct Bench {
 
 /// Measures, writes `results.jsonl`, `table.md` and perhaps `graph.svg`, and prints the table.
 pub fn run(bench: &Bench) -> anyhow::Result<()> {
+    if bench.runs {
+        return runs::run(bench.rounds);
+    }
     let mut works = works::all(bench.curves);
     let names = works.iter().map(Work::name).collect::<Vec<_>>().join(", ");
     works.retain(|work| {

@@ -1,0 +1,126 @@
+//! Compares memory and latency with 2,000 finished runs and with many more.
+//!
+//! The first 2,000 are real runs. The others are copies of their records and index entries under new ids, written while
+//! the cluster runs, because real ones would take half an hour.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use meta_client::{EtcdKv, EtcdOptions, Kv as _, Stored};
+use meta_types::limits::MAX_TXN_OPS;
+use meta_types::{KeyValue, Op, RangeRequest, Txn};
+use raft_tests::figures::{Lengths, rss_mib};
+use records::record::Run;
+
+use crate::load::{TRIGGER, Target};
+use crate::report;
+
+const REAL: usize = 2_000;
+/// Lets allocators return free memory, and background work end.
+const SETTLE: Duration = Duration::from_secs(15);
+const REQUESTS: usize = 100;
+const PAGES: [&str; 2] =
+    ["/run-async?order=newest&label=team=a&limit=100", "/run-async?order=newest&state=FINISHED&limit=100"];
+
+/// The keys of one finished run.
+struct Template {
+    job: String,
+    keys: Vec<Arc<KeyValue>>,
+}
+
+/// Reports the figures at `finished` runs, with those at 2,000 as the baseline.
+pub async fn measure(bin: &Path, finished: usize) -> Result<()> {
+    let mut target = Target::start(bin).await?;
+    target.labelled = true;
+    target.run_all(0..REAL).await?;
+    let small = figures(&target).await?;
+
+    let kv = EtcdKv::connect(&target.cluster.endpoints, EtcdOptions::default())?;
+    let templates = templates(&kv).await?;
+    let keys = templates.iter().flat_map(|template| &template.keys);
+    let bytes: usize = keys.clone().map(|kv| kv.key.len() + kv.value.len()).sum();
+    println!("| store bytes per run, in {} keys | | {} | | |", keys.count() / REAL, bytes / REAL);
+    let copies = finished / REAL;
+    for copy in 1..copies {
+        write_copy(&kv, &templates, copy).await?;
+    }
+    let counted = target.rest.get_ok("/overview").await["jobs-finished"].clone();
+    ensure!(counted == copies * REAL, "/overview counts {counted} finished jobs, not {}", copies * REAL);
+    let large = figures(&target).await?;
+    for ((name, goal, small), (_, _, large)) in small.iter().zip(&large) {
+        report(&format!("{name}: {REAL} and {counted} runs"), *small, *large, goal);
+    }
+    Ok(())
+}
+
+/// Returns the name, target and value of each figure.
+async fn figures(target: &Target) -> Result<Vec<(String, &'static str, f64)>> {
+    tokio::time::sleep(SETTLE).await;
+    let mut figures = Vec::new();
+    for path in PAGES.into_iter().chain(["/overview"]) {
+        let mut latencies = Lengths::default();
+        for _ in 0..REQUESTS {
+            let started = Instant::now();
+            let (rows, _) = target.rest.page(path).await?;
+            latencies.push(started.elapsed());
+            ensure!(rows == 100 || !PAGES.contains(&path), "{path} returned {rows} rows");
+        }
+        figures.push((
+            format!("`{path}`, p50, ms"),
+            "at most 2",
+            latencies.percentile(50).as_secs_f64() * 1e3,
+        ));
+    }
+    for (role, goal) in [("dispatcher", "at most 1.5"), ("jobmaster", "at most 1.5"), ("replica", "")] {
+        let largest = target.pids(role).into_iter().map(rss_mib).fold(0.0, f64::max);
+        figures.push((format!("memory of a {role}, MiB"), goal, largest));
+    }
+    Ok(figures)
+}
+
+/// Groups the keys of jobs and runs by the id in their last segment.
+async fn templates(kv: &EtcdKv) -> Result<Vec<Template>> {
+    let mut by_id: BTreeMap<String, Vec<Arc<KeyValue>>> = BTreeMap::new();
+    for prefix in ["/job", "/run"] {
+        for key in kv.range(RangeRequest::prefix(prefix)).await?.value.kvs {
+            by_id.entry(last_segment(&key)).or_default().push(key);
+        }
+    }
+    let template = |key: &Arc<KeyValue>| {
+        let job = Stored::<Run>::read(key)?.job.to_string();
+        let keys = [&job, &last_segment(key)].map(|id| by_id.get(id).cloned().unwrap_or_default()).concat();
+        Ok(Template { job, keys })
+    };
+    kv.range(RangeRequest::prefix("/run/")).await?.value.kvs.iter().map(template).collect()
+}
+
+fn last_segment(kv: &KeyValue) -> String {
+    String::from_utf8_lossy(&kv.key).rsplit('/').next().unwrap_or_default().to_owned()
+}
+
+async fn write_copy(kv: &EtcdKv, templates: &[Template], copy: usize) -> Result<()> {
+    let widest = templates.iter().map(|template| template.keys.len()).max().context("no run has finished")?;
+    let write = |batch: &[Template]| {
+        let mut success = Vec::new();
+        for Template { job, keys } in batch {
+            let new_job = format!("{copy:08x}{}", &job[8..]);
+            let rename = |bytes: &[u8]| {
+                String::from_utf8_lossy(bytes)
+                    .replace(job, &new_job)
+                    .replace(TRIGGER, &format!("run-{copy:04}-"))
+            };
+            success
+                .extend(keys.iter().map(|it| Op::put_leased(rename(&it.key), rename(&it.value), it.lease)));
+        }
+        kv.txn(Txn { success, ..Txn::default() })
+    };
+    // A run's keys are written together, as its planners would.
+    let batches: Vec<_> = templates.chunks(MAX_TXN_OPS / widest).collect();
+    for concurrent in batches.chunks(8) {
+        futures_util::future::try_join_all(concurrent.iter().copied().map(write)).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,64 @@
+//! Starts a cluster whose jobs do nothing, and submits runs to it.
+
+use std::ops::Range;
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use serde_json::json;
+use testkit::cluster::{Cluster, ClusterOptions};
+use testkit::rest::Rest;
+
+/// The clients that submit concurrently.
+const CLIENTS: usize = 16;
+/// Replaces `java`.
+pub const NO_OP: &str = "/bin/true";
+/// The start of every trigger id.
+pub const TRIGGER: &str = "run-0000-";
+
+/// A cluster of three replicas and two dispatchers, with an uploaded JAR.
+pub struct Target {
+    pub cluster: Cluster,
+    pub rest: Rest,
+    jar: String,
+    /// Whether runs get a label, which the release does not support.
+    pub labelled: bool,
+}
+
+impl Target {
+    /// Starts two JobMaster processes with two slots each.
+    pub async fn start(bin: &Path) -> Result<Self> {
+        let options = ClusterOptions::new(3, 2, 2).set("engine.process.java", NO_OP).set("node.slots", "2");
+        let cluster = Cluster::start_from(bin, &options);
+        let rest = cluster.rest(0);
+        let jar = rest
+            .upload("hello.jar", std::fs::read(testkit::binaries::root().join("examples/hello.jar"))?)
+            .await;
+        Ok(Self { cluster, rest, jar, labelled: false })
+    }
+
+    /// Submits one run and waits until it has completed.
+    pub async fn run(&self, number: usize) -> Result<()> {
+        let trigger = format!("{TRIGGER}{number}");
+        let mut request = json!({ "jarId": self.jar, "triggerId": trigger });
+        if self.labelled {
+            request["labels"] = json!({ "team": (["a", "b", "c", "d"][number % 4]) });
+        }
+        let (mut status, mut body) = self.rest.post("/run-async", &request).await?;
+        while status == 200 && body["status"]["id"] != "COMPLETED" {
+            (status, body) = self.rest.get(&format!("/run-async/{trigger}?wait=10s")).await?;
+        }
+        ensure!(body["operation"]["jobid"].is_string(), "run {trigger} created no job: {status} {body}");
+        Ok(())
+    }
+
+    /// Completes the numbered runs as fast as the cluster allows.
+    pub async fn run_all(&self, numbers: Range<usize>) -> Result<()> {
+        stream::iter(numbers).map(Ok).try_for_each_concurrent(CLIENTS, |number| self.run(number)).await
+    }
+
+    /// Returns the ids of the processes of a role.
+    pub fn pids(&self, role: &str) -> Vec<u32> {
+        self.cluster.pids.iter().filter(|(name, _)| name.starts_with(role)).map(|(_, pid)| *pid).collect()
+    }
+}

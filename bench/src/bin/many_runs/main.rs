@@ -1,0 +1,61 @@
+//! Measures what runs cost as their number and the cluster grow. `cargo xtask bench --runs` builds and runs it.
+//!
+//! Jobs are `/bin/true`, so the figures are those of the job service and not of a JVM.
+
+mod history;
+mod load;
+mod rate;
+mod traffic;
+
+use std::path::PathBuf;
+
+use anyhow::Result;
+use clap::{Parser, ValueEnum};
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Part {
+    /// Runs per second, beside the release.
+    Rate,
+    /// Memory and latency with 2,000 and with many finished runs.
+    History,
+    /// The store's traffic to one node, with 10 and with 200 nodes.
+    Traffic,
+}
+
+#[derive(Debug, Parser)]
+struct Args {
+    /// The directory with the `metastored` and `metactl` to measure.
+    #[arg(long)]
+    bin: PathBuf,
+    /// The same for the latest release.
+    #[arg(long)]
+    released: PathBuf,
+    /// Rounds of the rate measurement.
+    #[arg(long, default_value_t = 3)]
+    rounds: usize,
+    /// The number of finished runs in the large history.
+    #[arg(long, default_value_t = 200_000)]
+    finished: usize,
+    /// What to measure.
+    #[arg(value_enum, default_values = ["rate", "history", "traffic"])]
+    parts: Vec<Part>,
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<()> {
+    let args = Args::parse();
+    println!("| figure | baseline | measured | ratio | target |\n|---|---|---|---|---|");
+    for part in &args.parts {
+        match part {
+            Part::Rate => rate::measure(&args.released, &args.bin, args.rounds).await?,
+            Part::History => history::measure(&args.bin, args.finished).await?,
+            Part::Traffic => traffic::measure(&args.bin).await?,
+        }
+    }
+    Ok(())
+}
+
+/// Prints one row of the result table.
+fn report(figure: &str, baseline: f64, measured: f64, target: &str) {
+    println!("| {figure} | {baseline:.1} | {measured:.1} | {:.2} | {target} |", measured / baseline);
+}

@@ -1,0 +1,14 @@
+//! Implements `cargo xtask bench --runs`, which measures the job service (`bench/src/bin/many_runs`).
+
+use crate::{releases, shipped, tools};
+
+/// Builds this version and the latest release, and prints the result table.
+pub fn run(rounds: usize) -> anyhow::Result<()> {
+    let dir = tools::target().join("bench/release");
+    releases::check_out(&dir, releases::LATEST).map_err(anyhow::Error::msg)?;
+    let (released, built) = (releases::build(&dir, true)?, shipped::build_release()?);
+    let mut bench =
+        tools::cargo(&["run", "--quiet", "--release", "--package", "bench", "--bin", "many_runs", "--"]);
+    bench.arg("--bin").arg(built).arg("--released").arg(released);
+    tools::run(bench.args(["--rounds", &rounds.to_string()]))
+}
