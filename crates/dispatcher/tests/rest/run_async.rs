@@ -155,7 +155,7 @@ async fn bad_requests_are_refused_and_leave_nothing() {
         (
             json!({ "jarId": id, "programArgsList": ["\0"] }),
             400,
-            "programArgs, programArgsList: argument 1 has",
+            "programArgs, programArgsList: argument 1 contains a NUL",
         ),
         (
             json!({ "jarId": id, "programArgsList": ["x".repeat(131_072)] }),
@@ -261,7 +261,7 @@ async fn a_failing_main_is_a_failure_cause() {
     let cause = sync.json["errors"][1].as_str().unwrap();
     assert!(cause.starts_with("Caused by: MAIN_FAILED: exit code 1: boom: main threw"), "{}", sync.text);
     assert!(!sync.text.contains("\\n"), "{}", sync.text);
-    let log = cause.split_once("(GET ").and_then(|(_, rest)| rest.split(' ').next()).expect(cause);
+    let log = cause.split_once("see GET ").and_then(|(_, rest)| rest.split(')').next()).expect(cause);
     assert!(cluster.get(0, log).await.text.starts_with("stderr of attempt 1 of "), "{log}");
     assert_eq!(
         cluster.get(0, "/run-async").await.json.as_array().unwrap().len(),

@@ -81,7 +81,7 @@ async fn a_list_that_cannot_be_is_refused() {
     }
     refused("nothing", b"", 400, "invalid file list").await;
     refused("no end", b"{\"files\":[", 400, "invalid file list").await;
-    refused("no text", b"{\"files\":[{\"path\":\"\xff\"}]}", 400, "invalid file list").await;
+    refused("no text", b"{\"files\":[{\"path\":\"\xff\"}]}", 400, "list of files").await;
     refused("depth", "[".repeat(100_000).as_bytes(), 400, "invalid file list").await;
     refused("5 MiB", &[b' '; 5 << 20], 413, "larger than").await;
     let exabytes = one(json!(u64::MAX), &digest(b"never")).to_string();

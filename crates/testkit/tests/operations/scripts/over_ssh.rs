@@ -142,7 +142,10 @@ fn others_are_reached_by_ssh_and_one_that_is_not_is_named() {
     all_say(&lines, &names, "started");
     assert!(did.err.contains(&format!("dispatcher-2 on host {dead} failed")), "{did:?}");
     assert!(did.err.contains("Connection refused") && did.err.contains("failed: dispatcher-2\n"), "{did:?}");
-    assert!(did.err.contains(&format!("warning: {on_a} is {a} here")), "a name for loopback: {did:?}");
+    assert!(
+        did.err.contains(&format!("warning: {on_a} resolves to {a} on this")),
+        "a name for loopback: {did:?}"
+    );
     // One session for each process, and one for each host to list its data directories.
     let sessions = names.len() + 2;
     assert_eq!(ssh.sessions(), sessions);
