@@ -73,7 +73,7 @@ fn parse(text: &str) -> Help {
             }
             1..=6 => {
                 let (name, text) = content.split_once("  ").unwrap_or((content, ""));
-                entries.push((name.to_owned(), text.trim().to_owned()));
+                entries.push((name.to_owned(), text.trim().replace("=]", "]")));
             }
             _ => {
                 if let Some((_, text)) = entries.last_mut() {
