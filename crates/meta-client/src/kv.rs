@@ -66,6 +66,23 @@ pub struct LeaseGranted {
     pub ttl: Duration,
 }
 
+/// How much of its quota a replica uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Usage {
+    /// The bytes of the current keys and values.
+    pub used: u64,
+    /// The size above which the replica rejects puts.
+    pub quota: u64,
+}
+
+impl Usage {
+    /// Creates a report of `used` bytes out of `quota`.
+    pub fn new(used: u64, quota: u64) -> Self {
+        Self { used, quota }
+    }
+}
+
 /// The parameters of a watch.
 #[derive(Debug, Clone, Default)]
 pub struct WatchRequest {
@@ -141,6 +158,10 @@ pub trait Kv: Send + Sync + 'static {
     async fn lease_time_to_live(&self, id: LeaseId) -> Result<Option<Duration>, KvError>;
     /// Watches a range.
     async fn watch(&self, request: WatchRequest) -> Result<Watcher, KvError>;
+    /// Returns one replica's usage, as of that replica's revision. Returns `None` if the store does not report it.
+    async fn usage(&self) -> Result<Option<Revisioned<Usage>>, KvError> {
+        Ok(None)
+    }
     /// Returns a client with its own connections, driven by the calling runtime, for calls that must succeed while the
     /// runtime of `self` is busy. Returns `None` if the implementation has no such client; use `self` then.
     fn apart(&self) -> Option<Arc<dyn Kv>> {

@@ -24,7 +24,7 @@ pub mod tx;
 pub use commit::{Commit, commit};
 pub use etcd::{EtcdKv, EtcdOptions};
 pub use key::{Stored, TypedKey};
-pub use kv::{Kv, KvError, LeaseGranted, Progress, Revisioned, WatchBatch, WatchRequest, Watcher};
+pub use kv::{Kv, KvError, LeaseGranted, Progress, Revisioned, Usage, WatchBatch, WatchRequest, Watcher};
 pub use lease::{LeaseKeeper, LeaseState};
 pub use mem::MemKv;
 pub use mirror::{FollowOptions, follow};

@@ -8,6 +8,7 @@ use meta_api::convert;
 use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::kv_client::KvClient;
 use meta_api::pb::etcdserverpb::lease_client::LeaseClient;
+use meta_api::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use meta_types::{
     DeleteRangeReply, DeleteRangeRequest, LeaseId, PutReply, PutRequest, RangeReply, RangeRequest, Revision,
     Txn, TxnReply,
@@ -18,7 +19,7 @@ use super::EtcdKv;
 use super::activity::{Activity, Observed};
 use super::connection::{Repeat, timed};
 use super::login::Line;
-use crate::kv::{Kv, KvError, LeaseGranted, Revisioned, WatchRequest, Watcher};
+use crate::kv::{Kv, KvError, LeaseGranted, Revisioned, Usage, WatchRequest, Watcher};
 
 /// gRPC's NOT_FOUND.
 const NOT_FOUND: i32 = 5;
@@ -167,6 +168,18 @@ impl Kv for EtcdKv {
         };
         let reply = self.connections.call(Repeat::Always, call).await?.into_inner();
         Ok((reply.ttl >= 0).then(|| Duration::from_secs(reply.ttl as u64)))
+    }
+
+    async fn usage(&self) -> Result<Option<Revisioned<Usage>>, KvError> {
+        let call = |channel: Line, limit| {
+            let request = timed(pb::StatusRequest {}, limit);
+            async move { MaintenanceClient::new(channel).status(request).await }
+        };
+        let reply = self.connections.call(Repeat::Always, call).await?.into_inner();
+        // etcd has no feature level. Its size includes old versions, so deleting keys does not reduce it.
+        let is_reported = reply.feature_level > 0 && reply.db_size_quota > 0;
+        let value = Usage::new(reply.db_size_in_use.unsigned_abs(), reply.db_size_quota.unsigned_abs());
+        Ok(is_reported.then(|| Revisioned { revision: revision(reply.header.as_ref()), value }))
     }
 
     fn apart(&self) -> Option<Arc<dyn Kv>> {

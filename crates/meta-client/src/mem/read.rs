@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meta_types::{
-    Compare, CompareResult, CompareTarget, EventKind, KeyValue, RangeReply, RangeRequest, Rejection,
-    Revision, SortOrder, SortTarget,
+    Compare, CompareResult, CompareTarget, EventKind, KeyRange, KeyValue, RangeReply, RangeRequest,
+    Rejection, Revision, SortOrder, SortTarget,
 };
 
 use super::state::State;
@@ -28,7 +28,7 @@ impl State {
         let mut found = if request.revision > 0 && request.revision < self.revision {
             self.at(request.revision).into_values().collect()
         } else {
-            self.keys.values().cloned().collect::<Vec<_>>()
+            self.current(&request.range).cloned().collect::<Vec<_>>()
         };
         found.retain(|kv| request.range.contains(&kv.key));
         let count = found.len() as i64;
@@ -49,6 +49,10 @@ impl State {
         RangeReply { kvs: found, more, count }
     }
 
+    fn current<'a>(&'a self, range: &'a KeyRange) -> impl Iterator<Item = &'a Arc<KeyValue>> {
+        self.keys.range(range.key.clone()..).map(|(_, kv)| kv).take_while(|kv| range.contains(&kv.key))
+    }
+
     fn at(&self, revision: Revision) -> BTreeMap<Bytes, Arc<KeyValue>> {
         let mut keys = BTreeMap::new();
         for (_, events) in self.history.iter().take_while(|(at, _)| *at <= revision) {
@@ -63,7 +67,7 @@ impl State {
     }
 
     pub fn holds(&self, compare: &Compare) -> bool {
-        let mut found = self.keys.values().filter(|kv| compare.range.contains(&kv.key)).peekable();
+        let mut found = self.current(&compare.range).peekable();
         if found.peek().is_none() {
             return !matches!(compare.target, CompareTarget::Value(_))
                 && passes_compare(compare, &KeyValue::default());
