@@ -134,6 +134,10 @@ process_kit::config! {
         "run.token-retention" => token_retention: Duration = Duration::from_secs(7 * 24 * 3600),
         /// How long an ended job stays in the store and can be queried. 0 = forever.
         "job.retention" => job_retention: Duration = Duration::from_secs(7 * 24 * 3600),
+        /// Maximum size of the run history in the store: ended jobs, completed runs, their index entries and saved
+        /// output. Above it, the oldest expire before their retention ends; trigger ids stay reserved. At most half of
+        /// the store's quota applies, also with 0. Use the same value on all dispatchers.
+        "run.history.max-bytes" => history_max_bytes: ByteSize = ByteSize(1 << 30),
         /// Maximum number of runs in progress in the cluster. Further submissions get 429. 0 = no limit. Several
         /// dispatchers that admit runs at the same moment can exceed it, because each may fill the remaining capacity.
         "run.queue.max" => run_queue_max: u64 = 20_000,

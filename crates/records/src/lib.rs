@@ -9,6 +9,7 @@
 //! [`carry_out`] loads a view, plans and commits, and plans again if a precondition fails. Planners are idempotent:
 //! they recognize their own effect, so planning again recovers the result after a lost response.
 
+pub mod budget;
 mod compat;
 pub mod damaged;
 pub mod export;
@@ -26,6 +27,7 @@ pub mod plan;
 pub mod record;
 pub mod refusal;
 pub mod runs;
+mod scan;
 pub mod time;
 pub mod tokens;
 pub mod view;

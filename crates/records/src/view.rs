@@ -159,6 +159,13 @@ impl Scope {
         Self::nodes().and_all::<IndexStatusKey>()
     }
 
+    /// Adds the index entries and their status. [`crate::invariants()`] checks I19 only if the view has them.
+    pub fn and_indexes(mut self) -> Self {
+        let prefixes = crate::index::ENTRY_PREFIXES.into_iter().chain([IndexStatusKey::PREFIX]);
+        self.ranges.extend(prefixes.map(KeyRange::prefix));
+        self
+    }
+
     /// Selects one package's records, the other versions of its name, and the nodes.
     pub fn package(unit: &UnitId) -> Self {
         let mut scope = Self::nodes();

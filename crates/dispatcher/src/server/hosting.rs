@@ -105,5 +105,6 @@ fn record(options: &DispatcherOptions, advertised: &str) -> Node {
     };
     node.set_rest_url(advertised);
     node.advertise(Capability::PLACEMENT);
+    node.advertise(Capability::INDEXES);
     node
 }

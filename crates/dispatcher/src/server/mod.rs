@@ -29,11 +29,12 @@ use crate::api::router::RestService;
 use crate::config::DispatcherOptions;
 use crate::reconcilers::packages::PackageReconciler;
 use crate::reconcilers::placement::PlacementReconciler;
-use crate::reconcilers::runner;
 use crate::reconcilers::runs::RunReconciler;
+use crate::reconcilers::{history_budget, indexer, runner};
 use crate::server::hosting::Hosting;
 use crate::server::port::RestPort;
 use crate::state::AppState;
+use crate::state::history_metrics::HistoryMetrics;
 use crate::state::job_cache::JobCache;
 use crate::state::metrics::DispatcherMetrics;
 use crate::state::retention::{Retention, Retentions};
@@ -124,6 +125,7 @@ impl Dispatcher {
         let gate = is_secured.then(|| Gate::start(app.clone(), &shutdown));
         let service = port.guard(router::service_with(app.clone(), metrics.clone(), readiness.clone(), gate));
         spawn_reconcilers(&app, &shutdown);
+        spawn_maintenance(&app, &metrics, &shutdown);
         spawn_readiness(session.clone(), readiness, &shutdown);
         let acceptor = port.protection.acceptor;
         let served = serve_with(ListenerKind::Rest, listener, acceptor, service.clone(), shutdown.token());
@@ -210,6 +212,16 @@ fn spawn_reconcilers(app: &AppState, shutdown: &Shutdown) {
     shutdown.spawn("placement", runner::run(app.clone(), placement, views.clone(), shutdown.clone()));
     let packages = PackageReconciler::new(app.clone());
     shutdown.spawn("package reconciler", runner::run(app.clone(), packages, views, shutdown.clone()));
+}
+
+/// Starts the tasks that one dispatcher at a time performs for the whole cluster.
+fn spawn_maintenance(app: &AppState, metrics: &Metrics, shutdown: &Shutdown) {
+    let counters = HistoryMetrics::default();
+    metrics.with(|registry| counters.register(registry));
+    let indexing = indexer::run(app.clone(), counters.clone());
+    shutdown.spawn("indexer", shutdown.token().run_until_cancelled_owned(indexing));
+    let expiring = history_budget::run(app.clone(), counters);
+    shutdown.spawn("history budget", shutdown.token().run_until_cancelled_owned(expiring));
 }
 
 /// Keeps `/readyz` failing while the dispatcher is not registered, because it cannot admit runs then. The watch cache

@@ -1,5 +1,6 @@
 //! Holds the application state (store client, configuration, session, caches) and bounds store calls with deadlines.
 
+pub(crate) mod history_metrics;
 pub(crate) mod job_cache;
 pub(crate) mod metrics;
 pub(crate) mod retention;

@@ -154,8 +154,13 @@ fn prepare(options: &NodeOptions) -> Result<NodePort, NodeError> {
 
 /// Returns the capabilities that this node advertises.
 fn capabilities(node: &NodeRecord) -> Capabilities {
-    let always =
-        [Capability::ENVIRONMENT, Capability::FILE_MODES, Capability::JAR_LAUNCH, Capability::JVM_OPTIONS];
+    let always = [
+        Capability::ENVIRONMENT,
+        Capability::FILE_MODES,
+        Capability::INDEXES,
+        Capability::JAR_LAUNCH,
+        Capability::JVM_OPTIONS,
+    ];
     let flink_client = node.flink_home.is_some().then_some(Capability::FLINK_CLIENT);
     let placement = node.is_dispatcher().then_some(Capability::PLACEMENT);
     always.into_iter().chain(flink_client).chain(placement).collect()

@@ -11,10 +11,16 @@
 //! The entries are a function of the record, and planners write them in the record's transaction. Earlier releases do
 //! not, so an index is complete only while [`IndexStatus`] says so. A reader must skip an entry whose record is gone.
 
+mod entries;
+mod indexer;
 mod keys;
+mod repair;
 mod status;
 mod write;
 
+pub(crate) use entries::{ENTRY_PREFIXES, Entries, RawKey, Subject, job_entries, run_entries};
+pub use indexer::{Checked, Indexer};
 pub use keys::{Facet, NewestFirst, assigned_to};
+pub use repair::{publish, repair, withdraw};
 pub use status::{IndexStatus, all_maintain_indexes, is_trusted};
 pub use write::facets;

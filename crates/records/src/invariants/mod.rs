@@ -24,6 +24,7 @@
 //! | I16 | attempt numbers are consecutive and their epochs increase; strategy `none` starts main() at most once (P5) |
 //! | I17 | a started attempt on a live node holds a use of each package there, except those removed by force (P4) |
 //! | I18 | restarts stay within the strategy's limit, and a job in a restart delay is neither owned nor placed |
+//! | I19 | while the indexes are trusted, their entries and the entries' leases are those that the records call for |
 
 /// Unwraps a read, or continues the enclosing loop if the record is unreadable: I1 reports it, and it must not hide
 /// violations of other records.
@@ -36,6 +37,7 @@ macro_rules! or_skip {
     };
 }
 
+mod indexes;
 mod jobs;
 mod packages;
 mod runs;
@@ -68,7 +70,7 @@ impl fmt::Display for Violation {
 type Check = fn(&View, &mut Vec<Violation>) -> Result<(), crate::Rejection>;
 
 /// Every invariant, with its number.
-const CHECKS: [(&str, Check); 18] = [
+const CHECKS: [(&str, Check); 19] = [
     ("I1", shape::readable),
     ("I2", packages::names),
     ("I3", packages::copies),
@@ -87,9 +89,11 @@ const CHECKS: [(&str, Check); 18] = [
     ("I16", jobs::attempts),
     ("I17", jobs::uses),
     ("I18", jobs::restarts),
+    ("I19", indexes::entries),
 ];
 
-/// Checks every invariant and returns the violations. Scope: [`crate::Scope::everything`].
+/// Checks every invariant and returns the violations. Scope: [`crate::Scope::everything`], and for I19
+/// [`crate::Scope::and_indexes`].
 pub fn invariants(view: &View) -> Vec<Violation> {
     let mut found = Vec::new();
     for (invariant, check) in CHECKS {

@@ -5,9 +5,9 @@ use meta_types::KeyValue;
 
 use super::{Violation, note};
 use crate::keys::{
-    CopyKey, FlinkDisposalKey, FlinkJobKey, FlinkOperationKey, JarKey, JobCancelKey, JobKey, JobOwnerKey,
-    ManifestKey, NameKey, NodeDrainKey, NodeKey, PinKey, ReqKey, RunKey, RunOwnerKey, RunTokenKey, TokenKey,
-    UnitKey, UseKey,
+    CopyKey, FlinkDisposalKey, FlinkJobKey, FlinkOperationKey, IndexStatusKey, JarKey, JobAssignedKey,
+    JobCancelKey, JobIndexKey, JobKey, JobLiveKey, JobOwnerKey, ManifestKey, NameKey, NodeDrainKey, NodeKey,
+    PinKey, ReqKey, RunIndexKey, RunKey, RunLiveKey, RunOwnerKey, RunTokenKey, TokenKey, UnitKey, UseKey,
 };
 use crate::refusal::Rejection;
 use crate::tokens::is_token_key;
@@ -42,6 +42,12 @@ fn read(kv: &KeyValue) -> Result<(), String> {
         of::<JobKey>,
         of::<JobOwnerKey>,
         of::<JobCancelKey>,
+        of::<JobLiveKey>,
+        of::<JobAssignedKey>,
+        of::<JobIndexKey>,
+        of::<RunLiveKey>,
+        of::<RunIndexKey>,
+        of::<IndexStatusKey>,
         of::<FlinkOperationKey>,
         of::<FlinkDisposalKey>,
         of::<FlinkJobKey>,

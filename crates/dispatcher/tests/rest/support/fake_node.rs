@@ -61,7 +61,7 @@ impl FakeNode {
         let listener = tokio::net::TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0))).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let lease = kv.grant(Duration::from_secs(15)).id;
-        let node = Node {
+        let mut node = Node {
             roles: vec![Role::Jobmaster],
             rest_address: None,
             node_address: Some(address),
@@ -77,6 +77,7 @@ impl FakeNode {
             stopping: false,
             extra: Default::default(),
         };
+        node.advertise(records::record::Capability::INDEXES);
         let request = Register { name: name.into(), node, lease };
         let me =
             carry_out(&kv, &Scope::registration(), |view| register(view, &request)).await.unwrap().answer;

@@ -1,0 +1,61 @@
+//! Selects the dispatcher that runs the indexer and the history budget, from the registrations in the watch cache.
+//!
+//! It is the one that has been registered the longest. This only avoids duplicate work: both tasks are safe when two
+//! dispatchers run them at once.
+
+use records::keys::NodeKey;
+use records::record::{Capability, NodeRef};
+use records::{Parsed, View};
+use tokio::sync::watch;
+
+use crate::state::AppState;
+
+/// The registered processes, as of the last [`Peers::refresh`].
+pub struct Peers {
+    views: watch::Receiver<View>,
+    nodes: Parsed<NodeKey>,
+    is_loaded: bool,
+    /// The selected dispatcher, if any that can do the work is registered.
+    selected: Option<NodeRef>,
+    /// True if a process of an earlier release is registered.
+    pub has_older: bool,
+}
+
+impl Peers {
+    pub fn new(app: &AppState) -> Self {
+        Self {
+            views: app.mirror.views(),
+            nodes: Parsed::default(),
+            is_loaded: false,
+            selected: None,
+            has_older: false,
+        }
+    }
+
+    /// Reads the latest view, and returns true if a registration has changed.
+    pub fn refresh(&mut self) -> bool {
+        let view = self.views.borrow().clone();
+        self.is_loaded = view.revision() > 0;
+        if self.nodes.update(&view).is_empty() {
+            return false;
+        }
+        let (current, older): (Vec<_>, Vec<_>) =
+            self.nodes.iter().partition(|(_, node)| node.capabilities().contains(Capability::INDEXES));
+        let dispatchers = current.into_iter().filter(|(_, node)| node.is_dispatcher());
+        let first = dispatchers.min_by_key(|(_, node)| node.create_revision);
+        self.selected =
+            first.map(|(key, node)| NodeRef { node: key.node.clone(), incarnation: node.create_revision });
+        self.has_older = !older.is_empty();
+        true
+    }
+
+    /// True if this dispatcher is the selected one.
+    pub fn is_selected(&self, app: &AppState) -> bool {
+        app.session.borrow().as_ref().is_some_and(|session| Some(&session.me) == self.selected.as_ref())
+    }
+
+    /// True if no dispatcher can be selected.
+    pub fn is_vacant(&self) -> bool {
+        self.is_loaded && self.selected.is_none()
+    }
+}

@@ -1,0 +1,48 @@
+//! Checks that the index entries match the records (I19).
+
+use std::collections::BTreeSet;
+
+use meta_client::TypedKey as _;
+
+use super::{Violation, note};
+use crate::index::{ENTRY_PREFIXES, Subject, is_trusted};
+use crate::keys::{IndexStatusKey, JobKey, RunKey};
+use crate::refusal::Rejection;
+use crate::view::View;
+
+/// I19: while the indexes are trusted, their entries and the entries' leases are those that the records call for.
+pub(super) fn entries(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
+    let snapshot = view.snapshot();
+    let is_loaded = |prefix: &str| snapshot.covers_prefix(prefix.as_bytes());
+    if !ENTRY_PREFIXES.into_iter().chain([IndexStatusKey::PREFIX]).all(is_loaded) || !is_trusted(view)? {
+        return Ok(());
+    }
+    let under = |prefix: &'static str| {
+        snapshot.scan(prefix.as_bytes()).filter_map(|kv| std::str::from_utf8(&kv.key).ok())
+    };
+    let (mut expected, mut unreadable) = (BTreeSet::new(), BTreeSet::new());
+    for subject in under(JobKey::PREFIX).chain(under(RunKey::PREFIX)).filter_map(Subject::of) {
+        let Some(entries) = subject.entries(view)? else {
+            unreadable.insert(subject);
+            continue;
+        };
+        for (key, lease) in entries {
+            let Some(entry) = snapshot.get(key.0.as_bytes()) else {
+                note(found, "I19", subject.record_key().0, format!("its index entry {} is missing", key.0));
+                continue;
+            };
+            if entry.lease != lease {
+                note(found, "I19", key.0, "the index entry has the wrong lease");
+            }
+            expected.insert(&entry.key[..]);
+        }
+    }
+    for key in ENTRY_PREFIXES.into_iter().flat_map(under).filter(|key| !expected.contains(key.as_bytes())) {
+        // I1 reports malformed keys and unreadable records.
+        if let Some(subject) = Subject::of(key).filter(|subject| !unreadable.contains(subject)) {
+            let record = subject.record_key().0;
+            note(found, "I19", key, format!("the index entry is stale: {record} is missing or has changed"));
+        }
+    }
+    Ok(())
+}
