@@ -1,7 +1,7 @@
 //! Implements `metactl snapshot`: saves, verifies and restores snapshots of the store.
 
 use std::fs::File;
-use std::io::{IsTerminal as _, Write as _};
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -95,7 +95,7 @@ async fn save(globals: &Globals, file: &Path) -> CommandResult {
 async fn receive(store: &Store, out: &mut File) -> Result<(), Failure> {
     let failure = |status: tonic::Status| store.failure(&status, "");
     let mut stream = store.snapshots().snapshot(pb::SnapshotRequest {}).await.map_err(failure)?.into_inner();
-    let mut received = 0;
+    let (mut received, mut progress) = (0, show::Progress::new());
     loop {
         let next = tokio::time::timeout(STALL_TIMEOUT, stream.message()).await;
         let stalled = |_| {
@@ -107,13 +107,7 @@ async fn receive(store: &Store, out: &mut File) -> Result<(), Failure> {
         let Some(part) = next.map_err(stalled)?.map_err(failure)? else { break };
         out.write_all(&part.blob)?;
         received += part.blob.len() as u64;
-        if std::io::stderr().is_terminal() {
-            let all = (received + part.remaining_bytes).max(1);
-            eprint!("\r{} of {} MiB", received >> 20, all >> 20);
-        }
-    }
-    if std::io::stderr().is_terminal() {
-        eprintln!();
+        progress.bytes("saving", received, received + part.remaining_bytes);
     }
     Ok(())
 }

@@ -1,8 +1,14 @@
-//! Writes to stdout: tables, lines of text, JSON and raw bytes.
+//! Writes tables, lines of text, JSON and raw bytes to stdout, and progress to stderr.
 //!
 //! No other module writes to stdout. These functions return an error on a closed pipe, where `println!` would panic,
 //! and `exit` turns that into a silent exit. Tables and lines escape control characters, so that text from records
 //! cannot control the terminal.
+
+mod progress;
+mod style;
+mod table;
+mod text;
+mod watch;
 
 use std::fmt::Display;
 use std::io::{self, Write};
@@ -12,44 +18,33 @@ use meta_api::pb::{etcdserverpb as pb, mvccpb};
 pub use records::time::rfc3339 as time;
 use serde_json::{Value, json};
 
+use self::style::Terminal;
+pub use self::{
+    progress::Progress,
+    style::Tone,
+    table::Table,
+    text::{age, now_ms, one_line, plain, size, span},
+    watch::{Frame, Watch},
+};
 use crate::cli::Globals;
 use crate::exit::{CommandResult, OK};
 
-/// Prints a table with upper-case column names. An empty cell is `-`, and numbers and flags contain no spaces, so that
-/// scripts can split the columns at whitespace.
+/// Prints a [`Table`] that has no optional columns.
 pub fn table(columns: &[&str], rows: &[Vec<String>]) -> io::Result<()> {
-    let cell = |text: &str| if text.is_empty() { "-".to_owned() } else { one_line(text) };
-    let head: Vec<_> = columns.iter().map(|column| column.to_uppercase()).collect();
-    let lines: Vec<Vec<String>> = std::iter::once(head)
-        .chain(rows.iter().map(|row| row.iter().map(|text| cell(text)).collect()))
-        .collect();
-    let width = |column: usize| lines.iter().map(|line| line[column].chars().count()).max().unwrap_or(0);
-    let widths: Vec<_> = (0..columns.len()).map(width).collect();
-    let mut out = io::stdout().lock();
-    for line in &lines {
-        let padded: Vec<_> = line.iter().zip(&widths).map(|(text, width)| format!("{text:width$}")).collect();
-        writeln!(out, "{}", padded.join("  ").trim_end())?;
-    }
-    Ok(())
+    Table::new(columns, rows.to_vec()).print()
 }
 
-/// Replaces control characters other than newlines with escapes such as `\u{1b}`, so that a terminal does not interpret
-/// them.
-pub fn plain(text: &str) -> String {
-    let mut plain = String::with_capacity(text.len());
-    for c in text.chars() {
-        if c.is_control() && c != '\n' {
-            plain.extend(c.escape_default());
-        } else {
-            plain.push(c);
-        }
-    }
-    plain
-}
-
-/// Like [`plain`], but also replaces newlines and tabs with spaces.
-pub fn one_line(text: &str) -> String {
-    plain(&text.replace(['\n', '\t'], " "))
+/// Prints `prefix`, `word` and `rest` as one line, with control characters escaped. On a terminal, `word` is coloured.
+pub fn toned_line(
+    prefix: impl Display,
+    tone: Option<Tone>,
+    word: impl Display,
+    rest: impl Display,
+) -> io::Result<()> {
+    let [prefix, word, rest] =
+        [prefix.to_string(), word.to_string(), rest.to_string()].map(|text| plain(&text));
+    let word = Terminal::of_stdout().map(|terminal| terminal.paint(tone, &word)).unwrap_or(word);
+    writeln!(io::stdout().lock(), "{prefix}{word}{rest}")
 }
 
 /// Prints a line, with control characters escaped.
@@ -94,12 +89,6 @@ pub fn base64(bytes: &[u8]) -> String {
     BASE64_STANDARD.encode(bytes)
 }
 
-/// The wall clock, in milliseconds since the epoch.
-pub fn now_ms() -> u64 {
-    let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
-    u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
-}
-
 /// Converts a response header to etcdctl's JSON format.
 pub fn header(header: Option<&pb::ResponseHeader>) -> Value {
     header.map_or(Value::Null, |header| {
@@ -125,15 +114,4 @@ pub fn key_value(kv: &mvccpb::KeyValue) -> Value {
         out["lease"] = json!(kv.lease);
     }
     out
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_records_hold_does_not_steer_the_terminal() {
-        assert_eq!(plain("a\u{1b}[2Jb\0\u{9b}\r\nc"), "a\\u{1b}[2Jb\\u{0}\\u{9b}\\r\nc");
-        assert_eq!(one_line("a\tb\nc\u{7f} \u{f6}"), "a b c\\u{7f} \u{f6}");
-    }
 }
