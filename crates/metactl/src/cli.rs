@@ -29,6 +29,7 @@ const EXIT_CODES: &str = "\
 Exit codes:
   0 success   1 failure   2 usage error   3 unavailable or timed out   4 conflict   5 not found   141 stdout closed
   run wait, run submit --wait: 0 job finished, 10 job failed, 11 job cancelled
+  cluster status --check: 0 healthy, 6 degraded, 3 no quorum or unavailable
 
 One replica's address is enough; metactl discovers the other processes through the store.
   metactl --endpoints 127.0.0.1:2379 cluster status
@@ -37,8 +38,10 @@ A context file holds the addresses, the CA and a credential.
 The run, job and icp commands need only a dispatcher, and a token in METACTL_TOKEN if the cluster is secured.
   metactl --dispatcher https://d1:8081 --cacert ca.crt run list";
 
-/// The heading of the flags that select a cluster and a credential.
-const CONNECTION: &str = "Connection";
+/// The heading of the global flags that select a cluster and a credential.
+const CONNECTION: &str = "Global connection options";
+/// The heading of the other global flags.
+const GLOBAL: &str = "Global options";
 
 /// Manage a Metastore cluster: its keys, members, packages, runs and jobs.
 #[derive(Debug, Parser)]
@@ -100,10 +103,10 @@ pub struct GlobalFlags {
     #[arg(long, global = true, env = "METACTL_PASSWORD_FILE", value_name = "FILE", value_parser = path, help_heading = CONNECTION)]
     password_file: Option<PathBuf>,
     /// Output format [default: table]
-    #[arg(short, long, global = true, env = "METACTL_OUTPUT", value_enum, ignore_case = true)]
+    #[arg(short, long, global = true, env = "METACTL_OUTPUT", value_enum, ignore_case = true, help_heading = GLOBAL)]
     output: Option<Output>,
     /// Timeout of each request, such as 500ms or 1m.
-    #[arg(long, global = true, env = "METACTL_COMMAND_TIMEOUT", default_value = "5s", value_parser = duration)]
+    #[arg(long, global = true, env = "METACTL_COMMAND_TIMEOUT", default_value = "5s", value_parser = duration, help_heading = GLOBAL)]
     command_timeout: Duration,
     /// Where the endpoints, the dispatchers, the user and the password file were given.
     #[arg(skip)]
@@ -175,7 +178,7 @@ pub struct Globals {
 pub enum Output {
     /// Human-readable text and tables.
     Table,
-    /// JSON, one value per line.
+    /// JSON, one value per line. An error is JSON on stderr.
     Json,
 }
 

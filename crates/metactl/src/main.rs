@@ -10,6 +10,7 @@ mod changes;
 mod cli;
 mod commands;
 mod context;
+mod errors;
 mod exit;
 mod rest;
 mod show;
@@ -21,28 +22,32 @@ mod view;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    let cli = match cli::Cli::read(commands::run::separate_program_arguments(std::env::args_os().collect())) {
+    let args = commands::run::separate_program_arguments(std::env::args_os().collect());
+    let cli = match cli::Cli::read(args.clone()) {
         Ok(cli) => cli,
+        Err(error)
+            if error.use_stderr() && errors::asks_for_json(&args, std::env::var_os("METACTL_OUTPUT")) =>
+        {
+            errors::print(&errors::of_usage(&error), true);
+            return ExitCode::from(exit::USAGE);
+        }
         Err(error) => {
             // clap reports `--help` and `--version` as errors that print to stdout. A closed pipe is ignored.
             let _ = error.print();
             return ExitCode::from(if error.use_stderr() { exit::USAGE } else { exit::OK });
         }
     };
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            eprintln!("metactl: failed to start the async runtime: {error}");
-            return ExitCode::from(exit::FAILED);
-        }
+    let is_json = cli.flags.offline().json();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let result = match &runtime {
+        Ok(runtime) => runtime.block_on(commands::run(cli)),
+        Err(error) => Err(exit::Failure::failed(format!("failed to start the async runtime: {error}"))),
     };
-    match runtime.block_on(commands::run(cli)) {
-        Ok(code) => ExitCode::from(code),
+    ExitCode::from(result.unwrap_or_else(|failure| {
         // A closed pipe, as in `metactl ... | head`, needs no message.
-        Err(error) if error.code == exit::PIPE_CLOSED => ExitCode::from(error.code),
-        Err(error) => {
-            eprintln!("metactl: {}", show::plain(&error.to_string()));
-            ExitCode::from(error.code)
+        if failure.code != exit::PIPE_CLOSED {
+            errors::print(&failure, is_json);
         }
-    }
+        failure.code
+    }))
 }

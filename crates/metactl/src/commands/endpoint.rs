@@ -102,7 +102,7 @@ async fn status(globals: &Globals, endpoints: &[String]) -> CommandResult {
             }
             Err(failure) => {
                 failed = true;
-                eprintln!("metactl: {failure}");
+                crate::errors::print(&failure, globals.json());
             }
         }
     }

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::user::closed_port;
+use crate::user::{User, closed_port};
 
 fn metactl(args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_metactl")).args(args).env_remove("METACTL_ENDPOINTS").output().unwrap()
@@ -102,4 +102,39 @@ fn help_and_completion_are_data() {
     }
     let help = String::from_utf8(metactl(&["run", "submit", "--help"]).stdout).unwrap();
     assert!(help.contains("Examples:"), "{help}");
+}
+
+#[test]
+fn errors_are_one_line_of_json_on_stderr_under_json_output() {
+    let (user, endpoint) = (User::new(), closed_port());
+    for (line, code, text) in [
+        (format!("--endpoints {endpoint} get k -o json"), 3, endpoint.as_str()),
+        ("--nosuch get k -o json".to_owned(), 2, "unexpected argument '--nosuch'"),
+        ("get --output=JSON".to_owned(), 2, "not provided: <KEY>"),
+        ("-ojson node lst".to_owned(), 2, "'list'"),
+        ("METACTL_OUTPUT=json node".to_owned(), 2, "subcommand"),
+        ("--context no-such.toml -o json get k".to_owned(), 2, "no-such.toml"),
+    ] {
+        let did = user.run(&line);
+        let error: serde_json::Value =
+            serde_json::from_str(&did.err).unwrap_or_else(|_| panic!("{line}: {did:?}"));
+        assert_eq!((did.code, did.out.as_str(), did.err.lines().count()), (code, "", 1), "{line}: {did:?}");
+        assert_eq!(error["exitCode"], code, "{line}");
+        let message = error["error"].as_str().unwrap();
+        assert!(message.contains(text) && !message.contains("Usage:"), "{line}: {message}");
+    }
+    for line in ["METACTL_OUTPUT=json get -o table", "get --nosuch -- -o json"] {
+        assert!(user.run(line).err.starts_with("error: "), "{line}");
+    }
+    assert!(user.run("-o json get --help").out.contains("Usage:"));
+}
+
+#[test]
+fn global_options_have_their_own_headings() {
+    let help = User::new().run("node drain -h").out;
+    let (own, global) = help.split_once("\nGlobal connection options:\n").expect(&help);
+    let (connection, other) = global.split_once("\nGlobal options:\n").expect(&help);
+    assert!(own.contains("--cancel") && !own.contains("--output"), "{help}");
+    assert!(connection.contains("--endpoints") && other.contains("--output"), "{help}");
+    assert!(other.contains("--command-timeout"), "{help}");
 }
