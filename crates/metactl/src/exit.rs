@@ -19,6 +19,8 @@ pub const UNAVAILABLE: u8 = 3;
 pub const CONFLICT: u8 = 4;
 /// The object does not exist.
 pub const NOT_FOUND: u8 = 5;
+/// `cluster status --check`: the cluster serves requests, but needs attention.
+pub const DEGRADED: u8 = 6;
 /// `run submit --wait`: the job failed.
 pub const JOB_FAILED: u8 = 10;
 /// `run submit --wait`: the job was cancelled.
@@ -133,6 +135,11 @@ impl Failure {
     /// Whether another CA or credential may help.
     pub fn is_about_access(&self) -> bool {
         matches!(self.kind, Kind::Tls | Kind::Denied)
+    }
+
+    /// Puts `context` before the message.
+    pub fn with_context(self, context: &str) -> Self {
+        Self { text: format!("{context}: {}", self.text), ..self }
     }
 
     /// Appends `note` to the message.

@@ -1,5 +1,6 @@
 //! Tests `metactl` as a process: its output, its exit codes and its effects.
 
+mod alarms;
 mod backups;
 mod class_paths;
 mod cluster_init;

@@ -4,11 +4,13 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use meta_api::pb::etcdserverpb::AlarmType;
 use meta_client::{EtcdKv, Kv, WatchRequest};
 use meta_types::{DeleteRangeRequest, EventKind, KeyRange, PutRequest, RangeRequest};
 use testkit::eventually_async;
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 
-use crate::lone;
+use crate::{alarms::raise_alarm, lone};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -111,6 +113,30 @@ async fn a_short_lease_lives_on_under_steady_writes() {
     writes.abort();
     mirror.kill().unwrap();
     mirror.wait().unwrap();
+    old.shutdown().await;
+    new.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_that_the_target_rejects_is_an_error_of_the_target() {
+    let ((_from_dir, old), (_to_dir, new)) = (lone::replica().await, lone::replica().await);
+    let stores = Stores { from: old.client_addr().to_string(), to: new.client_addr().to_string() };
+    let source = EtcdKv::connect([&stores.from], Default::default()).unwrap();
+    let mut mirror = tokio::process::Command::from(stores.mirror(&[]));
+    let mut mirror = mirror.stderr(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+    let mut lines = BufReader::new(mirror.stderr.take().unwrap()).lines();
+    let mut line_with = async |text: &str| loop {
+        let line = tokio::time::timeout(PATIENCE, lines.next_line()).await.unwrap().unwrap().expect(text);
+        if line.contains(text) {
+            break line;
+        }
+    };
+    line_with("copied 0 keys").await;
+    raise_alarm(&new, AlarmType::Nospace).await;
+    put(&source, "k", "v", 0).await;
+    let error = line_with("metactl: ").await;
+    assert!(error.contains("to the target store") && error.contains("space exceeded"), "{error}");
+    assert_eq!(mirror.wait().await.unwrap().code(), Some(1));
     old.shutdown().await;
     new.shutdown().await;
 }

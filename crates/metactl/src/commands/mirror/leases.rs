@@ -10,6 +10,7 @@ use meta_client::{EtcdKv, Kv as _, KvError};
 use meta_types::LeaseId;
 use tokio::{task::JoinSet, time::sleep};
 
+use super::fault::Fault;
 use crate::{cli::Globals, exit::Failure, store::Store};
 
 /// The gRPC code (FAILED_PRECONDITION) for a lease that already exists.
@@ -35,7 +36,7 @@ impl Leases {
     }
 
     /// Makes sure that lease `id` exists in the target and returns `id`. Returns 0 if it has expired in the source.
-    pub async fn ensure(&mut self, id: LeaseId) -> Result<LeaseId, KvError> {
+    pub async fn ensure(&mut self, id: LeaseId) -> Result<LeaseId, Fault> {
         while let Some(ended) = self.renewals.try_join_next() {
             if let Ok(ended) = ended {
                 self.known.remove(&ended);
@@ -44,14 +45,14 @@ impl Leases {
         if id == 0 || self.known.contains(&id) {
             return Ok(id);
         }
-        let Some(ttl) = self.granted(id).await? else { return Ok(0) };
+        let Some(ttl) = self.granted(id).await.map_err(Fault::Source)? else { return Ok(0) };
         match self.target.lease_grant(id, ttl).await {
             Ok(_) => {}
             // An earlier mirror created the lease, which may be about to expire.
             Err(KvError::Rejected { code: EXISTS, .. }) => {
-                self.target.lease_keep_alive(id).await?;
+                self.target.lease_keep_alive(id).await.map_err(Fault::Target)?;
             }
-            Err(error) => return Err(error),
+            Err(error) => return Err(Fault::Target(error)),
         }
         self.known.insert(id);
         self.renewals.spawn(renew(id, ttl, self.source.clone(), self.target.clone()));

@@ -1,5 +1,6 @@
 //! Implements `metactl mirror`: copies keys from a source store, such as etcd, and replicates its changes.
 
+mod fault;
 mod leases;
 mod pages;
 mod source;
@@ -15,7 +16,7 @@ use meta_types::{EventKind, KeyRange, Revision};
 use serde_json::json;
 use tokio::time::{Instant, interval, timeout};
 
-use self::{leases::Leases, pages::Content, source::Source, writes::Writes};
+use self::{fault::Fault, leases::Leases, pages::Content, source::Source, writes::Writes};
 use crate::{
     changes,
     cli::Globals,
@@ -76,7 +77,7 @@ impl Mirror {
             KeyRange::prefix(self.prefix.clone())
         };
         let target = changes::kv(globals)?;
-        let held = pages::count(&target, &range).await?;
+        let held = pages::count(&target, &range).await.map_err(Fault::Target)?;
         if held > 0 && !self.overwrite {
             let message =
                 format!("the target already has {held} keys in the range: pass --overwrite to replace them");
@@ -97,27 +98,24 @@ impl Mirror {
             };
             match copy.follow(&mut seen, until_interrupted).await {
                 Ok(()) => break,
-                Err(KvError::Compacted { .. }) => {
+                Err(Fault::Source(KvError::Compacted { .. })) => {
                     eprintln!("the source has compacted the next revision; copying all keys again");
                     seen = copy.copy_all().await?;
                 }
-                Err(error) => return Err(of_source(&error)),
+                Err(fault) => return Err(fault.into()),
             }
         }
         copy.compare(globals, seen).await
     }
 }
 
-fn of_source(error: &KvError) -> Failure {
-    Failure::unavailable(format!("failed to copy from the source store: {error}"))
-}
-
 impl Copy {
     /// Makes the target's range equal to the source's at one revision, and returns that revision.
-    async fn copy_all(&mut self) -> Result<Revision, Failure> {
+    async fn copy_all(&mut self) -> Result<Revision, Fault> {
         let mut theirs = Content::new(self.source.clone(), self.range.clone());
         let mut ours = Content::new(self.writes.target().clone(), self.range.clone());
-        let (mut their, mut our) = (theirs.next().await.map_err(|e| of_source(&e))?, ours.next().await?);
+        let (mut their, mut our) =
+            (theirs.next().await.map_err(Fault::Source)?, ours.next().await.map_err(Fault::Target)?);
         let mut copied = 0_u64;
         loop {
             let order = match (&their, &our) {
@@ -137,10 +135,10 @@ impl Copy {
                 self.writes.delete(kv.key.clone()).await?;
             }
             if order.is_le() {
-                their = theirs.next().await.map_err(|e| of_source(&e))?;
+                their = theirs.next().await.map_err(Fault::Source)?;
             }
             if order.is_ge() {
-                our = ours.next().await?;
+                our = ours.next().await.map_err(Fault::Target)?;
             }
         }
         self.writes.flush().await?;
@@ -150,10 +148,10 @@ impl Copy {
     }
 
     /// Replicates the changes after `seen` until `end` completes, then catches up to the source's current revision.
-    async fn follow(&mut self, seen: &mut Revision, end: impl Future<Output = ()>) -> Result<(), KvError> {
+    async fn follow(&mut self, seen: &mut Revision, end: impl Future<Output = ()>) -> Result<(), Fault> {
         let request =
             WatchRequest { range: self.range.clone(), start_revision: *seen + 1, ..WatchRequest::default() };
-        let mut watcher = self.source.watch(request).await?;
+        let mut watcher = self.source.watch(request).await.map_err(Fault::Source)?;
         let mut report = interval(REPORT_INTERVAL);
         report.tick().await;
         tokio::pin!(end);
@@ -167,8 +165,8 @@ impl Copy {
         self.catch_up(&mut watcher, seen).await
     }
 
-    async fn catch_up(&mut self, watcher: &mut Watcher, seen: &mut Revision) -> Result<(), KvError> {
-        let newest = pages::revision(&self.source).await?;
+    async fn catch_up(&mut self, watcher: &mut Watcher, seen: &mut Revision) -> Result<(), Fault> {
+        let newest = pages::revision(&self.source).await.map_err(Fault::Source)?;
         let mut end = Instant::now() + CATCH_UP;
         while *seen < newest {
             watcher.progress.ask();
@@ -182,9 +180,8 @@ impl Copy {
                 }
                 Err(_) if Instant::now() < end => {}
                 Err(_) => {
-                    return Err(KvError::NotSent(format!(
-                        "the watch did not reach revision {newest} in time"
-                    )));
+                    let reason = format!("the watch did not reach revision {newest} in time");
+                    return Err(Fault::Source(KvError::NotSent(reason)));
                 }
             }
         }
@@ -195,8 +192,9 @@ impl Copy {
         &mut self,
         batch: Option<Result<meta_client::WatchBatch, KvError>>,
         seen: &mut Revision,
-    ) -> Result<(), KvError> {
-        let batch = batch.unwrap_or_else(|| Err(KvError::NotSent("the watch ended".into())))?;
+    ) -> Result<(), Fault> {
+        let batch = batch.unwrap_or_else(|| Err(KvError::NotSent("the watch ended".into())));
+        let batch = batch.map_err(Fault::Source)?;
         for event in &batch.events {
             let kv = &event.kv;
             match event.kind {
@@ -216,8 +214,10 @@ impl Copy {
     /// Compares a hash of all keys and values in both stores, and fails if they differ.
     async fn compare(&self, globals: &Globals, seen: Revision) -> CommandResult {
         let theirs = pages::digest(Content::at(self.source.clone(), self.range.clone(), seen));
-        let theirs = theirs.await.map_err(|error| of_source(&error))?;
-        let ours = pages::digest(Content::new(self.writes.target().clone(), self.range.clone())).await?;
+        let theirs = theirs.await.map_err(Fault::Source)?;
+        let ours = pages::digest(Content::new(self.writes.target().clone(), self.range.clone()))
+            .await
+            .map_err(Fault::Target)?;
         let equal = theirs == ours;
         if globals.json() {
             show::json_line(&json!({
@@ -235,12 +235,6 @@ impl Copy {
              the target, and run the mirror again with --overwrite",
             theirs.keys, ours.keys
         )))
-    }
-}
-
-impl From<KvError> for Failure {
-    fn from(error: KvError) -> Self {
-        Self::of_plan(records::Failure::Store(error), "mirror --overwrite")
     }
 }
 

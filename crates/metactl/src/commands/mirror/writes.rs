@@ -9,7 +9,7 @@ use meta_types::{LeaseId, Op, Txn, limits::MAX_TXN_OPS};
 use retry_policy::Policy;
 use tokio::time::{Instant, sleep};
 
-use super::Key;
+use super::{Key, fault::Fault};
 
 /// Size limit of a batch, well below the request limit. A larger value gets its own transaction.
 const MAX_BYTES: usize = 256 << 10;
@@ -36,17 +36,17 @@ impl Writes {
     }
 
     /// Adds a put to the batch. A full batch is flushed first.
-    pub async fn put(&mut self, key: Key, value: Bytes, lease: LeaseId) -> Result<(), KvError> {
+    pub async fn put(&mut self, key: Key, value: Bytes, lease: LeaseId) -> Result<(), Fault> {
         let bytes = key.len() + value.len();
         self.add(key.clone(), Op::put_leased(key, value, lease), bytes).await
     }
 
     /// Adds a delete to the batch. A full batch is flushed first.
-    pub async fn delete(&mut self, key: Key) -> Result<(), KvError> {
+    pub async fn delete(&mut self, key: Key) -> Result<(), Fault> {
         self.add(key.clone(), Op::delete(key), 0).await
     }
 
-    async fn add(&mut self, key: Key, op: Op, bytes: usize) -> Result<(), KvError> {
+    async fn add(&mut self, key: Key, op: Op, bytes: usize) -> Result<(), Fault> {
         // A transaction may write each key only once.
         let is_full = self.ops.len() == MAX_TXN_OPS || self.bytes + bytes > MAX_BYTES;
         if is_full || self.keys.contains(&key) {
@@ -59,7 +59,7 @@ impl Writes {
     }
 
     /// Writes the batch, and retries for up to [`RETRY_TIMEOUT`].
-    pub async fn flush(&mut self) -> Result<(), KvError> {
+    pub async fn flush(&mut self) -> Result<(), Fault> {
         let txn = Txn { success: std::mem::take(&mut self.ops), ..Txn::default() };
         self.keys.clear();
         self.bytes = 0;
@@ -71,7 +71,7 @@ impl Writes {
                 Err(KvError::NotSent(_) | KvError::Unknown(_)) if Instant::now() < end => {
                     sleep(backoff.next_delay()).await;
                 }
-                Err(error) => return Err(error),
+                Err(error) => return Err(Fault::Target(error)),
             }
         }
         Ok(())

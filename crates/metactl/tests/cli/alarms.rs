@@ -1,0 +1,14 @@
+//! Raises alarms in a replica.
+
+use meta_api::pb::etcdserverpb::{
+    AlarmRequest, AlarmType, alarm_request::AlarmAction, maintenance_client::MaintenanceClient,
+};
+use meta_replica::Replica;
+
+pub async fn raise_alarm(replica: &Replica, alarm: AlarmType) {
+    let member_id = replica.status().borrow().member_id;
+    let endpoint =
+        tonic::transport::Endpoint::from_shared(format!("http://{}", replica.client_addr())).unwrap();
+    let request = AlarmRequest { action: AlarmAction::Activate.into(), member_id, alarm: alarm.into() };
+    MaintenanceClient::new(endpoint.connect().await.unwrap()).alarm(request).await.unwrap();
+}
