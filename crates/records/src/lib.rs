@@ -18,6 +18,7 @@ pub mod index;
 pub mod invariants;
 pub mod jobs;
 pub mod keys;
+pub mod listing;
 pub mod names;
 pub mod nodes;
 pub mod ownership;

@@ -14,6 +14,7 @@ mod interleave;
 mod keep;
 mod latest;
 mod launch_settings;
+mod listing;
 mod manifests;
 mod many;
 mod ownership;

@@ -1,0 +1,81 @@
+//! Defines how a list reads the store: in read-only transactions of bounded size, at the latest revision.
+
+use std::sync::Arc;
+
+use meta_client::{Kv, Revisioned};
+use meta_types::{KeyRange, KeyValue, Op, OpReply, RangeReply, RangeRequest, Txn, TxnReply};
+
+use crate::plan::Failure;
+use crate::refusal::Rejection;
+
+/// The most records in one range read.
+pub(super) const RECORDS_PER_READ: usize = 500;
+
+/// Read access to the store, with the caller's own deadlines and errors.
+pub trait Reader: Sync {
+    /// Why a read or a list failed.
+    type Error: From<Rejection> + Send;
+
+    /// Runs a transaction that has only range reads.
+    fn read_txn(&self, txn: Txn) -> impl Future<Output = Result<Revisioned<TxnReply>, Self::Error>> + Send;
+}
+
+impl<K: Kv> Reader for K {
+    type Error = Failure;
+
+    async fn read_txn(&self, txn: Txn) -> Result<Revisioned<TxnReply>, Failure> {
+        Ok(self.txn(txn).await?)
+    }
+}
+
+/// Reads ranges at one revision, and returns one reply for each.
+pub(super) async fn read<R: Reader>(
+    reader: &R,
+    requests: Vec<RangeRequest>,
+) -> Result<Revisioned<Vec<RangeReply>>, R::Error> {
+    let txn = Txn { success: requests.into_iter().map(Op::Range).collect(), ..Txn::default() };
+    let reply = reader.read_txn(txn).await?;
+    let ranges = reply.value.replies.into_iter().filter_map(|reply| match reply {
+        OpReply::Range(range) => Some(range),
+        OpReply::Put(_) | OpReply::DeleteRange(_) | OpReply::Txn(_) => None,
+    });
+    Ok(Revisioned { revision: reply.revision, value: ranges.collect() })
+}
+
+/// Reads a range in batches, in key order.
+#[derive(Debug)]
+pub(super) struct Scan {
+    /// The keys that are not read yet.
+    rest: Option<KeyRange>,
+    keys_only: bool,
+}
+
+impl Scan {
+    pub fn records(range: KeyRange) -> Self {
+        Self { rest: Some(range), keys_only: false }
+    }
+
+    pub fn keys(range: KeyRange) -> Self {
+        Self { rest: Some(range), keys_only: true }
+    }
+
+    pub fn is_done(&self) -> bool {
+        self.rest.is_none()
+    }
+
+    /// Returns the next `limit` keys. It returns fewer only at the end of the range.
+    pub async fn next<R: Reader>(
+        &mut self,
+        reader: &R,
+        limit: usize,
+    ) -> Result<Vec<Arc<KeyValue>>, R::Error> {
+        let Some(range) = self.rest.clone() else { return Ok(Vec::new()) };
+        let end = range.end.clone();
+        let request =
+            RangeRequest { range, limit: limit as i64, keys_only: self.keys_only, ..RangeRequest::default() };
+        let reply = read(reader, vec![request]).await?.value.pop().unwrap_or_default();
+        let last = reply.kvs.last().filter(|_| reply.more);
+        self.rest = last.map(|last| KeyRange::between([&last.key[..], b"\0"].concat(), end));
+        Ok(reply.kvs)
+    }
+}

@@ -1,0 +1,89 @@
+//! Tests that the work for a page does not grow with the number of finished runs.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use meta_client::{MemKv, Revisioned};
+use meta_types::{OpReply, Txn, TxnReply};
+use records::index::{NewestFirst, facets};
+use records::keys::{JobIndexKey, JobKey, RunIndexKey, RunKey};
+use records::listing::{Kind, Order, Page, Query, Reader, page};
+use records::record::{IndexEntry, JobState, Phase};
+use records::{Failure, Steps};
+
+use super::workload::Workload;
+use crate::world::{job, trigger};
+
+/// Counts the keys that the store returns.
+struct Counting(MemKv, AtomicUsize);
+
+impl Reader for Counting {
+    type Error = Failure;
+
+    async fn read_txn(&self, txn: Txn) -> Result<Revisioned<TxnReply>, Failure> {
+        let reply = self.0.apply_txn(&txn)?;
+        for op in &reply.value.replies {
+            if let OpReply::Range(range) = op {
+                self.1.fetch_add(range.kvs.len(), Ordering::Relaxed);
+            }
+        }
+        Ok(reply)
+    }
+}
+
+/// Stores ended jobs at the times `1..=count`, all with the label `team=a`. The runs of the first 100 have expired.
+/// The jobs up to 105 have failed.
+fn history(count: u64) -> MemKv {
+    let mut workload = Workload::new(0);
+    workload.admit();
+    let view = workload.world.view();
+    let mut run = view.all::<RunKey>().unwrap().remove(0).1.value;
+    let mut record = view.all::<JobKey>().unwrap().remove(0).1.value;
+    record.extra.insert("labels".into(), serde_json::json!({ "team": "a" }));
+    let workload = Workload::new(0);
+    for at_ms in 1..=count {
+        let (id, time, entry) = (job(at_ms.into()), NewestFirst::of(at_ms), IndexEntry::default());
+        (record.trigger, record.admitted_at_ms) = (trigger(&format!("t{at_ms}")), at_ms);
+        record.state = if at_ms <= 105 { JobState::Failed } else { JobState::Finished };
+        (run.job, run.accepted_at_ms, run.phase, run.hidden) = (id.clone(), at_ms, Phase::Completed, false);
+        let mut steps = Steps::new().put(&JobKey::new(&id), &record);
+        for facet in facets(&record) {
+            steps = steps.put(&JobIndexKey::new(&facet, &time, &id), &entry);
+        }
+        if at_ms > 100 {
+            steps = steps.put(&RunKey::new(&record.trigger), &run);
+            steps = steps.put(&RunIndexKey::new(&time, &record.trigger), &entry);
+        }
+        workload.write(steps);
+    }
+    workload.world.kv
+}
+
+/// Returns the first page of ten rows, and the number of keys that were read for it.
+async fn first_page(kv: &MemKv, mut query: Query, parameters: &[(&str, &str)]) -> (Page, usize) {
+    query.limit = 10;
+    parameters.iter().for_each(|(name, value)| query.set(name, value).unwrap());
+    let reader = Counting(kv.clone(), AtomicUsize::new(0));
+    (page(&reader, &query).await.unwrap(), reader.1.into_inner())
+}
+
+#[tokio::test]
+async fn a_page_reads_a_bounded_number_of_keys() {
+    let kv = history(600);
+    let runs = || Query::new(Kind::Runs, Order::Newest);
+    // One batch of index entries, eleven rows, and the nodes.
+    for parameters in [&[][..], &[("label", "team=a")], &[("state", "FINISHED"), ("until", "500")]] {
+        for query in [runs(), Query::new(Kind::Jobs, Order::Newest)] {
+            let (found, keys) = first_page(&kv, query, parameters).await;
+            assert!(found.rows.len() == 10 && keys < 300, "{parameters:?}: {keys} keys");
+        }
+    }
+    // The state is more selective than the label, and the failed jobs without a run are not read.
+    let (found, keys) = first_page(&kv, runs(), &[("label", "team=a"), ("state", "FAILED")]).await;
+    assert_eq!((found.rows.len(), found.next), (5, None));
+    assert!(keys < 25, "{keys} keys");
+
+    let mut by_id = Query::new(Kind::Runs, Order::Id);
+    by_id.max_examined = 20;
+    let (found, keys) = first_page(&kv, by_id, &[("label", "team=b")]).await;
+    assert!(found.rows.is_empty() && found.next.is_some() && keys < 50, "{keys} keys");
+}
