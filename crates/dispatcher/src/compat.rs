@@ -151,7 +151,8 @@ pub mod job_detail_handlers {
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod job_handlers {
-    pub use crate::api::jobs::lifecycle::{cancel, details, execution_result, list, overview, status, stop};
+    pub use crate::api::jobs::lifecycle::{cancel, details, execution_result, status, stop};
+    pub use crate::api::jobs::list::{list, overview};
     pub use crate::api::jobs::lookup::facts;
 }
 

@@ -31,7 +31,11 @@ pub fn query_of(request: &Request) -> Result<Query, RestError> {
 /// Parses the query of one of Metastore's own routes, which rejects parameters that are not in `known`. Values are
 /// trimmed.
 pub fn parameters_of(request: &Request, known: &[&str]) -> Result<Query, RestError> {
-    let query = query_of(request).map_err(RestError::in_own_words)?;
+    known_parameters(&query_of(request).map_err(RestError::in_own_words)?, known)
+}
+
+/// Like [`parameters_of`], for a query that is already parsed.
+pub(crate) fn known_parameters(query: &Query, known: &[&str]) -> Result<Query, RestError> {
     if let Some(name) = query.names().find(|name| !known.contains(name)) {
         return Err(unknown_parameter(name, known));
     }

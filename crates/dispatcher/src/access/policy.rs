@@ -100,6 +100,8 @@ const READS: &[&str] = &[
     "/overview",
     "/records",
     "/records/changes",
+    "/records/jobs",
+    "/records/runs",
     "/run-async",
     "/run-async/{triggerid}",
     "/savepoint-disposal/{triggerid}",

@@ -114,8 +114,8 @@ fn job_routes() -> Router<AppState> {
     });
     router
         .route(vertex, get(jobs::details::no_vertex))
-        .route("/jobs", get(jobs::lifecycle::list))
-        .route("/jobs/overview", get(jobs::lifecycle::overview))
+        .route("/jobs", get(jobs::list::list))
+        .route("/jobs/overview", get(jobs::list::overview))
         .route("/jobs/{jobid}", get(jobs::lifecycle::details).patch(jobs::lifecycle::cancel))
         .route("/jobs/{jobid}/status", get(jobs::lifecycle::status))
         .route("/jobs/{jobid}/execution-result", get(jobs::lifecycle::execution_result))

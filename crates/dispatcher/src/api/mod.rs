@@ -7,8 +7,10 @@ mod creator;
 pub(crate) mod flink_routes;
 pub(crate) mod jars;
 pub(crate) mod jobs;
+mod long_list;
 pub(crate) mod openapi;
 pub(crate) mod packages;
+mod paging;
 #[doc(alias = "WebSubmissionExtension")]
 pub(crate) mod router;
 pub(crate) mod run_async;

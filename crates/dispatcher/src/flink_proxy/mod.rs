@@ -240,14 +240,39 @@ fn job_of(head: &[u8]) -> Option<String> {
 
 /// Appends the jobs that only the cluster knows to a job list. For a job in both lists, the cluster's entry wins.
 pub async fn merge_job_list(app: &AppState, path: &str, id: &str, local: Vec<Value>) -> Vec<Value> {
-    let Some(remote) = try_get(app, path).await else { return local };
-    let rows = remote["jobs"].as_array().cloned().unwrap_or_default();
-    let id_of = |row: &Value| row[id].as_str().unwrap_or_default().to_owned();
-    let order: Vec<String> = rows.iter().map(id_of).collect();
-    let mut rows: HashMap<String, Value> = rows.into_iter().map(|row| (id_of(&row), row)).collect();
-    let mut all: Vec<Value> = local.into_iter().map(|row| rows.remove(&id_of(&row)).unwrap_or(row)).collect();
-    all.extend(order.iter().filter_map(|id| rows.remove(id)));
+    let mut flink = FlinkJobs::fetch(app, path, id).await;
+    let mut all: Vec<Value> = local.into_iter().map(|row| flink.replace(row)).collect();
+    all.extend(flink.into_rest());
     all
+}
+
+/// The cluster's rows of a job list, which are merged into the local list one by one.
+pub(crate) struct FlinkJobs {
+    /// The field that holds the job id.
+    id: String,
+    order: Vec<String>,
+    rows: HashMap<String, Value>,
+}
+
+impl FlinkJobs {
+    /// Reads the list at `path`. It is empty if there is no cluster, or if the cluster does not respond.
+    pub(crate) async fn fetch(app: &AppState, path: &str, id: &str) -> Self {
+        let remote = try_get(app, path).await.unwrap_or_default();
+        let rows = remote["jobs"].as_array().cloned().unwrap_or_default();
+        let order: Vec<String> =
+            rows.iter().map(|row| row[id].as_str().unwrap_or_default().to_owned()).collect();
+        Self { id: id.to_owned(), rows: order.iter().cloned().zip(rows).collect(), order }
+    }
+
+    /// Returns the cluster's row of the same job if there is one, and otherwise `local`.
+    pub(crate) fn replace(&mut self, local: Value) -> Value {
+        self.rows.remove(local[&self.id].as_str().unwrap_or_default()).unwrap_or(local)
+    }
+
+    /// Returns the rows that have replaced none, in the cluster's order.
+    pub(crate) fn into_rest(mut self) -> Vec<Value> {
+        self.order.iter().filter_map(|id| self.rows.remove(id)).collect()
+    }
 }
 
 /// Adds the cluster's job counts. If the default engine is `flink`, the version and the slots are the cluster's too.

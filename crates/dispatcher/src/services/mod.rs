@@ -5,5 +5,6 @@ pub(crate) mod created;
 pub(crate) mod download;
 pub(crate) mod holders;
 pub(crate) mod jar_deploy;
+pub(crate) mod listing;
 pub(crate) mod wait;
 pub(crate) mod warning;

@@ -247,7 +247,7 @@ impl AppState {
 }
 
 /// Limits a read to [`STORE_DEADLINE`].
-async fn with_deadline<T>(read: impl Future<Output = Result<T, KvError>>) -> Result<T, KvError> {
+pub(crate) async fn with_deadline<T>(read: impl Future<Output = Result<T, KvError>>) -> Result<T, KvError> {
     match tokio::time::timeout(STORE_DEADLINE, read).await {
         Ok(reply) => reply,
         Err(_) => Err(KvError::NotSent(format!("no response within {STORE_DEADLINE:?}"))),

@@ -4,6 +4,7 @@ pub(crate) mod job_manager;
 pub(crate) mod node_facts;
 pub(crate) mod overview;
 pub(crate) mod reconcilers;
+pub(crate) mod record_pages;
 pub(crate) mod stored_records;
 pub(crate) mod task_manager;
 pub(crate) mod version;

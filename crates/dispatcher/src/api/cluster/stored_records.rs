@@ -32,7 +32,7 @@ struct Records {
 #[derive(ToSchema)]
 #[schema(rename_all = "kebab-case")]
 #[allow(dead_code, reason = "only describes the response")]
-struct StoredRecord {
+pub(super) struct StoredRecord {
     /// The record's key in the store.
     key: String,
     /// The record in its stored format `v`, without a run's arguments, configuration and savepoint path.

@@ -1,44 +1,18 @@
-//! Lists jobs, reports their status and cancels them, in Flink's response formats.
+//! Reports the status of jobs and cancels them, in Flink's response formats.
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use cluster_member::now_ms;
 use flink_rest::{RestError, respond};
 use http::StatusCode;
-use records::jobs::JobView;
 use records::record::{Engine, JobState};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::api::jobs::lookup::{cause_of, facts, job_in_path, one_job};
 use crate::error::ApiError;
-use crate::flink_proxy::merge_job_list;
 use crate::params::{actor_of, flag_of, freshness_of, job_id_in_path, query_of};
 use crate::services::cancel::cancel_job;
-use crate::state::{AppState, Freshness};
-
-/// Returns all jobs in Flink's order, newest first.
-async fn all_jobs(app: &AppState, freshness: Freshness) -> Result<Vec<JobView>, ApiError> {
-    let mut jobs = app.all_jobs(freshness).await?.joined()?;
-    jobs.reverse();
-    Ok(jobs)
-}
-
-/// Handles `GET /jobs`, which lists the id and state of each job.
-pub async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
-    let jobs = all_jobs(&app, freshness_of(&request)?).await?;
-    let jobs: Vec<Value> = jobs.iter().map(|job| facts(job).id_with_status()).collect();
-    let jobs = merge_job_list(&app, "/jobs", "id", jobs).await;
-    Ok(respond::ok(&json!({ "jobs": jobs })))
-}
-
-/// Handles `GET /jobs/overview`, which lists a summary of each job.
-pub async fn overview(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
-    let jobs = all_jobs(&app, freshness_of(&request)?).await?;
-    let now = now_ms();
-    let jobs: Vec<Value> = jobs.iter().map(|job| facts(job).overview(now)).collect();
-    let jobs = merge_job_list(&app, "/jobs/overview", "jid", jobs).await;
-    Ok(respond::ok(&json!({ "jobs": jobs })))
-}
+use crate::state::AppState;
 
 /// Handles `GET /jobs/:jobid`, which returns a job's details.
 pub async fn details(

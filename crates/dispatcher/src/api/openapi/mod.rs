@@ -3,6 +3,7 @@
 //! The annotation on a handler produces both its route and its description. docs/openapi.json is a generated copy.
 
 mod file_list;
+pub(crate) mod list_parameters;
 pub(crate) mod run_schemas;
 pub(crate) mod schemas;
 
@@ -40,6 +41,12 @@ pub fn finish(mut api: OpenApi) -> OpenApi {
     if let Some(RefOr::T(Schema::Object(triggered))) = schemas.get_mut(Triggered::name().as_ref()) {
         let warnings = ArrayBuilder::new().items(String::schema()).description(Some(WARNINGS));
         triggered.properties.insert("warnings".to_owned(), warnings.into());
+    }
+    // `RunRow` is released too. None of these fields is required, because the unfiltered list omits them.
+    if let (Some(RefOr::T(Schema::Object(row))), RefOr::T(Schema::Object(summary))) =
+        (schemas.get_mut(RunRow::name().as_ref()), list_parameters::RunSummary::schema())
+    {
+        row.properties.extend(summary.properties);
     }
     for name in ["JobCreator", "RunFacts", "RunRow", "PackageStatus"] {
         if let Some(RefOr::T(Schema::Object(object))) = schemas.get_mut(name) {

@@ -71,6 +71,8 @@ fn own_routes() -> OpenApiRouter<AppState> {
         .routes(routes!(packages::copies::refs))
         .routes(routes!(cluster::overview::nodes))
         .routes(routes!(cluster::reconcilers::reconcilers))
+        .routes(routes!(cluster::record_pages::runs))
+        .routes(routes!(cluster::record_pages::jobs))
         .routes(routes!(cluster::stored_records::read))
         .routes(routes!(cluster::stored_records::changes))
         .routes(routes!(packages::copies::on_node))

@@ -4,6 +4,7 @@
 pub(crate) mod delete;
 #[doc(alias = "ListJarRunAsyncHandler")]
 pub(crate) mod list;
+mod plain_list;
 pub(crate) mod response;
 #[doc(alias = "StatusJarRunAsyncHandler")]
 pub(crate) mod status;

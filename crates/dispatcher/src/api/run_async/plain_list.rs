@@ -1,23 +1,24 @@
-//! Handles `GET /run-async`, which lists runs with their status.
+//! Serves `GET /run-async` without a filter on the job: runs by trigger id, with only their status.
 //!
 //! With `limit` the list is paginated. All pages are read at one revision, so concurrent changes do not affect them.
 
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
-use flink_rest::query::Query;
 use flink_rest::{RestError, respond};
-use http::{HeaderValue, StatusCode, header};
+use futures_util::stream::try_unfold;
+use http::StatusCode;
 use meta_client::{KvError, Stored, TypedKey};
 use meta_types::{KeyRange, KeyValue, RangeRequest, Revision};
 use records::TriggerId;
 use records::keys::{RunKey, encode_segment, encode_value};
+use records::listing::{Filter, Kind, Order, Query};
 use records::record::{Phase, Run};
-use records::time::parse_rfc3339;
 use serde_json::{Value, json};
 
 use crate::api::creator::with_creator;
-use crate::api::openapi::{Refused, RunRow};
+use crate::api::long_list;
+use crate::api::paging::{FILTER_PARAMETERS, link_next};
 use crate::api::run_async::response::queue_status;
 use crate::error::ApiError;
 use crate::limits::LIST_PIECE;
@@ -25,128 +26,123 @@ use crate::params::{above_zero, parameters_of, revision_of, stale_of};
 use crate::public_url::PublicUrl;
 use crate::state::{AppState, Freshness};
 
-const PARAMETERS: &[&str] = &["after", "limit", "revision", "since", "stale", "status"];
+const PARAMETERS: [&str; 6] = ["after", "limit", "revision", "since", "stale", "status"];
 
-/// Lists runs.
-///
-/// Runs are ordered by their percent-encoded trigger id. All pages of a list are read at one revision.
-#[utoipa::path(get, path = "/run-async", tag = "runs", operation_id = "run_list",
-    params(("status" = Option<String>, Query, description = "Return only IN_PROGRESS or only COMPLETED runs"),
-        ("since" = Option<String>, Query, description = "Return only runs accepted at or after this time: RFC 3339, or milliseconds since the Unix epoch"),
-        ("limit" = Option<u64>, Query, description = "The maximum number of runs in the response. The `Link` header points to the next page"),
-        ("after" = Option<String>, Query, description = "Start after this trigger id"),
-        ("revision" = Option<i64>, Query, description = "Read the list at this store revision. The `Link` header sets it, so that pages are consistent"),
-        ("stale" = Option<bool>, Query, description = "Allow any replica to serve the read, which may return stale data")),
-    responses((status = 200, description = "The runs, by trigger id", body = [RunRow], headers(
-            ("link" = String, description = "The URL of the next page, if there is one"))),
-        (status = 410, description = "The revision has been compacted; restart from the first page", body = Refused)))]
-pub async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
-    let wanted = ListQuery::of(&parameters_of(&request, PARAMETERS)?)?;
-    let page = wanted.page(&app).await?;
-    let rows: Vec<Value> = page.runs.iter().map(|(trigger, run)| row(trigger, run)).collect();
-    let mut response = respond::json(StatusCode::OK, &rows);
-    let last = page.runs.last().filter(|_| page.more);
-    let link = last.map(|(last, _)| wanted.next(PublicUrl::of(&request).prefix(), last, page.revision));
-    if let Some(Ok(link)) = link.as_deref().map(HeaderValue::from_str) {
-        response.headers_mut().insert(header::LINK, link);
+pub(super) async fn serve(app: AppState, request: Request) -> Result<Response, ApiError> {
+    let (mut scan, limit) = RunScan::parse(app, &request)?;
+    let Some(limit) = limit else {
+        let batches = try_unfold(scan, |mut scan| async move {
+            let runs = scan.next(LIST_PIECE).await?;
+            Ok::<_, ApiError>(
+                runs.map(|runs| (runs.into_iter().map(|(_, row)| row).collect::<Vec<_>>(), scan)),
+            )
+        });
+        return long_list::send(("[", "]"), batches).await;
+    };
+    // One run more than the page needs shows that there is a next page.
+    let mut runs = Vec::new();
+    while runs.len() <= limit {
+        let Some(batch) = scan.next((limit - runs.len()).saturating_add(1)).await? else { break };
+        runs.extend(batch);
+    }
+    let rows: Vec<&Value> = runs.iter().take(limit).map(|(_, row)| row).collect();
+    let mut response = respond::ok(&rows);
+    if runs.len() > limit {
+        let query = scan.next_query(&runs[limit - 1].0, limit);
+        link_next(&mut response, &format!("{}/run-async?{query}", PublicUrl::of(&request).prefix()));
     }
     Ok(response)
 }
 
-/// The parsed query of a list request.
-struct ListQuery {
-    is_completed: Option<bool>,
-    since_ms: Option<u64>,
-    limit: Option<usize>,
-    after: Option<String>,
-    revision: Option<Revision>,
+/// Reads the runs of one revision in batches.
+struct RunScan {
+    app: AppState,
+    /// Has only a status and a start time.
+    filter: Filter,
     freshness: Freshness,
-}
-
-/// One page of runs, read at one revision.
-struct Page {
-    runs: Vec<(TriggerId, Run)>,
+    /// 0 until the first batch is read, unless the request names a revision.
     revision: Revision,
-    more: bool,
+    /// The keys that are not read yet.
+    rest: Option<KeyRange>,
 }
 
-impl ListQuery {
-    fn of(query: &Query) -> Result<Self, RestError> {
-        Ok(Self {
-            is_completed: status_of(query)?,
-            since_ms: since_of(query)?,
-            limit: above_zero(query, "limit")?,
-            after: query.non_empty("after").map(str::to_owned),
-            revision: revision_of(query)?,
-            freshness: stale_of(query)?,
-        })
+impl RunScan {
+    /// Returns the scan and the limit that a request asks for.
+    fn parse(app: AppState, request: &Request) -> Result<(Self, Option<usize>), ApiError> {
+        // The filters are listed so that a misspelled one gets the right hint.
+        let parameters = parameters_of(request, &[&PARAMETERS[..], &FILTER_PARAMETERS].concat())?;
+        let mut query = Query::new(Kind::Runs, Order::Id);
+        for name in ["status", "since"] {
+            query.set(name, parameters.get(name).unwrap_or_default())?;
+        }
+        let mut range = KeyRange::prefix(RunKey::PREFIX);
+        if let Some(after) = parameters.non_empty("after") {
+            range.key = key_after(format!("{}{}", RunKey::PREFIX, encode_segment(after)).as_bytes());
+        }
+        let limit = above_zero(&parameters, "limit")?;
+        let (revision, freshness) = (revision_of(&parameters)?.unwrap_or(0), stale_of(&parameters)?);
+        Ok((Self { app, filter: query.filter, freshness, revision, rest: Some(range) }, limit))
     }
 
     fn matches(&self, run: &Run) -> bool {
         let is_completed = run.phase == Phase::Completed;
         !run.hidden
-            && self.is_completed.is_none_or(|wanted| wanted == is_completed)
-            && self.since_ms.is_none_or(|since| run.accepted_at_ms >= since)
+            && self.filter.is_completed.is_none_or(|wanted| wanted == is_completed)
+            && self.filter.since_ms.is_none_or(|since| run.accepted_at_ms >= since)
     }
 
-    /// Reads batches until it has a full page and one further run, or reaches the end.
-    async fn page(&self, app: &AppState) -> Result<Page, ApiError> {
-        let mut page = Page { runs: Vec::new(), revision: self.revision.unwrap_or(0), more: false };
-        let limit = self.limit.unwrap_or(usize::MAX);
-        let mut range = KeyRange::prefix(RunKey::PREFIX);
-        if let Some(after) = &self.after {
-            range.key = key_after(format!("{}{}", RunKey::PREFIX, encode_segment(after)).as_bytes());
-        }
-        loop {
-            let batch = app.piece(self.request(range.clone(), &page)).await.map_err(revision_error)?;
-            if page.revision == 0 {
-                page.revision = batch.revision;
-            }
-            for (trigger, run) in batch.value.kvs.iter().filter_map(|kv| read(kv)) {
-                if !self.matches(&run) {
-                    continue;
-                }
-                if page.runs.len() == limit {
-                    page.more = true;
-                    return Ok(page);
-                }
-                page.runs.push((trigger, run));
-            }
-            match batch.value.kvs.last().filter(|_| batch.value.more) {
-                Some(last) => range.key = key_after(&last.key),
-                None => return Ok(page),
-            }
-        }
-    }
-
-    /// Builds the read of the next batch. Without filters it asks for one run more than the page needs, to detect a
-    /// next page. With filters it asks for a full batch.
-    fn request(&self, range: KeyRange, page: &Page) -> RangeRequest {
-        let is_filtered = self.is_completed.is_some() || self.since_ms.is_some();
-        let wanted =
-            self.limit.filter(|_| !is_filtered).map(|limit| (limit - page.runs.len()).saturating_add(1));
-        RangeRequest {
-            range,
-            limit: wanted.unwrap_or(LIST_PIECE).min(LIST_PIECE) as i64,
-            revision: page.revision,
+    /// Returns the rows of the next batch, or `None` at the end. Without a filter it reads at most `wanted` runs.
+    async fn next(&mut self, wanted: usize) -> Result<Option<Vec<(TriggerId, Value)>>, ApiError> {
+        let Some(rest) = self.rest.take() else { return Ok(None) };
+        let end = self.batch_end(&rest).await?;
+        let limit = if self.filter == Filter::default() { wanted.min(LIST_PIECE) } else { LIST_PIECE };
+        let request = RangeRequest {
+            range: KeyRange::between(rest.key, end.clone()),
+            limit: limit as i64,
+            revision: self.revision,
             // A lagging replica may not have the first batch's revision yet.
-            serializable: self.freshness == Freshness::Stale && page.revision == 0,
+            serializable: self.freshness == Freshness::Stale && self.revision == 0,
             ..RangeRequest::default()
+        };
+        let batch = self.app.piece(request).await.map_err(revision_error)?;
+        if self.revision == 0 {
+            self.revision = batch.revision;
         }
+        let start =
+            batch.value.kvs.last().filter(|_| batch.value.more).map_or(end, |last| key_after(&last.key));
+        self.rest = (start < rest.end).then(|| KeyRange::between(start, rest.end));
+        let runs = batch.value.kvs.iter().filter_map(|kv| read(kv)).filter(|(_, run)| self.matches(run));
+        Ok(Some(runs.map(|(trigger, run)| (trigger.clone(), row(&trigger, &run))).collect()))
     }
 
-    /// Builds the `Link` header for the next page.
-    fn next(&self, prefix: &str, last: &TriggerId, revision: Revision) -> String {
-        let mut query = format!("revision={revision}&after={}", encode_value(last.as_str()));
-        let parameters = [
-            ("limit", self.limit.map(|limit| limit.to_string())),
-            ("status", self.is_completed.map(|completed| status_text(completed).to_owned())),
-            ("since", self.since_ms.map(|since| since.to_string())),
-        ];
-        for (name, value) in parameters {
-            query.extend(value.map(|value| format!("&{name}={value}")));
+    /// A read at a past revision walks its whole range, whatever its limit. So the range is cut to about one batch.
+    async fn batch_end(&self, rest: &KeyRange) -> Result<Bytes, KvError> {
+        if self.revision == 0 {
+            return Ok(rest.end.clone());
         }
-        format!("<{prefix}/run-async?{query}>; rel=\"next\"")
+        let request = RangeRequest {
+            range: rest.clone(),
+            limit: LIST_PIECE as i64,
+            keys_only: true,
+            serializable: true,
+            ..RangeRequest::default()
+        };
+        let keys = self.app.piece(request).await?.value;
+        Ok(keys
+            .kvs
+            .last()
+            .filter(|_| keys.more)
+            .map_or_else(|| rest.end.clone(), |last| key_after(&last.key)))
+    }
+
+    /// Builds the query string of the page after the run `last`.
+    fn next_query(&self, last: &TriggerId, limit: usize) -> String {
+        let mut query =
+            format!("revision={}&after={}&limit={limit}", self.revision, encode_value(last.as_str()));
+        let status = |is_completed| if is_completed { "&status=COMPLETED" } else { "&status=IN_PROGRESS" };
+        query.extend(self.filter.is_completed.map(status));
+        query.extend(self.filter.since_ms.map(|since| format!("&since={since}")));
+        query
     }
 }
 
@@ -161,30 +157,8 @@ fn read(kv: &KeyValue) -> Option<(TriggerId, Run)> {
     Some((key.trigger, Stored::<Run>::read(kv).ok()?.value))
 }
 
-fn row(trigger: &TriggerId, run: &Run) -> Value {
+pub(super) fn row(trigger: &TriggerId, run: &Run) -> Value {
     with_creator(json!({ "request-id": trigger.as_str(), "status": queue_status(run).to_json() }), run)
-}
-
-fn status_text(is_completed: bool) -> &'static str {
-    if is_completed { "COMPLETED" } else { "IN_PROGRESS" }
-}
-
-fn status_of(query: &Query) -> Result<Option<bool>, RestError> {
-    let Some(text) = query.non_empty("status") else { return Ok(None) };
-    match [true, false].into_iter().find(|completed| status_text(*completed) == text) {
-        Some(completed) => Ok(Some(completed)),
-        None => Err(bad(format!("status: expected IN_PROGRESS or COMPLETED, found \"{text}\""))),
-    }
-}
-
-fn since_of(query: &Query) -> Result<Option<u64>, RestError> {
-    let Some(text) = query.non_empty("since") else { return Ok(None) };
-    match text.parse().ok().or_else(|| parse_rfc3339(text)) {
-        Some(since) => Ok(Some(since)),
-        None => Err(bad(format!(
-            "since: expected a time such as 2026-01-31T12:00:00Z, or milliseconds since 1970, found \"{text}\""
-        ))),
-    }
 }
 
 fn bad(text: String) -> RestError {

@@ -143,6 +143,9 @@ async fn runs(asking: &Asking) {
     asking.ask("job_creator", &format!("/jobs/{job}/creator"), 200).await;
     asking.ask("run_status", "/run-async/T1", 200).await;
     asking.ask("run_list", "/run-async?limit=1", 200).await;
+    asking.ask("run_list", "/run-async?order=newest", 200).await;
+    asking.ask("run_records", "/records/runs?order=newest", 200).await;
+    asking.ask("job_records", "/records/jobs?limit=1", 200).await;
     asking.ask("run_delete", "/run-async/T1", 200).await;
     asking.ask("run_status", "/run-async/T1", 404).await;
 }

@@ -5,28 +5,28 @@ use serde_json::{Value, json};
 
 use crate::support::{Answer, Cluster};
 
-fn ids(answer: &Answer) -> Vec<String> {
+pub(super) fn ids(answer: &Answer) -> Vec<String> {
     assert_eq!(answer.status, 200, "{}", answer.text);
     let rows = answer.json.as_array().unwrap().iter();
     rows.map(|row| row["request-id"].as_str().unwrap().to_owned()).collect()
 }
 
 /// The path of the next page.
-fn next(answer: &Answer) -> Option<String> {
+pub(super) fn next(answer: &Answer) -> Option<String> {
     let link = answer.headers.get("link")?.to_str().unwrap();
     let (path, relation) = link.strip_prefix('<').unwrap().split_once('>').unwrap();
     assert_eq!(relation, "; rel=\"next\"");
     Some(path.to_owned())
 }
 
-async fn submit(cluster: &Cluster, trigger: &str, jar: &str, class: &str) {
+pub(super) async fn submit(cluster: &Cluster, trigger: &str, jar: &str, class: &str) {
     let body = json!({ "triggerId": trigger, "jarId": jar, "entryClass": class }).to_string();
     let answer = cluster.post(0, "/run-async", &body).await;
     assert_eq!(answer.status, 200, "{}", answer.text);
 }
 
 /// Follows the links to the end.
-async fn all_pages(cluster: &Cluster, first: &str) -> Vec<Vec<String>> {
+pub(super) async fn all_pages(cluster: &Cluster, first: &str) -> Vec<Vec<String>> {
     let mut pages = Vec::new();
     let mut path = Some(first.to_owned());
     while let Some(asked) = path {

@@ -2,6 +2,7 @@
 //! are gone, and a dispatcher that stops.
 
 mod capabilities;
+mod filtered_lists;
 mod indexer;
 mod limits;
 mod list;

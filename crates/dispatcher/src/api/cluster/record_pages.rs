@@ -1,0 +1,47 @@
+//! Handles `GET /records/runs` and `GET /records/jobs`, through which `metactl` lists without access to the store.
+
+use axum::extract::{Request, State};
+use axum::response::Response;
+use flink_rest::respond;
+use records::listing::{Kind, Order};
+use utoipa::ToSchema;
+
+use crate::api::cluster::stored_records::StoredRecord;
+use crate::api::openapi::list_parameters::{ListParameters, RunListParameters};
+use crate::api::paging::PageRequest;
+use crate::error::ApiError;
+use crate::state::AppState;
+
+/// The records of one page of a list.
+#[derive(ToSchema)]
+#[allow(dead_code, reason = "only describes the response")]
+struct RecordPage {
+    /// No record is older than this store revision.
+    revision: i64,
+    /// The records of the rows and of the nodes, and the unreadable records that were found, ordered by key.
+    #[schema(inline)]
+    records: Vec<StoredRecord>,
+    /// The cursor of the next page, or null on the last page.
+    cursor: Option<String>,
+}
+
+/// Reads the stored records of one page of runs and of their jobs.
+#[utoipa::path(get, path = "/records/runs", tag = "about", operation_id = "run_records",
+    params(ListParameters, RunListParameters),
+    responses((status = 200, description = "The records", body = RecordPage)))]
+pub(crate) async fn runs(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    serve(&app, request, Kind::Runs).await
+}
+
+/// Reads the stored records of one page of jobs.
+#[utoipa::path(get, path = "/records/jobs", tag = "about", operation_id = "job_records",
+    params(ListParameters),
+    responses((status = 200, description = "The records", body = RecordPage)))]
+pub(crate) async fn jobs(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    serve(&app, request, Kind::Jobs).await
+}
+
+async fn serve(app: &AppState, request: Request, kind: Kind) -> Result<Response, ApiError> {
+    let wanted = PageRequest::parse(&request, kind, Order::Id)?;
+    Ok(respond::ok(&wanted.read(app).await?.export()))
+}

@@ -1,0 +1,71 @@
+//! Handles `GET /jobs` and `GET /jobs/overview`, which list jobs newest first.
+//!
+//! Without parameters they are Flink's routes and return every job. With a filter, an order or a limit they return one
+//! page, whose rows have further fields.
+
+use axum::extract::{Request, State};
+use axum::response::Response;
+use cluster_member::now_ms;
+use flink_rest::answers::JobFacts;
+use futures_util::stream::try_unfold;
+use records::listing::{AllJobs, Kind, Order, Row};
+use serde_json::{Value, json};
+
+use crate::api::jobs::lookup::facts;
+use crate::api::long_list;
+use crate::api::paging::{FILTER_PARAMETERS, PageRequest, has_parameter, with_summary};
+use crate::error::ApiError;
+use crate::flink_proxy::FlinkJobs;
+use crate::params::freshness_of;
+use crate::services::listing::ListReader;
+use crate::state::{AppState, Freshness};
+
+/// The format of one of Flink's job lists.
+#[derive(Clone, Copy)]
+struct Format {
+    path: &'static str,
+    /// The field that holds the job id.
+    id: &'static str,
+    /// Builds a row, given the current time.
+    row: fn(&JobFacts, u64) -> Value,
+}
+
+/// Handles `GET /jobs`, which lists the id and state of each job.
+pub async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    serve(&app, request, Format { path: "/jobs", id: "id", row: |job, _| job.id_with_status() }).await
+}
+
+/// Handles `GET /jobs/overview`, which lists a summary of each job.
+pub async fn overview(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    serve(&app, request, Format { path: "/jobs/overview", id: "jid", row: JobFacts::overview }).await
+}
+
+async fn serve(app: &AppState, request: Request, format: Format) -> Result<Response, ApiError> {
+    if !has_parameter(&request, &FILTER_PARAMETERS) && !has_parameter(&request, &["limit", "since"]) {
+        let freshness = freshness_of(&request)?;
+        return all_jobs(app, freshness, format).await;
+    }
+    let wanted = PageRequest::parse(&request, Kind::Jobs, Order::Newest)?;
+    let page = wanted.read(app).await?;
+    let now = now_ms();
+    let row =
+        |row: &Row| Some(with_summary((format.row)(&facts(row.job.as_ref()?), now), row, &page.view, now));
+    let jobs: Vec<Value> = page.rows.iter().filter_map(row).collect();
+    Ok(wanted.respond(&page, &json!({ "jobs": jobs })))
+}
+
+/// Sends every job of the store, and then those that only the Flink cluster knows.
+async fn all_jobs(app: &AppState, freshness: Freshness, format: Format) -> Result<Response, ApiError> {
+    let cached = app.all_jobs(freshness).await?.joined()?;
+    let reader = ListReader::new(app, freshness);
+    let jobs = AllJobs::find(&reader, cached).await?;
+    let flink = FlinkJobs::fetch(app, format.path, format.id).await;
+    let batches = try_unfold(Some((reader, jobs, flink)), move |state| async move {
+        let Some((reader, mut jobs, mut flink)) = state else { return Ok::<_, ApiError>(None) };
+        let Some(batch) = jobs.next_batch(&reader).await? else { return Ok(Some((flink.into_rest(), None))) };
+        let now = now_ms();
+        let rows: Vec<_> = batch.iter().map(|job| flink.replace((format.row)(&facts(job), now))).collect();
+        Ok(Some((rows, Some((reader, jobs, flink)))))
+    });
+    long_list::send((r#"{"jobs":["#, "]}"), batches).await
+}

@@ -1,0 +1,58 @@
+//! Handles `GET /run-async`, which lists runs. The parameters select the plain list or a filtered page.
+
+use axum::extract::{Request, State};
+use axum::response::Response;
+use cluster_member::now_ms;
+use flink_rest::RestError;
+use http::StatusCode;
+use records::View;
+use records::listing::{Kind, Order, Row};
+use records::runs::shown_phase;
+use serde_json::{Value, json};
+
+use crate::api::openapi::list_parameters::{ListParameters, RunListParameters};
+use crate::api::openapi::{Refused, RunRow};
+use crate::api::paging::{FILTER_PARAMETERS, PageRequest, has_parameter, with_summary};
+use crate::api::run_async::plain_list;
+use crate::error::ApiError;
+use crate::state::AppState;
+
+/// Lists runs.
+///
+/// The plain list is ordered by the percent-encoded trigger id, and all its pages are read at one revision. With
+/// `state`, `label`, `submitter`, `node`, `until`, `order` or `cursor` it is a filtered list: its rows also describe the
+/// job, and a page may be short or empty although a next one follows.
+#[utoipa::path(get, path = "/run-async", tag = "runs", operation_id = "run_list",
+    params(ListParameters, RunListParameters,
+        ("after" = Option<String>, Query, description = "Start the plain list after this trigger id"),
+        ("revision" = Option<i64>, Query, description = "Read the plain list at this store revision. The `Link` header sets it, so that pages are consistent")),
+    responses((status = 200, description = "The runs", body = [RunRow], headers(
+            ("link" = String, description = "The URL of the next page, if there is one"))),
+        (status = 410, description = "The revision has been compacted; restart from the first page", body = Refused)))]
+pub async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    if !has_parameter(&request, &FILTER_PARAMETERS) {
+        return plain_list::serve(app, request).await;
+    }
+    if has_parameter(&request, &["after", "revision"]) {
+        let text = format!(
+            "after and revision cannot be combined with {}; follow the Link header to get the next page",
+            FILTER_PARAMETERS.join(", ")
+        );
+        return Err(RestError::new(StatusCode::BAD_REQUEST, text).into());
+    }
+    let wanted = PageRequest::parse(&request, Kind::Runs, Order::Id)?;
+    let page = wanted.read(&app).await?;
+    let now = now_ms();
+    let rows: Value = page.rows.iter().filter_map(|row| describe(row, &page.view, now)).collect();
+    Ok(wanted.respond(&page, &rows))
+}
+
+fn describe(row: &Row, view: &View, now_ms: u64) -> Option<Value> {
+    let run = row.run.as_ref()?;
+    let mut object = with_summary(plain_list::row(&row.trigger, run), row, view, now_ms);
+    object["phase"] = json!(shown_phase(run, row.job.as_ref().map(|job| &job.job.value)));
+    object["jobid"] = json!(row.job_id);
+    object["job-state"] = json!(row.state());
+    object["completed-at"] = json!(run.completed_at_ms);
+    Some(object)
+}

@@ -1,0 +1,162 @@
+//! Tests the filters and pages of `/run-async`, `/jobs` and `/jobs/overview`, and lists that are too long to buffer.
+
+use meta_client::Kv as _;
+use meta_types::{KeyRange, PutRequest};
+use serde_json::{Value, json};
+
+use super::list::{all_pages, ids, next, submit};
+use crate::support::Cluster;
+
+/// Submits a run, and waits until its job is in `state` and the clock has passed its admission time.
+async fn run(cluster: &Cluster, jar: &str, (trigger, class, state): (&str, &str, &str)) -> u64 {
+    submit(cluster, trigger, jar, class).await;
+    let admitted = async || {
+        let status = cluster.get(0, &format!("/run-async/{trigger}")).await.json;
+        let at_ms = status["run"]["accepted-at"].as_u64()?;
+        let is_settled = status["run"]["job-state"] == state && status["status"]["id"] == "COMPLETED";
+        (is_settled && cluster_member::now_ms() > at_ms).then_some(at_ms)
+    };
+    cluster.until(admitted).await
+}
+
+/// Returns the records of a finished run and of its job, whose long name makes a list large.
+fn finished(id: &str) -> (Value, Value) {
+    let package = json!({ "unit": { "name": "app", "version": "1" }, "op": "o" });
+    let spec = json!({ "name": "n".repeat(500), "program": package, "jar_file": "a.jar", "parallelism": 1 });
+    let job = json!({ "v": 1, "spec": spec, "trigger": "t", "state": "FINISHED", "admitted_at_ms": 1 });
+    let run = json!({
+        "v": 1, "stated": {}, "program": package, "job": id, "phase": "COMPLETED", "accepted_at_ms": 1,
+    });
+    (run, job)
+}
+
+async fn put(cluster: &Cluster, key: String, record: &Value) {
+    let request = PutRequest { key: key.into(), value: record.to_string().into(), ..PutRequest::default() };
+    cluster.kv.put(request).await.unwrap();
+}
+
+#[tokio::test]
+async fn runs_and_jobs_are_filtered_and_paged_newest_first() {
+    let cluster = Cluster::start(2).await;
+    cluster.node("n1", 4).await;
+    let jar = cluster.upload().await;
+    cluster.until(async || (cluster.count("/job-index-status/") == 1).then_some(())).await;
+    let mut times = Vec::new();
+    for wanted in [
+        ("b", "Throw", "FAILED"),
+        ("d", "Finish", "FINISHED"),
+        ("a", "Forever", "RUNNING"),
+        ("c", "Throw", "FAILED"),
+    ] {
+        times.push(run(&cluster, &jar, wanted).await);
+    }
+    assert_eq!(
+        all_pages(&cluster, "/run-async?order=newest&limit=3").await,
+        [vec!["c", "a", "d"], vec!["b"]]
+    );
+    for (query, expected) in [
+        ("state=failed".to_owned(), &["b", "c"][..]),
+        ("order=newest&state=FAILED".to_owned(), &["c", "b"]),
+        ("order=newest&state=RUNNING&node=n1".to_owned(), &["a"]),
+        (format!("order=newest&since={}&until={}", times[1], times[3]), &["a", "d"]),
+        ("order=newest&status=IN_PROGRESS".to_owned(), &[]),
+        ("node=n2".to_owned(), &[]),
+        ("submitter=alice".to_owned(), &[]),
+    ] {
+        assert_eq!(
+            all_pages(&cluster, &format!("/run-async?{query}&limit=1")).await.concat(),
+            expected,
+            "{query}"
+        );
+    }
+
+    let row = cluster.get(0, "/run-async?order=newest&limit=1").await.json[0].clone();
+    let expected = json!({
+        "request-id": "c", "status": { "id": "COMPLETED" }, "phase": "COMPLETED", "jobid": row["jobid"],
+        "job-state": "FAILED", "name": "Throw", "node": "n1", "attempts": 1, "labels": {}, "accepted-at": times[3],
+        "completed-at": row["completed-at"].as_u64().unwrap(), "ended-at": row["ended-at"].as_u64().unwrap(),
+        "reason": "exit code 1: boom: main threw",
+    });
+    assert_eq!(row, expected);
+    let plain = cluster.get(0, "/run-async?limit=1").await;
+    assert_eq!(plain.json, json!([{ "request-id": "a", "status": { "id": "COMPLETED" } }]));
+
+    for (path, id, state) in [("/jobs", "id", "status"), ("/jobs/overview", "jid", "state")] {
+        let first = cluster.get(0, &format!("{path}?state=FAILED&limit=1")).await;
+        let job = &first.json["jobs"][0];
+        assert_eq!(
+            (&job[id], &job[state], &job["reason"]),
+            (&row["jobid"], &row["job-state"], &row["reason"])
+        );
+        let second = cluster.get(1, &next(&first).unwrap()).await;
+        assert_eq!((&second.json["jobs"][0]["request-id"], next(&second)), (&json!("b"), None));
+        let all = cluster.get(0, &format!("{path}?unknown=1")).await.json;
+        assert_eq!((&all["jobs"][0][id], all["jobs"][0].get("reason")), (&row["jobid"], None));
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn labels_stay_text_in_the_link_header() {
+    let cluster = Cluster::start(2).await;
+    for (trigger, tier) in [("a", "1"), ("b", "2"), ("c", "1")] {
+        let id = trigger.repeat(32);
+        let (run, mut job) = finished(&id);
+        job["labels"] = json!({ "team/é": "x&y=>z +", "tier": tier });
+        put(&cluster, format!("/job/{id}"), &job).await;
+        put(&cluster, format!("/run/{trigger}"), &run).await;
+    }
+    let path = "/run-async?label=team/%C3%A9=x%26y=%3Ez+%2B&label=tier=1&limit=1";
+    assert_eq!(all_pages(&cluster, path).await, [["a"], ["c"]]);
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn an_invalid_filter_is_rejected_with_its_cause() {
+    let cluster = Cluster::start(1).await;
+    let labels = format!("/jobs?{}", "label=a=b&".repeat(17));
+    for (path, expected) in [
+        ("/run-async?state=DONE", "state: expected one of INITIALIZING, "),
+        ("/run-async?label=team", "label: expected KEY=VALUE, found \"team\""),
+        ("/run-async?order=oldest", "order: expected newest, id or any"),
+        ("/run-async?order=newest&cursor=i-61", "cursor: expected the cursor of a list with order=newest"),
+        ("/run-async?order=newest&after=a", "after and revision cannot be combined with"),
+        ("/run-async?since=2&until=1", "until: expected a time that is not before since"),
+        ("/run-async?labels=a=b", "did you mean \"label\"?"),
+        ("/jobs?limit=0", "limit: expected a number above 0"),
+        ("/jobs/overview?limit=1&status=FAILED", "did you mean \"state\"?"),
+        (&labels, "label: expected at most 16 labels, found 17"),
+    ] {
+        let response = cluster.get(0, path).await;
+        assert!(response.status == 400 && response.error().contains(expected), "{path}: {}", response.text);
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn lists_without_parameters_are_complete_at_any_length() {
+    let cluster = Cluster::start(1).await;
+    let (run, job) = finished(&"0".repeat(32));
+    let mut jobs: Vec<String> = (0..510).map(|number| format!("{:032x}", number * 7 % 510)).collect();
+    for id in &jobs {
+        put(&cluster, format!("/job/{id}"), &job).await;
+    }
+    jobs.reverse();
+    let overview = cluster.get(0, "/jobs/overview").await.json;
+    let listed: Vec<_> =
+        overview["jobs"].as_array().unwrap().iter().map(|job| job["jid"].as_str().unwrap()).collect();
+    assert_eq!(listed, jobs);
+
+    let triggers: Vec<String> = (0..2100).map(|number| format!("t{number:04}")).collect();
+    for trigger in &triggers {
+        put(&cluster, format!("/run/{trigger}"), &run).await;
+    }
+    assert_eq!(ids(&cluster.get(0, "/run-async").await), triggers);
+    // A later page still has the runs that were deleted after the first.
+    let first = cluster.get(0, "/run-async?limit=10").await;
+    let range = KeyRange::between("/run/t0500", "/run/t0900");
+    cluster.kv.delete_range(meta_types::DeleteRangeRequest { range, ..Default::default() }).await.unwrap();
+    let rest = next(&first).unwrap().replace("limit=10", "limit=5000");
+    assert_eq!(ids(&cluster.get(0, &rest).await), triggers[10..]);
+    cluster.stop().await;
+}
