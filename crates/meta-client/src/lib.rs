@@ -27,7 +27,7 @@ pub use key::{Stored, TypedKey};
 pub use kv::{Kv, KvError, LeaseGranted, Progress, Revisioned, Usage, WatchBatch, WatchRequest, Watcher};
 pub use lease::{LeaseKeeper, LeaseState};
 pub use mem::MemKv;
-pub use mirror::{FollowOptions, follow};
+pub use mirror::{AllKeys, FollowOptions, Selection, follow, follow_selected};
 pub use record::{Extra, Record, RecordError, to_bytes};
 pub use snapshot::Snapshot;
 pub use tx::{Tx, TxError, transact};

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use imbl::OrdSet;
 use meta_types::{Event, EventKind, KeyRange, KeyValue, Op, OpReply, RangeRequest, Revision, Txn};
 
 use crate::key_map::KeyMap;
@@ -12,6 +13,10 @@ use crate::kv::{Kv, KvError};
 pub struct Snapshot {
     revision: Revision,
     covers: Arc<Vec<KeyRange>>,
+    /// The ranges of which only the keys in `tracked` are covered.
+    partial: Arc<Vec<KeyRange>>,
+    /// The covered keys outside `covers`, whether they exist or not.
+    tracked: OrdSet<Arc<[u8]>>,
     keys: KeyMap,
 }
 
@@ -25,7 +30,37 @@ impl Snapshot {
         covers: Vec<KeyRange>,
         kvs: impl IntoIterator<Item = Arc<KeyValue>>,
     ) -> Self {
-        Self { revision, covers: Arc::new(covers), keys: kvs.into_iter().collect() }
+        Self { revision, covers: Arc::new(covers), keys: kvs.into_iter().collect(), ..Self::default() }
+    }
+
+    /// Declares the ranges of which the snapshot holds a selection, which [`Self::track`] adds key by key.
+    pub fn with_partial(self, ranges: Vec<KeyRange>) -> Self {
+        Self { partial: Arc::new(ranges), ..self }
+    }
+
+    /// True if `prefix` is one of the ranges of [`Self::with_partial`].
+    pub fn is_partial(&self, prefix: &[u8]) -> bool {
+        self.partial.iter().any(|range| range.key == prefix)
+    }
+
+    /// Covers one more key, so that [`Self::advance`] follows it. `current` is its value at the snapshot's revision, or
+    /// `None` if it does not exist. A key that is already covered is left as it is.
+    pub fn track(&mut self, key: &[u8], current: Option<Arc<KeyValue>>) {
+        if self.covers_key(key) {
+            return;
+        }
+        self.tracked.insert(Arc::from(key));
+        if let Some(kv) = current {
+            self.keys.insert(kv);
+        }
+    }
+
+    /// Forgets a key that [`Self::track`] added. It is unknown afterwards, not absent.
+    pub fn untrack(&mut self, key: &[u8]) {
+        if self.tracked.contains(key) {
+            self.tracked.remove(key);
+            self.keys.remove(key);
+        }
     }
 
     /// Reads the ranges at one revision, linearizably.
@@ -46,14 +81,14 @@ impl Snapshot {
         self.revision
     }
 
-    /// Returns the ranges that were read. The snapshot has no information about other keys.
+    /// Returns the ranges that were read. Of other keys, the snapshot knows only the tracked ones.
     pub fn covers(&self) -> &[KeyRange] {
         &self.covers
     }
 
-    /// True if `key` is within the ranges, so that its absence from the snapshot means that it does not exist.
+    /// True if `key` is within the ranges or tracked, so that its absence from the snapshot means that it does not exist.
     pub fn covers_key(&self, key: &[u8]) -> bool {
-        self.covers.iter().any(|range| range.contains(key))
+        self.covers.iter().any(|range| range.contains(key)) || self.tracked.contains(key)
     }
 
     /// True if every key with this prefix is within one of the ranges.

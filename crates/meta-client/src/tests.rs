@@ -295,6 +295,55 @@ async fn a_mirror_does_not_trust_silence() {
     tokio::time::timeout(2 * crate::mirror::MAX_SILENCE, following).await.expect("it comes back").unwrap();
 }
 
+/// Counts how often the keys are loaded.
+struct CountedLoads(usize);
+
+impl crate::Selection for CountedLoads {
+    async fn load(&mut self, kv: &dyn Kv, kept: &[KeyRange]) -> Result<Snapshot, KvError> {
+        self.0 += 1;
+        crate::AllKeys.load(kv, kept).await
+    }
+
+    async fn apply(
+        &mut self,
+        kv: &dyn Kv,
+        snapshot: &mut Snapshot,
+        batch: &crate::WatchBatch,
+    ) -> Result<(), KvError> {
+        crate::AllKeys.apply(kv, snapshot, batch).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mirror_of_a_selection_survives_silence_and_compaction_without_a_reload() {
+    let silence = crate::mirror::MAX_SILENCE;
+    let store = MemKv::new();
+    let kv = Faulty::new(store.clone(), []);
+    let (options, mut loads) = (mirrored(), CountedLoads(0));
+    let until_z = |snapshot: &Snapshot| match snapshot.get(b"/z") {
+        Some(_) => ControlFlow::Break(()),
+        None => ControlFlow::Continue(()),
+    };
+    let writes = async {
+        store.put(put("/elsewhere", "1")).await.unwrap();
+        let revision = store.put(put("/elsewhere", "2")).await.unwrap().revision;
+        tokio::time::sleep(silence).await;
+        store.compact(revision).await.unwrap();
+        kv.hold_watches(true);
+        store.put(put("/z", "1")).await.unwrap();
+        tokio::time::sleep(3 * silence).await;
+        kv.hold_watches(false);
+    };
+    let started = tokio::time::Instant::now();
+    let following = async {
+        crate::follow_selected(&kv, &options, &mut loads, until_z).await.unwrap();
+        started.elapsed()
+    };
+    let (took, ()) = tokio::join!(biased; tokio::time::timeout(10 * silence, following), writes);
+    assert!(took.expect("the change arrives") >= 4 * silence, "it returned because of the silence");
+    assert_eq!(loads.0, 1);
+}
+
 struct StoreClock(MemKv);
 
 impl meta_types::seams::Clock for StoreClock {

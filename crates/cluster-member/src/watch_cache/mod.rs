@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use meta_client::{FollowOptions, Kv, Progress, Snapshot, follow};
+use meta_client::{AllKeys, FollowOptions, Kv, Progress, Selection, Snapshot, follow_selected};
 use meta_types::{KeyRange, Revision};
 use process_kit::{Readiness, Shutdown};
 use records::{Scope, View};
@@ -82,12 +82,23 @@ impl WatchCache {
         readiness: Readiness,
         shutdown: &Shutdown,
     ) -> Self {
+        Self::start_selected(kv, options, AllKeys, readiness, shutdown)
+    }
+
+    /// Like [`Self::start_with`], for a cache that holds the keys of `selection`, such as [`records::live::LiveWork`].
+    pub fn start_selected(
+        kv: Arc<dyn Kv>,
+        options: CacheOptions,
+        selection: impl Selection + 'static,
+        readiness: Readiness,
+        shutdown: &Shutdown,
+    ) -> Self {
         readiness.waiting(STORE, "the watch cache is not loaded yet");
         let (views_in, views) = watch::channel(View::default());
         let (reached_in, reached) = watch::channel(0);
         let progress = Progress::default();
         let updater = Updater { options, readiness, views: views_in, reached: reached_in };
-        let updating = updater.run(kv, progress.clone());
+        let updating = updater.run(kv, selection, progress.clone());
         shutdown.spawn("watch cache", shutdown.token().run_until_cancelled_owned(updating));
         Self { views, reached, progress }
     }
@@ -123,7 +134,7 @@ struct Updater {
 }
 
 impl Updater {
-    async fn run(self, kv: Arc<dyn Kv>, progress: Progress) {
+    async fn run(self, kv: Arc<dyn Kv>, mut selection: impl Selection, progress: Progress) {
         let CacheOptions { kept, watched, coalesce, .. } = self.options.clone();
         let ranges = FollowOptions { kept, watched, coalesce, progress };
         let mut backoff = self.options.retry.start();
@@ -134,7 +145,7 @@ impl Updater {
                 self.publish(snapshot);
                 ControlFlow::Continue(())
             };
-            let outcome = follow(&*kv, &ranges, publish).await;
+            let outcome = follow_selected(&*kv, &ranges, &mut selection, publish).await;
             if loaded {
                 backoff.reset();
             }
