@@ -14,6 +14,7 @@ use crate::keys::{
     CopyKey, JobCancelKey, JobKey, JobOwnerKey, ManifestKey, NameKey, NodeDrainKey, NodeKey, PinKey, ReqKey,
     RunKey, RunOwnerKey, RunTokenKey, UnitKey, UseKey,
 };
+use crate::live::{self, Totals};
 use crate::record::{Job, Run, RunToken};
 use crate::refusal::{Class, Rejection};
 use crate::view::{Scope, View};
@@ -132,6 +133,32 @@ impl Export {
             })
         });
         Snapshot::new(self.revision, scope.ranges().to_vec(), kvs).into()
+    }
+}
+
+/// The body of `GET /records/live`: live work as of one revision, and the number of all runs and jobs.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct LiveExport {
+    #[serde(flatten)]
+    records: Export,
+    totals: Totals,
+}
+
+impl LiveExport {
+    /// Exports a view that [`live::load`] returned for a scope from [`parse_selection`].
+    pub fn of(view: &View, totals: Totals) -> Self {
+        let mut records = Export::of(view);
+        // The view also has the status of the index.
+        let is_exported = |key: &str| LISTABLE.iter().chain(&BY_KEY).any(|kind| key.starts_with(kind));
+        records.records.retain(|entry| is_exported(&entry.key));
+        Self { records, totals }
+    }
+
+    /// Returns the totals and a view for display, in which finished jobs and runs appear absent. `extra` is the scope
+    /// that the export was requested for.
+    pub fn into_parts(self, extra: Scope) -> (View, Totals) {
+        let scope = live::scope(extra).and_all::<JobKey>().and_all::<RunKey>();
+        (self.records.into_view(&scope), self.totals)
     }
 }
 

@@ -248,6 +248,10 @@ mod tests {
             JobIndexKey::new(&label, &time, &job),
             &format!("/job-index/label/a%2Fb/c/ffffffffff00/{job_text}"),
         );
+        pinned(
+            JobIndexKey::new(&Facet::EndedOnFlink("FAILED".into()), &time, &job),
+            &format!("/job-index/flink/FAILED/ffffffffff00/{job_text}"),
+        );
         pinned(RunLiveKey::new(&"t".parse().unwrap()), "/run-live/t");
         pinned(RunIndexKey::new(&time, &"t".parse().unwrap()), "/run-index/ffffffffff00/t");
         pinned(IndexStatusKey::current(), "/job-index-status/v1");

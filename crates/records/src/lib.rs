@@ -19,6 +19,7 @@ pub mod invariants;
 pub mod jobs;
 pub mod keys;
 pub mod listing;
+pub mod live;
 pub mod names;
 pub mod nodes;
 pub mod ownership;

@@ -73,6 +73,11 @@ impl View {
         Ok(self.find(&key.encode())?.map(|kv| kv.create_revision))
     }
 
+    /// True if the view can tell whether the key exists. A view of [`crate::live`] work does not know finished records.
+    pub fn knows<K: TypedKey>(&self, key: &K) -> bool {
+        self.snapshot.covers_key(key.encode().as_bytes())
+    }
+
     fn find(&self, key: &str) -> Result<Option<&Arc<KeyValue>>, Rejection> {
         if !self.snapshot.covers_key(key.as_bytes()) {
             return Err(Rejection::new(Class::Internal, format!("{key} is outside the loaded view")));
@@ -80,14 +85,17 @@ impl View {
         Ok(self.snapshot.get(key.as_bytes()))
     }
 
-    /// Returns every readable record of a kind, in key order. Invariant I1 reports the unreadable ones.
+    /// Returns every readable record of a kind, in key order. Invariant I1 reports the unreadable ones. A view of
+    /// [`crate::live`] work returns the jobs and runs that it holds.
     pub fn all<K: TypedKey>(&self) -> Result<Found<K>, Rejection> {
         self.under(K::PREFIX)
     }
 
     /// Every readable record whose key starts with `prefix`.
     pub fn under<K: TypedKey>(&self, prefix: &str) -> Result<Found<K>, Rejection> {
-        self.covered(prefix)?;
+        if !self.snapshot.is_partial(prefix.as_bytes()) {
+            self.covered(prefix)?;
+        }
         let read = |kv: &Arc<KeyValue>| {
             let key = K::decode(std::str::from_utf8(&kv.key).ok()?)?;
             Some((key, Stored::read(kv).ok()?))
@@ -127,7 +135,7 @@ impl Scope {
         Self { ranges }
     }
 
-    /// Selects all package, JAR, run, job and node records, as the watch cache and the invariant checks need them.
+    /// Selects all package, JAR, run, job and node records, as the invariant checks need them.
     pub fn everything() -> Self {
         let prefixes = [
             NodeKey::PREFIX,

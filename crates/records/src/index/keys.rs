@@ -19,12 +19,19 @@ pub enum Facet {
     Submitter(String),
     /// A node on which an attempt ran.
     Node(String),
+    /// The name of the final state of a job with engine `flink`, which its Flink cluster counts too.
+    EndedOnFlink(String),
 }
 
 impl Facet {
     /// Returns the facet of the jobs that ended in `state`.
     pub fn state(state: JobState) -> Self {
         Self::State(state.as_str().to_owned())
+    }
+
+    /// Returns the facet of the jobs with engine `flink` that ended in `state`.
+    pub fn ended_on_flink(state: JobState) -> Self {
+        Self::EndedOnFlink(state.as_str().to_owned())
     }
 
     /// Returns the prefix of this facet's entries.
@@ -43,6 +50,7 @@ impl Part for Facet {
             Self::Label(name, value) => format!("label/{}/{}", encode_segment(name), encode_segment(value)),
             Self::Submitter(user) => format!("user/{}", encode_segment(user)),
             Self::Node(node) => format!("node/{}", encode_segment(node)),
+            Self::EndedOnFlink(state) => format!("flink/{}", encode_segment(state)),
         });
     }
 
@@ -53,6 +61,7 @@ impl Part for Facet {
             "label" => Self::Label(String::read(segments)?, String::read(segments)?),
             "user" => Self::Submitter(String::read(segments)?),
             "node" => Self::Node(String::read(segments)?),
+            "flink" => Self::EndedOnFlink(String::read(segments)?),
             _ => return None,
         })
     }

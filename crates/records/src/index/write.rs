@@ -17,6 +17,7 @@ pub fn facets(job: &Job) -> BTreeSet<Facet> {
     facets.extend(job.labels().into_iter().map(|(name, value)| Facet::Label(name, value)));
     facets.extend(job.created_by().map(|user| Facet::Submitter(user.to_owned())));
     facets.extend(job.attempts.iter().map(|attempt| Facet::Node(attempt.owner.node.clone())));
+    facets.extend((!job.spec.engine.is_process()).then(|| Facet::ended_on_flink(job.state)));
     facets
 }
 

@@ -15,6 +15,7 @@ mod keep;
 mod latest;
 mod launch_settings;
 mod listing;
+mod live;
 mod manifests;
 mod many;
 mod ownership;
