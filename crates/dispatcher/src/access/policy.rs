@@ -101,6 +101,7 @@ const READS: &[&str] = &[
     "/records",
     "/records/changes",
     "/records/jobs",
+    "/records/live",
     "/records/runs",
     "/run-async",
     "/run-async/{triggerid}",

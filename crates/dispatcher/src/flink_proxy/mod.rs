@@ -27,14 +27,15 @@ use flink_rest::{RestError, respond};
 use futures_util::TryStreamExt as _;
 use http::header::CONTENT_LENGTH;
 use http::{Method, StatusCode};
+use meta_client::KvError;
 use parking_lot::Mutex;
-use records::JobId;
 use records::keys::JobKey;
 use records::record::Engine;
+use records::{JobId, Scope};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use crate::error::retry_later;
+use crate::error::{of_store, retry_later};
 use crate::flink_proxy::journal::whole_answer;
 use crate::flink_proxy::operations::Operation;
 use crate::params::{actor_of, fallback as no_route, raw_path};
@@ -46,6 +47,8 @@ use crate::state::AppState;
 const LIST_WAIT: Duration = Duration::from_secs(1);
 /// How long a request about a job waits for the cluster before it falls back to the job's record.
 const JOB_WAIT: Duration = Duration::from_secs(5);
+/// How long a request about a job that is not cached waits for the store before it is forwarded to the cluster.
+const ENGINE_WAIT: Duration = Duration::from_secs(2);
 /// The number of bytes at the start of a submission that are searched for the job id.
 const SUBMISSION_HEAD_BYTES: usize = 4096;
 /// The prefixes of the file name that holds a submission's job graph. The job id follows the prefix.
@@ -65,13 +68,29 @@ enum Backend {
 /// Forwards a request to the Flink cluster if it belongs there. This middleware wraps Flink's routes.
 pub async fn route(State(app): State<AppState>, request: Request, next: Next) -> Response {
     let Some(flink) = &app.flink else { return next.run(request).await };
-    let backend = backend_for(&app, request.method(), request.uri().path());
+    let (method, uri) = (request.method().clone(), request.uri().clone());
+    let (backend, failure) = backend_for(&app, &method, uri.path()).await;
+    let response = serve(&app, flink, backend, request, next).await;
+    match failure {
+        // Flink serves its jobs during an outage of the store, but a job that it does not know may still exist.
+        Some(error) if response.status() == StatusCode::NOT_FOUND => of_store(&error).into_response(),
+        _ => response,
+    }
+}
+
+async fn serve(
+    app: &AppState,
+    flink: &Arc<Cluster>,
+    backend: Backend,
+    request: Request,
+    next: Next,
+) -> Response {
     if matches!(backend, Backend::Flink | Backend::FlinkFirst)
         && let Some(operation) = Operation::of(request.method(), request.uri().path())
     {
         let raw = raw_path(&request).0;
         return operation
-            .carry_out(&app, flink, request)
+            .carry_out(app, flink, request)
             .await
             .unwrap_or_else(|error| unavailable(&raw, &error));
     }
@@ -92,7 +111,7 @@ pub async fn route(State(app): State<AppState>, request: Request, next: Next) ->
                 let submitted = tokio::spawn(async move { submit(&app, &flink, request, max_bytes).await });
                 submitted.await.unwrap_or_else(|error| RestError::internal(error.to_string()).into_response())
             }
-            Ok(()) => submit(&app, flink, request, max_bytes).await,
+            Ok(()) => submit(app, flink, request, max_bytes).await,
             Err(error) => error.into_response(),
         },
         Backend::FlinkFirst => {
@@ -122,33 +141,51 @@ fn is_default(app: &AppState) -> bool {
     app.options.restart.engine == Engine::Flink.as_str()
 }
 
-fn backend_for(app: &AppState, method: &Method, path: &str) -> Backend {
+/// Chooses the backend. Also returns the store's error if the choice was made without the job's record.
+async fn backend_for(app: &AppState, method: &Method, path: &str) -> (Backend, Option<KvError>) {
     let mut steps = path.trim_start_matches('/').splitn(4, '/');
     let steps = (steps.next().unwrap_or_default(), steps.next(), steps.next());
     let is_get = method == Method::GET;
-    match steps {
+    let backend = match steps {
         ("jobs", None, None) if method == Method::POST => Backend::Submission,
         ("jobs", None | Some("overview"), None) | ("jobs", Some(_), Some("attempts")) => Backend::Dispatcher,
         ("jobs", Some("metrics"), None) | ("savepoint-disposal" | "datasets" | "applications", ..) => {
             Backend::Flink
         }
         ("jobs", Some(job), below) => {
-            let Ok(job) = job.to_ascii_lowercase().parse::<JobId>() else { return Backend::Dispatcher };
-            // A job's engine never changes, so a slightly stale view is safe.
-            let found = app.mirror.views().borrow().get(&JobKey::new(&job)).ok().flatten();
+            let Ok(job) = job.to_ascii_lowercase().parse::<JobId>() else {
+                return (Backend::Dispatcher, None);
+            };
+            let (engine, failure) = match engine_of(app, &job).await {
+                Ok(engine) => (engine, None),
+                Err(error) => (None, Some(error)),
+            };
             let is_cancel = matches!(below, None | Some("yarn-cancel" | "yarn-stop"))
                 && (method == Method::PATCH || below.is_some());
-            match found.map(|found| found.spec.engine) {
+            let backend = match engine {
                 Some(Engine::Process) => Backend::Dispatcher,
                 Some(Engine::Flink) if is_cancel => Backend::Dispatcher,
-                // The view may not have the job yet.
                 None | Some(Engine::Flink) if is_get => Backend::FlinkFirst,
                 None | Some(Engine::Flink) => Backend::Flink,
-            }
+            };
+            return (backend, failure);
         }
         ("config" | "taskmanagers" | "jobmanager", ..) if is_default(app) => Backend::Flink,
         _ => Backend::Dispatcher,
+    };
+    (backend, None)
+}
+
+/// Returns the engine of a job, or `None` if the job has no readable record.
+async fn engine_of(app: &AppState, job: &JobId) -> Result<Option<Engine>, KvError> {
+    let key = JobKey::new(job);
+    // A job's engine never changes, so a slightly stale view is safe. The view does not have ended jobs.
+    let mut view = app.mirror.views().borrow().clone();
+    if !view.knows(&key) {
+        let late = |_| Err(KvError::NotSent(format!("no response within {ENGINE_WAIT:?}")));
+        view = timeout(ENGINE_WAIT, app.fresh(Scope::default().and_key(&key))).await.unwrap_or_else(late)?;
     }
+    Ok(view.get(&key).ok().flatten().map(|job| job.spec.engine))
 }
 
 async fn pass_on(flink: &Cluster, request: Request) -> Response {

@@ -33,6 +33,8 @@ pub struct RunReconciler {
     job_owners: Changes<JobOwnerKey>,
     /// Maps the job of each run in progress to its run.
     of_job: HashMap<JobId, TriggerId>,
+    /// The reverse of `of_job`, to remove its entry when the run leaves the view.
+    job_of: HashMap<TriggerId, JobId>,
     /// The runs to evaluate, because one of their records changed or their last step did not succeed. Runs that only
     /// wait are not included, so they cost nothing per round.
     open: BTreeSet<TriggerId>,
@@ -57,6 +59,7 @@ impl RunReconciler {
             jobs: Changes::default(),
             job_owners: Changes::default(),
             of_job: HashMap::new(),
+            job_of: HashMap::new(),
             open: BTreeSet::new(),
             me: None,
         }
@@ -65,11 +68,16 @@ impl RunReconciler {
     /// Marks the runs that the changes since the last view affect.
     fn apply_changes(&mut self, view: &View) {
         for RunKey { trigger } in self.runs.update(view) {
-            if let Some(run) = self.runs.get(&RunKey::new(&trigger)) {
-                match run.phase {
-                    Phase::Completed => self.of_job.remove(&run.job),
-                    _ => self.of_job.insert(run.job.clone(), trigger.clone()),
-                };
+            if let Some(job) = self.job_of.remove(&trigger)
+                && self.of_job.get(&job) == Some(&trigger)
+            {
+                self.of_job.remove(&job);
+            }
+            if let Some(run) =
+                self.runs.get(&RunKey::new(&trigger)).filter(|run| run.phase != Phase::Completed)
+            {
+                self.of_job.insert(run.job.clone(), trigger.clone());
+                self.job_of.insert(trigger.clone(), run.job.clone());
             }
             self.open.insert(trigger);
         }

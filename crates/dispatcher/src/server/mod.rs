@@ -36,6 +36,7 @@ use crate::server::port::RestPort;
 use crate::state::AppState;
 use crate::state::history_metrics::HistoryMetrics;
 use crate::state::job_cache::JobCache;
+use crate::state::live::start_cache;
 use crate::state::metrics::DispatcherMetrics;
 use crate::state::retention::{Retention, Retentions};
 use crate::state::run_queue::RunQueue;
@@ -118,7 +119,7 @@ impl Dispatcher {
         let Hosting { session, node } =
             hosting::start_reporting(kv.clone(), &options, host, &advertised, &shutdown, drained, security)
                 .await?;
-        let watch_cache = WatchCache::start(kv.clone(), readiness.clone(), &shutdown);
+        let watch_cache = start_cache(kv.clone(), readiness.clone(), &shutdown);
         let mut app = app_state(kv, options, &advertised, session.clone(), &metrics, watch_cache, &shutdown)?;
         app.nodes = NodeClient::with_transport(app.mirror.views(), port.protection.transport())?;
         app.flink = flink.map(Arc::new);

@@ -1,4 +1,4 @@
-//! Caches parsed job records for responses that list all jobs. Of ten thousand jobs, few change between two requests.
+//! Caches parsed job records for responses about all live jobs. Of ten thousand jobs, few change between two requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ impl JobSnapshot {
         self.view = view;
     }
 
-    /// Returns the view that the jobs were parsed from. It covers [`records::Scope::jobs`].
+    /// Returns the view that the jobs were parsed from. It also has the nodes, owners and cancel requests.
     pub fn view(&self) -> &View {
         &self.view
     }

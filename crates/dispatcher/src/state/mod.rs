@@ -2,6 +2,7 @@
 
 pub(crate) mod history_metrics;
 pub(crate) mod job_cache;
+pub(crate) mod live;
 pub(crate) mod metrics;
 pub(crate) mod retention;
 pub(crate) mod run_queue;
@@ -43,9 +44,9 @@ pub struct AppState {
     pub options: Arc<DispatcherOptions>,
     /// The advertised address of the REST server, `HOST:PORT[/PREFIX]`, after `https://` if it uses TLS.
     pub address: Arc<str>,
-    /// The watch cache of all records.
+    /// The watch cache of live work, nodes and packages. It does not know finished jobs and runs.
     pub mirror: WatchCache,
-    /// The parsed jobs of the most recent list request.
+    /// The parsed live jobs of the most recent request.
     pub last_jobs: JobCache,
     /// The current session, or `None` while this dispatcher is not registered.
     pub session: watch::Receiver<Option<Session>>,
@@ -96,21 +97,11 @@ impl AppState {
         self.read(scope, Freshness::Linearizable, Some(counted)).await
     }
 
-    /// Returns all jobs and live nodes. It waits for the watch cache to reach the store's current revision, so that
-    /// unchanged records are not read or parsed again. If the cache lags for too long, it reads from the store.
+    /// Reads all jobs and the live nodes from the store. Its cost grows with the history, so prefer
+    /// [`Self::live_jobs`].
     pub async fn all_jobs(&self, freshness: Freshness) -> Result<OwnedRwLockReadGuard<JobSnapshot>, KvError> {
-        let revision = match freshness {
-            Freshness::Linearizable => {
-                with_deadline(self.kv.range(RangeRequest::get("/node/"))).await?.revision
-            }
-            // Accept any view that the cache has loaded.
-            Freshness::Stale => 1,
-        };
-        let view = match self.mirror.view_at(revision).await {
-            Some(view) => view,
-            None => self.view(Scope::jobs(), freshness).await?,
-        };
-        Ok(self.last_jobs.at(view).await)
+        let view = self.view(Scope::jobs(), freshness).await?;
+        Ok(JobCache::default().at(view).await)
     }
 
     /// Reads one batch of a long range.

@@ -152,6 +152,37 @@ async fn what_is_flinks_goes_there_and_each_job_is_listed_once() {
 }
 
 #[tokio::test]
+async fn an_ended_job_keeps_its_engine_although_it_is_not_cached() {
+    let (mut cluster, flink) = scene().await;
+    cluster.add_dispatcher(Arc::new(cluster.kv.clone())).await;
+    cluster.node("n1", 2).await;
+    let jar = cluster.upload().await;
+    let (on_flink, in_process) = ("1".repeat(32), "2".repeat(32));
+    // No node knows the Flink cluster, so the first job waits until it is cancelled.
+    for (dispatcher, job) in [(0, &on_flink), (1, &in_process)] {
+        let body = json!({ "triggerId": job, "jobId": job, "jarId": jar, "entryClass": "Forever" });
+        assert_eq!(cluster.post(dispatcher, "/run-async", &body.to_string()).await.status, 200);
+        let path = format!("/jobs/{job}");
+        assert_eq!(cluster.send(0, "PATCH", &path, &[], Vec::new()).await.status, 202);
+        cluster.completed(dispatcher, job).await;
+    }
+    let cancelled =
+        async |dispatcher| cluster.get(dispatcher, "/overview").await.json["jobs-cancelled"].clone();
+    cluster.until(|| async { (cancelled(1).await == 2).then_some(()) }).await;
+    assert_eq!(cancelled(0).await, 1, "the Flink cluster counts the other job");
+
+    for job in [&on_flink, &in_process] {
+        let path = format!("/jobs/{job}");
+        let response = cluster.send(0, "PATCH", &path, &[], Vec::new()).await;
+        assert_ne!(response.status, 404, "{}", response.text);
+    }
+    assert_eq!(cluster.get(0, &format!("/jobs/{in_process}")).await.status, 200);
+    let asked = flink.asked.lock().clone();
+    assert!(asked.iter().all(|line| !line.starts_with("PATCH") && !line.contains(&in_process)), "{asked:?}");
+    cluster.stop().await;
+}
+
+#[tokio::test]
 async fn what_a_job_manager_was_asked_for_outlives_it() {
     let (mut cluster, flink) = scene().await;
     let job = format!("/jobs/{THEIRS}");

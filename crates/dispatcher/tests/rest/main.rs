@@ -13,6 +13,7 @@ mod hostile;
 mod hosting;
 mod jar_launch;
 mod jars;
+mod live_work;
 mod maintenance;
 mod many_waiting;
 mod openapi;

@@ -4,7 +4,8 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use flink_rest::answers::{Config, Features, Overview};
 use flink_rest::respond;
-use records::record::{Engine, JobState};
+use records::live::count_jobs;
+use records::record::JobState;
 use serde_json::{Value, json};
 
 use crate::api::cluster::node_facts::NodeFacts;
@@ -17,20 +18,29 @@ use crate::state::AppState;
 
 /// Handles `GET /overview`, which counts nodes, slots and jobs.
 pub async fn overview(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
-    let known = app.all_jobs(freshness_of(&request)?).await?;
+    let freshness = freshness_of(&request)?;
+    let counts = count_jobs(&app.reads(freshness)).await?;
+    let known = app.live_jobs(freshness).await?;
     let servers: Vec<_> = NodeFacts::all(&known)?.into_iter().filter(|n| n.node.is_server()).collect();
-    let count = |wanted: fn(JobState) -> bool| {
-        let here = known.iter().filter(|(_, job)| app.flink.is_none() || job.spec.engine == Engine::Process);
-        here.filter(|(_, job)| wanted(job.state)).count()
+    // A proxied Flink cluster counts its own jobs.
+    let (is_proxy, size) = (app.flink.is_some(), |count: u64| usize::try_from(count).unwrap_or(usize::MAX));
+    let jobs_running = if is_proxy {
+        known.iter().filter(|(_, job)| job.spec.engine.is_process() && !job.state.is_terminal()).count()
+    } else {
+        size(counts.active())
+    };
+    let ended = |state| {
+        let on_flink = if is_proxy { counts.ended_on_flink(state) } else { 0 };
+        size(counts.ended(state).saturating_sub(on_flink))
     };
     let ours = Overview {
         taskmanagers: servers.len(),
         slots_total: servers.iter().map(NodeFacts::slots).sum(),
         slots_available: servers.iter().map(|node| node.free).sum(),
-        jobs_running: count(|state| !state.is_terminal()),
-        jobs_finished: count(|state| state == JobState::Finished),
-        jobs_cancelled: count(|state| state == JobState::Canceled),
-        jobs_failed: count(|state| state == JobState::Failed),
+        jobs_running,
+        jobs_finished: ended(JobState::Finished),
+        jobs_cancelled: ended(JobState::Canceled),
+        jobs_failed: ended(JobState::Failed),
         flink_version: VERSION.to_owned(),
         flink_commit: COMMIT.to_owned(),
     };
@@ -57,7 +67,7 @@ pub async fn config(State(app): State<AppState>) -> Response {
 
 /// Handles `GET /taskmanagers`, which lists the server nodes.
 pub async fn task_managers(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
-    let known = app.all_jobs(freshness_of(&request)?).await?;
+    let known = app.live_jobs(freshness_of(&request)?).await?;
     let servers = NodeFacts::all(&known)?.into_iter().filter(|node| node.node.is_server());
     let servers: Vec<Value> = servers.map(|node| node.to_task_manager()).collect();
     Ok(respond::ok(&json!({ "taskmanagers": servers })))
@@ -68,7 +78,7 @@ pub async fn task_managers(State(app): State<AppState>, request: Request) -> Res
     responses((status = 200, description = "The live processes", body = Nodes)))]
 pub async fn nodes(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
-    let known = app.all_jobs(freshness).await?;
+    let known = app.live_jobs(freshness).await?;
     let nodes: Vec<Value> = NodeFacts::all(&known)?.iter().map(NodeFacts::to_json).collect();
     Ok(respond::ok(&json!({ "nodes": nodes })))
 }

@@ -1,4 +1,4 @@
-//! Handles `GET /records` and `GET /records/changes`, through which `metactl` reads without access to the store.
+//! Handles `GET /records` and its routes `live` and `changes`, through which `metactl` reads without the store.
 
 use axum::extract::{Request, State};
 use axum::response::Response;
@@ -8,14 +8,15 @@ use flink_rest::{RestError, respond};
 use http::StatusCode;
 use meta_types::Revision;
 use records::Scope;
-use records::export::{Export, parse_selection};
+use records::export::{Export, LiveExport, parse_selection};
+use records::live;
 use serde_json::{Value, json};
 use utoipa::ToSchema;
 
 use crate::error::ApiError;
 use crate::limits::LONGEST_WAIT;
 use crate::params::{number_of, parameters_of, wait_of};
-use crate::state::AppState;
+use crate::state::{AppState, Freshness};
 
 /// Records as of one revision of the store.
 #[derive(ToSchema)]
@@ -45,6 +46,30 @@ pub(super) struct StoredRecord {
     leased: bool,
 }
 
+/// Live work as of one revision of the store.
+#[derive(ToSchema)]
+#[allow(dead_code, reason = "only describes the response")]
+struct LiveRecords {
+    /// The store revision at which the records were read.
+    revision: i64,
+    /// The records, ordered by key.
+    #[schema(inline)]
+    records: Vec<StoredRecord>,
+    /// The number of stored records, including finished ones.
+    #[schema(inline)]
+    totals: RecordTotals,
+}
+
+/// The number of stored records.
+#[derive(ToSchema)]
+#[allow(dead_code, reason = "only describes the response")]
+struct RecordTotals {
+    /// All runs, including those of synchronous requests.
+    runs: u64,
+    /// All jobs.
+    jobs: u64,
+}
+
 /// The outcome of a wait.
 #[derive(ToSchema)]
 #[allow(dead_code, reason = "only describes the response")]
@@ -62,6 +87,21 @@ struct RecordChanges {
 pub async fn read(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let scope = scope_of(&parameters_of(&request, &["select"])?)?;
     Ok(respond::ok(&Export::of(&app.fresh(scope).await?)))
+}
+
+/// Reads the stored records of live work.
+///
+/// The response has the jobs that have not ended, the runs in progress with their jobs, the owners, the cancel requests
+/// and the nodes. Its cost does not grow with the number of finished runs.
+#[utoipa::path(get, path = "/records/live", tag = "about", operation_id = "live_records",
+    params(("select" = Option<String>, Query, description = "Further keys and prefixes, as for /records")),
+    responses((status = 200, description = "The records", body = LiveRecords)))]
+pub async fn read_live(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    let query = parameters_of(&request, &["select"])?;
+    let extra = if query.get("select").is_some() { scope_of(&query)? } else { Scope::default() };
+    let reads = app.reads(Freshness::Linearizable);
+    let view = live::load(&reads, extra).await?;
+    Ok(respond::ok(&LiveExport::of(&view, live::totals(&reads).await?)))
 }
 
 /// Waits until a selected record changes.

@@ -43,7 +43,7 @@ pub async fn details(
     Path(id): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let known = app.all_jobs(freshness_of(&request)?).await?;
+    let known = app.live_jobs(freshness_of(&request)?).await?;
     let Some(mut node) = task_manager_of(&known, &id)? else {
         let text = format!("Could not find TaskExecutor {id}.");
         return Err(RestError::handler(StatusCode::NOT_FOUND, text).into());

@@ -56,7 +56,7 @@ async fn serve(app: &AppState, request: Request, format: Format) -> Result<Respo
 
 /// Sends every job of the store, and then those that only the Flink cluster knows.
 async fn all_jobs(app: &AppState, freshness: Freshness, format: Format) -> Result<Response, ApiError> {
-    let cached = app.all_jobs(freshness).await?.joined()?;
+    let cached = app.live_jobs(freshness).await?.joined()?;
     let reader = ListReader::new(app, freshness);
     let jobs = AllJobs::find(&reader, cached).await?;
     let flink = FlinkJobs::fetch(app, format.path, format.id).await;

@@ -74,6 +74,7 @@ fn own_routes() -> OpenApiRouter<AppState> {
         .routes(routes!(cluster::record_pages::runs))
         .routes(routes!(cluster::record_pages::jobs))
         .routes(routes!(cluster::stored_records::read))
+        .routes(routes!(cluster::stored_records::read_live))
         .routes(routes!(cluster::stored_records::changes))
         .routes(routes!(packages::copies::on_node))
         .routes(routes!(jobs::creator::creator))

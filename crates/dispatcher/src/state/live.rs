@@ -1,0 +1,68 @@
+//! Selects what the watch cache holds, and reads live work on behalf of requests.
+
+use std::sync::Arc;
+
+use cluster_member::watch_cache::{CacheOptions, WatchCache};
+use meta_client::{Kv, KvError, Revisioned};
+use meta_types::{RangeReply, RangeRequest};
+use process_kit::{Readiness, Shutdown};
+use records::Scope;
+use records::keys::{JarKey, ManifestKey};
+use records::live::{self, LiveWork, Source};
+use tokio::sync::OwnedRwLockReadGuard;
+
+use super::job_cache::JobSnapshot;
+use super::{AppState, Freshness, with_deadline};
+
+/// Starts a cache of the live jobs and runs, the nodes and the packages. It omits the outcomes of package requests,
+/// which accumulate like finished runs.
+pub(crate) fn start_cache(kv: Arc<dyn Kv>, readiness: Readiness, shutdown: &Shutdown) -> WatchCache {
+    let kept = live::scope(Scope::packages().and_all::<ManifestKey>().and_all::<JarKey>());
+    let mut options = CacheOptions::default();
+    options.kept = kept.ranges().to_vec();
+    WatchCache::start_selected(kv, options, LiveWork::jobs_and_runs(), readiness, shutdown)
+}
+
+/// Reads from the store with a request's freshness, and with a deadline for each read.
+pub(crate) struct StoreReads {
+    kv: Arc<dyn Kv>,
+    freshness: Freshness,
+}
+
+impl Source for StoreReads {
+    type Error = KvError;
+
+    async fn read(&self, mut ranges: Vec<RangeRequest>) -> Result<Revisioned<Vec<RangeReply>>, KvError> {
+        for range in &mut ranges {
+            range.serializable = self.freshness == Freshness::Stale;
+        }
+        with_deadline(Source::read(&*self.kv, ranges)).await
+    }
+}
+
+impl AppState {
+    /// Returns a reader for the functions of [`records::live`].
+    pub(crate) fn reads(&self, freshness: Freshness) -> StoreReads {
+        StoreReads { kv: self.kv.clone(), freshness }
+    }
+
+    /// Returns the live nodes and the jobs that have not ended, possibly with a few that have just ended.
+    ///
+    /// It waits for the watch cache to reach the store's current revision, so that unchanged records are not read or
+    /// parsed again. If the cache lags for too long, it reads from the store.
+    pub async fn live_jobs(
+        &self,
+        freshness: Freshness,
+    ) -> Result<OwnedRwLockReadGuard<JobSnapshot>, KvError> {
+        let revision = match freshness {
+            Freshness::Linearizable => self.piece(RangeRequest::get("/node/")).await?.revision,
+            // Accept any view that the cache has loaded.
+            Freshness::Stale => 1,
+        };
+        let view = match self.mirror.view_at(revision).await {
+            Some(view) => view,
+            None => LiveWork::jobs().read(&self.reads(freshness), &[]).await?.into(),
+        };
+        Ok(self.last_jobs.at(view).await)
+    }
+}
