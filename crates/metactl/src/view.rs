@@ -1,9 +1,14 @@
 //! Reads records at one revision, from a replica or through a dispatcher.
 
 use meta_api::convert::{txn_reply_from_wire, txn_to_wire};
-use meta_client::Snapshot;
-use meta_types::{Op, OpReply, RangeRequest, Txn};
-use records::{Scope, View};
+use meta_client::{Revisioned, Snapshot};
+use meta_types::{Op, RangeReply, RangeRequest, Txn};
+use records::{
+    Scope, View,
+    keys::{JobKey, RunKey},
+    live::{self, Source},
+    record::Phase,
+};
 
 use crate::{cli::Globals, exit::Failure, rest::Dispatchers, show, store::Store};
 
@@ -16,25 +21,79 @@ pub fn warn_unreadable(view: &View) {
 
 /// Reads a scope, linearizably and at one revision.
 pub async fn load(globals: &Globals, scope: Scope) -> Result<View, Failure> {
+    let scope = &scope;
+    read(
+        globals,
+        |dispatchers| async move { dispatchers.read(scope, globals.command_timeout).await },
+        |store| async move { load_from(&store, scope.clone()).await },
+    )
+    .await
+}
+
+/// Live work, and the number of runs and jobs.
+pub struct Live {
+    /// The view of [`live::load`]. It does not have finished runs and jobs.
+    pub view: View,
+    pub runs: u64,
+    pub runs_in_progress: u64,
+    pub jobs: u64,
+    pub jobs_alive: u64,
+}
+
+/// Reads live work, the nodes and the records of `extra`, linearizably and at one revision.
+pub async fn load_live(globals: &Globals, extra: Scope) -> Result<Live, Failure> {
+    let extra = &extra;
+    let (view, totals) = read(
+        globals,
+        |dispatchers| async move { dispatchers.read_live(extra, globals.command_timeout).await },
+        |store| async move { Ok((live::load(&store, extra.clone()).await?, live::totals(&store).await?)) },
+    )
+    .await?;
+    let runs = view.all::<RunKey>()?.iter().filter(|(_, run)| run.phase != Phase::Completed).count();
+    let jobs = view.all::<JobKey>()?.iter().filter(|(_, job)| !job.state.is_terminal()).count();
+    Ok(Live {
+        view,
+        runs: totals.runs,
+        runs_in_progress: runs as u64,
+        jobs: totals.jobs,
+        jobs_alive: jobs as u64,
+    })
+}
+
+/// Reads the nodes, their drain requests and the jobs that they own.
+pub async fn load_nodes(globals: &Globals) -> Result<View, Failure> {
+    Ok(load_live(globals, Scope::default()).await?.view)
+}
+
+/// Reads through the dispatchers or from the first replica that responds, as the context selects.
+async fn read<T, D, S>(
+    globals: &Globals,
+    through: impl FnOnce(Dispatchers) -> D,
+    direct: impl Fn(Store) -> S,
+) -> Result<T, Failure>
+where
+    D: Future<Output = Result<T, Failure>>,
+    S: Future<Output = Result<T, Failure>>,
+{
     if !globals.reads_through_dispatchers {
-        return load_from_store(globals, &scope).await;
+        return read_store(globals, direct).await;
     }
-    match Dispatchers::configured(globals)?.read(&scope, globals.command_timeout).await {
+    match through(Dispatchers::configured(globals)?).await {
         // An administrator can still read while no dispatcher runs, or while they are of an earlier release.
         Err(failure) if failure.is_server_specific() && globals.is_one_cluster => {
-            load_from_store(globals, &scope).await.map_err(|_| failure)
+            read_store(globals, direct).await.map_err(|_| failure)
         }
         read => read,
     }
 }
 
-async fn load_from_store(globals: &Globals, scope: &Scope) -> Result<View, Failure> {
+async fn read_store<T, S: Future<Output = Result<T, Failure>>>(
+    globals: &Globals,
+    direct: impl Fn(Store) -> S,
+) -> Result<T, Failure> {
     let mut last: Option<Failure> = None;
     for endpoint in &globals.endpoints {
-        let read = async {
-            let store = Store::connect_to(endpoint, globals).await?;
-            load_from(&store, scope.clone()).await
-        };
+        let read = async { direct(Store::connect_to(endpoint, globals).await?).await };
         match read.await {
             Err(failure) if failure.is_server_specific() => {
                 // A wait continues through an outage, also if one replica has a bad certificate.
@@ -48,17 +107,22 @@ async fn load_from_store(globals: &Globals, scope: &Scope) -> Result<View, Failu
 
 /// Reads a scope from one replica.
 pub async fn load_from(store: &Store, scope: Scope) -> Result<View, Failure> {
-    let read = |range: &meta_types::KeyRange| {
-        Op::Range(RangeRequest { range: range.clone(), ..RangeRequest::default() })
-    };
-    let txn = Txn { success: scope.ranges().iter().map(read).collect(), ..Txn::default() };
-    let reply =
-        store.kv().txn(txn_to_wire(txn)).await.map_err(|status| store.failure(&status, ""))?.into_inner();
-    let revision = reply.header.as_ref().map_or(0, |header| header.revision);
-    let reply = txn_reply_from_wire(reply).map_err(|error| Failure::failed(error.to_string()))?;
-    let kvs = reply.replies.into_iter().flat_map(|reply| match reply {
-        OpReply::Range(range) => range.kvs,
-        OpReply::Put(_) | OpReply::DeleteRange(_) | OpReply::Txn(_) => Vec::new(),
-    });
-    Ok(Snapshot::new(revision, scope.ranges().to_vec(), kvs).into())
+    let whole =
+        |range: &meta_types::KeyRange| RangeRequest { range: range.clone(), ..RangeRequest::default() };
+    let reply = Source::read(store, scope.ranges().iter().map(whole).collect()).await?;
+    let kvs = reply.value.into_iter().flat_map(|range| range.kvs);
+    Ok(Snapshot::new(reply.revision, scope.ranges().to_vec(), kvs).into())
+}
+
+impl Source for Store {
+    type Error = Failure;
+
+    async fn read(&self, ranges: Vec<RangeRequest>) -> Result<Revisioned<Vec<RangeReply>>, Failure> {
+        let txn = Txn { success: ranges.into_iter().map(Op::Range).collect(), ..Txn::default() };
+        let reply =
+            self.kv().txn(txn_to_wire(txn)).await.map_err(|status| self.failure(&status, ""))?.into_inner();
+        let revision = reply.header.as_ref().map_or(0, |header| header.revision);
+        let reply = txn_reply_from_wire(reply).map_err(|error| Failure::failed(error.to_string()))?;
+        Ok(live::ranges_of(revision, reply))
+    }
 }

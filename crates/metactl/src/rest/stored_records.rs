@@ -5,10 +5,12 @@ use std::time::Duration;
 use meta_types::Revision;
 use records::{
     Scope, View,
-    export::{Export, selection},
+    export::{Export, LiveExport, selection},
     keys::encode_value,
+    live::Totals,
 };
 use reqwest::Method;
+use serde::de::DeserializeOwned;
 
 use super::{Dispatchers, RECORDS, root_cause, success};
 use crate::exit::{Failure, NOT_FOUND};
@@ -20,7 +22,20 @@ impl Dispatchers {
     /// Reads a scope, linearizably and at one revision.
     pub async fn read(&self, scope: &Scope, timeout: Duration) -> Result<View, Failure> {
         let path = format!("{RECORDS}?select={}", encode_value(&selection(scope)));
-        let response = self.send(Method::GET, &path, true, async |it| Ok(it.timeout(timeout))).await?;
+        Ok(self.export::<Export>(&path, timeout).await?.into_view(scope))
+    }
+
+    /// Reads live work and the records of `extra`, at one revision.
+    pub async fn read_live(&self, extra: &Scope, timeout: Duration) -> Result<(View, Totals), Failure> {
+        let mut path = format!("{RECORDS}/live");
+        if !extra.ranges().is_empty() {
+            path = format!("{path}?select={}", encode_value(&selection(extra)));
+        }
+        Ok(self.export::<LiveExport>(&path, timeout).await?.into_parts(extra.clone()))
+    }
+
+    async fn export<T: DeserializeOwned>(&self, path: &str, timeout: Duration) -> Result<T, Failure> {
+        let response = self.send(Method::GET, path, true, async |it| Ok(it.timeout(timeout))).await?;
         let url = response.url().to_string();
         let url = url.rsplit_once(RECORDS).map_or(url.as_str(), |(base, _)| base);
         let unsupported = || {
@@ -35,8 +50,7 @@ impl Dispatchers {
         };
         let body = response.bytes().await;
         let body = body.map_err(|error| Failure::unavailable(format!("{url}: {}", root_cause(&error))))?;
-        let export: Export = serde_json::from_slice(&body).map_err(|_| unsupported())?;
-        Ok(export.into_view(scope))
+        serde_json::from_slice(&body).map_err(|_| unsupported())
     }
 
     /// Waits up to [`POLL`] for a change in `scope` after `revision`. Returns whether there may be one.

@@ -50,7 +50,9 @@ struct Unfinished {
 
 impl Unfreeze {
     pub async fn run(self, globals: &Globals) -> CommandResult {
-        let view = view::load(globals, Scope::everything().and_all::<FrozenKey>()).await?;
+        let view = view::load_live(globals, Scope::default().and_all::<UnitKey>().and_all::<FrozenKey>())
+            .await?
+            .view;
         let Some((_, frozen)) = frozen::frozen(&view)? else {
             return done(globals, &[], "the cluster is not frozen: nothing to do");
         };
