@@ -1,6 +1,7 @@
 //! The planners over `MemKv`: the shortest counterexamples of the literal proposal, one trigger from two
 //! dispatchers, and random interleavings with crashes, late and lost transactions.
 
+mod budget;
 mod cancel;
 mod capabilities;
 mod copies;
@@ -10,6 +11,8 @@ mod drive_sim;
 mod failover;
 mod flink;
 mod frozen;
+mod indexed;
+mod indexer;
 mod interleave;
 mod keep;
 mod latest;

@@ -128,6 +128,8 @@ impl Sim {
         for name in SERVERS.iter().chain(&DISPATCHERS) {
             sim.boot(name);
         }
+        // From here on, I19 compares the index entries with the records.
+        assert!(sim.world.must(|view| records::index::publish(view, view.revision())));
         sim
     }
 
@@ -166,7 +168,8 @@ impl Sim {
     pub fn boot(&mut self, name: &'static str) {
         let lease = self.world.kv.grant(TTL).id;
         let roles: &[Role] = if name.starts_with('n') { &[Role::Jobmaster] } else { &[Role::Dispatcher] };
-        let node = node(roles, 3, &format!("{name}-{lease}"));
+        let mut node = node(roles, 3, &format!("{name}-{lease}"));
+        node.advertise(records::record::Capability::INDEXES);
         let wish = Register { name: name.into(), node, lease };
         match register(&self.world.view(), &wish) {
             Ok(plan) => {

@@ -1,0 +1,125 @@
+//! A cluster whose processes maintain the indexes, and writes in the manner of a release that does not.
+
+use std::time::Duration;
+
+use meta_types::{LeaseId, Op, Txn};
+use records::index::{Checked, Indexer, is_trusted};
+use records::jobs::{self, Cancel, Ending};
+use records::nodes::{Register, register};
+use records::record::{Capability, Exit, JobState, PackageRef, Role};
+use records::runs::{self, Admit, Advance};
+use records::{Plan, Rejection, View, invariants};
+
+use crate::world::{Proc, World, admit_wish, drive_wish, job, node, trigger};
+
+pub struct Indexed {
+    pub world: World,
+    /// A dispatcher that is also a server node.
+    pub host: Proc,
+    pub package: PackageRef,
+    /// The retention lease of jobs and runs.
+    pub retention: LeaseId,
+    /// The retention lease of tokens.
+    pub token_retention: LeaseId,
+    /// True to drop the index entries from each transaction.
+    pub as_released: bool,
+}
+
+impl Indexed {
+    pub fn new() -> Self {
+        let world = World::default();
+        let lease = || world.kv.grant(Duration::from_secs(3600)).id;
+        let mut node = node(&[Role::Dispatcher, Role::Jobmaster], 4, "h");
+        node.advertise(Capability::INDEXES);
+        let request = Register { name: "h".into(), node, lease: lease() };
+        let host = Proc { me: world.must(|view| register(view, &request)), lease: request.lease };
+        let package = world.package("p:1", &host, "x");
+        let (retention, token_retention) = (lease(), lease());
+        Self { world, host, package, retention, token_retention, as_released: false }
+    }
+
+    /// Commits a plan without checking the invariants, which is slow with many records.
+    pub fn write<T>(&self, planner: impl FnOnce(&View) -> Result<Plan<T>, Rejection>) {
+        let mut txn = planner(&self.world.view()).unwrap().txn().clone();
+        let is_entry = |key: &[u8]| {
+            let prefixes = ["/job-live/", "/job-assigned/", "/job-index/", "/run-live/", "/run-index/"];
+            prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
+        };
+        txn.success.retain(|op| match op {
+            Op::Put(put) => !(self.as_released && is_entry(&put.key)),
+            Op::DeleteRange(delete) => !(self.as_released && is_entry(&delete.range.key)),
+            Op::Range(_) | Op::Txn(_) => true,
+        });
+        assert!(self.world.kv.apply_txn(&txn).unwrap().value.succeeded);
+    }
+
+    pub fn apply(&self, op: Op) {
+        self.world.kv.apply_txn(&Txn { success: vec![op], ..Txn::default() }).unwrap();
+    }
+
+    /// Admits run `t<number>` with job `number`.
+    pub fn admit(&self, number: u128) {
+        let request = admit_wish(&format!("t{number}"), number, &self.package, &self.host);
+        self.write(|view| runs::admit(view, &Admit { now_ms: number as u64, ..request }));
+    }
+
+    pub fn place(&self, number: u128) {
+        self.write(|view| jobs::drive(view, &drive_wish(&job(number))));
+    }
+
+    /// Ends a job that has no owner. Its run will fail with `text`.
+    pub fn cancel(&self, number: u128, text: &str) {
+        let request = Cancel { job: job(number), reason: text.into(), retention: self.retention, now_ms: 1 };
+        self.write(|view| jobs::request_cancel(view, &request));
+    }
+
+    pub fn complete(&self, number: u128) {
+        let trigger = trigger(&format!("t{number}"));
+        let epoch = runs::run(&self.world.view(), &trigger).unwrap().unwrap().epoch.unwrap();
+        let (run_retention, token_retention) = (self.retention, self.token_retention);
+        self.write(|view| {
+            runs::advance(view, &Advance { trigger, epoch, run_retention, token_retention, now_ms: 2 })
+        });
+    }
+
+    /// Leaves an ended job, a completed run and a token.
+    pub fn finish(&self, number: u128, text: &str) {
+        self.admit(number);
+        self.cancel(number, text);
+        self.complete(number);
+    }
+
+    /// Starts a job and completes its run. Returns the function that ends the job.
+    pub fn start(&self, number: u128) -> impl FnOnce() {
+        self.admit(number);
+        self.place(number);
+        let epoch = self.world.launch(&job(number), &self.host);
+        self.write(|view| jobs::created(view, &job(number), epoch, 1));
+        self.complete(number);
+        let (state, retention) = (JobState::Finished, self.retention);
+        let ending = Ending { state, exit: Exit::default(), created: true, retention, now_ms: 2 };
+        move || self.write(|view| jobs::ended(view, &job(number), epoch, &ending))
+    }
+
+    pub async fn check(&self, indexer: &mut Indexer) -> Checked {
+        indexer.check(&self.world.kv).await.unwrap()
+    }
+
+    pub fn keys(&self, prefix: &str) -> Vec<String> {
+        let snapshot = self.world.kv.snapshot();
+        snapshot.scan(prefix.as_bytes()).map(|kv| String::from_utf8(kv.key.to_vec()).unwrap()).collect()
+    }
+
+    pub fn is_trusted(&self) -> bool {
+        is_trusted(&self.world.view()).unwrap()
+    }
+
+    pub fn violations(&self) -> Vec<String> {
+        invariants(&self.world.view()).iter().map(ToString::to_string).collect()
+    }
+
+    #[track_caller]
+    pub fn assert_consistent(&self) {
+        assert_eq!((self.is_trusted(), self.violations()), (true, Vec::new()));
+    }
+}

@@ -1,0 +1,169 @@
+//! The indexer: upgrades, writes of earlier releases, lost entries, and invariant I19.
+
+use meta_client::record::from_bytes;
+use meta_types::Op;
+use records::index::{self, IndexStatus, Indexer};
+use records::record::IndexEntry;
+use records::runs::{self, Delete};
+use records::{Scope, View, invariants};
+
+use crate::indexed::Indexed;
+use crate::world::{job, trigger};
+
+const STATUS: &str = "/job-index-status/v1";
+
+/// A trusted cluster with a finished run 1 and a placed job 2.
+async fn trusted() -> (Indexed, Indexer) {
+    let (cluster, mut indexer) = (Indexed::new(), Indexer::default());
+    cluster.finish(1, "");
+    cluster.admit(2);
+    cluster.place(2);
+    let checked = cluster.check(&mut indexer).await;
+    assert_eq!((checked.is_trusted, checked.repaired, checked.records), (true, 0, 4));
+    cluster.assert_consistent();
+    (cluster, indexer)
+}
+
+#[tokio::test]
+async fn released_records_are_indexed_and_trusted_once_the_last_released_process_has_left() {
+    let (mut cluster, mut indexer) = (Indexed::new(), Indexer::default());
+    let released = cluster.world.dispatcher("old");
+    cluster.as_released = true;
+    (1..=70).for_each(|number| cluster.finish(number, ""));
+    cluster.admit(71);
+    assert_eq!(cluster.check(&mut indexer).await.repaired, 142);
+    assert!(!cluster.check(&mut indexer).await.is_trusted);
+    assert!(cluster.keys(STATUS).is_empty());
+
+    cluster.place(71);
+    cluster.world.kill(&released);
+    assert!(!cluster.check(&mut indexer).await.is_trusted, "it had something to repair");
+    assert!(cluster.check(&mut indexer).await.is_trusted);
+    cluster.assert_consistent();
+    assert_eq!(cluster.keys("/job-assigned/"), [format!("/job-assigned/h/{}", job(71))]);
+
+    assert_eq!(cluster.keys("/job-index/all/").len(), 70);
+    cluster.world.kv.revoke(cluster.retention);
+    assert_eq!((cluster.keys("/job-index/"), cluster.keys("/run-index/")), (vec![], vec![]));
+}
+
+#[tokio::test]
+async fn a_released_process_withdraws_the_trust() {
+    let (cluster, mut indexer) = trusted().await;
+    let planned = index::publish(&cluster.world.view(), 1).unwrap();
+    let released = cluster.world.server("old");
+    assert_eq!(cluster.world.commit(planned), None);
+    assert!(!cluster.check(&mut indexer).await.is_trusted);
+    cluster.world.kill(&released);
+    assert!(!cluster.is_trusted(), "the status is gone");
+    cluster.check(&mut indexer).await;
+    cluster.assert_consistent();
+}
+
+#[tokio::test]
+async fn a_new_indexer_finds_what_an_unregistered_writer_did_since_the_watermark() {
+    let (mut cluster, _) = trusted().await;
+    cluster.as_released = true;
+    cluster.cancel(2, "");
+    cluster.admit(3);
+    let delete = Delete { trigger: trigger("t1"), token_retention: 0, job_retention: 0, now_ms: 0 };
+    cluster.write(|view| runs::delete(view, &delete));
+    let violations = cluster.violations();
+    assert!(violations.iter().all(|text| text.starts_with("I19 ")), "{violations:?}");
+    for key in ["/job-live/", "/job-assigned/h/", "/job-index/all/", "/run-live/t3", "/run-index/"] {
+        assert!(violations.iter().any(|text| text.contains(key)), "{key}: {violations:?}");
+    }
+    let without_entries = View::load(&cluster.world.kv, Scope::everything()).await.unwrap();
+    assert_eq!(invariants(&without_entries), []);
+
+    assert!(cluster.check(&mut Indexer::default()).await.is_trusted, "a few repairs keep the trust");
+    cluster.assert_consistent();
+}
+
+#[tokio::test]
+async fn many_missing_entries_withdraw_the_trust_until_they_are_repaired() {
+    let (mut cluster, mut indexer) = trusted().await;
+    cluster.as_released = true;
+    (10..70).for_each(|number| cluster.admit(number));
+    assert!(!cluster.check(&mut indexer).await.is_trusted && !cluster.is_trusted());
+    cluster.check(&mut indexer).await;
+    cluster.assert_consistent();
+}
+
+#[tokio::test]
+async fn every_deleted_entry_of_live_work_comes_back() {
+    let (cluster, mut indexer) = trusted().await;
+    for key in
+        ["/job-live/", "/job-assigned/", "/run-live/"].into_iter().flat_map(|prefix| cluster.keys(prefix))
+    {
+        cluster.apply(Op::delete(key));
+        assert_eq!(cluster.violations().len(), 1);
+        for _ in 0..12 {
+            cluster.check(&mut indexer).await;
+        }
+        cluster.assert_consistent();
+    }
+}
+
+#[tokio::test]
+async fn deleting_the_status_rebuilds_everything() {
+    let (cluster, mut indexer) = trusted().await;
+    cluster.apply(Op::put_leased(cluster.keys("/job-index/state/").remove(0), r#"{"v":1}"#, 0));
+    cluster.apply(Op::put_leased(format!("/job-index/node/gone/ffffffffffff/{}", job(9)), r#"{"v":1}"#, 0));
+    assert_eq!(cluster.violations().len(), 2, "a wrong lease and a stale entry");
+    cluster.apply(Op::delete(STATUS));
+    assert_eq!(cluster.check(&mut indexer).await.repaired, 2);
+    cluster.check(&mut indexer).await;
+    cluster.assert_consistent();
+}
+
+#[tokio::test]
+async fn a_steady_cluster_costs_no_writes_and_only_new_records_are_read() {
+    let (cluster, mut indexer) = trusted().await;
+    cluster.finish(3, "");
+    let revision = cluster.world.kv.revision();
+    assert_eq!(cluster.check(&mut indexer).await.examined, 2);
+    assert_eq!(cluster.check(&mut indexer).await.examined, 0);
+    assert_eq!(cluster.world.kv.revision(), revision);
+}
+
+#[tokio::test]
+async fn an_unreadable_record_is_examined_once_and_does_not_prevent_trust() {
+    let (cluster, mut indexer) = trusted().await;
+    cluster.apply(Op::put_leased(format!("/job/{}", job(9)), "damaged", 0));
+    cluster.apply(Op::put_leased(format!("/job/{}", job(2)), "damaged", 0));
+    assert!(cluster.check(&mut indexer).await.is_trusted);
+    assert_eq!(cluster.check(&mut indexer).await.examined, 0);
+    assert_eq!(cluster.keys("/job-live/").len(), 1);
+    assert!(cluster.violations().iter().all(|text| text.starts_with("I1 ")));
+}
+
+#[tokio::test]
+async fn a_watermark_beyond_the_revision_of_a_restored_store_is_ignored() {
+    let (mut cluster, _) = trusted().await;
+    cluster.apply(Op::put_leased(STATUS, r#"{"v":1,"verified":1000000}"#, 0));
+    cluster.as_released = true;
+    cluster.cancel(2, "");
+    cluster.check(&mut Indexer::default()).await;
+    cluster.assert_consistent();
+}
+
+#[test]
+fn a_repair_conflicts_with_a_write_of_its_record() {
+    let mut cluster = Indexed::new();
+    cluster.as_released = true;
+    cluster.admit(1);
+    let keys = cluster.keys("/job/");
+    let planned = index::repair(&cluster.world.view(), &keys).unwrap();
+    cluster.cancel(1, "");
+    assert_eq!(cluster.world.commit(planned), None);
+    assert_eq!(cluster.world.must(|view| index::repair(view, &keys)), 1);
+    assert!(cluster.keys("/job-live/").is_empty());
+}
+
+#[test]
+fn the_stored_forms_are_read() {
+    let status: IndexStatus = from_bytes(include_bytes!("../../testdata/index-status.json")).unwrap();
+    assert_eq!(status.verified, 4711);
+    assert_eq!(from_bytes(include_bytes!("../../testdata/index-entry.json")), Ok(IndexEntry::default()));
+}
