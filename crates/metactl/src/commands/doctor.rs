@@ -1,7 +1,9 @@
 //! Implements `metactl doctor`: checks the record invariants and the package copies of a live cluster.
 
 use clap::Args;
-use meta_client::TypedKey as _;
+use meta_api::convert::{range_reply_from_wire, range_request_to_wire};
+use meta_client::{Snapshot, TypedKey as _};
+use meta_types::{KeyRange, RangeRequest};
 use records::{Scope, View, Violation, invariants, keys::UnitKey, nodes::live_servers};
 use serde_json::json;
 
@@ -9,7 +11,9 @@ use super::icp::{Copies, inspect_copies};
 use crate::{
     cli::Globals,
     exit::{CommandResult, FAILED, Failure, OK},
-    show, view,
+    show,
+    store::Store,
+    view,
 };
 
 const EXAMPLES: &str = "Example:
@@ -18,6 +22,9 @@ const EXAMPLES: &str = "Example:
 Exits 1 if there is a violation: records that contradict each other or cannot be read, or a package that is LOST.
 A package that lacks only some copies, or whose nodes are down, is a warning.";
 
+/// The keys in one response. The store walks the rest of the range for each page, so pages are large.
+const PAGE_KEYS: i64 = 10_000;
+
 /// Check that all records are consistent at one revision, and that every package has an intact copy.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -25,7 +32,7 @@ pub struct Doctor {}
 
 impl Doctor {
     pub async fn run(self, globals: &Globals) -> CommandResult {
-        let view = view::load(globals, Scope::everything()).await?;
+        let view = load_in_pages(globals, &Scope::everything().and_indexes()).await?;
         let mut violations = invariants(&view);
         // A store user that may not read the tokens still gets the other checks.
         if let Ok(tokens) = view::load(globals, records::tokens::scope()).await {
@@ -52,6 +59,26 @@ impl Doctor {
         }
         Ok(if violations.is_empty() { OK } else { FAILED })
     }
+}
+
+/// Reads a scope at one revision. A long history does not fit into one response.
+async fn load_in_pages(globals: &Globals, scope: &Scope) -> Result<View, Failure> {
+    // A linearizable read that fails over between the endpoints.
+    let revision = view::load(globals, Scope::nodes()).await?.revision();
+    let (store, mut kvs) = (Store::connect(globals).await?, Vec::new());
+    for range in scope.ranges() {
+        let mut rest = Some(range.clone());
+        while let Some(from) = rest {
+            let request = RangeRequest { range: from, revision, limit: PAGE_KEYS, ..RangeRequest::default() };
+            let reply = store.kv().range(range_request_to_wire(request)).await;
+            let page =
+                range_reply_from_wire(reply.map_err(|status| store.failure(&status, ""))?.into_inner());
+            let last = page.kvs.last().filter(|_| page.more);
+            rest = last.map(|last| KeyRange::between([&last.key[..], b"\0"].concat(), range.end.clone()));
+            kvs.extend(page.kvs);
+        }
+    }
+    Ok(Snapshot::new(revision, scope.ranges().to_vec(), kvs).into())
 }
 
 /// Returns the packages that are lost, and warnings about those that lack copies.

@@ -7,6 +7,7 @@ mod cluster_init;
 mod contexts;
 mod exit_codes;
 mod flink_runs;
+mod full_store;
 mod lone;
 mod lost_packages;
 mod mirror;
