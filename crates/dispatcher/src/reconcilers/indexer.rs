@@ -28,7 +28,7 @@ pub async fn run(app: AppState, metrics: HistoryMetrics) {
         sleep(POLL_INTERVAL).await;
         let had_older = peers.has_older;
         let has_changed = peers.refresh();
-        if had_older != peers.has_older {
+        if had_older != peers.has_older || (was_trusted && peers.lacks_index_status()) {
             due = Instant::now();
         }
         if !peers.is_selected(&app) {

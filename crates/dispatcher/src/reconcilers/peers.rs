@@ -3,7 +3,7 @@
 //! It is the one that has been registered the longest. This only avoids duplicate work: both tasks are safe when two
 //! dispatchers run them at once.
 
-use records::keys::NodeKey;
+use records::keys::{IndexStatusKey, NodeKey};
 use records::record::{Capability, NodeRef};
 use records::{Parsed, View};
 use tokio::sync::watch;
@@ -52,6 +52,11 @@ impl Peers {
     /// True if this dispatcher is the selected one.
     pub fn is_selected(&self, app: &AppState) -> bool {
         app.session.borrow().as_ref().is_some_and(|session| Some(&session.me) == self.selected.as_ref())
+    }
+
+    /// True if the watch cache knows that the indexes have no status.
+    pub fn lacks_index_status(&self) -> bool {
+        matches!(self.views.borrow().created_at(&IndexStatusKey::current()), Ok(None))
     }
 
     /// True if no dispatcher can be selected.
