@@ -13,6 +13,7 @@ pub mod exceptions;
 pub mod jar;
 pub mod job_id;
 mod json;
+pub mod labels;
 pub mod path;
 pub mod query;
 pub mod respond;

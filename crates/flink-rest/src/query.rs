@@ -16,11 +16,7 @@ pub struct Query {
 impl Query {
     /// Parses the part of a URL after the question mark.
     pub fn parse(text: Option<&str>) -> Result<Self, RestError> {
-        let pairs = text.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()).map(|pair| {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            Ok((decode(name)?, decode(value)?))
-        });
-        Self::of_pairs(pairs.collect::<Result<Vec<_>, RestError>>()?)
+        Self::of_pairs(pairs(text)?)
     }
 
     /// Builds a query from decoded pairs, such as the text parts of a form.
@@ -73,6 +69,15 @@ impl Query {
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         self.values.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }
+}
+
+/// Decodes the part of a URL after the question mark, in order and with repeated names.
+pub fn pairs(text: Option<&str>) -> Result<Vec<(String, String)>, RestError> {
+    let pairs = text.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()).map(|pair| {
+        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        Ok((decode(name)?, decode(value)?))
+    });
+    pairs.collect()
 }
 
 fn decode(text: &str) -> Result<String, RestError> {

@@ -91,7 +91,7 @@ fn json_start(text: &str) -> &str {
 }
 
 /// Parses a parameter whose value is JSON.
-fn json_of<T>(
+pub(crate) fn json_of<T>(
     name: &str,
     text: &str,
     coerce: fn(&Value) -> Result<Option<T>, Mismatch>,

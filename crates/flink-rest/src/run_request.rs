@@ -88,6 +88,7 @@ pub const BODY_FIELDS: &[&str] = &[
     "flinkConfiguration",
     "jarId",
     "jobId",
+    "labels",
     "packages",
     "parallelism",
     "programArgs",
@@ -312,7 +313,7 @@ pub(crate) fn bad_job_id(text: &str) -> RestError {
     )
 }
 
-fn bad_body(route: Route, reason: &str) -> RestError {
+pub(crate) fn bad_body(route: Route, reason: &str) -> RestError {
     match route {
         Route::JarsRun => RestError::bad_format("JarRunRequestBody").caused_by(reason),
         Route::RunAsync => RestError::new(StatusCode::BAD_REQUEST, reason),

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::keys::{
-    CopyKey, JobCancelKey, JobKey, JobOwnerKey, ManifestKey, NameKey, NodeDrainKey, NodeKey, PinKey, ReqKey,
-    RunKey, RunOwnerKey, RunTokenKey, UnitKey, UseKey,
+    CopyKey, JobCancelKey, JobKey, JobOwnerKey, JobRepeatKey, ManifestKey, NameKey, NodeDrainKey, NodeKey,
+    PinKey, ReqKey, RunKey, RunOwnerKey, RunTokenKey, UnitKey, UseKey,
 };
 use crate::live::{self, Totals};
 use crate::record::{Job, Run, RunToken};
@@ -39,8 +39,9 @@ const LISTABLE: [&str; 13] = [
     JobCancelKey::PREFIX,
 ];
 
-/// Kinds that can be selected only by key: manifests are large, and a request id is known only to its sender.
-const BY_KEY: [&str; 2] = [ManifestKey::PREFIX, ReqKey::PREFIX];
+/// Kinds that can be selected only by key: manifests are large, a request id is known only to its sender, and
+/// repeated requests are read with their job.
+const BY_KEY: [&str; 3] = [ManifestKey::PREFIX, ReqKey::PREFIX, JobRepeatKey::PREFIX];
 
 /// The fields of a job's `spec` that are exported. Arguments, configuration and the savepoint path are not.
 const SPEC_FIELDS: [&str; 9] = [

@@ -12,7 +12,7 @@ use crate::index::{Facet, IndexStatus, NewestFirst};
 use crate::names::{JobId, TriggerId, UnitId};
 use crate::record::{
     CancelIntent, Copy, FlinkJob, FlinkOperation, Frozen, IndexEntry, Jar, Job, JobOwner, Manifest,
-    NameHolder, Node, NodeDrain, Pin, Req, Run, RunOwner, RunToken, Token, Unit, Use,
+    NameHolder, Node, NodeDrain, OutputTail, Pin, Repeats, Req, Run, RunOwner, RunToken, Token, Unit, Use,
 };
 
 /// The characters to escape in a segment: all but RFC 3986's unreserved set and `+`, which versions contain.
@@ -154,6 +154,10 @@ keys! {
     JobOwnerKey("/job-owner/", job: JobId) => JobOwner;
     /// A pending request to cancel a job.
     JobCancelKey("/job-cancel/", job: JobId) => CancelIntent;
+    /// The requests that repeated a job's submission.
+    JobRepeatKey("/job-repeat/", job: JobId) => Repeats;
+    /// The end of the output of one of a job's failed attempts.
+    JobOutputKey("/job-output/", job: JobId, slot: String) => OutputTail;
     /// Marks a job that has not ended. [`crate::index`] describes this key and the next five.
     JobLiveKey("/job-live/", job: JobId) => IndexEntry;
     /// Marks an active job that is placed on a node.
@@ -238,6 +242,8 @@ mod tests {
         pinned(JobKey::new(&job), &format!("/job/{job_text}"));
         pinned(JobOwnerKey::new(&job), &format!("/job-owner/{job_text}"));
         pinned(JobCancelKey::new(&job), &format!("/job-cancel/{job_text}"));
+        pinned(JobRepeatKey::new(&job), &format!("/job-repeat/{job_text}"));
+        pinned(JobOutputKey::new(&job, &"0".into()), &format!("/job-output/{job_text}/0"));
         pinned(FlinkOperationKey::new(&job, &"t".into()), &format!("/flink-operation/{job_text}/t"));
         pinned(FlinkDisposalKey::new(&"t".into()), "/flink-disposal/t");
         pinned(FlinkJobKey::new(&job), &format!("/flink-job/{job_text}"));

@@ -14,6 +14,7 @@ mod compat;
 pub mod damaged;
 pub mod export;
 pub mod frozen;
+pub mod history;
 pub mod index;
 pub mod invariants;
 pub mod jobs;

@@ -54,6 +54,11 @@ impl<T> Plan<T> {
         (self.result)(revision)
     }
 
+    /// Adds `steps`, which must write other keys, to the transaction.
+    pub(crate) fn and(self, steps: Steps) -> Self {
+        Self { txn: Steps { txn: self.txn }.and(steps).txn, result: self.result }
+    }
+
     /// Transforms the result and keeps the transaction.
     pub fn map<U>(self, change: impl FnOnce(T) -> U + Send + 'static) -> Plan<U>
     where

@@ -6,8 +6,8 @@ use meta_client::{Kv, KvError, RecordError, Snapshot, Stored, TypedKey};
 use meta_types::{KeyRange, KeyValue, Revision};
 
 use crate::keys::{
-    CopyKey, FrozenKey, IndexStatusKey, JarKey, JobCancelKey, JobKey, JobOwnerKey, ManifestKey, NameKey,
-    NodeDrainKey, NodeKey, PinKey, ReqKey, RunKey, RunOwnerKey, RunTokenKey, UnitKey, UseKey, below,
+    CopyKey, FrozenKey, IndexStatusKey, JarKey, JobCancelKey, JobKey, JobOwnerKey, JobRepeatKey, ManifestKey,
+    NameKey, NodeDrainKey, NodeKey, PinKey, ReqKey, RunKey, RunOwnerKey, RunTokenKey, UnitKey, UseKey, below,
     versions,
 };
 use crate::names::{JobId, TriggerId, UnitId};
@@ -222,6 +222,11 @@ impl Scope {
     /// Adds a job, its owner and its cancel request.
     pub fn and_job(self, job: &JobId) -> Self {
         self.and_key(&JobKey::new(job)).and_key(&JobOwnerKey::new(job)).and_key(&JobCancelKey::new(job))
+    }
+
+    /// Adds the input of [`crate::history::timeline()`]: [`Self::and_job`] and the job's repeated requests.
+    pub fn and_history(self, job: &JobId) -> Self {
+        self.and_job(job).and_key(&JobRepeatKey::new(job))
     }
 
     /// Selects the input of [`crate::jobs::start_attempt`]: the job and its package uses on a node.

@@ -3,6 +3,8 @@
 //! Admission looks up the run first, so a retry returns the earlier result. It then resolves the packages, stores an
 //! attached JAR as a private package, and creates the run, the job and the pins in one transaction.
 
+pub(crate) mod fields;
+mod repeats;
 pub(crate) mod submission;
 pub(crate) mod warnings;
 
@@ -19,9 +21,9 @@ use records::keys::{JarKey, RunOwnerKey, UnitKey};
 use records::ownership::Actor;
 use records::packages::{resolve, sweep_private};
 use records::record::{
-    Capabilities, Engine, Jar, JobSpec, OnLostStore, PackageRef, RestartStrategy, StatedRequest,
+    Capabilities, Engine, Jar, JobSpec, Labels, OnLostStore, PackageRef, RestartStrategy, StatedRequest,
 };
-use records::runs::{Admit, Admitted, admit_as, lookup};
+use records::runs::{Admit, Admitted, admit_labeled, lookup_labeled};
 use records::{Class, Failure, JobId, Scope, TriggerId, View};
 
 use crate::admission::submission::Submission;
@@ -59,7 +61,7 @@ const SESSION_TRIES: usize = 3;
 
 /// Admits a submission. `hidden` marks the internal run of `POST /jars/:jarid/run`, which is not listed.
 pub async fn admit_run(app: &AppState, submission: Submission, hidden: bool) -> Result<Accepted, ApiError> {
-    admit_run_as(app, submission, hidden, &Actor::ANONYMOUS).await
+    admit_run_as(app, submission, hidden, &Actor::ANONYMOUS, &Labels::default()).await
 }
 
 /// Admits a submission on behalf of a user.
@@ -68,7 +70,28 @@ pub(crate) async fn admit_run_as(
     submission: Submission,
     hidden: bool,
     actor: &Actor,
+    labels: &Labels,
 ) -> Result<Accepted, ApiError> {
+    let accepted = admit_or_find(app, submission, hidden, &Origin { actor, labels }).await?;
+    if !accepted.admitted.new {
+        repeats::record(app, &accepted.trigger, &accepted.admitted.job, actor).await;
+    }
+    Ok(accepted)
+}
+
+/// Who submits a run, and how they label it.
+struct Origin<'a> {
+    actor: &'a Actor,
+    labels: &'a Labels,
+}
+
+async fn admit_or_find(
+    app: &AppState,
+    submission: Submission,
+    hidden: bool,
+    origin: &Origin<'_>,
+) -> Result<Accepted, ApiError> {
+    let Origin { actor, labels } = *origin;
     let Submission { trigger, mut stated, jar } = submission;
     let trigger = trigger.unwrap_or_else(|| TriggerId::from_random(rand::random()));
     let preflight = Preflight::read(app, &trigger, stated.jar_id.as_deref()).await?;
@@ -78,7 +101,7 @@ pub(crate) async fn admit_run_as(
     };
     // Check ownership before the lookup, whose error would confirm guesses about another user's arguments.
     actor.check_run(&preflight.view, &trigger).map_err(not_owner)?;
-    if let Some(admitted) = lookup(&preflight.view, &trigger, &stated)? {
+    if let Some(admitted) = lookup_labeled(&preflight.view, &trigger, &stated, labels)? {
         app.metrics.run("repeated");
         return Ok(Accepted { trigger, admitted });
     }
@@ -101,9 +124,9 @@ pub(crate) async fn admit_run_as(
         Engine::Flink => Capabilities::default(),
     };
     let spec = job_spec(&stated, program, class_path, settings);
-    let admitted = match acquire_permit(app, &trigger, &stated, &preflight.counted, actor).await {
+    let admitted = match acquire_permit(app, &trigger, &stated, &preflight.counted, origin).await {
         Ok(Queued::Permit(_permit)) => {
-            commit_admission(app, &trigger, stated, spec, &requires, hidden, actor).await
+            commit_admission(app, &trigger, stated, spec, &requires, hidden, origin).await
         }
         Ok(Queued::Earlier(earlier)) => Ok(earlier),
         Err(error) => Err(error),
@@ -170,7 +193,7 @@ async fn acquire_permit<'a>(
     trigger: &TriggerId,
     stated: &StatedRequest,
     counted: &RunCount,
-    actor: &Actor,
+    origin: &Origin<'_>,
 ) -> Result<Queued<'a>, ApiError> {
     if let Some(permit) = app.queue.enter(counted) {
         return Ok(Queued::Permit(permit));
@@ -179,8 +202,8 @@ async fn acquire_permit<'a>(
         let _turn = app.queue.turn().await;
         loop {
             let preflight = Preflight::read(app, trigger, None).await?;
-            actor.check_run(&preflight.view, trigger).map_err(not_owner)?;
-            if let Some(earlier) = lookup(&preflight.view, trigger, stated)? {
+            origin.actor.check_run(&preflight.view, trigger).map_err(not_owner)?;
+            if let Some(earlier) = lookup_labeled(&preflight.view, trigger, stated, origin.labels)? {
                 return Ok(Queued::Earlier(earlier));
             }
             app.check_queue(preflight.counted.in_progress)?;
@@ -334,7 +357,7 @@ async fn commit_admission(
     spec: JobSpec,
     requires: &Capabilities,
     hidden: bool,
-    actor: &Actor,
+    origin: &Origin<'_>,
 ) -> Result<Admitted, ApiError> {
     let job = stated.job_id.clone().unwrap_or_else(|| JobId::from_random(rand::random()));
     let mut scope = Scope::run(trigger).and_job(&job).and_nodes().and_key(&UnitKey::new(&spec.program.unit));
@@ -355,7 +378,10 @@ async fn commit_admission(
             hidden,
             now_ms: now_ms(),
         };
-        match app.carry(&scope, |view| admit_as(view, &intent, requires, actor)).await {
+        match app
+            .carry(&scope, |view| admit_labeled(view, &intent, requires, origin.actor, origin.labels))
+            .await
+        {
             // After a lost response, replanning finds the run already stored. If it has this request's random job id,
             // this request created it.
             Ok(done) => {

@@ -2,16 +2,15 @@
 
 use axum::extract::Request;
 use cluster_member::body::{Spool, SpooledFile, form_error, is_multipart};
-use flink_rest::query::Query;
-use flink_rest::{RestError, RestoreMode, Route, RunRequest, upload};
+use flink_rest::{RestError, RestoreMode, Route, RunRequest, query, upload};
 use http::{HeaderMap, StatusCode};
 use process_kit::Form;
 use records::TriggerId;
-use records::record::{RestoreMode as RecordedRestoreMode, StatedRequest};
+use records::record::{Labels, RestoreMode as RecordedRestoreMode, StatedRequest};
 
+use crate::admission::fields::Fields;
 use crate::body::{json_body, text_part};
 use crate::limits::MAX_PARTS;
-use crate::params::query_of;
 
 /// The header that can carry the trigger id.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
@@ -28,17 +27,26 @@ pub struct Submission {
 }
 
 impl Submission {
-    /// Reads a request to `/run-async`.
+    /// Reads a request to `/run-async` that has no labels.
     pub async fn of_run_async(spool: &Spool, request: Request) -> Result<Self, RestError> {
-        let query = RunRequest::from_query(Route::RunAsync, &query_of(&request)?)?;
+        let (submission, labels) = Self::with_labels(spool, request).await?;
+        if !labels.as_map().is_empty() {
+            return Err(bad("labels: this server does not support them"));
+        }
+        Ok(submission)
+    }
+
+    /// Reads a request to `/run-async`, and its labels.
+    pub(crate) async fn with_labels(spool: &Spool, request: Request) -> Result<(Self, Labels), RestError> {
+        let query = Fields::of_pairs(Route::RunAsync, query::pairs(request.uri().query())?)?;
         let header = idempotency_key(request.headers())?;
         let (body, jar) = if is_multipart(&request) {
             spool.check_declared(request.headers())?;
             read_parts(spool, Form::of(request).await.map_err(form_error)?).await?
         } else {
-            (RunRequest::from_body(Route::RunAsync, &json_body(request).await?)?, None)
+            (Fields::of_body(Route::RunAsync, &json_body(request).await?)?, None)
         };
-        let request = RunRequest::merge(query, body)?.checked(Route::RunAsync)?;
+        let (request, labels) = query.merge(body)?.checked(Route::RunAsync)?;
         let trigger = trigger_of(request.trigger_id.as_deref(), header.as_deref())?;
         match (&jar, &request.jar_id) {
             (Some(_), Some(_)) => {
@@ -52,13 +60,13 @@ impl Submission {
             }
             _ => {}
         }
-        Ok(Self { trigger, stated: stated_of(request)?, jar })
+        Ok((Self { trigger, stated: stated_of(request)?, jar }, labels))
     }
 }
 
 /// Reads a multipart body. The part `request` is the JSON, other text parts count as query parameters, and the one file
 /// is the JAR, whatever its field name.
-async fn read_parts(spool: &Spool, mut form: Form) -> Result<(RunRequest, Option<SpooledFile>), RestError> {
+async fn read_parts(spool: &Spool, mut form: Form) -> Result<(Fields, Option<SpooledFile>), RestError> {
     let mut json = None;
     let mut pairs = Vec::new();
     let mut jar = None;
@@ -76,15 +84,15 @@ async fn read_parts(spool: &Spool, mut form: Form) -> Result<(RunRequest, Option
             }
             _ if name == "request" => {
                 let text = text_part(part).await?;
-                json = Some(RunRequest::from_body(Route::RunAsync, text.as_bytes())?);
+                json = Some(Fields::of_body(Route::RunAsync, text.as_bytes())?);
             }
             Some(_) if jar.is_some() => return Err(bad("two files were sent; send exactly one JAR")),
             Some(file_name) => jar = Some(spool.store(upload::check_name(file_name)?, part).await?),
             None => pairs.push((name, text_part(part).await?)),
         }
     }
-    let form = RunRequest::from_query(Route::RunAsync, &Query::of_pairs(pairs)?)?;
-    Ok((RunRequest::merge(form, json.unwrap_or_default())?, jar))
+    let form = Fields::of_pairs(Route::RunAsync, pairs)?;
+    Ok((form.merge(json.unwrap_or_default())?, jar))
 }
 
 /// Returns the `Idempotency-Key` header, without the quotes that the standard puts around it.

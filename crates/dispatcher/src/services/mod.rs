@@ -3,6 +3,7 @@
 pub(crate) mod cancel;
 pub(crate) mod created;
 pub(crate) mod download;
+pub(crate) mod history;
 pub(crate) mod holders;
 pub(crate) mod jar_deploy;
 pub(crate) mod listing;

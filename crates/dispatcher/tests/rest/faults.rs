@@ -24,6 +24,8 @@ pub enum Loss {
     Answer,
     /// Never sent.
     Request,
+    /// Rejected, because the quota is full. This affects every write, not only admissions.
+    NoSpace,
 }
 
 /// A store whose next answers to writing transactions on `/run/` are lost.
@@ -45,7 +47,7 @@ impl Lossy {
         if *self.away.borrow() { Err(KvError::NotSent("connection refused".into())) } else { Ok(&self.kv) }
     }
 
-    fn lose(&self, answers: u32) {
+    pub fn lose(&self, answers: u32) {
         self.left.store(answers, Ordering::SeqCst);
     }
 
@@ -54,7 +56,7 @@ impl Lossy {
             .success
             .iter()
             .any(|op| matches!(op, meta_types::Op::Put(put) if put.key.starts_with(b"/run/")));
-        admits
+        (admits || (self.loss == Loss::NoSpace && !txn.is_read_only()))
             && self.left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok()
     }
 }
@@ -83,6 +85,9 @@ impl Kv for Lossy {
                 Err(KvError::Unknown("the answer was lost".into()))
             }
             Loss::Request => Err(KvError::NotSent("no leader".into())),
+            Loss::NoSpace => {
+                Err(KvError::Rejected { code: 8, message: meta_types::Rejection::NoSpace.to_string() })
+            }
         }
     }
     async fn compact(&self, revision: Revision) -> Result<(), KvError> {

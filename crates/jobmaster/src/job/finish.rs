@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use cluster_member::now_ms;
 use meta_types::LeaseId;
-use records::jobs::{AfterFailure, Ending, MainFailed, ended, main_failed, release, release_unstarted};
+use records::history::with_output;
+use records::jobs::{AfterFailure, Ending, MainFailed, ended, main_failed, release_at, release_unstarted_at};
 use records::packages::end_use;
 use records::record::{Exit, JobState, PackageRef};
 use records::{Class, Plan, Rejection, Scope, View};
@@ -14,6 +15,7 @@ use tokio::time::{sleep, timeout};
 use crate::config::limits::{CANCELLING_WRITE, LAST_WRITES, RELEASE_PAUSE};
 use crate::engine::failure;
 use crate::job::master::{JobMaster, JobProgress};
+use crate::job::output_tail;
 use crate::job::stop_reason::StopReason;
 
 impl JobMaster {
@@ -55,13 +57,14 @@ impl JobMaster {
                 Ok(())
             }
             StopReason::Released(reason) if progress.main_started => {
-                self.write_last(|view| release(view, id, epoch, &reason)).await
+                self.write_last(|view| release_at(view, id, epoch, &reason, now_ms())).await
             }
             StopReason::Released(reason) => {
                 // If this node is stopping, the next node may well be able to start the job, so there is no delay.
                 let pauses = progress.cannot_start && !self.stop.is_cancelled();
                 let pause_ms = pauses.then_some(RELEASE_PAUSE.as_millis() as u64);
-                self.write_last(|view| release_unstarted(view, id, epoch, &reason, pause_ms)).await
+                self.write_last(|view| release_unstarted_at(view, id, epoch, &reason, pause_ms, now_ms()))
+                    .await
             }
             StopReason::Cancelled(reason) => {
                 self.end(JobState::Canceled, failure("CANCELED", reason), false).await
@@ -74,7 +77,14 @@ impl JobMaster {
     async fn end(&self, state: JobState, exit: Exit, created: bool) -> Result<(), Rejection> {
         let retention = self.retention().await;
         let ending = Ending { state, exit, created, retention, now_ms: now_ms() };
-        let written = self.write_last(|view| ended(view, &self.id, self.epoch, &ending)).await;
+        let (id, epoch) = (&self.id, self.epoch);
+        let output =
+            if state == JobState::Failed { output_tail::read(&self.host, id, epoch).await } else { None };
+        let planner = |view: &View| {
+            let plan = ended(view, id, epoch, &ending)?;
+            Ok(with_output(view, id, epoch, plan, output.as_ref(), retention))
+        };
+        let written = self.write_last(planner).await;
         if written.is_err() {
             self.revoke_retention(retention).await;
         }
@@ -89,12 +99,20 @@ impl JobMaster {
         let ending = Ending { state: JobState::Failed, exit, created, retention, now_ms: now_ms() };
         let ran_ms = u64::try_from(ran.as_millis()).unwrap_or(u64::MAX);
         let params = MainFailed { ending, ran_ms, dice: rand::random() };
-        let written = self.write_last(|view| main_failed(view, &self.id, self.epoch, &params)).await;
+        let (id, epoch) = (&self.id, self.epoch);
+        let output = output_tail::read(&self.host, id, epoch).await;
+        let planner = |view: &View| {
+            let plan = main_failed(view, id, epoch, &params)?;
+            Ok(with_output(view, id, epoch, plan, output.as_ref(), retention))
+        };
+        let written = self.write_last(planner).await;
         match &written {
             Ok(AfterFailure::Over(state)) => tracing::info!(state = state.as_str(), "job ended"),
             Ok(AfterFailure::Restarts { pause_ms }) => {
                 tracing::info!(pause_ms, "main() failed; restarting the job after a delay");
-                self.revoke_retention(retention).await;
+                if output.is_none() {
+                    self.revoke_retention(retention).await;
+                }
             }
             Err(_) => self.revoke_retention(retention).await,
         }

@@ -4,6 +4,7 @@ pub(crate) mod claims;
 pub(crate) mod finish;
 pub(crate) mod flink;
 pub(crate) mod master;
+mod output_tail;
 pub(crate) mod recovery;
 pub(crate) mod resume;
 pub(crate) mod stop_reason;

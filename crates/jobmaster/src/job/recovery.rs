@@ -6,7 +6,8 @@ use std::path::Path;
 use cluster_member::now_ms;
 use cluster_member::session::ActiveSession;
 use meta_types::Revision;
-use records::jobs::{AfterFailure, Ending, MainFailed, ended, main_failed, release};
+use records::history::with_output;
+use records::jobs::{AfterFailure, Ending, MainFailed, ended, main_failed, release_at};
 use records::keys::JobOwnerKey;
 use records::record::JobState;
 use records::{Failure, JobId, Scope, View, carry_out};
@@ -16,6 +17,7 @@ use tokio::time::sleep;
 use crate::blocking::blocking;
 use crate::engine::process::{judge, was_created};
 use crate::guard::spec::{AttemptDir, Cause, ExitRecord, Spec};
+use crate::job::output_tail;
 use crate::node_error::NodeError;
 use crate::state::Host;
 use crate::supervisor::work_dir::{Leftover, attempts_of, kill_left};
@@ -47,7 +49,7 @@ pub async fn report_kept_attempt(host: &Host, session: &ActiveSession, job: &Job
     let reason =
         format!("node {} registered again, and the job has no live processes there", host.options.name);
     let scope = Scope::default().and_job(job);
-    match host.commit(session, &scope, |view| release(view, job, epoch, &reason)).await {
+    match host.commit(session, &scope, |view| release_at(view, job, epoch, &reason, now_ms())).await {
         Ok(()) => tracing::info!(%job, epoch, "kept attempt has no live processes; released the job"),
         Err(rejection) => tracing::info!(%job, epoch, %rejection, "release of a kept attempt was rejected"),
     }
@@ -94,9 +96,13 @@ async fn report_end(host: &Host, job: &JobId, dir: &AttemptDir, spec: &Spec, exi
             if state == JobState::Failed {
                 // No monotonic clock measured the run time, so assume 0, which does not reset the job's failure count.
                 let params = MainFailed { ending, ran_ms: 0, dice: rand::random() };
-                let planner = |view: &View| main_failed(view, job, epoch, &params);
+                let output = output_tail::read(host, job, epoch).await;
+                let planner = |view: &View| {
+                    let plan = main_failed(view, job, epoch, &params)?;
+                    Ok(with_output(view, job, epoch, plan, output.as_ref(), retention))
+                };
                 let after = carry_out(&*host.kv, &scope, planner).await?.answer;
-                if matches!(after, AfterFailure::Restarts { .. }) {
+                if matches!(after, AfterFailure::Restarts { .. }) && output.is_none() {
                     // No record is attached to the lease. If this fails, it expires by itself.
                     let _ = host.kv.lease_revoke(retention).await;
                 }

@@ -11,6 +11,7 @@ mod flink;
 mod full_disk;
 mod groups;
 mod guard;
+mod history;
 mod jobs;
 mod keep;
 mod launch;

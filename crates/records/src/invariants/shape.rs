@@ -6,8 +6,9 @@ use meta_types::KeyValue;
 use super::{Violation, note};
 use crate::keys::{
     CopyKey, FlinkDisposalKey, FlinkJobKey, FlinkOperationKey, IndexStatusKey, JarKey, JobAssignedKey,
-    JobCancelKey, JobIndexKey, JobKey, JobLiveKey, JobOwnerKey, ManifestKey, NameKey, NodeDrainKey, NodeKey,
-    PinKey, ReqKey, RunIndexKey, RunKey, RunLiveKey, RunOwnerKey, RunTokenKey, TokenKey, UnitKey, UseKey,
+    JobCancelKey, JobIndexKey, JobKey, JobLiveKey, JobOutputKey, JobOwnerKey, JobRepeatKey, ManifestKey,
+    NameKey, NodeDrainKey, NodeKey, PinKey, ReqKey, RunIndexKey, RunKey, RunLiveKey, RunOwnerKey,
+    RunTokenKey, TokenKey, UnitKey, UseKey,
 };
 use crate::refusal::Rejection;
 use crate::tokens::is_token_key;
@@ -48,6 +49,8 @@ fn read(kv: &KeyValue) -> Result<(), String> {
         of::<RunLiveKey>,
         of::<RunIndexKey>,
         of::<IndexStatusKey>,
+        of::<JobRepeatKey>,
+        of::<JobOutputKey>,
         of::<FlinkOperationKey>,
         of::<FlinkDisposalKey>,
         of::<FlinkJobKey>,

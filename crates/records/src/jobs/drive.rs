@@ -11,6 +11,7 @@ use meta_types::LeaseId;
 use super::capable::{capable_nodes, no_capable_node};
 use super::claim::is_placed_on;
 use super::{End, NodeSlots, free_slots, terminate};
+use crate::history;
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, NodeKey};
 use crate::names::JobId;
 use crate::plan::{Plan, Steps};
@@ -176,6 +177,7 @@ fn place(
                 at_ms: request.now_ms,
             });
             record.waiting = None;
+            history::record(&found.value, &mut record, request.now_ms);
             let steps = steps.stands(&NodeKey::new(&node.node), node.incarnation);
             Step {
                 driven: Driven::Placed(node),
@@ -188,6 +190,7 @@ fn place(
             if record == found.value {
                 return Step::already(Driven::Waiting(reason));
             }
+            history::record(&found.value, &mut record, request.now_ms);
             Step {
                 driven: Driven::Waiting(reason),
                 writes: steps.put_job(&key.job, Some(&found.value), &record),
@@ -199,7 +202,7 @@ fn place(
 /// Chooses the node with the most free slots. A hash of job and node breaks ties, so that jobs spread out.
 ///
 /// Do not reword the wait reasons. Each dispatcher overwrites a stored reason that differs from its own, so during an
-/// upgrade two releases would keep rewriting the record.
+/// upgrade two releases would keep rewriting the record. [`crate::record::display_wait_reason`] rewords them for users.
 fn choose(slots: &BTreeMap<NodeRef, NodeSlots>, request: &Drive, found: &Job) -> Result<NodeRef, String> {
     let needed = i64::from(found.spec.slots());
     let is_for_flink = found.spec.engine == Engine::Flink;

@@ -5,6 +5,7 @@
 use meta_types::Revision;
 
 use super::owner::owned;
+use crate::history;
 use crate::names::JobId;
 use crate::plan::Plan;
 use crate::record::{Engine, Exit, Job, JobState};
@@ -36,7 +37,7 @@ pub fn main_ended(
     epoch: Revision,
     failure: Option<&Exit>,
 ) -> Result<Plan<()>, Rejection> {
-    update(view, job, epoch, |record| {
+    update(view, job, epoch, 0, |record| {
         record.extra.remove(MAIN_PENDING);
         record.last_failure = record.last_failure.take().or_else(|| failure.cloned());
     })
@@ -51,7 +52,19 @@ pub fn report_health(
     is_restarting: bool,
     waiting: Option<&str>,
 ) -> Result<Plan<()>, Rejection> {
-    update(view, job, epoch, |record| {
+    report_health_at(view, job, epoch, is_restarting, waiting, 0)
+}
+
+/// Like [`report_health`], with the wall-clock time for the job's history.
+pub fn report_health_at(
+    view: &View,
+    job: &JobId,
+    epoch: Revision,
+    is_restarting: bool,
+    waiting: Option<&str>,
+    now_ms: u64,
+) -> Result<Plan<()>, Rejection> {
+    update(view, job, epoch, now_ms, |record| {
         if matches!(record.state, JobState::Running | JobState::Restarting) {
             record.state = if is_restarting { JobState::Restarting } else { JobState::Running };
         }
@@ -63,6 +76,7 @@ fn update(
     view: &View,
     job: &JobId,
     epoch: Revision,
+    now_ms: u64,
     change: impl FnOnce(&mut Job),
 ) -> Result<Plan<()>, Rejection> {
     let owned = owned(view, job, epoch)?;
@@ -71,5 +85,6 @@ fn update(
     if record == owned.found.value {
         return Ok(Plan::already(()));
     }
+    history::record(&owned.found.value, &mut record, now_ms);
     Ok(owned.steps().put_job(job, Some(&owned.found.value), &record).answer(()))
 }

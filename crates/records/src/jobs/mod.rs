@@ -36,12 +36,13 @@ pub use cancel::{Cancel, CancelResponse, request_cancel};
 pub use capable::capable_nodes;
 pub use claim::{claim, claimable, is_claimable};
 pub use drive::{Drive, Driven, Step, drive, drive_among, ownerless};
-pub use flink::{main_ended, report_health};
+pub use flink::{main_ended, report_health, report_health_at};
 pub use keep::{ON_LOST_STORE, cancel_by_force, is_kept, lost_host, on_lost_store, resume};
 pub use launch_settings::LaunchSettings;
 pub use list::{JobView, job, jobs, jobs_among, readable_job};
 pub use owner::{
-    Ending, adopt, cancelling, created, ended, release, release_unstarted, say_waiting, start_attempt, submit,
+    Ending, adopt, cancelling, created, ended, release, release_at, release_unstarted, release_unstarted_at,
+    say_waiting, say_waiting_at, start_attempt, submit,
 };
 pub use restart::{AfterFailure, MainFailed, main_failed};
 pub use restart_settings::{STRATEGY_TYPE, restart_strategy};

@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use meta_client::Stored;
 use meta_types::{LeaseId, Revision};
 
+use super::End;
 use super::flink::MAIN_PENDING;
-use super::{End, terminate};
+use super::terminal::terminate_as_owner;
+use crate::history;
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, UseKey};
 use crate::names::JobId;
 use crate::plan::{Plan, Steps};
@@ -93,9 +95,11 @@ fn begin(
         record.extra.insert(MAIN_PENDING.into(), true.into());
     }
     let steps = if attempt.not_started { owned.steps() } else { owned.packages_in_use(view, job)? };
+    let now_ms = attempt.started_at_ms;
     record.attempts.push(attempt);
     let surplus = record.attempts.len().saturating_sub(Job::MAX_ATTEMPTS_KEPT);
     record.attempts.drain(..surplus);
+    history::record(&owned.found.value, &mut record, now_ms);
     let number = record.attempt;
     // Detach a kept job's owner key from the lease, so that only a node that knows the attempt's outcome deletes it.
     // This needs a work directory id, without which a returning node cannot be recognized.
@@ -130,11 +134,23 @@ pub fn say_waiting(
     epoch: Revision,
     reason: Option<&str>,
 ) -> Result<Plan<()>, Rejection> {
+    say_waiting_at(view, job, epoch, reason, 0)
+}
+
+/// Like [`say_waiting`], with the wall-clock time for the job's history.
+pub fn say_waiting_at(
+    view: &View,
+    job: &JobId,
+    epoch: Revision,
+    reason: Option<&str>,
+    now_ms: u64,
+) -> Result<Plan<()>, Rejection> {
     let owned = owned(view, job, epoch)?;
     if owned.found.waiting.as_deref() == reason {
         return Ok(Plan::already(()));
     }
-    let record = Job { waiting: reason.map(Into::into), ..owned.found.value.clone() };
+    let mut record = Job { waiting: reason.map(Into::into), ..owned.found.value.clone() };
+    history::record(&owned.found.value, &mut record, now_ms);
     Ok(owned.steps().put_job(job, Some(&owned.found.value), &record).answer(()))
 }
 
@@ -179,12 +195,23 @@ pub fn ended(
         End { state, exit: ending.exit.clone(), created, retention: ending.retention, now_ms: ending.now_ms };
     let steps = Steps::new().stands(&owned.owner_key, epoch).as_read(&cancel_key, cancel.as_ref());
     let steps = owned.end_uses(steps, job);
-    Ok(terminate(steps, job, &owned.found, end).delete(&owned.owner_key).answer(state))
+    Ok(terminate_as_owner(steps, job, &owned.found, end).delete(&owned.owner_key).answer(state))
 }
 
 /// Releases a job that has no process left, so that another node can claim it, and ends its uses. The owner does this
 /// at shutdown, for a drain, or if it cannot fetch a package. Scope: the job ([`crate::Scope::and_job`]).
 pub fn release(view: &View, job: &JobId, epoch: Revision, reason: &str) -> Result<Plan<()>, Rejection> {
+    release_at(view, job, epoch, reason, 0)
+}
+
+/// Like [`release`], with the wall-clock time for the job's history.
+pub fn release_at(
+    view: &View,
+    job: &JobId,
+    epoch: Revision,
+    reason: &str,
+    now_ms: u64,
+) -> Result<Plan<()>, Rejection> {
     match view.get(&JobOwnerKey::new(job))? {
         Some(owner) if owner.create_revision == epoch => {}
         _ => return Ok(Plan::already(())),
@@ -192,7 +219,7 @@ pub fn release(view: &View, job: &JobId, epoch: Revision, reason: &str) -> Resul
     let owned = owned(view, job, epoch)?;
     let mut record = owned.released_record(epoch);
     record.waiting = Some(reason.into());
-    Ok(owned.release_steps(job, &record).answer(()))
+    Ok(owned.release_steps(job, record, now_ms).answer(()))
 }
 
 /// Like [`release`], for an owner that is certain that it did not start main(). An attempt that it has recorded does
@@ -204,6 +231,18 @@ pub fn release_unstarted(
     epoch: Revision,
     reason: &str,
     pause_ms: Option<u64>,
+) -> Result<Plan<()>, Rejection> {
+    release_unstarted_at(view, job, epoch, reason, pause_ms, 0)
+}
+
+/// Like [`release_unstarted`], with the wall-clock time for the job's history.
+pub fn release_unstarted_at(
+    view: &View,
+    job: &JobId,
+    epoch: Revision,
+    reason: &str,
+    pause_ms: Option<u64>,
+    now_ms: u64,
 ) -> Result<Plan<()>, Rejection> {
     match view.get(&JobOwnerKey::new(job))? {
         Some(owner) if owner.create_revision == epoch => {}
@@ -222,7 +261,7 @@ pub fn release_unstarted(
     }
     let surplus = record.unfit.len().saturating_sub(Job::MAX_UNFIT_KEPT);
     record.unfit.drain(..surplus);
-    Ok(owned.release_steps(job, &record).answer(()))
+    Ok(owned.release_steps(job, record, now_ms).answer(()))
 }
 
 pub(super) struct Owned {
@@ -269,8 +308,11 @@ impl Owned {
     }
 
     /// Writes the released record, and deletes the uses and the owner key.
-    pub(super) fn release_steps(&self, job: &JobId, record: &Job) -> Steps {
-        self.end_uses(self.steps(), job).put_job(job, Some(&self.found.value), record).delete(&self.owner_key)
+    pub(super) fn release_steps(&self, job: &JobId, mut record: Job, now_ms: u64) -> Steps {
+        history::record(&self.found.value, &mut record, now_ms);
+        self.end_uses(self.steps(), job)
+            .put_job(job, Some(&self.found.value), &record)
+            .delete(&self.owner_key)
     }
 
     /// Deletes the job's uses on the owner's node.

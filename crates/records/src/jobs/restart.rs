@@ -70,7 +70,7 @@ pub fn main_failed(
     record.pause_ms = Some(restart.pause_ms);
     record.waiting = Some(waiting(&record, &request.ending.exit, restart.pause_ms));
     record.last_failure = Some(request.ending.exit.clone());
-    let steps = owned.release_steps(job, &record).absent(&cancel);
+    let steps = owned.release_steps(job, record, request.ending.now_ms).absent(&cancel);
     Ok(steps.answer(AfterFailure::Restarts { pause_ms: restart.pause_ms }))
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use meta_client::Stored;
 use meta_types::LeaseId;
 
+use crate::history;
 use crate::keys::{JobCancelKey, JobKey, PinKey};
 use crate::names::JobId;
 use crate::plan::Steps;
@@ -33,8 +34,24 @@ impl End {
     }
 }
 
-/// Adds the job's end to `steps`. The caller adds the precondition that entitles it to write.
+/// Adds the end of a job whose owner is absent or unreachable to `steps`. The caller adds the precondition that
+/// entitles it to write.
 pub(crate) fn terminate(steps: Steps, job: &JobId, found: &Stored<Job>, end: End) -> Steps {
+    write_end(steps, job, found, end, history::record_ownerless_end)
+}
+
+/// Like [`terminate`], for the job's owner: the exit is also that of its attempt.
+pub(super) fn terminate_as_owner(steps: Steps, job: &JobId, found: &Stored<Job>, end: End) -> Steps {
+    write_end(steps, job, found, end, history::record)
+}
+
+fn write_end(
+    steps: Steps,
+    job: &JobId,
+    found: &Stored<Job>,
+    end: End,
+    record_history: fn(&Job, &mut Job, u64),
+) -> Steps {
     let key = JobKey::new(job);
     let mut record = found.value.clone();
     record.state = end.state;
@@ -45,6 +62,7 @@ pub(crate) fn terminate(steps: Steps, job: &JobId, found: &Stored<Job>, end: End
     if end.created && record.created_at_ms.is_none() {
         record.created_at_ms = Some(end.now_ms);
     }
+    record_history(&found.value, &mut record, end.now_ms);
     let pins: BTreeSet<PinKey> = found.packages().map(|package| PinKey::new(&package.unit, job)).collect();
     let steps = steps.unchanged(&key, found).put_ended_job(job, &record, end.retention);
     let steps = pins.iter().fold(steps, |steps, pin| steps.delete(pin));

@@ -1,7 +1,7 @@
 //! Explains what a job waits for. The routine steps of a start are derived from the records, so they cost no writes.
 
 use super::JobView;
-use crate::record::{Engine, JobState};
+use crate::record::{Engine, JobState, display_wait_reason};
 
 /// A dispatcher normally places a new job at once. After this time the delay is worth reporting.
 const PLACEMENT_DUE_MS: u64 = 5000;
@@ -12,7 +12,7 @@ impl JobView {
     pub fn wait_reason(&self, now_ms: u64) -> Option<String> {
         let job = &self.job;
         if job.state.is_terminal() || job.waiting.is_some() {
-            return job.waiting.clone();
+            return job.waiting.as_deref().map(display_wait_reason);
         }
         let Some(owner) = &self.owner else {
             return match &job.placed {

@@ -1,16 +1,120 @@
-//! Reads the labels of a job.
+//! Validates the labels of a run, and stores them in the `extra` of its job, its run and its token.
 
 use std::collections::BTreeMap;
 
-use super::Job;
+use meta_client::Extra;
 
-/// The field of a job's record that holds its labels, as an object of strings.
+use super::{Job, Run, RunToken};
+use crate::refusal::Rejection;
+
+/// The field of a record that holds its labels, as an object of strings.
 const LABELS: &str = "labels";
+
+/// The labels of a run request, within their limits.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Labels(BTreeMap<String, String>);
+
+impl Labels {
+    /// The maximum number of labels of a run. Each takes an operation in the transaction that ends its job.
+    pub const MAX_COUNT: usize = 16;
+    /// The maximum length of a key or a value, in bytes.
+    pub const MAX_BYTES: usize = 63;
+
+    /// Validates keys and values, without the white space around them. A key may be repeated with the same value.
+    pub fn new<S: AsRef<str>>(pairs: impl IntoIterator<Item = (S, S)>) -> Result<Self, Rejection> {
+        let bad = |reason: String| Rejection::bad_request(format!("labels: {reason}"));
+        let mut labels = BTreeMap::new();
+        for (key, value) in pairs {
+            let (key, value) = (key.as_ref().trim(), value.as_ref().trim());
+            check_text(key).map_err(|reason| bad(format!("the key {} {reason}", quote(key))))?;
+            if key.contains('=') {
+                return Err(bad(format!("the key {key:?} must not contain \"=\"")));
+            }
+            check_text(value).map_err(|reason| bad(format!("the value of {key:?} {reason}")))?;
+            if let Some(first) =
+                labels.insert(key.to_owned(), value.to_owned()).filter(|first| first != value)
+            {
+                return Err(bad(format!(
+                    "{key:?} has two values, {first:?} and {value:?}; send one of them"
+                )));
+            }
+        }
+        if labels.len() > Self::MAX_COUNT {
+            return Err(bad(format!("a run can have at most {}, found {}", Self::MAX_COUNT, labels.len())));
+        }
+        Ok(Self(labels))
+    }
+
+    /// Like [`Self::new`], for items of the form `KEY=VALUE`.
+    pub fn parse(items: &[String]) -> Result<Self, Rejection> {
+        let malformed =
+            |item: &str| Rejection::bad_request(format!("label: expected KEY=VALUE, found {}", quote(item)));
+        let pairs = items.iter().map(|item| item.split_once('=').ok_or_else(|| malformed(item)));
+        Self::new(pairs.collect::<Result<Vec<_>, _>>()?)
+    }
+
+    /// Returns the values by key.
+    pub fn as_map(&self) -> &BTreeMap<String, String> {
+        &self.0
+    }
+
+    /// Stores the labels in the `extra` of a new job or run, unless there are none.
+    pub(crate) fn add_to(&self, extra: &mut Extra) {
+        if !self.0.is_empty() {
+            write(extra, self.0.clone());
+        }
+    }
+}
+
+fn check_text(text: &str) -> Result<(), String> {
+    if text.is_empty() || text.len() > Labels::MAX_BYTES {
+        return Err(format!("must have 1 to {} bytes, found {}", Labels::MAX_BYTES, text.len()));
+    }
+    if text.contains(char::is_control) {
+        return Err("must not contain control characters".to_owned());
+    }
+    Ok(())
+}
+
+/// Quotes the start of a text whose length is not validated yet.
+fn quote(text: &str) -> String {
+    format!("{:?}", text.chars().take(Labels::MAX_BYTES + 1).collect::<String>())
+}
+
+fn read(extra: &Extra) -> Option<BTreeMap<String, String>> {
+    let labels = extra.get(LABELS)?.as_object()?.iter();
+    Some(labels.filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned()))).collect())
+}
+
+fn write(extra: &mut Extra, labels: BTreeMap<String, String>) {
+    extra.insert(LABELS.to_owned(), labels.into_iter().collect());
+}
 
 impl Job {
     /// Returns the labels that the job's run was submitted with.
     pub fn labels(&self) -> BTreeMap<String, String> {
-        let labels = self.extra.get(LABELS).and_then(|labels| labels.as_object()).into_iter().flatten();
-        labels.filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned()))).collect()
+        read(&self.extra).unwrap_or_default()
+    }
+}
+
+impl Run {
+    /// Returns the labels that the run was submitted with.
+    pub fn labels(&self) -> BTreeMap<String, String> {
+        read(&self.extra).unwrap_or_default()
+    }
+
+    /// Returns the `extra` of the run's token. It has the field even for a run without labels.
+    pub(crate) fn labels_for_token(&self) -> Extra {
+        let mut extra = Extra::new();
+        write(&mut extra, self.labels());
+        extra
+    }
+}
+
+impl RunToken {
+    /// Returns the labels that the run was submitted with. They are unknown if a dispatcher of an earlier release
+    /// completed the run.
+    pub fn labels(&self) -> Option<BTreeMap<String, String>> {
+        read(&self.extra)
     }
 }

@@ -6,6 +6,7 @@
 mod capability;
 mod copy;
 mod flink;
+mod history;
 mod job;
 mod labels;
 mod launch_key;
@@ -18,11 +19,14 @@ mod restart;
 mod run;
 mod token;
 mod unit;
+mod wait_text;
 
 pub use capability::{Capabilities, Capability};
 pub use copy::{Copy, CopyState, Use};
 pub use flink::{FlinkJob, FlinkOperation};
+pub use history::{OutputTail, Repeat, Repeats, StreamTail};
 pub use job::{Attempt, CancelIntent, Engine, Exit, Job, JobOwner, JobSpec, JobState, Placed};
+pub use labels::Labels;
 pub use launch_key::ENV_PREFIX;
 pub(crate) use launch_key::LaunchKey;
 pub use manifest::{Manifest, ManifestFile};
@@ -35,3 +39,4 @@ pub use run::{
 };
 pub use token::{Token, UserRole};
 pub use unit::{Policy, Unit, UnitOrigin, UnitState};
+pub use wait_text::display_wait_reason;

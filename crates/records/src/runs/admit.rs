@@ -16,8 +16,8 @@ use crate::ownership::Actor;
 use crate::packages::guard_ready;
 use crate::plan::{Plan, Steps};
 use crate::record::{
-    Capabilities, Job, JobSpec, JobState, NodeRef, PackageRef, Phase, Pin, Run, RunOwner, StatedRequest,
-    TokenEnd,
+    Capabilities, Job, JobSpec, JobState, Labels, NodeRef, PackageRef, Phase, Pin, Run, RunOwner,
+    StatedRequest, TokenEnd,
 };
 use crate::refusal::{Class, Rejection};
 use crate::time::rfc3339;
@@ -70,9 +70,19 @@ pub fn lookup(
     trigger: &TriggerId,
     stated: &StatedRequest,
 ) -> Result<Option<Earlier>, Rejection> {
+    lookup_labeled(view, trigger, stated, &Labels::default())
+}
+
+/// Like [`lookup`], for a request with labels.
+pub fn lookup_labeled(
+    view: &View,
+    trigger: &TriggerId,
+    stated: &StatedRequest,
+    labels: &Labels,
+) -> Result<Option<Earlier>, Rejection> {
     if let Some(run) = view.get(&RunKey::new(trigger))? {
         let first = First { stated: &run.stated, at_ms: run.accepted_at_ms, by: &run.accepted_by };
-        same_request(trigger, &first, stated)?;
+        same_request(trigger, &first, stated, run.labels() == *labels.as_map())?;
         return Ok(Some(Admitted { job: run.job.clone(), program: Some(run.program.clone()), new: false }));
     }
     let Some(token) = view.get(&RunTokenKey::new(trigger))? else { return Ok(None) };
@@ -86,7 +96,8 @@ pub fn lookup(
         ));
     }
     let first = First { stated: &token.stated, at_ms: token.accepted_at_ms, by: &token.accepted_by };
-    same_request(trigger, &first, stated)?;
+    // Unknown labels match, because an equal retry must succeed (P3).
+    same_request(trigger, &first, stated, token.labels().is_none_or(|first| first == *labels.as_map()))?;
     Ok(Some(Admitted { job: token.job.clone(), program: None, new: false }))
 }
 
@@ -107,8 +118,14 @@ impl First<'_> {
     }
 }
 
-fn same_request(trigger: &TriggerId, first: &First<'_>, second: &StatedRequest) -> Result<(), Rejection> {
-    let differing = differing_fields(first.stated, second);
+fn same_request(
+    trigger: &TriggerId,
+    first: &First<'_>,
+    second: &StatedRequest,
+    same_labels: bool,
+) -> Result<(), Rejection> {
+    let mut differing = differing_fields(first.stated, second);
+    differing.extend((!same_labels).then_some("labels"));
     if differing.is_empty() {
         return Ok(());
     }
@@ -144,8 +161,19 @@ pub fn admit_as(
     required: &Capabilities,
     actor: &Actor,
 ) -> Result<Plan<Admitted>, Rejection> {
+    admit_labeled(view, request, required, actor, &Labels::default())
+}
+
+/// Like [`admit_as`], for a request with labels.
+pub fn admit_labeled(
+    view: &View,
+    request: &Admit,
+    required: &Capabilities,
+    actor: &Actor,
+    labels: &Labels,
+) -> Result<Plan<Admitted>, Rejection> {
     actor.check_run(view, &request.trigger)?;
-    if let Some(earlier) = lookup(view, &request.trigger, &request.stated)? {
+    if let Some(earlier) = lookup_labeled(view, &request.trigger, &request.stated, labels)? {
         return Ok(Plan::already(earlier));
     }
     let job_key = JobKey::new(&request.job);
@@ -169,7 +197,10 @@ pub fn admit_as(
         .absent(&job_key)
         .stands(&NodeKey::new(&request.dispatcher.node), request.dispatcher.incarnation);
     let steps = pin_packages(view, steps, request)?;
-    let mut job = Job { extra: actor.stamp(), ..new_job(request) };
+    let mut extra = actor.stamp();
+    labels.add_to(&mut extra);
+    let mut job = Job { extra: extra.clone(), ..new_job(request) };
+    job.set_accepted_by(&request.dispatcher.node);
     job.require(required.clone());
     job.require(package_requirements(view, &job)?);
     let owner = RunOwner {
@@ -180,7 +211,7 @@ pub fn admit_as(
     let outcome =
         Admitted { job: request.job.clone(), program: Some(request.spec.program.clone()), new: true };
     Ok(steps
-        .put_new_run(&request.trigger, &Run { extra: actor.stamp(), ..new_run(request) })
+        .put_new_run(&request.trigger, &Run { extra, ..new_run(request) })
         .put_job(&request.job, None, &job)
         .put_leased(&owner_key, &owner, request.lease)
         .answer(outcome))

@@ -152,7 +152,7 @@ fn complete(
         ended_at_ms: request.now_ms,
         accepted_at_ms: run.accepted_at_ms,
         accepted_by: run.accepted_by.clone(),
-        extra: inherit(&run.value, Default::default()),
+        extra: inherit(&run.value, run.labels_for_token()),
     };
     // The result is final, so the job's record may change concurrently. Only its absence needs a precondition.
     let steps = if job.is_none() { steps.absent(&job_key) } else { steps };

@@ -16,7 +16,9 @@ mod delete;
 mod list;
 mod request;
 
-pub use admit::{Admit, Admitted, Earlier, admit, admit_as, admit_requiring, lookup};
+pub use admit::{
+    Admit, Admitted, Earlier, admit, admit_as, admit_labeled, admit_requiring, lookup, lookup_labeled,
+};
 pub use adopt::{adopt, mine, orphans};
 pub use advance::{Advance, Advanced, advance, main_failure, shown_phase, would_complete};
 pub use delete::{Delete, Deleted, delete, is_settled};

@@ -195,7 +195,7 @@ impl Node {
             return;
         }
         let scope = Scope::default().and_job(&job);
-        let release = |view: &View| jobs::release(view, &job, epoch, "nothing of it is left");
+        let release = |view: &View| jobs::release_at(view, &job, epoch, "nothing of it is left", 0);
         // Refused: the epoch is over.
         let _ = self.session.carry("kept job given back", &scope, release).await;
     }

@@ -6,14 +6,15 @@ use axum::extract::{Path, Request, State};
 use axum::response::{IntoResponse as _, Response};
 use cluster_member::body::is_multipart;
 use flink_rest::answers::JarRun;
-use flink_rest::{RestError, Route, RunRequest};
+use flink_rest::{RestError, Route, query};
 use http::StatusCode;
 use records::keys::RunKey;
-use records::record::{FailureCause, RunResult};
+use records::record::{FailureCause, Labels, RunResult};
 use records::{Class, JobId, Scope, TriggerId};
 use serde_json::json;
 use tokio::time::Instant;
 
+use crate::admission::fields::Fields;
 use crate::admission::submission::{Submission, stated_of};
 use crate::admission::warnings::{respond_with, warnings_of};
 use crate::admission::{Accepted, admit_run_as, detached};
@@ -21,7 +22,7 @@ use crate::api::jars::errors::{COMPLETION, missing_jar};
 use crate::body::json_body;
 use crate::error::ApiError;
 use crate::limits::SYNC_RUN_WAIT;
-use crate::params::{actor_of, jar_id_in_path, query_of, raw_path};
+use crate::params::{actor_of, jar_id_in_path, raw_path};
 use crate::services::created::with_created;
 use crate::services::wait::wait_until;
 use crate::state::AppState;
@@ -38,11 +39,11 @@ pub async fn run(
     let jar_id = jar_id_in_path(path, &raw_path(&request), request.method())?;
     let permit = app.room_for_a_run()?;
     let actor = actor_of(&request);
-    let submission = read(jar_id.clone(), request).await?;
+    let (submission, labels) = read(jar_id.clone(), request).await?;
     let warnings = warnings_of(&submission.stated);
     let admitting = app.clone();
     let accepted = detached(async move {
-        let admitted = admit_run_as(&admitting, submission, true, &actor).await;
+        let admitted = admit_run_as(&admitting, submission, true, &actor, &labels).await;
         drop(permit);
         admitted
     });
@@ -70,16 +71,16 @@ async fn respond_when_created(
     }
 }
 
-async fn read(jar_id: String, request: Request) -> Result<Submission, RestError> {
+async fn read(jar_id: String, request: Request) -> Result<(Submission, Labels), RestError> {
     if is_multipart(&request) {
         return Err(RestError::new(StatusCode::BAD_REQUEST, "File upload not allowed"));
     }
-    let query = RunRequest::from_query(Route::JarsRun, &query_of(&request)?)?;
-    let body = RunRequest::from_body(Route::JarsRun, &json_body(request).await?)?;
-    let request = RunRequest::merge(query, body)?.checked(Route::JarsRun)?;
+    let query = Fields::of_pairs(Route::JarsRun, query::pairs(request.uri().query())?)?;
+    let body = Fields::of_body(Route::JarsRun, &json_body(request).await?)?;
+    let (request, labels) = query.merge(body)?.checked(Route::JarsRun)?;
     let mut stated = stated_of(request)?;
     stated.jar_id = Some(jar_id);
-    Ok(Submission { trigger: None, stated, jar: None })
+    Ok((Submission { trigger: None, stated, jar: None }, labels))
 }
 
 /// Waits for the result of the hidden run. Returns `None` on timeout or shutdown.

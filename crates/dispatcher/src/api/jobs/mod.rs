@@ -3,8 +3,10 @@
 pub(crate) mod checkpoints;
 pub(crate) mod creator;
 pub(crate) mod details;
+pub(crate) mod history;
 pub(crate) mod lifecycle;
 pub(crate) mod list;
 pub(crate) mod lookup;
 pub(crate) mod output;
 pub(crate) mod output_stream;
+mod output_tail;

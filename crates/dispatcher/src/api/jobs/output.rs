@@ -1,14 +1,16 @@
-//! Handles `/jobs/:jobid/attempts/:n/{stdout,stderr}` by forwarding to the node that ran the attempt.
+//! Handles `/jobs/:jobid/attempts/:n/{stdout,stderr}` by forwarding to the node that ran the attempt. If that node
+//! cannot serve a failed attempt's output, the response is the tail that it stored.
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use flink_rest::RestError;
 use http::StatusCode;
+use records::history::{output_scope, stored_output};
 use records::keys::{JobKey, NodeKey};
-use records::record::{Attempt, Job, NodeRef};
+use records::record::{Attempt, Job, NodeRef, display_wait_reason};
 use records::{JobId, Scope, View};
 
-use crate::api::jobs::output_stream;
+use crate::api::jobs::{output_stream, output_tail};
 use crate::api::openapi::Refused;
 use crate::error::ApiError;
 use crate::params::{job_id_in_path, number_of, parameters_of};
@@ -17,7 +19,8 @@ use crate::state::AppState;
 /// Reads the stdout or stderr of a job's attempt.
 ///
 /// Output beyond `job.output.max-bytes` is dropped from the middle of the stream. Without `limit`, the response has
-/// everything that is retained and skips that gap.
+/// everything that is retained and skips that gap. If the node of a failed attempt is gone, the response has only the
+/// last 4 KiB.
 #[utoipa::path(get, path = "/jobs/{jobid}/attempts/{attempt}/{stream}", tag = "runs", operation_id = "job_output",
     params(("jobid" = String, Path, description = "The job id: 32 hexadecimal digits"),
         ("attempt" = String, Path, description = "The attempt number, or `latest`"),
@@ -26,9 +29,10 @@ use crate::state::AppState;
         ("limit" = Option<u64>, Query, description = "The maximum number of bytes, capped at 4 MiB. Continue at `x-log-offset` plus the number of bytes received")),
     responses((status = 200, description = "The output, as the job wrote it", content_type = "text/plain", body = String, headers(
             ("x-log-offset" = u64, description = "The offset at which the response starts. It is higher than requested if that part was dropped"),
-            ("x-log-size" = u64, description = "The current length of the stream in bytes"))),
+            ("x-log-size" = u64, description = "The current length of the stream in bytes"),
+            ("x-log-tail-only" = String, description = "`true` if the node could not serve the output, and the response is from its stored last 4 KiB"))),
         (status = 404, description = "The job or the attempt does not exist", body = Refused),
-        (status = 503, description = "The node that has the output is down", body = Refused)))]
+        (status = 503, description = "The node that has the output is down, and no tail is stored", body = Refused)))]
 pub async fn output(
     State(app): State<AppState>,
     Path((id, attempt, stream)): Path<(String, String, String)>,
@@ -47,13 +51,25 @@ pub async fn output(
     let view = app.fresh(Scope::nodes().and_key(&key)).await?;
     let job = view.get(&key)?.ok_or_else(|| no_job(&id))?;
     let attempt = find_attempt(&id, &job, &attempt)?;
-    let address = address_of(&view, &attempt.owner)?;
     let path = format!("/jobs/{id}/attempts/{}/{stream}", attempt.number);
-    let response = match limit {
-        Some(limit) => app.nodes.pass_get(&address, &format!("{path}?offset={offset}&limit={limit}")).await,
-        None => output_stream::whole(&app.nodes, &address, &path, offset).await,
+    let from_node = async {
+        let address = address_of(&view, &attempt.owner)?;
+        let response = match limit {
+            Some(limit) => {
+                app.nodes.pass_get(&address, &format!("{path}?offset={offset}&limit={limit}")).await
+            }
+            None => output_stream::whole(&app.nodes, &address, &path, offset).await,
+        };
+        Ok::<_, ApiError>(response.map_err(RestError::from)?)
     };
-    Ok(response.map_err(RestError::from)?)
+    let from_node = from_node.await;
+    if from_node.as_ref().is_ok_and(|response| response.status().is_success()) {
+        return from_node;
+    }
+    let Some(stored) = stored_output(&app.fresh(output_scope(&id, attempt)).await?, &id, attempt)? else {
+        return from_node;
+    };
+    Ok(output_tail::respond(if stream == "stdout" { &stored.stdout } else { &stored.stderr }, offset, limit))
 }
 
 fn no_job(id: &JobId) -> RestError {
@@ -72,7 +88,12 @@ fn find_attempt<'a>(id: &JobId, job: &'a Job, wanted: &str) -> Result<&'a Attemp
         }
     };
     found.ok_or_else(|| {
-        let waiting = job.waiting.as_deref().map(|reason| format!("; waiting: {reason}")).unwrap_or_default();
+        let waiting = job
+            .waiting
+            .as_deref()
+            .map(display_wait_reason)
+            .map(|reason| format!("; waiting: {reason}"))
+            .unwrap_or_default();
         let known: Vec<String> = job.attempts.iter().map(|attempt| attempt.number.to_string()).collect();
         let known = if known.is_empty() {
             "it has not started yet".to_owned()

@@ -25,6 +25,8 @@ const DESCRIPTION: &str = "The API for packages, asynchronous runs and nodes. Ev
 
 const WARNINGS: &str = "Keys of `flinkConfiguration` that are probably mistakes. Absent if there are none.";
 
+const LABELS: &str = "The run's labels: at most 16, with keys and values of 1 to 63 bytes.";
+
 const CREATOR: &str = "The user who created it. Absent if it was created without authentication.";
 
 /// Adds the metadata, shared schemas and security schemes to the document that the router collected.
@@ -52,6 +54,13 @@ pub fn finish(mut api: OpenApi) -> OpenApi {
         if let Some(RefOr::T(Schema::Object(object))) = schemas.get_mut(name) {
             let creator = ObjectBuilder::new().schema_type(Type::String).description(Some(CREATOR));
             object.properties.insert(CREATED_BY.to_owned(), creator.into());
+        }
+    }
+    for name in ["RunRequest", "RunFacts"] {
+        if let Some(RefOr::T(Schema::Object(object))) = schemas.get_mut(name) {
+            let labels =
+                ObjectBuilder::new().additional_properties(Some(String::schema())).description(Some(LABELS));
+            object.properties.insert("labels".to_owned(), labels.into());
         }
     }
     add_security(&mut api);

@@ -79,6 +79,8 @@ fn own_routes() -> OpenApiRouter<AppState> {
         .routes(routes!(packages::copies::on_node))
         .routes(routes!(jobs::creator::creator))
         .routes(routes!(jobs::output::output))
+        .routes(routes!(jobs::history::history))
+        .routes(routes!(run_async::history::history))
 }
 
 /// Returns the OpenAPI document of Metastore's own routes.

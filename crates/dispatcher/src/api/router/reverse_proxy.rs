@@ -64,7 +64,8 @@ fn repair(path: &str) -> Option<String> {
     let path = canonical(path);
     if let Some(trigger) = path.strip_prefix("/run-async/").filter(|trigger| trigger.contains('/')) {
         // nginx decodes `%2F` when it removes a prefix.
-        return Some(format!("/run-async/{}", trigger.replace('/', "%2F")));
+        let (trigger, route) = trigger.strip_suffix("/history").map_or((trigger, ""), |id| (id, "/history"));
+        return Some(format!("/run-async/{}{route}", trigger.replace('/', "%2F")));
     }
     // A script has put the whole `filename` of an upload where the JAR id belongs.
     let rest = path.strip_prefix("/jars/")?.trim_start_matches('/');

@@ -2,6 +2,7 @@
 
 #[doc(alias = "DeleteJarRunAsyncHandler")]
 pub(crate) mod delete;
+pub(crate) mod history;
 #[doc(alias = "ListJarRunAsyncHandler")]
 pub(crate) mod list;
 mod plain_list;

@@ -11,7 +11,7 @@ use meta_client::Stored;
 use meta_types::Revision;
 use records::jobs::{JobView, lost_host, readable_job as job_view};
 use records::keys::{JobKey, RunKey, RunOwnerKey, RunTokenKey};
-use records::record::{Phase, Run, RunOwner, RunResult, RunToken, TokenEnd};
+use records::record::{Phase, Run, RunOwner, RunResult, RunToken, TokenEnd, display_wait_reason};
 use records::runs::{main_failure, shown_phase};
 use records::time::rfc3339;
 use records::{Rejection, Scope, TriggerId, View};
@@ -156,7 +156,7 @@ impl RunFacts<'_> {
         let waiting = match job {
             _ if self.waits.is_some() => self.waits.clone(),
             Some(job) => job.wait_reason(now_ms()),
-            None => run.waiting.clone(),
+            None => run.waiting.as_deref().map(display_wait_reason),
         };
         let failure = job.and_then(|job| main_failure(&job.job));
         let facts = json!({
@@ -172,6 +172,7 @@ impl RunFacts<'_> {
             "attempts": attempts,
             "waiting": waiting,
             "main-failure": failure,
+            "labels": run.labels(),
             "accepted-at": run.accepted_at_ms,
             "accepted-by": (!run.accepted_by.is_empty()).then_some(&run.accepted_by),
             "completed-at": run.completed_at_ms,

@@ -23,6 +23,7 @@ pub const IDEMPOTENCY_REPLAYED: HeaderName = HeaderName::from_static("idempotenc
 /// whole request has arrived, it is processed even if the client disconnects.
 #[utoipa::path(post, path = "/run-async", tag = "runs", operation_id = "run_submit",
     params(("triggerId" = Option<String>, Query, description = "The run's idempotency key. Every field of the body is also a query parameter"),
+        ("label" = Option<String>, Query, description = "One label as `KEY=VALUE`. It can be repeated"),
         ("Idempotency-Key" = Option<String>, Header, description = "An alternative to `triggerId`")),
     request_body(content((RunRequest = "application/json"), (RunForm = "multipart/form-data"))),
     responses((status = 200, description = "The run is stored and survives a failure of this dispatcher", body = Triggered, headers(
@@ -38,11 +39,11 @@ pub async fn submit(State(app): State<AppState>, request: Request) -> Result<Res
     app.check_submit_enabled()?;
     let permit = app.room_for_a_run()?;
     let actor = actor_of(&request);
-    let submission = Submission::of_run_async(&app.spool, request).await;
-    let submission = submission.map_err(RestError::in_own_words)?;
+    let submission = Submission::with_labels(&app.spool, request).await;
+    let (submission, labels) = submission.map_err(RestError::in_own_words)?;
     let warnings = warnings_of(&submission.stated);
     let accepted = detached(async move {
-        let admitted = admit_run_as(&app, submission, false, &actor).await;
+        let admitted = admit_run_as(&app, submission, false, &actor, &labels).await;
         drop(permit);
         admitted
     });

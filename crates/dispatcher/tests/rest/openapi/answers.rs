@@ -142,6 +142,8 @@ async fn runs(asking: &Asking) {
     asking.ask("run_status", "/run-async/T1", 200).await;
     let completed = asking.cluster.completed(0, "T1").await;
     let job = completed.json["run"]["jobid"].as_str().unwrap();
+    asking.ask("job_history", &format!("/jobs/{job}/history"), 200).await;
+    asking.ask("run_history", "/run-async/T1/history", 200).await;
     asking.ask("job_creator", &format!("/jobs/{job}/creator"), 200).await;
     asking.ask("run_status", "/run-async/T1", 200).await;
     asking.ask("run_list", "/run-async?limit=1", 200).await;

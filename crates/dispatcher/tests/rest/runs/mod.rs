@@ -3,7 +3,9 @@
 
 mod capabilities;
 mod filtered_lists;
+mod history;
 mod indexer;
+mod labels;
 mod limits;
 mod list;
 mod retention;

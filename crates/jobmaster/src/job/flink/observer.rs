@@ -1,8 +1,9 @@
 //! Reads one job's state from the Flink cluster, and records what the job waits for.
 
+use cluster_member::now_ms;
 use flink_rest::cluster::ClusterError;
 use records::JobId;
-use records::jobs::{report_health, say_waiting};
+use records::jobs::{report_health_at, say_waiting_at};
 use records::keys::JobKey;
 use records::record::JobState;
 use tokio::sync::watch;
@@ -86,7 +87,7 @@ impl<'a> ClusterObserver<'a> {
         }
         tracing::warn!(%error, "waiting for the Flink cluster");
         let (id, epoch, reason) = (&self.master.id, self.master.epoch, format!("{UNREACHABLE}: {error}"));
-        self.master.note(|view| say_waiting(view, id, epoch, Some(&reason))).await;
+        self.master.note(|view| say_waiting_at(view, id, epoch, Some(&reason), now_ms())).await;
     }
 
     /// Records what the job waits for, or that it no longer waits.
@@ -102,7 +103,7 @@ impl<'a> ClusterObserver<'a> {
         }
         tracing::info!(is_restarting, waiting, "the job's status changed");
         let (id, epoch) = (&self.master.id, self.master.epoch);
-        self.master.note(|view| report_health(view, id, epoch, is_restarting, waiting)).await;
+        self.master.note(|view| report_health_at(view, id, epoch, is_restarting, waiting, now_ms())).await;
     }
 
     /// Whether a job belongs to a run of its own: users can choose ids that look derived.

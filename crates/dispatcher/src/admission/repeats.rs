@@ -1,0 +1,30 @@
+//! Adds a repeated request to its job's history.
+
+use std::time::Duration;
+
+use cluster_member::now_ms;
+use records::history::{self, RepeatedRequest, record_repeat};
+use records::ownership::Actor;
+use records::record::Repeat;
+use records::{Failure, JobId, TriggerId, carry_out};
+
+use crate::state::AppState;
+
+/// The longest time by which recording a repeated request delays its response.
+const RECORD_WAIT: Duration = Duration::from_secs(1);
+
+/// Records the request if the store accepts the write in time. The request succeeds either way, also at a full quota.
+pub(super) async fn record(app: &AppState, trigger: &TriggerId, job: &JobId, actor: &Actor) {
+    let write = async {
+        let repeat = Repeat::new(rand::random(), now_ms(), &app.options.node_name, actor.name());
+        let retention = app.retentions.job.lease(&*app.kv).await?;
+        let request = RepeatedRequest::new(trigger.clone(), job.clone(), repeat, retention);
+        carry_out(&*app.kv, &history::scope(job), |view| record_repeat(view, &request)).await?;
+        Ok::<_, Failure>(())
+    };
+    match tokio::time::timeout(RECORD_WAIT, write).await {
+        Ok(Ok(())) => {}
+        Ok(Err(failure)) => tracing::debug!(%trigger, %failure, "failed to record a repeated request"),
+        Err(_) => tracing::debug!(%trigger, "timed out recording a repeated request"),
+    }
+}

@@ -1,0 +1,32 @@
+//! Handles `GET /jobs/:jobid/history`.
+
+use axum::extract::{Path, Request, State};
+use axum::response::Response;
+use flink_rest::{RestError, respond};
+use http::StatusCode;
+use records::history::Timeline;
+use serde_json::json;
+
+use crate::api::openapi::Refused;
+use crate::error::ApiError;
+use crate::params::{job_id_in_path, parameters_of, stale_of};
+use crate::services::history::of_job;
+use crate::state::AppState;
+
+/// Returns the timeline of a job: its events, its attempts and its failure.
+#[utoipa::path(get, path = "/jobs/{jobid}/history", tag = "runs", operation_id = "job_history",
+    params(("jobid" = String, Path, description = "The job id: 32 hexadecimal digits"),
+        ("stale" = Option<bool>, Query, description = "Allow any replica to serve the read, which may return stale data")),
+    responses((status = 200, description = "The job's timeline", body = Timeline),
+        (status = 404, description = "The job does not exist, has expired, or was not submitted as a run", body = Refused)))]
+pub(crate) async fn history(
+    State(app): State<AppState>,
+    Path(id): Path<String>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let id = job_id_in_path(&id).map_err(RestError::in_own_words)?;
+    let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
+    let missing = || RestError::new(StatusCode::NOT_FOUND, format!("there is no job {id}"));
+    let timeline = of_job(&app, &id, freshness).await?.ok_or_else(missing)?;
+    Ok(respond::ok(&json!(timeline)))
+}

@@ -1,0 +1,121 @@
+//! Tests the history routes, repeated requests, and the output of an attempt whose node is gone.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use records::history::with_output;
+use records::jobs::{Ending, ended};
+use records::record::{Exit, JobState, OutputTail, StreamTail};
+use records::{JobId, Scope, View, carry_out};
+use serde_json::{Value, json};
+
+use crate::faults::{Loss, Lossy};
+use crate::support::Cluster;
+
+fn kinds(timeline: &Value) -> Vec<&str> {
+    timeline["events"].as_array().unwrap().iter().map(|event| event["kind"].as_str().unwrap()).collect()
+}
+
+async fn until_state(cluster: &Cluster, state: &str) -> Value {
+    let read = || async {
+        let timeline = cluster.get(0, "/run-async/a%2Fb/history").await.json;
+        (timeline["state"] == state).then_some(timeline)
+    };
+    cluster.until(read).await
+}
+
+#[tokio::test]
+async fn the_timeline_is_served_until_the_job_expires() {
+    let cluster = Cluster::start(2).await;
+    cluster.node("n1", 1).await;
+    let body =
+        json!({ "triggerId": "a/b", "jarId": cluster.upload().await, "entryClass": "Throw" }).to_string();
+    cluster.post(1, "/run-async", &body).await;
+    let timeline = until_state(&cluster, "FAILED").await;
+    // The job waits first if the dispatcher has not seen the node yet.
+    let kinds: Vec<_> = kinds(&timeline).into_iter().filter(|kind| *kind != "waiting").collect();
+    assert!(kinds.ends_with(&["placed", "fetched", "started", "attempt-ended", "ended"]), "{timeline}");
+    assert_eq!(
+        (&timeline["events"][0]["node"], &timeline["attempts"][0]["node"]),
+        (&json!("d2"), &json!("n1"))
+    );
+    assert_eq!(timeline["failure"]["text"], "boom: main threw");
+    let of_job = format!("/jobs/{}/history", timeline["jobid"].as_str().unwrap());
+    assert_eq!(cluster.get(1, &of_job).await.json, timeline);
+    assert_eq!(cluster.get(1, "/run-async/a/b/history").await.json, timeline, "a proxy decoded the id");
+
+    // Recording is best effort, so retry if an overloaded machine missed its deadline.
+    let repeated = || async {
+        assert_eq!(cluster.post(0, "/run-async", &body).await.status, 200);
+        let events = cluster.get(1, &of_job).await.json["events"].take();
+        events.as_array().unwrap().iter().find(|event| event["kind"] == "repeated").cloned()
+    };
+    assert_eq!(cluster.until(repeated).await["node"], "d1");
+
+    cluster.completed(0, "a%2Fb").await;
+    assert_eq!(cluster.get(0, "/run-async/other/history").await.status, 404);
+    cluster.kv.advance(Duration::from_secs(25 * 3600));
+    assert_eq!(cluster.get(0, "/run-async/a%2Fb").await.status, 410);
+    assert_eq!(cluster.get(0, "/run-async/a%2Fb/history").await.status, 200);
+    let delete = meta_types::Op::delete(format!("/job/{}", timeline["jobid"].as_str().unwrap()));
+    cluster.kv.apply_txn(&meta_types::Txn { success: vec![delete], ..Default::default() }).unwrap();
+    assert_eq!(cluster.get(0, "/run-async/a%2Fb/history").await.status, 410);
+    assert_eq!(cluster.get(0, &of_job).await.status, 404);
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_repeated_request_succeeds_at_a_full_quota() {
+    let mut cluster = Cluster::start(1).await;
+    let full = Lossy::new(cluster.kv.clone(), Loss::NoSpace);
+    cluster.add_dispatcher(Arc::new(full.clone())).await;
+    cluster.node("n1", 1).await;
+    let body = json!({ "triggerId": "T1", "jarId": cluster.upload().await }).to_string();
+    assert_eq!(cluster.post(0, "/run-async", &body).await.status, 200);
+    full.lose(u32::MAX);
+    let again = cluster.post(1, "/run-async", &body).await;
+    assert_eq!((again.status, again.header("idempotency-replayed")), (200, Some("true")), "{}", again.text);
+    assert_eq!(cluster.count("/job-repeat/"), 0);
+    full.lose(0);
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn the_stored_tail_is_served_when_the_node_is_gone() {
+    let cluster = Cluster::start(1).await;
+    let node = cluster.node("n1", 1).await;
+    let body = json!({ "triggerId": "a/b", "jarId": cluster.upload().await, "entryClass": "Stuck" });
+    cluster.post(0, "/run-async", &body.to_string()).await;
+    let started = || async {
+        let timeline = cluster.get(0, "/run-async/a%2Fb/history").await.json;
+        Some((timeline["jobid"].as_str()?.parse::<JobId>().ok()?, timeline["attempts"][0]["epoch"].as_i64()?))
+    };
+    let (id, epoch) = cluster.until(started).await;
+    let ending =
+        Ending { state: JobState::Failed, exit: Exit::default(), created: false, retention: 0, now_ms: 9 };
+    let output = OutputTail::new(epoch, StreamTail::new(b"", 0), StreamTail::new(b"0123456789", 110));
+    let planner =
+        |view: &View| Ok(with_output(view, &id, epoch, ended(view, &id, epoch, &ending)?, Some(&output), 0));
+    carry_out(&cluster.kv, &Scope::default().and_job(&id), planner).await.unwrap();
+
+    let path = format!("/jobs/{id}/attempts/latest");
+    let whole = cluster.get(0, &format!("{path}/stdout")).await;
+    assert_eq!((whole.status, whole.header("x-log-tail-only")), (200, None));
+    node.die();
+    for (request, offset, text) in [
+        ("stdout", "0", ""),
+        ("stderr", "100", "0123456789"),
+        ("stderr?offset=-3", "107", "789"),
+        ("stderr?offset=102&limit=2", "102", "23"),
+        ("stderr?offset=999", "110", ""),
+    ] {
+        let tail = cluster.get(0, &format!("{path}/{request}")).await;
+        assert_eq!(
+            (tail.status, tail.header("x-log-offset"), &*tail.text),
+            (200, Some(offset), text),
+            "{request}"
+        );
+        assert_eq!(tail.header("x-log-tail-only"), Some("true"));
+    }
+    cluster.stop().await;
+}

@@ -1,0 +1,47 @@
+//! Reads the end of a failed attempt's output, which is stored with the attempt's end.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use meta_types::Revision;
+use records::JobId;
+use records::record::{OutputTail, StreamTail};
+use tokio::time::timeout;
+
+use crate::blocking::blocking;
+use crate::guard::logs;
+use crate::state::Host;
+use crate::supervisor::work_dir::attempts_of;
+
+/// The longest time by which a slow disk delays the end of a job.
+const READ_WAIT: Duration = Duration::from_secs(5);
+
+/// Returns the end of the output of this epoch's attempt, or `None` if there was no attempt or the read fails.
+pub(super) async fn read(host: &Host, job: &JobId, epoch: Revision) -> Option<OutputTail> {
+    let job_dir = host.jobs_dir.join(job.as_str());
+    let read = timeout(READ_WAIT, blocking(move || of_epoch(&job_dir, epoch))).await;
+    read.unwrap_or_else(|elapsed| Err(elapsed.into())).unwrap_or_else(|error| {
+        tracing::warn!(%job, %error, "failed to read the end of the attempt's output; not storing it");
+        None
+    })
+}
+
+fn of_epoch(job_dir: &Path, epoch: Revision) -> io::Result<Option<OutputTail>> {
+    let mut attempts = attempts_of(job_dir).into_iter().map(|(_, dir)| dir);
+    let Some(dir) = attempts.rfind(|dir| dir.read_spec().is_ok_and(|spec| spec.epoch == epoch)) else {
+        return Ok(None);
+    };
+    Ok(Some(OutputTail::new(epoch, tail(dir.path(), "stdout")?, tail(dir.path(), "stderr")?)))
+}
+
+fn tail(dir: &Path, stream: &str) -> io::Result<StreamTail> {
+    const MAX: usize = StreamTail::MAX_BYTES;
+    let mut chunk = logs::read(dir, stream, -(MAX as i64), MAX)?;
+    let stop = chunk.offset + chunk.bytes.len() as u64;
+    if stop < chunk.end {
+        // Under a small output limit, the dropped middle of the stream lies within its last bytes.
+        chunk = logs::read(dir, stream, stop as i64, MAX)?;
+    }
+    Ok(StreamTail::new(&chunk.bytes, chunk.offset + chunk.bytes.len() as u64))
+}

@@ -1,0 +1,110 @@
+//! Determines from a job's fields whether and how an attempt has ended.
+
+use serde::{Deserialize, Serialize};
+
+use super::AttemptOutcome;
+use crate::record::{Attempt, Engine, Exit, Job, JobState, Placed};
+
+/// The maximum length of a stored reason or cause, in bytes.
+const MAX_TEXT_BYTES: usize = 300;
+
+/// How an attempt ended, in its stored form.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct AttemptEnd {
+    pub outcome: AttemptOutcome,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub code: Option<i32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signal: Option<i32>,
+    /// One line of the exit's text, or the reason for a release.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub text: String,
+}
+
+impl AttemptEnd {
+    pub fn bare(outcome: AttemptOutcome) -> Self {
+        Self { outcome, code: None, signal: None, text: String::new() }
+    }
+
+    pub fn of_exit(outcome: AttemptOutcome, exit: &Exit) -> Self {
+        Self { outcome, code: exit.code, signal: exit.signal, text: one_line(key_line(exit)) }
+    }
+
+    /// Returns how `attempt` ended, or `None` if the record does not show that it has.
+    pub fn of(job: &Job, attempt: &Attempt) -> Option<Self> {
+        if job.released_epoch == Some(attempt.epoch) {
+            return Some(Self::of_release(job, attempt));
+        }
+        if job.released_epoch > Some(attempt.epoch) {
+            // A later release has overwritten the evidence.
+            return Some(Self::bare(AttemptOutcome::Unknown));
+        }
+        // Only a job without an owner is placed again, or made to wait for a node.
+        let has_moved = attempt.number < job.attempt
+            || job.placed.as_ref().map_or(job.waiting.is_some(), |placed| !led_to(job, placed, attempt));
+        let exit = job.exit.as_ref();
+        if has_moved || exit.is_some_and(|exit| exit.class.as_deref() == Some("OWNER_LOST")) {
+            return Some(Self::bare(AttemptOutcome::Lost));
+        }
+        let outcome = match job.state {
+            JobState::Finished => AttemptOutcome::Finished,
+            JobState::Failed => AttemptOutcome::Failed,
+            JobState::Canceled => AttemptOutcome::Canceled,
+            JobState::Initializing | JobState::Running | JobState::Restarting | JobState::Cancelling => {
+                return None;
+            }
+        };
+        Some(exit.map_or_else(|| Self::bare(outcome), |exit| Self::of_exit(outcome, exit)))
+    }
+
+    /// The attempt's owner released the job: after a failure of main(), or for the reason in `waiting`.
+    fn of_release(job: &Job, attempt: &Attempt) -> Self {
+        let is_latest_write = attempt.number == job.attempt && job.placed.is_none();
+        let has_failed = job.failures == attempt.number || (is_latest_write && job.pause_ms.is_some());
+        let ran_main = job.spec.engine == Engine::Process && !attempt.not_started;
+        match (&job.last_failure, &job.waiting) {
+            (Some(exit), _) if has_failed && ran_main => Self::of_exit(AttemptOutcome::Failed, exit),
+            (_, Some(reason)) if is_latest_write => {
+                Self { text: one_line(reason), ..Self::bare(AttemptOutcome::Stopped) }
+            }
+            (Some(_), _) if ran_main => Self::bare(AttemptOutcome::Unknown),
+            _ => Self::bare(AttemptOutcome::Stopped),
+        }
+    }
+
+    /// Describes the exit status and the text, such as `exit code 3: no such file`. Empty if there is neither.
+    pub fn describe(&self) -> String {
+        let status = match (self.code, self.signal) {
+            (Some(code), _) => format!("exit code {code}"),
+            (None, Some(signal)) => format!("killed by signal {signal}"),
+            (None, None) => return self.text.clone(),
+        };
+        if self.text.is_empty() { status } else { format!("{status}: {}", self.text) }
+    }
+}
+
+/// True if `placed` is the placement under which `attempt` started.
+pub(super) fn led_to(job: &Job, placed: &Placed, attempt: &Attempt) -> bool {
+    placed.node == attempt.owner.node
+        && placed.incarnation == attempt.owner.incarnation
+        && job.released_epoch < Some(attempt.epoch)
+}
+
+/// Picks the most telling line of an exit's text. After an exit code the text is the end of stderr, whose last
+/// unindented line is the error message, or the root cause of a stack trace.
+fn key_line(exit: &Exit) -> &str {
+    let mut lines = exit.text.lines().filter(|line| !line.trim().is_empty());
+    let last = exit.code.and_then(|_| lines.clone().rfind(|line| !line.starts_with(char::is_whitespace)));
+    last.or_else(|| lines.next()).unwrap_or_default()
+}
+
+/// Replaces control characters with spaces, and cuts the text at [`MAX_TEXT_BYTES`].
+pub(super) fn one_line(text: &str) -> String {
+    const CUT: &str = "...";
+    let line = text.trim().replace(char::is_control, " ");
+    if line.len() <= MAX_TEXT_BYTES {
+        return line;
+    }
+    let end = (0..=MAX_TEXT_BYTES - CUT.len()).rfind(|at| line.is_char_boundary(*at)).unwrap_or(0);
+    format!("{}{CUT}", &line[..end])
+}

@@ -1,0 +1,232 @@
+//! Keeps the events that a job's fields no longer show, in the field `history` of its record.
+//!
+//! The stored log is a prefix of the job's history. [`Log::catch_up`] derives the rest from the fields, whichever
+//! release wrote them. A writer stores a longer prefix only if its write would otherwise lose an event or its time.
+
+use serde::{Deserialize, Serialize};
+
+use super::AttemptOutcome;
+use super::attempt_end::{AttemptEnd, led_to, one_line};
+use crate::record::{Attempt, Job, Placed};
+
+/// The field of a job's record that holds its log.
+const HISTORY: &str = "history";
+/// The number of entries that a log keeps from its start.
+const KEPT_FIRST: usize = 16;
+/// The number of entries that a log keeps from its end.
+const KEPT_LAST: usize = 48;
+
+/// An event in its stored form. `at` is in Unix milliseconds, and 0 if the writer did not know the time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Entry {
+    Wait {
+        at: u64,
+        reason: String,
+    },
+    Place {
+        at: u64,
+        node: String,
+    },
+    Start {
+        at: u64,
+        attempt: u32,
+        node: String,
+        epoch: i64,
+    },
+    Create {
+        at: u64,
+    },
+    End {
+        at: u64,
+        attempt: u32,
+        node: String,
+        how: AttemptEnd,
+    },
+    /// Stands for this number of events.
+    Dropped(u64),
+}
+
+impl Entry {
+    /// Returns the number of events of a timeline that the entry stands for.
+    fn events(&self) -> u64 {
+        match self {
+            Self::Dropped(count) => *count,
+            // The packages were fetched, and the attempt started.
+            Self::Start { .. } => 2,
+            Self::Wait { .. } | Self::Place { .. } | Self::Create { .. } | Self::End { .. } => 1,
+        }
+    }
+}
+
+/// The events between a job's admission and its end, in causal order.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Log {
+    pub entries: Vec<Entry>,
+    // The other fields say what the log covers, because the entries that would show it may have been dropped.
+    /// The number of the last attempt that started.
+    #[serde(skip_serializing_if = "is_default")]
+    started: u32,
+    /// The number of the last attempt that ended.
+    #[serde(skip_serializing_if = "is_default")]
+    ended: u32,
+    #[serde(skip_serializing_if = "is_default")]
+    created: bool,
+    /// The fingerprint of the current placement.
+    #[serde(skip_serializing_if = "is_default")]
+    placed: Option<u32>,
+    /// The fingerprint of the current wait reason.
+    #[serde(skip_serializing_if = "is_default")]
+    waiting: Option<u32>,
+}
+
+/// Updates the log of `after`, which replaces `before` at `now_ms`. Pass 0 if the time is unknown.
+pub(crate) fn record(before: &Job, after: &mut Job, now_ms: u64) {
+    Log::before_write(before, now_ms).store(after, now_ms);
+}
+
+/// Like [`record`], for a write that ends a job without its owner. An attempt that was still open is lost.
+pub(crate) fn record_ownerless_end(before: &Job, after: &mut Job, now_ms: u64) {
+    let mut log = Log::before_write(before, now_ms);
+    if let Some(last) = before.attempts.last() {
+        log.end(last, now_ms, AttemptEnd::bare(AttemptOutcome::Lost));
+    }
+    log.store(after, now_ms);
+}
+
+impl Log {
+    /// Returns the whole log of a job.
+    pub fn of(job: &Job) -> Self {
+        Self::stored(job).catch_up(job, 0, 0)
+    }
+
+    /// An unreadable log counts as empty: history must never keep a job from being written.
+    fn stored(job: &Job) -> Self {
+        job.extra.get(HISTORY).and_then(|log| Self::deserialize(log).ok()).unwrap_or_default()
+    }
+
+    /// Adds what writers of earlier releases left unrecorded. They do not say when a wait began.
+    fn before_write(before: &Job, now_ms: u64) -> Self {
+        Self::stored(before).catch_up(before, now_ms, 0)
+    }
+
+    fn store(self, after: &mut Job, now_ms: u64) {
+        let log = self.catch_up(after, now_ms, now_ms);
+        if log.entries != Self::of(after).entries
+            && let Ok(log) = serde_json::to_value(log)
+        {
+            after.extra.insert(HISTORY.to_owned(), log);
+        }
+    }
+
+    /// Appends the events that the job's fields show and the log does not cover. The fields have no time for the end
+    /// of an attempt or the start of a wait, so the caller provides them.
+    fn catch_up(mut self, job: &Job, ended_at_ms: u64, waiting_since_ms: u64) -> Self {
+        let mut placed = job.placed.as_ref();
+        for (index, attempt) in job.attempts.iter().enumerate() {
+            let next_start = job.attempts.get(index + 1).map(|next| next.started_at_ms);
+            if next_start.is_none()
+                && let Some(placed) = placed.take_if(|placed| led_to(job, placed, attempt))
+            {
+                self.place(placed);
+            }
+            self.start(attempt);
+            self.create(job.created_at_ms.filter(|at| next_start.is_none_or(|next| *at < next)));
+            if attempt.number > self.ended
+                && let Some(how) = AttemptEnd::of(job, attempt)
+            {
+                if how.outcome == AttemptOutcome::Stopped && !how.text.is_empty() {
+                    // The reason for the release is also the wait reason. One event shows it.
+                    self.waiting = job.waiting.as_deref().map(wait_fingerprint);
+                }
+                let is_final =
+                    next_start.is_none() && placed.is_none() && job.released_epoch < Some(attempt.epoch);
+                let at = job.ended_at_ms.filter(|_| is_final).unwrap_or(ended_at_ms);
+                self.end(attempt, at, how);
+            }
+        }
+        match placed {
+            Some(placed) => self.place(placed),
+            None if job.placed.is_none() => self.placed = None,
+            None => {}
+        }
+        self.wait(job.waiting.as_deref(), waiting_since_ms);
+        self.trim();
+        self
+    }
+
+    fn place(&mut self, placed: &Placed) {
+        let fingerprint = fingerprint(placed.node.bytes().chain(placed.at_ms.to_le_bytes()));
+        if self.placed.replace(fingerprint) != Some(fingerprint) {
+            self.entries.push(Entry::Place { at: placed.at_ms, node: placed.node.clone() });
+        }
+    }
+
+    fn start(&mut self, attempt: &Attempt) {
+        if attempt.number <= self.started {
+            return;
+        }
+        // Writers of earlier releases discard old attempts without logging them. Each had three events.
+        let missed = attempt.number - self.started - 1;
+        if missed > 0 {
+            self.entries.push(Entry::Dropped(3 * u64::from(missed)));
+        }
+        self.started = attempt.number;
+        self.entries.push(Entry::Start {
+            at: attempt.started_at_ms,
+            attempt: attempt.number,
+            node: attempt.owner.node.clone(),
+            epoch: attempt.epoch,
+        });
+    }
+
+    fn create(&mut self, at: Option<u64>) {
+        if let Some(at) = at.filter(|_| !self.created) {
+            self.created = true;
+            self.entries.push(Entry::Create { at });
+        }
+    }
+
+    fn end(&mut self, attempt: &Attempt, at: u64, how: AttemptEnd) {
+        if attempt.number > self.ended {
+            self.ended = attempt.number;
+            self.entries.push(Entry::End {
+                at,
+                attempt: attempt.number,
+                node: attempt.owner.node.clone(),
+                how,
+            });
+        }
+    }
+
+    fn wait(&mut self, reason: Option<&str>, at: u64) {
+        let previous = std::mem::replace(&mut self.waiting, reason.map(wait_fingerprint));
+        if let Some(reason) = reason.filter(|_| previous != self.waiting) {
+            self.entries.push(Entry::Wait { at, reason: one_line(reason) });
+        }
+    }
+
+    /// Replaces the middle of a long log with one entry that counts its events.
+    fn trim(&mut self) {
+        if self.entries.len() > KEPT_FIRST + 1 + KEPT_LAST {
+            let middle = KEPT_FIRST..self.entries.len() - KEPT_LAST;
+            let dropped = self.entries.drain(middle).map(|entry| entry.events()).fold(0, u64::saturating_add);
+            self.entries.insert(KEPT_FIRST, Entry::Dropped(dropped));
+        }
+    }
+}
+
+/// Ignores digits, so that a wait continues while a count in its reason changes, such as the number of free slots.
+fn wait_fingerprint(reason: &str) -> u32 {
+    fingerprint(reason.bytes().filter(|byte| !byte.is_ascii_digit()))
+}
+
+/// FNV-1a. The result is stored, so the function must not change.
+fn fingerprint(bytes: impl Iterator<Item = u8>) -> u32 {
+    bytes.fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}

@@ -1,0 +1,55 @@
+//! Records repeated requests beside the job's record, which has a single writer and is final once the job has ended.
+
+use meta_client::Stored;
+use meta_types::LeaseId;
+
+use crate::keys::{JobKey, JobRepeatKey};
+use crate::names::{JobId, TriggerId};
+use crate::plan::{Plan, Steps};
+use crate::record::{Job, Repeat, Repeats};
+use crate::refusal::Rejection;
+use crate::view::View;
+
+/// A request that was answered with an earlier admission.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct RepeatedRequest {
+    /// The run's trigger id.
+    pub trigger: TriggerId,
+    /// The run's job.
+    pub job: JobId,
+    /// Who sent it, where and when.
+    pub repeat: Repeat,
+    /// The retention lease for the record while the job has not ended. 0 keeps it forever.
+    pub retention: LeaseId,
+}
+
+impl RepeatedRequest {
+    /// Creates the request from its fields.
+    pub fn new(trigger: TriggerId, job: JobId, repeat: Repeat, retention: LeaseId) -> Self {
+        Self { trigger, job, repeat, retention }
+    }
+}
+
+/// Adds a repeated request to a job's history. It writes nothing if the job has expired, or if
+/// [`Repeats::MAX_KEPT`] requests are recorded. Scope: [`super::scope`].
+pub fn record_repeat(view: &View, request: &RepeatedRequest) -> Result<Plan<()>, Rejection> {
+    let (job_key, key) = (JobKey::new(&request.job), JobRepeatKey::new(&request.job));
+    let Some(job) = view.get(&job_key)?.filter(|job| job.trigger == request.trigger) else {
+        return Ok(Plan::already(()));
+    };
+    let known = repeats_of(view.get(&key)?.as_ref(), &job).cloned();
+    let mut record = known.unwrap_or_else(|| Repeats::new(job.create_revision));
+    if record.requests.len() >= Repeats::MAX_KEPT || record.requests.contains(&request.repeat) {
+        return Ok(Plan::already(()));
+    }
+    record.requests.push(request.repeat.clone());
+    let lease = if job.state.is_terminal() { job.lease } else { request.retention };
+    let steps = Steps::new().stands(&job_key, job.create_revision).as_in(view, &key);
+    Ok(steps.put_leased(&key, &record, lease).answer(()))
+}
+
+/// Returns `found`, unless an earlier job with the same id left it behind.
+pub(super) fn repeats_of<'a>(found: Option<&'a Stored<Repeats>>, job: &Stored<Job>) -> Option<&'a Repeats> {
+    found.map(|found| &found.value).filter(|repeats| repeats.job_revision == job.create_revision)
+}

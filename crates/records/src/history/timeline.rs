@@ -1,0 +1,195 @@
+//! Builds a job's timeline from its records.
+
+use super::attempt_end::AttemptEnd;
+use super::log::{Entry, Log};
+use super::repeats::repeats_of;
+use super::{AttemptOutcome, AttemptSummary, Event, EventKind, JobFailure, Timeline};
+use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, JobRepeatKey, RunKey, RunTokenKey};
+use crate::names::JobId;
+use crate::ownership::Owned as _;
+use crate::record::{Attempt, Engine, Exit, Job, JobState, Repeats, display_wait_reason};
+use crate::refusal::Rejection;
+use crate::view::{Scope, View};
+
+/// Returns the scope of [`timeline()`].
+pub fn scope(job: &JobId) -> Scope {
+    Scope::default().and_history(job)
+}
+
+/// Returns a job's timeline, or `None` if the job does not exist. Scope: [`scope`].
+///
+/// A job that an earlier release admitted does not name its dispatcher. The timeline has that name if the view also
+/// holds the job's run ([`Scope::run`]).
+pub fn timeline(view: &View, id: &JobId) -> Result<Option<Timeline>, Rejection> {
+    let Some(job) = view.get(&JobKey::new(id))? else { return Ok(None) };
+    let log = Log::of(&job);
+    let mut events = vec![accepted(view, id, &job)];
+    for entry in &log.entries {
+        push_entry(&mut events, &job, entry);
+    }
+    events.extend(job.ended_at_ms.map(|at| Event::new(at, EventKind::Ended, describe_end(&job))));
+    // The order is causal. The times come from the clocks of several hosts, and some are unknown.
+    for index in 1..events.len() {
+        events[index].at = events[index].at.max(events[index - 1].at);
+    }
+    if let Some(repeats) = repeats_of(view.readable(&JobRepeatKey::new(id))?.as_ref(), &job) {
+        events.extend(repeated(repeats, job.admitted_at_ms));
+        events.sort_by_key(|event| event.at);
+    }
+    let epoch = view.created_at(&JobOwnerKey::new(id))?;
+    let is_cancelling = !job.state.is_terminal() && view.created_at(&JobCancelKey::new(id))?.is_some();
+    let dropped = log.entries.iter().map(|entry| if let Entry::Dropped(count) = entry { *count } else { 0 });
+    Ok(Some(Timeline {
+        job: id.clone(),
+        trigger: job.trigger.clone(),
+        state: if is_cancelling { JobState::Cancelling } else { job.state },
+        labels: job.labels(),
+        events,
+        dropped: dropped.fold(0, u64::saturating_add),
+        attempts: job.attempts.iter().map(|attempt| summarize(&job, &log, attempt, epoch)).collect(),
+        failure: failure(&job),
+    }))
+}
+
+impl Event {
+    fn new(at: u64, kind: EventKind, text: String) -> Self {
+        Self { at, kind, text, node: None, attempt: None }
+    }
+
+    fn on(self, node: &str, attempt: Option<u32>) -> Self {
+        Self { node: Some(node.to_owned()), attempt, ..self }
+    }
+}
+
+fn accepted(view: &View, id: &JobId, job: &Job) -> Event {
+    // These records are optional, so it is no error if they are outside the view.
+    let of_run =
+        || view.readable(&RunKey::new(&job.trigger)).ok()?.map(|run| (run.value.job, run.value.accepted_by));
+    let of_token = || {
+        view.readable(&RunTokenKey::new(&job.trigger))
+            .ok()?
+            .map(|token| (token.value.job, token.value.accepted_by))
+    };
+    let dispatcher = job.accepted_by().map(str::to_owned).or_else(|| {
+        of_run().or_else(of_token).filter(|(of, name)| of == id && !name.is_empty()).map(|(_, name)| name)
+    });
+    let by = dispatcher.as_ref().map(|name| format!(" by dispatcher {name}")).unwrap_or_default();
+    let text = format!("accepted{by}{}", from_user(job.created_by()));
+    Event { node: dispatcher, ..Event::new(job.admitted_at_ms, EventKind::Accepted, text) }
+}
+
+fn repeated(repeats: &Repeats, not_before: u64) -> impl Iterator<Item = Event> {
+    repeats.requests.iter().enumerate().map(move |(index, repeat)| {
+        let (dispatcher, from) = (&repeat.dispatcher, from_user(repeat.user.as_deref()));
+        let limit = if index + 1 == Repeats::MAX_KEPT { "; further repeats are not recorded" } else { "" };
+        let text = format!("dispatcher {dispatcher} answered a repeated request{from}{limit}");
+        Event::new(repeat.at_ms.max(not_before), EventKind::Repeated, text).on(dispatcher, None)
+    })
+}
+
+fn from_user(user: Option<&str>) -> String {
+    user.map(|user| format!(" from user {user}")).unwrap_or_default()
+}
+
+fn push_entry(events: &mut Vec<Event>, job: &Job, entry: &Entry) {
+    let event = match entry {
+        Entry::Wait { at, reason } => Event::new(*at, EventKind::Waiting, display_wait_reason(reason)),
+        Entry::Place { at, node } => {
+            Event::new(*at, EventKind::Placed, format!("placed on node {node}")).on(node, None)
+        }
+        Entry::Start { at, attempt, node, epoch } => {
+            // The new owner of a job that its Flink cluster already has needs no packages.
+            let is_takeover = job.spec.engine == Engine::Flink
+                && job.attempts.iter().any(|known| known.number == *attempt && known.not_started);
+            if !is_takeover {
+                let count = job.packages().count();
+                let packages = if count == 1 { "package".to_owned() } else { format!("{count} packages") };
+                let text = format!("node {node} has the job's {packages}");
+                events.push(Event::new(*at, EventKind::Fetched, text).on(node, Some(*attempt)));
+            }
+            let note = if is_takeover { ", without running main()" } else { "" };
+            let text = format!("attempt {attempt} started on node {node} with epoch {epoch}{note}");
+            Event::new(*at, EventKind::Started, text).on(node, Some(*attempt))
+        }
+        Entry::Create { at } => Event::new(*at, EventKind::Created, "main() created the job".to_owned()),
+        Entry::End { at, attempt, node, how } => {
+            let verb = match how.outcome {
+                AttemptOutcome::Finished => "finished",
+                AttemptOutcome::Failed => "failed",
+                AttemptOutcome::Canceled => "was cancelled",
+                AttemptOutcome::Stopped => "was stopped",
+                AttemptOutcome::Lost => "was lost",
+                AttemptOutcome::Running | AttemptOutcome::Unknown => "ended",
+            };
+            let cause = cause(how, node).map(|cause| format!(": {cause}")).unwrap_or_default();
+            let text = format!("attempt {attempt} {verb}{cause}");
+            Event::new(*at, EventKind::AttemptEnded, text).on(node, Some(*attempt))
+        }
+        Entry::Dropped(count) => Event::new(0, EventKind::Dropped, format!("{count} events were dropped")),
+    };
+    events.push(event);
+}
+
+/// Explains the end of an attempt on `node`. A successful attempt needs no explanation.
+fn cause(how: &AttemptEnd, node: &str) -> Option<String> {
+    let text = match how.outcome {
+        AttemptOutcome::Running | AttemptOutcome::Finished => return None,
+        AttemptOutcome::Lost => format!("node {node} died or lost its lease"),
+        AttemptOutcome::Unknown => "the cause is not recorded".to_owned(),
+        AttemptOutcome::Stopped if how.text.is_empty() => format!("node {node} released the job"),
+        AttemptOutcome::Stopped => display_wait_reason(&how.text),
+        AttemptOutcome::Failed | AttemptOutcome::Canceled => how.describe(),
+    };
+    Some(text).filter(|text| !text.is_empty())
+}
+
+fn describe_end(job: &Job) -> String {
+    let exit = job.exit.as_ref().filter(|_| job.state != JobState::Finished);
+    let cause = exit.map(exit_summary).filter(|cause| !cause.is_empty());
+    format!(
+        "job ended as {}{}",
+        job.state.as_str(),
+        cause.map(|cause| format!(": {cause}")).unwrap_or_default()
+    )
+}
+
+fn exit_summary(exit: &Exit) -> String {
+    AttemptEnd::of_exit(AttemptOutcome::Failed, exit).describe()
+}
+
+/// `epoch` is that of the job's current owner.
+fn summarize(job: &Job, log: &Log, attempt: &Attempt, epoch: Option<i64>) -> AttemptSummary {
+    let logged = log.entries.iter().rev().find_map(|entry| match entry {
+        Entry::End { at, attempt: number, how, .. } if *number == attempt.number => Some((*at, how.clone())),
+        _ => None,
+    });
+    let (at, how) = logged.unwrap_or_else(|| {
+        let outcome = if epoch == Some(attempt.epoch) {
+            AttemptOutcome::Running
+        } else if AttemptEnd::of(job, attempt).is_none() {
+            // The owner is gone, and no dispatcher has written the job since.
+            AttemptOutcome::Lost
+        } else {
+            AttemptOutcome::Unknown
+        };
+        (0, AttemptEnd::bare(outcome))
+    });
+    AttemptSummary {
+        number: attempt.number,
+        node: attempt.owner.node.clone(),
+        epoch: attempt.epoch,
+        started: attempt.started_at_ms,
+        ended: (at > 0).then_some(at.max(attempt.started_at_ms)),
+        outcome: how.outcome,
+        exit_code: how.code,
+        signal: how.signal,
+        cause: cause(&how, &attempt.owner.node),
+    }
+}
+
+fn failure(job: &Job) -> Option<JobFailure> {
+    let exit = job.exit.as_ref().filter(|_| job.state == JobState::Failed).or_else(|| job.main_failure())?;
+    let class = exit.class.clone().unwrap_or_else(|| "MAIN_FAILED".to_owned());
+    let summary = Some(exit_summary(exit)).filter(|text| !text.is_empty()).unwrap_or_else(|| class.clone());
+    Some(JobFailure { class, exit_code: exit.code, signal: exit.signal, summary, text: exit.text.clone() })
+}

@@ -1,0 +1,22 @@
+//! Rewords stored wait reasons for display.
+//!
+//! The stored texts of placement cannot change: each dispatcher overwrites a reason that differs from its own, so
+//! during an upgrade two releases would keep rewriting the record.
+
+/// The starts of stored texts, and what users see instead.
+const REWORDINGS: [(&str, &str); 3] = [
+    ("no server node knows a Flink cluster", "no server node is configured for a Flink cluster"),
+    ("no server node lives", "no server node is registered"),
+    ("every server node is being drained,", "every server node is draining,"),
+];
+
+/// Returns the text to show for the `waiting` field of a job or a run.
+pub fn display_wait_reason(stored: &str) -> String {
+    let slots =
+        stored.strip_prefix("needs ").and_then(|rest| rest.split_once(" free slots, the freest node has "));
+    if let Some((needed, rest)) = slots {
+        return format!("not enough free slots: the job needs {needed}, and the most on one node is {rest}");
+    }
+    let reword = |(old, new): &(&str, &str)| stored.strip_prefix(old).map(|rest| format!("{new}{rest}"));
+    REWORDINGS.iter().find_map(reword).unwrap_or_else(|| stored.to_owned())
+}

@@ -1,0 +1,50 @@
+//! Tests the limits of labels, and how a retry's labels are compared once only the run's token is left.
+
+use meta_client::record::from_bytes;
+use records::keys::RunTokenKey;
+use records::record::{Labels, RunToken};
+use records::{Class, Steps, runs};
+
+use crate::world::{World, stated, trigger};
+
+fn labels(items: &[&str]) -> Result<Labels, String> {
+    Labels::parse(&items.iter().map(|item| (*item).to_owned()).collect::<Vec<_>>())
+        .map_err(|error| error.text)
+}
+
+#[test]
+fn invalid_labels_are_rejected_with_their_cause() {
+    let long = format!("a={}", "\u{e9}".repeat(32));
+    for (items, cause) in [
+        (vec!["team"], "expected KEY=VALUE"),
+        (vec!["=a"], "the key \"\" must have 1 to 63 bytes"),
+        (vec!["a= "], "the value of \"a\" must have 1 to 63 bytes"),
+        (vec![long.as_str()], "found 64"),
+        (vec!["a\u{1b}[2J=b"], "\"a\\u{1b}[2J\" must not contain control characters"),
+        (vec!["a=1", "a=2"], "two values"),
+    ] {
+        let error = labels(&items).unwrap_err();
+        assert!(error.contains(cause), "{error}");
+    }
+    assert!(Labels::new([("a=b", "c")]).unwrap_err().text.contains("must not contain \"=\""));
+    let many = |count| Labels::new((0..count).map(|n: u32| (n.to_string(), "v".repeat(63))));
+    assert!(many(16).is_ok() && many(17).unwrap_err().text.contains("at most 16"));
+    assert_eq!(labels(&[" a = b=c", "a=b=c"]).unwrap().as_map()["a"], "b=c");
+}
+
+#[test]
+fn a_token_that_a_released_dispatcher_wrote_matches_any_labels() {
+    let world = World::default();
+    let retry = |token: &RunToken, items: &[&str]| {
+        let put = Steps::new().put(&RunTokenKey::new(&trigger("t")), token).answer(());
+        world.kv.apply_txn(put.txn()).unwrap();
+        let found = runs::lookup_labeled(&world.view(), &trigger("t"), &stated("d"), &labels(items).unwrap());
+        found.map(|earlier| earlier.is_some()).map_err(|rejection| rejection.class)
+    };
+    let mut token: RunToken =
+        from_bytes(include_bytes!("../../testdata/run-token-with-labels.json")).unwrap();
+    assert_eq!(retry(&token, &["team=ads"]), Ok(true));
+    assert_eq!(retry(&token, &["team=web"]), Err(Class::Different));
+    token.extra.clear();
+    assert_eq!(retry(&token, &["team=web"]), Ok(true));
+}
