@@ -201,6 +201,12 @@ impl Scope {
         self
     }
 
+    /// Adds every node's copy of a package.
+    pub fn and_copies(mut self, unit: &UnitId) -> Self {
+        self.ranges.push(KeyRange::prefix(below(CopyKey::PREFIX, unit)));
+        self
+    }
+
     /// Adds the manifest with this digest.
     pub fn and_manifest(self, digest: &str) -> Self {
         self.and_key(&ManifestKey { digest: digest.into() })
@@ -241,6 +247,22 @@ impl Scope {
     /// transaction may read key by key.
     pub fn claim(job: &JobId) -> Self {
         Self::nodes().and_job(job).and_all::<JobOwnerKey>()
+    }
+
+    /// Selects the input of [`crate::jobs::claim_beside`]: the job, and one node's registration and drain request.
+    pub fn claim_on(job: &JobId, node: &str) -> Self {
+        let scope = Self::default().and_job(job);
+        scope.and_key(&NodeKey { node: node.into() }).and_key(&NodeDrainKey { node: node.into() })
+    }
+
+    /// Selects what a node needs to report on its copy of a package, or to use it: its registration, the package, the
+    /// copy, and the pin and the use of `job`. Unlike [`Self::package`], it does not grow with the cluster.
+    pub fn copy_on(unit: &UnitId, node: &str, job: Option<&JobId>) -> Self {
+        let node = node.to_owned();
+        let scope = Self::default().and_key(&NodeKey::new(&node)).and_key(&UnitKey::new(unit));
+        let scope = scope.and_key(&CopyKey::new(unit, &node));
+        let Some(job) = job else { return scope };
+        scope.and_key(&PinKey::new(unit, job)).and_key(&UseKey::new(unit, &node, &job.to_string()))
     }
 
     /// Adds the live nodes and the drain requests.

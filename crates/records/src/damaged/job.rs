@@ -9,7 +9,7 @@ use crate::names::{JobId, UnitId};
 use crate::plan::{Plan, Steps};
 use crate::record::{
     Attempt, CancelIntent, Engine, Job, JobOwner, JobSpec, JobState, NodeRef, OnLostStore, PackageRef,
-    RestartStrategy, RunResult,
+    Placed, RestartStrategy, RunResult,
 };
 use crate::refusal::{Class, Rejection};
 use crate::view::{Scope, View};
@@ -48,7 +48,8 @@ pub fn salvage_job(view: &View, cancel: &Cancel) -> Result<Plan<()>, Rejection> 
     let steps = steps.when(view.is_damaged(&cancel_key)?, |steps| steps.put(&cancel_key, &intent));
     let steps =
         if view.is_damaged(&owner_key)? { restore_owner(view, steps, &owner_key, &job)? } else { steps };
-    Ok(steps.answer(()))
+    let has_repaired = !steps.is_empty();
+    Ok(steps.when(has_repaired, |steps| steps.wake_node(id, &job)).answer(()))
 }
 
 /// Rewrites the owner key from the job's record. A put keeps the create revision, which is the epoch.
@@ -123,6 +124,12 @@ fn placeholder(view: &View, cancel: &Cancel) -> Result<Job, Rejection> {
             OnLostStore::Kill
         },
     };
+    // An owned job stays placed on its owner, which watches only the jobs that are placed on it.
+    let placed = owner.as_ref().map(|owner| Placed {
+        node: owner.node.clone(),
+        incarnation: owner.incarnation,
+        at_ms: cancel.now_ms,
+    });
     let attempt = owner.map(|owner| Attempt {
         number: 1,
         owner: NodeRef { node: owner.node.clone(), incarnation: owner.incarnation },
@@ -136,7 +143,7 @@ fn placeholder(view: &View, cancel: &Cancel) -> Result<Job, Rejection> {
         state: JobState::Cancelling,
         attempt: u32::from(attempt.is_some()),
         attempts: attempt.into_iter().collect(),
-        placed: None,
+        placed,
         unfit: Vec::new(),
         waiting: None,
         created_at_ms: created.and_then(|run| run.completed_at_ms),

@@ -10,6 +10,9 @@
 //!
 //! The entries are a function of the record, and planners write them in the record's transaction. Earlier releases do
 //! not, so an index is complete only while [`IndexStatus`] says so. A reader must skip an entry whose record is gone.
+//!
+//! A node watches only its own `/job-assigned/` entries. A planner that writes a cancel request for an owned job, or
+//! repairs its records, rewrites the entry to wake the node.
 
 mod entries;
 mod indexer;

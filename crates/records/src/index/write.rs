@@ -38,6 +38,15 @@ impl Steps {
         steps
     }
 
+    /// Effect: rewrite the job's `/job-assigned/` entry, which makes its node read the job, its owner and its cancel
+    /// request again. The caller adds the precondition that `job` is the stored record.
+    pub(crate) fn wake_node(self, id: &JobId, job: &Job) -> Self {
+        match &job.placed {
+            Some(placed) => self.put(&JobAssignedKey::new(&placed.node, id), &IndexEntry::default()),
+            None => self,
+        }
+    }
+
     /// Effect: put a job that has just ended. Its entries share its lease, so they expire with it.
     pub(crate) fn put_ended_job(self, id: &JobId, job: &Job, lease: LeaseId) -> Self {
         let mut steps = self.put_leased(&JobKey::new(id), job, lease).delete(&JobLiveKey::new(id));

@@ -101,6 +101,7 @@ pub(crate) fn cancel_live(
         .stands(&owner_key, owner.create_revision)
         .unchanged(&JobKey::new(&request.job), found)
         .absent(&key)
-        .put(&key, &intent);
+        .put(&key, &intent)
+        .wake_node(&request.job, found);
     Ok((steps, CancelResponse::Asked))
 }

@@ -31,6 +31,18 @@ pub fn is_claimable(job: &Job, me: &NodeRef) -> bool {
 /// A node must claim one job at a time, so that it does not allocate a slot twice. Unclaimed placements take no slots
 /// here, so two jobs that were placed on the same slot do not block each other. Scope: [`crate::Scope::claim`].
 pub fn claim(view: &View, job: &JobId, me: &NodeRef, lease: LeaseId) -> Result<Plan<Revision>, Rejection> {
+    claim_beside(view, job, me, lease, used_slots(view, me)?)
+}
+
+/// Like [`claim`], for a node that counts the slots of its other jobs itself, so that the claim reads no record of
+/// another job or node. Scope: [`crate::Scope::claim_on`].
+pub fn claim_beside(
+    view: &View,
+    job: &JobId,
+    me: &NodeRef,
+    lease: LeaseId,
+    used_slots: u32,
+) -> Result<Plan<Revision>, Rejection> {
     let key = JobKey::new(job);
     let owner_key = JobOwnerKey::new(job);
     if let Some(owner) = view.get(&owner_key)? {
@@ -65,7 +77,8 @@ pub fn claim(view: &View, job: &JobId, me: &NodeRef, lease: LeaseId) -> Result<P
     if view.get(&cancel)?.is_some() {
         return Err(Rejection::wrong_state(format!("job {job} is being cancelled")));
     }
-    let free = own_free_slots(view, me)?;
+    let node = view.get(&NodeKey::new(&me.node))?;
+    let free = node.as_ref().map_or(0, |node| i64::from(node.slots)) - i64::from(used_slots);
     let needed = found.spec.slots();
     if needed > 0 && free < i64::from(needed) {
         return Err(Rejection::new(
@@ -77,7 +90,7 @@ pub fn claim(view: &View, job: &JobId, me: &NodeRef, lease: LeaseId) -> Result<P
         node: me.node.clone(),
         incarnation: me.incarnation,
         slots: needed,
-        work_dir: view.get(&NodeKey::new(&me.node))?.and_then(|node| node.value.work_dir),
+        work_dir: node.and_then(|node| node.value.work_dir),
         extra: Default::default(),
     };
     Ok(Steps::new()
@@ -90,14 +103,12 @@ pub fn claim(view: &View, job: &JobId, me: &NodeRef, lease: LeaseId) -> Result<P
         .answer_at(|epoch| epoch))
 }
 
-/// Returns the node's slots minus those of its jobs, including the kept jobs of an earlier incarnation.
-fn own_free_slots(view: &View, me: &NodeRef) -> Result<i64, Rejection> {
-    let node = view.get(&NodeKey::new(&me.node))?.filter(|node| node.create_revision == me.incarnation);
-    let offered = node.map_or(0, |node| i64::from(node.slots));
+/// Returns the slots that a node's jobs take, including the kept jobs of an earlier incarnation. Scope: the owner keys.
+pub fn used_slots(view: &View, me: &NodeRef) -> Result<u32, Rejection> {
     let owners = view.all::<JobOwnerKey>()?.into_iter().map(|(_, owner)| owner);
     let own = owners
         .filter(|owner| owner.node == me.node && (owner.incarnation == me.incarnation || is_kept(owner)));
-    Ok(offered - own.map(|owner| i64::from(owner.slots)).sum::<i64>())
+    Ok(own.fold(0, |sum: u32, owner| sum.saturating_add(owner.slots)))
 }
 
 /// True if the job is placed on this incarnation of the node.

@@ -34,7 +34,7 @@ mod wait_reason;
 pub(crate) use cancel::cancel_live;
 pub use cancel::{Cancel, CancelResponse, request_cancel};
 pub use capable::capable_nodes;
-pub use claim::{claim, claimable, is_claimable};
+pub use claim::{claim, claim_beside, claimable, is_claimable, used_slots};
 pub use drive::{Drive, Driven, Step, drive, drive_among, ownerless};
 pub use flink::{main_ended, report_health, report_health_at};
 pub use keep::{ON_LOST_STORE, cancel_by_force, is_kept, lost_host, on_lost_store, resume};

@@ -1,9 +1,13 @@
 //! Cancelling and deleting, before a claim, after it, and racing with the moment the job is created.
 
+use meta_client::TypedKey;
+use meta_types::{Op, Txn};
+use records::damaged::salvage_job;
 use records::jobs::{self, Cancel, CancelResponse, Driven, Ending};
+use records::keys::{JobAssignedKey, JobCancelKey, JobKey, JobOwnerKey};
 use records::record::{JobState, RunResult};
 use records::runs::{self, Advance, Advanced, Delete};
-use records::{Class, JobId};
+use records::{Class, JobId, mod_revision};
 
 use crate::world::{Proc, World, admit_wish, drive_wish, job, trigger};
 
@@ -63,6 +67,24 @@ fn after_a_claim_the_owner_confirms_or_is_lost() {
     assert_eq!(driven, Driven::Ended(JobState::Canceled));
     let refusal = world.must(|view| jobs::request_cancel(view, &cancel(&job(1))));
     assert_eq!(refusal, CancelResponse::Canceled, "cancelling what is cancelled is fine");
+}
+
+#[test]
+fn a_cancel_request_and_a_salvage_rewrite_the_entry_that_the_owner_watches() {
+    let (world, a, _) = setup();
+    launch(&world, &a);
+    let entry = JobAssignedKey::new(&a.me.node, &job(1));
+    let was_just_written = || mod_revision(&world.view(), &entry) == world.kv.revision();
+    assert!(!was_just_written(), "the owner's own writes do not wake it");
+    world.must(|view| jobs::request_cancel(view, &cancel(&job(1))));
+    assert!(was_just_written());
+    for prefix in [JobCancelKey::PREFIX, JobOwnerKey::PREFIX, JobKey::PREFIX] {
+        let damage = Txn { success: vec![Op::put(format!("{prefix}{}", job(1)), "{")], ..Txn::default() };
+        world.kv.apply_txn(&damage).unwrap();
+        let salvage = salvage_job(&world.view(), &cancel(&job(1))).unwrap();
+        world.kv.apply_txn(salvage.txn()).unwrap();
+        assert!(was_just_written(), "{prefix}");
+    }
 }
 
 /// Deleting a run races with "created": either cancelled and no job, or completed and the job exists.
