@@ -54,6 +54,15 @@ pub mod engines {
 
     pub mod flink {
         pub use crate::engine::flink::{Flink, Jobs, JobsPoll as Look};
+
+        impl Flink {
+            pub async fn watch(
+                self: std::sync::Arc<Self>,
+                views: tokio::sync::watch::Receiver<records::View>,
+            ) {
+                self.poll(crate::engine::flink::cancelled::CancelledJobs::InView(views)).await;
+            }
+        }
     }
 
     pub mod process {
@@ -177,7 +186,18 @@ pub mod mirror {
         readiness: process_kit::Readiness,
         shutdown: process_kit::Shutdown,
     ) {
-        let mut cached = crate::node::watch_cache::start(kv, readiness, &shutdown).views();
+        use cluster_member::watch_cache::{CacheOptions, WatchCache};
+        use records::keys::{CopyKey, PinKey, UnitKey};
+
+        let kept = records::Scope::jobs().and_all::<UnitKey>().and_all::<CopyKey>().and_all::<PinKey>();
+        let mut options = CacheOptions::default();
+        options.kept = kept.ranges().to_vec();
+        options.watched = meta_types::KeyRange::between("/icp/", "/node0");
+        options.coalesce = crate::config::limits::COALESCE;
+        options.notify_on_progress = true;
+        options.retry = retry_policy::Policy::UNAVAILABLE;
+        options.back_off_after_end = true;
+        let mut cached = WatchCache::start_with(kv, options, readiness, &shutdown).views();
         while cached.changed().await.is_ok() {
             views.send_replace(cached.borrow_and_update().clone());
         }

@@ -29,6 +29,7 @@ mod job;
 mod node;
 mod node_error;
 mod packages;
+mod reread;
 mod sandbox;
 mod state;
 mod supervisor;

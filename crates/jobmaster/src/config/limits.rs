@@ -58,6 +58,14 @@ pub const SAY_STOPPING: Duration = Duration::from_secs(1);
 pub const MAX_FALSE_STARTS: usize = 5;
 /// The watch cache merges the changes within this time into one view.
 pub const COALESCE: Duration = Duration::from_millis(5);
+/// Interval at which a node that has jobs, or sees a package being removed, checks for changes that it does not watch.
+pub(crate) const RECHECK_EVERY: Duration = Duration::from_secs(1);
+/// Interval at which an idle node checks that its watches are alive.
+pub(crate) const IDLE_RECHECK_EVERY: Duration = Duration::from_secs(10);
+/// How long a watch may lag behind the store before the watch cache is loaded again.
+pub(crate) const MAX_WATCH_LAG: Duration = Duration::from_secs(10);
+/// The pause for each job whose output is checked and kept, which limits pruning to 125 such jobs a second.
+pub(crate) const PRUNE_PAUSE: Duration = Duration::from_millis(8);
 /// How long an incomplete upload may be idle before the create is rolled back.
 pub const UPLOAD_ABANDONED: Duration = Duration::from_secs(60);
 /// How long the store keeps the outcome of a create that has a request id.

@@ -166,7 +166,8 @@ impl JobMaster {
 
     /// Deletes the job's use of a package. If that fails, the key expires with the node's lease.
     async fn end_use(&self, package: &PackageRef) {
-        let (scope, me) = (Scope::package(&package.unit), &self.session.me);
+        let me = &self.session.me;
+        let scope = Scope::copy_on(&package.unit, &me.node, Some(&self.id));
         let holder = self.id.as_str();
         let ended = self.host.commit(&self.session, &scope, |view| end_use(view, &package.unit, me, holder));
         if let Err(rejection) = ended.await {

@@ -314,7 +314,8 @@ impl JobMaster {
             attempt,
             now_ms: now_ms(),
         };
-        let scope = Scope::package(&package.unit).and_key(&JobOwnerKey::new(&self.id));
+        let scope = Scope::copy_on(&package.unit, &params.me.node, Some(&self.id))
+            .and_key(&JobOwnerKey::new(&self.id));
         Ok(self.host.commit(&self.session, &scope, |view| begin_use(view, &params)).await?)
     }
 

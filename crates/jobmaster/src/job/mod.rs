@@ -3,8 +3,10 @@
 pub(crate) mod claims;
 pub(crate) mod finish;
 pub(crate) mod flink;
+mod local_jobs;
 pub(crate) mod master;
 mod output_tail;
+mod prune;
 pub(crate) mod recovery;
 pub(crate) mod resume;
 pub(crate) mod stop_reason;

@@ -22,8 +22,31 @@ use crate::node_error::NodeError;
 use crate::state::Host;
 use crate::supervisor::work_dir::{Leftover, attempts_of, kill_left};
 
+/// Reports the attempts of an earlier process that belong to a current epoch. It starts from the owner keys, because
+/// the work directory also holds the attempts of every job that has ended here.
+pub(crate) async fn report_owned(host: &Host) {
+    let mut backoff = Policy::UNAVAILABLE.start();
+    let owners = loop {
+        match View::load(&*host.kv, Scope::default().and_all::<JobOwnerKey>()).await {
+            Ok(view) => break view,
+            Err(error) => tracing::warn!(%error, "failed to read the owners of jobs; retrying"),
+        }
+        sleep(backoff.next_delay()).await;
+    };
+    let jobs_dir = host.jobs_dir.clone();
+    let read = move || {
+        let mut leftovers = Vec::new();
+        for JobOwnerKey { job } in owners.keys().unwrap_or_default() {
+            let attempts = attempts_of(&jobs_dir.join(job.as_str()));
+            leftovers.extend(attempts.into_iter().filter_map(|(_, dir)| Leftover::read(job.clone(), dir)));
+        }
+        leftovers
+    };
+    report(host, blocking(read).await).await;
+}
+
 /// Reports the attempts that exited under an earlier process without being reported, if their epoch is still current.
-pub async fn report(host: &Host, leftovers: Vec<Leftover>) {
+async fn report(host: &Host, leftovers: Vec<Leftover>) {
     for leftover in leftovers {
         let ended = leftover.exit.as_ref().filter(|exit| exit.cause == Cause::Exited);
         if let Some(exit) = ended.filter(|_| !leftover.spec.submits) {

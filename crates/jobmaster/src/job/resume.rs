@@ -2,6 +2,7 @@
 
 use records::Scope;
 use records::jobs::resume;
+use records::keys::NodeKey;
 use records::record::{Job, OnLostStore};
 
 use crate::guard::spec::Cause;
@@ -30,7 +31,7 @@ impl JobMaster {
         let taken = async {
             self.use_packages(job, attempt, progress).await?;
             let (me, packages) = (&self.session.me, job.packages().cloned().collect::<Vec<_>>());
-            let scope = Scope::start(&self.id, &packages, &me.node).and_nodes();
+            let scope = Scope::start(&self.id, &packages, &me.node).and_key(&NodeKey::new(&me.node));
             let resumed =
                 self.host.commit(&self.session, &scope, |view| resume(view, &self.id, self.epoch, me));
             match resumed.await {

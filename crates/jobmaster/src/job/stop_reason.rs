@@ -74,17 +74,18 @@ impl From<Rejection> for StopReason {
 /// Returns the reason to stop that the records show, if any. `may_move` means that main() has not started, or may start
 /// again.
 fn reason_in(view: &View, id: &JobId, epoch: Revision, job: &Job, may_move: bool) -> Option<StopReason> {
-    // A view that predates the claim does not show the owner yet.
+    let owner = view.get(&JobOwnerKey::new(id)).ok()?.filter(|owner| owner.create_revision == epoch);
+    // A job's keys are read together, and may be newer than the view's revision.
+    if owner.is_some()
+        && let Some(intent) = view.get(&JobCancelKey::new(id)).ok()?
+    {
+        return Some(StopReason::Cancelled(intent.value.reason));
+    }
+    // A view that predates the claim may lack the owner or a package, or show a drain that is over.
     if view.revision() < epoch {
         return None;
     }
-    let owner = view.get(&JobOwnerKey::new(id)).ok()?;
-    let Some(owner) = owner.filter(|owner| owner.create_revision == epoch) else {
-        return Some(StopReason::Fenced(format!("epoch {} is over", epoch)));
-    };
-    if let Some(intent) = view.get(&JobCancelKey::new(id)).ok()? {
-        return Some(StopReason::Cancelled(intent.value.reason));
-    }
+    let Some(owner) = owner else { return Some(StopReason::Fenced(format!("epoch {epoch} is over"))) };
     let forced = |package: &&PackageRef| match view.get(&UnitKey::new(&package.unit)) {
         Ok(Some(unit)) => unit.op != package.op || unit.state == UnitState::Purging,
         Ok(None) => true,

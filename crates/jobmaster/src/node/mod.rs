@@ -4,7 +4,7 @@
 mod port;
 pub(crate) mod registrar;
 mod sandbox;
-pub(crate) mod watch_cache;
+mod watch_cache;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -30,6 +30,7 @@ use crate::blocking::blocking;
 use crate::config::NodeOptions;
 use crate::config::limits::LAST_WRITES;
 use crate::engine::flink::Flink;
+use crate::engine::flink::cancelled::CancelledJobs;
 use crate::engine::process::find_program;
 use crate::guard::cgroup;
 use crate::job::claims::Claims;
@@ -46,7 +47,7 @@ use crate::state::locks::OperationLocks;
 use crate::state::metrics::NodeMetrics;
 use crate::state::usage::UsageCounts;
 use crate::supervisor::pipes::GuardPipes;
-use crate::supervisor::work_dir::{Leftover, WorkDir};
+use crate::supervisor::work_dir::WorkDir;
 use crate::transfer::fan_out::FanOut;
 use crate::transfer::upload::Uploads;
 
@@ -77,13 +78,13 @@ impl Node {
             .map_err(|source| NodeError::Io { path: options.host.work_dir.clone(), source })?;
         let advertised = options.advertised(address);
         let path = options.host.work_dir.clone();
-        let (work_dir, leftovers) = blocking(move || take_over(&path)).await?;
+        let work_dir = blocking(move || take_over(&path)).await?;
         let options = NodeOptions { sandbox: sandbox::select(&options, &work_dir.jobs()).await?, ..options };
         let min_free_bytes = options.host.min_free.0;
         let at = work_dir.path().to_path_buf();
         let store = blocking(move || PackageStore::open(&at, StoreOptions { min_free_bytes })).await?;
         let (metrics, readiness) = (Metrics::new("jobmaster"), Readiness::new());
-        let views = watch_cache::start(kv.clone(), readiness.clone(), &shutdown).views();
+        let views = watch_cache::start(kv.clone(), &options.name, readiness.clone(), &shutdown);
         readiness.waiting("registration", "not registered yet");
         let (session_in, session) = watch::channel(None);
         let host = Arc::new(Host {
@@ -116,11 +117,11 @@ impl Node {
         tokio::spawn(report_security(host.kv.clone(), security.clone(), host.session.clone()));
         port.serve(listener, app, &shutdown);
         if let Some(flink) = host.flink.clone() {
-            let (end, watch) = (shutdown.token(), flink.watch(host.views.clone()));
+            let (end, watch) = (shutdown.token(), flink.poll(CancelledJobs::in_store(host.kv.clone())));
             tokio::spawn(end.run_until_cancelled_owned(watch));
         }
         let runner = Runner { host: host.clone(), work_dir, readiness: readiness.clone(), address, security };
-        shutdown.spawn("container runner", runner.run(leftovers, session_in));
+        shutdown.spawn("container runner", runner.run(session_in));
         Ok(Self { host, address, readiness, metrics })
     }
 
@@ -166,11 +167,11 @@ fn capabilities(node: &NodeRecord) -> Capabilities {
     always.into_iter().chain(flink_client).chain(placement).collect()
 }
 
-fn take_over(path: &Path) -> Result<(WorkDir, Vec<Leftover>), NodeError> {
+fn take_over(path: &Path) -> Result<WorkDir, NodeError> {
     let work_dir = WorkDir::take(path)?;
-    let leftovers = work_dir.kill_leftovers()?;
+    work_dir.kill_processes()?;
     cgroup::sweep();
-    Ok((work_dir, leftovers))
+    Ok(work_dir)
 }
 
 struct Runner {
@@ -182,15 +183,15 @@ struct Runner {
 }
 
 impl Runner {
-    async fn run(self, leftovers: Vec<Leftover>, sessions: watch::Sender<Option<Session>>) {
-        self.run_sessions(leftovers, sessions).await;
+    async fn run(self, sessions: watch::Sender<Option<Session>>) {
+        self.run_sessions(sessions).await;
         self.host.kept.end(self.host.options.host.stop_timeout).await;
     }
 
-    async fn run_sessions(&self, leftovers: Vec<Leftover>, sessions: watch::Sender<Option<Session>>) {
+    async fn run_sessions(&self, sessions: watch::Sender<Option<Session>>) {
         let end = self.host.shutdown.token();
         let prepared = async {
-            recovery::report(&self.host, leftovers).await;
+            recovery::report_owned(&self.host).await;
             self.sweep().await;
         };
         tokio::select! {
@@ -280,7 +281,7 @@ impl Runner {
     /// Deletes what interrupted operations left on disk, except for packages that are being created or are READY. Waits
     /// while the cluster is frozen, because its records are too old to decide that.
     async fn sweep(&self) {
-        let scope = Scope::packages().and_all::<FrozenKey>();
+        let scope = Scope::default().and_all::<UnitKey>().and_all::<FrozenKey>();
         let mut backoff = Policy::UNAVAILABLE.start();
         let live = loop {
             let view = View::load(&*self.host.kv, scope.clone()).await;

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use cluster_member::node_api::sources;
 use cluster_member::session::ActiveSession;
 use icp_store::{Disposal, FetchError, FetchRequest, FileEntry, Manifest as DiskManifest, Modes, StoreError};
 use records::damaged::discard;
@@ -17,7 +18,7 @@ use tokio::time::sleep;
 
 use crate::packages::register::target::adopt_late;
 use crate::packages::repair::{UnverifiedCopy, quick_damage};
-use crate::packages::sources::find_sources;
+use crate::packages::sources::{find_sources, sources_scope};
 use crate::state::Host;
 use crate::state::locks::OperationLock;
 use crate::state::metrics::End;
@@ -162,7 +163,7 @@ async fn ensure_locked(
         me: session.me.clone(),
         for_job: for_job.cloned(),
     };
-    let (scope, key) = (Scope::package(unit), CopyKey::new(unit, &report.me.node));
+    let (scope, key) = (Scope::copy_on(unit, &report.me.node, for_job), CopyKey::new(unit, &report.me.node));
     let mut view = load(host, session, scope.clone()).await?;
     if view.is_damaged(&key)? {
         // The record only describes this node's disk, so it is rebuilt from there.
@@ -203,7 +204,7 @@ async fn ensure_locked(
         delete(host, unit, &op).await.map_err(CopyError::from)?;
     }
     host.commit(session, &scope, |view| fetching(view, &report, 0)).await?;
-    match fetch(host, session, &view, unit, &found).await {
+    match fetch(host, session, unit, &found).await {
         Ok(bytes) => {
             host.metrics.fetches.get_or_create(&End { end: "ok" }).inc();
             tracing::info!(package = %unit, bytes, "fetched a package");
@@ -263,19 +264,18 @@ pub(crate) async fn delete(host: &Host, unit: &UnitId, op: &str) -> Result<Dispo
     .await
 }
 
-async fn fetch(
-    host: &Host,
-    session: &ActiveSession,
-    view: &View,
-    unit: &UnitId,
-    found: &Unit,
-) -> Result<u64, CopyError> {
+async fn fetch(host: &Host, session: &ActiveSession, unit: &UnitId, found: &Unit) -> Result<u64, CopyError> {
     if let Some(bytes) = adopt_late(host, unit, found).await? {
         return Ok(bytes);
     }
     let manifest = manifest_of(host, session, found).await?;
     let bytes = manifest.total_bytes();
-    let sources = find_sources(host, view, unit, found, &manifest, false).await?;
+    // Every byte is verified, so the watch cache is recent enough if it names a holder.
+    let mut view = host.views.borrow().clone();
+    if !sources(&view, unit, found, &host.options.name).is_ok_and(|holders| !holders.is_empty()) {
+        view = load(host, session, sources_scope(unit)).await?;
+    }
+    let sources = find_sources(host, &view, unit, found, &manifest, false).await?;
     let wanted = FetchRequest {
         op: found.op.clone(),
         name: unit.name.clone(),
@@ -347,8 +347,9 @@ pub async fn drop_copy(
 /// Deletes a copy whose operation is not in the watch cache, after a linearizable read confirms that. The read is
 /// conclusive because an operation is recorded before its package reaches the disk.
 pub async fn forget(host: &Host, session: &ActiveSession, package: &PackageRef) -> Result<(), EnsureError> {
-    let view = load(host, session, Scope::package(&package.unit)).await?;
-    let known = view.get(&UnitKey::new(&package.unit))?;
+    let key = UnitKey::new(&package.unit);
+    let view = load(host, session, Scope::default().and_key(&key)).await?;
+    let known = view.get(&key)?;
     if known.is_some_and(|unit| unit.op == package.op) || host.gates.count(&package.op) > 0 {
         return Ok(());
     }

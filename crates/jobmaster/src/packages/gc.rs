@@ -61,7 +61,7 @@ async fn collect(host: &Arc<Host>, session: &ActiveSession, did: &mut RoundRepor
 }
 
 async fn known_ops(host: &Arc<Host>, session: &ActiveSession) -> Result<HashSet<String>, Rejection> {
-    let view = load(host, session, Scope::packages()).await?;
+    let view = load(host, session, Scope::default().and_all::<UnitKey>()).await?;
     Ok(view.all::<UnitKey>()?.into_iter().map(|(_, unit)| unit.value.op).collect())
 }
 

@@ -118,7 +118,12 @@ impl Operation {
         mut check: impl FnMut(&View) -> Result<Option<T>, Rejection>,
     ) -> Result<Option<T>, CreateError> {
         let mut views = self.host.views.clone();
-        let known = View::load(&*self.host.kv, self.scope()).await.map_or(0, |view| view.revision());
+        let current = View::load(&*self.host.kv, self.scope()).await.ok();
+        // The watch cache reaches this revision promptly only if the package, a copy or a node changes again.
+        let known = current.as_ref().map_or(0, View::revision);
+        if let Some(found) = current.as_ref().map(&mut check).transpose()?.flatten() {
+            return Ok(Some(found));
+        }
         loop {
             let view = views.borrow_and_update().clone();
             if view.revision() >= known

@@ -19,8 +19,8 @@ use records::packages::{CopyReport, corrupt, fetching, present, was_ready};
 use records::record::{CopyState, PackageRef, Unit};
 use records::{Plan, Rejection, Scope, UnitId, View};
 
-use crate::packages::copy::{CopyError, EnsureError, manifest_of};
-use crate::packages::sources::find_sources;
+use crate::packages::copy::{CopyError, EnsureError, load, manifest_of};
+use crate::packages::sources::{find_sources, sources_scope};
 use crate::state::Host;
 use crate::state::locks::OperationLock;
 use crate::state::metrics::End;
@@ -48,7 +48,7 @@ impl UnverifiedCopy<'_> {
     /// Verifies the copy, repairs it if necessary, and reports it as PRESENT.
     pub async fn settle(self) -> Result<(), EnsureError> {
         let CopyReport { unit, op, .. } = self.report;
-        let scope = Scope::package(unit);
+        let scope = Scope::copy_on(unit, &self.report.me.node, self.report.for_job.as_ref());
         let manifest = manifest_of(self.host, self.session, self.found).await?;
         let bytes = manifest.total_bytes();
         let damage = match verify(self.host, unit, op, &manifest).await.map_err(CopyError::from)? {
@@ -93,7 +93,8 @@ impl UnverifiedCopy<'_> {
         let CopyReport { unit, op, .. } = self.report;
         let row = self.view.get(&CopyKey::new(unit, &self.report.me.node))?;
         let is_first_try = row.is_none_or(|row| row.state != CopyState::Failed);
-        let sources = find_sources(self.host, self.view, unit, self.found, &manifest, is_first_try).await?;
+        let view = load(self.host, self.session, sources_scope(unit)).await?;
+        let sources = find_sources(self.host, &view, unit, self.found, &manifest, is_first_try).await?;
         let (name, version) = (unit.name.clone(), unit.version.clone());
         let wanted = FetchRequest { op: op.clone(), name: name.clone(), version: version.clone(), manifest };
         let good = self.host.fetcher.receive(&wanted, &sources).await?;
@@ -156,7 +157,7 @@ pub async fn mark_corrupt(
 ) -> Result<bool, Rejection> {
     let report = crate::packages::copy::report(session, package);
     let key = CopyKey::new(&package.unit, &report.me.node);
-    let scope = Scope::package(&package.unit);
+    let scope = Scope::copy_on(&package.unit, &report.me.node, None);
     host.commit(session, &scope, |view| {
         let state = view.get(&key)?.filter(|row| row.op == package.op).map(|row| row.state);
         Ok(match state {

@@ -6,9 +6,14 @@ use icp_store::{Digest, Manifest};
 use records::keys::CopyKey;
 use records::nodes::live_servers;
 use records::record::Unit;
-use records::{Rejection, UnitId, View};
+use records::{Rejection, Scope, UnitId, View};
 
 use crate::state::Host;
+
+/// Returns the scope of [`find_sources`]: the nodes and the package's copies.
+pub(crate) fn sources_scope(unit: &UnitId) -> Scope {
+    Scope::nodes().and_copies(unit)
+}
 
 /// Returns the addresses of the package's holders. Without any, returns those of the nodes that have some of its files,
 /// for example in another package. Every fetched byte is verified, so any node is a safe source.

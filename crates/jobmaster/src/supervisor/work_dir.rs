@@ -101,25 +101,41 @@ impl WorkDir {
 
     /// Kills the processes of an earlier run, and returns its attempts. Blocks, usually for at most a few seconds.
     pub fn kill_leftovers(&self) -> Result<Vec<Leftover>, NodeError> {
-        let attempts = attempts_below(&self.jobs());
-        let mut locks = Vec::new();
-        for (_, dir) in &attempts {
-            locks.push(take_lock(dir)?);
+        self.kill_processes()?;
+        Ok(each_attempt(&self.jobs()).filter_map(|(job, dir)| Leftover::read(job, dir)).collect())
+    }
+
+    /// Kills the processes of an earlier run. It needs neither memory nor a descriptor for an attempt that has ended.
+    pub(crate) fn kill_processes(&self) -> Result<(), NodeError> {
+        let mut unfinished = Vec::new();
+        for (_, dir) in each_attempt(&self.jobs()) {
+            let lock = take_lock(&dir)?;
+            if matches!(dir.read_exit(), Ok(Some(_))) {
+                dir.remove_launch_files();
+            } else {
+                // The lock stops a guard that was spawned just before its parent died.
+                unfinished.push((dir, lock));
+            }
         }
         if !kill_marked(&format!("{}/", self.jobs().display()), TAKE_OVER_WITHIN) {
             return Err(NodeError::Leftover { path: self.jobs() });
         }
-        let leftovers = attempts.into_iter().filter_map(|(job, dir)| {
+        for (dir, _lock) in unfinished {
             dir.remove_launch_files();
-            // An attempt without a readable spec never started.
-            let spec = dir.read_spec().ok()?;
-            let exit = dir.read_exit().unwrap_or_else(|reason| {
-                tracing::warn!(reason, "failed to read the exit record of an attempt");
-                None
-            });
-            Some(Leftover { job, dir, spec, exit })
+        }
+        Ok(())
+    }
+}
+
+impl Leftover {
+    /// Reads an attempt's directory. Returns `None` if it has no readable spec, because such an attempt never started.
+    pub(crate) fn read(job: JobId, dir: AttemptDir) -> Option<Self> {
+        let spec = dir.read_spec().ok()?;
+        let exit = dir.read_exit().unwrap_or_else(|reason| {
+            tracing::warn!(reason, "failed to read the exit record of an attempt");
+            None
         });
-        Ok(leftovers.collect())
+        Some(Self { job, dir, spec, exit })
     }
 }
 
@@ -157,14 +173,18 @@ pub fn kill_left(dir: &AttemptDir) -> Result<(), NodeError> {
 
 /// Every attempt's directory, by job and number.
 pub fn attempts_below(jobs: &Path) -> Vec<(JobId, AttemptDir)> {
-    let mut found = Vec::new();
-    for job_dir in fs::read_dir(jobs).into_iter().flatten().flatten() {
-        let Some(job) = job_dir.file_name().to_str().and_then(|name| name.parse::<JobId>().ok()) else {
-            continue;
-        };
-        found.extend(attempts_of(&job_dir.path()).into_iter().map(|(_, dir)| (job.clone(), dir)));
-    }
-    found
+    each_attempt(jobs).collect()
+}
+
+fn each_attempt(jobs: &Path) -> impl Iterator<Item = (JobId, AttemptDir)> + use<> {
+    job_dirs(jobs)
+        .flat_map(|(job, path)| attempts_of(&path).into_iter().map(move |(_, dir)| (job.clone(), dir)))
+}
+
+/// Lists the directory of each job lazily, because a node can hold the output of very many.
+pub(crate) fn job_dirs(jobs: &Path) -> impl Iterator<Item = (JobId, PathBuf)> + Send + use<> {
+    let entries = fs::read_dir(jobs).into_iter().flatten().flatten();
+    entries.filter_map(|entry| Some((entry.file_name().to_str()?.parse().ok()?, entry.path())))
 }
 
 /// Attempts of one job, by number.

@@ -24,3 +24,4 @@ mod restricted_host;
 mod sandbox;
 mod stopping;
 mod uploads;
+mod watching;

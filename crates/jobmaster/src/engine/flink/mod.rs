@@ -3,6 +3,7 @@
 //!
 //! All JobMasters of a node share one poll of the cluster's job list.
 
+pub(crate) mod cancelled;
 mod client_tls;
 mod derived;
 pub(crate) mod main_end;
@@ -18,12 +19,11 @@ use std::time::Duration;
 use flink_rest::cluster::{Cluster, ClusterError};
 use http::StatusCode;
 use process_kit::ConfigError;
-use records::keys::JobKey;
-use records::record::JobState;
-use records::{JobId, View};
+use records::JobId;
 use tokio::sync::{Notify, Semaphore, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
+use self::cancelled::CancelledJobs;
 use self::derived::DerivedIds;
 use crate::config::HostConfig;
 use crate::config::flink::FlinkSettings;
@@ -102,7 +102,7 @@ impl Flink {
     /// Polls the cluster's job list: every second while a JobMaster is subscribed, and otherwise every minute. Cancels
     /// jobs that run on Flink although their record is CANCELED, because they arrived late or had no owner. Never
     /// returns.
-    pub async fn watch(self: Arc<Self>, views: watch::Receiver<View>) {
+    pub(crate) async fn poll(self: Arc<Self>, mut cancelled: CancelledJobs) {
         match &self.program {
             Some(program) => {
                 tracing::info!(program = %program.display(), "submitting jobs of engine flink with Flink's CLI")
@@ -121,8 +121,7 @@ impl Flink {
                 if self.polls.receiver_count() > 0 && jobs.values().any(|state| state == "RUNNING") {
                     activity = Arc::new(self.activity().await);
                 }
-                let view = views.borrow().clone();
-                self.cancel_late_jobs(&view, jobs).await;
+                self.cancel_late_jobs(&mut cancelled, jobs).await;
             }
             self.polls.send_replace(Some(JobsPoll { began, jobs, activity, derived }));
             if self.polls.receiver_count() > 0 {
@@ -168,15 +167,14 @@ impl Flink {
         }
     }
 
-    async fn cancel_late_jobs(&self, view: &View, jobs: &Jobs) {
-        for (id, state) in jobs.iter().filter(|(_, state)| !is_over(state) && *state != "CANCELLING") {
-            let Ok(job) = id.parse::<JobId>() else { continue };
-            let found = view.get(&JobKey::new(&job)).ok().flatten();
-            if found.is_some_and(|found| found.state == JobState::Canceled) {
-                tracing::warn!(%job, state, "a cancelled job is running on the Flink cluster; cancelling it there");
-                if let Err(error) = self.cluster.cancel(id).await {
-                    tracing::warn!(%job, %error, "failed to cancel the job on the Flink cluster; retrying");
-                }
+    async fn cancel_late_jobs(&self, cancelled: &mut CancelledJobs, jobs: &Jobs) {
+        let live = jobs.iter().filter(|(_, state)| !is_over(state) && *state != "CANCELLING");
+        let live: Vec<JobId> = live.filter_map(|(id, _)| id.parse().ok()).collect();
+        // An unreachable store must not hold up the polls. The next one checks again.
+        for job in timeout(PERIOD, cancelled.among(live)).await.unwrap_or_default() {
+            tracing::warn!(%job, "a cancelled job is running on the Flink cluster; cancelling it there");
+            if let Err(error) = self.cluster.cancel(job.as_str()).await {
+                tracing::warn!(%job, %error, "failed to cancel the job on the Flink cluster; retrying");
             }
         }
     }

@@ -2,15 +2,16 @@
 
 use cluster_member::now_ms;
 use flink_rest::cluster::ClusterError;
-use records::JobId;
 use records::jobs::{report_health_at, say_waiting_at};
 use records::keys::JobKey;
 use records::record::JobState;
+use records::{JobId, Scope};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::engine::flink::{Activity, Flink, JobsPoll};
 use crate::job::master::JobMaster;
+use crate::packages::copy::load;
 
 /// Start of the wait reason during an outage.
 const UNREACHABLE: &str = "waiting for the Flink cluster; the job's state there is unknown";
@@ -50,8 +51,12 @@ impl<'a> ClusterObserver<'a> {
                 match poll.jobs {
                     Ok(jobs) => {
                         let activity = poll.activity.get(id).copied();
-                        let further = poll.derived.of(id).into_iter().filter(|id| !self.has_record(id));
-                        let further = further.map(|id| (id.to_owned(), jobs[id].clone())).collect();
+                        let mut further = Vec::new();
+                        for id in poll.derived.of(id) {
+                            if !self.has_record(id).await {
+                                further.push((id.to_owned(), jobs[id].clone()));
+                            }
+                        }
                         return Observation { state: jobs.get(id).cloned(), activity, further };
                     }
                     Err(error) => self.report_outage(&error).await,
@@ -106,10 +111,13 @@ impl<'a> ClusterObserver<'a> {
         self.master.note(|view| report_health_at(view, id, epoch, is_restarting, waiting, now_ms())).await;
     }
 
-    /// Whether a job belongs to a run of its own: users can choose ids that look derived.
-    fn has_record(&self, id: &str) -> bool {
-        let views = &self.master.host.views;
-        id.parse::<JobId>().is_ok_and(|id| !matches!(views.borrow().get(&JobKey::new(&id)), Ok(None)))
+    /// Whether a job belongs to a run of its own: users can choose ids that look derived. Such a job may be on
+    /// any node or have ended, so the watch cache does not know it.
+    async fn has_record(&self, id: &str) -> bool {
+        let Ok(job) = id.parse::<JobId>() else { return false };
+        let key = JobKey { job };
+        let view = load(&self.master.host, &self.master.session, Scope::default().and_key(&key)).await;
+        !matches!(view.and_then(|view| view.created_at(&key)), Ok(None))
     }
 
     /// Whether the record says RESTARTING, and its wait reason. The watch cache may lag; the next poll corrects that.

@@ -113,6 +113,7 @@ impl PackageAgent {
     /// Finds copies whose files were deleted or modified. A fixed deadline, so that a busy cluster cannot postpone it.
     async fn check_copies(&mut self) {
         self.damaged.clear();
+        self.retry_at.retain(|_, at| Instant::now() < *at);
         for unit in self.disk.keys() {
             if quick_damage(&self.host, unit).await.is_some() {
                 self.damaged.insert(unit.clone());
@@ -199,8 +200,8 @@ impl PackageAgent {
         Ok(())
     }
 
-    /// Returns the packages with a change that can require a task. New pins are ignored: every run adds some, and only
-    /// the removal of a pin can allow a deletion.
+    /// Returns the packages with a change that can require a task. The view has the first pin of each package that is
+    /// being removed, and only the removal of that pin can allow a deletion.
     fn changed(&mut self, view: &View) -> BTreeSet<UnitId> {
         let me = self.session.me.node.clone();
         let mut changed: BTreeSet<UnitId> = self.units.update(view).into_iter().map(|key| key.unit).collect();

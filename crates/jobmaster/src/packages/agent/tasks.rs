@@ -104,7 +104,7 @@ pub async fn execute(host: &Arc<Host>, session: &ActiveSession, task: &Task) -> 
         Task::Drain(package, uses) => {
             let report = report(session, package);
             let uses = *uses as u64;
-            let scope = Scope::package(&package.unit);
+            let scope = Scope::copy_on(&package.unit, &session.me.node, None);
             host.commit(session, &scope, |view| draining(view, &report, uses)).await.map_err(Into::into)
         }
         Task::Drop(package) => drop_copy(host, session, package).await,

@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::StreamExt;
-use meta_client::{Kv, KvError, LeaseGranted, MemKv, Revisioned, TypedKey, WatchRequest, Watcher};
+use meta_client::{
+    Kv, KvError, LeaseGranted, MemKv, Revisioned, TypedKey, WatchBatch, WatchRequest, Watcher,
+};
 use meta_types::{
-    DeleteRangeReply, DeleteRangeRequest, LeaseId, Op, PutReply, PutRequest, RangeReply, RangeRequest,
-    Revision, Txn, TxnReply,
+    DeleteRangeReply, DeleteRangeRequest, LeaseId, Op, OpReply, PutReply, PutRequest, RangeReply,
+    RangeRequest, Revision, Txn, TxnReply,
 };
 use parking_lot::Mutex;
 use records::keys::UnitKey;
@@ -27,6 +29,10 @@ pub struct FlakyKv {
     late: Mutex<Vec<Txn>>,
     /// Lets the answer go that [`Fate::AnswerSlow`] holds.
     pub answer: Notify,
+    /// The keys that reads and watches have delivered.
+    pub received: Arc<Mutex<Vec<String>>>,
+    /// The first key of each watch that was opened.
+    pub watched: Mutex<Vec<String>>,
 }
 
 /// What becomes of transactions that write the record of a package.
@@ -46,6 +52,10 @@ pub enum Fate {
     NeverReady,
     /// Those that undo its creation do not get through.
     NeverUndone,
+}
+
+fn text(key: &[u8]) -> String {
+    String::from_utf8_lossy(key).into_owned()
 }
 
 fn nobody_knows() -> KvError {
@@ -75,6 +85,8 @@ impl FlakyKv {
             fate: Mutex::new(Fate::Fine),
             late: Mutex::default(),
             answer: Notify::new(),
+            received: Arc::default(),
+            watched: Mutex::default(),
         }
     }
 
@@ -96,7 +108,9 @@ impl FlakyKv {
 #[async_trait]
 impl Kv for FlakyKv {
     async fn range(&self, request: RangeRequest) -> Result<Revisioned<RangeReply>, KvError> {
-        self.reach()?.range(request).await
+        let reply = self.reach()?.range(request).await?;
+        self.received.lock().extend(reply.value.kvs.iter().map(|kv| text(&kv.key)));
+        Ok(reply)
     }
     async fn put(&self, request: PutRequest) -> Result<Revisioned<PutReply>, KvError> {
         self.reach()?.put(request).await
@@ -110,7 +124,13 @@ impl Kv for FlakyKv {
     async fn txn(&self, txn: Txn) -> Result<Revisioned<TxnReply>, KvError> {
         let store = self.reach()?;
         if !writes_a_package(&txn) {
-            return store.txn(txn).await;
+            let reply = store.txn(txn).await?;
+            for reply in &reply.value.replies {
+                if let OpReply::Range(range) = reply {
+                    self.received.lock().extend(range.kvs.iter().map(|kv| text(&kv.key)));
+                }
+            }
+            return Ok(reply);
         }
         let fate = {
             let mut fate = self.fate.lock();
@@ -158,10 +178,17 @@ impl Kv for FlakyKv {
         self.reach()?.lease_time_to_live(id).await
     }
     async fn watch(&self, request: WatchRequest) -> Result<Watcher, KvError> {
+        let first_key = text(&request.range.key);
         let mut watcher = self.reach()?.watch(request).await?;
+        self.watched.lock().push(first_key);
+        let received = self.received.clone();
+        let record = move |batch: &Result<WatchBatch, KvError>| {
+            let events = batch.iter().flat_map(|batch| &batch.events);
+            received.lock().extend(events.map(|event| text(&event.kv.key)));
+        };
         let blind = self.blind.clone();
         let sees = move |_: &_| std::future::ready(!blind.load(Ordering::SeqCst));
-        watcher.batches = watcher.batches.take_while(sees).boxed();
+        watcher.batches = watcher.batches.take_while(sees).inspect(record).boxed();
         Ok(watcher)
     }
 }

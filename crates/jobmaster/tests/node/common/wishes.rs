@@ -2,17 +2,32 @@
 
 use meta_client::Kv;
 use meta_types::LeaseId;
+use records::index::IndexStatus;
 use records::jobs::{Cancel, request_cancel};
-use records::keys::UnitKey;
+use records::keys::{IndexStatusKey, UnitKey};
 use records::nodes::{Register, register};
 use records::packages::{Remove, force_remove, remove as remove_safely};
-use records::record::{JobSpec, Node, NodeRef, PackageRef, RestartStrategy, Role, StatedRequest};
+use records::record::{
+    Capabilities, Capability, JobSpec, Node, NodeRef, PackageRef, RestartStrategy, Role, StatedRequest,
+};
 use records::runs::{Admit, admit as plan_admission};
-use records::{Failure, JobId, Scope, TriggerId, UnitId, carry_out};
+use records::{Failure, JobId, Scope, Steps, TriggerId, UnitId, carry_out};
 
-/// A dispatcher on paper.
+/// Registers a dispatcher that maintains the indexes, and marks them as complete.
 pub async fn register_dispatcher(kv: &dyn Kv, lease: LeaseId) -> Result<NodeRef, Failure> {
-    let node = Node {
+    let status = Steps::new().put(&IndexStatusKey::current(), &IndexStatus::default()).answer(());
+    kv.txn(status.txn().clone()).await?;
+    register_as(kv, "d", lease, Capability::INDEXES.into()).await
+}
+
+/// Registers a dispatcher that has no process.
+pub async fn register_as(
+    kv: &dyn Kv,
+    name: &str,
+    lease: LeaseId,
+    capabilities: Capabilities,
+) -> Result<NodeRef, Failure> {
+    let mut node = Node {
         roles: vec![Role::Dispatcher],
         rest_address: Some("127.0.0.1:1".into()),
         node_address: None,
@@ -20,7 +35,7 @@ pub async fn register_dispatcher(kv: &dyn Kv, lease: LeaseId) -> Result<NodeRef,
         version: String::new(),
         java: None,
         single_enable: Some(true),
-        boot: "d".into(),
+        boot: name.into(),
         started_at_ms: 0,
         work_dir: None,
         flink: None,
@@ -28,7 +43,8 @@ pub async fn register_dispatcher(kv: &dyn Kv, lease: LeaseId) -> Result<NodeRef,
         stopping: false,
         extra: Default::default(),
     };
-    let request = Register { name: "d".into(), node, lease };
+    node.advertise(capabilities);
+    let request = Register { name: name.into(), node, lease };
     Ok(carry_out(kv, &Scope::registration(), |view| register(view, &request)).await?.answer)
 }
 

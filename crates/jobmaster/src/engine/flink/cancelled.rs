@@ -1,0 +1,76 @@
+//! Finds the jobs on a Flink cluster whose records say CANCELED.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meta_client::{Kv, KvError, Stored, TypedKey};
+use meta_types::Revision;
+use meta_types::limits::MAX_TXN_OPS;
+use records::keys::JobKey;
+use records::record::{Job, JobState};
+use records::{JobId, View};
+use tokio::sync::watch;
+
+use crate::reread::reread;
+
+/// For each job key, its mod revision and whether the record says CANCELED.
+type Known = HashMap<Bytes, (Revision, bool)>;
+
+/// Where the records of jobs are looked up.
+pub(crate) enum CancelledJobs {
+    /// In the store, because a node's watch cache has no ended jobs. Only records that have changed are transferred.
+    InStore { kv: Arc<dyn Kv>, known: Known },
+    /// In views that have every job.
+    InView(watch::Receiver<View>),
+}
+
+impl CancelledJobs {
+    pub fn in_store(kv: Arc<dyn Kv>) -> Self {
+        Self::InStore { kv, known: Known::new() }
+    }
+
+    /// Returns those of `jobs` that are CANCELED, or none if the store cannot be read.
+    pub async fn among(&mut self, mut jobs: Vec<JobId>) -> Vec<JobId> {
+        match self {
+            Self::InView(views) => {
+                let view = views.borrow().clone();
+                let state = |job: &JobId| view.get(&JobKey::new(job)).ok().flatten().map(|job| job.state);
+                jobs.retain(|job| state(job) == Some(JobState::Canceled));
+            }
+            Self::InStore { kv, known } => {
+                if let Err(error) = refresh(&**kv, known, &jobs).await {
+                    tracing::debug!(%error, "failed to read the records of the Flink cluster's jobs");
+                    return Vec::new();
+                }
+                jobs.retain(|job| known.get(&key_of(job)).is_some_and(|(_, is_cancelled)| *is_cancelled));
+            }
+        }
+        jobs
+    }
+}
+
+fn key_of(job: &JobId) -> Bytes {
+    JobKey::new(job).encode().into()
+}
+
+/// Makes `known` describe exactly `jobs`, as they are now.
+async fn refresh(kv: &dyn Kv, known: &mut Known, jobs: &[JobId]) -> Result<(), KvError> {
+    let before = std::mem::take(known);
+    known.extend(
+        jobs.iter().map(key_of).map(|key| (key.clone(), before.get(&key).copied().unwrap_or_default())),
+    );
+    let keys: Vec<(Bytes, Revision)> =
+        known.iter().map(|(key, (revision, _))| (key.clone(), *revision)).collect();
+    for chunk in keys.chunks(MAX_TXN_OPS) {
+        for (key, found) in reread(kv, chunk.to_vec()).await? {
+            let state = found.map(|found| {
+                let is_cancelled =
+                    Stored::<Job>::read(&found).is_ok_and(|job| job.state == JobState::Canceled);
+                (found.mod_revision, is_cancelled)
+            });
+            known.insert(key, state.unwrap_or_default());
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,125 @@
+//! Deletes the output of jobs whose records have expired.
+//!
+//! A node can hold the output of very many jobs, so a pass over the directory proceeds in batches, each with one read of
+//! the store. Only output that stays causes a pause, so deletion keeps up with any rate of jobs.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use meta_client::{Kv, KvError, TypedKey};
+use meta_types::limits::MAX_TXN_OPS;
+use meta_types::{Compare, Op, OpReply, RangeRequest, Txn};
+use records::JobId;
+use records::keys::JobKey;
+use tokio::time::Instant;
+
+use crate::blocking::blocking;
+use crate::config::limits::{PRUNE_PAUSE, RESCAN_EVERY};
+use crate::guard::remove::remove_tree;
+use crate::supervisor::work_dir::job_dirs;
+
+/// A job and the directory of its attempts.
+type Output = (JobId, PathBuf);
+
+/// Walks the jobs directory, one batch at a time.
+pub(super) struct OutputPruner {
+    jobs_dir: PathBuf,
+    /// The rest of the current pass.
+    pass: Option<Box<dyn Iterator<Item = Output> + Send>>,
+    due: Instant,
+}
+
+impl OutputPruner {
+    pub fn new(jobs_dir: PathBuf) -> Self {
+        Self { jobs_dir, pass: None, due: Instant::now() + RESCAN_EVERY }
+    }
+
+    /// Returns the time until the next batch.
+    pub fn due_in(&self) -> Duration {
+        self.due.saturating_duration_since(Instant::now())
+    }
+
+    /// Checks one batch, if it is due. The caller must start no job meanwhile.
+    pub async fn prune_if_due(&mut self, kv: &dyn Kv, is_running: impl Fn(&JobId) -> bool) {
+        if !self.due_in().is_zero() {
+            return;
+        }
+        let batch = self.next_batch().await;
+        let checked = batch.len();
+        let mut expired = without_record(kv, batch).await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "failed to check for expired jobs; retrying in the next pass");
+            Vec::new()
+        });
+        expired.retain(|(job, _)| !is_running(job));
+        let kept = u32::try_from(checked - expired.len()).unwrap_or(u32::MAX);
+        blocking(move || {
+            for (job, path) in expired {
+                if let Err(error) = remove_tree(&path) {
+                    tracing::warn!(%job, %error, "failed to delete the output of an expired job");
+                }
+            }
+        })
+        .await;
+        self.due = Instant::now() + if self.pass.is_some() { PRUNE_PAUSE * kept } else { RESCAN_EVERY };
+    }
+
+    async fn next_batch(&mut self) -> Vec<Output> {
+        let (pass, jobs_dir) = (self.pass.take(), self.jobs_dir.clone());
+        let (pass, batch) = blocking(move || {
+            let mut pass = pass.unwrap_or_else(|| Box::new(job_dirs(&jobs_dir)));
+            let batch: Vec<Output> = pass.by_ref().take(MAX_TXN_OPS).collect();
+            (pass, batch)
+        })
+        .await;
+        self.pass = (batch.len() == MAX_TXN_OPS).then_some(pass);
+        batch
+    }
+}
+
+/// Returns the jobs that have no record. If all have one, the response is empty.
+async fn without_record(kv: &dyn Kv, batch: Vec<Output>) -> Result<Vec<Output>, KvError> {
+    if batch.is_empty() {
+        return Ok(batch);
+    }
+    let mut txn = Txn::default();
+    for (job, _) in &batch {
+        let key = JobKey::new(job).encode();
+        txn.compare.push(Compare::exists(key.clone()));
+        txn.failure.push(Op::Range(RangeRequest { count_only: true, ..RangeRequest::get(key) }));
+    }
+    let replies = kv.txn(txn).await?.value.replies;
+    let is_absent = |reply: &OpReply| matches!(reply, OpReply::Range(range) if range.count == 0);
+    Ok(batch.into_iter().zip(replies).filter(|(_, reply)| is_absent(reply)).map(|(job, _)| job).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use meta_client::MemKv;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_pass_deletes_expired_output_in_batches() {
+        let (kv, dir) = (MemKv::new(), tempfile::tempdir().unwrap());
+        let jobs: Vec<JobId> = (0..300).map(JobId::from_random).collect();
+        for job in &jobs {
+            std::fs::create_dir_all(dir.path().join(job.as_str()).join("1")).unwrap();
+        }
+        // Even an unreadable record keeps the output.
+        let success = jobs[..100].iter().map(|job| Op::put(JobKey::new(job).encode(), "{")).collect();
+        kv.apply_txn(&Txn { success, ..Txn::default() }).unwrap();
+        std::fs::create_dir(dir.path().join("not-a-job")).unwrap();
+        let count = || std::fs::read_dir(dir.path()).unwrap().count();
+
+        let mut pruner = OutputPruner::new(dir.path().into());
+        for is_last in [false, false, true] {
+            let before = count();
+            pruner.due = Instant::now();
+            pruner.prune_if_due(&kv, |job| *job == jobs[100]).await;
+            assert!(before - count() <= MAX_TXN_OPS);
+            assert_eq!(pruner.pass.is_none(), is_last);
+        }
+        assert_eq!(count(), 102);
+        assert!(jobs[..=100].iter().all(|job| dir.path().join(job.as_str()).exists()));
+    }
+}

@@ -1,0 +1,51 @@
+//! Holds the records from which a node's views are made.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meta_client::{Snapshot, TypedKey};
+use meta_types::{Event, EventKind, KeyRange, KeyValue, Revision};
+use records::View;
+use records::keys::{JobCancelKey, JobKey, JobOwnerKey, PinKey};
+
+/// The shared records as of one revision, and the jobs and pins that were read since.
+pub(super) struct Cached {
+    /// Stays at revision 0, because a snapshot ignores a record that is older than itself.
+    keys: Snapshot,
+    revision: Revision,
+}
+
+impl Cached {
+    pub fn new(shared: &Snapshot) -> Self {
+        let read = [JobKey::PREFIX, JobOwnerKey::PREFIX, JobCancelKey::PREFIX, PinKey::PREFIX];
+        let covers = shared.covers().iter().cloned().chain(read.map(KeyRange::prefix)).collect();
+        Self { keys: Snapshot::new(0, covers, shared.iter().cloned()), revision: shared.revision() }
+    }
+
+    /// Returns the current view. This is cheap, and successive views share their unchanged keys.
+    pub fn view(&self) -> View {
+        let mut snapshot = self.keys.clone();
+        snapshot.advance(self.revision, &[]);
+        snapshot.into()
+    }
+
+    /// Applies all changes to the shared records up to `revision`.
+    pub fn advance(&mut self, revision: Revision, events: &[Event]) {
+        self.keys.advance(0, events);
+        self.revision = self.revision.max(revision);
+    }
+
+    /// Returns the revision at which a key was last written, or 0 if it is not held.
+    pub fn mod_revision(&self, key: &[u8]) -> Revision {
+        self.keys.get(key).map_or(0, |kv| kv.mod_revision)
+    }
+
+    pub fn insert(&mut self, kv: Arc<KeyValue>) {
+        self.keys.advance(0, &[Event { kind: EventKind::Put, kv, prev: None }]);
+    }
+
+    pub fn remove(&mut self, key: Bytes) {
+        let kv = Arc::new(KeyValue { key, mod_revision: Revision::MAX, ..KeyValue::default() });
+        self.keys.advance(0, &[Event { kind: EventKind::Delete, kv, prev: None }]);
+    }
+}

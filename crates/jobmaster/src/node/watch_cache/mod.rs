@@ -1,0 +1,191 @@
+//! Keeps a local copy of the records that concern a server node, so that neither its memory nor its traffic depends on
+//! the jobs of other nodes.
+//!
+//! | records | in a view | updated |
+//! |---|---|---|
+//! | *shared*: nodes, drains, packages, copies, the index status | all, exactly as of its revision | by watches |
+//! | jobs, owners, cancel requests | this node's, as of its revision or later | read on an event, and every second |
+//! | pins | the first of each package that is being removed | read with the jobs |
+//!
+//! The revision advances only when every watch has reached it and every job has been read again. So a job's owner is
+//! absent from a view at or after the claim only if that epoch has ended.
+//!
+//! While the indexes are trusted, the events for jobs are those of `/job-assigned/<node>/`. Otherwise a dispatcher may
+//! place a job without an entry, so the node watches all jobs, and still holds only its own.
+
+mod cached;
+mod jobs;
+mod pins;
+#[cfg(test)]
+mod tests;
+mod watches;
+
+use std::sync::Arc;
+
+use meta_client::{Kv, KvError, Snapshot, TypedKey};
+use meta_types::{KeyRange, RangeRequest, Revision};
+use process_kit::{Readiness, Shutdown};
+use records::index::is_trusted;
+use records::keys::{CopyKey, IndexStatusKey, NodeDrainKey, NodeKey, UnitKey};
+use records::{Scope, View};
+use retry_policy::{Backoff, Policy};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+use self::cached::Cached;
+use self::jobs::OwnJobs;
+use self::pins::Removals;
+use self::watches::Watches;
+use crate::config::limits::{COALESCE, IDLE_RECHECK_EVERY, RECHECK_EVERY};
+
+/// The name of the store's check in `/readyz`.
+const STORE: &str = "store";
+
+/// Starts the cache of the node with this name, which runs until `shutdown`. The first view is empty, at revision 0.
+pub(super) fn start(
+    kv: Arc<dyn Kv>,
+    node: &str,
+    readiness: Readiness,
+    shutdown: &Shutdown,
+) -> watch::Receiver<View> {
+    readiness.waiting(STORE, "the watch cache is not loaded yet");
+    let (sender, views) = watch::channel(View::default());
+    let updater = Updater {
+        kv,
+        readiness,
+        views: sender,
+        jobs: OwnJobs::new(node),
+        removals: Removals::default(),
+        backoff: Policy::UNAVAILABLE.start(),
+        advanced_at: Instant::now(),
+    };
+    shutdown.spawn("watch cache", shutdown.token().run_until_cancelled_owned(updater.run()));
+    views
+}
+
+/// Returns the ranges of the shared records. Pins and uses sort between them, so they need several watches.
+fn shared_ranges() -> Vec<KeyRange> {
+    let nodes = KeyRange::between(NodeDrainKey::PREFIX, KeyRange::prefix(NodeKey::PREFIX).end);
+    let others = [UnitKey::PREFIX, CopyKey::PREFIX, IndexStatusKey::PREFIX].map(KeyRange::prefix);
+    others.into_iter().chain([nodes]).collect()
+}
+
+fn is_indexed(cached: &Cached) -> bool {
+    is_trusted(&cached.view()).unwrap_or(false)
+}
+
+/// The task that feeds the cache.
+struct Updater {
+    kv: Arc<dyn Kv>,
+    readiness: Readiness,
+    views: watch::Sender<View>,
+    jobs: OwnJobs,
+    removals: Removals,
+    backoff: Backoff,
+    /// When the revision last advanced.
+    advanced_at: Instant,
+}
+
+impl Updater {
+    async fn run(mut self) {
+        loop {
+            if let Err(error) = self.follow().await {
+                self.back_off(error).await;
+            }
+        }
+    }
+
+    /// Loads the cache and updates it, until a watch fails or the indexes gain or lose trust.
+    async fn follow(&mut self) -> Result<(), KvError> {
+        let scope = Scope::index_status().and_all::<UnitKey>().and_all::<CopyKey>();
+        let mut cached = Cached::new(&Snapshot::load(&*self.kv, scope.ranges().to_vec()).await?);
+        let (revision, indexed) = (cached.view().revision(), is_indexed(&cached));
+        let mut watches =
+            Watches::open(&*self.kv, self.jobs.watched(indexed), shared_ranges(), revision).await?;
+        self.jobs.load(&*self.kv, indexed, &mut cached).await?;
+        tracing::info!(revision, uses_index = indexed, "loaded the watch cache");
+        self.advanced_at = Instant::now();
+        loop {
+            // The watches outlast a failed read, and loading again is expensive without the index.
+            while let Err(error) = self.read(&mut cached).await {
+                self.back_off(error).await;
+            }
+            self.publish(cached.view());
+            let Some(revision) = self.next_change(&mut watches, &cached).await? else { continue };
+            watches.reach(revision).await?;
+            let events = watches.take_shared(revision);
+            cached.advance(revision, &events);
+            if !events.is_empty() && is_indexed(&cached) != indexed {
+                return Ok(());
+            }
+            self.note_jobs(&mut watches, &cached);
+            self.jobs.mark_all_stale();
+            self.advanced_at = Instant::now();
+        }
+    }
+
+    /// Waits until there is something to do. Returns the revision to advance to, or `None` if only jobs have changed:
+    /// those are read at once, because a claim may be waiting for them.
+    async fn next_change(
+        &mut self,
+        watches: &mut Watches,
+        cached: &Cached,
+    ) -> Result<Option<Revision>, KvError> {
+        let is_idle = self.jobs.is_empty() && self.removals.is_empty();
+        let recheck_at = self.advanced_at + if is_idle { IDLE_RECHECK_EVERY } else { RECHECK_EVERY };
+        loop {
+            self.note_jobs(watches, cached);
+            if watches.newest_shared().is_some() {
+                sleep_until(self.advanced_at + COALESCE).await;
+                watches.receive_ready()?;
+                return Ok(watches.newest_shared());
+            }
+            if Instant::now() >= recheck_at {
+                return Ok(Some(self.store_revision().await));
+            }
+            if self.jobs.is_urgent() {
+                return Ok(None);
+            }
+            timeout_at(recheck_at, watches.receive()).await.unwrap_or(Ok(()))?;
+        }
+    }
+
+    fn note_jobs(&mut self, watches: &mut Watches, cached: &Cached) {
+        for event in watches.take_jobs() {
+            self.jobs.note(&event, cached);
+        }
+    }
+
+    async fn read(&mut self, cached: &mut Cached) -> Result<(), KvError> {
+        self.jobs.refresh(&*self.kv, cached).await?;
+        self.removals.refresh(&*self.kv, cached).await
+    }
+
+    /// Returns the store's current revision, as soon as the store can be read.
+    async fn store_revision(&mut self) -> Revision {
+        let request =
+            RangeRequest { count_only: true, ..RangeRequest::get(IndexStatusKey::current().encode()) };
+        loop {
+            match self.kv.range(request.clone()).await {
+                Ok(reply) => return reply.revision,
+                Err(error) => self.back_off(error).await,
+            }
+        }
+    }
+
+    fn publish(&mut self, view: View) {
+        self.backoff.reset();
+        self.readiness.ready(STORE);
+        self.views.send_if_modified(|last| {
+            let is_new = view.revision() != last.revision() || !view.snapshot().is_same_as(last.snapshot());
+            *last = view;
+            is_new
+        });
+    }
+
+    async fn back_off(&mut self, error: KvError) {
+        self.readiness.waiting(STORE, error.to_string());
+        tracing::warn!(%error, "failed to read or watch the store; retrying");
+        sleep(self.backoff.next_delay()).await;
+    }
+}
