@@ -2,11 +2,11 @@
 
 use meta_api::convert::{txn_reply_from_wire, txn_to_wire};
 use meta_client::{Revisioned, Snapshot};
-use meta_types::{Op, RangeReply, RangeRequest, Txn};
+use meta_types::{Op, OpReply, RangeRequest, Txn, TxnReply};
 use records::{
-    Scope, View,
+    Reader, Scope, View,
     keys::{JobKey, RunKey},
-    live::{self, Source},
+    live,
     record::Phase,
 };
 
@@ -66,7 +66,7 @@ pub async fn load_nodes(globals: &Globals) -> Result<View, Failure> {
 }
 
 /// Reads through the dispatchers or from the first replica that responds, as the context selects.
-async fn read<T, D, S>(
+pub async fn read<T, D, S>(
     globals: &Globals,
     through: impl FnOnce(Dispatchers) -> D,
     direct: impl Fn(Store) -> S,
@@ -107,22 +107,26 @@ async fn read_store<T, S: Future<Output = Result<T, Failure>>>(
 
 /// Reads a scope from one replica.
 pub async fn load_from(store: &Store, scope: Scope) -> Result<View, Failure> {
-    let whole =
-        |range: &meta_types::KeyRange| RangeRequest { range: range.clone(), ..RangeRequest::default() };
-    let reply = Source::read(store, scope.ranges().iter().map(whole).collect()).await?;
-    let kvs = reply.value.into_iter().flat_map(|range| range.kvs);
+    let read = |range: &meta_types::KeyRange| {
+        Op::Range(RangeRequest { range: range.clone(), ..RangeRequest::default() })
+    };
+    let txn = Txn { success: scope.ranges().iter().map(read).collect(), ..Txn::default() };
+    let reply = store.read_txn(txn).await?;
+    let kvs = reply.value.replies.into_iter().flat_map(|reply| match reply {
+        OpReply::Range(range) => range.kvs,
+        OpReply::Put(_) | OpReply::DeleteRange(_) | OpReply::Txn(_) => Vec::new(),
+    });
     Ok(Snapshot::new(reply.revision, scope.ranges().to_vec(), kvs).into())
 }
 
-impl Source for Store {
+impl Reader for Store {
     type Error = Failure;
 
-    async fn read(&self, ranges: Vec<RangeRequest>) -> Result<Revisioned<Vec<RangeReply>>, Failure> {
-        let txn = Txn { success: ranges.into_iter().map(Op::Range).collect(), ..Txn::default() };
+    async fn read_txn(&self, txn: Txn) -> Result<Revisioned<TxnReply>, Failure> {
         let reply =
             self.kv().txn(txn_to_wire(txn)).await.map_err(|status| self.failure(&status, ""))?.into_inner();
         let revision = reply.header.as_ref().map_or(0, |header| header.revision);
-        let reply = txn_reply_from_wire(reply).map_err(|error| Failure::failed(error.to_string()))?;
-        Ok(live::ranges_of(revision, reply))
+        let value = txn_reply_from_wire(reply).map_err(|error| Failure::failed(error.to_string()))?;
+        Ok(Revisioned { revision, value })
     }
 }

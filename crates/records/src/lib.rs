@@ -27,6 +27,7 @@ pub mod ownership;
 pub mod packages;
 pub mod parsed;
 pub mod plan;
+mod reader;
 pub mod record;
 pub mod refusal;
 pub mod runs;
@@ -39,6 +40,7 @@ pub use invariants::{Violation, invariants, step_violations};
 pub use names::{JobId, TriggerId, UnitId};
 pub use parsed::{Changes, Parsed, mod_revision};
 pub use plan::{Executed, Failure, Plan, Steps, carry_out};
+pub use reader::Reader;
 pub use refusal::{Class, Rejection};
 pub use view::{Scope, View};
 

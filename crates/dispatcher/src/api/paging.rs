@@ -13,7 +13,7 @@ use crate::api::creator::with_creator;
 use crate::error::ApiError;
 use crate::params::{known_parameters, stale_of};
 use crate::public_url::PublicUrl;
-use crate::services::listing::ListReader;
+use crate::state::reader::StoreReader;
 use crate::state::{AppState, Freshness};
 
 /// The parameters that only a filtered list has.
@@ -63,7 +63,7 @@ impl PageRequest {
 
     /// Reads the page from the store.
     pub(crate) async fn read(&self, app: &AppState) -> Result<Page, ApiError> {
-        listing::page(&ListReader::new(app, self.freshness), &self.query).await
+        listing::page(&StoreReader::new(app, self.freshness), &self.query).await
     }
 
     /// Responds with `body`, and with a `Link` header if `page` is not the last.

@@ -6,6 +6,5 @@ pub(crate) mod download;
 pub(crate) mod history;
 pub(crate) mod holders;
 pub(crate) mod jar_deploy;
-pub(crate) mod listing;
 pub(crate) mod wait;
 pub(crate) mod warning;

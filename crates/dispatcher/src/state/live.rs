@@ -3,16 +3,18 @@
 use std::sync::Arc;
 
 use cluster_member::watch_cache::{CacheOptions, WatchCache};
-use meta_client::{Kv, KvError, Revisioned};
-use meta_types::{RangeReply, RangeRequest};
+use meta_client::Kv;
+use meta_types::RangeRequest;
 use process_kit::{Readiness, Shutdown};
 use records::Scope;
 use records::keys::{JarKey, ManifestKey};
-use records::live::{self, LiveWork, Source};
+use records::live::{self, LiveWork};
 use tokio::sync::OwnedRwLockReadGuard;
 
 use super::job_cache::JobSnapshot;
-use super::{AppState, Freshness, with_deadline};
+use super::reader::StoreReader;
+use super::{AppState, Freshness};
+use crate::error::ApiError;
 
 /// Starts a cache of the live jobs and runs, the nodes and the packages. It omits the outcomes of package requests,
 /// which accumulate like finished runs.
@@ -23,37 +25,15 @@ pub(crate) fn start_cache(kv: Arc<dyn Kv>, readiness: Readiness, shutdown: &Shut
     WatchCache::start_selected(kv, options, LiveWork::jobs_and_runs(), readiness, shutdown)
 }
 
-/// Reads from the store with a request's freshness, and with a deadline for each read.
-pub(crate) struct StoreReads {
-    kv: Arc<dyn Kv>,
-    freshness: Freshness,
-}
-
-impl Source for StoreReads {
-    type Error = KvError;
-
-    async fn read(&self, mut ranges: Vec<RangeRequest>) -> Result<Revisioned<Vec<RangeReply>>, KvError> {
-        for range in &mut ranges {
-            range.serializable = self.freshness == Freshness::Stale;
-        }
-        with_deadline(Source::read(&*self.kv, ranges)).await
-    }
-}
-
 impl AppState {
-    /// Returns a reader for the functions of [`records::live`].
-    pub(crate) fn reads(&self, freshness: Freshness) -> StoreReads {
-        StoreReads { kv: self.kv.clone(), freshness }
-    }
-
     /// Returns the live nodes and the jobs that have not ended, possibly with a few that have just ended.
     ///
     /// It waits for the watch cache to reach the store's current revision, so that unchanged records are not read or
     /// parsed again. If the cache lags for too long, it reads from the store.
-    pub async fn live_jobs(
+    pub(crate) async fn live_jobs(
         &self,
         freshness: Freshness,
-    ) -> Result<OwnedRwLockReadGuard<JobSnapshot>, KvError> {
+    ) -> Result<OwnedRwLockReadGuard<JobSnapshot>, ApiError> {
         let revision = match freshness {
             Freshness::Linearizable => self.piece(RangeRequest::get("/node/")).await?.revision,
             // Accept any view that the cache has loaded.
@@ -61,7 +41,7 @@ impl AppState {
         };
         let view = match self.mirror.view_at(revision).await {
             Some(view) => view,
-            None => LiveWork::jobs().read(&self.reads(freshness), &[]).await?.into(),
+            None => LiveWork::jobs().read(&StoreReader::new(self, freshness), &[]).await?.into(),
         };
         Ok(self.last_jobs.at(view).await)
     }

@@ -4,6 +4,7 @@ pub(crate) mod history_metrics;
 pub(crate) mod job_cache;
 pub(crate) mod live;
 pub(crate) mod metrics;
+pub(crate) mod reader;
 pub(crate) mod retention;
 pub(crate) mod run_queue;
 
@@ -97,8 +98,7 @@ impl AppState {
         self.read(scope, Freshness::Linearizable, Some(counted)).await
     }
 
-    /// Reads all jobs and the live nodes from the store. Its cost grows with the history, so prefer
-    /// [`Self::live_jobs`].
+    /// Reads all jobs and the live nodes from the store. Its cost grows with the history, so no route uses it.
     pub async fn all_jobs(&self, freshness: Freshness) -> Result<OwnedRwLockReadGuard<JobSnapshot>, KvError> {
         let view = self.view(Scope::jobs(), freshness).await?;
         Ok(JobCache::default().at(view).await)

@@ -13,6 +13,7 @@ use http::{Method, StatusCode, Uri};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
+use crate::faults::{Loss, Lossy};
 use crate::support;
 use crate::support::Cluster;
 
@@ -179,6 +180,21 @@ async fn an_ended_job_keeps_its_engine_although_it_is_not_cached() {
     assert_eq!(cluster.get(0, &format!("/jobs/{in_process}")).await.status, 200);
     let asked = flink.asked.lock().clone();
     assert!(asked.iter().all(|line| !line.starts_with("PATCH") && !line.contains(&in_process)), "{asked:?}");
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn without_the_store_flink_serves_its_jobs_and_no_other_is_reported_missing() {
+    let (mut cluster, flink) = scene().await;
+    let store = Lossy::new(cluster.kv.clone(), Loss::Request);
+    let address = flink.address.lock().clone();
+    cluster.add_flink_proxy(Arc::new(store.clone()), address).await;
+    let other = format!("/jobs/{}", "c".repeat(32));
+    assert_eq!(cluster.get(1, &other).await.status, 404);
+    store.away.send_replace(true);
+    assert_eq!(cluster.get(1, &format!("/jobs/{THEIRS}")).await.status, 200);
+    assert_eq!(cluster.get(1, &other).await.status, 503);
+    store.away.send_replace(false);
     cluster.stop().await;
 }
 

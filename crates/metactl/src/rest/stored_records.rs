@@ -34,7 +34,8 @@ impl Dispatchers {
         Ok(self.export::<LiveExport>(&path, timeout).await?.into_parts(extra.clone()))
     }
 
-    async fn export<T: DeserializeOwned>(&self, path: &str, timeout: Duration) -> Result<T, Failure> {
+    /// Reads the JSON body of `path`, a route under `/records`.
+    pub async fn export<T: DeserializeOwned>(&self, path: &str, timeout: Duration) -> Result<T, Failure> {
         let response = self.send(Method::GET, path, true, async |it| Ok(it.timeout(timeout))).await?;
         let url = response.url().to_string();
         let url = url.rsplit_once(RECORDS).map_or(url.as_str(), |(base, _)| base);

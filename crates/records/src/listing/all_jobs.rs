@@ -7,11 +7,11 @@ use meta_client::TypedKey as _;
 use meta_types::{KeyRange, KeyValue, Revision};
 
 use super::query::Kind;
-use super::reader::{RECORDS_PER_READ, Reader, Scan};
 use super::record_set::{RecordSet, key_of};
 use crate::jobs::{JobView, readable_job};
 use crate::keys::JobKey;
 use crate::names::JobId;
+use crate::reader::{RECORDS_PER_READ, Reader, Scan};
 
 /// The most keys in one read without values.
 const KEYS_PER_SCAN: usize = 4000;

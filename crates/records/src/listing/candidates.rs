@@ -12,10 +12,10 @@ use meta_client::{Stored, TypedKey as _};
 use meta_types::{KeyRange, KeyValue, RangeRequest, SortOrder};
 
 use super::query::{Kind, Query};
-use super::reader::{RECORDS_PER_READ, Reader, Scan, read};
 use super::record_set::{JobHead, KEYS_PER_READ, RunHead, get, head, key_of};
 use crate::index::{Facet, NewestFirst};
 use crate::keys::{JobIndexKey, JobKey, JobLiveKey, RunIndexKey, RunKey, RunLiveKey};
+use crate::reader::{RECORDS_PER_READ, Reader, Scan, read};
 use crate::record::{Job, JobState};
 
 /// The most index entries in one read. It covers a page of 100 rows.

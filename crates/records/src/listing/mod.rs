@@ -18,16 +18,15 @@ mod cursor;
 mod filter;
 mod page;
 mod query;
-mod reader;
 mod record_set;
 mod row;
 mod search;
 
+pub use crate::reader::Reader;
 pub use all_jobs::AllJobs;
 pub use cursor::{Cursor, Position};
 pub use filter::{Filter, parse_label, parse_state, parse_time};
 pub use page::{ExportedPage, Page};
 pub use query::{Kind, MAX_EXAMINED, MAX_ROWS, Order, Query};
-pub use reader::Reader;
 pub use row::Row;
 pub use search::page;

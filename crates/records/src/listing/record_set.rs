@@ -10,9 +10,9 @@ use meta_types::{KeyValue, RangeRequest, Revision};
 use serde::Deserialize;
 
 use super::query::Kind;
-use super::reader::{Reader, read};
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, RunKey};
 use crate::names::{JobId, TriggerId};
+use crate::reader::{Reader, read};
 use crate::record::{JobState, Phase};
 use crate::view::View;
 

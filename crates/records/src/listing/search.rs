@@ -8,9 +8,9 @@ use super::cursor::Cursor;
 use super::filter::Filter;
 use super::page::{Collector, Page};
 use super::query::{Order, Query};
-use super::reader::{RECORDS_PER_READ, Reader, Scan, read};
 use super::record_set::{KEYS_PER_READ, RecordSet};
 use crate::index::is_trusted;
+use crate::reader::{RECORDS_PER_READ, Reader, Scan, read};
 use crate::view::{Scope, View};
 
 /// Reads one page of a list. Each row is at least as recent as the call, but two rows may be of different revisions.

@@ -9,10 +9,11 @@
 use meta_client::{Snapshot, TypedKey as _};
 use meta_types::{KeyRange, RangeReply, RangeRequest};
 
-use super::source::{Source, count_at, count_of, scan, snapshot_and};
+use super::reads::{count_at, count_of, scan, snapshot_and};
 use super::status::{is_live_job, is_live_run};
 use crate::index::{Facet, is_trusted};
 use crate::keys::{JobKey, JobLiveKey, RunIndexKey, RunKey, RunLiveKey};
+use crate::reader::Reader;
 
 /// A key as it is stored. It is a copy, because a `Bytes` would keep its whole response in memory.
 pub(super) type Key = Vec<u8>;
@@ -46,16 +47,16 @@ pub(super) const RUNS: Kind = Kind {
 
 /// Reads `whole`, which must include [`crate::Scope::index_status`]. Also returns keys among which are all records of `kinds`
 /// that are live at the snapshot's revision.
-pub(super) async fn candidates<S: Source + ?Sized>(
-    source: &S,
+pub(super) async fn candidates<R: Reader>(
+    reader: &R,
     whole: &[KeyRange],
     kinds: &[Kind],
-) -> Result<(Snapshot, Vec<Key>), S::Error> {
+) -> Result<(Snapshot, Vec<Key>), R::Error> {
     let mut requests = Vec::new();
     for kind in kinds {
         requests.extend([keys_of(kind.live), count_of(kind.records), count_of(&(kind.finished)())]);
     }
-    let (snapshot, replies) = snapshot_and(source, whole, requests).await?;
+    let (snapshot, replies) = snapshot_and(reader, whole, requests).await?;
     if let Some(keys) = indexed(&snapshot, kinds, &replies) {
         return Ok((snapshot, keys));
     }
@@ -63,10 +64,10 @@ pub(super) async fn candidates<S: Source + ?Sized>(
     let (mut keys, mut written_since) = (Vec::new(), Vec::new());
     for kind in kinds {
         let is_live = kind.is_live;
-        scan(source, kind.records, |kv| keys.extend(is_live(&kv.value).then(|| kv.key.to_vec()))).await?;
+        scan(reader, kind.records, |kv| keys.extend(is_live(&kv.value).then(|| kv.key.to_vec()))).await?;
         written_since.push(RangeRequest { min_mod_revision, ..keys_of(kind.records) });
     }
-    let (snapshot, replies) = snapshot_and(source, whole, written_since).await?;
+    let (snapshot, replies) = snapshot_and(reader, whole, written_since).await?;
     keys.extend(replies.iter().flat_map(|reply| &reply.kvs).map(|kv| kv.key.to_vec()));
     Ok((snapshot, keys))
 }

@@ -3,10 +3,11 @@
 use meta_client::TypedKey as _;
 use serde::{Deserialize, Serialize};
 
-use super::source::{Source, count_at, count_of, scan, snapshot_and};
+use super::reads::{count_at, count_of, scan, snapshot_and};
 use super::status::JobStatus;
 use crate::index::{Facet, is_trusted};
 use crate::keys::{JobKey, JobLiveKey, RunKey};
+use crate::reader::{Reader, read};
 use crate::record::JobState;
 use crate::view::Scope;
 
@@ -21,8 +22,8 @@ pub struct Totals {
 }
 
 /// Counts the runs and the jobs, at one revision.
-pub async fn totals<S: Source + ?Sized>(source: &S) -> Result<Totals, S::Error> {
-    let counts = source.read(vec![count_of(RunKey::PREFIX), count_of(JobKey::PREFIX)]).await?.value;
+pub async fn totals<R: Reader>(reader: &R) -> Result<Totals, R::Error> {
+    let counts = read(reader, vec![count_of(RunKey::PREFIX), count_of(JobKey::PREFIX)]).await?.value;
     Ok(Totals { runs: count_at(&counts, 0), jobs: count_at(&counts, 1) })
 }
 
@@ -60,18 +61,18 @@ impl JobCounts {
 }
 
 /// Counts each job once: in one transaction if the index is trusted, and otherwise by a scan of all jobs.
-pub async fn count_jobs<S: Source + ?Sized>(source: &S) -> Result<JobCounts, S::Error> {
+pub async fn count_jobs<R: Reader>(reader: &R) -> Result<JobCounts, R::Error> {
     let mut requests = vec![count_of(JobLiveKey::PREFIX)];
     requests.extend(ENDED.map(|state| count_of(&Facet::state(state).prefix())));
     requests.extend(ENDED.map(|state| count_of(&Facet::ended_on_flink(state).prefix())));
-    let (status, replies) = snapshot_and(source, Scope::index_status().ranges(), requests).await?;
-    if is_trusted(&status.into()).unwrap_or(false) {
+    let (status, replies) = snapshot_and(reader, Scope::index_status().ranges(), requests).await?;
+    if is_trusted(&status.into())? {
         let from = |first: usize| std::array::from_fn(|at| count_at(&replies, first + at));
         let (ended, ended_on_flink) = (from(1), from(1 + ENDED.len()));
         return Ok(JobCounts { active: count_at(&replies, 0), ended, ended_on_flink });
     }
     let mut counts = JobCounts::default();
-    scan(source, JobKey::PREFIX, |kv| {
+    scan(reader, JobKey::PREFIX, |kv| {
         let Some(job) = JobStatus::read(&kv.value) else { return };
         match position(job.state) {
             Some(at) => {

@@ -14,10 +14,9 @@
 
 mod candidates;
 mod counts;
-mod source;
+mod reads;
 mod status;
 mod work;
 
 pub use counts::{JobCounts, Totals, count_jobs, totals};
-pub use source::{Source, ranges_of};
 pub use work::{LiveWork, load, scope};

@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use meta_client::{Kv, KvError, Selection, Snapshot, TypedKey as _, WatchBatch};
+use meta_client::{Kv, KvError, Revisioned, Selection, Snapshot, TypedKey as _, WatchBatch};
 use meta_types::limits::MAX_TXN_OPS;
-use meta_types::{EventKind, KeyRange, RangeRequest};
+use meta_types::{EventKind, KeyRange, RangeRequest, Txn, TxnReply};
 
 use super::candidates::{JOBS, Key, Kind, RUNS, candidates, sibling};
-use super::source::Source;
 use super::status::{RunStatus, is_live_job};
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, RunKey, RunOwnerKey, RunTokenKey};
+use crate::plan::Failure;
+use crate::reader::{Reader, read};
 use crate::record::Phase;
 use crate::view::{Scope, View};
 
@@ -22,8 +23,8 @@ pub fn scope(extra: Scope) -> Scope {
 }
 
 /// Reads the live jobs and runs and the records of [`scope`], at one revision.
-pub async fn load<S: Source + ?Sized>(source: &S, extra: Scope) -> Result<View, S::Error> {
-    Ok(LiveWork::jobs_and_runs().read(source, scope(extra).ranges()).await?.into())
+pub async fn load<R: Reader>(reader: &R, extra: Scope) -> Result<View, R::Error> {
+    Ok(LiveWork::jobs_and_runs().read(reader, scope(extra).ranges()).await?.into())
 }
 
 /// The [`Selection`] of a watch cache that holds only live work.
@@ -55,11 +56,7 @@ impl LiveWork {
     }
 
     /// Reads the live records, and the ranges `kept` without those of all jobs, runs and tokens.
-    pub async fn read<S: Source + ?Sized>(
-        &mut self,
-        source: &S,
-        kept: &[KeyRange],
-    ) -> Result<Snapshot, S::Error> {
+    pub async fn read<R: Reader>(&mut self, reader: &R, kept: &[KeyRange]) -> Result<Snapshot, R::Error> {
         self.job_of.clear();
         self.runs_of.clear();
         let mut partial = vec![KeyRange::prefix(JobKey::PREFIX)];
@@ -73,13 +70,13 @@ impl LiveWork {
                 whole.push(range.clone());
             }
         }
-        let (snapshot, keys) = candidates(source, &whole, self.kinds()).await?;
+        let (snapshot, keys) = candidates(reader, &whole, self.kinds()).await?;
         let mut snapshot = snapshot.with_partial(partial);
         let mut changed: BTreeSet<Key> = keys.into_iter().collect();
-        fetch(source, &mut snapshot, changed.iter().cloned().collect()).await?;
+        fetch(reader, &mut snapshot, changed.iter().cloned().collect()).await?;
         changed.extend(snapshot.iter().filter_map(|kv| named_job(&kv.key)));
         let needed = self.review(&mut snapshot, changed);
-        fetch(source, &mut snapshot, needed).await?;
+        fetch(reader, &mut snapshot, needed).await?;
         Ok(snapshot)
     }
 
@@ -160,7 +157,7 @@ impl LiveWork {
 
 impl Selection for LiveWork {
     async fn load(&mut self, kv: &dyn Kv, kept: &[KeyRange]) -> Result<Snapshot, KvError> {
-        self.read(kv, kept).await
+        self.read(&CacheReader(kv), kept).await.map_err(store_error)
     }
 
     async fn apply(
@@ -170,24 +167,39 @@ impl Selection for LiveWork {
         batch: &WatchBatch,
     ) -> Result<(), KvError> {
         let (changed, announced) = self.advance(snapshot, batch);
-        fetch(kv, snapshot, announced).await?;
+        fetch(&CacheReader(kv), snapshot, announced).await.map_err(store_error)?;
         let needed = self.review(snapshot, changed);
-        fetch(kv, snapshot, needed).await
+        fetch(&CacheReader(kv), snapshot, needed).await.map_err(store_error)
+    }
+}
+
+/// Reads through the client of a watch cache.
+struct CacheReader<'a>(&'a dyn Kv);
+
+impl Reader for CacheReader<'_> {
+    type Error = Failure;
+
+    async fn read_txn(&self, txn: Txn) -> Result<Revisioned<TxnReply>, Failure> {
+        Ok(self.0.txn(txn).await?)
+    }
+}
+
+/// Converts the failure of a read. Nothing is planned here, so only the store is expected to fail.
+fn store_error(failure: Failure) -> KvError {
+    match failure {
+        Failure::Store(error) => error,
+        Failure::Refused(_) | Failure::Contended => KvError::NotSent(failure.to_string()),
     }
 }
 
 /// Tracks those of the keys that the snapshot does not cover yet, reading them at its revision.
-async fn fetch<S: Source + ?Sized>(
-    source: &S,
-    snapshot: &mut Snapshot,
-    mut keys: Vec<Key>,
-) -> Result<(), S::Error> {
+async fn fetch<R: Reader>(reader: &R, snapshot: &mut Snapshot, mut keys: Vec<Key>) -> Result<(), R::Error> {
     keys.retain(|key| !snapshot.covers_key(key));
     let revision = snapshot.revision();
     for keys in keys.chunks(MAX_TXN_OPS) {
         let requests: Vec<_> =
             keys.iter().map(|key| RangeRequest { revision, ..RangeRequest::get(key.clone()) }).collect();
-        let replies = source.read(requests).await?.value;
+        let replies = read(reader, requests).await?.value;
         for (key, mut reply) in keys.iter().zip(replies) {
             snapshot.track(key, reply.kvs.pop());
         }

@@ -2,14 +2,14 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use meta_client::{Kv, KvError, Revisioned, Selection as _, Snapshot, TypedKey as _, WatchBatch};
-use meta_types::{Event, EventKind, Op, RangeReply, RangeRequest, Txn};
+use meta_client::{MemKv, Revisioned, Selection as _, Snapshot, TypedKey as _, WatchBatch};
+use meta_types::{Event, EventKind, Op, OpReply, Txn, TxnReply};
 use records::jobs::{self, Cancel};
 use records::keys::{JobKey, RunKey, RunOwnerKey, RunTokenKey};
-use records::live::{self, LiveWork, Source};
+use records::live::{self, LiveWork};
 use records::record::{Engine, JobState, PackageRef, RunResult};
 use records::runs::{self, Advance, Advanced};
-use records::{Class, Scope, View};
+use records::{Class, Failure, Reader, Scope, View};
 
 use crate::world::{Proc, World, admit_wish, job, trigger};
 
@@ -87,7 +87,7 @@ fn held(view: &View) -> (Vec<String>, Vec<String>) {
 
 /// Counts the job records that are read, and calls `after` with the number of each finished read.
 struct Observed<'a, F> {
-    kv: &'a dyn Kv,
+    kv: &'a MemKv,
     after: F,
     reads: AtomicUsize,
     jobs: AtomicUsize,
@@ -98,13 +98,16 @@ fn observed<F: Fn(usize) + Sync>(setup: &Setup, after: F) -> Observed<'_, F> {
     Observed { kv: &setup.world.kv, after, reads: 0.into(), jobs: 0.into(), largest: 0.into() }
 }
 
-impl<F: Fn(usize) + Sync> Source for Observed<'_, F> {
-    type Error = KvError;
+impl<F: Fn(usize) + Sync> Reader for Observed<'_, F> {
+    type Error = Failure;
 
-    async fn read(&self, ranges: Vec<RangeRequest>) -> Result<Revisioned<Vec<RangeReply>>, KvError> {
-        let reply = Source::read(self.kv, ranges).await?;
-        let jobs =
-            reply.value.iter().flat_map(|it| &it.kvs).filter(|kv| kv.key.starts_with(b"/job/")).count();
+    async fn read_txn(&self, txn: Txn) -> Result<Revisioned<TxnReply>, Failure> {
+        let reply = self.kv.apply_txn(&txn)?;
+        let jobs_in = |reply: &OpReply| match reply {
+            OpReply::Range(range) => range.kvs.iter().filter(|kv| kv.key.starts_with(b"/job/")).count(),
+            _ => 0,
+        };
+        let jobs = reply.value.replies.iter().map(jobs_in).sum();
         self.jobs.fetch_add(jobs, Ordering::Relaxed);
         self.largest.fetch_max(jobs, Ordering::Relaxed);
         (self.after)(self.reads.fetch_add(1, Ordering::Relaxed) + 1);
@@ -230,7 +233,7 @@ async fn a_scan_is_paged_and_includes_what_changes_meanwhile() {
     setup.admit(2);
     let active = setup.world.kv.snapshot().get(key(2).as_bytes()).unwrap().value.clone();
     setup.write(Op::put_leased(key(3), active.clone(), 0));
-    setup.copy_ended_job(10..600);
+    setup.copy_ended_job(10..1100);
     // The second read is the first page, which has the jobs up to 3.
     let source = observed(&setup, |read| {
         if read == 2 {
@@ -241,8 +244,8 @@ async fn a_scan_is_paged_and_includes_what_changes_meanwhile() {
     let view = live::load(&source, Scope::default()).await.unwrap();
     assert_eq!((held(&view).0, view.revision()), (vec![key(0), key(2)], setup.world.kv.revision()));
     let counts = live::count_jobs(&source).await.unwrap();
-    assert_eq!((counts.active(), counts.ended(JobState::Canceled)), (2, 592));
-    assert_eq!(source.largest.into_inner(), 256);
+    assert_eq!((counts.active(), counts.ended(JobState::Canceled)), (2, 1092));
+    assert_eq!(source.largest.into_inner(), 500);
 }
 
 #[tokio::test]

@@ -15,11 +15,12 @@ use crate::error::ApiError;
 use crate::flink_proxy::merge_overview;
 use crate::params::{freshness_of, parameters_of, stale_of};
 use crate::state::AppState;
+use crate::state::reader::StoreReader;
 
 /// Handles `GET /overview`, which counts nodes, slots and jobs.
 pub async fn overview(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let freshness = freshness_of(&request)?;
-    let counts = count_jobs(&app.reads(freshness)).await?;
+    let counts = count_jobs(&StoreReader::new(&app, freshness)).await?;
     let known = app.live_jobs(freshness).await?;
     let servers: Vec<_> = NodeFacts::all(&known)?.into_iter().filter(|n| n.node.is_server()).collect();
     // A proxied Flink cluster counts its own jobs.

@@ -16,6 +16,7 @@ use utoipa::ToSchema;
 use crate::error::ApiError;
 use crate::limits::LONGEST_WAIT;
 use crate::params::{number_of, parameters_of, wait_of};
+use crate::state::reader::StoreReader;
 use crate::state::{AppState, Freshness};
 
 /// Records as of one revision of the store.
@@ -99,9 +100,9 @@ pub async fn read(State(app): State<AppState>, request: Request) -> Result<Respo
 pub async fn read_live(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let query = parameters_of(&request, &["select"])?;
     let extra = if query.get("select").is_some() { scope_of(&query)? } else { Scope::default() };
-    let reads = app.reads(Freshness::Linearizable);
-    let view = live::load(&reads, extra).await?;
-    Ok(respond::ok(&LiveExport::of(&view, live::totals(&reads).await?)))
+    let reader = StoreReader::new(&app, Freshness::Linearizable);
+    let view = live::load(&reader, extra).await?;
+    Ok(respond::ok(&LiveExport::of(&view, live::totals(&reader).await?)))
 }
 
 /// Waits until a selected record changes.

@@ -17,7 +17,7 @@ use crate::api::paging::{FILTER_PARAMETERS, PageRequest, has_parameter, with_sum
 use crate::error::ApiError;
 use crate::flink_proxy::FlinkJobs;
 use crate::params::freshness_of;
-use crate::services::listing::ListReader;
+use crate::state::reader::StoreReader;
 use crate::state::{AppState, Freshness};
 
 /// The format of one of Flink's job lists.
@@ -57,7 +57,7 @@ async fn serve(app: &AppState, request: Request, format: Format) -> Result<Respo
 /// Sends every job of the store, and then those that only the Flink cluster knows.
 async fn all_jobs(app: &AppState, freshness: Freshness, format: Format) -> Result<Response, ApiError> {
     let cached = app.live_jobs(freshness).await?.joined()?;
-    let reader = ListReader::new(app, freshness);
+    let reader = StoreReader::new(app, freshness);
     let jobs = AllJobs::find(&reader, cached).await?;
     let flink = FlinkJobs::fetch(app, format.path, format.id).await;
     let batches = try_unfold(Some((reader, jobs, flink)), move |state| async move {

@@ -51,8 +51,12 @@ impl Cluster {
 
     /// Adds a dispatcher before a Flink cluster, on which jobs run by default.
     pub async fn add_dispatcher_before_flink(&mut self, address: String) {
+        self.add_flink_proxy(Arc::new(self.kv.clone()), address).await;
+    }
+
+    /// Like [`Self::add_dispatcher_before_flink`], for a dispatcher that sees the store through `kv`.
+    pub async fn add_flink_proxy(&mut self, kv: Arc<dyn Kv>, address: String) {
         let host = HostConfig { flink_rest: vec![address], ..HostConfig::default() };
-        let kv = Arc::new(self.kv.clone());
         self.add(kv, |options| options.restart.engine = "flink".into(), host).await;
     }
 

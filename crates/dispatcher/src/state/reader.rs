@@ -1,27 +1,27 @@
-//! Gives [`records::listing`] access to the store, with the deadline and the freshness of a request.
+//! Gives [`records::listing`] and [`records::live`] access to the store, with a request's deadline and freshness.
 
 use std::sync::Arc;
 
 use meta_client::{Kv, Revisioned};
 use meta_types::{Op, Txn, TxnReply};
-use records::listing::Reader;
+use records::Reader;
 
 use crate::error::ApiError;
 use crate::state::{AppState, Freshness, with_deadline};
 
-/// Reads the records of a list.
-pub(crate) struct ListReader {
+/// Limits each read, rather than a whole scan, to the deadline.
+pub(crate) struct StoreReader {
     kv: Arc<dyn Kv>,
     freshness: Freshness,
 }
 
-impl ListReader {
+impl StoreReader {
     pub(crate) fn new(app: &AppState, freshness: Freshness) -> Self {
         Self { kv: app.kv.clone(), freshness }
     }
 }
 
-impl Reader for ListReader {
+impl Reader for StoreReader {
     type Error = ApiError;
 
     async fn read_txn(&self, mut txn: Txn) -> Result<Revisioned<TxnReply>, ApiError> {

@@ -1,4 +1,4 @@
-//! Defines how a list reads the store: in read-only transactions of bounded size, at the latest revision.
+//! Defines how lists and live work are read from the store: in read-only transactions of bounded size, at the latest revision.
 
 use std::sync::Arc;
 
@@ -9,11 +9,11 @@ use crate::plan::Failure;
 use crate::refusal::Rejection;
 
 /// The most records in one range read.
-pub(super) const RECORDS_PER_READ: usize = 500;
+pub(crate) const RECORDS_PER_READ: usize = 500;
 
 /// Read access to the store, with the caller's own deadlines and errors.
 pub trait Reader: Sync {
-    /// Why a read or a list failed.
+    /// Why a read failed.
     type Error: From<Rejection> + Send;
 
     /// Runs a transaction that has only range reads.
@@ -29,7 +29,7 @@ impl<K: Kv> Reader for K {
 }
 
 /// Reads ranges at one revision, and returns one reply for each.
-pub(super) async fn read<R: Reader>(
+pub(crate) async fn read<R: Reader>(
     reader: &R,
     requests: Vec<RangeRequest>,
 ) -> Result<Revisioned<Vec<RangeReply>>, R::Error> {
@@ -44,7 +44,7 @@ pub(super) async fn read<R: Reader>(
 
 /// Reads a range in batches, in key order.
 #[derive(Debug)]
-pub(super) struct Scan {
+pub(crate) struct Scan {
     /// The keys that are not read yet.
     rest: Option<KeyRange>,
     keys_only: bool,
