@@ -4,9 +4,9 @@ use meta_client::{Kv, KvError, Stored, TypedKey};
 use meta_types::limits::MAX_TXN_OPS;
 use meta_types::{KeyRange, KeyValue};
 
-use super::expire::{OUTPUTS, REPEATS, entry_bytes, excess_text_bytes};
+use super::expire::{entry_bytes, excess_text_bytes};
 use crate::index::{job_entries, run_entries};
-use crate::keys::{JobKey, RunKey, RunTokenKey};
+use crate::keys::{JobKey, JobOutputKey, JobRepeatKey, RunKey, RunTokenKey};
 use crate::record::Phase;
 use crate::scan::{KeyScan, count};
 use crate::view::{Scope, View};
@@ -14,7 +14,8 @@ use crate::view::{Scope, View};
 /// The most records of one kind that are read. With no more than these, the result is exact.
 const SAMPLE: usize = 256;
 
-const PREFIXES: [&str; 5] = [JobKey::PREFIX, RunKey::PREFIX, RunTokenKey::PREFIX, OUTPUTS, REPEATS];
+const PREFIXES: [&str; 5] =
+    [JobKey::PREFIX, RunKey::PREFIX, RunTokenKey::PREFIX, JobOutputKey::PREFIX, JobRepeatKey::PREFIX];
 
 /// Returns the estimated bytes of keys and values that expiry can free.
 pub(super) async fn history_bytes(kv: &dyn Kv) -> Result<u64, KvError> {

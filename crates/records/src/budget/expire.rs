@@ -10,7 +10,7 @@ use meta_client::{Kv, KvError, Stored, TypedKey, to_bytes};
 use meta_types::{KeyRange, Revision};
 
 use crate::index::{Entries, RawKey, job_entries, run_entries};
-use crate::keys::{JobKey, RunKey, RunTokenKey};
+use crate::keys::{JobKey, JobOutputKey, JobRepeatKey, RunKey, RunTokenKey};
 use crate::names::JobId;
 use crate::parsed::mod_revision;
 use crate::plan::{Plan, Steps, put_kept};
@@ -73,15 +73,8 @@ pub(super) struct Progress {
     pub long_tokens: Vec<RunTokenKey>,
 }
 
-pub(super) const OUTPUTS: &str = "/job-output/";
-pub(super) const REPEATS: &str = "/job-repeat/";
-
-fn repeats_of(job: &JobId) -> RawKey {
-    RawKey(format!("{REPEATS}{job}"))
-}
-
 fn outputs_of(job: &JobId) -> String {
-    format!("{}{job}/", OUTPUTS)
+    format!("{}{job}/", JobOutputKey::PREFIX)
 }
 
 /// Returns the scope of [`expire`]. It reads the jobs to learn the keys of their runs.
@@ -99,7 +92,10 @@ pub(super) async fn scope(kv: &dyn Kv, candidates: &[Candidate]) -> Result<Scope
             Target::Job(key) => {
                 let Ok(Some(job)) = view.readable(key) else { continue };
                 ranges.push(one(RunKey::new(&job.trigger).encode()));
-                ranges.extend([one(repeats_of(&key.job).encode()), KeyRange::prefix(outputs_of(&key.job))]);
+                ranges.extend([
+                    one(JobRepeatKey::new(&key.job).encode()),
+                    KeyRange::prefix(outputs_of(&key.job)),
+                ]);
             }
         }
     }
@@ -187,7 +183,7 @@ fn remove_job(view: &View, key: &JobKey, deleted_runs: &BTreeSet<RunKey>) -> Res
         removal = removal.delete_run(view, run_key, &run);
     }
     removal = removal.delete(view, key, &job_entries(&key.job, &job));
-    let (repeats, outputs) = (repeats_of(&key.job), outputs_of(&key.job));
+    let (repeats, outputs) = (JobRepeatKey::new(&key.job), outputs_of(&key.job));
     let output_bytes =
         view.snapshot().scan(outputs.as_bytes()).map(|kv| (kv.key.len() + kv.value.len()) as u64);
     removal.expired.bytes += bytes_of(view, &repeats) + output_bytes.sum::<u64>();

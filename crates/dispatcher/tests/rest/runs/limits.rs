@@ -165,6 +165,8 @@ async fn a_run_of_the_largest_size_completes_and_one_byte_more_is_413() {
         json!({ "triggerId": trigger, "jarId": jar, "entryClass": "Finish", "programArgsList": arguments })
             .to_string()
     };
+    // The indexer writes its status once, soon after the start.
+    cluster.until(async || (cluster.count("/job-index-status/") == 1).then_some(())).await;
     let before = cluster.kv.snapshot().revision();
     let refused = cluster.post(0, "/run-async", &body("T1", &longer)).await;
     assert_eq!(refused.status, 413, "{}", refused.text);
