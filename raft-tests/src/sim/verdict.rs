@@ -119,7 +119,7 @@ fn compare_samples(world: &mut World, replay: &Replay) {
 
 /// What the domain's records were at every revision that changed one: what must hold, and what no step may do.
 fn records_of(replay: &Replay) -> Vec<String> {
-    let covers = Scope::everything().ranges().to_vec();
+    let covers = Scope::everything().and_indexes().ranges().to_vec();
     let mut before = Snapshot::new(1, covers, []);
     let mut broken = Vec::new();
     for written in replay.events_from(1) {

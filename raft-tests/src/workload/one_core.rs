@@ -199,7 +199,7 @@ impl OneCore {
 }
 
 fn records_of(core: &Core) -> records::View {
-    let ranges = records::Scope::everything().ranges().to_vec();
+    let ranges = records::Scope::everything().and_indexes().ranges().to_vec();
     let read = |range: &meta_types::KeyRange| {
         let request = RangeRequest { range: range.clone(), ..RangeRequest::default() };
         core.range(&request).map(|reply| reply.kvs).unwrap_or_default()

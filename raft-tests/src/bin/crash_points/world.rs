@@ -72,7 +72,7 @@ impl World {
 
     /// All records; an error while the store has no leader.
     pub async fn view(&self) -> Result<View> {
-        Ok(View::load(&*self.kv, Scope::everything()).await?)
+        Ok(View::load(&*self.kv, Scope::everything().and_indexes()).await?)
     }
 
     /// Looks until `is` says so.

@@ -152,7 +152,7 @@ fn a_lease_with_more_than_its_time() {
 }
 
 fn records(revision: i64, kvs: Vec<KeyValue>) -> View {
-    let ranges = Scope::everything().ranges().to_vec();
+    let ranges = Scope::everything().and_indexes().ranges().to_vec();
     Snapshot::new(revision, ranges, kvs.into_iter().map(Arc::new)).into()
 }
 
@@ -165,5 +165,20 @@ fn records_that_cannot_be() {
     let key = format!("/icp/pin/lib/1.0/{}", "0".repeat(32));
     let pin = KeyValue { key: key.into(), value: r#"{"v":1,"op":"o"}"#.into(), ..KeyValue::default() };
     rig.view.records.push(records(3, vec![pin]));
+    rig.breaks(&["records"]);
+}
+
+#[test]
+fn a_trusted_index_with_an_entry_of_no_job() {
+    let pair = |key: &str, value: &'static str| KeyValue {
+        key: key.to_owned().into(),
+        value: value.into(),
+        ..KeyValue::default()
+    };
+    let entry = pair(&format!("/job-live/{}", "0".repeat(32)), r#"{"v":1}"#);
+    let mut rig = Rig::with_entries(1);
+    rig.view.records.push(records(2, vec![entry.clone()]));
+    assert_eq!(rig.step(), []);
+    rig.view.records.push(records(3, vec![entry, pair("/job-index-status/v1", r#"{"v":1,"verified":2}"#)]));
     rig.breaks(&["records"]);
 }

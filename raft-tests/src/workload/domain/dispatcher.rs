@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use meta_client::{Commit, KvError, commit};
 use meta_types::Revision;
+use records::index;
 use records::jobs::{self, Drive};
-use records::keys::{CopyKey, RunTokenKey, UnitKey};
+use records::keys::{CopyKey, IndexStatusKey, RunTokenKey, UnitKey};
 use records::packages;
 use records::record::{
     Backoff, JobSpec, NodeRef, OnLostStore, Phase, RestartStrategy, RunResult, StatedRequest, TokenEnd,
@@ -68,7 +69,11 @@ impl Dispatcher {
         let mut lost: BTreeMap<String, Instant> = BTreeMap::new();
         loop {
             tokio::time::sleep(chance.between(RECONCILE / 2, RECONCILE * 3 / 2)).await;
-            let view = self.session.see(Scope::everything()).await;
+            let view = self.session.see(Scope::everything().and_all::<IndexStatusKey>()).await;
+            // Every simulated process maintains the entries, so they are complete from the start and I19 applies.
+            if !index::is_trusted(&view).unwrap_or(true) {
+                self.session.act("indexes trusted", &view, index::publish(&view, view.revision())).await;
+            }
             self.drive_runs(&view, &mut chance).await;
             self.drive_jobs(&view, &mut seen).await;
             self.tend_packages(&view, &mut chance, &mut lost).await;

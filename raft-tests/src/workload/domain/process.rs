@@ -13,7 +13,7 @@ use std::time::Duration;
 use meta_client::{Commit, Kv, commit};
 use meta_types::{LeaseId, Revision, Txn};
 use records::nodes::{Register, register};
-use records::record::{Node, NodeRef, Role};
+use records::record::{Capability, Node, NodeRef, Role};
 use records::{Failure, Plan, Rejection, Scope, View, carry_out};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -121,7 +121,7 @@ impl Process {
     }
 
     fn node(&self, client: &mut Client) -> Node {
-        Node {
+        let mut node = Node {
             roles: vec![self.role],
             rest_address: None,
             node_address: None,
@@ -136,7 +136,9 @@ impl Process {
             flink_home: None,
             stopping: false,
             extra: Default::default(),
-        }
+        };
+        node.advertise(Capability::INDEXES);
+        node
     }
 }
 
