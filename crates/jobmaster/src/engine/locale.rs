@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::ffi::{CStr, CString};
 
+use parking_lot::Mutex;
+
 const CHARACTERS: &str = "LC_CTYPE";
 /// The other variables that `setlocale(LC_ALL, "")` reads in glibc.
 const OTHER_CATEGORIES: [&str; 11] = [
@@ -22,6 +24,12 @@ const OTHER_CATEGORIES: [&str; 11] = [
     "LC_TIME",
 ];
 const FALLBACKS: [&str; 2] = ["C.UTF-8", "en_US.UTF-8"];
+
+/// The maximum size of [`INSTALLED`]. Runs choose the names, and one locale has many spellings.
+const MAX_REMEMBERED: usize = 64;
+
+/// The locales that were found, and whether each is UTF-8. Loading one takes 60 system calls, and a job asks 12 times.
+static INSTALLED: Mutex<BTreeMap<String, bool>> = Mutex::new(BTreeMap::new());
 
 type Variables = BTreeMap<String, String>;
 
@@ -78,8 +86,18 @@ fn utf8_variant(locale: &str, is_utf8: impl Fn(&str) -> Option<bool>) -> Result<
         .ok_or_else(|| format!("the node has no UTF-8 locale: install {}", FALLBACKS.join(" or ")))
 }
 
-/// Asks the C library, without changing the locale of this process.
+/// Returns `None` for a locale that is not installed. That is not remembered, because an operator may install it.
 fn is_utf8(name: &str) -> Option<bool> {
+    let mut installed = INSTALLED.lock();
+    let is_utf8 = installed.get(name).copied().or_else(|| load(name))?;
+    if installed.len() < MAX_REMEMBERED {
+        installed.insert(name.to_owned(), is_utf8);
+    }
+    Some(is_utf8)
+}
+
+/// Asks the C library whether a locale is UTF-8, without changing the locale of this process.
+fn load(name: &str) -> Option<bool> {
     let name = CString::new(name).ok()?;
     // SAFETY: the name ends with NUL. The character set's name belongs to the locale, and is read before that is freed.
     unsafe {

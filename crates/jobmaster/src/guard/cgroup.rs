@@ -87,8 +87,13 @@ impl Group {
     fn make_in(all: &[Hierarchy], name: &str, limits: Limits) -> Self {
         let mut group = Self::default();
         for Hierarchy { version, directory } in all {
+            let is_needed = match version {
+                Version::Memory1 => limits.memory_bytes.is_some(),
+                Version::Pids1 => limits.processes.is_some(),
+                Version::Two => true,
+            };
             let directory = directory.join(format!("{PREFIX}{name}"));
-            if fs::create_dir(&directory).is_err() {
+            if !is_needed || fs::create_dir(&directory).is_err() {
                 continue;
             }
             // One more for init, which is in the group but is not part of the program.

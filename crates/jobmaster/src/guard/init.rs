@@ -239,6 +239,9 @@ fn wait_for_program(child: &Child) -> i32 {
 
 /// Kills the program's remaining descendants. With a PID namespace, the kernel does that.
 fn kill_descendants() {
+    if tree::reap_last_child() {
+        return;
+    }
     loop {
         for pid in tree::descendants(getpid()) {
             let _ = kill_process(pid, Signal::KILL);

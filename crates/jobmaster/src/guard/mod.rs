@@ -239,6 +239,9 @@ impl Running {
 fn kill_all(init: Pid, group: &Group) {
     let _ = kill_process(init, Signal::KILL);
     group.kill();
+    if tree::reap_last_child() {
+        return;
+    }
     loop {
         for pid in tree::descendants(rustix::process::getpid()) {
             let _ = kill_process(pid, Signal::KILL);

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! <work-dir>/jobs/<job>/<attempt>/
-//!   spec.json      what the guard starts
+//!   spec.json      what the guard starts; synced with exit.json, which is useless without it
 //!   lock           held (flock) while any process of the attempt may be alive; contains the guard's PID
 //!   guard.json     its isolation, and why stronger ones failed
 //!   out-of-memory  exists if it was killed for exceeding its memory limit
@@ -39,6 +39,8 @@ const EXIT_RESERVED_BYTES: usize = 8 * 1024;
 /// The empty file that records a kill for exceeding the memory limit.
 const OUT_OF_MEMORY: &str = "out-of-memory";
 const SANDBOX: &str = "sandbox.json";
+const SPEC: &str = "spec.json";
+const EXIT: &str = "exit.json";
 
 /// How an attempt's process tree is contained, strongest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
@@ -254,14 +256,14 @@ impl AttemptDir {
     /// Creates the directory, writes the spec and reserves disk space for the exit record.
     pub fn prepare(&self, spec: &Spec) -> io::Result<()> {
         self.create()?;
-        self.write_atomically("spec.json", spec)?;
+        self.write_unsynced(SPEC, spec)?;
         self.reserve_exit()
     }
 
     /// Reserves disk space for the exit record. If a full disk lost that record, a main() that exited with 0 would run
     /// again, so no attempt starts without it.
     fn reserve_exit(&self) -> io::Result<()> {
-        let mut file = open_to_write(&self.temporary("exit.json"))?;
+        let mut file = open_to_write(&self.temporary(EXIT))?;
         match fallocate(&file, FallocateFlags::KEEP_SIZE, 0, EXIT_RESERVED_BYTES as u64) {
             // Without fallocate, writing zeros reserves the space, except on a copy-on-write file system.
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => file.write_all(&[0; EXIT_RESERVED_BYTES]),
@@ -286,7 +288,7 @@ impl AttemptDir {
 
     /// Reads the spec.
     pub fn read_spec(&self) -> Result<Spec, String> {
-        self.read("spec.json")?.ok_or_else(|| format!("{} has no spec.json", self.path.display()))
+        self.read(SPEC)?.ok_or_else(|| format!("{} has no {SPEC}", self.path.display()))
     }
 
     /// Not synced: only the guard that is about to start reads it.
@@ -300,7 +302,7 @@ impl AttemptDir {
 
     /// Reads the exit record. Returns `None` while the attempt runs, or if the guard was killed.
     pub fn read_exit(&self) -> Result<Option<ExitRecord>, String> {
-        self.read("exit.json")
+        self.read(EXIT)
     }
 
     fn read<T: for<'de> Deserialize<'de>>(&self, name: &str) -> Result<Option<T>, String> {
@@ -314,11 +316,10 @@ impl AttemptDir {
         }
     }
 
+    /// Not synced: the note only serves diagnosis.
     pub(super) fn note_guard(&self, isolation: Isolation, failed: &[String]) -> io::Result<()> {
-        self.write_atomically(
-            "guard.json",
-            &GuardNote { v: ATTEMPT_VERSION, pid: std::process::id(), isolation, failed },
-        )
+        let note = GuardNote { v: ATTEMPT_VERSION, pid: std::process::id(), isolation, failed };
+        self.write_unsynced("guard.json", &note)
     }
 
     pub(super) fn note_exceeded_memory(&self) -> io::Result<()> {
@@ -330,18 +331,28 @@ impl AttemptDir {
         self.path.join(OUT_OF_MEMORY).exists()
     }
 
+    /// Writes the exit record atomically, and makes it and the spec durable.
     pub(super) fn write_exit(&self, exit: &ExitRecord) -> io::Result<()> {
-        self.write_atomically("exit.json", exit)
+        let file = self.write_temporary(EXIT, exit)?;
+        // A running node needs only the exit record, so it is written even if the spec is gone.
+        let spec_synced = File::open(self.path.join(SPEC)).and_then(|spec| spec.sync_all());
+        file.sync_all()?;
+        fs::rename(self.temporary(EXIT), self.path.join(EXIT))?;
+        File::open(&self.path)?.sync_all().and(spec_synced)
     }
 
-    fn write_atomically<T: Serialize>(&self, name: &str, value: &T) -> io::Result<()> {
-        let (temporary, json) = (self.temporary(name), serde_json::to_vec(value)?);
-        let mut file = open_to_write(&temporary)?;
+    /// Writes a file that appears atomically, but that a power cut may lose or truncate.
+    fn write_unsynced<T: Serialize>(&self, name: &str, value: &T) -> io::Result<()> {
+        self.write_temporary(name, value)?;
+        fs::rename(self.temporary(name), self.path.join(name))
+    }
+
+    fn write_temporary<T: Serialize>(&self, name: &str, value: &T) -> io::Result<File> {
+        let json = serde_json::to_vec(value)?;
+        let mut file = open_to_write(&self.temporary(name))?;
         file.write_all(&json)?;
         file.set_len(json.len() as u64)?;
-        file.sync_all()?;
-        fs::rename(&temporary, self.path.join(name))?;
-        File::open(&self.path)?.sync_all()
+        Ok(file)
     }
 
     fn temporary(&self, name: &str) -> PathBuf {

@@ -6,7 +6,10 @@ use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, PidfdFlags, Signal, WaitOptions, getpid, pidfd_open, pidfd_send_signal, waitpid};
+use rustix::io::Errno;
+use rustix::process::{
+    Pid, PidfdFlags, Signal, WaitOptions, getpid, pidfd_open, pidfd_send_signal, wait, waitpid,
+};
 
 use super::sys::with_file_ids;
 
@@ -54,6 +57,12 @@ pub fn descendants(root: Pid) -> Vec<Pid> {
         false
     };
     parents.keys().copied().filter(|pid| is_below(*pid)).collect()
+}
+
+/// Reaps one exited child, and returns true if this process has no other. A subreaper without children has no
+/// descendants, so the usual end of an attempt needs no scan of `/proc`, whose cost grows with the host's processes.
+pub(super) fn reap_last_child() -> bool {
+    (0..2).any(|_| matches!(wait(WaitOptions::NOHANG), Err(Errno::CHILD)))
 }
 
 /// Whether the environment of a process contains a marker.
