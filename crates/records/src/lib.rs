@@ -8,6 +8,7 @@
 //!
 //! [`carry_out`] loads a view, plans and commits, and plans again if a precondition fails. Planners are idempotent:
 //! they recognize their own effect, so planning again recovers the result after a lost response.
+//! [`carry_out_from`] saves the read if the caller can guess the view.
 
 pub mod budget;
 mod compat;
@@ -15,6 +16,7 @@ pub mod damaged;
 pub mod export;
 pub mod frozen;
 pub mod history;
+mod guess;
 pub mod index;
 pub mod invariants;
 pub mod jobs;
@@ -36,6 +38,7 @@ pub mod time;
 pub mod tokens;
 pub mod view;
 
+pub use guess::{carry_out_from, commit_guess};
 pub use invariants::{Violation, invariants, step_violations};
 pub use names::{JobId, TriggerId, UnitId};
 pub use parsed::{Changes, Parsed, mod_revision};

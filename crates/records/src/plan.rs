@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use meta_client::{Commit, Kv, KvError, Record, Stored, TypedKey, commit};
+use meta_client::{Kv, KvError, Record, Stored, TypedKey};
 use meta_types::limits::MAX_TXN_OPS;
 use meta_types::{Compare, CompareResult, CompareTarget, KeyRange, LeaseId, Op, Revision, Txn};
 use thiserror::Error;
@@ -66,6 +66,28 @@ impl<T> Plan<T> {
     {
         let result = self.result;
         Plan { txn: self.txn, result: Box::new(move |revision| change(result(revision))) }
+    }
+}
+
+impl Plan<()> {
+    /// Plans `next` as if this plan had committed on `view`, and merges both into one transaction. `next` must write
+    /// other keys, and must not store a revision of this plan's keys, which is not known yet.
+    pub(crate) fn then<U>(
+        self,
+        view: &View,
+        next: impl FnOnce(&View) -> Result<Plan<U>, Rejection>,
+    ) -> Result<Plan<U>, Rejection> {
+        let Plan { txn: later, result } = next(&view.after(&self.txn, view.revision() + 1))?;
+        let mut txn = self.txn;
+        for compare in later.compare {
+            let writes_it = |op: &Op| matches!(op, Op::Put(put) if put.key == compare.range.key);
+            let is_own = compare.range.is_single() && txn.success.iter().any(writes_it);
+            if !is_own && !txn.compare.contains(&compare) {
+                txn.compare.push(compare);
+            }
+        }
+        txn.success.extend(later.success);
+        Ok(Plan { txn, result })
     }
 }
 
@@ -255,16 +277,5 @@ pub async fn carry_out<T: Send>(
     scope: &Scope,
     planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
 ) -> Result<Executed<T>, Failure> {
-    for _ in 0..MAX_REPLANS {
-        let view = View::load(kv, scope.clone()).await?;
-        let plan = planner(&view)?;
-        if plan.is_empty() {
-            let revision = view.revision();
-            return Ok(Executed { answer: plan.answer(revision), revision, wrote: false });
-        }
-        if let Commit::Done(revision) = commit(kv, plan.txn(), view.revision()).await? {
-            return Ok(Executed { answer: plan.answer(revision), revision, wrote: true });
-        }
-    }
-    Err(Failure::Contended)
+    Ok(crate::carry_out_from(kv, None, scope, planner).await?.0)
 }

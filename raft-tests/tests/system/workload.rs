@@ -70,6 +70,7 @@ const EXPECTED: &[&str] = &[
     "job cancel asked",
     "job cancelling",
     "attempt started",
+    "attempt started with its uses",
     "use begun",
     "package create asked",
     "package reserved",

@@ -28,6 +28,7 @@ mod owner;
 mod restart;
 mod restart_settings;
 mod slots;
+mod start;
 mod terminal;
 mod wait_reason;
 
@@ -47,6 +48,7 @@ pub use owner::{
 pub use restart::{AfterFailure, MainFailed, main_failed};
 pub use restart_settings::{STRATEGY_TYPE, restart_strategy};
 pub use slots::{NodeSlots, count_slots, free_slots};
+pub use start::start_with_uses;
 
 #[doc(hidden)]
 pub use crate::compat::CancelAnswer;

@@ -3,7 +3,7 @@
 use meta_client::Stored;
 use meta_types::{LeaseId, Revision};
 
-use crate::keys::{JobKey, JobOwnerKey, RunKey, RunOwnerKey, RunTokenKey};
+use crate::keys::{JobKey, RunKey, RunOwnerKey, RunTokenKey};
 use crate::names::TriggerId;
 use crate::ownership::inherit;
 use crate::plan::{Plan, Steps};
@@ -62,7 +62,7 @@ pub fn advance(view: &View, request: &Advance) -> Result<Plan<Advanced>, Rejecti
     }
     let Some(job) = job else { return Err(Rejection::not_yet("the run's job is not in the loaded view")) };
     let mut record = run.value.clone();
-    record.phase = run.phase.max(phase(view, &run, &job)?);
+    record.phase = shown_phase(&run, Some(&job));
     record.attempts = job.attempt;
     record.waiting = job.waiting.clone();
     let outcome = Advanced::InProgress(record.phase);
@@ -72,24 +72,16 @@ pub fn advance(view: &View, request: &Advance) -> Result<Plan<Advanced>, Rejecti
     Ok(steps.put(&run_key, &record).answer(outcome))
 }
 
-/// Returns the phase to show. The run's record lags behind its job, so a run whose job is created shows as SUBMITTED
-/// until its owner completes it.
+/// Returns the phase to show. The run's record lags behind its job, because its owner skips the phases that pass
+/// quickly.
 pub fn shown_phase(run: &Run, job: Option<&Job>) -> Phase {
-    let submitted = job.is_some_and(Job::is_created);
-    if submitted { run.phase.max(Phase::Submitted) } else { run.phase }
-}
-
-fn phase(view: &View, run: &Run, job: &Job) -> Result<Phase, Rejection> {
-    let epoch = view.created_at(&JobOwnerKey::new(&run.job))?;
-    let launching =
-        epoch.is_some_and(|epoch| job.attempts.last().is_some_and(|attempt| attempt.epoch == epoch));
-    Ok(if launching {
-        Phase::Launching
-    } else if epoch.is_some() || job.placed.is_some() {
-        Phase::Staging
-    } else {
-        Phase::Accepted
-    })
+    let reached = match job {
+        Some(job) if job.is_created() => Phase::Submitted,
+        Some(job) if job.attempt > 0 => Phase::Launching,
+        Some(job) if job.placed.is_some() || job.released_epoch.is_some() => Phase::Staging,
+        Some(_) | None => Phase::Accepted,
+    };
+    run.phase.max(reached)
 }
 
 /// Returns the run's result once the job is created, or has ended without being created.

@@ -48,6 +48,7 @@ fn campaign_random_interleavings_keep_every_invariant_and_come_to_an_end() {
         "claim",
         "begin_use",
         "start_attempt",
+        "start_with_uses",
         "created",
         "cancelling",
         "ended",

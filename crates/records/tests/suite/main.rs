@@ -14,6 +14,7 @@ mod frozen;
 mod history;
 mod indexed;
 mod indexer;
+mod guess;
 mod interleave;
 mod keep;
 mod labels;

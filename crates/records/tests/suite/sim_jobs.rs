@@ -308,6 +308,13 @@ impl Sim {
             let plan = jobs::release_unstarted(view, job, epoch, "leaving", None);
             return self.send("release_unstarted", node, plan, Effect::None);
         }
+        if !self.literal.remove && self.roll(3) == 0 {
+            let plan = jobs::start_with_uses(view, job, epoch, node.lease, 0);
+            if self.roll(8) == 0 {
+                self.remove_in_between(node, &program);
+            }
+            return self.send("start_with_uses", node, plan, Effect::Start(job.clone(), epoch));
+        }
         let begun = match self.literal.remove {
             true => crate::sim_literal::begin_use(view, &begin(&program, job, node)),
             false => {

@@ -173,7 +173,22 @@ async fn prepare(node: &Node, chance: &mut Chance, job: &JobId, epoch: Revision)
     if chance.one_in(15) {
         return Err(Unfit::Elsewhere);
     }
+    if chance.one_in(2) && start_at_once(node, job, &found.job, epoch).await {
+        return Ok(());
+    }
     use_packages(node, chance, job, &found.job, epoch).await
+}
+
+/// Begins the uses and the attempt in one transaction, if the packages are on disk. The later start finds the attempt.
+async fn start_at_once(node: &Node, job: &JobId, record: &Job, epoch: Revision) -> bool {
+    let session = &node.session;
+    let packages: Vec<PackageRef> = record.packages().cloned().collect();
+    let view = session.see(Scope::start_with_uses(job, &packages, &session.me.node)).await;
+    if packages.iter().any(|package| node.truth.on_disk(&session.me.node, package).is_none()) {
+        return false;
+    }
+    let plan = jobs::start_with_uses(&view, job, epoch, session.lease, 0);
+    session.act("attempt started with its uses", &view, plan).await.is_some()
 }
 
 /// Has each package here, and in use under this boot.
