@@ -5,6 +5,7 @@
 //! | [`session`] | registers the process under a lease, and keeps the lease alive |
 //! | [`watch_cache`] | keeps a local copy of the records up to date, and waits for changes |
 //! | [`reconciler`] | runs a reconciler in a loop, and records its rounds |
+//! | [`retention`] | shares the leases that expire finished records |
 //! | [`node_api`] | defines the types of the server nodes' HTTP API, and a client for it |
 //! | [`port`] | loads the TLS settings and the browser guard of an HTTP port |
 //! | [`body`] | receives multipart request bodies |
@@ -15,6 +16,7 @@ mod job_settings;
 pub mod node_api;
 pub mod port;
 pub mod reconciler;
+pub mod retention;
 pub mod session;
 pub mod watch_cache;
 

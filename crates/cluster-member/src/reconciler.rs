@@ -1,6 +1,8 @@
 //! Runs a reconciler whenever the watch cache changes or a timer fires, and records each round for `GET /reconcilers`.
 
 use std::fmt::Display;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::time::Duration;
 
 use meta_client::TypedKey;
@@ -15,6 +17,9 @@ use crate::session::Session;
 
 /// The longest interval between two rounds.
 pub const RECONCILE_EVERY: Duration = Duration::from_secs(2);
+
+/// The running time of a round that needs no pause after it. Waiting for the store does not count.
+const SHORT_ROUND: Duration = Duration::from_millis(3);
 
 /// Moves the records towards their desired state. A round is idempotent, bounded in time, and reads only the records.
 pub trait Reconciler: Send + 'static {
@@ -93,7 +98,8 @@ pub async fn run<R: Reconciler>(
             continue;
         }
         let mut round = Round::begin();
-        let error = reconciler.round(&view, &mut round.did).await.err().map(|error| error.to_string());
+        let (done, busy) = with_busy_time(reconciler.round(&view, &mut round.did)).await;
+        let error = done.err().map(|error| error.to_string());
         observe(&round.did, error.is_some());
         round.finish(&history, error.as_deref());
         match error {
@@ -104,6 +110,21 @@ pub async fn run<R: Reconciler>(
             None => backoff.reset(),
         }
         // Rounds over many records are slow. The pause leaves most of the time to requests.
-        sleep((round.started.elapsed() * 3).min(RECONCILE_EVERY)).await;
+        if let Some(excess) = busy.checked_sub(SHORT_ROUND) {
+            sleep((excess * 3).min(RECONCILE_EVERY)).await;
+        }
     }
+}
+
+/// Awaits `work`, and also returns the time that it spent running instead of waiting.
+async fn with_busy_time<T>(work: impl Future<Output = T>) -> (T, Duration) {
+    let (mut work, mut busy) = (pin!(work), Duration::ZERO);
+    let output = poll_fn(|context| {
+        let started = Instant::now();
+        let poll = work.as_mut().poll(context);
+        busy += started.elapsed();
+        poll
+    })
+    .await;
+    (output, busy)
 }

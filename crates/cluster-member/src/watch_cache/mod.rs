@@ -4,6 +4,7 @@
 //! read that must be current either goes to the store or uses [`WatchCache::view_at`].
 
 mod changes;
+mod waiters;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 pub use self::changes::change_after;
+use self::waiters::Waiters;
 
 /// The name of the store's check in `/readyz`.
 const STORE: &str = "store";
@@ -51,7 +53,7 @@ impl Default for CacheOptions {
             kept: Scope::everything().ranges().to_vec(),
             // From `/icp/` to the end of `/run/`.
             watched: KeyRange::between("/icp/", "/run0"),
-            coalesce: Duration::from_millis(10),
+            coalesce: Duration::from_millis(2),
             notify_on_progress: false,
             retry: Policy::SESSION,
             back_off_after_end: false,
@@ -66,6 +68,7 @@ pub struct WatchCache {
     views: watch::Receiver<View>,
     reached: watch::Receiver<Revision>,
     progress: Progress,
+    waiters: Arc<Waiters>,
 }
 
 impl WatchCache {
@@ -97,10 +100,12 @@ impl WatchCache {
         let (views_in, views) = watch::channel(View::default());
         let (reached_in, reached) = watch::channel(0);
         let progress = Progress::default();
-        let updater = Updater { options, readiness, views: views_in, reached: reached_in };
+        let waiters = Arc::<Waiters>::default();
+        let updater =
+            Updater { options, readiness, views: views_in, reached: reached_in, waiters: waiters.clone() };
         let updating = updater.run(kv, selection, progress.clone());
         shutdown.spawn("watch cache", shutdown.token().run_until_cancelled_owned(updating));
-        Self { views, reached, progress }
+        Self { views, reached, progress, waiters }
     }
 
     /// Subscribes to the views.
@@ -131,6 +136,7 @@ struct Updater {
     readiness: Readiness,
     views: watch::Sender<View>,
     reached: watch::Sender<Revision>,
+    waiters: Arc<Waiters>,
 }
 
 impl Updater {
@@ -162,6 +168,7 @@ impl Updater {
     fn publish(&self, snapshot: &Snapshot) {
         self.readiness.ready(STORE);
         let view = View::from(snapshot.clone());
+        let before = self.views.borrow().clone();
         self.views.send_if_modified(|last| {
             let notify = self.options.notify_on_progress
                 || last.revision() == 0
@@ -170,5 +177,6 @@ impl Updater {
             notify
         });
         self.reached.send_replace(snapshot.revision());
+        self.waiters.wake(before.snapshot(), snapshot);
     }
 }
