@@ -130,7 +130,7 @@ process_kit::config! {
         /// TTL of this node's lease. Its jobs move to other nodes after this time without a renewal. A longer lease
         /// tolerates longer store outages, but delays failover. It must exceed 2 x node.keep-alive + node.lease.margin.
         "node.lease" => lease: Duration = Duration::from_secs(15),
-        /// How long the record and the output of a job are kept after it has ended.
+        /// How long the record and the output of a job are kept after it has ended. 0 = forever.
         "job.retention" => job_retention: Duration = Duration::from_secs(7 * 24 * 3600),
         /// Allows the node API to listen on a non-loopback address without TLS or authentication. Any client that
         /// reaches it can then deploy code.

@@ -3,13 +3,14 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use cluster_member::retention::Retention;
 use cluster_member::session::ActiveSession;
 use meta_client::KvError;
 use meta_types::Revision;
 use records::jobs::claim_beside;
 use records::keys::NodeKey;
 use records::nodes::say_stopping;
-use records::{Failure, JobId, Scope, View, carry_out};
+use records::{Failure, JobId, Scope, View, carry_out_from};
 use retry_policy::Policy;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -34,13 +35,24 @@ pub struct Claims<'a> {
     /// Tells the JobMasters to release their jobs.
     stop: CancellationToken,
     local: LocalJobs,
+    /// The lease that expires the records of the jobs that end here.
+    retention: Arc<Retention>,
 }
 
 impl<'a> Claims<'a> {
     /// Creates the claim loop of one session.
     pub fn new(host: &'a Arc<Host>, session: &'a ActiveSession) -> Self {
         let (running, masters) = (HashMap::new(), JoinSet::new());
-        Self { host, session, running, masters, stop: CancellationToken::new(), local: LocalJobs::default() }
+        let retention = Arc::new(Retention::new(host.options.job_retention));
+        Self {
+            host,
+            session,
+            running,
+            masters,
+            stop: CancellationToken::new(),
+            local: LocalJobs::default(),
+            retention,
+        }
     }
 
     /// Claims jobs until the session is lost or the process stops, then waits for all JobMasters to finish.
@@ -134,7 +146,7 @@ impl<'a> Claims<'a> {
         self.local.update(view, me, &self.host.work_dir_id);
         // Resume the attempts that the previous session kept. Each JobMaster checks that its epoch is still current.
         for (job, running) in self.host.kept.take() {
-            self.start(job, running.epoch, Some(running));
+            self.start(job, running.epoch, Some(running), None);
         }
         let left = self.local.left.iter().filter(|(job, _)| !self.is_running(job));
         let left: Vec<(JobId, Revision)> = left.map(|(job, epoch)| (job.clone(), *epoch)).collect();
@@ -151,7 +163,7 @@ impl<'a> Claims<'a> {
         let lost = self.local.owned_and_open().filter(|(job, _)| !self.is_running(job));
         let lost: Vec<(JobId, Revision)> = lost.map(|(job, epoch)| (job.clone(), *epoch)).collect();
         for (job, epoch) in lost {
-            self.start(job, epoch, None);
+            self.start(job, epoch, None, None);
         }
         for job in self.local.claimable() {
             if self.is_running(&job) {
@@ -162,9 +174,10 @@ impl<'a> Claims<'a> {
             self.local.unconfirmed.remove(&job);
             let used = self.local.used_slots(self.running.values().map(|(job, _)| job));
             let claim = |view: &View| claim_beside(view, &job, me, lease, used);
-            let claimed = carry_out(&*self.host.kv, &scope, claim).await;
+            let guess = View::guess(&scope, &[view]);
+            let claimed = carry_out_from(&*self.host.kv, Some(&guess), &scope, claim).await;
             match claimed {
-                Ok(done) => self.start(job, done.answer, None),
+                Ok((done, after)) => self.start(job, done.answer, None, Some(after)),
                 Err(Failure::Refused(rejection)) => {
                     tracing::debug!(%job, %rejection, "job claim rejected");
                     self.local.rejected.insert(job);
@@ -183,10 +196,10 @@ impl<'a> Claims<'a> {
         false
     }
 
-    fn start(&mut self, id: JobId, epoch: Revision, left: Option<RunningAttempt>) {
+    fn start(&mut self, id: JobId, epoch: Revision, left: Option<RunningAttempt>, claimed: Option<View>) {
         let (host, session, stop) = (self.host.clone(), self.session.clone(), self.stop.clone());
         let master = JobMaster { host, session, id: id.clone(), epoch, stop };
-        let task = self.masters.spawn(master.run(left));
+        let task = self.masters.spawn(master.run_with(left, claimed, self.retention.clone()));
         self.running.insert(task.id(), (id, epoch));
     }
 }

@@ -1,14 +1,17 @@
 //! Writes a JobMaster's final record once the attempt has no live processes: the job's outcome, or its release.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cluster_member::now_ms;
+use cluster_member::session::LEASE_NOT_FOUND;
+use meta_client::KvError;
 use meta_types::LeaseId;
 use records::history::with_output;
 use records::jobs::{AfterFailure, Ending, MainFailed, ended, main_failed, release_at, release_unstarted_at};
 use records::packages::end_use;
 use records::record::{Exit, JobState, PackageRef};
-use records::{Class, Plan, Rejection, Scope, View};
+use records::{Class, Executed, Failure, Plan, Rejection, Scope, View, carry_out_from};
 use retry_policy::Policy;
 use tokio::time::{sleep, timeout};
 
@@ -19,13 +22,10 @@ use crate::job::output_tail;
 use crate::job::stop_reason::StopReason;
 
 impl JobMaster {
-    /// Ends the package uses and writes the final record. A stopping process gives up after `LAST_WRITES`, and leaves
+    /// Writes the final record and ends the package uses. A stopping process gives up after `LAST_WRITES`, and leaves
     /// the job to its next owner. Returns true if the record was written, which means that this epoch has ended.
     pub(crate) async fn settle(&self, halt: StopReason, progress: JobProgress) -> bool {
         let writes = async {
-            for package in &progress.in_use {
-                self.end_use(package).await;
-            }
             let is_ours = !matches!(halt, StopReason::Fenced(_));
             match self.write_end(halt, &progress).await {
                 Ok(()) => is_ours,
@@ -54,113 +54,135 @@ impl JobMaster {
         match halt {
             StopReason::Fenced(reason) => {
                 tracing::warn!(reason, "lost ownership of the job; not writing its final record");
+                self.end_uses(progress).await;
                 Ok(())
             }
             StopReason::Released(reason) if progress.main_started => {
-                self.write_last(|view| release_at(view, id, epoch, &reason, now_ms())).await
+                self.write_last(progress, |view, _| release_at(view, id, epoch, &reason, now_ms())).await
             }
             StopReason::Released(reason) => {
                 // If this node is stopping, the next node may well be able to start the job, so there is no delay.
                 let pauses = progress.cannot_start && !self.stop.is_cancelled();
                 let pause_ms = pauses.then_some(RELEASE_PAUSE.as_millis() as u64);
-                self.write_last(|view| release_unstarted_at(view, id, epoch, &reason, pause_ms, now_ms()))
-                    .await
+                self.write_last(progress, |view, _| {
+                    release_unstarted_at(view, id, epoch, &reason, pause_ms, now_ms())
+                })
+                .await
             }
             StopReason::Cancelled(reason) => {
-                self.end(JobState::Canceled, failure("CANCELED", reason), false).await
+                self.end(progress, JobState::Canceled, failure("CANCELED", reason), false).await
             }
-            StopReason::Over { state, exit, created } => self.end(state, exit, created).await,
-            StopReason::MainFailed { exit, created, ran } => self.main_failed(exit, created, ran).await,
+            StopReason::Over { state, exit, created } => self.end(progress, state, exit, created).await,
+            StopReason::MainFailed { exit, created, ran } => {
+                self.main_failed(progress, exit, created, ran).await
+            }
         }
     }
 
-    async fn end(&self, state: JobState, exit: Exit, created: bool) -> Result<(), Rejection> {
-        let retention = self.retention().await;
-        let ending = Ending { state, exit, created, retention, now_ms: now_ms() };
-        let (id, epoch) = (&self.id, self.epoch);
+    async fn end(
+        &self,
+        progress: &JobProgress,
+        state: JobState,
+        exit: Exit,
+        created: bool,
+    ) -> Result<(), Rejection> {
+        let (id, epoch, now_ms) = (&self.id, self.epoch, now_ms());
         let output =
             if state == JobState::Failed { output_tail::read(&self.host, id, epoch).await } else { None };
-        let planner = |view: &View| {
-            let plan = ended(view, id, epoch, &ending)?;
+        let planner = |view: &View, retention| {
+            let plan =
+                ended(view, id, epoch, &Ending { state, exit: exit.clone(), created, retention, now_ms })?;
             Ok(with_output(view, id, epoch, plan, output.as_ref(), retention))
         };
-        let written = self.write_last(planner).await;
-        if written.is_err() {
-            self.revoke_retention(retention).await;
-        }
-        let state = written?;
+        let state = self.write_last(progress, planner).await?;
         tracing::info!(state = state.as_str(), "job ended");
         Ok(())
     }
 
     /// Records a failure of main(). The job's restart strategy decides whether it restarts or fails.
-    async fn main_failed(&self, exit: Exit, created: bool, ran: Duration) -> Result<(), Rejection> {
-        let retention = self.retention().await;
-        let ending = Ending { state: JobState::Failed, exit, created, retention, now_ms: now_ms() };
-        let ran_ms = u64::try_from(ran.as_millis()).unwrap_or(u64::MAX);
-        let params = MainFailed { ending, ran_ms, dice: rand::random() };
-        let (id, epoch) = (&self.id, self.epoch);
+    async fn main_failed(
+        &self,
+        progress: &JobProgress,
+        exit: Exit,
+        created: bool,
+        ran: Duration,
+    ) -> Result<(), Rejection> {
+        let (id, epoch, now_ms, dice) = (&self.id, self.epoch, now_ms(), rand::random());
         let output = output_tail::read(&self.host, id, epoch).await;
-        let planner = |view: &View| {
-            let plan = main_failed(view, id, epoch, &params)?;
+        let ran_ms = u64::try_from(ran.as_millis()).unwrap_or(u64::MAX);
+        let planner = |view: &View, retention| {
+            let ending = Ending { state: JobState::Failed, exit: exit.clone(), created, retention, now_ms };
+            let plan = main_failed(view, id, epoch, &MainFailed { ending, ran_ms, dice })?;
             Ok(with_output(view, id, epoch, plan, output.as_ref(), retention))
         };
-        let written = self.write_last(planner).await;
-        match &written {
-            Ok(AfterFailure::Over(state)) => tracing::info!(state = state.as_str(), "job ended"),
-            Ok(AfterFailure::Restarts { pause_ms }) => {
+        match self.write_last(progress, planner).await? {
+            AfterFailure::Over(state) => tracing::info!(state = state.as_str(), "job ended"),
+            AfterFailure::Restarts { pause_ms } => {
                 tracing::info!(pause_ms, "main() failed; restarting the job after a delay");
-                if output.is_none() {
-                    self.revoke_retention(retention).await;
-                }
             }
-            Err(_) => self.revoke_retention(retention).await,
         }
-        written.map(drop)
+        Ok(())
     }
 
     /// Retries until the write is committed or rejected. It also waits for an unreadable record to be repaired: without
-    /// its final record, the job would then start again.
+    /// its final record, the job would then start again. The planner gets the retention lease, and deletes the package
+    /// uses; if it writes nothing, they are deleted here.
     async fn write_last<T: Send>(
         &self,
-        planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
+        progress: &JobProgress,
+        planner: impl Fn(&View, LeaseId) -> Result<Plan<T>, Rejection> + Send + Sync,
     ) -> Result<T, Rejection> {
-        let mut is_logged = false;
-        let mut backoff = Policy::BACKGROUND.start();
+        let (mut guess, mut is_logged) = (progress.known.as_ref(), false);
+        let (mut unreadable, mut unavailable) = (Policy::BACKGROUND.start(), Policy::UNAVAILABLE.start());
         loop {
-            let rejection = match self.host.commit(&self.session, &self.scope(), &planner).await {
-                Err(rejection) if rejection.class == Class::Unreadable => rejection,
-                done => return done,
+            let delay = match self.try_write(progress, guess.take(), &planner).await {
+                Ok(done) => {
+                    if !done.wrote {
+                        self.end_uses(progress).await;
+                    }
+                    return Ok(done.answer);
+                }
+                Err(Failure::Refused(rejection)) if rejection.class == Class::Unreadable => {
+                    if !std::mem::replace(&mut is_logged, true) {
+                        tracing::error!(%rejection, "the job's record is unreadable; writing its outcome once it is repaired");
+                        self.end_uses(progress).await;
+                    }
+                    unreadable.next_delay()
+                }
+                Err(Failure::Refused(rejection)) => {
+                    self.end_uses(progress).await;
+                    return Err(rejection);
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "failed to write the job's final record; retrying");
+                    unavailable.next_delay()
+                }
             };
-            if !std::mem::replace(&mut is_logged, true) {
-                tracing::error!(%rejection, "the job's record is unreadable; writing its outcome once it is repaired");
-            }
             tokio::select! {
-                () = self.session.lost.cancelled() => return Err(rejection),
-                () = sleep(backoff.next_delay()) => {}
+                () = self.session.lost.cancelled() => return Err(Rejection::fenced("this node lost its registration")),
+                () = sleep(delay) => {}
             }
         }
     }
 
-    async fn retention(&self) -> LeaseId {
-        let mut backoff = Policy::UNAVAILABLE.start();
-        loop {
-            match self.host.kv.lease_grant(0, self.host.options.job_retention).await {
-                Ok(granted) => return granted.id,
-                Err(error) => tracing::warn!(%error, "failed to grant the job's retention lease; retrying"),
-            }
-            if self.session.lost.is_cancelled() {
-                return 0;
-            }
-            sleep(backoff.next_delay()).await;
+    async fn try_write<T: Send>(
+        &self,
+        progress: &JobProgress,
+        guess: Option<&View>,
+        planner: &(impl Fn(&View, LeaseId) -> Result<Plan<T>, Rejection> + Send + Sync),
+    ) -> Result<Executed<T>, Failure> {
+        let kv = &*self.host.kv;
+        let lease = progress.retention.lease(kv).await?;
+        let done = carry_out_from(kv, guess, &self.scope(), |view| planner(view, lease)).await;
+        if matches!(done, Err(Failure::Store(KvError::Rejected { code: LEASE_NOT_FOUND, .. }))) {
+            progress.retention.forget(lease).await;
         }
+        Ok(done?.0)
     }
 
-    /// Revokes a retention lease that no record is attached to.
-    async fn revoke_retention(&self, lease: LeaseId) {
-        if lease != 0 {
-            // If this fails, the lease expires by itself.
-            let _ = self.host.kv.lease_revoke(lease).await;
+    async fn end_uses(&self, progress: &JobProgress) {
+        for package in progress.in_use.iter().chain(&progress.maybe_in_use).collect::<BTreeSet<_>>() {
+            self.end_use(package).await;
         }
     }
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_member::now_ms;
+use cluster_member::retention::Retention;
 use cluster_member::session::ActiveSession;
 use meta_types::Revision;
 use records::jobs::{created, start_attempt};
@@ -61,9 +62,14 @@ pub struct JobMaster {
 }
 
 /// The state of a JobMaster that its final writes depend on.
-#[derive(Default)]
 pub(crate) struct JobProgress {
-    /// Packages for which a use was recorded, or may have been.
+    /// The job's records after this node's last write, on which the next write is planned without a read.
+    pub known: Option<View>,
+    /// The lease that expires the job's final record.
+    pub retention: Arc<Retention>,
+    /// Packages for which a use may have been recorded together with the attempt.
+    pub maybe_in_use: Vec<PackageRef>,
+    /// Packages for which a use was recorded by itself, or may have been.
     pub in_use: Vec<PackageRef>,
     /// Whether main() was started, or may have been.
     pub main_started: bool,
@@ -75,13 +81,31 @@ impl JobMaster {
     /// Supervises the job until it ends or leaves this node. `left` is a kept attempt of an earlier JobMaster to
     /// resume. Returns true if the epoch has ended. Every log line has the job, the trigger id and the node.
     pub async fn run(self, left: Option<RunningAttempt>) -> bool {
-        let node = self.host.options.name.as_str();
-        let span = tracing::info_span!("job", job = %self.id, trigger = Empty, node, epoch = self.epoch);
-        Box::pin(self.supervise_and_finish(left)).instrument(span).await
+        let retention = Arc::new(Retention::new(self.host.options.job_retention));
+        self.run_with(left, None, retention).await
     }
 
-    async fn supervise_and_finish(&self, left: Option<RunningAttempt>) -> bool {
-        let mut progress = JobProgress::default();
+    /// Like [`Self::run`], with the view that the claim left and a retention lease that other jobs share.
+    pub(crate) async fn run_with(
+        self,
+        left: Option<RunningAttempt>,
+        known: Option<View>,
+        retention: Arc<Retention>,
+    ) -> bool {
+        let node = self.host.options.name.as_str();
+        let span = tracing::info_span!("job", job = %self.id, trigger = Empty, node, epoch = self.epoch);
+        let progress = JobProgress {
+            known,
+            retention,
+            maybe_in_use: Vec::new(),
+            in_use: Vec::new(),
+            main_started: false,
+            cannot_start: false,
+        };
+        Box::pin(self.supervise_and_finish(left, progress)).instrument(span).await
+    }
+
+    async fn supervise_and_finish(&self, left: Option<RunningAttempt>, mut progress: JobProgress) -> bool {
         let halt = match left {
             None => {
                 tracing::info!("claimed the job");
@@ -101,14 +125,18 @@ impl JobMaster {
     }
 
     async fn supervise(&self, progress: &mut JobProgress) -> StopReason {
-        let job = match self.read().await {
-            Ok(job) => job,
-            Err(halt) => return halt,
+        let job = match progress.known.as_ref().and_then(|claimed| self.claimed_job(claimed)) {
+            Some(job) => job,
+            None => match self.read().await {
+                Ok(job) => job,
+                Err(halt) => return halt,
+            },
         };
         // The local usage counts are taken before the store records the uses, and held until no process is left.
         let ops: BTreeSet<&str> = job.packages().map(|package| package.op.as_str()).collect();
         let holds: Vec<UsageGuard> = ops.into_iter().map(|op| self.host.gates.hold(op)).collect();
         if job.spec.engine == Engine::Flink {
+            progress.known = None;
             return self.supervise_on_flink(&job, progress).await;
         }
         let prepared = tokio::select! {
@@ -159,6 +187,9 @@ impl JobMaster {
 
     /// Fetches the job's packages and records the attempt. Returns the attempt's number.
     async fn prepare(&self, job: &Job, progress: &mut JobProgress) -> Result<u32, StopReason> {
+        if let Some(number) = self.quick_start(job, progress).await {
+            return Ok(number);
+        }
         self.use_packages(job, job.attempt + 1, progress).await?;
         self.until_may_start(job).await;
         self.count(job, |view| start_attempt(view, &self.id, self.epoch, now_ms())).await
@@ -333,6 +364,10 @@ impl JobMaster {
             halt = self.record_created(spec, is_created) => Err(halt),
             halt = self.take(job, spec.attempt, progress), if *is_left => Err(halt),
         };
+        if *is_created || stop.is_err() {
+            // The records have probably changed since the start.
+            progress.known = None;
+        }
         match stop {
             Ok(Some(ExitRecord { error: Some(reason), .. })) => {
                 (progress.main_started, progress.cannot_start) = (false, true);

@@ -7,6 +7,7 @@ mod local_jobs;
 pub(crate) mod master;
 mod output_tail;
 mod prune;
+mod quick_start;
 pub(crate) mod recovery;
 pub(crate) mod resume;
 pub(crate) mod stop_reason;

@@ -62,6 +62,7 @@ impl JobMaster {
             );
             // The use keys expired with the lease.
             progress.in_use.clear();
+            progress.maybe_in_use.clear();
             self.host.kept.leave(self.id.clone(), running);
             return (halt, None);
         }

@@ -23,5 +23,6 @@ mod register;
 mod restricted_host;
 mod sandbox;
 mod stopping;
+mod store_cost;
 mod uploads;
 mod watching;

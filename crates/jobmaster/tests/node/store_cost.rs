@@ -1,0 +1,51 @@
+//! What a short job costs the store: one transaction to start, and no lease of its own.
+
+use std::collections::BTreeSet;
+
+use futures_util::StreamExt as _;
+use meta_client::{Kv as _, TypedKey as _, WatchRequest};
+use meta_types::{EventKind, KeyRange};
+use records::keys::{JobKey, UseKey};
+use records::{JobId, Scope};
+
+use crate::common::{Cluster, deploy, spec};
+
+/// Returns true if the first transaction that wrote a use of the job also wrote its record.
+async fn started_at_once(cluster: &Cluster, job: &JobId) -> bool {
+    let start_revision = cluster.job(job).await.create_revision;
+    let request = WatchRequest { range: KeyRange::prefix("/"), start_revision, prev_kv: false };
+    let mut batches = cluster.kv.watch(request).await.unwrap().batches;
+    loop {
+        let mut events = batches.next().await.unwrap().unwrap().events;
+        events.retain(|event| event.kind == EventKind::Put);
+        if let Some(used) = events.iter().find(|event| event.kv.key.starts_with(UseKey::PREFIX.as_bytes())) {
+            let key = JobKey::new(job).encode();
+            return events
+                .iter()
+                .any(|event| event.kv.key == key && event.kv.mod_revision == used.kv.mod_revision);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn jobs_start_in_one_transaction_and_share_a_retention_lease() {
+    let cluster = Cluster::new().await;
+    let node = cluster.node("a").await;
+    let program = deploy(&cluster, &node, "app", "").await;
+    let finish = async || {
+        let job = cluster.admit(spec(&program, "finish", &[])).await;
+        cluster.until_over(&job).await;
+        job
+    };
+    // The first job may start before the watch cache shows the node's copy.
+    let jobs = [finish().await, finish().await, finish().await];
+    assert!(started_at_once(&cluster, &jobs[2]).await);
+    let view = cluster.view(Scope::package(&program.unit).and_all::<JobKey>()).await;
+    assert!(view.snapshot().scan(UseKey::PREFIX.as_bytes()).next().is_none());
+    let leases: BTreeSet<_> = view.all::<JobKey>().unwrap().iter().map(|(_, job)| job.lease).collect();
+    let [shared] = Vec::from_iter(leases)[..] else { panic!("the jobs have several leases") };
+    // A lease that has disappeared is replaced.
+    assert!(cluster.kv.revoke(shared));
+    assert!(![0, shared].contains(&cluster.job(&finish().await).await.lease));
+    node.stop().await;
+}
