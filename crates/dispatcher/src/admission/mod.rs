@@ -17,7 +17,7 @@ use http::StatusCode;
 use meta_client::{KvError, TypedKey};
 use meta_types::KeyRange;
 use records::jobs::{LaunchSettings, on_lost_store, restart_strategy};
-use records::keys::{JarKey, RunOwnerKey, UnitKey};
+use records::keys::{JarKey, NodeKey, RunOwnerKey, UnitKey};
 use records::ownership::Actor;
 use records::packages::{resolve, sweep_private};
 use records::record::{
@@ -360,7 +360,10 @@ async fn commit_admission(
     origin: &Origin<'_>,
 ) -> Result<Admitted, ApiError> {
     let job = stated.job_id.clone().unwrap_or_else(|| JobId::from_random(rand::random()));
-    let mut scope = Scope::run(trigger).and_job(&job).and_nodes().and_key(&UnitKey::new(&spec.program.unit));
+    let mut scope = Scope::run(trigger)
+        .and_job(&job)
+        .and_key(&NodeKey::new(&app.options.node_name))
+        .and_key(&UnitKey::new(&spec.program.unit));
     for package in &spec.class_path {
         scope = scope.and_key(&UnitKey::new(&package.unit));
     }
@@ -379,7 +382,9 @@ async fn commit_admission(
             now_ms: now_ms(),
         };
         match app
-            .carry(&scope, |view| admit_labeled(view, &intent, requires, origin.actor, origin.labels))
+            .carry_from_cache(&scope, |view| {
+                admit_labeled(view, &intent, requires, origin.actor, origin.labels)
+            })
             .await
         {
             // After a lost response, replanning finds the run already stored. If it has this request's random job id,

@@ -1,9 +1,11 @@
 //! Runs the background loops that drive runs, job placement, package cleanup, indexing and the expiry of history.
 
+mod deferred;
 pub(crate) mod history_budget;
 pub(crate) mod indexer;
 pub(crate) mod packages;
 mod peers;
 pub(crate) mod placement;
+mod placement_writes;
 pub(crate) mod runner;
 pub(crate) mod runs;

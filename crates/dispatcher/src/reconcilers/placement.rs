@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use cluster_member::now_ms;
 use cluster_member::reconciler::{Reconciler, skip_unreadable};
-use meta_client::{Commit, Stored, commit};
+use meta_client::Stored;
 use meta_types::Revision;
 use process_kit::RoundReport;
 use records::jobs::{
@@ -21,11 +21,13 @@ use records::jobs::{
 use records::keys::{JobCancelKey, JobKey, JobOwnerKey, RunOwnerKey};
 use records::ownership::Actor;
 use records::record::{Job, NodeRef};
-use records::{Changes, Class, JobId, Parsed, Steps, TriggerId, View, mod_revision};
+use records::{Changes, Class, JobId, Parsed, View, mod_revision};
 use tokio::time::Instant;
 
 use crate::error::ApiError;
-use crate::limits::{CLAIM_WITHIN, RECONCILE_EVERY, STEP_IN_AFTER};
+use crate::limits::{CLAIM_WITHIN, RECONCILE_EVERY, STATUS_DELAY, STEP_IN_AFTER};
+use crate::reconcilers::deferred::Deferred;
+use crate::reconcilers::placement_writes::{Planned, commit_all};
 use crate::reconcilers::runner::skip_record;
 use crate::services::cancel::cancel_job;
 use crate::state::AppState;
@@ -56,6 +58,10 @@ pub struct PlacementReconciler {
     forced: HashSet<JobId>,
     /// Whether a job has ended. Its slots may have been reused since, so the free slots can look unchanged.
     some_ended: bool,
+    /// The new jobs that must wait, and whose wait reason is not written yet.
+    deferred: Deferred<(Revision, JobId)>,
+    /// The revision and time of this reconciler's last write.
+    written: Option<(Revision, Instant)>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -82,6 +88,8 @@ impl PlacementReconciler {
             next_due: RECONCILE_EVERY,
             forced: HashSet::new(),
             some_ended: false,
+            deferred: Deferred::new(),
+            written: None,
         }
     }
 
@@ -164,6 +172,9 @@ impl PlacementReconciler {
 
     /// Returns the jobs to evaluate in this round, oldest first.
     fn due(&mut self, view: &View, slots: &Slots) -> Vec<(JobId, Arc<Stored<Job>>)> {
+        for at in self.deferred.take_due() {
+            self.open.extend(self.settled.take(&at));
+        }
         if self.last_slots != *slots || std::mem::take(&mut self.some_ended) {
             self.wake(view, slots);
         }
@@ -234,11 +245,16 @@ impl PlacementReconciler {
                 return Ok(None);
             }
         };
-        if !step.writes.is_empty() {
+        let at = (job.create_revision, id.clone());
+        let is_new = job.mod_revision == job.create_revision
+            && job.placed.is_none()
+            && self.seen.get(id).is_some_and(|seen| seen.since.elapsed() < STATUS_DELAY);
+        if is_new && matches!(step.driven, Driven::Waiting(_)) {
+            self.deferred.add(at.clone());
+        } else if !step.writes.is_empty() {
             return Ok(Some(step));
         }
         // A placed job stays open until it is claimed, and a delayed one until its delay expires.
-        let at = (job.create_revision, id.clone());
         if job.placed.is_none() && job.pause_ms.is_none() && self.open.remove(&at) {
             self.settled.insert(at);
         }
@@ -258,107 +274,30 @@ impl PlacementReconciler {
         Ok(())
     }
 
-    /// Commits writes that were planned on `view`. Returns false if a precondition failed; a later round replans.
-    async fn write(&self, view: &View, writes: Steps) -> Result<bool, ApiError> {
-        let plan = writes.answer(());
-        Ok(matches!(commit(&*self.app.kv, plan.txn(), view.revision()).await?, Commit::Done(_)))
-    }
-
-    /// Records why jobs are waiting. A burst can leave thousands waiting, so the writes are batched. If a batch
-    /// conflicts with a change, its jobs are written one by one.
-    async fn record_waits(
-        &self,
-        view: &View,
-        waits: Vec<Wait>,
-        report: &mut RoundReport,
-    ) -> Result<(), ApiError> {
-        let mut waits = waits.into_iter().peekable();
-        while let Some(first) = waits.next() {
-            let mut batch = first.writes.clone();
-            let mut members = vec![first];
-            while let Some(next) = waits.next_if(|next| batch.has_room_for(&next.writes)) {
-                batch = batch.and(next.writes.clone());
-                members.push(next);
-            }
-            if members.len() > 1 && self.write(view, batch).await? {
-                members.iter().for_each(|wait| self.report_wait(wait, report));
-                continue;
-            }
-            for wait in members {
-                match self.write(view, wait.writes.clone()).await {
-                    Ok(true) => self.report_wait(&wait, report),
-                    Ok(false) => {}
-                    Err(error) => skip_record(report, &JobKey::new(&wait.job), error)?,
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn report_wait(&self, wait: &Wait, report: &mut RoundReport) {
-        let Wait { job, trigger, reason, .. } = wait;
-        tracing::info!(%trigger, %job, node = self.app.options.node_name, reason, "job is waiting for placement");
-        report.add("told-to-wait", 1);
-    }
-
-    /// Places the due jobs, oldest first, and returns those that must wait.
-    async fn place(
+    /// Plans the steps of the due jobs, oldest first. Those that only record a wait reason come last.
+    async fn plan(
         &mut self,
         view: &View,
-        slots: &mut Slots,
+        mut slots: Slots,
         due: Vec<(JobId, Arc<Stored<Job>>)>,
         report: &mut RoundReport,
-    ) -> Result<Vec<Wait>, ApiError> {
-        let mut waits = Vec::new();
+    ) -> Result<Vec<Planned>, ApiError> {
+        let mut steps = Vec::new();
         for (id, job) in due {
-            match self.place_one(view, slots, &id, &job, report).await {
-                Ok(wait) => waits.extend(wait),
+            match self.step(view, &slots, &id, &job).await {
+                Ok(Some(step)) => {
+                    if let Driven::Placed(node) = &step.driven {
+                        reserve_slots(&mut slots, &job, node);
+                    }
+                    steps.push(Planned { id, job, step });
+                }
+                Ok(None) => {}
                 Err(error) => skip_record(report, &JobKey { job: id }, error)?,
             }
         }
-        Ok(waits)
+        steps.sort_by_key(|planned| matches!(planned.step.driven, Driven::Waiting(_)));
+        Ok(steps)
     }
-
-    async fn place_one(
-        &mut self,
-        view: &View,
-        slots: &mut Slots,
-        id: &JobId,
-        job: &Stored<Job>,
-        report: &mut RoundReport,
-    ) -> Result<Option<Wait>, ApiError> {
-        let Some(Step { driven, writes }) = self.step(view, slots, id, job).await? else { return Ok(None) };
-        let (trigger, me) = (&job.trigger, &self.app.options.node_name);
-        if let Driven::Waiting(reason) = driven {
-            return Ok(Some(Wait { trigger: trigger.clone(), job: id.clone(), reason, writes }));
-        }
-        if !self.write(view, writes).await? {
-            return Ok(None);
-        }
-        let kind = match driven {
-            Driven::Placed(node) => {
-                tracing::info!(%trigger, job = %id, node = node.node, attempt = job.attempt + 1, "job placed");
-                reserve_slots(slots, job, &node);
-                "placed"
-            }
-            Driven::Ended(state) => {
-                tracing::info!(%trigger, job = %id, node = me, state = state.as_str(), "job ended");
-                "ended"
-            }
-            Driven::Waiting(_) | Driven::Settled | Driven::Pausing => "settled",
-        };
-        report.add(kind, 1);
-        Ok(None)
-    }
-}
-
-/// A job that no node can accept now.
-struct Wait {
-    job: JobId,
-    trigger: TriggerId,
-    reason: String,
-    /// The writes that record the reason in the job.
-    writes: Steps,
 }
 
 fn placed_on(job: &Job) -> Option<NodeRef> {
@@ -400,19 +339,28 @@ impl Reconciler for PlacementReconciler {
     }
 
     async fn round(&mut self, view: &View, report: &mut RoundReport) -> Result<(), ApiError> {
+        // An older view shows the slots as free that the last round has filled. The time limit covers a restored store.
+        if self
+            .written
+            .is_some_and(|(revision, at)| view.revision() < revision && at.elapsed() < STEP_IN_AFTER)
+        {
+            self.next_due = STEP_IN_AFTER;
+            report.in_part();
+            return Ok(());
+        }
         self.apply_changes(view);
         skip_unreadable(report, &self.jobs);
         skip_unreadable(report, &self.owners);
         let occupying = self.occupying.iter();
         let counted = occupying.filter_map(|id| Some((id, &self.jobs.get(&JobKey::new(id))?.value)));
-        let mut slots = count_slots(view, counted)?;
-        let seen_slots = slots.clone();
-        let due = self.due(view, &seen_slots);
-        let waits = self.place(view, &mut slots, due, report).await?;
-        self.record_waits(view, waits, report).await?;
+        let slots = count_slots(view, counted)?;
+        let due = self.due(view, &slots);
+        let steps = self.plan(view, slots.clone(), due, report).await?;
+        let written = commit_all(&self.app, view, steps, report).await?;
+        self.written = written.map(|revision| (revision, Instant::now()));
         self.end_forced(view, report).await?;
-        self.last_slots = seen_slots;
-        self.next_due = self.first_pause();
+        self.last_slots = slots;
+        self.next_due = self.first_pause().min(self.deferred.next_due());
         Ok(())
     }
 }

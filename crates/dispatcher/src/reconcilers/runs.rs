@@ -2,8 +2,11 @@
 //!
 //! Every write to a run is fenced by the epoch of `/run-owner/<trigger>`. That key is attached to the dispatcher's
 //! lease, so the runs of a failed or partitioned dispatcher become orphans when the lease expires.
+//!
+//! A result is written at once. A new phase is written after a delay, because readers derive it from the job.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::time::Duration;
 
 use cluster_member::now_ms;
 use cluster_member::reconciler::{Reconciler, skip_unreadable};
@@ -18,6 +21,7 @@ use records::runs::{Advance, adopt, advance, would_complete};
 use records::{Changes, Class, JobId, Parsed, Plan, Rejection, TriggerId, View};
 
 use crate::error::ApiError;
+use crate::reconcilers::deferred::Deferred;
 use crate::reconcilers::runner::skip_record;
 use crate::state::AppState;
 
@@ -40,6 +44,8 @@ pub struct RunReconciler {
     open: BTreeSet<TriggerId>,
     /// The session of the previous round. A new session reevaluates all runs.
     me: Option<NodeRef>,
+    /// The runs whose phase may be outdated.
+    deferred: Deferred<TriggerId>,
 }
 
 /// The runs that a round must adopt or advance.
@@ -62,6 +68,7 @@ impl RunReconciler {
             job_of: HashMap::new(),
             open: BTreeSet::new(),
             me: None,
+            deferred: Deferred::new(),
         }
     }
 
@@ -141,6 +148,23 @@ impl RunReconciler {
         Ok(done)
     }
 
+    /// Removes from `owned` the runs that neither complete nor are `overdue`, and evaluates them again after a delay.
+    fn defer_phases(
+        &mut self,
+        view: &View,
+        owned: &mut Vec<(TriggerId, Run, Revision)>,
+        overdue: &HashSet<TriggerId>,
+    ) {
+        owned.retain(|(trigger, run, _)| {
+            let is_due = overdue.contains(trigger) || would_complete(view, run).unwrap_or(true);
+            if !is_due {
+                self.open.remove(trigger);
+                self.deferred.add(trigger.clone());
+            }
+            is_due
+        });
+    }
+
     /// Advances this dispatcher's runs. Returns those that need no further step until a record changes.
     async fn advance_all(
         &self,
@@ -157,7 +181,8 @@ impl RunReconciler {
             match advanced {
                 Ok((done, completes)) => {
                     report.add(if completes { "completed" } else { "advanced" }, done.count());
-                    if done == Done::Nothing {
+                    // The next view may not show the write yet. The view that does reopens the run.
+                    if done != Done::Retry {
                         settled.push(trigger);
                     }
                 }
@@ -234,9 +259,16 @@ impl Reconciler for RunReconciler {
 
     type Error = ApiError;
 
+    fn next_due(&self) -> Duration {
+        self.deferred.next_due()
+    }
+
     async fn round(&mut self, view: &View, report: &mut RoundReport) -> Result<(), ApiError> {
         let Some(session) = self.app.session.borrow().clone() else { return Ok(()) };
-        let due = self.due(view, &session);
+        let overdue = self.deferred.take_due();
+        self.open.extend(overdue.iter().cloned());
+        let mut due = self.due(view, &session);
+        self.defer_phases(view, &mut due.owned, &overdue);
         skip_unreadable(report, &self.runs);
         self.adopt_all(view, &session, due.orphans, report).await?;
         let settled = self.advance_all(view, due.owned, report).await?;

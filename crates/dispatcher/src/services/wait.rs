@@ -3,19 +3,54 @@
 use std::time::Duration;
 
 use cluster_member::watch_cache::change_after;
-use records::{Rejection, Scope, View};
+use meta_client::TypedKey as _;
+use records::keys::RunKey;
+use records::record::Phase;
+use records::{JobId, Rejection, Scope, TriggerId, View};
 use tokio::time::Instant;
 
 use crate::error::ApiError;
+use crate::limits::CACHED_WAIT;
 use crate::state::AppState;
 
 /// The interval after which the condition is checked again without a watch event.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Waits while the watch cache shows the run in progress, for at most [`CACHED_WAIT`]. Returns the run's job if the cache
+/// had the run. This costs the store nothing, but only saves work: the caller must read the run afterwards.
+pub(crate) async fn while_cached_in_progress(
+    app: &AppState,
+    trigger: &TriggerId,
+    deadline: Instant,
+) -> Option<JobId> {
+    let (key, mut job) = (RunKey::new(trigger), None);
+    let waiting = async {
+        let mut view = app.mirror.view_after_writes().await;
+        while let Some(run) = view.readable(&key).ok().flatten().filter(|run| run.phase != Phase::Completed) {
+            job = Some(run.value.job);
+            view = app.mirror.view_after_change(&view, key.encode().as_bytes()).await;
+        }
+    };
+    let deadline = deadline.min(Instant::now() + CACHED_WAIT);
+    let _ = app.ending.run_until_cancelled(tokio::time::timeout_at(deadline, waiting)).await;
+    job
+}
+
 /// Evaluates `check` on the scope until it returns a value. Returns `None` at the deadline or at shutdown.
 pub async fn wait_until<T>(
     app: &AppState,
     scope: Scope,
+    deadline: Instant,
+    check: impl Fn(&View) -> Result<Option<T>, Rejection>,
+) -> Result<Option<T>, ApiError> {
+    wait_until_watching(app, scope.clone(), &scope, deadline, check).await
+}
+
+/// Like [`wait_until`], for a condition that depends only on `watched`. Each of its ranges needs a watch stream.
+pub(crate) async fn wait_until_watching<T>(
+    app: &AppState,
+    scope: Scope,
+    watched: &Scope,
     deadline: Instant,
     check: impl Fn(&View) -> Result<Option<T>, Rejection>,
 ) -> Result<Option<T>, ApiError> {
@@ -31,7 +66,7 @@ pub async fn wait_until<T>(
         let pause = POLL_INTERVAL.min(deadline - now);
         tokio::select! {
             () = app.ending.cancelled() => return Ok(None),
-            _ = tokio::time::timeout(pause, change_after(&*app.kv, &scope, view.revision())) => {}
+            _ = tokio::time::timeout(pause, change_after(&*app.kv, watched, view.revision())) => {}
         }
     }
 }

@@ -23,7 +23,7 @@ use records::frozen::refuse_if_frozen;
 use records::keys::FrozenKey;
 use records::nodes::{is_draining, live_servers};
 use records::record::{Capability, Node};
-use records::{Executed, Failure, Plan, Rejection, Scope, View, carry_out};
+use records::{Executed, Failure, Plan, Rejection, Scope, View, carry_out, carry_out_from};
 use tokio::sync::{OwnedRwLockReadGuard, OwnedSemaphorePermit, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -145,10 +145,21 @@ impl AppState {
         scope: &Scope,
         planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
     ) -> Result<Executed<T>, Failure> {
-        match tokio::time::timeout(WRITE_DEADLINE, carry_out(&*self.kv, scope, planner)).await {
-            Ok(done) => done,
-            Err(_) => Err(KvError::Unknown(format!("no response within {WRITE_DEADLINE:?}")).into()),
+        with_write_deadline(carry_out(&*self.kv, scope, planner)).await
+    }
+
+    /// Like [`Self::carry`], but plans on the watch cache first, and guesses that the keys it lacks are absent.
+    pub(crate) async fn carry_from_cache<T: Send>(
+        &self,
+        scope: &Scope,
+        planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
+    ) -> Result<Executed<T>, Failure> {
+        let guess = View::guess(scope, &[&self.mirror.views().borrow()]);
+        let (done, _) = with_write_deadline(carry_out_from(&*self.kv, Some(&guess), scope, planner)).await?;
+        if done.wrote {
+            self.mirror.note_write(done.revision);
         }
+        Ok(done)
     }
 
     /// Returns the live server nodes in random order. Drained nodes come later, and those without support for file
@@ -234,6 +245,14 @@ impl AppState {
             http::StatusCode::FORBIDDEN,
             "uploads and runs are disabled on this dispatcher; set web.submit.enable = true to enable them",
         ))
+    }
+}
+
+/// Limits a transaction, with all its retries, to [`WRITE_DEADLINE`].
+async fn with_write_deadline<T>(write: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    match tokio::time::timeout(WRITE_DEADLINE, write).await {
+        Ok(done) => done,
+        Err(_) => Err(KvError::Unknown(format!("no response within {WRITE_DEADLINE:?}")).into()),
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod access;
 mod all_jobs;
+mod cached_waits;
 mod class_paths;
 mod declared_length;
 mod error_codes;

@@ -25,7 +25,7 @@ use crate::api::run_async::response::{not_found, queue_status};
 use crate::error::ApiError;
 use crate::params::{parameters_of, revision_of, stale_of, wait_of};
 use crate::public_url::PublicUrl;
-use crate::services::wait::wait_until;
+use crate::services::wait::{wait_until_watching, while_cached_in_progress};
 use crate::state::AppState;
 
 /// Returns the status and result of a run.
@@ -50,15 +50,23 @@ pub async fn status(
     let freshness = stale_of(&query)?;
     let wait = Wait::of(&query)?;
     let public = PublicUrl::of(&request);
-    let view = app.view(Scope::run(&trigger), freshness).await?;
-    let Some(run) = view.get(&RunKey::new(&trigger))? else {
-        return status_response(&view, &trigger, None, &public);
+    let mut job = match &wait {
+        Some(Wait { until, seen_revision: None }) => while_cached_in_progress(&app, &trigger, *until).await,
+        Some(_) | None => None,
     };
     // The job id never changes once a run is admitted, so the job can be read in a second step.
-    let scope = Scope::run(&trigger).and_job(&run.job);
-    let view = match wait {
-        None => app.view(scope, freshness).await?,
-        Some(wait) => wait.until_due(&app, scope, &trigger).await?,
+    let (view, run) = loop {
+        let scope = job.iter().fold(Scope::run(&trigger), Scope::and_job);
+        let view = match wait.as_ref().filter(|_| job.is_some()) {
+            Some(wait) => wait.until_due(&app, scope, &trigger).await?,
+            None => app.view(scope, freshness).await?,
+        };
+        let Some(run) = view.get(&RunKey::new(&trigger))? else {
+            return status_response(&view, &trigger, None, &public);
+        };
+        if job.replace(run.job.clone()).as_ref() == Some(&run.job) {
+            break (view, run);
+        }
     };
     let waits = match job_view(&view, &run.job)?.filter(|job| job.is_kept) {
         Some(job) => lost_host(&app.view(Scope::nodes(), freshness).await?, &job)?,
@@ -113,7 +121,11 @@ impl Wait {
     }
 
     async fn until_due(&self, app: &AppState, scope: Scope, trigger: &TriggerId) -> Result<View, ApiError> {
-        let due = wait_until(app, scope.clone(), self.until, |view| {
+        let watched = match self.seen_revision {
+            Some(_) => scope.clone(),
+            None => Scope::default().and_key(&RunKey::new(trigger)),
+        };
+        let due = wait_until_watching(app, scope.clone(), &watched, self.until, |view| {
             Ok(self.is_due(view, trigger)?.then(|| view.clone()))
         });
         match due.await? {

@@ -65,8 +65,10 @@ async fn past_its_time_it_answers_how_far_the_run_is() {
 async fn with_a_revision_it_answers_at_the_next_change() {
     let (cluster, jar) = blocked().await;
     let launching = || async {
+        // The phase is shown before it is written, and the write is a change.
+        let is_written = cluster.record("/run/T1").contains("LAUNCHING");
         let answer = cluster.get(0, "/run-async/T1").await;
-        (answer.json["run"]["phase"] == "LAUNCHING").then_some(answer)
+        (is_written && answer.json["run"]["phase"] == "LAUNCHING").then_some(answer)
     };
     let known = revision(&cluster.until(launching).await);
     // Other runs are no change of this one.
