@@ -201,7 +201,8 @@ impl Sim {
         // One that was under way.
         self.end_drains();
         self.world.sparse = 7;
-        for round in 0..CALM_ROUNDS {
+        // A job whose restart budget resets ends only by chance, which can take several restarts.
+        for round in 0..4 * CALM_ROUNDS {
             // Users move away what is in the way of a package.
             if round == CALM_ROUNDS / 3 {
                 self.disk.retain(|_, place| place.op.is_some());
