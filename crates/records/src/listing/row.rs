@@ -14,7 +14,7 @@ use super::record_set::key_of;
 use crate::jobs::{JobView, lost_host, readable_job};
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, RunKey};
 use crate::names::{JobId, TriggerId};
-use crate::record::{Exit, JobState, Run, RunResult};
+use crate::record::{Exit, JobState, Run, RunResult, display_wait_reason};
 use crate::view::View;
 
 /// The most characters of a failure's text in [`Row::reason`].
@@ -101,7 +101,7 @@ impl Row {
                 Some(RunResult::FailureCause(cause)) => {
                     Some(summary(cause.class.clone(), &cause.stack_trace))
                 }
-                Some(RunResult::Jobid(_)) | None => run.waiting.clone(),
+                Some(RunResult::Jobid(_)) | None => run.waiting.as_deref().map(display_wait_reason),
             };
         };
         let failure = job.job.exit.as_ref().filter(|_| job.job.state == JobState::Failed);
