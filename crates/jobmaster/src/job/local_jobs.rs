@@ -1,7 +1,7 @@
 //! Tracks the jobs that are placed on this node or owned by it, and the slots that they take.
 //!
-//! The watch cache can show a job as unclaimed for its whole life, so the claim loop adds what only it knows: which jobs
-//! have a JobMaster, which have ended, and which claims got no response.
+//! The watch cache can show a job as unclaimed for its whole life, so the claim loop adds what only it knows: which
+//! jobs have a JobMaster, which have ended, and which claims got no response.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 

@@ -1,7 +1,7 @@
 //! Deletes the output of jobs whose records have expired.
 //!
-//! A node can hold the output of very many jobs, so a pass over the directory proceeds in batches, each with one read of
-//! the store. Only output that stays causes a pause, so deletion keeps up with any rate of jobs.
+//! A node can hold the output of very many jobs, so a pass over the directory proceeds in batches, each with one read
+//! of the store. Only output that stays causes a pause, so deletion keeps up with any rate of jobs.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -58,8 +58,8 @@ pub struct Host {
     pub flink: Option<Arc<Flink>>,
     /// The control pipes to the job guards.
     pub pipes: GuardPipes,
-    /// The watch cache, which may be stale. It has the nodes, packages and copies, but only this node's jobs: a job that
-    /// is absent may exist elsewhere. The node's own writes to a job can take a second to appear.
+    /// The watch cache, which may be stale. It has the nodes, packages and copies, but only this node's jobs: a job
+    /// that is absent may exist elsewhere. The node's own writes to a job can take a second to appear.
     pub views: watch::Receiver<View>,
     /// The current session; `None` while the node is not registered.
     pub session: watch::Receiver<Option<Session>>,
