@@ -15,8 +15,13 @@ use crate::{cli::Globals, exit::Failure, rest::Dispatchers, show, store::Store};
 /// Names each unreadable record of the view on stderr, so that a list does not omit it silently.
 pub fn warn_unreadable(view: &View) {
     for record in records::invariants::unreadable(view) {
-        eprintln!("warning: cannot read {}: {}", show::plain(&record.key), show::plain(&record.text));
+        eprintln!("{}", unreadable_warning(&record));
     }
+}
+
+/// Formats the warning about one unreadable record.
+pub fn unreadable_warning(record: &records::Violation) -> String {
+    format!("warning: cannot read {}: {}", show::plain(&record.key), show::plain(&record.text))
 }
 
 /// Reads a scope, linearizably and at one revision.

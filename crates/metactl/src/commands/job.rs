@@ -33,8 +33,8 @@ const EXAMPLES: &str = "Examples:
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub enum Job {
-    /// List the jobs.
-    List,
+    /// List the jobs, newest first.
+    List(list::List),
     /// Show a job's state, node, attempt and exit status.
     Status {
         /// Job id.
@@ -66,7 +66,7 @@ pub struct Logs {
 impl Job {
     pub async fn run(self, globals: &Globals) -> CommandResult {
         match self {
-            Self::List => list::list(globals).await,
+            Self::List(list) => list.run(globals).await,
             Self::Status { id } => status(globals, &id).await,
             Self::Cancel { id, force } => cancel(globals, &id, force).await,
             Self::Logs(logs) => logs::print(globals, &logs.id, &logs.options).await,

@@ -13,6 +13,7 @@ pub mod icp;
 pub mod job;
 mod keys;
 pub mod lease;
+mod listing;
 pub mod logs;
 pub mod member;
 pub mod mirror;

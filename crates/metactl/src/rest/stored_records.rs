@@ -7,6 +7,7 @@ use records::{
     Scope, View,
     export::{Export, LiveExport, selection},
     keys::encode_value,
+    listing::{ExportedPage, Page, Query},
     live::Totals,
 };
 use reqwest::Method;
@@ -52,6 +53,12 @@ impl Dispatchers {
         let body = response.bytes().await;
         let body = body.map_err(|error| Failure::unavailable(format!("{url}: {}", root_cause(&error))))?;
         serde_json::from_slice(&body).map_err(|_| unsupported())
+    }
+
+    /// Reads one page of a list of runs or jobs.
+    pub async fn read_page(&self, query: &Query, timeout: Duration) -> Result<Page, Failure> {
+        let path = format!("{RECORDS}/{}?{}", query.kind.as_str(), query.to_query_string());
+        Ok(self.export::<ExportedPage>(&path, timeout).await?.into_page(query)?)
     }
 
     /// Waits up to [`POLL`] for a change in `scope` after `revision`. Returns whether there may be one.

@@ -31,6 +31,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub enum Frame {
     /// One line of JSON.
     Json(Value),
+    /// One line of JSON that is already serialized.
+    JsonText(String),
     /// A table. A change in its column `age` alone does not print it again to a pipe.
     Table(Table),
 }
@@ -39,13 +41,14 @@ impl Frame {
     fn print(&self) -> io::Result<()> {
         match self {
             Self::Json(value) => writeln!(io::stdout().lock(), "{value}"),
+            Self::JsonText(text) => writeln!(io::stdout().lock(), "{text}"),
             Self::Table(table) => table.print(),
         }
     }
 
     fn without_ages(self) -> Self {
         match self {
-            Self::Json(value) => Self::Json(value),
+            json @ (Self::Json(_) | Self::JsonText(_)) => json,
             Self::Table(table) => Self::Table(table.without("AGE")),
         }
     }

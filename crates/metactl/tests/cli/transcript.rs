@@ -72,7 +72,7 @@ const SESSION: &[(&str, &str, i32, &str)] = &[
     ("member add r2 --peer nowhere", "", 1, ""),
     ("snapshot status nosuch", "", 1, ""),
     ("node list", "", 0, "NODE  ROLES  REST  ADDRESS  SLOTS  USED  DRAIN  VERSION  CAPABILITIES\n"),
-    ("run list", "", 0, "TRIGGER  STATUS  PHASE  JOB  JOB-STATE  WAITING\n"),
+    ("run list", "", 0, "TRIGGER  STATUS  PHASE  JOB  JOB-STATE  NODE  AGE  LABELS  REASON\n"),
     ("run status t1", "", 5, ""),
     ("job status 00000000000000000000000000000001", "", 5, ""),
     ("icp status lib:1.0", "", 5, ""),

@@ -27,9 +27,10 @@ async fn commands_print_the_same_as_through_the_store() {
     let job = site.json("run status a/b,c").await["job"].as_str().unwrap().to_owned();
     user.expect(&rest("job list -o json"), 0, &job);
     let http = reqwest::Client::builder().no_proxy().build().unwrap();
-    let records =
-        http.get(format!("{url}/records?select=/job/,/run/")).send().await.unwrap().text().await.unwrap();
-    assert!(records.contains(&job) && !records.contains("sesame"), "{records}");
+    for path in ["records?select=/job/,/run/", "records/runs", "records/jobs", "run-async?order=newest"] {
+        let records = http.get(format!("{url}/{path}")).send().await.unwrap().text().await.unwrap();
+        assert!(records.contains(&job) && !records.contains("sesame"), "{records}");
+    }
     user.expect(&rest(&format!("job cancel {job}")), 0, "being cancelled");
     user.expect(&rest("run wait a/b,c"), 11, "CANCELED");
     let damaged = PutRequest { key: "/run/damaged".into(), value: "{}".into(), ..PutRequest::default() };
@@ -37,11 +38,11 @@ async fn commands_print_the_same_as_through_the_store() {
 
     let (status, missing) = (format!("job status {job}"), format!("job cancel {}", "0".repeat(32)));
     for (line, code) in [
-        ("run list", 0),
+        ("run list -o json", 0),
         ("run status a/b,c -o json", 0),
         ("run status damaged", 1),
         ("run status none", 5),
-        ("job list", 0),
+        ("job list -o json", 0),
         (&status, 0),
         (&missing, 5),
         ("icp status lib", 0),

@@ -1,36 +1,54 @@
 //! Implements `metactl job list`.
 
-use records::{Scope, jobs::JobView, keys::JobKey};
-
-use super::{object, owner, seen};
-use crate::{
-    cli::Globals,
-    exit::{CommandResult, OK},
-    show, view,
+use clap::Args;
+use records::{
+    View,
+    listing::{Kind, Row},
 };
 
-pub async fn list(globals: &Globals) -> CommandResult {
-    let view = view::load(globals, Scope::jobs()).await?;
-    view::warn_unreadable(&view);
-    let jobs = view.all::<JobKey>()?;
-    let jobs: Vec<_> = jobs.iter().map(|(key, _)| seen(&view, &key.job)).collect::<Result<_, _>>()?;
-    if globals.json() {
-        show::json_line(&jobs.iter().map(|job| object(&view, job)).collect())?;
-        return Ok(OK);
+use crate::{
+    cli::Globals,
+    commands::listing::{Layout, ListOptions, common_cells},
+    exit::CommandResult,
+    show,
+};
+
+const EXAMPLES: &str = "Examples:
+  metactl job list --state RUNNING --node jobmaster-1
+  metactl job list --submitter alice --since 2026-01-31T00:00:00Z --limit 0";
+
+const LAYOUT: Layout = Layout {
+    kind: Kind::Jobs,
+    columns: &["job", "state", "attempt", "node", "admitted", "name", "age", "labels", "reason"],
+    optional: &["admitted", "labels", "attempt", "name", "node"],
+    cells,
+    object: |view, row| Some(super::object(view, row.job.as_ref()?)),
+};
+
+/// The flags of `job list`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct List {
+    #[command(flatten)]
+    options: ListOptions,
+}
+
+impl List {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
+        self.options.print(globals, &LAYOUT, None).await
     }
-    let row = |seen: &JobView| {
-        let job = &seen.job;
-        vec![
-            seen.id.to_string(),
-            seen.state().as_str().to_owned(),
-            job.attempt.to_string(),
-            owner(seen).unwrap_or_default(),
-            show::time(job.admitted_at_ms),
-            job.spec.name.clone(),
-            job.waiting.clone().unwrap_or_default(),
-        ]
-    };
-    let rows: Vec<_> = jobs.iter().map(row).collect();
-    show::table(&["job", "state", "attempt", "node", "admitted", "name", "waiting"], &rows)?;
-    Ok(OK)
+}
+
+fn cells(view: &View, row: &Row) -> Option<Vec<String>> {
+    let job = &row.job.as_ref()?.job;
+    let mut cells = vec![
+        row.job_id.to_string(),
+        row.state()?.to_owned(),
+        job.attempt.to_string(),
+        row.node().unwrap_or_default().to_owned(),
+        show::time(job.admitted_at_ms),
+        job.spec.name.clone(),
+    ];
+    cells.extend(common_cells(view, row));
+    Some(cells)
 }

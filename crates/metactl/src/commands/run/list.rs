@@ -1,36 +1,64 @@
 //! Implements `metactl run list`.
 
-use records::{Scope, jobs::readable_job as job_view, keys::RunKey};
+use clap::Args;
+use records::{
+    View,
+    listing::{Kind, Row},
+};
 use serde_json::{Value, json};
 
-use super::{RunEntry, job_state, phase, status_word, waiting};
+use super::{RunEntry, phase, status_word};
 use crate::{
     cli::Globals,
-    exit::{CommandResult, OK},
-    show, view,
+    commands::listing::{Layout, ListOptions, common_cells},
+    exit::CommandResult,
 };
 
-pub async fn list(globals: &Globals) -> CommandResult {
-    let view = view::load(globals, Scope::jobs().and_all::<RunKey>()).await?;
-    view::warn_unreadable(&view);
-    let (mut rows, mut objects) = (Vec::new(), Vec::new());
-    for (key, run) in view.all::<RunKey>()?.into_iter().filter(|(_, run)| !run.hidden) {
-        let job = job_view(&view, &run.job)?;
-        let job_state = job_state(&view, &run.job, job.as_ref());
-        rows.push(vec![
-            key.trigger.to_string(),
-            status_word(&run).to_owned(),
-            json!(phase(&run, job.as_ref())).as_str().unwrap_or_default().to_owned(),
-            run.job.to_string(),
-            job_state.unwrap_or_default().to_owned(),
-            waiting(&view, &run, job.as_ref()).unwrap_or_default(),
-        ]);
-        objects.push(RunEntry::Run(Box::new(run.value), None).object(&view, &key.trigger, job.as_ref()));
+const EXAMPLES: &str = "Examples:
+  metactl run list --state FAILED --since 2h
+  metactl run list --label team=a --limit 20 --watch
+  metactl run list --status IN_PROGRESS -o json";
+
+const LAYOUT: Layout = Layout {
+    kind: Kind::Runs,
+    columns: &["trigger", "status", "phase", "job", "job-state", "node", "age", "labels", "reason"],
+    optional: &["phase", "job", "labels", "status", "node"],
+    cells,
+    object,
+};
+
+/// The flags of `run list`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct List {
+    /// Select by the run's status. A run completes when its job is created.
+    #[arg(long, value_parser = ["IN_PROGRESS", "COMPLETED"], ignore_case = true)]
+    status: Option<String>,
+    #[command(flatten)]
+    options: ListOptions,
+}
+
+impl List {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
+        let is_completed = self.status.map(|status| status.eq_ignore_ascii_case("COMPLETED"));
+        self.options.print(globals, &LAYOUT, is_completed).await
     }
-    if globals.json() {
-        show::json_line(&Value::Array(objects))?;
-    } else {
-        show::table(&["trigger", "status", "phase", "job", "job-state", "waiting"], &rows)?;
-    }
-    Ok(OK)
+}
+
+fn cells(view: &View, row: &Row) -> Option<Vec<String>> {
+    let run = row.run.as_ref()?;
+    let mut cells = vec![
+        row.trigger.to_string(),
+        status_word(run).to_owned(),
+        json!(phase(run, row.job.as_ref())).as_str().unwrap_or_default().to_owned(),
+        row.job_id.to_string(),
+        row.state().unwrap_or_default().to_owned(),
+        row.node().unwrap_or_default().to_owned(),
+    ];
+    cells.extend(common_cells(view, row));
+    Some(cells)
+}
+
+fn object(view: &View, row: &Row) -> Option<Value> {
+    Some(RunEntry::Run(Box::new(row.run.clone()?), None).object(view, &row.trigger, row.job.as_ref()))
 }

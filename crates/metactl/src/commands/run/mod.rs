@@ -49,8 +49,8 @@ The trigger id is an idempotency key: submitting the same run again returns the 
 pub enum Run {
     /// Submit a JAR and print the run's trigger id.
     Submit(Submit),
-    /// List the runs.
-    List,
+    /// List the runs, newest first.
+    List(list::List),
     /// Show a run's phase, job and failure cause.
     Status {
         /// Trigger id of the run.
@@ -82,7 +82,7 @@ impl Run {
     pub async fn run(self, globals: &Globals) -> CommandResult {
         match self {
             Self::Submit(submit) => submit.run(globals).await,
-            Self::List => list::list(globals).await,
+            Self::List(list) => list.run(globals).await,
             Self::Status { trigger } => status(globals, &trigger).await,
             Self::Wait { trigger, timeout } => wait(globals, &trigger, timeout).await,
             Self::Delete { trigger } => delete(globals, &trigger).await,

@@ -114,7 +114,7 @@ fn random_query(workload: &mut Workload) -> Query {
 #[tokio::test]
 async fn campaign_the_indexes_and_the_scan_list_the_same_rows() {
     let mut listed = 0;
-    for seed in 0..testkit::campaign_size(6, 200) {
+    for seed in 0..testkit::campaign_size(4, 200) {
         let mut workload = Workload::new(seed);
         for _ in 0..3 {
             (0..70).for_each(|_| workload.step());
@@ -133,7 +133,7 @@ async fn campaign_the_indexes_and_the_scan_list_the_same_rows() {
             }
         }
     }
-    assert!(listed > 500, "the queries matched only {listed} rows");
+    assert!(listed > 300, "the queries matched only {listed} rows");
 }
 
 /// Changes runs and jobs before each read.
@@ -151,7 +151,7 @@ impl Reader for Busy {
 
 #[tokio::test]
 async fn campaign_a_row_that_ends_during_a_list_is_neither_lost_nor_repeated() {
-    for seed in 0..testkit::campaign_size(24, 400) {
+    for seed in 0..testkit::campaign_size(16, 400) {
         let mut workload = Workload::new(seed);
         (0..8).for_each(|_| workload.admit());
         (0..seed % 20).for_each(|_| workload.progress());

@@ -1,0 +1,215 @@
+//! Implements what `run list` and `job list` share: their flags, reading the pages, and the choice of rows and order.
+
+use std::{
+    collections::BTreeSet,
+    io::{self, IsTerminal as _},
+};
+
+use clap::Args;
+use records::{
+    View,
+    listing::{
+        self, Filter, Kind, MAX_ROWS, Order, Page, Position, Query, Row, parse_label, parse_state, parse_time,
+    },
+    record::JobState,
+};
+use serde_json::Value;
+
+use crate::{
+    cli::{Globals, duration},
+    exit::{CommandResult, Failure},
+    show::{self, Frame, Table, Watch},
+    view,
+};
+
+/// The number of rows that a table on a terminal shows without `--limit`.
+const TERMINAL_ROWS: usize = 50;
+
+/// The flags of both lists.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub struct ListOptions {
+    /// Select by the job's state, such as RUNNING or FAILED.
+    #[arg(long, value_parser = parse_state)]
+    state: Option<JobState>,
+    /// Select by label. Repeat the flag to require several labels.
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_label)]
+    labels: Vec<(String, String)>,
+    /// Select by the user who submitted the run.
+    #[arg(long, value_name = "USER")]
+    submitter: Option<String>,
+    /// Select by a node on which the job ran or is placed.
+    #[arg(long)]
+    node: Option<String>,
+    /// Select what was accepted at or after this time: an age such as 2h, or a time such as 2026-01-31T12:00:00Z.
+    #[arg(long, value_name = "TIME", value_parser = Time::parse)]
+    since: Option<Time>,
+    /// Select what was accepted before this time.
+    #[arg(long, value_name = "TIME", value_parser = Time::parse)]
+    until: Option<Time>,
+    /// Show only the newest N rows; 0 shows all [default: 50 in a table on a terminal, otherwise all]
+    #[arg(long, value_name = "N")]
+    limit: Option<usize>,
+    #[command(flatten)]
+    watch: Watch,
+}
+
+/// The value of `--since` or `--until`, in milliseconds.
+#[derive(Debug, Clone, Copy)]
+enum Time {
+    At(u64),
+    /// Counted from each read, so that the window of a watch moves.
+    Ago(u64),
+}
+
+impl Time {
+    fn parse(text: &str) -> Result<Self, String> {
+        let ago = || duration(text).map(|age| Self::Ago(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)));
+        let time = parse_time(text).map(Self::At).or_else(|_| ago());
+        time.map_err(|_| "expected an age such as 2h, or a time such as 2026-01-31T12:00:00Z".to_owned())
+    }
+
+    fn resolve(self, now_ms: u64) -> u64 {
+        match self {
+            Self::At(at_ms) => at_ms,
+            Self::Ago(age_ms) => now_ms.saturating_sub(age_ms),
+        }
+    }
+}
+
+/// How a list prints its rows.
+pub struct Layout {
+    pub kind: Kind,
+    pub columns: &'static [&'static str],
+    /// The columns that a narrow terminal may omit, least important first.
+    pub optional: &'static [&'static str],
+    pub cells: fn(&View, &Row) -> Option<Vec<String>>,
+    pub object: fn(&View, &Row) -> Option<Value>,
+}
+
+impl ListOptions {
+    /// Prints the list. `is_completed` selects runs by their status.
+    pub async fn print(
+        &self,
+        globals: &Globals,
+        layout: &Layout,
+        is_completed: Option<bool>,
+    ) -> CommandResult {
+        let is_terminal = io::stdout().is_terminal();
+        let default_limit = (is_terminal && !globals.json()).then_some(TERMINAL_ROWS);
+        let limit = self.limit.or(default_limit).filter(|limit| *limit > 0);
+        let mut warned = BTreeSet::new();
+        let read = async || {
+            let mut query = Query::new(layout.kind, if limit.is_some() { Order::Newest } else { Order::Any });
+            query.filter = self.filter();
+            query.filter.is_completed = is_completed;
+            query.check()?;
+            if globals.json() {
+                // Text takes a fraction of the memory of a `Value`.
+                let text =
+                    |view: &View, row: &Row| (layout.object)(view, row).map(|object| object.to_string());
+                let mut found = read_list(globals, &query, limit, &text, &mut warned).await?;
+                // Without these flags the list is by id, as scripts expect.
+                if self.limit.is_some() || query.filter != Filter::default() {
+                    found.sort_newest_first();
+                }
+                return Ok(Frame::JsonText(format!("[{}]", found.into_rows().join(","))));
+            }
+            let mut found = read_list(globals, &query, limit, &layout.cells, &mut warned).await?;
+            found.sort_newest_first();
+            let note = (found.has_more && is_terminal).then(|| {
+                let (count, noun) = (found.rows.len(), layout.kind.as_str());
+                format!("showing the newest {count} {noun}; pass --limit N for more, or --limit 0 for all")
+            });
+            let table = Table::new(layout.columns, found.into_rows()).optional(layout.optional);
+            Ok(Frame::Table(note.into_iter().fold(table, Table::note)))
+        };
+        self.watch.run(globals, read).await
+    }
+
+    fn filter(&self) -> Filter {
+        let (mut filter, now_ms) = (Filter::default(), show::now_ms());
+        filter.state = self.state;
+        filter.labels.clone_from(&self.labels);
+        filter.submitter = self.submitter.clone().filter(|user| !user.is_empty());
+        filter.node = self.node.clone().filter(|node| !node.is_empty());
+        filter.since_ms = self.since.map(|time| time.resolve(now_ms));
+        filter.until_ms = self.until.map(|time| time.resolve(now_ms));
+        filter
+    }
+}
+
+/// The rows of a list in their printed form.
+struct Found<T> {
+    rows: Vec<(Position, T)>,
+    /// True if the limit ended the list.
+    has_more: bool,
+    /// The warnings about unreadable records.
+    warnings: BTreeSet<String>,
+}
+
+impl<T> Found<T> {
+    fn sort_newest_first(&mut self) {
+        self.rows.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+    }
+
+    fn into_rows(self) -> Vec<T> {
+        self.rows.into_iter().map(|(_, row)| row).collect()
+    }
+}
+
+/// Reads a list from a dispatcher or a replica, and prints the warnings that are not in `warned`.
+async fn read_list<T>(
+    globals: &Globals,
+    query: &Query,
+    limit: Option<usize>,
+    convert: &impl Fn(&View, &Row) -> Option<T>,
+    warned: &mut BTreeSet<String>,
+) -> Result<Found<T>, Failure> {
+    let found = view::read(
+        globals,
+        |dispatchers| async move {
+            let page = async |query: &Query| dispatchers.read_page(query, globals.command_timeout).await;
+            read_pages(query.clone(), limit, convert, page).await
+        },
+        |store| async move {
+            let page = async |query: &Query| listing::page(&store, query).await;
+            read_pages(query.clone(), limit, convert, page).await
+        },
+    )
+    .await?;
+    for warning in &found.warnings {
+        if warned.insert(warning.clone()) {
+            eprintln!("{warning}");
+        }
+    }
+    Ok(found)
+}
+
+/// Follows the cursors until the list ends or has `limit` rows. Only one page of records is held at a time.
+async fn read_pages<T>(
+    mut query: Query,
+    limit: Option<usize>,
+    convert: &impl Fn(&View, &Row) -> Option<T>,
+    read_page: impl AsyncFn(&Query) -> Result<Page, Failure>,
+) -> Result<Found<T>, Failure> {
+    let limit = limit.unwrap_or(usize::MAX);
+    let mut found = Found { rows: Vec::new(), has_more: true, warnings: BTreeSet::new() };
+    while found.has_more && found.rows.len() < limit {
+        query.limit = MAX_ROWS.min(limit - found.rows.len());
+        let page = read_page(&query).await?;
+        found.warnings.extend(page.unreadable().iter().map(view::unreadable_warning));
+        found.rows.extend(
+            page.rows.iter().filter_map(|row| Some((row.position.clone(), convert(&page.view, row)?))),
+        );
+        found.has_more = page.next.is_some();
+        query.cursor = page.next;
+    }
+    Ok(found)
+}
+
+/// Returns the last cells of both tables: the age, the labels and the reason.
+pub fn common_cells(view: &View, row: &Row) -> [String; 3] {
+    let labels: Vec<_> = row.labels().iter().map(|(name, value)| format!("{name}={value}")).collect();
+    [show::age(row.admitted_at_ms()), labels.join(","), row.reason(view, show::now_ms()).unwrap_or_default()]
+}
