@@ -58,7 +58,7 @@ pub(super) async fn read(
     } else {
         context.read_index(&Deadline::SERVER).await
     };
-    if let Err(status) = waited {
+    if let Err(status) = waited.and_then(|()| context.check_alarms()) {
         return problem(StatusCode::SERVICE_UNAVAILABLE, status.message());
     }
     let caller = match caller(&context, &headers, &extensions).await {

@@ -65,6 +65,29 @@ async fn kv_for_curl() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn kv_serves_no_read_during_a_corrupt_alarm() {
+    use pb::alarm_request::AlarmAction::{Activate, Deactivate};
+    let mut lone = Lone::start().await;
+    lone.put("k", "v").await;
+    let (addr, member_id) = (lone.replica.client_addr(), lone.replica.status().borrow().member_id);
+    let mut maintenance = pb::maintenance_client::MaintenanceClient::new(lone.channel().await);
+    for (action, expected, text) in [(Activate, 503, "corrupt cluster"), (Deactivate, 200, "\"value\":\"v\"")]
+    {
+        let alarm =
+            pb::AlarmRequest { action: action.into(), member_id, alarm: pb::AlarmType::Corrupt.into() };
+        maintenance.alarm(alarm).await.unwrap();
+        for path in ["/kv/k", "/kv/k?prefix=1", "/kv/k?serializable=1"] {
+            let (code, body) = http(addr, path).await;
+            assert!(code == expected && body.contains(text), "{path}: {code} {body}");
+        }
+        for path in ["/health", "/readyz"] {
+            assert_eq!(http(addr, path).await.0, expected, "{path}");
+        }
+        assert_eq!(http(addr, "/livez").await.0, 200);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_page_of_metrics_lists_what_is_exported() {
     let page = include_str!("../../../../docs/reference/metrics.md");
     let rows = page.split("## Replica").nth(1).unwrap().split("\n## ").next().unwrap();
