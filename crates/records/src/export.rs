@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::keys::{
     CopyKey, JobCancelKey, JobKey, JobOwnerKey, JobRepeatKey, ManifestKey, NameKey, NodeDrainKey, NodeKey,
-    PinKey, ReqKey, RunKey, RunOwnerKey, RunTokenKey, UnitKey, UseKey,
+    NodeSeenKey, PinKey, ReqKey, RunKey, RunOwnerKey, RunTokenKey, UnitKey, UseKey,
 };
 use crate::live::{self, Totals};
 use crate::record::{Job, Run, RunToken};
@@ -23,9 +23,10 @@ use crate::view::{Scope, View};
 const MAX_SELECTED: usize = 16;
 
 /// Kinds that can be selected by key or by prefix.
-const LISTABLE: [&str; 13] = [
+const LISTABLE: [&str; 14] = [
     NodeKey::PREFIX,
     NodeDrainKey::PREFIX,
+    NodeSeenKey::PREFIX,
     UnitKey::PREFIX,
     CopyKey::PREFIX,
     UseKey::PREFIX,

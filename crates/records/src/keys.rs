@@ -12,7 +12,8 @@ use crate::index::{Facet, IndexStatus, NewestFirst};
 use crate::names::{JobId, TriggerId, UnitId};
 use crate::record::{
     CancelIntent, Copy, FlinkJob, FlinkOperation, Frozen, IndexEntry, Jar, Job, JobOwner, Manifest,
-    NameHolder, Node, NodeDrain, OutputTail, Pin, Repeats, Req, Run, RunOwner, RunToken, Token, Unit, Use,
+    NameHolder, Node, NodeDrain, NodeSeen, OutputTail, Pin, Repeats, Req, Run, RunOwner, RunToken, Token,
+    Unit, Use,
 };
 
 /// The characters to escape in a segment: all but RFC 3986's unreserved set and `+`, which versions contain.
@@ -126,6 +127,8 @@ keys! {
     NodeKey("/node/", node: String) => Node;
     /// An operator's request to drain a node.
     NodeDrainKey("/node-drain/", node: String) => NodeDrain;
+    /// The last registration under a node name, which outlives the process.
+    NodeSeenKey("/node-seen/", node: String) => NodeSeen;
     /// A package in the cluster.
     UnitKey("/icp/unit/", unit: UnitId) => Unit;
     /// A node's copy of a package.
@@ -228,6 +231,7 @@ mod tests {
         pinned(NodeKey::new(&"n1".into()), "/node/n1");
         pinned(FrozenKey::new(&"1f".into()), "/cluster-frozen/1f");
         pinned(NodeDrainKey::new(&"n1".into()), "/node-drain/n1");
+        pinned(NodeSeenKey::new(&"n1".into()), "/node-seen/n1");
         pinned(UnitKey::new(&unit), "/icp/unit/My.lib/1.0+b");
         pinned(CopyKey::new(&unit, &"n1".into()), "/icp/node/My.lib/1.0+b/n1");
         pinned(UseKey::new(&unit, &"n1".into(), &"h".into()), "/icp/use/My.lib/1.0+b/n1/h");

@@ -16,6 +16,7 @@ pub mod damaged;
 pub mod export;
 pub mod frozen;
 mod guess;
+pub mod health;
 pub mod history;
 pub mod index;
 pub mod invariants;

@@ -16,13 +16,17 @@ use std::time::Duration;
 
 use meta_client::Kv;
 use meta_types::LeaseId;
+use records::keys::{NodeKey, NodeSeenKey};
+use records::nodes::mark_stopped;
 use records::record::NodeRef;
-use tokio::time::timeout;
+use records::{Scope, carry_out};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 pub use self::keep_alive::KeepAlive;
 pub use self::registration::{Registered, Registration, UnusedLease, until_free};
 pub use self::security_report::{report_security, security_status};
+use crate::clock::now_ms;
 
 /// The gRPC status code with which the store rejects an unknown lease.
 pub const LEASE_NOT_FOUND: i32 = 5;
@@ -39,9 +43,18 @@ pub struct Session {
 }
 
 impl Session {
-    /// Revokes the lease. A failure or timeout is only logged, because the lease then expires.
+    /// Records a clean stop and revokes the lease. A failure or timeout is only logged, because the lease then expires.
     pub async fn revoke(&self, kv: &dyn Kv, within: Duration) {
-        match timeout(within, kv.lease_revoke(self.lease)).await {
+        let deadline = Instant::now() + within;
+        let name = &self.me.node;
+        let scope = Scope::default().and_key(&NodeKey::new(name)).and_key(&NodeSeenKey::new(name));
+        let now = now_ms();
+        let marked =
+            timeout(within / 2, carry_out(kv, &scope, |view| mark_stopped(view, &self.me, now))).await;
+        if !matches!(marked, Ok(Ok(_))) {
+            tracing::warn!(node = name, "failed to record the clean stop; the node may be reported as lost");
+        }
+        match timeout_at(deadline, kv.lease_revoke(self.lease)).await {
             Ok(Ok(())) => tracing::info!(node = self.me.node, "revoked the node lease"),
             Ok(Err(error)) => tracing::warn!(%error, "failed to revoke the node lease; it will expire"),
             Err(_) => tracing::warn!("timed out revoking the node lease; it will expire"),

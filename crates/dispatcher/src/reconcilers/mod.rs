@@ -1,6 +1,7 @@
 //! Runs the background loops that drive runs, job placement, package cleanup, indexing and the expiry of history.
 
 mod deferred;
+pub(crate) mod departures;
 pub(crate) mod history_budget;
 pub(crate) mod indexer;
 pub(crate) mod packages;

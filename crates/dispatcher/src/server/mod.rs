@@ -27,6 +27,7 @@ use crate::access::Gate;
 use crate::api::router;
 use crate::api::router::RestService;
 use crate::config::DispatcherOptions;
+use crate::reconcilers::departures;
 use crate::reconcilers::packages::PackageReconciler;
 use crate::reconcilers::placement::PlacementReconciler;
 use crate::reconcilers::runs::RunReconciler;
@@ -207,6 +208,7 @@ fn app_state(
 
 fn spawn_reconcilers(app: &AppState, shutdown: &Shutdown) {
     let views = app.mirror.views();
+    tokio::spawn(shutdown.token().run_until_cancelled_owned(departures::run(app.clone(), views.clone())));
     let runs = RunReconciler::new(app.clone());
     shutdown.spawn("run reconciler", runner::run(app.clone(), runs, views.clone(), shutdown.clone()));
     let placement = PlacementReconciler::new(app.clone());

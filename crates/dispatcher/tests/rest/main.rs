@@ -5,6 +5,7 @@ mod all_jobs;
 mod cached_waits;
 mod class_paths;
 mod declared_length;
+mod departures;
 mod error_codes;
 mod faults;
 mod flink;

@@ -62,5 +62,8 @@ async fn check_list_length(request: Request, next: Next) -> Result<Response, Api
 }
 
 async fn reconcilers(State(host): State<Arc<Host>>) -> Response {
+    if let Some(flink) = &host.flink {
+        flink.probe(&host.rounds).await;
+    }
     axum::Json(json!({ "reconcilers": host.rounds.all() })).into_response()
 }

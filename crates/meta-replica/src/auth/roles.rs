@@ -29,6 +29,7 @@ pub(crate) static DISPATCHER: Profile = Profile {
         "/job-repeat/",
         "/node/",
         "/node-drain/",
+        "/node-seen/",
         "/run/",
         "/run-owner/",
         "/run-token/",
@@ -53,6 +54,7 @@ pub(crate) static NODE: Profile = Profile {
         "/job-index/",
         "/job-output/",
         "/node/",
+        "/node-seen/",
     ],
     read_only: &["/node-drain/", "/cluster-frozen/", "/job-index-status/"],
 };

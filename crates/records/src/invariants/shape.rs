@@ -7,8 +7,8 @@ use super::{Violation, note};
 use crate::keys::{
     CopyKey, FlinkDisposalKey, FlinkJobKey, FlinkOperationKey, IndexStatusKey, JarKey, JobAssignedKey,
     JobCancelKey, JobIndexKey, JobKey, JobLiveKey, JobOutputKey, JobOwnerKey, JobRepeatKey, ManifestKey,
-    NameKey, NodeDrainKey, NodeKey, PinKey, ReqKey, RunIndexKey, RunKey, RunLiveKey, RunOwnerKey,
-    RunTokenKey, TokenKey, UnitKey, UseKey,
+    NameKey, NodeDrainKey, NodeKey, NodeSeenKey, PinKey, ReqKey, RunIndexKey, RunKey, RunLiveKey,
+    RunOwnerKey, RunTokenKey, TokenKey, UnitKey, UseKey,
 };
 use crate::refusal::Rejection;
 use crate::tokens::is_token_key;
@@ -29,6 +29,7 @@ fn read(kv: &KeyValue) -> Result<(), String> {
     let readers = [
         of::<NodeKey>,
         of::<NodeDrainKey>,
+        of::<NodeSeenKey>,
         of::<UnitKey>,
         of::<CopyKey>,
         of::<UseKey>,

@@ -1,5 +1,6 @@
-//! Registers and drains nodes, and reports which are alive.
+//! Registers and drains nodes, and reports which are alive and which have left.
 
+mod departures;
 mod register;
 
 use meta_client::Stored;
@@ -9,6 +10,9 @@ use crate::record::{Node, NodeRef};
 use crate::refusal::Rejection;
 use crate::view::View;
 
+pub use departures::{
+    DEPARTED_RETENTION, MAX_DEPARTED, departed, departures_scope, forget, mark_stopped, settle_departures,
+};
 pub use register::{Register, cancel_drain, drain, register, say_stopping, update};
 
 /// True if this incarnation of the node is still registered.

@@ -7,11 +7,11 @@ use meta_client::TypedKey as _;
 use meta_types::LeaseId;
 
 use crate::frozen::refuse_if_frozen;
-use crate::keys::{FrozenKey, NodeDrainKey, NodeKey};
+use crate::keys::{FrozenKey, NodeDrainKey, NodeKey, NodeSeenKey};
 use crate::names::check_node;
 use crate::nodes::servers_line;
 use crate::plan::{Plan, Steps, put_kept};
-use crate::record::{Node, NodeDrain, NodeRef};
+use crate::record::{Node, NodeDrain, NodeRef, NodeSeen};
 use crate::refusal::{Class, Rejection};
 use crate::view::View;
 
@@ -48,6 +48,7 @@ pub fn register(view: &View, request: &Register) -> Result<Plan<NodeRef>, Reject
             .absent(&key)
             .empty(FrozenKey::PREFIX)
             .put_leased(&key, &request.node, request.lease)
+            .put(&NodeSeenKey::new(&request.name), &NodeSeen::of(&request.node))
             .answer_at(move |incarnation| NodeRef { node: name, incarnation })),
     }
 }

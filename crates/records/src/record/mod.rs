@@ -14,6 +14,7 @@ mod manifest;
 mod misc;
 mod node;
 mod node_security;
+mod node_seen;
 mod placement_hold;
 mod restart;
 mod run;
@@ -33,6 +34,7 @@ pub use manifest::{Manifest, ManifestFile};
 pub use misc::{Frozen, IndexEntry, Jar, NameHolder, Pin, Req, ReqOutcome};
 pub use node::{Node, NodeDrain, NodeRef, Role};
 pub use node_security::SecurityStatus;
+pub use node_seen::NodeSeen;
 pub use restart::{Backoff, OnLostStore, Restart, RestartStrategy};
 pub use run::{
     FailureCause, PackageRef, Phase, RestoreMode, Run, RunOwner, RunResult, RunToken, StatedRequest, TokenEnd,

@@ -12,6 +12,7 @@ mod failover;
 mod flink;
 mod frozen;
 mod guess;
+mod health;
 mod history;
 mod indexed;
 mod indexer;

@@ -7,6 +7,7 @@ pub(crate) mod cancelled;
 mod client_tls;
 mod derived;
 pub(crate) mod main_end;
+mod probe;
 mod restore;
 mod secrets;
 pub(crate) mod submission;

@@ -44,6 +44,7 @@ async fn each_role_reaches_only_its_prefixes() {
         ("/icp/unit/a/1", ["rw", "rw"]),
         ("/node/n1", ["rw", "rw"]),
         ("/node-drain/n1", ["r", "rw"]),
+        ("/node-seen/n1", ["rw", "rw"]),
         ("/cluster-frozen/1", ["r", "r"]),
         ("/run/a", ["", "rw"]),
         ("/jar/a", ["", "rw"]),

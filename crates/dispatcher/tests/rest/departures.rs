@@ -1,0 +1,29 @@
+//! Tests that a dispatcher dates a departed node and makes its record expire.
+
+use records::{View, nodes::departed};
+
+use crate::support::Cluster;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_node_is_dated_and_expires_and_a_stopped_dispatcher_is_not_lost() {
+    let cluster = Cluster::start(1).await;
+    let kv = cluster.kv.clone();
+    let departed = || departed(&View::from(kv.snapshot())).unwrap();
+    // A dispatcher notices at once only the loss of a node that it has seen, so each node lives for one poll.
+    let mut dated = None;
+    for number in 0..10 {
+        let node = cluster.node(&format!("n{number}"), 1).await;
+        tokio::time::sleep(std::time::Duration::from_millis(1200)).await;
+        dated = departed().into_iter().find(|(_, seen)| seen.lease != 0);
+        if dated.is_some() {
+            break;
+        }
+        node.die();
+    }
+    let (_, seen) = dated.expect("a departure is attached to a lease");
+    assert!(seen.left_at_ms.is_some() && !seen.stopped, "{seen:?}");
+    cluster.stop().await;
+    let departed = departed();
+    let (_, dispatcher) = departed.iter().find(|(_, seen)| seen.rest_address.is_some()).unwrap();
+    assert!(dispatcher.stopped, "{dispatcher:?}");
+}

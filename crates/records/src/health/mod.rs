@@ -1,0 +1,118 @@
+//! Judges the health of a cluster, for `metactl cluster status` and other status pages.
+//!
+//! The caller collects what the records do not show into [`Observed`], and [`assess`] returns the verdict with its
+//! reasons. The function is pure.
+
+mod observed;
+mod quorum;
+mod reasons;
+
+use serde::Serialize;
+
+pub use self::observed::{Alarm, FLINK_PROBE, Observed, Replica};
+pub use self::quorum::Quorum;
+use crate::keys::{FrozenKey, NodeSeenKey};
+use crate::refusal::Rejection;
+use crate::view::{Scope, View};
+
+/// The most reasons of one kind that are listed. One further reason counts the rest.
+pub const MAX_REASONS_PER_KIND: usize = 10;
+
+/// The health of a cluster in one word.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(into = "&'static str")]
+#[non_exhaustive]
+pub enum Verdict {
+    /// Nothing needs attention.
+    Healthy,
+    /// The store serves requests, but something needs attention.
+    Degraded,
+    /// Fewer than a majority of the voting members respond.
+    NoQuorum,
+    /// A majority responds, but the store serves no linearizable read.
+    Unavailable,
+}
+
+impl Verdict {
+    /// Returns `healthy`, `degraded`, `no quorum` or `unavailable`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Healthy => "healthy",
+            Self::Degraded => "degraded",
+            Self::NoQuorum => "no quorum",
+            Self::Unavailable => "unavailable",
+        }
+    }
+}
+
+impl From<Verdict> for &'static str {
+    fn from(verdict: Verdict) -> Self {
+        verdict.as_str()
+    }
+}
+
+/// What a [`Reason`] is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum ReasonKind {
+    /// Not every voting member responds, or the store serves no read.
+    Quorum,
+    /// A member of the store does not respond.
+    ReplicaDown,
+    /// The store has raised an alarm.
+    Alarm,
+    /// The cluster was restored from a snapshot, and is not unfrozen yet.
+    Frozen,
+    /// A dispatcher or a server node left without a clean stop.
+    NodeLost,
+    /// Dispatchers are registered, but no server node is.
+    NoServerNode,
+    /// No live node has an intact copy of a package.
+    PackageLost,
+    /// Server nodes cannot reach their Flink cluster.
+    FlinkUnreachable,
+}
+
+/// One cause of a verdict other than healthy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Reason {
+    /// What it is about.
+    pub kind: ReasonKind,
+    /// The name of the replica, node or package, or the address of the Flink cluster.
+    pub subject: Option<String>,
+    /// The problem and, where there is one, its remedy.
+    pub text: String,
+}
+
+/// A verdict and its reasons, those of the store first.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Health {
+    /// The verdict.
+    pub verdict: Verdict,
+    /// Empty exactly if the verdict is healthy.
+    pub reasons: Vec<Reason>,
+}
+
+/// Selects the records that [`assess`] reads. It includes no job and no run.
+pub fn scope() -> Scope {
+    Scope::packages().and_all::<NodeSeenKey>().and_all::<FrozenKey>()
+}
+
+/// Judges a cluster. `view` is the result of a linearizable read of [`scope`], or `None` if the store did not serve it.
+pub fn assess(observed: &Observed, view: Option<&View>) -> Result<Health, Rejection> {
+    let quorum = Quorum::of(&observed.replicas, view.is_some());
+    let mut reasons = reasons::of_store(observed, quorum);
+    if let Some(view) = view {
+        reasons.extend(reasons::of_nodes(view)?);
+        reasons.extend(reasons::of_packages(view)?);
+        reasons.extend(reasons::of_flink(observed, view)?);
+    }
+    let verdict = match quorum.verdict() {
+        Verdict::Healthy if !reasons.is_empty() => Verdict::Degraded,
+        verdict => verdict,
+    };
+    Ok(Health { verdict, reasons })
+}

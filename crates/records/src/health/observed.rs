@@ -1,0 +1,83 @@
+//! Defines the input of a health assessment that comes from running processes instead of from the records.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+/// The row of `GET /reconcilers` in which a server node reports whether its Flink cluster responds.
+pub const FLINK_PROBE: &str = "flink-probe";
+
+/// What the replicas and the server nodes report.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Observed {
+    /// Every member of the store.
+    pub replicas: Vec<Replica>,
+    /// The active alarms, each with the name of the replica that raised it.
+    pub alarms: Vec<(Alarm, String)>,
+    /// Why a server node cannot reach its Flink cluster, by node name.
+    pub flink_errors: BTreeMap<String, String>,
+}
+
+impl Observed {
+    /// Takes the failed Flink probes from the rows of a dispatcher's `GET /reconcilers`.
+    pub fn add_reconcilers(&mut self, rows: &[Value]) {
+        // The last error stays in a row after later rounds have succeeded.
+        let has_failed =
+            |row: &&Value| row["name"] == FLINK_PROBE && row["last-error"]["at"] == row["last-run"];
+        let error = |row: &Value| {
+            Some((row["node"].as_str()?.to_owned(), row["last-error"]["text"].as_str()?.to_owned()))
+        };
+        self.flink_errors.extend(rows.iter().filter(has_failed).filter_map(error));
+    }
+}
+
+/// One member of the store.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Replica {
+    /// The member's name.
+    pub name: String,
+    /// False for a learner.
+    pub is_voter: bool,
+    /// Why the member is considered down, or `None` if it responds.
+    pub error: Option<String>,
+}
+
+impl Replica {
+    /// Describes a member.
+    pub fn new(name: impl Into<String>, is_voter: bool, error: Option<String>) -> Self {
+        Self { name: name.into(), is_voter, error }
+    }
+}
+
+/// An alarm of the store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Alarm {
+    /// A disk is full, or the quota is reached.
+    NoSpace,
+    /// The replicas' states differ, and no majority agrees.
+    Corrupt,
+    /// An alarm that only a later release knows.
+    Unknown,
+}
+
+impl Alarm {
+    /// Describes the alarm's effect and its remedy.
+    pub fn describe(self, replica: &str) -> String {
+        let (name, meaning) = match self {
+            Self::NoSpace => (
+                "NOSPACE",
+                "puts are rejected: free space on its disk, or delete keys if the quota is reached",
+            ),
+            Self::Corrupt => (
+                "CORRUPT",
+                "reads and writes are rejected because the replicas' states differ and no majority agrees: see \
+                 metactl alarm --help",
+            ),
+            Self::Unknown => ("UNKNOWN", "unknown alarm type: upgrade metactl"),
+        };
+        format!("alarm {name} of {replica}: {meaning}")
+    }
+}

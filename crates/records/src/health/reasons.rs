@@ -1,0 +1,97 @@
+//! Finds the reasons for a verdict, and words them.
+
+use std::collections::BTreeMap;
+
+use super::{Alarm, MAX_REASONS_PER_KIND, Observed, Quorum, Reason, ReasonKind};
+use crate::frozen::refuse_if_frozen;
+use crate::keys::NodeKey;
+use crate::nodes;
+use crate::packages::packages;
+use crate::record::Role;
+use crate::refusal::Rejection;
+use crate::time::rfc3339;
+use crate::view::View;
+
+pub(super) fn of_store(observed: &Observed, quorum: Quorum) -> Vec<Reason> {
+    // A CORRUPT alarm explains why a majority serves no read.
+    let is_explained =
+        quorum.all_respond() && observed.alarms.iter().any(|(alarm, _)| *alarm == Alarm::Corrupt);
+    let summary =
+        (!quorum.is_healthy() && !is_explained).then(|| general(ReasonKind::Quorum, quorum.detail()));
+    let down = observed.replicas.iter().filter_map(|replica| {
+        Some((replica.name.clone(), format!("replica {} is down: {}", replica.name, replica.error.as_ref()?)))
+    });
+    let alarms = observed.alarms.iter().map(|(alarm, replica)| (replica.clone(), alarm.describe(replica)));
+    let down = bounded(ReasonKind::ReplicaDown, down, "replicas are down");
+    summary.into_iter().chain(down).chain(bounded(ReasonKind::Alarm, alarms, "alarms")).collect()
+}
+
+pub(super) fn of_nodes(view: &View) -> Result<Vec<Reason>, Rejection> {
+    // No process can register in a frozen cluster, so their absence is no further reason.
+    if let Err(frozen) = refuse_if_frozen(view) {
+        return Ok(vec![general(ReasonKind::Frozen, frozen.text)]);
+    }
+    let lost = nodes::departed(view)?.into_iter().filter(|(_, seen)| !seen.stopped).map(|(node, seen)| {
+        let role = if seen.roles.contains(&Role::Dispatcher) { "dispatcher" } else { "server node" };
+        let time = seen.left_at_ms.map(|at| format!(" at {}", rfc3339(at))).unwrap_or_default();
+        let text = format!(
+            "{role} {node} left{time} without a clean stop: start it, or run metactl node forget {node}"
+        );
+        (node, text)
+    });
+    let mut reasons =
+        bounded(ReasonKind::NodeLost, lost, "nodes are lost: see metactl node list --state lost");
+    let live = view.all::<NodeKey>()?;
+    if !live.is_empty() && !live.iter().any(|(_, node)| node.is_server()) {
+        let text = "no server node is alive: start a jobmaster or set single.enable=false";
+        reasons.push(general(ReasonKind::NoServerNode, text.to_owned()));
+    }
+    Ok(reasons)
+}
+
+pub(super) fn of_packages(view: &View) -> Result<Vec<Reason>, Rejection> {
+    if refuse_if_frozen(view).is_err() {
+        return Ok(Vec::new());
+    }
+    let lost = packages(view)?.into_iter().filter(|package| package.status == "LOST").map(|package| {
+        let offline = package.nodes.iter().filter(|copy| !copy.alive && copy.status == "PRESENT");
+        let remedy = match offline.map(|copy| copy.node.as_str()).next() {
+            Some(node) => format!("start a node that has one, such as {node}"),
+            None => "restore it with metactl icp create or import".to_owned(),
+        };
+        let unit = format!("{}:{}", package.name, package.version);
+        let text = format!("package {unit} is LOST: no live node has an intact copy; {remedy}");
+        (unit, text)
+    });
+    Ok(bounded(ReasonKind::PackageLost, lost, "packages are LOST: see metactl icp list"))
+}
+
+/// Returns one reason for each Flink cluster, however many nodes fail to reach it.
+pub(super) fn of_flink(observed: &Observed, view: &View) -> Result<Vec<Reason>, Rejection> {
+    let mut clusters = BTreeMap::new();
+    for (node, error) in &observed.flink_errors {
+        if let Some(address) = view.readable(&NodeKey::new(node))?.and_then(|found| found.value.flink) {
+            clusters.entry(address).or_insert((node, error, 0_usize)).2 += 1;
+        }
+    }
+    let unreachable = clusters.into_iter().map(|(address, (node, error, count))| {
+        let others = if count > 1 { format!(" and {} more", count - 1) } else { String::new() };
+        let text = format!("the Flink cluster at {address} is unreachable from node {node}{others}: {error}");
+        (address, text)
+    });
+    Ok(bounded(ReasonKind::FlinkUnreachable, unreachable, "Flink clusters are unreachable"))
+}
+
+fn general(kind: ReasonKind, text: String) -> Reason {
+    Reason { kind, subject: None, text }
+}
+
+/// Converts the first pairs of subject and text into reasons, and counts the rest as "N more `rest`".
+fn bounded(kind: ReasonKind, mut found: impl Iterator<Item = (String, String)>, rest: &str) -> Vec<Reason> {
+    let listed = found.by_ref().take(MAX_REASONS_PER_KIND);
+    let mut reasons: Vec<_> =
+        listed.map(|(subject, text)| Reason { kind, subject: Some(subject), text }).collect();
+    let more = found.count();
+    reasons.extend((more > 0).then(|| general(kind, format!("{more} more {rest}"))));
+    reasons
+}
