@@ -1,5 +1,7 @@
 //! Reads records at one revision, from a replica or through a dispatcher.
 
+use std::{collections::BTreeSet, sync::Mutex};
+
 use meta_api::convert::{txn_reply_from_wire, txn_to_wire};
 use meta_client::{Revisioned, Snapshot};
 use meta_types::{Op, OpReply, RangeRequest, Txn, TxnReply};
@@ -12,9 +14,14 @@ use records::{
 
 use crate::{cli::Globals, exit::Failure, rest::Dispatchers, show, store::Store};
 
-/// Names each unreadable record of the view on stderr, so that a list does not omit it silently.
+/// Names each unreadable record of the view on stderr, so that a list does not omit it silently. A list that is
+/// watched names it only once.
 pub fn warn_unreadable(view: &View) {
+    static NAMED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     for record in records::invariants::unreadable(view) {
+        if NAMED.lock().is_ok_and(|mut named| !named.insert(record.key.clone())) {
+            continue;
+        }
         eprintln!("{}", unreadable_warning(&record));
     }
 }

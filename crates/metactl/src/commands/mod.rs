@@ -74,7 +74,10 @@ fn needs_cluster(command: &Command) -> bool {
 }
 
 fn works_without_store(command: &Command) -> bool {
-    matches!(command, Command::Run(_) | Command::Job(_) | Command::Icp(_) | Command::Node(node::Node::List))
+    matches!(
+        command,
+        Command::Run(_) | Command::Job(_) | Command::Icp(_) | Command::Node(node::Node::List(_))
+    )
 }
 
 async fn execute(command: Command, globals: &Globals) -> CommandResult {

@@ -56,7 +56,7 @@ async fn each_reconciler_shows_when_it_ran_what_it_did_and_its_last_error() {
     // One of them was the coordinator and published its copy itself.
     until(&site, n1, "package-agent", |row| row["last-run"].is_u64()).await;
 
-    let table = site.ok("cluster status").await;
+    let table = site.ok("cluster status --verbose").await;
     let at = table.find("NODE  RECONCILER").unwrap_or_else(|| panic!("{table}"));
     let head: Vec<&str> = table[at..].lines().next().unwrap().split_whitespace().collect();
     assert_eq!(head, ["NODE", "RECONCILER", "LAST-RUN", "TOOK", "ACTIONS", "LAST-ERROR"]);
@@ -76,7 +76,7 @@ async fn each_reconciler_shows_when_it_ran_what_it_did_and_its_last_error() {
     let text = failed["last-error"]["text"].as_str().unwrap();
     assert!(text.contains("lib:1.0") && text.contains("repair failed"), "{text}");
     assert!(failed["last-error"]["at"].as_u64() > fresh["last-run"].as_u64(), "{failed}");
-    let table = site.ok("cluster status").await;
+    let table = site.ok("cluster status --verbose").await;
     assert!(table.contains("repair failed"), "{table}");
 
     // n1 keeps its row while it is away, and drops its copy when it is back.

@@ -71,7 +71,12 @@ const SESSION: &[(&str, &str, i32, &str)] = &[
     ("member add r1 --peer 127.0.0.1:1", "", 2, ""),
     ("member add r2 --peer nowhere", "", 1, ""),
     ("snapshot status nosuch", "", 1, ""),
-    ("node list", "", 0, "NODE  ROLES  REST  ADDRESS  SLOTS  USED  DRAIN  VERSION  CAPABILITIES\n"),
+    (
+        "node list",
+        "",
+        0,
+        "NODE  ROLES  REST  ADDRESS  SLOTS  USED  DRAIN  VERSION  CAPABILITIES  STATE  AGE\n",
+    ),
     ("run list", "", 0, "TRIGGER  STATUS  PHASE  JOB  JOB-STATE  NODE  AGE  LABELS  REASON\n"),
     ("run status t1", "", 5, ""),
     ("job status 00000000000000000000000000000001", "", 5, ""),

@@ -18,8 +18,9 @@ fn a_degraded_cluster_and_one_without_a_quorum_get_different_verdicts() {
     };
     cluster.kill("replica-3");
     says("endpoint health", 3, "degraded: 2 of 3");
-    says("cluster status", 0, "degraded: 2 of 3");
+    says("cluster status", 0, "verdict: degraded\nreason: 2 of 3");
+    says("cluster status --check", 6, " is down: cannot reach ");
     cluster.kill("replica-2");
     says("endpoint health --cluster", 3, "no quorum: 1 of 3");
-    says("cluster status", 3, "no quorum: 1 of 3");
+    says("cluster status", 3, "verdict: no quorum\nreason: 1 of 3");
 }

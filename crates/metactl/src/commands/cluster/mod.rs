@@ -1,6 +1,7 @@
 //! Implements `metactl cluster`: status, unfreezing after a restore, and the setup of a secured cluster.
 
 mod probe;
+mod reconcilers;
 mod security;
 mod setup;
 mod status;
@@ -10,6 +11,7 @@ use clap::Subcommand;
 
 use self::probe::Probe;
 use self::setup::{AddHost, Cert, Init, RemoveHost, RotateCa};
+use self::status::Status;
 use self::unfreeze::Unfreeze;
 use crate::{cli::Globals, exit::CommandResult};
 
@@ -24,8 +26,8 @@ const EXAMPLES: &str = "Examples:
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub enum Cluster {
-    /// Show the health of the replicas, dispatchers, nodes and reconcilers, and count packages, runs and jobs.
-    Status,
+    /// Show whether the cluster is healthy and why not, list its replicas, and count its nodes, packages, runs and jobs.
+    Status(Status),
     /// Resume a cluster that was restored from a snapshot.
     Unfreeze(Unfreeze),
     /// Generate a CA, a certificate and a config for each process, and an administrator's context file.
@@ -47,12 +49,12 @@ pub enum Cluster {
 impl Cluster {
     /// True if the command needs the addresses and the credential of a context.
     pub fn needs_context(&self) -> bool {
-        matches!(self, Self::Status | Self::Unfreeze(_))
+        matches!(self, Self::Status(_) | Self::Unfreeze(_))
     }
 
     pub async fn run(self, globals: &Globals) -> CommandResult {
         match self {
-            Self::Status => status::run(globals).await,
+            Self::Status(status) => status.run(globals).await,
             Self::Unfreeze(unfreeze) => unfreeze.run(globals).await,
             Self::Init(init) => init.run(globals),
             Self::AddHost(add) => add.run(globals),

@@ -1,91 +1,193 @@
-//! Implements `metactl cluster status`: a one-page summary of the cluster's health.
+//! Implements `metactl cluster status`: a verdict with its reasons, and a one-page summary of the cluster.
 
-use std::collections::BTreeSet;
+use std::io;
 
+use clap::Args;
 use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::alarm_request::AlarmAction;
 use records::{
-    Scope, View,
+    View,
     frozen::refuse_if_frozen,
-    keys::{FrozenKey, JobKey, NodeKey, RunKey, UnitKey},
-    record::{Phase, UnitState},
+    health::{self, Alarm, Health, Observed, Quorum, Verdict},
+    keys::{NodeKey, UnitKey},
+    record::UnitState,
 };
-use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::{
     super::{alarm, member::Members, quorum::Census},
+    reconcilers::{reconciler_row, reconcilers},
     security::Summary,
 };
 use crate::{
     cli::Globals,
-    exit::{CommandResult, Failure, OK, UNAVAILABLE},
-    rest::{self, Dispatchers},
-    show, view,
+    exit::{CommandResult, DEGRADED, Failure, OK, UNAVAILABLE},
+    show::{self, Table, Tone},
+    view::{self, Live},
 };
 
-/// Prints the summary. Fails only if the cluster cannot serve reads; warnings do not change the exit code.
-pub async fn run(globals: &Globals) -> CommandResult {
-    let members = match Members::load(globals).await {
-        Err(failure) if failure.code == UNAVAILABLE => return without_quorum(globals, failure).await,
-        members => members?,
-    };
-    let view = view::load(globals, Scope::everything().and_all::<FrozenKey>()).await?;
-    let census = Census::take(globals).await?;
-    let (replicas, verdict) = (replicas(&census), census.verdict(true));
-    let feature_level = replicas.iter().filter_map(|replica| replica["feature-level"].as_u64()).max();
-    let mut warnings = warnings(&view)?;
-    warnings.extend((!verdict.is_healthy()).then(|| verdict.to_string()));
-    warnings.extend(alarms(&members).await?);
-    warnings.extend(refuse_if_frozen(&view).err().map(|rejection| rejection.text));
-    warnings.extend(tls_failures(&census));
-    let security = Summary::collect(globals, &members.store, &census, &view).await?;
-    warnings.extend(security.warnings((show::now_ms() / 1000).cast_signed()));
-    let reconcilers = reconcilers(globals, &view, &mut warnings).await?;
-    let (counts, flink) = (counts(&view)?, flink(&view)?);
-    if globals.json() {
-        show::json_line(&json!({
-            "revision": view.revision(), "feature-level": feature_level, "replicas": replicas, "health": verdict.as_str(),
-            "counts": counts, "reconcilers": reconcilers, "flink": flink, "warnings": warnings,
-            "security": security.to_json(),
-        }))?;
-        return Ok(OK);
-    }
-    show::line(format_args!(
-        "revision {}, feature level {}",
-        view.revision(),
-        feature_level.unwrap_or_default()
-    ))?;
-    print_replicas(&replicas)?;
-    if !reconcilers.is_empty() {
-        let columns = ["node", "reconciler", "last-run", "took", "actions", "last-error"];
-        show::table(&columns, &reconcilers.iter().map(reconciler_row).collect::<Vec<_>>())?;
-    }
-    if !flink.is_empty() {
-        let fields = ["node", "cluster", "main"];
-        let row = |node: &Value| fields.iter().map(|name| text(&node[*name])).collect();
-        show::table(&["node", "flink", "runs-main"], &flink.iter().map(row).collect::<Vec<_>>())?;
-    }
-    for (name, count) in counts.as_object().into_iter().flatten() {
-        show::line(format_args!("{name}: {count}"))?;
-    }
-    show::line(format_args!("security: {}", security.verdict()))?;
-    for warning in &warnings {
-        show::line(format_args!("warning: {warning}"))?;
-    }
-    Ok(OK)
+const EXAMPLES: &str = "Examples:
+  metactl cluster status
+  metactl cluster status --check > /dev/null || echo 'the cluster needs attention'
+
+The verdict is healthy, degraded, no quorum, or unavailable if a majority responds but serves no read. Without --check,
+the command fails only if the store serves no read. Warnings change neither the verdict nor the exit code.";
+
+/// The flags of `cluster status`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Status {
+    /// Exit 0 if the cluster is healthy, 6 if it is degraded, and 3 if it has no quorum or is unavailable.
+    #[arg(long)]
+    check: bool,
+    /// Also show each reconciler's last round, actions and last error.
+    #[arg(short, long)]
+    verbose: bool,
 }
 
-/// Prints what the replicas report on their own, and fails with the verdict.
-async fn without_quorum(globals: &Globals, failure: Failure) -> CommandResult {
+impl Status {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
+        let members = match Members::load(globals).await {
+            Err(failure) if failure.code == UNAVAILABLE => {
+                return without_reads(globals, failure, Vec::new()).await;
+            }
+            members => members?,
+        };
+        let live = match view::load_live(globals, health::scope()).await {
+            // A CORRUPT alarm makes the store reject reads. It still lists its members and alarms.
+            Err(failure) if failure.code == UNAVAILABLE => {
+                return without_reads(globals, failure, alarms(&members).await.unwrap_or_default()).await;
+            }
+            live => live?,
+        };
+        let page = Page::collect(globals, &members, &live).await?;
+        if globals.json() {
+            show::json_line(&page.to_json())?;
+        } else {
+            page.print(self.verbose)?;
+        }
+        Ok(if self.check && page.health.verdict != Verdict::Healthy { DEGRADED } else { OK })
+    }
+}
+
+/// Prints the verdict and what the replicas report on their own, and fails.
+async fn without_reads(globals: &Globals, failure: Failure, alarms: Vec<(Alarm, String)>) -> CommandResult {
     let Ok(census) = Census::take(globals).await else { return Err(failure) };
-    let (replicas, verdict) = (replicas(&census), census.verdict(false));
+    let is_corrupt = alarms.iter().any(|(alarm, _)| *alarm == Alarm::Corrupt);
+    let (replicas, quorum) = (replicas(&census), census.verdict(false));
+    let health = health::assess(&observed(&census, alarms), None)?;
     if globals.json() {
-        show::json_line(&json!({ "health": verdict.as_str(), "replicas": replicas }))?;
+        show::json_line(&json!({
+            "verdict": health.verdict, "reasons": health.reasons, "health": quorum.as_str(), "replicas": replicas,
+        }))?;
     } else {
+        print_verdict(&health)?;
         print_replicas(&replicas)?;
     }
-    Err(Failure::unavailable(verdict.to_string()))
+    Err(if is_corrupt { failure } else { Failure::unavailable(quorum.to_string()) })
+}
+
+/// The status of a cluster whose store serves reads.
+struct Page {
+    health: Health,
+    quorum: Quorum,
+    revision: i64,
+    replicas: Vec<Value>,
+    reconcilers: Vec<Value>,
+    flink: Vec<Value>,
+    counts: Value,
+    security: Summary,
+    /// Problems that leave the verdict unchanged.
+    warnings: Vec<String>,
+    /// Problems that are among the reasons. The JSON lists them as warnings too, where existing programs look for them.
+    restated: Vec<String>,
+}
+
+impl Page {
+    async fn collect(globals: &Globals, members: &Members, live: &Live) -> Result<Self, Failure> {
+        let view = &live.view;
+        let census = Census::take(globals).await?;
+        let (quorum, mut observed) = (census.verdict(true), observed(&census, alarms(members).await?));
+        let security = Summary::collect(globals, &members.store, &census, view).await?;
+        let mut warnings = Vec::from_iter(differing_modes(view)?);
+        warnings.extend(security.warnings((show::now_ms() / 1000).cast_signed()));
+        let reconcilers = reconcilers(globals, view, &mut warnings).await?;
+        observed.add_reconcilers(&reconcilers);
+        let health = health::assess(&observed, Some(view))?;
+
+        let no_server =
+            health.reasons.iter().filter(|reason| reason.kind == health::ReasonKind::NoServerNode);
+        let mut restated: Vec<_> = no_server.map(|reason| reason.text.clone()).collect();
+        restated.extend((!quorum.is_healthy()).then(|| quorum.to_string()));
+        restated.extend(observed.alarms.iter().map(|(alarm, replica)| alarm.describe(replica)));
+        restated.extend(refuse_if_frozen(view).err().map(|rejection| rejection.text));
+        restated.extend(tls_failures(&census));
+        Ok(Self {
+            health,
+            quorum,
+            revision: view.revision(),
+            replicas: replicas(&census),
+            reconcilers,
+            flink: flink(view)?,
+            counts: counts(live)?,
+            security,
+            warnings,
+            restated,
+        })
+    }
+
+    fn feature_level(&self) -> Option<u64> {
+        self.replicas.iter().filter_map(|replica| replica["feature-level"].as_u64()).max()
+    }
+
+    fn to_json(&self) -> Value {
+        let warnings: Vec<_> = self.restated.iter().chain(&self.warnings).collect();
+        json!({
+            "verdict": self.health.verdict, "reasons": self.health.reasons, "health": self.quorum.as_str(),
+            "revision": self.revision, "feature-level": self.feature_level(), "replicas": self.replicas,
+            "counts": self.counts, "reconcilers": self.reconcilers, "flink": self.flink, "warnings": warnings,
+            "security": self.security.to_json(),
+        })
+    }
+
+    fn print(&self, is_verbose: bool) -> io::Result<()> {
+        print_verdict(&self.health)?;
+        let feature_level = self.feature_level().unwrap_or_default();
+        show::line(format_args!("revision {}, feature level {feature_level}", self.revision))?;
+        print_replicas(&self.replicas)?;
+        if is_verbose && !self.reconcilers.is_empty() {
+            let columns = ["node", "reconciler", "last-run", "took", "actions", "last-error"];
+            show::table(&columns, &self.reconcilers.iter().map(reconciler_row).collect::<Vec<_>>())?;
+        }
+        if !self.flink.is_empty() {
+            let fields = ["node", "cluster", "main"];
+            let row = |node: &Value| fields.iter().map(|name| text(&node[*name])).collect();
+            show::table(&["node", "flink", "runs-main"], &self.flink.iter().map(row).collect::<Vec<_>>())?;
+        }
+        for (name, count) in self.counts.as_object().into_iter().flatten() {
+            show::line(format_args!("{name}: {count}"))?;
+        }
+        show::line(format_args!("security: {}", self.security.verdict()))?;
+        let print =
+            |warning: &String| show::toned_line("", Some(Tone::Warning), "warning:", format!(" {warning}"));
+        self.warnings.iter().try_for_each(print)
+    }
+}
+
+fn observed(census: &Census, alarms: Vec<(Alarm, String)>) -> Observed {
+    let mut observed = Observed::default();
+    (observed.replicas, observed.alarms) = (census.replicas(), alarms);
+    observed
+}
+
+/// Prints the verdict, one line for each reason, and an empty line.
+fn print_verdict(health: &Health) -> io::Result<()> {
+    let verdict = health.verdict.as_str();
+    show::toned_line("verdict: ", Tone::of_state(verdict), verdict, "")?;
+    for reason in &health.reasons {
+        show::line(format_args!("reason: {}", show::one_line(&reason.text)))?;
+    }
+    show::line("")
 }
 
 /// Explains the TLS failures of replicas that are listed as unreachable, such as an expired certificate.
@@ -100,11 +202,11 @@ fn text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
-fn print_replicas(replicas: &[Value]) -> std::io::Result<()> {
+fn print_replicas(replicas: &[Value]) -> io::Result<()> {
     let fields = ["name", "address", "state", "version", "term", "applied"];
     let row = |replica: &Value| fields.iter().map(|name| text(&replica[*name])).collect();
     let columns = ["replica", "address", "state", "version", "term", "applied"];
-    show::table(&columns, &replicas.iter().map(row).collect::<Vec<_>>())
+    Table::new(&columns, replicas.iter().map(row).collect()).optional(&["term", "version"]).print()
 }
 
 fn replicas(census: &Census) -> Vec<Value> {
@@ -134,102 +236,34 @@ fn replica(member: &pb::Member, status: &Result<pb::StatusResponse, Failure>) ->
     }
 }
 
-/// Returns a warning for each active alarm, with the replica that raised it.
-async fn alarms(members: &Members) -> Result<Vec<String>, Failure> {
+/// Returns each active alarm, with the name of the replica that raised it.
+async fn alarms(members: &Members) -> Result<Vec<(Alarm, String)>, Failure> {
     let raised = alarm::send(&members.store, AlarmAction::Get, &pb::AlarmMember::default()).await?;
-    let warning = |alarm: &pb::AlarmMember| {
+    let named = |alarm: &pb::AlarmMember| {
         let member = members.all.iter().find(|member| member.id == alarm.member_id);
         let name = member.map_or_else(|| format!("{:x}", alarm.member_id), |member| member.name.clone());
-        format!("alarm {} of {name}: {}", alarm.alarm().as_str_name(), meaning(alarm.alarm()))
+        let kind = match alarm.alarm() {
+            pb::AlarmType::Nospace => Alarm::NoSpace,
+            pb::AlarmType::Corrupt => Alarm::Corrupt,
+            pb::AlarmType::None => Alarm::Unknown,
+        };
+        (kind, name)
     };
-    Ok(raised.iter().map(warning).collect())
+    Ok(raised.iter().map(named).collect())
 }
 
-/// Describes an alarm's effect and its remedy.
-fn meaning(alarm: pb::AlarmType) -> &'static str {
-    match alarm {
-        pb::AlarmType::Nospace => {
-            "puts are rejected: free space on its disk, or delete keys if the quota is reached"
-        }
-        pb::AlarmType::Corrupt => {
-            "writes are rejected because the replicas' states differ and no majority agrees: see metactl alarm --help"
-        }
-        pb::AlarmType::None => "unknown alarm type: upgrade metactl",
-    }
-}
-
-/// Returns the status of every reconciler, which one dispatcher collects from all processes. A process that cannot be
-/// reached adds a warning, so that the rest of the summary is still printed.
-async fn reconcilers(
-    globals: &Globals,
-    view: &View,
-    warnings: &mut Vec<String>,
-) -> Result<Vec<Value>, Failure> {
-    if !view.all::<NodeKey>()?.iter().any(|(_, node)| node.is_dispatcher()) {
-        return Ok(Vec::new());
-    }
-    let request = async {
-        let dispatchers = Dispatchers::find(globals).await?;
-        rest::json(dispatchers.simple(Method::GET, "/reconcilers", globals.command_timeout).await?).await
-    };
-    let response = match request.await {
-        Ok(response) => response,
-        Err(failure) => {
-            warnings.push(format!("failed to get the reconciler status: {failure}"));
-            return Ok(Vec::new());
-        }
-    };
-    for process in response["unreachable"].as_array().into_iter().flatten() {
-        let text = |name: &str| process[name].as_str().unwrap_or_default().to_owned();
-        warnings.push(format!(
-            "{} {}: failed to get its reconciler status: {}",
-            text("role"),
-            text("node"),
-            text("error")
-        ));
-    }
-    let rows = response["reconcilers"].as_array().cloned().unwrap_or_default();
-    let skipped = rows.iter().filter_map(|row| row["left-aside"].as_object()).flatten();
-    // Every dispatcher reports the same skipped records, so they are deduplicated.
-    let skipped: BTreeSet<(&String, &str)> =
-        skipped.map(|(record, reason)| (record, reason.as_str().unwrap_or_default())).collect();
-    warnings.extend(skipped.into_iter().map(|(record, reason)| format!("{record} is skipped: {reason}")));
-    Ok(rows)
-}
-
-/// Formats one row. The action counts are totals since the process started; the duration is that of the last pass.
-fn reconciler_row(result: &Value) -> Vec<String> {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let last_run = result["last-run"].as_u64();
-    let actions = result["did"].as_object().into_iter().flatten();
-    let error = &result["last-error"];
-    vec![
-        text(&result["node"]),
-        text(&result["name"]),
-        last_run.map(show::time).unwrap_or_default(),
-        last_run.map(|_| format!("{}ms", result["took-ms"])).unwrap_or_default(),
-        actions.map(|(kind, count)| format!("{kind}={count}")).collect::<Vec<_>>().join(","),
-        error["at"]
-            .as_u64()
-            .map(|at| format!("{} {}", show::time(at), text(&error["text"])))
-            .unwrap_or_default(),
-    ]
-}
-
-fn counts(view: &View) -> Result<Value, Failure> {
-    let nodes = view.all::<NodeKey>()?;
-    let units = view.all::<UnitKey>()?;
-    let runs = view.all::<RunKey>()?;
-    let jobs = view.all::<JobKey>()?;
+fn counts(live: &Live) -> Result<Value, Failure> {
+    let nodes = live.view.all::<NodeKey>()?;
+    let units = live.view.all::<UnitKey>()?;
     Ok(json!({
         "dispatchers": nodes.iter().filter(|(_, node)| node.is_dispatcher()).count(),
         "server nodes": nodes.iter().filter(|(_, node)| node.is_server()).count(),
         "packages": units.len(),
         "packages ready": units.iter().filter(|(_, unit)| unit.state == UnitState::Ready).count(),
-        "runs": runs.len(),
-        "runs in progress": runs.iter().filter(|(_, run)| run.phase != Phase::Completed).count(),
-        "jobs": jobs.len(),
-        "jobs alive": jobs.iter().filter(|(_, job)| !job.state.is_terminal()).count(),
+        "runs": live.runs,
+        "runs in progress": live.runs_in_progress,
+        "jobs": live.jobs,
+        "jobs alive": live.jobs_alive,
     }))
 }
 
@@ -243,28 +277,20 @@ fn flink(view: &View) -> Result<Vec<Value>, Failure> {
     Ok(nodes.iter().filter_map(row).collect())
 }
 
-/// Warns about inconsistent dispatcher modes and about a cluster without a server node.
-fn warnings(view: &View) -> Result<Vec<String>, Failure> {
-    let nodes = view.all::<NodeKey>()?;
-    let mut warnings = Vec::new();
-    let dispatchers: Vec<_> = nodes.iter().filter(|(_, node)| node.is_dispatcher()).collect();
-    if let Some((_, first)) = dispatchers.first()
-        && dispatchers.iter().any(|(_, node)| node.single_enable != first.single_enable)
-    {
-        let describe = |(key, node): &&(NodeKey, _)| {
-            let node: &meta_client::Stored<records::record::Node> = node;
-            format!("{}={}", key.node, node.single_enable.unwrap_or_default())
-        };
-        let values: Vec<_> = dispatchers.iter().map(describe).collect();
-        warnings.push(format!(
-            "jobmanager.jobmaster.single.enable differs among dispatchers ({}): set the same value on all",
-            values.join(", ")
-        ));
+/// Warns if the dispatchers disagree on whether they host JobMasters.
+fn differing_modes(view: &View) -> Result<Option<String>, Failure> {
+    let mut dispatchers = view.all::<NodeKey>()?;
+    dispatchers.retain(|(_, node)| node.is_dispatcher());
+    if dispatchers.windows(2).all(|pair| pair[0].1.single_enable == pair[1].1.single_enable) {
+        return Ok(None);
     }
-    if !nodes.is_empty() && !nodes.iter().any(|(_, node)| node.is_server()) {
-        warnings.push("no server node is alive: start a jobmaster or set single.enable=false".to_owned());
-    }
-    Ok(warnings)
+    let values = dispatchers
+        .iter()
+        .map(|(key, node)| format!("{}={}", key.node, node.single_enable.unwrap_or_default()));
+    Ok(Some(format!(
+        "jobmanager.jobmaster.single.enable differs among dispatchers ({}): set the same value on all",
+        values.collect::<Vec<_>>().join(", ")
+    )))
 }
 
 #[cfg(test)]
@@ -287,12 +313,6 @@ mod tests {
     }
 
     #[test]
-    fn an_alarm_says_what_to_do() {
-        assert!(meaning(pb::AlarmType::Nospace).contains("free space on its disk, or delete keys"));
-        assert!(meaning(pb::AlarmType::Corrupt).ends_with("see metactl alarm --help"));
-    }
-
-    #[test]
     fn who_submits_to_flink_says_how() {
         let nodes =
             [("j1", Some("f:8081"), Some("/opt/flink")), ("j2", Some("f:8081"), None), ("j3", None, None)];
@@ -309,14 +329,13 @@ mod tests {
 
     #[test]
     fn differing_modes_of_dispatchers_are_a_warning() {
-        let found = |nodes: &[_]| warnings(&view(nodes)).unwrap();
+        let found = |nodes: &[_]| Vec::from_iter(differing_modes(&view(nodes)).unwrap());
         let differ =
             [("d1", "dispatcher", Some(true)), ("d2", "dispatcher", Some(false)), ("j1", "jobmaster", None)];
         let said_of_two = found(&differ);
         assert_eq!(said_of_two.len(), 1, "{said_of_two:?}");
         assert!(said_of_two[0].contains("differs among dispatchers (d1=true, d2=false)"), "{said_of_two:?}");
         assert!(found(&[differ[0], differ[2]]).is_empty());
-        assert!(found(&[differ[0]])[0].contains("no server node is alive"));
         assert!(found(&[]).is_empty());
     }
 }

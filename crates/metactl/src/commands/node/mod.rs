@@ -1,4 +1,6 @@
-//! Implements `metactl node`: lists and drains nodes.
+//! Implements `metactl node`: lists, drains and forgets nodes.
+
+mod list;
 
 use std::{
     ops::ControlFlow,
@@ -8,17 +10,17 @@ use std::{
 use clap::{Args, Subcommand};
 use records::{
     Class, JobId, Plan, Rejection, Scope, View, carry_out,
-    keys::{JobKey, JobOwnerKey, NodeDrainKey, NodeKey},
+    keys::{JobOwnerKey, NodeDrainKey, NodeKey},
     nodes,
-    record::{Node as NodeRecord, Role},
 };
-use serde_json::{Value, json};
+use serde_json::json;
 
+use self::list::List;
 use crate::{
     changes,
     cli::{Globals, duration},
     exit::{CONFLICT, CommandResult, Failure, OK},
-    show, view,
+    show,
 };
 
 /// List dispatchers and server nodes, and drain nodes.
@@ -26,15 +28,23 @@ use crate::{
 #[command(after_help = EXAMPLES)]
 pub enum Node {
     /// List the live dispatchers and server nodes.
-    List,
+    List(List),
     /// Stop placing jobs on a node, and wait until it has none left.
     Drain(Drain),
+    /// Forget nodes that have left for good, so that `cluster status` no longer reports them.
+    Forget {
+        /// Names of nodes that are stopped or lost.
+        #[arg(value_name = "NODE", required = true)]
+        nodes: Vec<String>,
+    },
 }
 
 const EXAMPLES: &str = "Examples:
   metactl node list -o json
+  metactl node list --all --watch
   metactl node drain n1 --timeout 10m && ssh n1 systemctl stop metastore-jobmaster
   metactl node drain n1 --cancel
+  metactl node forget n1
 
 A drain stays in effect until it is cancelled, even after this command exits. The node keeps its packages.";
 
@@ -54,80 +64,26 @@ pub struct Drain {
 impl Node {
     pub async fn run(self, globals: &Globals) -> CommandResult {
         match self {
-            Self::List => list(globals).await,
+            Self::List(list) => list.run(globals).await,
+            Self::Forget { nodes } => forget(globals, &nodes).await,
             Self::Drain(drain) if drain.cancel => drain.cancel_drain(globals).await,
             Self::Drain(drain) => drain.run(globals).await,
         }
     }
 }
 
-async fn list(globals: &Globals) -> CommandResult {
-    let view = view::load(globals, Scope::jobs()).await?;
-    view::warn_unreadable(&view);
-    let nodes = rows(&view)?;
-    if globals.json() {
-        let nodes = nodes.into_iter().map(|(_, object)| object).collect();
-        show::json_line(&Value::Array(nodes))?;
-    } else {
-        let rows: Vec<_> = nodes.into_iter().map(|(row, _)| row).collect();
-        show::table(&COLUMNS, &rows)?;
+async fn forget(globals: &Globals, names: &[String]) -> CommandResult {
+    let (kv, scope) = (changes::kv(globals)?, nodes::departures_scope());
+    for name in names {
+        let result = carry_out(&kv, &scope, |view| nodes::forget(view, name)).await;
+        if !result.map_err(|failure| Failure::of_plan(failure, "node list --all"))?.answer {
+            return Err(Failure::not_found(format!(
+                "no node named {name} has left the cluster: see metactl node list --all"
+            )));
+        }
+        show::done(globals, format!("node {name} forgotten"))?;
     }
     Ok(OK)
-}
-
-const COLUMNS: [&str; 9] =
-    ["node", "roles", "rest", "address", "slots", "used", "drain", "version", "capabilities"];
-
-fn rows(view: &View) -> Result<Vec<(Vec<String>, Value)>, Failure> {
-    let mut rows = Vec::new();
-    for (key, node) in view.all::<NodeKey>()? {
-        let used = slots_used(view, &key.node)?;
-        let draining = view.created_at(&NodeDrainKey::new(&key.node))?.is_some();
-        let object = json!({
-            "node": key.node, "incarnation": node.create_revision, "roles": node.roles,
-            "restAddress": node.rest_address, "nodeAddress": node.node_address, "slots": node.slots,
-            "slotsUsed": used, "draining": draining, "java": node.java, "singleEnable": node.single_enable,
-            "version": node.version, "startedAt": show::time(node.started_at_ms),
-            "capabilities": node.capabilities(),
-        });
-        let row = vec![
-            key.node.clone(),
-            roles(&node),
-            node.rest_address.clone().unwrap_or_default(),
-            node.node_address.clone().unwrap_or_default(),
-            node.slots.to_string(),
-            used.to_string(),
-            if draining { "yes" } else { "no" }.to_owned(),
-            node.version.clone(),
-            node.capabilities().to_string(),
-        ];
-        rows.push((row, object));
-    }
-    Ok(rows)
-}
-
-fn roles(node: &NodeRecord) -> String {
-    let name = |role: &Role| match role {
-        Role::Dispatcher => "dispatcher",
-        Role::Jobmaster => "jobmaster",
-    };
-    node.roles.iter().map(name).collect::<Vec<_>>().join(",")
-}
-
-/// Counts the slots that unfinished jobs occupy on `node`.
-fn slots_used(view: &View, node: &str) -> Result<u32, Failure> {
-    let mut used = 0;
-    for (owner_key, owner) in view.all::<JobOwnerKey>()? {
-        if owner.node != node {
-            continue;
-        }
-        used += match view.readable(&JobKey::new(&owner_key.job))? {
-            Some(job) if job.state.is_terminal() => 0,
-            Some(job) => job.spec.parallelism,
-            None => owner.slots,
-        };
-    }
-    Ok(used)
 }
 
 impl Drain {

@@ -1,0 +1,113 @@
+//! Tests tables, colour, `--watch` and progress on a pseudo-terminal and in a pipe.
+
+use console::{measure_text_width, strip_ansi_codes};
+use serde_json::{Value, json};
+
+use crate::{
+    lone,
+    pty::Session,
+    site::Site,
+    user::{User, closed_port},
+};
+
+/// Runs `test` with the flag that selects a new replica.
+async fn with_replica(test: fn(&str)) {
+    let (_dir, replica) = lone::replica().await;
+    let flag = format!("--endpoints {}", replica.client_addr());
+    tokio::task::spawn_blocking(move || test(&flag)).await.unwrap();
+    replica.shutdown().await;
+}
+
+fn add_node(store: &str, name: &str, version: &str) {
+    let started = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() * 1000;
+    let node = json!({
+        "v": 1, "roles": ["jobmaster"], "boot": "b", "node_address": "10.0.0.5:6123", "version": version,
+        "started_at_ms": started, "capabilities": ["environment", "file-modes", "jar-launch", "jvm-options"],
+    });
+    User::new().expect(&format!("{store} put /node/{name} {node}"), 0, "OK");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_table_fits_a_terminal_and_is_complete_in_a_pipe() {
+    with_replica(|store| {
+        add_node(store, "n1", "日本語の版");
+        add_node(store, "n2", "0.1.0");
+        let list = |variables: &str, columns| {
+            Session::on_terminal(&format!("{variables} {store} node list"), columns, 24).through_line("n2")
+        };
+        let coloured = list("NO_COLOR=", 80);
+        assert!(coloured.contains("\x1b[32malive\x1b[0m"), "{coloured:?}");
+        let narrow = list("NO_COLOR=1", 80);
+        assert!(narrow.lines().all(|line| measure_text_width(line) <= 80), "{narrow}");
+        assert!(narrow.contains("10.0.0.5:6123") && !narrow.contains("CAPABILITIES"), "{narrow}");
+
+        let piped = Session::on_pipe(&format!("COLUMNS=40 {store} node list")).through_line("n2");
+        let wide = list("TERM=dumb", 200);
+        for table in [&piped, &wide] {
+            assert!(table.contains("environment,file-modes,jar-launch,jvm-options"), "{table}");
+            let offset = |line: &str| measure_text_width(line.split("alive").next().unwrap());
+            let offsets: Vec<_> = table.lines().skip(1).map(offset).collect();
+            assert_eq!(offsets, [table.find("STATE").unwrap(); 2], "{table}");
+        }
+        assert!(![narrow, piped, wide].concat().contains('\x1b'));
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_redraws_a_terminal_and_appends_changes_to_a_pipe() {
+    with_replica(|store| {
+        add_node(store, "n1", "1");
+        let line = format!("{store} node list --watch");
+        let (mut table, mut lines) = (Session::on_pipe(&line), Session::on_pipe(&format!("{line} -o json")));
+        table.through_line("n1");
+        lines.through_line("n1");
+        // Meanwhile the pipes' lists are read again, and only the age changes.
+        let mut terminal = Session::on_terminal(&line, 80, 4);
+        terminal.until(|text| text.matches("\x1b[J").count() >= 3);
+        add_node(store, "n2", "1");
+        let printed = table.through_line("n2");
+        assert_eq!((printed.matches("NODE").count(), printed.contains('\x1b')), (2, false), "{printed}");
+        let count = |line: &str| serde_json::from_str::<Vec<Value>>(line).unwrap().len();
+        assert_eq!(lines.through_line("n2").lines().map(count).collect::<Vec<_>>(), [1, 2]);
+
+        add_node(store, "n3", "1");
+        let printed = terminal.through_line("2 more lines do not fit");
+        let frame = printed.split("\x1b[H").find(|frame| frame.contains("do not fit")).unwrap();
+        let first_words: Vec<_> =
+            frame.lines().map(|line| strip_ansi_codes(line).chars().take(2).collect::<String>()).collect();
+        assert_eq!(first_words[..3], ["NO", "n1", "2 "], "{frame:?}");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_reports_an_outage_and_continues() {
+    let (_dir, replica) = lone::replica().await;
+    let line = format!("--endpoints {} node list --watch", replica.client_addr());
+    let mut watch = Session::on_pipe(&line);
+    tokio::task::block_in_place(|| watch.through_line("NODE"));
+    replica.shutdown().await;
+    assert!(watch.through_line("warning: ").contains("; retrying"));
+    User::new().expect(&format!("--endpoints {} node list --watch", closed_port()), 3, "cannot reach");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn package_progress_is_one_line_on_a_terminal_and_events_in_a_pipe() {
+    let site = Site::start().await;
+    let nodes = vec![site.node("n1").await];
+    let file = site.dir.path().join("a.jar");
+    let create = |version: &str| {
+        std::fs::write(&file, version).unwrap();
+        format!("--endpoints {} icp create lib:{version} {}", site.replica.client_addr(), file.display())
+    };
+    tokio::task::block_in_place(|| {
+        let printed = Session::on_terminal(&create("1"), 80, 24).through_line("lib:1 READY");
+        let (progress, after) = printed.rsplit_once("\x1b[2K").expect(&printed);
+        assert!(progress.contains("lib:1: ") && !printed.contains("\"event\""), "{printed:?}");
+        assert!(!after.contains("lib:1: n1"), "the progress line is cleared: {printed:?}");
+        let printed = Session::on_pipe(&create("2")).through_line("lib:2 READY");
+        assert!(printed.contains("UploadNewICPDone") && !printed.contains(['\x1b', '\r']), "{printed:?}");
+    });
+    crate::site::end(site, nodes).await;
+}
