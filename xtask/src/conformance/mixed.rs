@@ -28,7 +28,11 @@ fn upgrade_from(commit: &str) -> anyhow::Result<Ended> {
     shipped::build_debug()?;
     super::build_tool("mixed")?;
     let mut mixed = super::built("mixed", &[]);
-    mixed.arg(older).arg(tools::target().join("debug")).arg(place.join("data"));
+    mixed.arg(&older).arg(tools::target().join("debug")).arg(place.join("data"));
     tools::run(&mut mixed)?;
+    if commit == releases::LATEST {
+        super::build_tool("mixed_jobs")?;
+        tools::run(super::built("mixed_jobs", &[]).arg(older).arg(tools::target().join("debug")))?;
+    }
     Ok(Ended::Passed)
 }

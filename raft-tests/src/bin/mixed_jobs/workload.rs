@@ -1,0 +1,117 @@
+//! Runs jobs through every pair of dispatcher and node, and compares the dispatchers' lists with the expected states.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use testkit::{Rest, eventually_async};
+
+use crate::processes::{DISPATCHERS, NODES, Processes, TIMEOUT, Version};
+
+/// The jobs so far.
+pub struct Workload {
+    jar: String,
+    /// The expected state of each job, by its id. The id is also its run's trigger id.
+    states: BTreeMap<String, &'static str>,
+    /// The job that was left running by the previous stage.
+    running: Option<String>,
+    deleted_runs: usize,
+}
+
+impl Workload {
+    pub async fn new(processes: &Processes) -> Self {
+        // A node would look for the entry class in a real JAR.
+        let jar = processes.cluster.rest(0).upload("app.jar", b"PK\x05\x06 is never opened".to_vec()).await;
+        Self { jar, states: BTreeMap::new(), running: None, deleted_runs: 0 }
+    }
+
+    pub fn jobs(&self) -> usize {
+        self.states.len()
+    }
+
+    /// Runs one stage.
+    pub async fn run(&mut self, processes: &Processes) {
+        let rests = [0, 1].map(|index| processes.cluster.rest(index));
+        for drained in NODES {
+            // This leaves one node for the new jobs, and moves the running job there.
+            processes.ctl(Version::Old, &["node", "drain", drained]);
+            for (rest, other) in [(&rests[0], &rests[1]), (&rests[1], &rests[0])] {
+                let finished = self.submit(rest, "Hello", "FINISHED").await;
+                self.submit(rest, "Throw", "FAILED").await;
+                self.await_states(other).await;
+                assert_eq!(other.delete(&format!("/run-async/{finished}")).await.expect("a response").0, 200);
+                self.deleted_runs += 1;
+            }
+            processes.ctl(Version::Old, &["node", "drain", drained, "--cancel"]);
+        }
+        if let Some(job) = self.running.take() {
+            assert_eq!(rests[0].patch(&format!("/jobs/{job}")).await.expect("a response").0, 202);
+            self.states.insert(job, "CANCELED");
+        }
+        self.running = Some(self.submit(&rests[1], "Forever", "RUNNING").await);
+    }
+
+    async fn submit(&mut self, rest: &Rest, class: &str, state: &'static str) -> String {
+        let id = format!("{:032x}", self.states.len() + 1);
+        let request = json!({ "triggerId": id, "jobId": id, "jarId": self.jar, "entryClass": class });
+        eventually_async(TIMEOUT, "the run is admitted", || async {
+            match rest.post("/run-async", &request).await {
+                Ok((200, _)) => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+        .await;
+        self.states.insert(id.clone(), state);
+        id
+    }
+
+    async fn await_states(&self, rest: &Rest) {
+        eventually_async(TIMEOUT, "every job has its expected state", || async {
+            let listed = rest.get_ok("/jobs").await;
+            let rows = listed["jobs"].as_array().into_iter().flatten();
+            let states: BTreeMap<_, _> =
+                rows.map(|row| (text(&row["id"]).to_owned(), text(&row["status"]))).collect();
+            if states == self.states {
+                Ok(())
+            } else {
+                Err(format!("{states:#?}, expected {:#?}", self.states))
+            }
+        })
+        .await;
+    }
+
+    /// Checks the plain lists on every dispatcher, and the filtered lists on the new ones.
+    pub async fn check_lists(&self, processes: &Processes) {
+        for (index, name) in DISPATCHERS.into_iter().enumerate() {
+            let rest = processes.cluster.rest(index);
+            self.await_states(&rest).await;
+            let (overview, runs) = (rest.get_ok("/overview").await, self.states.len() - self.deleted_runs);
+            assert_eq!(rest.page("/run-async").await.expect("a response").0, runs, "{name}");
+            for (state, field) in [
+                ("RUNNING", "jobs-running"),
+                ("FINISHED", "jobs-finished"),
+                ("FAILED", "jobs-failed"),
+                ("CANCELED", "jobs-cancelled"),
+            ] {
+                let ids = self.states.iter().rev().filter(|(_, expected)| **expected == state);
+                let newest_first: Vec<&str> = ids.map(|(id, _)| id.as_str()).collect();
+                assert_eq!(overview[field], newest_first.len(), "{name}: {overview}");
+                if processes.is_new(name) {
+                    let page = rest.get_ok(&format!("/jobs?order=newest&state={state}")).await;
+                    let rows = page["jobs"].as_array().into_iter().flatten();
+                    assert_eq!(
+                        rows.map(|row| text(&row["id"])).collect::<Vec<_>>(),
+                        newest_first,
+                        "{name}: {state}"
+                    );
+                }
+            }
+            if processes.is_new(name) {
+                assert_eq!(rest.page("/run-async?order=newest").await.expect("a response").0, runs, "{name}");
+            }
+        }
+    }
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
