@@ -13,8 +13,8 @@ use process_kit::{config, text};
 use reqwest::header::HeaderValue;
 
 use crate::commands::{
-    alarm, auth, cluster, compact, completion, del, doctor, endpoint, get, icp, job, lease, member, mirror,
-    move_leader, node, put, role, run, snapshot, token, txn, user, watch,
+    alarm, auth, cluster, compact, completion, del, doctor, endpoint, get, icp, jar, job, lease, member,
+    mirror, move_leader, node, put, role, run, snapshot, token, txn, user, watch,
 };
 use crate::context::{
     Layer, Settings,
@@ -35,7 +35,7 @@ One replica's address is enough; metactl discovers the other processes through t
   metactl --endpoints 127.0.0.1:2379 cluster status
 A context file holds the addresses, the CA and a credential.
   metactl --context admin.toml cluster status
-The run, job and icp commands need only a dispatcher, and a token in METACTL_TOKEN if the cluster is secured.
+The run, job, jar and icp commands need only a dispatcher, and a token in METACTL_TOKEN if the cluster is secured.
   metactl --dispatcher https://d1:8081 --cacert ca.crt run list";
 
 /// The heading of the global flags that select a cluster and a credential.
@@ -80,7 +80,7 @@ pub struct GlobalFlags {
     /// used for failover [default: 127.0.0.1:2379]
     #[arg(long, global = true, env = "METACTL_ENDPOINTS", value_delimiter = ',', value_parser = store_endpoint, help_heading = CONNECTION)]
     endpoints: Vec<String>,
-    /// Comma-separated dispatcher URLs, tried in order. The run, job and icp commands use them instead of the store.
+    /// Comma-separated dispatcher URLs, tried in order. The run, job, jar and icp commands use them instead of the store.
     #[arg(long = "dispatcher", global = true, env = "METACTL_DISPATCHER", hide_env_values = true, value_name = "URL", value_delimiter = ',', help_heading = CONNECTION)]
     dispatcher_urls: Vec<String>,
     /// CA bundle for verifying servers. If it is set, HOST:PORT addresses use TLS [default: the system's CAs]
@@ -263,6 +263,8 @@ pub enum Command {
     Run(run::Run),
     #[command(subcommand)]
     Job(job::Job),
+    #[command(subcommand)]
+    Jar(jar::Jar),
     #[command(subcommand)]
     Node(node::Node),
     #[command(subcommand)]

@@ -3,6 +3,7 @@
 mod discovery;
 mod proxy;
 mod stored_records;
+mod upload;
 
 use std::{
     sync::{
@@ -16,8 +17,10 @@ use reqwest::{
     Method, RequestBuilder, Response, StatusCode,
     header::{AUTHORIZATION, HeaderValue},
 };
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+pub use self::upload::JarUpload;
 use crate::{
     context::address::{protects_token, without_scheme},
     exit::Failure,
@@ -182,6 +185,11 @@ fn warning_text(value: &str) -> Option<String> {
 
 /// Reads a response's body as JSON.
 pub async fn json(response: Response) -> Result<Value, Failure> {
+    parse(response).await
+}
+
+/// Reads a response's body as the JSON form of `T`.
+pub async fn parse<T: DeserializeOwned>(response: Response) -> Result<T, Failure> {
     response.json().await.map_err(|error| {
         Failure::failed(format!("invalid response from the dispatcher: {}", root_cause(&error)))
     })

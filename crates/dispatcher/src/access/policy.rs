@@ -101,6 +101,7 @@ const READS: &[&str] = &[
     "/overview",
     "/records",
     "/records/changes",
+    "/records/job-ids",
     "/records/jobs",
     "/records/live",
     "/records/runs",

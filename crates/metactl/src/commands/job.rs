@@ -5,15 +5,19 @@ mod list;
 use clap::{Args, Subcommand};
 use records::{
     JobId, Scope, View,
-    jobs::{JobView, job as job_view, lost_host},
+    jobs::{JobView, job as job_view},
     keys::JobKey,
     ownership::Owned as _,
-    record::{Job as JobRecord, JobState},
+    record::JobState,
 };
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use super::logs::{self, LogOptions};
+use super::{
+    job_name::{JobName, no_job},
+    logs::{self, LogOptions},
+    report::{Cause, Report, describe, print_fields, wait_reason},
+};
 use crate::{
     cli::Globals,
     exit::{CommandResult, Failure, JOB_CANCELLED, JOB_FAILED, OK},
@@ -23,11 +27,32 @@ use crate::{
 
 const EXAMPLES: &str = "Examples:
   metactl job list
-  metactl job status 4f9c...
-  metactl job logs 4f9c... --stderr --attempt 1
-  metactl job logs 4f9c... -f
-  metactl job cancel 4f9c...
-  metactl job cancel 4f9c... --force";
+  metactl job status 4f9c
+  metactl job describe 4f9c
+  metactl job logs 4f9c --stderr --attempt 1
+  metactl job logs nightly-7 -f
+  metactl job cancel 4f9c
+  metactl job cancel 4f9c --force
+
+A job is named by its id, by a unique prefix of at least 4 digits, or by the trigger id of its run.";
+
+/// The fields of `job status`, in the order in which they are printed.
+const FIELDS: [&str; 14] = [
+    "job",
+    "name",
+    "trigger",
+    "state",
+    "waiting",
+    "attempt",
+    "node",
+    "engine",
+    "parallelism",
+    "onLostStore",
+    "packages",
+    "createdBy",
+    "admittedAt",
+    "endedAt",
+];
 
 /// List, inspect and cancel jobs.
 #[derive(Debug, Subcommand)]
@@ -35,15 +60,20 @@ const EXAMPLES: &str = "Examples:
 pub enum Job {
     /// List the jobs, newest first.
     List(list::List),
-    /// Show a job's state, node, attempt and exit status.
+    /// Show a job's state, and why it failed or what it waits for.
     Status {
-        /// Job id.
-        id: JobId,
+        /// Job id, a unique prefix of it, or a trigger id.
+        id: JobName,
+    },
+    /// Show what was submitted, every attempt, the timeline and the failure.
+    Describe {
+        /// Job id, a unique prefix of it, or a trigger id.
+        id: JobName,
     },
     /// Cancel a job. Returns once the request is stored; the job's node then stops it.
     Cancel {
-        /// Job id.
-        id: JobId,
+        /// Job id, a unique prefix of it, or a trigger id.
+        id: JobName,
         /// Mark the job CANCELED immediately if it was started with on-lost-store = keep and its node is down. Its
         /// processes are killed only when that node returns. The flag has no effect on other jobs.
         #[arg(long)]
@@ -56,8 +86,8 @@ pub enum Job {
 /// The flags of `job logs`.
 #[derive(Debug, Args)]
 pub struct Logs {
-    /// Job id.
-    id: JobId,
+    /// Job id, a unique prefix of it, or a trigger id.
+    id: JobName,
     /// The attempt and stream to print.
     #[command(flatten)]
     pub options: LogOptions,
@@ -67,9 +97,10 @@ impl Job {
     pub async fn run(self, globals: &Globals) -> CommandResult {
         match self {
             Self::List(list) => list.run(globals).await,
-            Self::Status { id } => status(globals, &id).await,
-            Self::Cancel { id, force } => cancel(globals, &id, force).await,
-            Self::Logs(logs) => logs::print(globals, &logs.id, &logs.options).await,
+            Self::Status { id } => status(globals, &id.job(globals).await?).await,
+            Self::Describe { id } => describe(globals, &id.job(globals).await?, id.as_trigger()).await,
+            Self::Cancel { id, force } => cancel(globals, &id.job(globals).await?, force).await,
+            Self::Logs(logs) => logs::print(globals, &logs.id.job(globals).await?, &logs.options).await,
         }
     }
 }
@@ -79,47 +110,26 @@ fn seen(view: &View, id: &JobId) -> Result<JobView, Failure> {
     job_view(view, id)?.ok_or_else(|| no_job(id))
 }
 
-fn no_job(id: &JobId) -> Failure {
-    Failure::not_found(format!("there is no job {id}"))
-}
-
-/// Returns the job's record, or a "not found" failure.
-pub fn find(view: &View, id: &JobId) -> Result<JobRecord, Failure> {
-    let found = view.get(&JobKey::new(id))?;
-    Ok(found.ok_or_else(|| no_job(id))?.value)
-}
-
 async fn status(globals: &Globals, id: &JobId) -> CommandResult {
-    let view = view::load(globals, Scope::default().and_job(id).and_nodes()).await?;
-    let object = object(&view, &seen(&view, id)?);
+    let view = view::load(globals, Report::scope(id, None)).await?;
+    let seen = seen(&view, id)?;
+    let object = object(&view, &seen);
     if globals.json() {
         show::json_line(&object)?;
-    } else {
-        print_fields(&object)?;
+        return Ok(OK);
+    }
+    let report = Report::of(&view, id, None)?;
+    report.verdict().print()?;
+    print_fields(&object, &FIELDS)?;
+    print_fields(&json!({ "labels": report.labels() }), &["labels"])?;
+    for (name, exit) in [("exit", seen.job.exit.as_ref()), ("mainFailure", seen.job.main_failure())] {
+        exit.map(|exit| Cause::of(exit).print(name)).transpose()?;
     }
     Ok(OK)
 }
 
-/// Prints an object's fields, one per line, and omits those that are null.
-pub fn print_fields(object: &Value) -> std::io::Result<()> {
-    for (name, value) in object.as_object().into_iter().flatten() {
-        match value {
-            Value::Null => {}
-            Value::String(text) => show::line(format_args!("{name}: {}", show::one_line(text.trim_end())))?,
-            other => show::line(format_args!("{name}: {other}"))?,
-        }
-    }
-    Ok(())
-}
-
 fn owner(job: &JobView) -> Option<String> {
     job.owner.as_ref().map(|owner| owner.node.clone())
-}
-
-/// Returns what the job waits for. The view must include the nodes. If a node's record is unreadable, the job's own
-/// reason is used.
-pub fn wait_reason(view: &View, job: &JobView) -> Option<String> {
-    lost_host(view, job).ok().flatten().or_else(|| job.wait_reason(show::now_ms()))
 }
 
 fn object(view: &View, seen: &JobView) -> Value {
@@ -145,7 +155,8 @@ fn object(view: &View, seen: &JobView) -> Value {
     })
 }
 
-async fn cancel(globals: &Globals, id: &JobId, force: bool) -> CommandResult {
+/// Stores the request to cancel a job, for `job cancel` and `run cancel`.
+pub async fn cancel(globals: &Globals, id: &JobId, force: bool) -> CommandResult {
     // Checked here, because the dispatcher's error uses Flink's text, which does not name the job.
     let view = view::load(globals, Scope::default().and_job(id)).await?;
     view.created_at(&JobKey::new(id))?.ok_or_else(|| no_job(id))?;

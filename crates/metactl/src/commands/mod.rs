@@ -10,7 +10,9 @@ pub mod doctor;
 pub mod endpoint;
 pub mod get;
 pub mod icp;
+pub mod jar;
 pub mod job;
+mod job_name;
 mod keys;
 pub mod lease;
 mod listing;
@@ -21,8 +23,10 @@ pub mod move_leader;
 pub mod node;
 pub mod put;
 mod quorum;
+mod report;
 pub mod role;
 pub mod run;
+mod selection;
 pub mod snapshot;
 pub mod token;
 pub mod txn;
@@ -76,7 +80,11 @@ fn needs_cluster(command: &Command) -> bool {
 fn works_without_store(command: &Command) -> bool {
     matches!(
         command,
-        Command::Run(_) | Command::Job(_) | Command::Icp(_) | Command::Node(node::Node::List(_))
+        Command::Run(_)
+            | Command::Job(_)
+            | Command::Jar(_)
+            | Command::Icp(_)
+            | Command::Node(node::Node::List(_))
     )
 }
 
@@ -102,6 +110,7 @@ async fn execute(command: Command, globals: &Globals) -> CommandResult {
         Command::Icp(command) => command.run(globals).await,
         Command::Run(command) => command.run(globals).await,
         Command::Job(command) => command.run(globals).await,
+        Command::Jar(command) => command.run(globals).await,
         Command::Node(command) => command.run(globals).await,
         Command::Cluster(command) => command.run(globals).await,
         Command::Doctor(command) => command.run(globals).await,

@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use meta_types::Revision;
 use records::{
-    Scope, View,
+    JobId, Scope, View,
     export::{Export, LiveExport, selection},
+    jobs::JobIdPrefix,
     keys::encode_value,
     listing::{ExportedPage, Page, Query},
     live::Totals,
 };
 use reqwest::Method;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::{Dispatchers, RECORDS, root_cause, success};
@@ -59,6 +61,20 @@ impl Dispatchers {
     pub async fn read_page(&self, query: &Query, timeout: Duration) -> Result<Page, Failure> {
         let path = format!("{RECORDS}/{}?{}", query.kind.as_str(), query.to_query_string());
         Ok(self.export::<ExportedPage>(&path, timeout).await?.into_page(query)?)
+    }
+
+    /// Returns the first ids of the jobs that have this prefix.
+    pub async fn job_ids(&self, prefix: &JobIdPrefix, timeout: Duration) -> Result<Vec<JobId>, Failure> {
+        #[derive(Deserialize)]
+        struct Matches {
+            jobids: Vec<JobId>,
+        }
+        match self.simple(Method::GET, &format!("{RECORDS}/job-ids?prefix={prefix}"), timeout).await {
+            Err(failure) if failure.code == NOT_FOUND => Err(Failure::unsupported(
+                "no dispatcher can look up a prefix of a job id: pass the whole id, or upgrade a dispatcher",
+            )),
+            response => Ok(super::parse::<Matches>(response?).await?.jobids),
+        }
     }
 
     /// Waits up to [`POLL`] for a change in `scope` after `revision`. Returns whether there may be one.

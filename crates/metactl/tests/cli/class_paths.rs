@@ -21,7 +21,7 @@ async fn a_run_takes_several_packages_and_shows_which_they_were() {
     assert_eq!(status["packages"], json!(["lib:1.0", "other:2.0.0"]));
     assert_eq!(create(&site, "other:3.0.0").await.code, 0);
     assert_eq!(site.json("run status T1").await["packages"], status["packages"], "it does not move");
-    assert!(site.ok("run status T1").await.contains("packages: [\"lib:1.0\",\"other:2.0.0\"]\n"));
+    assert!(site.ok("run status T1").await.contains("packages: lib:1.0, other:2.0.0\n"));
     site.fails(&submit("T2", "-C lib:1.0 -C other:9.0.0"), 5, "there is no package other:9.0.0").await;
     site.fails(&submit("T2", "-C lib:1.0 -C con:1"), 2, "device name").await;
     site.fails("run status T2", 5, "there is no run T2").await;

@@ -32,22 +32,23 @@ case $verb in
   flood) seq "$1";;
   class_path) echo "$class_path";;
   until) echo "attempt $JOB_ATTEMPT"; while [ ! -e "$1" ]; do sleep 0.05; done; cat "$1";;
+  fail_after) echo "attempt $JOB_ATTEMPT"; while [ ! -e "$1" ]; do sleep 0.05; done; cat "$1" >&2; exit 3;;
 esac
 "#;
 
-struct Site {
+pub struct Site {
     dir: tempfile::TempDir,
-    cluster: Cluster,
-    ctl: Ctl,
+    pub cluster: Cluster,
+    pub ctl: Ctl,
 }
 
 impl Site {
-    fn start() -> Self {
+    pub fn start(nodes: usize) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let java = dir.path().join("java");
         std::fs::write(&java, JAVA).unwrap();
         std::fs::set_permissions(&java, std::fs::Permissions::from_mode(0o755)).unwrap();
-        let options = ClusterOptions::new(1, 1, 2)
+        let options = ClusterOptions::new(1, 1, nodes)
             .set("engine.process.java", java.display().to_string())
             .set("engine.process.created", "signal")
             .set("node.slots", "4")
@@ -59,29 +60,29 @@ impl Site {
         Self { dir, cluster, ctl }
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    fn submit(&self, trigger: &str, verb: &str, flags: &[&str], args: &[&str]) -> Vec<String> {
+    pub fn submit(&self, trigger: &str, verb: &str, flags: &[&str], args: &[&str]) -> Vec<String> {
         let jar = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello.jar");
         let words = ["run", "submit", "--trigger-id", trigger];
         let words = [&words, flags, &[jar, "--", verb], args].concat();
         words.into_iter().map(str::to_owned).collect()
     }
 
-    fn run(&self, words: &[String]) -> Output {
+    pub fn run(&self, words: &[String]) -> Output {
         self.ctl.run(&words.iter().map(String::as_str).collect::<Vec<_>>())
     }
 
     /// The command ends with this code and says so on either stream.
     #[track_caller]
-    fn ends(&self, line: &str, code: i32, says: &str) {
+    pub fn ends(&self, line: &str, code: i32, says: &str) {
         let words: Vec<_> = line.split(' ').map(str::to_owned).collect();
         ends(line, &self.run(&words), code, says);
     }
 
-    fn spawn(&self, words: &[String]) -> Child {
+    pub fn spawn(&self, words: &[String]) -> Child {
         let mut command = Command::new(env!("CARGO_BIN_EXE_metactl"));
         command.arg("--endpoints").arg(self.cluster.endpoints.join(",")).args(words);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
@@ -99,7 +100,7 @@ impl Site {
     }
 
     /// The run's job, once it is in this state.
-    fn job_in(&self, trigger: &str, state: &str) -> String {
+    pub fn job_in(&self, trigger: &str, state: &str) -> String {
         eventually(PATIENCE, state, || {
             let words: Vec<_> = ["-o", "json", "run", "status", trigger].map(str::to_owned).into();
             let seen: Value = serde_json::from_slice(&self.run(&words).stdout).unwrap_or_default();
@@ -110,7 +111,7 @@ impl Site {
 }
 
 #[track_caller]
-fn ends(what: &str, output: &Output, code: i32, says: &str) {
+pub fn ends(what: &str, output: &Output, code: i32, says: &str) {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let (out, err) = (text(&output.stdout), text(&output.stderr));
     assert_eq!(output.status.code(), Some(code), "{what}: {out}{err}");
@@ -122,7 +123,7 @@ fn runs_jobs_and_nodes_of_a_live_cluster() {
     if !testkit::in_own_process("runs::runs_jobs_and_nodes_of_a_live_cluster", &[&format!("{FLINK_URLS}=")]) {
         return;
     }
-    let site = Site::start();
+    let site = Site::start(2);
     waiting_ends_with_the_jobs_end(&site);
     a_dispatcher_is_enough(&site);
     a_deleted_run_stays_deleted(&site);
@@ -154,6 +155,19 @@ fn waiting_ends_with_the_jobs_end(site: &Site) {
     }
     assert_eq!(site.ctl.ok(&["run", "logs", "finish"]), "a b");
     site.ends("run logs fail --stderr", 0, "it broke");
+    for flags in ["", " -f"] {
+        site.ends(&format!("run logs fail{flags}"), 0, "is empty, but stderr has 9 bytes: pass --stderr");
+    }
+    site.ends("run wait fail", 10, "\nfailure: MAIN_FAILED, exit code 3\n  it broke\n");
+    site.ends("run wait fail -o json", 10, "FAILED: exit code 3: it broke (attempt 1 on node jobmaster-");
+    site.ends("job status fail", 0, "\nexit: MAIN_FAILED, exit code 3\n  it broke\n");
+    site.ends("run cancel fail", 4, "already FAILED");
+    let progress = site.run(&site.submit("progress", "finish", &["--wait"], &[]));
+    assert!(
+        String::from_utf8_lossy(&progress.stderr).contains("\nattempt 1 started on node"),
+        "{progress:?}"
+    );
+    assert!(progress.stdout.starts_with(b"FINISHED: attempt 1 on node jobmaster-"), "{progress:?}");
 
     let never = site.path("never").display().to_string();
     let waiting = site.spawn(&site.submit("cancelled", "until", &["--wait"], &[&never]));
@@ -246,9 +260,11 @@ fn a_file_for_the_class_path_is_deployed_first(site: &Site) {
     ends("dep", &site.run(&words), 0, "FINISHED");
     ends("dep2", &site.run(&site.submit("dep2", "class_path", &["-C", &dep, "--wait"], &[])), 0, "FINISHED");
     assert_eq!(site.status("dep2")["packages"], packages);
-    let known = site.ctl.ok(&["icp", "list"]);
+    // The ages change.
+    let list = || site.ctl.json(&["icp", "list", "cp-"]);
+    let (before, known) = (list(), site.ctl.ok(&["icp", "list", "--all"]));
     assert_eq!(known.matches("cp-").count(), 1, "{known}");
-    let private = known.lines().any(|row| row.starts_with("cp-") && row.ends_with("private"));
+    let private = known.lines().any(|row| row.starts_with("cp-") && row.contains(" private "));
     assert!(private, "it goes when no job needs it: {known}");
     // Nothing is deployed for a command line that makes no sense.
     let other = site.path("other.jar");
@@ -256,7 +272,7 @@ fn a_file_for_the_class_path_is_deployed_first(site: &Site) {
     let words =
         site.submit("dep3", "class_path", &["-C", &other.display().to_string(), "-C", "./nosuch.jar"], &[]);
     ends("dep3", &site.run(&words), 2, "there is no file ./nosuch.jar");
-    assert_eq!(site.ctl.ok(&["icp", "list"]), known);
+    assert_eq!(list(), before);
 }
 
 /// A job whose strategy is `none` is never moved: the drain waits for it.
@@ -352,14 +368,14 @@ fn logs_are_followed_from_attempt_to_attempt(site: &Site) {
     site.ends("run logs followed --attempt 1", 3, "is not alive");
 }
 
-fn line(from: &mut impl std::io::BufRead) -> String {
+pub fn line(from: &mut impl std::io::BufRead) -> String {
     let mut line = String::new();
     from.read_line(&mut line).unwrap();
     line
 }
 
 /// Whoever waits for the file finds all of it.
-fn write_whole(file: &Path, text: &str) {
+pub fn write_whole(file: &Path, text: &str) {
     let part = file.with_extension("part");
     std::fs::write(&part, text).unwrap();
     std::fs::rename(part, file).unwrap();

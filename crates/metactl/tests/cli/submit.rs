@@ -86,6 +86,10 @@ async fn settings_before_the_jar_configure_the_run_and_after_it_are_arguments() 
     });
     assert_eq!((&spec["configuration"], &spec["args"]), (&expected, &json!(["--env", "prod", "-Dx=y"])));
 
+    site.fails(&format!("run submit --trigger-id T2 -p 7 {JAR} --follow --label x"), 0, "before the JAR")
+        .await;
+    assert_eq!(spec_of(&site, "T2").await["args"], json!(["--follow", "--label", "x"]));
+
     site.fails(&format!("run submit -D a {JAR}"), 2, "expected KEY=VALUE").await;
     site.fails(&format!("run submit --env NO_SUCH_VARIABLE {JAR}"), 2, "not set").await;
     site.fails(&format!("run submit --env JOB_ID=1 {JAR}"), 2, "JOB_ID is reserved").await;

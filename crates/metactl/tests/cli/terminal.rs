@@ -31,7 +31,7 @@ impl Ctl {
 
 fn write_records(ctl: &Ctl, name: &str) {
     let package = json!({ "unit": { "name": "app", "version": "1.0" }, "op": "o" });
-    let spec = json!({ "name": name, "program": package, "jar_file": "job.jar", "parallelism": 1 });
+    let spec = json!({ "name": name, "program": package, "jar_file": name, "parallelism": 1 });
     let job = json!({ "v": 1, "spec": spec, "trigger": "t", "state": "RUNNING", "admitted_at_ms": 1 });
     let run = json!({
         "v": 1, "stated": {}, "program": package, "job": JOB, "phase": "SUBMITTED", "accepted_at_ms": 1,
@@ -58,7 +58,7 @@ fn a_job_that_is_to_go_is_cancelling(ctl: &Ctl) {
 }
 
 fn control_characters_are_shown(ctl: &Ctl, name: &str) {
-    for args in [vec!["job", "list"], vec!["job", "status", JOB]] {
+    for args in [vec!["job", "list"], vec!["job", "status", JOB], vec!["job", "describe", JOB]] {
         let said = ctl.says(&args);
         assert!(said.contains(r"Evil\u{1b}[2J\u{0}Main"), "{args:?}: {said:?}");
         assert!(!said.contains(|c: char| c.is_control() && c != '\n'), "{args:?}: {said:?}");
@@ -72,6 +72,7 @@ fn nobody_reads(ctl: &Ctl) {
     for args in [
         vec!["job", "list"],
         vec!["job", "status", JOB],
+        vec!["run", "describe", "t"],
         vec!["-o", "json", "job", "list"],
         vec!["get", "/job/", "--prefix"],
         vec!["put", "k", "v"],

@@ -1,4 +1,4 @@
-//! Handles `GET /records` and its routes `live` and `changes`, through which `metactl` reads without the store.
+//! Handles `GET /records` and the routes below it, through which `metactl` reads without access to the store.
 
 use axum::extract::{Request, State};
 use axum::response::Response;
@@ -9,6 +9,7 @@ use http::StatusCode;
 use meta_types::Revision;
 use records::Scope;
 use records::export::{Export, LiveExport, parse_selection};
+use records::jobs::JobIdPrefix;
 use records::live;
 use serde_json::{Value, json};
 use utoipa::ToSchema;
@@ -79,6 +80,14 @@ struct RecordChanges {
     changed: bool,
 }
 
+/// The jobs whose id has a prefix.
+#[derive(ToSchema)]
+#[allow(dead_code, reason = "only describes the response")]
+struct MatchingJobIds {
+    /// The lowest ten ids, in ascending order.
+    jobids: Vec<String>,
+}
+
 /// Reads the stored records of runs, jobs, packages and nodes.
 ///
 /// The read is linearizable, and all records are from one revision.
@@ -125,6 +134,16 @@ pub async fn changes(State(app): State<AppState>, request: Request) -> Result<Re
         waited = tokio::time::timeout(wait, change_after(&*app.kv, &scope, after)) => waited.is_ok(),
     };
     Ok(respond::ok(&json!({ "changed": changed })))
+}
+
+/// Finds jobs by a prefix of their id.
+#[utoipa::path(get, path = "/records/job-ids", tag = "about", operation_id = "job_ids",
+    params(("prefix" = String, Query, description = "The first 1 to 32 hexadecimal digits of a job id")),
+    responses((status = 200, description = "The matching ids; empty if there is none", body = MatchingJobIds)))]
+pub async fn job_ids(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    let prefix: JobIdPrefix =
+        parameters_of(&request, &["prefix"])?.get("prefix").unwrap_or_default().parse()?;
+    Ok(respond::ok(&json!({ "jobids": prefix.find(&*app.kv).await? })))
 }
 
 fn scope_of(query: &Query) -> Result<Scope, ApiError> {

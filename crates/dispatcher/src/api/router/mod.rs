@@ -76,6 +76,7 @@ fn own_routes() -> OpenApiRouter<AppState> {
         .routes(routes!(cluster::stored_records::read))
         .routes(routes!(cluster::stored_records::read_live))
         .routes(routes!(cluster::stored_records::changes))
+        .routes(routes!(cluster::stored_records::job_ids))
         .routes(routes!(packages::copies::on_node))
         .routes(routes!(jobs::creator::creator))
         .routes(routes!(jobs::output::output))

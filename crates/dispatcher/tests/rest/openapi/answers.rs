@@ -122,6 +122,8 @@ async fn packages(asking: &Asking) {
     asking.ask("reconcilers", "/reconcilers?local=true", 200).await;
     asking.ask("records", "/records?select=/node/,/icp/unit/mylib/1.0.0", 200).await;
     asking.ask("records", "/records?select=/token/", 400).await;
+    asking.ask("job_ids", "/records/job-ids?prefix=A", 200).await;
+    asking.ask("job_ids", "/records/job-ids?prefix=../", 400).await;
     asking.ask("live_records", "/records/live?select=/icp/unit/", 200).await;
     asking.ask("live_records", "/records/live?select=/token/", 400).await;
     asking.ask("record_changes", "/records/changes?select=/icp/unit/&after=1&wait=5s", 200).await;

@@ -26,8 +26,8 @@ use clap::Subcommand;
 use records::{UnitId, keys::encode_segment};
 
 use self::{
-    check::Check, create::Create, export::Export, import::Import, pull::Pull, refs::Refs, register::Register,
-    remove::Remove, status::Status, wait::Wait,
+    check::Check, create::Create, export::Export, import::Import, list::List, pull::Pull, refs::Refs,
+    register::Register, remove::Remove, status::Status, wait::Wait,
 };
 pub use self::{
     class_path::deploy_file,
@@ -41,6 +41,7 @@ const EXAMPLES: &str = "Examples:
   metactl icp register lib:1.0                         use the files in WORK-DIR/icp/lib/1.0 on every node
   metactl icp register lib:1.0 --from /opt/lib         copy from /opt/lib; icp.register-from must allow it
   metactl icp wait lib:1.1 --nodes all                 wait until every target node has a copy
+  metactl icp list lib --status degraded,lost          filter by name and status
   metactl icp status lib:1.0
   metactl icp status --node n1                         compare a node's records with its disk
   metactl icp check lib:1.0 --repair                   verify every copy and repair the damaged ones
@@ -59,7 +60,7 @@ pub enum Icp {
     /// Create a package from files that are already on the nodes and identical on all of them.
     Register(Register),
     /// List the packages.
-    List,
+    List(List),
     /// Show a package's status on each node, or the packages of one node.
     Status(Status),
     /// Verify a package's checksums on every node.
@@ -83,7 +84,7 @@ impl Icp {
         match self {
             Self::Create(create) => create.run(globals).await,
             Self::Register(register) => register.run(globals).await,
-            Self::List => list::list(globals).await,
+            Self::List(list) => list.run(globals).await,
             Self::Status(status) => status.run(globals).await,
             Self::Check(check) => check.run(globals).await,
             Self::Pull(pull) => pull.run(globals).await,

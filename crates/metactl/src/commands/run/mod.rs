@@ -1,16 +1,17 @@
-//! Implements `metactl run`: submits, inspects, waits for and deletes runs.
+//! Implements `metactl run`: submits, inspects, waits for, cancels and deletes runs.
 
 mod list;
 mod progress;
 mod settings;
 mod submit;
+mod wait;
 
-use std::{ops::ControlFlow, time::Duration};
+use std::time::Duration;
 
 use clap::Subcommand;
 use records::{
     Scope, TriggerId, View,
-    jobs::{JobView, readable_job as job_view},
+    jobs::JobView,
     keys::{JobKey, RunKey, RunOwnerKey, RunTokenKey, encode_segment},
     ownership::Owned as _,
     record::{JobState, Phase, Run as RunRecord, RunResult, RunToken, TokenEnd},
@@ -18,18 +19,18 @@ use records::{
 };
 use reqwest::Method;
 use serde_json::{Value, json};
-use tokio::sync::watch;
 
 pub use self::settings::separate_program_arguments;
-use self::{progress::print_wait_reasons, submit::Submit};
+use self::{progress::Events, submit::Submit, wait::wait};
 use super::{
-    job::{exit_code, print_fields, wait_reason},
+    job::{cancel, exit_code},
+    job_name::{JobName, LONG_PREFIX, SHORT_PREFIX},
     logs::{self, LogOptions},
+    report::{Report, describe, print_fields, wait_reason},
 };
 use crate::{
-    changes,
     cli::{Globals, duration},
-    exit::{CommandResult, Failure, JOB_CANCELLED, JOB_FAILED, OK},
+    exit::{CommandResult, Failure, JOB_CANCELLED, JOB_FAILED, NOT_FOUND, OK},
     rest::Dispatchers,
     show, view,
 };
@@ -38,10 +39,34 @@ const EXAMPLES: &str = "Examples:
   metactl run submit --trigger-id nightly-7 --wait job.jar -- --date 2025-01-01
   metactl run submit -c com.example.Main -C lib:1.0 -C other:latest -C target/dep.jar -p 2 job.jar
   metactl run submit -D env.java.opts.all='-Xmx2g -Dmode=batch' --env TZ=UTC --env DB_PASSWORD job.jar
+  metactl run submit --label team=data --follow job.jar
   metactl run status nightly-7
+  metactl run describe nightly-7
   metactl run logs nightly-7 -f
+  metactl run cancel nightly-7
 
-The trigger id is an idempotency key: submitting the same run again returns the existing run and starts nothing.";
+The trigger id is an idempotency key: submitting the same run again returns the existing run and starts nothing.
+A run is named by its trigger id, its job id, or a unique prefix of that: at least 8 digits, or 4 for describe and cancel.";
+
+/// The fields of `run status`, in the order in which they are printed.
+const FIELDS: [&str; 16] = [
+    "trigger",
+    "status",
+    "phase",
+    "job",
+    "jobState",
+    "waiting",
+    "attempt",
+    "node",
+    "owner",
+    "program",
+    "packages",
+    "labels",
+    "createdBy",
+    "acceptedAt",
+    "completedAt",
+    "endedAt",
+];
 
 /// Submit and manage runs. A run is a request to start a JAR, and creates one job.
 #[derive(Debug, Subcommand)]
@@ -51,28 +76,41 @@ pub enum Run {
     Submit(Submit),
     /// List the runs, newest first.
     List(list::List),
-    /// Show a run's phase, job and failure cause.
+    /// Show a run's state, and why it failed or what it waits for.
     Status {
-        /// Trigger id of the run.
-        trigger: TriggerId,
+        /// Trigger id of the run, or the id of its job or a unique prefix of that.
+        trigger: JobName,
+    },
+    /// Show what was submitted, every attempt, the timeline and the failure.
+    Describe {
+        /// Trigger id of the run, or the id of its job or a unique prefix of that.
+        trigger: JobName,
     },
     /// Wait until the run's job ends. Exits 0 if it finished, 10 if it failed, and 11 if it was cancelled.
     Wait {
-        /// Trigger id of the run.
-        trigger: TriggerId,
+        /// Trigger id of the run, or the id of its job or a unique prefix of that.
+        trigger: JobName,
         /// Maximum time to wait; exits 3 after that [default: no limit]
         #[arg(long, value_parser = duration)]
         timeout: Option<Duration>,
     },
+    /// Cancel the run's job, and keep its history. Returns once the request is stored; `run wait` waits for the end.
+    Cancel {
+        /// Trigger id of the run, or the id of its job or a unique prefix of that.
+        trigger: JobName,
+        /// Do not wait for a node that is down, as in `job cancel --force`.
+        #[arg(long)]
+        force: bool,
+    },
     /// Delete a run, and cancel it if it is in progress. Its trigger id cannot be reused.
     Delete {
-        /// Trigger id of the run.
-        trigger: TriggerId,
+        /// Trigger id of the run, or the id of its job or a unique prefix of that.
+        trigger: JobName,
     },
     /// Print the output of the run's job.
     Logs {
-        /// Trigger id of the run.
-        trigger: TriggerId,
+        /// Trigger id of the run, or the id of its job or a unique prefix of that.
+        trigger: JobName,
         #[command(flatten)]
         options: LogOptions,
     },
@@ -83,13 +121,26 @@ impl Run {
         match self {
             Self::Submit(submit) => submit.run(globals).await,
             Self::List(list) => list.run(globals).await,
-            Self::Status { trigger } => status(globals, &trigger).await,
-            Self::Wait { trigger, timeout } => wait(globals, &trigger, timeout).await,
-            Self::Delete { trigger } => delete(globals, &trigger).await,
+            Self::Status { trigger } => status(globals, &trigger.run(globals).await?).await,
+            Self::Describe { trigger } => {
+                describe(globals, &trigger.job_of_run(globals, SHORT_PREFIX).await?, trigger.as_trigger())
+                    .await
+            }
+            Self::Wait { trigger, timeout } => {
+                wait(globals, &trigger.run(globals).await?, timeout, Events::New).await
+            }
+            Self::Cancel { trigger, force } => {
+                cancel(globals, &trigger.job_of_run(globals, SHORT_PREFIX).await?, force).await
+            }
+            Self::Delete { trigger } => match delete(globals, trigger.as_trigger()).await {
+                // The name is resolved second, because a run whose record is damaged must be deletable.
+                Err(failure) if failure.code == NOT_FOUND && trigger.is_prefix() => {
+                    delete(globals, &trigger.run(globals).await?).await
+                }
+                deleted => deleted,
+            },
             Self::Logs { trigger, options } => {
-                let view = view::load(globals, Scope::run(&trigger)).await?;
-                let entry = RunEntry::find(&view, &trigger)?;
-                logs::print(globals, &entry.job(), &options).await
+                logs::print(globals, &trigger.job_of_run(globals, LONG_PREFIX).await?, &options).await
             }
         }
     }
@@ -214,67 +265,30 @@ fn job_state(view: &View, id: &records::JobId, job: Option<&JobView>) -> Option<
     job.map(|job| job.state().as_str()).or(unreadable)
 }
 
-/// Reads the run, then its job. Two reads are safe, because the job's id never changes after admission.
-async fn load_run(globals: &Globals, trigger: &TriggerId) -> Result<(RunEntry, View), Failure> {
-    let entry = RunEntry::find(&view::load(globals, Scope::run(trigger)).await?, trigger)?;
-    let jobs = view::load(globals, Scope::default().and_job(&entry.job()).and_nodes()).await?;
-    Ok((entry, jobs))
+/// Returns the id of a run's job. It never changes after admission, so the job can be read in a second request.
+async fn job_id(globals: &Globals, trigger: &TriggerId) -> Result<records::JobId, Failure> {
+    Ok(RunEntry::find(&view::load(globals, Scope::run(trigger)).await?, trigger)?.job())
 }
 
 async fn status(globals: &Globals, trigger: &TriggerId) -> CommandResult {
-    let (entry, jobs) = load_run(globals, trigger).await?;
-    let job = job_view(&jobs, &entry.job())?;
-    view::warn_unreadable(&jobs);
-    let object = entry.object(&jobs, trigger, job.as_ref());
+    let id = job_id(globals, trigger).await?;
+    let view = view::load(globals, Report::scope(&id, Some(trigger))).await?;
+    view::warn_unreadable(&view);
+    let report = Report::of(&view, &id, Some(trigger))?;
+    let mut object = RunEntry::find(&view, trigger)?.object(&view, trigger, report.job.as_ref());
     if globals.json() {
         show::json_line(&object)?;
-    } else {
-        print_fields(&object)?;
+        return Ok(OK);
     }
+    let attempt = report.job.as_ref().and_then(|job| job.job.attempts.last());
+    object["attempt"] = json!(attempt.map(|last| last.number));
+    object["node"] = json!(attempt.map(|last| &last.owner.node));
+    object["labels"] = json!(report.labels());
+    object["waiting"] = json!(report.waiting);
+    report.verdict().print()?;
+    print_fields(&object, &FIELDS)?;
+    report.failure().map(|cause| cause.print("failure")).transpose()?;
     Ok(OK)
-}
-
-async fn wait(globals: &Globals, trigger: &TriggerId, timeout: Option<Duration>) -> CommandResult {
-    let (entry, _) = load_run(globals, trigger).await?;
-    let scope = Scope::run(trigger).and_job(&entry.job()).and_nodes();
-    let (reason, reasons) = watch::channel(None);
-    let ended = changes::until(globals, &scope, timeout, move |view| {
-        let entry = RunEntry::find(view, trigger)?;
-        let job = records::jobs::job(view, &entry.job())?;
-        let now = job.as_ref().and_then(|job| wait_reason(view, job));
-        reason.send_if_modified(|before| std::mem::replace(before, now.clone()) != now);
-        Ok(entry.end(job.as_ref())?.map_or(ControlFlow::Continue(()), ControlFlow::Break))
-    });
-    let (ended, ()) = tokio::join!(ended, print_wait_reasons(reasons));
-    let Some(code) = ended? else {
-        return Err(Failure::unavailable(format!(
-            "run {trigger} has not ended yet: check with metactl run status {trigger}"
-        )));
-    };
-    // A dispatcher completes the run after its job ends. Wait briefly for that, but the exit code is already known.
-    changes::until(globals, &Scope::run(trigger), Some(globals.command_timeout), |view| {
-        let completed = match RunEntry::find(view, trigger)? {
-            RunEntry::Run(run, _) => run.phase == Phase::Completed,
-            RunEntry::Token(_) => true,
-        };
-        Ok(if completed { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-    })
-    .await?;
-    status(globals, trigger).await?;
-    if code == JOB_FAILED {
-        print_job_failure(globals, &entry.job()).await;
-    }
-    Ok(code)
-}
-
-/// Prints why a job failed after it was created. Its run succeeded, so the run's status has no cause.
-async fn print_job_failure(globals: &Globals, id: &records::JobId) {
-    let Ok(view) = view::load(globals, Scope::default().and_job(id)).await else { return };
-    let job = job_view(&view, id).ok().flatten().filter(|job| job.job.is_created());
-    if let Some(exit) = job.and_then(|job| job.job.exit.clone()).filter(|exit| !exit.text.is_empty()) {
-        eprintln!("job {id} failed:");
-        exit.text.lines().for_each(|line| eprintln!("  {}", show::plain(line)));
-    }
 }
 
 async fn delete(globals: &Globals, trigger: &TriggerId) -> CommandResult {

@@ -54,12 +54,15 @@ fn inherited(name: &str) -> Result<String, Failure> {
     value.into_string().map_err(|_| Failure::usage(format!("--env {name}: the value is not valid UTF-8")))
 }
 
-/// Inserts `--` before a `-D` or `--env` that follows the JAR of `run submit`. Both are common arguments of programs,
-/// and scripts written for earlier releases pass them to main() that way.
+/// The long flags of `run submit` that the first release did not have.
+const LATER_FLAGS: [&str; 3] = ["--env", "--label", "--follow"];
+
+/// Inserts `--` before a `-D` or one of [`LATER_FLAGS`] that follows the JAR of `run submit`. They are common arguments
+/// of programs, and scripts written for earlier releases pass them to main() that way.
 pub fn separate_program_arguments(mut args: Vec<OsString>) -> Vec<OsString> {
     let is_setting = |word: &OsString| {
         let word = word.to_string_lossy();
-        word.starts_with("-D") || word == "--env" || word.starts_with("--env=")
+        word.starts_with("-D") || word.split('=').next().is_some_and(|name| LATER_FLAGS.contains(&name))
     };
     let follows_the_jar = |before: &[OsString]| {
         let command = Cli::try_parse_from(before).map(|cli| cli.command);
@@ -69,8 +72,8 @@ pub fn separate_program_arguments(mut args: Vec<OsString>) -> Vec<OsString> {
     let found = flags.enumerate().position(|(at, word)| is_setting(word) && follows_the_jar(&args[..at]));
     if let Some(at) = found {
         eprintln!(
-            "note: -D and --env after the JAR are arguments of the program; to configure the run, put them before \
-             the JAR"
+            "note: -D, --env, --label and --follow after the JAR are arguments of the program; to apply them to the \
+             run, put them before the JAR"
         );
         args.insert(at, "--".into());
     }

@@ -1,29 +1,31 @@
 //! Implements `metactl run submit`: deploys local class path files and sends `POST /run-async`.
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::path::{Path, PathBuf};
 
 use clap::Args;
-use futures_util::StreamExt as _;
-use records::{TriggerId, jobs::LaunchSettings};
-use reqwest::{Method, multipart::Part};
+use records::{TriggerId, jobs::LaunchSettings, record::Labels};
+use reqwest::{
+    Method, Response,
+    multipart::{Form, Part},
+};
 use serde_json::{Value, json};
-use tokio::{sync::Notify, time::timeout};
-use tokio_util::io::ReaderStream;
 
-use super::{super::icp::deploy_file, EXAMPLES, settings::Settings, wait};
+use super::{
+    super::icp::deploy_file,
+    EXAMPLES,
+    progress::Events,
+    settings::Settings,
+    wait::{follow, wait},
+};
 use crate::{
     cli::Globals,
     exit::{CommandResult, Failure, OK},
-    rest::{self, Dispatchers},
+    rest::{self, Dispatchers, JarUpload},
     show,
 };
 
-/// How long the upload may stall. It also bounds the wait for the response, while the dispatcher deploys the JAR.
-const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// The response header that marks a request which an earlier, equal one has already admitted.
+const REPLAYED: &str = "idempotency-replayed";
 
 /// The flags of `run submit`.
 #[derive(Debug, Args)]
@@ -52,12 +54,19 @@ pub struct Submit {
     allow_non_restored_state: bool,
     #[command(flatten)]
     settings: Settings,
+    /// Label the run, so that lists can filter by it. May be repeated, up to 16 times. Must come before the JAR.
+    #[arg(long = "label", value_name = "KEY=VALUE")]
+    labels: Vec<String>,
     /// Idempotency key of the run; reuse it to retry safely [default: a random id]
     #[arg(long, value_name = "ID")]
     trigger_id: Option<TriggerId>,
     /// Wait until the job ends. Exits 0 if it finished, 10 if it failed, and 11 if it was cancelled.
     #[arg(long)]
     wait: bool,
+    /// Like --wait, but stream the stdout and stderr of every attempt instead of printing the status. Must come before
+    /// the JAR.
+    #[arg(long)]
+    follow: bool,
 }
 
 impl Submit {
@@ -69,42 +78,45 @@ impl Submit {
         let trigger = self.trigger_id.clone().unwrap_or_else(|| TriggerId::from_random(rand::random()));
         let file = file_of(&self.jar)?;
         let configuration = self.settings.configuration()?;
+        let labels = Labels::parse(&self.labels)?;
         let packages = self.packages(globals).await?;
         let mut body = self.body(&trigger, file.is_none(), &packages);
-        let dispatchers = match configuration.keys().any(|key| LaunchSettings::is_key(key)) {
-            true => Dispatchers::find_upgraded(globals, "JVM options and environment variables").await?,
-            false => Dispatchers::find(globals).await?,
+        let dispatchers = if configuration.keys().any(|key| LaunchSettings::is_key(key)) {
+            Dispatchers::find_upgraded(globals, "JVM options and environment variables").await?
+        } else if !self.labels.is_empty() {
+            Dispatchers::find_upgraded(globals, "labels").await?
+        } else {
+            Dispatchers::find(globals).await?
         };
-        if file.is_some() {
-            dispatchers.check_access(globals.command_timeout).await?;
-        }
         if !configuration.is_empty() {
             body["flinkConfiguration"] = json!(configuration);
         }
-        // The trigger id makes the request idempotent, so it can be retried on another dispatcher.
-        let activity = UploadActivity::default();
-        let sent = dispatchers.send(Method::POST, "/run-async", true, async |request| match &file {
-            None => Ok(request.timeout(globals.command_timeout).json(&body)),
-            Some(path) => Ok(request.multipart(form(path, &body, &activity).await?)),
-        });
-        let sent = tokio::select! {
-            sent = sent => sent,
-            () = activity.stalled_for(STALL_TIMEOUT) => {
-                Err(Failure::unknown(format!("no response for {} s", STALL_TIMEOUT.as_secs())))
-            }
-        };
-        let with_hint = |failure: Failure| failure.with_check_command(&format!("run status {trigger}"));
-        let response = rest::json(rest::success(sent.map_err(with_hint)?).await?).await?;
-        if !self.wait {
-            if globals.json() {
-                show::json_line(&response)?;
-            } else {
-                show::line(trigger)?;
-            }
-            return Ok(OK);
+        if !self.labels.is_empty() {
+            body["labels"] = json!(labels.as_map());
         }
-        eprintln!("run {trigger} is accepted; waiting for its job to end");
-        wait(globals, &trigger, None).await
+        let sent = send(globals, &dispatchers, &body, file.as_deref()).await;
+        let response =
+            sent.map_err(|failure| failure.with_check_command(&format!("run status {trigger}")))?;
+        // A random trigger id can only have been repeated by this command's own retry.
+        let is_replay = self.trigger_id.is_some() && response.headers().contains_key(REPLAYED);
+        let response = rest::json(response).await?;
+        if is_replay {
+            eprintln!("run {trigger} was already submitted; this request is a replay and starts no new job");
+        } else if self.wait || self.follow {
+            eprintln!("run {trigger} is accepted; waiting for its job to end");
+        }
+        if self.follow {
+            return follow(globals, &trigger).await;
+        }
+        if self.wait {
+            return wait(globals, &trigger, None, if is_replay { Events::New } else { Events::All }).await;
+        }
+        if globals.json() {
+            show::json_line(&response)?;
+        } else {
+            show::line(trigger)?;
+        }
+        Ok(OK)
     }
 
     /// Returns the packages of the class path. All entries are checked before any file is deployed.
@@ -160,37 +172,24 @@ fn file_of(text: &str) -> Result<Option<PathBuf>, Failure> {
     Ok(None)
 }
 
-async fn form(
-    path: &Path,
+/// Sends the request, with the JAR if it is a file. The trigger id makes it idempotent, so it can be retried on another
+/// dispatcher.
+async fn send(
+    globals: &Globals,
+    dispatchers: &Dispatchers,
     body: &Value,
-    activity: &UploadActivity,
-) -> Result<reqwest::multipart::Form, Failure> {
-    let name = path.file_name().map_or_else(|| "job.jar".into(), |name| name.to_string_lossy().into_owned());
-    let request = reqwest::multipart::Part::text(body.to_string())
-        .mime_str("application/json")
-        .map_err(|error| Failure::failed(error.to_string()))?;
-    let jar = file_part(path, name, activity).await?;
-    Ok(reqwest::multipart::Form::new().part("request", request).part("jarfile", jar))
-}
-
-/// Creates a form part that streams the file from disk, so that a large JAR is never held in memory.
-async fn file_part(path: &Path, name: String, activity: &UploadActivity) -> Result<Part, Failure> {
-    let shown = path.display();
-    let file =
-        tokio::fs::File::open(path).await.map_err(|error| Failure::failed(format!("{shown}: {error}")))?;
-    let length = file.metadata().await?.len();
-    let sent = activity.0.clone();
-    let chunks = ReaderStream::new(file).inspect(move |_| sent.notify_one());
-    Ok(Part::stream_with_length(reqwest::Body::wrap_stream(chunks), length).file_name(name))
-}
-
-/// Detects a stalled upload. It is notified of each chunk that is sent.
-#[derive(Default)]
-struct UploadActivity(Arc<Notify>);
-
-impl UploadActivity {
-    /// Returns when no chunk has been sent for `limit`.
-    async fn stalled_for(&self, limit: Duration) {
-        while timeout(limit, self.0.notified()).await.is_ok() {}
-    }
+    file: Option<&Path>,
+) -> Result<Response, Failure> {
+    let Some(upload) = file.map(JarUpload::new) else {
+        let with_body =
+            async |request: reqwest::RequestBuilder| Ok(request.timeout(globals.command_timeout).json(body));
+        return dispatchers.call(Method::POST, "/run-async", true, with_body).await;
+    };
+    dispatchers.check_access(globals.command_timeout).await?;
+    let sent = dispatchers.call(Method::POST, "/run-async", true, async |request| {
+        let fields = Part::text(body.to_string()).mime_str("application/json");
+        let fields = fields.map_err(|error| Failure::failed(error.to_string()))?;
+        Ok(request.multipart(Form::new().part("request", fields).part("jarfile", upload.part().await?)))
+    });
+    upload.supervise(sent).await
 }

@@ -1,0 +1,140 @@
+//! Follows a job's output from attempt to attempt.
+
+use std::{ops::ControlFlow, pin::pin, time::Duration};
+
+use records::{
+    JobId, Scope,
+    keys::JobKey,
+    record::{Attempt, Job},
+};
+
+use super::stream::{Source, Stream};
+use crate::{
+    changes::{Changes, load_with_retry},
+    cli::Globals,
+    commands::job_name::find_job,
+    exit::{Failure, NOT_FOUND, PIPE_CLOSED, UNAVAILABLE},
+    rest::Dispatchers,
+    show, view,
+};
+
+/// Interval between polls for new output. There is no notification when a job writes.
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+
+/// What to follow.
+#[derive(Debug, Clone, Copy)]
+pub enum Follow {
+    /// One stream, to stdout: of the given attempt, or else from the latest attempt on.
+    One { source: Source, attempt: Option<u32> },
+    /// Both streams, from the oldest retained attempt on. It stops when `run wait` would.
+    Both,
+}
+
+/// Prints output as it appears, until no more will come.
+pub async fn follow(globals: &Globals, id: &JobId, what: Follow) -> Result<(), Failure> {
+    let (scope, changes) = (Scope::default().and_key(&JobKey::new(id)), Changes::new(globals)?);
+    let mut view = view::load(globals, scope.clone()).await?;
+    let mut follower = Follower { globals, id, what, attempt: None, streams: Vec::new() };
+    loop {
+        let job = find_job(&view, id)?;
+        let mut changed = pin!(changes.after(&scope, view.revision()));
+        loop {
+            if follower.print_available(&job).await?.is_break() {
+                if let [only] = follower.streams.as_slice() {
+                    only.point_to_stderr(globals).await;
+                }
+                return Ok(());
+            }
+            tokio::select! {
+                () = &mut changed => break,
+                () = tokio::time::sleep(POLL_INTERVAL), if follower.attempt.is_some() => {}
+            }
+        }
+        view = load_with_retry(globals, &scope).await?;
+    }
+}
+
+/// The current attempt's number and the positions in its streams.
+struct Follower<'a> {
+    globals: &'a Globals,
+    id: &'a JobId,
+    what: Follow,
+    attempt: Option<u32>,
+    streams: Vec<Stream>,
+}
+
+impl Follower<'_> {
+    /// Prints the available output. Breaks when no more will come.
+    async fn print_available(&mut self, job: &Job) -> Result<ControlFlow<()>, Failure> {
+        let has_ended =
+            job.state.is_terminal() || (matches!(self.what, Follow::Both) && job.main_failure().is_some());
+        loop {
+            let Some(number) = self.attempt else {
+                match self.first(job)? {
+                    Some(attempt) => self.open(attempt),
+                    None if has_ended => return Ok(ControlFlow::Break(())),
+                    None => return Ok(ControlFlow::Continue(())),
+                }
+                continue;
+            };
+            let read = self.read().await;
+            let newer = job.attempts.iter().find(|attempt| attempt.number > number);
+            if newer.is_none() && !has_ended {
+                // The attempt may have no output yet, or its node may be failing. The job's record will show which.
+                return match read {
+                    Err(failure) if !matches!(failure.code, NOT_FOUND | UNAVAILABLE) => Err(failure),
+                    _ => Ok(ControlFlow::Continue(())),
+                };
+            }
+            let Some(newer) = newer.filter(|_| !matches!(self.what, Follow::One { attempt: Some(_), .. }))
+            else {
+                return read.map(ControlFlow::Break);
+            };
+            if let Err(failure) = read {
+                if failure.code == PIPE_CLOSED {
+                    return Err(failure);
+                }
+                eprintln!(
+                    "metactl: failed to read the rest of attempt {number}: {}",
+                    show::plain(&failure.to_string())
+                );
+            }
+            eprintln!("metactl: attempt {} is on node {}", newer.number, show::plain(&newer.owner.node));
+            self.open(newer);
+        }
+    }
+
+    async fn read(&mut self) -> Result<(), Failure> {
+        let dispatchers = Dispatchers::find(self.globals).await?;
+        for stream in &mut self.streams {
+            stream.print_available(&dispatchers, self.globals.command_timeout).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the attempt to start with, or `None` if it has not started yet.
+    fn first<'j>(&self, job: &'j Job) -> Result<Option<&'j Attempt>, Failure> {
+        let wanted = match self.what {
+            Follow::Both => return Ok(job.attempts.first()),
+            Follow::One { attempt: None, .. } => return Ok(job.attempts.last()),
+            Follow::One { attempt: Some(wanted), .. } => wanted,
+        };
+        let found = job.attempts.iter().find(|attempt| attempt.number == wanted);
+        if found.is_none() && (job.state.is_terminal() || wanted <= job.attempt) {
+            return Err(Failure::not_found(format!(
+                "job {} has no attempt {wanted}, or no longer retains it",
+                self.id
+            )));
+        }
+        Ok(found)
+    }
+
+    fn open(&mut self, attempt: &Attempt) {
+        let stream = |source, target| Stream::new(self.id, &attempt.number.to_string(), source, target);
+        self.streams = match self.what {
+            Follow::One { source, .. } => vec![stream(source, Source::Stdout)],
+            Follow::Both => [Source::Stdout, Source::Stderr].map(|source| stream(source, source)).into(),
+        };
+        self.attempt = Some(attempt.number);
+    }
+}

@@ -1,0 +1,58 @@
+//! Prints job output for `job logs`, `run logs` and `run submit --follow`. The output is read through a dispatcher.
+
+mod follow;
+mod stream;
+
+use clap::Args;
+use records::{JobId, Scope, keys::JobKey};
+
+pub use self::stream::{Source, Tail, tail};
+use self::{follow::Follow, stream::Stream};
+use super::job_name::find_job;
+use crate::{
+    cli::Globals,
+    exit::{CommandResult, Failure, OK},
+    rest::Dispatchers,
+    view,
+};
+
+/// The flags that `job logs` and `run logs` share.
+#[derive(Debug, Args)]
+pub struct LogOptions {
+    /// Attempt number [default: the latest attempt]
+    #[arg(long)]
+    attempt: Option<u32>,
+    /// Print standard error instead of standard output.
+    #[arg(long)]
+    stderr: bool,
+    /// Stream new output, across attempts, until the job ends.
+    #[arg(short, long)]
+    follow: bool,
+}
+
+/// Prints the output of one attempt or, with `--follow`, of all attempts from that one on.
+pub async fn print(globals: &Globals, id: &JobId, options: &LogOptions) -> CommandResult {
+    let source = if options.stderr { Source::Stderr } else { Source::Stdout };
+    if options.follow {
+        follow::follow(globals, id, Follow::One { source, attempt: options.attempt }).await?;
+        return Ok(OK);
+    }
+    // The attempt number is resolved once, so that all chunks come from one attempt even if the job restarts.
+    let number = match options.attempt {
+        Some(number) => Some(number),
+        None => {
+            let view = view::load(globals, Scope::default().and_key(&JobKey::new(id))).await?;
+            find_job(&view, id)?.attempts.last().map(|last| last.number)
+        }
+    };
+    let attempt = number.map_or_else(|| "latest".to_owned(), |number| number.to_string());
+    let mut stream = Stream::new(id, &attempt, source, Source::Stdout);
+    stream.print_available(&Dispatchers::find(globals).await?, globals.command_timeout).await?;
+    stream.point_to_stderr(globals).await;
+    Ok(OK)
+}
+
+/// Copies the stdout and stderr of every attempt to this process's own, until the job ends or its main() fails.
+pub async fn attach(globals: &Globals, id: &JobId) -> Result<(), Failure> {
+    follow::follow(globals, id, Follow::Both).await
+}

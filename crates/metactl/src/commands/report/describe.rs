@@ -1,0 +1,158 @@
+//! Implements `run describe` and `job describe`: the verdict, the submission, the attempts, the timeline and the failure.
+
+use std::io;
+
+use records::{
+    JobId, Scope, TriggerId,
+    history::{AttemptOutcome, AttemptSummary, Event, Timeline},
+    keys::JobKey,
+    record::JobState,
+};
+use serde_json::json;
+
+use super::{Cause, Report, fields::print_indented, submission::Submission};
+use crate::{
+    cli::Globals,
+    commands::{
+        job_name::no_job,
+        logs::{Source, Tail, tail},
+    },
+    exit::{CommandResult, Failure, OK},
+    show::{self, Table, Tone},
+    view,
+};
+
+/// The number of lines that are shown of each stream.
+const TAIL_LINES: usize = 15;
+
+/// Describes a job and its run. `name` is the trigger id to use if the job's record is gone.
+pub async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) -> CommandResult {
+    let key = JobKey::new(id);
+    let job = view::load(globals, Scope::default().and_key(&key)).await?;
+    let trigger = job.readable(&key)?.map_or_else(|| name.clone(), |job| job.value.trigger);
+    let view = view::load(globals, Report::scope(id, Some(&trigger))).await?;
+    let report = Report::of(&view, id, Some(&trigger))?;
+    if report.job.is_none() && report.run.is_none() && report.token.is_none() {
+        // An unreadable record is reported as such.
+        view.get(&key)?;
+        return Err(no_job(id));
+    }
+    view::warn_unreadable(&view);
+    let submission = Submission::of(&report, globals.reads_through_dispatchers);
+    let failed = LastFailure::of(&report);
+    if globals.json() {
+        let failure = match &failed {
+            Some(failed) => {
+                let [stdout, stderr] = failed.tails(globals, id).await.map(|tail| Some(tail?.ok()?.text));
+                let Cause { headline, text } = &failed.cause;
+                json!({ "attempt": failed.attempt, "cause": headline, "text": text, "stdout": stdout, "stderr": stderr })
+            }
+            None => json!(null),
+        };
+        show::json_line(&json!({
+            "trigger": trigger, "job": id, "verdict": report.verdict(), "submission": submission,
+            "history": report.timeline, "lastFailure": failure,
+        }))?;
+        return Ok(OK);
+    }
+    report.verdict().print()?;
+    show::line("")?;
+    submission.print(&trigger, &report)?;
+    if let Some(timeline) = &report.timeline {
+        print_attempts(&timeline.attempts)?;
+        print_events(timeline)?;
+    }
+    if let Some(failed) = failed {
+        failed.print(globals, id).await?;
+    }
+    Ok(OK)
+}
+
+fn heading(title: &str, rest: &str) -> io::Result<()> {
+    show::toned_line("\n", Some(Tone::Strong), title, show::one_line(rest))
+}
+
+fn print_attempts(attempts: &[AttemptSummary]) -> io::Result<()> {
+    let Some(first) = attempts.first() else { return Ok(()) };
+    heading(
+        "Attempts",
+        &if first.number > 1 { format!(" (the last {})", attempts.len()) } else { String::new() },
+    )?;
+    let row = |attempt: &AttemptSummary| {
+        let ended = attempt.ended.or_else(|| (attempt.outcome == AttemptOutcome::Running).then(show::now_ms));
+        vec![
+            attempt.number.to_string(),
+            attempt.node.clone(),
+            attempt.epoch.to_string(),
+            show::time(attempt.started),
+            ended.map(|ended| show::span(ended.saturating_sub(attempt.started))).unwrap_or_default(),
+            attempt.outcome.as_str().to_owned(),
+            attempt.cause.clone().unwrap_or_default(),
+        ]
+    };
+    let columns = ["attempt", "node", "epoch", "started", "duration", "state", "cause"];
+    Table::new(&columns, attempts.iter().map(row).collect()).optional(&["started", "epoch"]).print()
+}
+
+fn print_events(timeline: &Timeline) -> io::Result<()> {
+    heading("Timeline", "")?;
+    let start = timeline.events.first().map_or(0, |first| first.at);
+    let row = |event: &Event| {
+        vec![
+            show::time(event.at),
+            format!("+{}", show::span(event.at.saturating_sub(start))),
+            event.text.clone(),
+        ]
+    };
+    Table::new(&["time", "elapsed", "event"], timeline.events.iter().map(row).collect()).print()
+}
+
+/// The failure that ended the job or, for a job that has not succeeded since, the last one that it was restarted after.
+struct LastFailure {
+    title: &'static str,
+    cause: Cause,
+    attempt: Option<u32>,
+}
+
+impl LastFailure {
+    fn of(report: &Report) -> Option<Self> {
+        let mut attempts = report.timeline.iter().flat_map(|timeline| &timeline.attempts);
+        if let Some(cause) = report.failure() {
+            return Some(Self { title: "Failure", cause, attempt: attempts.next_back().map(|it| it.number) });
+        }
+        let job = &report.job.as_ref()?.job;
+        let cause = Cause::of(job.last_failure.as_ref().filter(|_| job.state != JobState::Finished)?);
+        let attempt = attempts.rfind(|it| it.outcome == AttemptOutcome::Failed).map(|it| it.number);
+        Some(Self { title: "Last failure", cause, attempt })
+    }
+
+    /// Reads the end of the attempt's stdout and stderr.
+    async fn tails(&self, globals: &Globals, id: &JobId) -> [Option<Result<Tail, Failure>>; 2] {
+        let read = async |source| Some(tail(globals, id, &self.attempt?.to_string(), source).await);
+        tokio::join!(read(Source::Stdout), read(Source::Stderr)).into()
+    }
+
+    async fn print(&self, globals: &Globals, id: &JobId) -> io::Result<()> {
+        heading(self.title, &format!(": {}", self.cause.headline))?;
+        print_indented(self.cause.text.lines())?;
+        let Some(attempt) = self.attempt else { return Ok(()) };
+        for (source, tail) in [Source::Stdout, Source::Stderr].into_iter().zip(self.tails(globals, id).await)
+        {
+            let tail = match tail {
+                Some(Ok(tail)) => tail,
+                Some(Err(failure)) => return heading("Output", &format!(" is not available: {failure}")),
+                None => continue,
+            };
+            let lines: Vec<_> = tail.text.trim_end().lines().collect();
+            let lines = &lines[lines.len().saturating_sub(TAIL_LINES)..];
+            // The cause usually ends with the end of stderr.
+            let is_shown =
+                source == Source::Stderr && self.cause.text.trim_end().ends_with(&lines.join("\n"));
+            if !lines.is_empty() && !is_shown {
+                heading(&format!("End of {}", source.as_str()), &format!(" (attempt {attempt})"))?;
+                print_indented(lines.iter().copied())?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,50 @@
+//! Presents the cause of a failure as text.
+
+use std::io;
+
+use records::record::{Exit, JobState, RunResult};
+
+use super::{Report, fields::print_indented};
+use crate::show;
+
+/// Why a job or an attempt ended.
+pub struct Cause {
+    /// The class and the exit code or signal, such as `MAIN_FAILED, exit code 3`.
+    pub headline: String,
+    /// The message, which is usually the end of stderr.
+    pub text: String,
+}
+
+impl Cause {
+    /// Converts the stored form.
+    pub fn of(exit: &Exit) -> Self {
+        let parts = [
+            exit.class.clone(),
+            exit.code.map(|code| format!("exit code {code}")),
+            exit.signal.map(|signal| format!("killed by signal {signal}")),
+        ];
+        Self { headline: parts.into_iter().flatten().collect::<Vec<_>>().join(", "), text: exit.text.clone() }
+    }
+
+    /// Prints the cause as the field `name`, with its message below.
+    pub fn print(&self, name: &str) -> io::Result<()> {
+        show::line(format!("{name}: {}", show::one_line(&self.headline)).trim_end())?;
+        print_indented(self.text.lines())
+    }
+}
+
+impl Report {
+    /// Returns why the job or its main() failed. A cancellation is not a failure.
+    pub fn failure(&self) -> Option<Cause> {
+        if let Some(job) = self.job.as_ref().map(|job| &job.job) {
+            let exit = job.exit.as_ref().filter(|_| job.state == JobState::Failed);
+            return exit.or_else(|| job.main_failure()).map(Cause::of);
+        }
+        match self.result()? {
+            RunResult::FailureCause(cause) if cause.class != "CANCELED" => {
+                Some(Cause { headline: cause.class.clone(), text: cause.stack_trace.clone() })
+            }
+            RunResult::FailureCause(_) | RunResult::Jobid(_) => None,
+        }
+    }
+}

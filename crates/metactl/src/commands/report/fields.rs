@@ -1,0 +1,53 @@
+//! Prints named values and blocks of text.
+
+use std::io;
+
+use serde_json::Value;
+
+use crate::show;
+
+/// Prints the fields `names` of an object as `name: value`, and omits those that are null or empty. Scripts match these
+/// lines, so the values are not aligned.
+pub fn print_fields(object: &Value, names: &[&str]) -> io::Result<()> {
+    for name in names {
+        let text = text_of(&object[name]);
+        if !text.is_empty() {
+            show::line(format_args!("{name}: {}", show::one_line(text.trim_end())))?;
+        }
+    }
+    Ok(())
+}
+
+/// Formats a scalar without quotes, and a list with commas.
+fn text_of(value: &Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) => text.clone(),
+        Value::Array(items) => items.iter().map(text_of).collect::<Vec<_>>().join(", "),
+        Value::Bool(_) | Value::Number(_) | Value::Object(_) => value.to_string(),
+    }
+}
+
+/// Prints a program's text, indented. Tabs become spaces, so that a stack trace keeps its form.
+pub(super) fn print_indented<'a>(mut lines: impl Iterator<Item = &'a str>) -> io::Result<()> {
+    lines.try_for_each(|line| show::line(format!("  {}", line.replace('\t', "    ")).trim_end()))
+}
+
+/// Quotes a word for a POSIX shell if it needs that, so that it can be copied into a command.
+pub fn quoted(word: &str) -> String {
+    if !word.is_empty() && word.chars().all(|c| c.is_alphanumeric() || "-_.,:/=+@%".contains(c)) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn words_are_quoted_for_a_shell() {
+        let words = ["--date=1", "", "a b", "it's", "$(x);"].map(quoted);
+        assert_eq!(words, ["--date=1", "''", "'a b'", r"'it'\''s'", "'$(x);'"]);
+    }
+}

@@ -1,0 +1,161 @@
+//! Describes what was submitted, from whichever records of a run are left.
+
+use std::{collections::BTreeMap, io};
+
+use flink_rest::sensitive;
+use records::{
+    TriggerId,
+    ownership::Owned as _,
+    record::{Job, PackageRef, RestartStrategy, StatedRequest},
+};
+use serde::Serialize;
+
+use super::{Report, fields::quoted};
+use crate::show;
+
+/// The first section of `describe`.
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Submission {
+    created_by: Option<String>,
+    #[serde(serialize_with = "time")]
+    accepted_at: Option<u64>,
+    labels: BTreeMap<String, String>,
+    jar: Option<String>,
+    program: Option<String>,
+    entry_class: Option<String>,
+    packages: Vec<String>,
+    parallelism: Option<u32>,
+    engine: Option<&'static str>,
+    restart_strategy: Option<String>,
+    on_lost_store: Option<&'static str>,
+    /// `None` if a dispatcher has withheld them, together with the configuration and the savepoint.
+    arguments: Option<Vec<String>>,
+    configuration: BTreeMap<String, String>,
+    savepoint: Option<String>,
+}
+
+fn time<S: serde::Serializer>(ms: &Option<u64>, serializer: S) -> Result<S::Ok, S::Error> {
+    ms.map(show::time).serialize(serializer)
+}
+
+impl Submission {
+    /// `is_redacted` says that the records came through a dispatcher.
+    pub fn of(report: &Report, is_redacted: bool) -> Self {
+        let mut submission = match (&report.job, &report.run, &report.token) {
+            (Some(job), _, _) => Self::of_job(&job.job),
+            (None, Some(run), _) => Self {
+                labels: run.labels(),
+                program: Some(run.program.unit.to_string()),
+                packages: names(&run.class_path),
+                ..Self::of_request(&run.stated, run.created_by(), run.accepted_at_ms)
+            },
+            (None, None, Some(token)) => Self {
+                labels: token.labels().unwrap_or_default(),
+                ..Self::of_request(&token.stated, token.created_by(), token.accepted_at_ms)
+            },
+            (None, None, None) => Self::default(),
+        };
+        submission.arguments.take_if(|arguments| is_redacted && arguments.is_empty());
+        for (key, value) in &mut submission.configuration {
+            *value = sensitive::shown(key, value).to_owned();
+        }
+        submission
+    }
+
+    fn of_job(job: &Job) -> Self {
+        let spec = &job.spec;
+        Self {
+            created_by: job.created_by().map(str::to_owned),
+            accepted_at: Some(job.admitted_at_ms),
+            labels: job.labels(),
+            jar: Some(spec.jar_file.clone()),
+            program: Some(spec.program.unit.to_string()),
+            entry_class: spec.entry_class.clone(),
+            packages: names(&spec.class_path),
+            parallelism: Some(spec.parallelism),
+            engine: Some(spec.engine.as_str()),
+            restart_strategy: Some(restart_strategy(&spec.restart)),
+            on_lost_store: Some(spec.on_lost_store.as_str()),
+            arguments: Some(spec.args.clone()),
+            configuration: spec.configuration.clone(),
+            savepoint: spec.savepoint_path.clone(),
+        }
+    }
+
+    fn of_request(request: &StatedRequest, user: Option<&str>, accepted_at_ms: u64) -> Self {
+        Self {
+            created_by: user.map(str::to_owned),
+            accepted_at: Some(accepted_at_ms).filter(|at| *at > 0),
+            jar: request.jar_id.clone(),
+            entry_class: request.entry_class.clone(),
+            packages: request.packages.clone().unwrap_or_default(),
+            parallelism: request.parallelism,
+            arguments: Some(request.program_args.clone().unwrap_or_default()),
+            configuration: request.flink_configuration.clone().unwrap_or_default(),
+            savepoint: request.savepoint_path.clone(),
+            ..Self::default()
+        }
+    }
+
+    /// Prints the fields that have a value, aligned. Each item of a list gets a line.
+    pub fn print(&self, trigger: &TriggerId, report: &Report) -> io::Result<()> {
+        let one = |value: Option<String>| Vec::from_iter(value);
+        let pairs = |map: &BTreeMap<String, String>| {
+            map.iter().map(|(key, value)| format!("{key}={value}")).collect()
+        };
+        let when = |at: u64| format!("{} ({} ago)", show::time(at), show::age(at));
+        let jar = match (&self.jar, &self.program) {
+            (Some(jar), Some(program)) => Some(format!("{jar} (package {program})")),
+            (jar, program) => jar.clone().or_else(|| program.clone()),
+        };
+        let arguments = match &self.arguments {
+            Some(arguments) => arguments.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" "),
+            None => "(arguments and configuration are not served through a dispatcher)".to_owned(),
+        };
+        let deleted = if report.is_deleted() { " (the run is deleted)" } else { "" };
+        let fields = [
+            ("Trigger id", vec![format!("{trigger}{deleted}")]),
+            ("Job id", vec![report.id.to_string()]),
+            ("Submitted", one(self.accepted_at.map(when))),
+            ("Ended", one(report.job.as_ref().and_then(|job| job.job.ended_at_ms).map(when))),
+            ("User", one(self.created_by.clone())),
+            ("Labels", pairs(&self.labels)),
+            ("JAR", one(jar)),
+            ("Entry class", one(self.entry_class.clone())),
+            ("Arguments", one(Some(arguments).filter(|text| !text.is_empty()))),
+            ("Class path", self.packages.clone()),
+            ("Savepoint", one(self.savepoint.clone())),
+            ("Engine", one(self.engine.map(str::to_owned))),
+            ("Parallelism", one(self.parallelism.map(|count| count.to_string()))),
+            ("Restarts", one(self.restart_strategy.clone())),
+            ("On lost store", one(self.on_lost_store.filter(|it| *it != "kill").map(str::to_owned))),
+            ("Configuration", pairs(&self.configuration)),
+        ];
+        for (name, values) in fields {
+            let mut label = format!("{name}:");
+            for value in values {
+                show::line(format_args!("{:16}{}", std::mem::take(&mut label), show::one_line(&value)))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn names(packages: &[PackageRef]) -> Vec<String> {
+    packages.iter().map(|package| package.unit.to_string()).collect()
+}
+
+fn restart_strategy(strategy: &RestartStrategy) -> String {
+    let limit =
+        strategy.budget().map_or_else(|| "without limit".to_owned(), |count| format!("at most {count}"));
+    let meaning = match strategy {
+        RestartStrategy::OnContainerLoss => "only if its node is lost".to_owned(),
+        RestartStrategy::None => "main() starts at most once".to_owned(),
+        RestartStrategy::FixedDelay { delay_ms, .. } => format!("{limit}, after {}", show::span(*delay_ms)),
+        RestartStrategy::ExponentialDelay(backoff) => {
+            format!("{limit}, after {} to {}", show::span(backoff.initial_ms), show::span(backoff.max_ms))
+        }
+    };
+    format!("{} ({meaning})", strategy.as_str())
+}

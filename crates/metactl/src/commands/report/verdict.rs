@@ -1,0 +1,98 @@
+//! Summarizes a run in one line: its job's state, and the reason for it.
+
+use std::{fmt, io};
+
+use records::{
+    history::Timeline,
+    jobs::JobView,
+    record::{JobState, RunResult},
+};
+use serde::Serialize;
+
+use super::Report;
+use crate::show::{self, Tone};
+
+/// The first line of `status` and `describe`. It holds no age, so it changes only when the records do.
+#[derive(Debug, Serialize)]
+pub struct Verdict {
+    /// The job's state. Without a readable job, it is what the run's result shows.
+    state: &'static str,
+    reason: String,
+    #[serde(skip)]
+    is_failure: bool,
+}
+
+impl Verdict {
+    /// Prints the verdict to stdout, in colour on a terminal.
+    pub fn print(&self) -> io::Result<()> {
+        let tone = if self.is_failure { Some(Tone::Bad) } else { Tone::of_state(self.state) };
+        show::toned_line("", tone.or(Some(Tone::Strong)), self.state, format_args!(": {}", self.reason))
+    }
+}
+
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.state, self.reason)
+    }
+}
+
+impl Report {
+    /// Returns the state and its reason.
+    pub fn verdict(&self) -> Verdict {
+        let (state, reason) = match (&self.job, &self.timeline) {
+            (Some(job), Some(timeline)) => (job.state().as_str(), self.reason(job, timeline)),
+            _ => self.without_job(),
+        };
+        Verdict { state, reason: show::one_line(&reason), is_failure: self.failure().is_some() }
+    }
+
+    fn reason(&self, job: &JobView, timeline: &Timeline) -> String {
+        let last = timeline.attempts.last();
+        let attempt = last.map(|last| format!("attempt {} on node {}", last.number, last.node));
+        let place = attempt.as_ref().map(|attempt| format!(" ({attempt})")).unwrap_or_default();
+        let exit = job.job.exit.as_ref().and_then(|exit| exit.text.lines().next());
+        match (job.state(), &timeline.failure) {
+            (JobState::Failed, Some(failure)) => format!("{}{place}", failure.summary),
+            (JobState::Failed, None) => format!("the cause is not recorded{place}"),
+            (_, Some(failure)) => format!("main() failed after it submitted the job: {}", failure.summary),
+            (JobState::Canceled, None) => format!("{}{place}", exit.unwrap_or("the job was cancelled")),
+            (JobState::Finished, None) => {
+                let ran = last.and_then(|last| Some(last.ended?.saturating_sub(last.started)));
+                let ran = ran.map(|ms| format!(" after {}", show::span(ms))).unwrap_or_default();
+                let note = exit.map(|text| format!("; {text}")).unwrap_or_default();
+                format!("{} succeeded{ran}{note}", attempt.as_deref().unwrap_or("the job"))
+            }
+            (
+                JobState::Initializing | JobState::Running | JobState::Restarting | JobState::Cancelling,
+                None,
+            ) => {
+                let current = attempt.filter(|_| job.owner.is_some());
+                self.waiting
+                    .clone()
+                    .or(current)
+                    .unwrap_or_else(|| "waiting to be placed on a node".to_owned())
+            }
+        }
+    }
+
+    fn without_job(&self) -> (&'static str, String) {
+        let id = &self.id;
+        match self.result() {
+            _ if self.is_unreadable => {
+                ("UNREADABLE", format!("cannot read the record of job {id}: run metactl doctor"))
+            }
+            Some(RunResult::FailureCause(cause)) => {
+                let state = if cause.class == "CANCELED" { JobState::Canceled } else { JobState::Failed };
+                (state.as_str(), cause.stack_trace.lines().next().unwrap_or(&cause.class).to_owned())
+            }
+            Some(RunResult::Jobid(_)) => (
+                "COMPLETED",
+                "the job started, but its record has expired, so its final state is unknown".to_owned(),
+            ),
+            None if self.is_deleted() => {
+                ("DELETED", "the run was deleted, and its job has expired".to_owned())
+            }
+            None => ("IN_PROGRESS", format!("the record of job {id} is missing")),
+        }
+    }
+}

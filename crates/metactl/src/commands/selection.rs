@@ -1,0 +1,43 @@
+//! Defines the flags that `icp list` and `jar list` share.
+
+use std::num::NonZeroUsize;
+
+use clap::Args;
+
+use crate::show::{Table, Watch};
+
+/// Selects the rows of a list by name and by number.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub struct Selection {
+    /// List only the names that contain this text, in any letter case.
+    #[arg(value_name = "TEXT")]
+    filter: Option<String>,
+    /// Maximum number of rows [default: no limit]
+    #[arg(long, value_name = "N")]
+    limit: Option<NonZeroUsize>,
+    #[command(flatten)]
+    pub watch: Watch,
+}
+
+impl Selection {
+    /// Whether `name` passes the filter.
+    pub fn matches(&self, name: &str) -> bool {
+        self.filter.as_ref().is_none_or(|text| name.to_lowercase().contains(&text.to_lowercase()))
+    }
+
+    /// Returns the rows within the limit.
+    pub fn limited<'a, T>(&self, rows: &'a [T]) -> &'a [T] {
+        &rows[..self.limit.map_or(rows.len(), |limit| limit.get().min(rows.len()))]
+    }
+
+    /// Builds the table of the rows within the limit, with a note if there are more.
+    pub fn table<T>(&self, columns: &[&str], rows: &[T], cells: impl Fn(&T) -> Vec<String>) -> Table {
+        let shown = self.limited(rows);
+        let table = Table::new(columns, shown.iter().map(cells).collect());
+        if shown.len() == rows.len() {
+            return table;
+        }
+        table.note(format!("showing {} of {} rows; raise --limit to see more", shown.len(), rows.len()))
+    }
+}

@@ -1,0 +1,67 @@
+//! Streams a local JAR in a multipart request, shows its progress, and detects a stalled upload.
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use futures_util::TryStreamExt as _;
+use reqwest::multipart::Part;
+use tokio::{sync::watch, time::timeout};
+use tokio_util::io::ReaderStream;
+
+use crate::{exit::Failure, show::Progress};
+
+/// How long the upload may stall. It also bounds the wait for the response, while the dispatcher deploys the JAR.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The upload of one JAR, which may be sent to several dispatchers in turn.
+pub struct JarUpload {
+    path: PathBuf,
+    /// The bytes that the current request has sent, and the size of the file.
+    sent: watch::Sender<(u64, u64)>,
+}
+
+impl JarUpload {
+    /// Prepares the upload. The file is opened for each request.
+    pub fn new(path: &Path) -> Self {
+        Self { path: path.to_owned(), sent: watch::Sender::new((0, 0)) }
+    }
+
+    /// Returns the file name that the dispatcher receives.
+    pub fn name(&self) -> String {
+        self.path.file_name().map_or_else(|| "job.jar".into(), |name| name.to_string_lossy().into_owned())
+    }
+
+    /// Creates a form part that streams the file from disk, so that a large JAR is never held in memory.
+    pub async fn part(&self) -> Result<Part, Failure> {
+        let file = tokio::fs::File::open(&self.path).await;
+        let file = file.map_err(|error| Failure::failed(format!("{}: {error}", self.path.display())))?;
+        let length = file.metadata().await?.len();
+        let sent = self.sent.clone();
+        sent.send_replace((0, length));
+        let chunks = ReaderStream::new(file)
+            .inspect_ok(move |chunk| sent.send_modify(|(bytes, _)| *bytes += chunk.len() as u64));
+        Ok(Part::stream_with_length(reqwest::Body::wrap_stream(chunks), length).file_name(self.name()))
+    }
+
+    /// Awaits `request`, which sends [`Self::part`]. Fails with an unknown outcome if it stalls.
+    pub async fn supervise<T>(
+        &self,
+        request: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        let (mut sent, mut progress) = (self.sent.subscribe(), Progress::new());
+        let label = format!("uploading {}:", self.name());
+        let stalled = async {
+            while timeout(STALL_TIMEOUT, sent.changed()).await.is_ok() {
+                let (done, total) = *sent.borrow_and_update();
+                // The response may print warnings, which must not share a line with the bar.
+                if done < total { progress.bytes(&label, done, total) } else { progress.clear() }
+            }
+        };
+        tokio::select! {
+            result = request => result,
+            () = stalled => Err(Failure::unknown(format!("no response for {} s", STALL_TIMEOUT.as_secs()))),
+        }
+    }
+}

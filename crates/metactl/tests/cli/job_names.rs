@@ -1,0 +1,100 @@
+//! Tests how runs and jobs are named, labelled and cancelled, and what is shown of them as their records expire.
+
+use serde_json::json;
+use testkit::Rest;
+
+use crate::{
+    site::{Site, end},
+    user::User,
+};
+
+const JAR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello.jar");
+
+fn id(prefix: &str) -> String {
+    format!("{prefix:0<32}")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_is_named_by_its_trigger_id_or_a_unique_prefix() {
+    let (user, site) = (User::new(), Site::start().await);
+    let nodes = vec![site.node("n1").await];
+    let url = format!("http://{}", site.dispatcher.rest_address);
+    let rest = Rest::new(&url);
+    let jar = rest.upload("hello.jar", std::fs::read(JAR).unwrap()).await;
+    let (first, second, third) = (id("abcd1111"), id("abcd2222"), id("12345678"));
+    // The trigger id of the third run is a prefix of the second job's id. No node has nine slots, so the jobs wait.
+    for (trigger, job) in [("first", &first), ("second", &second), ("abcd2", &third)] {
+        let body = json!({ "jarId": jar, "triggerId": trigger, "jobId": job, "parallelism": 9 });
+        assert_eq!(rest.post("/run-async", &body).await.unwrap().0, 200);
+    }
+    for source in [format!("--endpoints {}", site.replica.client_addr()), format!("--dispatcher {url}")] {
+        for (line, code, text) in [
+            ("job status ABCD1", 0, "trigger: first\n".to_owned()),
+            ("job status first", 0, format!("job: {first}\n")),
+            ("job status abcd2", 0, format!("job: {third}\n")),
+            ("job cancel abcd", 2, format!("ambiguous: it matches the jobs {first}, {second};")),
+            ("job cancel 123", 5, "at least 4 digits".to_owned()),
+            ("job logs ffff", 5, "there is no job ffff".to_owned()),
+            ("run describe abcd22", 0, "Trigger id:     second\n".to_owned()),
+            ("run status abcd2222", 0, "trigger: second\n".to_owned()),
+            ("run status 1234", 5, "there is no run 1234".to_owned()),
+            ("run delete 1234", 5, "there is no run 1234".to_owned()),
+        ] {
+            user.expect(&format!("{source} {line}"), code, &text);
+        }
+    }
+    site.fails("run cancel abcd1", 0, &format!("job {first} is being cancelled")).await;
+    assert!(site.fails("run wait abcd1111", 11, "").await.starts_with("CANCELED: cancelled by a user\n"));
+    site.fails("run delete abcd2222", 0, "").await;
+    assert_eq!(site.json("run status second").await["status"], "DELETED");
+    end(site, nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_run_is_described_from_the_records_that_are_left() {
+    let (user, site) = (User::new(), Site::start().await);
+    let nodes = vec![site.node("n1").await];
+    let submit =
+        format!("run submit --trigger-id t -p 9 --label team=a=b --env DB_PASSWORD=sesame {JAR} it's");
+    site.ok(&submit).await;
+    assert_eq!(site.fails(&submit, 0, "this request is a replay").await, "t\n");
+    site.fails(&submit.replace("a=b", "c"), 4, "labels").await;
+    let job = site.json("run status t").await["job"].as_str().unwrap().to_owned();
+    let waits = || async {
+        let status = site.ok("run status t").await;
+        if status.lines().next().unwrap().contains("9 free slots") { Ok(status) } else { Err(status) }
+    };
+    let status = testkit::eventually_async(crate::site::PATIENCE, "the verdict has the reason", waits).await;
+    assert!(status.starts_with("INITIALIZING: ") && status.contains("\nlabels: team=a=b\n"), "{status}");
+    let through_dispatcher = format!("--dispatcher http://{} run describe t", site.dispatcher.rest_address);
+    assert!(!user.expect(&through_dispatcher, 0, "not served through a dispatcher").contains("PASSWORD"));
+
+    site.fails("run cancel t", 0, "").await;
+    site.fails("--command-timeout 30s run wait t", 11, "").await;
+    let stored = site.ok(&format!("get /job/{job} --print-value-only")).await;
+    let shows = async |name: &str| {
+        let text = site.ok(&format!("run describe {name}")).await;
+        for part in
+            ["Trigger id:     t\n", "Labels:         team=a=b\n", r"'it'\''s'", "DB_PASSWORD=******\n"]
+        {
+            assert!(text.starts_with("CANCELED: ") && text.contains(part), "{part} in:\n{text}");
+        }
+        text
+    };
+    assert!(shows("t").await.contains("answered a repeated request"));
+    site.ok("del /run/t").await;
+    assert!(shows("t").await.contains("\nTimeline\n"), "the token names the job");
+    site.ok(&format!("del /job/{job}")).await;
+    assert!(!shows("t").await.contains("\nTimeline\n"), "only the token is left");
+    site.ok("del /run-token/t").await;
+    site.fails("run describe t", 5, "there is no run t").await;
+    let put = meta_types::PutRequest {
+        key: format!("/job/{job}").into(),
+        value: stored.into(),
+        ..Default::default()
+    };
+    site.kv.put(put).await.unwrap();
+    assert!(shows(&job[..6]).await.contains("\nTimeline\n"), "only the job is left");
+    site.fails(&format!("run status {job}"), 5, "has expired: see metactl job describe").await;
+    end(site, nodes).await;
+}
