@@ -20,16 +20,19 @@ fn section(text: &str, heading: &str) -> Vec<String> {
 
 #[test]
 fn a_job_whose_node_is_killed_twice_shows_three_attempts_with_their_causes() {
-    let site = Site::start(3);
+    let mut site = Site::start();
     let file = site.path("last words");
     let words = site.submit("moved", "fail_after", &["--follow"], &[&file.display().to_string()]);
     let mut follower = site.spawn(&words);
     let mut stdout = BufReader::new(follower.stdout.take().unwrap());
-    let mut nodes = Vec::new();
+    let mut nodes: Vec<String> = Vec::new();
     for attempt in 1..=3 {
         assert_eq!(line(&mut stdout), format!("attempt {attempt}\n"));
         site.job_in("moved", "RUNNING");
         let node = site.ctl.json(&["job", "status", "moved"])["node"].as_str().unwrap().to_owned();
+        if attempt == 2 {
+            site.cluster.restart(&nodes[0]);
+        }
         if attempt < 3 {
             site.cluster.kill(&node);
         }

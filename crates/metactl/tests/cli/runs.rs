@@ -43,12 +43,12 @@ pub struct Site {
 }
 
 impl Site {
-    pub fn start(nodes: usize) -> Self {
+    pub fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let java = dir.path().join("java");
         std::fs::write(&java, JAVA).unwrap();
         std::fs::set_permissions(&java, std::fs::Permissions::from_mode(0o755)).unwrap();
-        let options = ClusterOptions::new(1, 1, nodes)
+        let options = ClusterOptions::new(1, 1, 2)
             .set("engine.process.java", java.display().to_string())
             .set("engine.process.created", "signal")
             .set("node.slots", "4")
@@ -83,7 +83,9 @@ impl Site {
     }
 
     pub fn spawn(&self, words: &[String]) -> Child {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_metactl"));
+        // The limit ends a read from the child's pipes if the expected output never comes.
+        let mut command = Command::new("timeout");
+        command.args(["120", env!("CARGO_BIN_EXE_metactl")]);
         command.arg("--endpoints").arg(self.cluster.endpoints.join(",")).args(words);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
     }
@@ -123,7 +125,7 @@ fn runs_jobs_and_nodes_of_a_live_cluster() {
     if !testkit::in_own_process("runs::runs_jobs_and_nodes_of_a_live_cluster", &[&format!("{FLINK_URLS}=")]) {
         return;
     }
-    let site = Site::start(2);
+    let site = Site::start();
     waiting_ends_with_the_jobs_end(&site);
     a_dispatcher_is_enough(&site);
     a_deleted_run_stays_deleted(&site);

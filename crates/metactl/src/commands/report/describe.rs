@@ -4,7 +4,7 @@ use std::io;
 
 use records::{
     JobId, Scope, TriggerId,
-    history::{AttemptOutcome, AttemptSummary, Event, Timeline},
+    history::{AttemptOutcome, AttemptSummary, Event, EventKind, Timeline},
     keys::JobKey,
     record::JobState,
 };
@@ -97,14 +97,28 @@ fn print_attempts(attempts: &[AttemptSummary]) -> io::Result<()> {
 fn print_events(timeline: &Timeline) -> io::Result<()> {
     heading("Timeline", "")?;
     let start = timeline.events.first().map_or(0, |first| first.at);
-    let row = |event: &Event| {
-        vec![
-            show::time(event.at),
-            format!("+{}", show::span(event.at.saturating_sub(start))),
-            event.text.clone(),
-        ]
+    let elapsed = |at: u64| format!("+{}", show::span(at.saturating_sub(start)));
+    let row = |(event, repeats): (&Event, Vec<u64>)| {
+        let again =
+            repeats.last().map(|last| format!(" ({} times, last at {})", repeats.len() + 1, elapsed(*last)));
+        vec![show::time(event.at), elapsed(event.at), format!("{}{}", event.text, again.unwrap_or_default())]
     };
-    Table::new(&["time", "elapsed", "event"], timeline.events.iter().map(row).collect()).print()
+    Table::new(&["time", "elapsed", "event"], fold_retries(&timeline.events).into_iter().map(row).collect())
+        .print()
+}
+
+/// Folds a loop of placements and waits into its first events, each with the times of its repetitions.
+fn fold_retries(events: &[Event]) -> Vec<(&Event, Vec<u64>)> {
+    let is_retried = |event: &Event| [EventKind::Placed, EventKind::Waiting].contains(&event.kind);
+    let mut folded: Vec<(&Event, Vec<u64>)> = Vec::new();
+    for event in events {
+        let mut earlier = folded.iter_mut().rev().take_while(|(earlier, _)| is_retried(earlier));
+        match earlier.find(|(earlier, _)| earlier.text == event.text) {
+            Some((_, repeats)) => repeats.push(event.at),
+            None => folded.push((event, Vec::new())),
+        }
+    }
+    folded
 }
 
 /// The failure that ended the job or, for a job that has not succeeded since, the last one that it was restarted after.
@@ -154,5 +168,21 @@ impl LastFailure {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retries_are_folded_until_another_kind_of_event() {
+        let kinds = ["placed", "waiting", "placed", "waiting", "placed", "started", "placed"];
+        let event =
+            |(at, kind)| serde_json::from_value(json!({ "at": at, "kind": kind, "text": kind })).unwrap();
+        let events: Vec<Event> = kinds.into_iter().enumerate().map(event).collect();
+        let folded: Vec<_> =
+            fold_retries(&events).into_iter().map(|(event, repeats)| (event.at, repeats)).collect();
+        assert_eq!(folded, [(0, vec![2, 4]), (1, vec![3]), (5, vec![]), (6, vec![])]);
     }
 }

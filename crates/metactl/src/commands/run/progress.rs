@@ -5,10 +5,17 @@ use std::{cell::RefCell, collections::HashSet, time::Duration};
 use records::history::{Event, EventKind};
 use tokio::{sync::watch, time::timeout};
 
-use crate::{commands::report::Report, show::Progress};
+use crate::{
+    commands::report::Report,
+    show::{self, Progress},
+};
 
 /// Without an updating line, a reason is printed once it has lasted this long, so routine steps stay silent.
 const LASTING: Duration = Duration::from_secs(2);
+
+/// The events that are printed besides waits.
+const STEPS: [EventKind; 4] =
+    [EventKind::Placed, EventKind::Started, EventKind::Created, EventKind::AttemptEnded];
 
 /// Which events of the timeline to print.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,16 +24,18 @@ pub enum Events {
     All,
     /// Those that happen during the wait.
     New,
-    /// None, and no updating line, because the job's output shares the terminal.
-    None,
+    /// Only waits, and no updating line, because the job's output shares the terminal.
+    Waits,
 }
 
 /// Prints events as they happen, and what the job waits for.
 pub struct RunProgress {
     events: Events,
     progress: RefCell<Progress>,
-    /// The events of the previous report, or `None` before the first.
-    seen: RefCell<Option<HashSet<(String, u64)>>>,
+    /// The texts of the previous report's events, or `None` before the first. A step that is retried is printed once.
+    seen: RefCell<Option<HashSet<String>>>,
+    /// The wait reason that was printed last.
+    printed_reason: RefCell<String>,
     reason: watch::Sender<Option<String>>,
 }
 
@@ -36,22 +45,28 @@ impl RunProgress {
             events,
             progress: RefCell::new(Progress::new()),
             seen: RefCell::default(),
+            printed_reason: RefCell::default(),
             reason: watch::Sender::new(None),
         }
     }
 
     /// Prints what has changed since the previous report.
     pub fn update(&self, report: &Report) {
+        let events = report.timeline.as_ref().map_or(&[][..], |timeline| &timeline.events);
+        let mut seen = self.seen.take().unwrap_or_else(|| match self.events {
+            Events::All => HashSet::new(),
+            Events::New | Events::Waits => texts(events),
+        });
+        for event in events.iter().filter(|event| seen.insert(event.text.clone())) {
+            if event.kind == EventKind::Waiting {
+                self.print_reason(&event.text);
+            } else if STEPS.contains(&event.kind) && self.events != Events::Waits {
+                self.progress.borrow().line(&event.text);
+            }
+        }
+        self.seen.replace(Some(texts(events)));
         let mut progress = self.progress.borrow_mut();
-        let events: Vec<_> = report.timeline.iter().flat_map(|it| &it.events).filter_map(identity).collect();
-        let seen = self.seen.replace(Some(events.iter().cloned().collect()));
-        let is_new = |event: &&(String, u64)| match (self.events, &seen) {
-            (Events::None, _) | (Events::New, None) => false,
-            (Events::All, None) => true,
-            (Events::All | Events::New, Some(seen)) => !seen.contains(*event),
-        };
-        events.iter().filter(is_new).for_each(|(text, _)| progress.line(text));
-        if progress.is_live() && self.events != Events::None {
+        if progress.is_live() && self.events != Events::Waits {
             progress.status(report.verdict().to_string());
         } else {
             self.reason.send_if_modified(|before| {
@@ -60,25 +75,28 @@ impl RunProgress {
         }
     }
 
-    /// Prints each lasting wait reason. It never returns.
+    /// Prints each lasting wait reason, because not all of them are events. It never returns.
     pub async fn print_wait_reasons<T>(&self) -> T {
         let mut reasons = self.reason.subscribe();
         loop {
             let reason = reasons.borrow_and_update().clone();
             if timeout(LASTING, reasons.changed()).await.is_err() {
                 if let Some(reason) = reason {
-                    self.progress.borrow().line(reason);
+                    self.print_reason(&reason);
                 }
                 // The sender is in `self`, so it cannot be closed.
                 let _ = reasons.changed().await;
             }
         }
     }
+
+    fn print_reason(&self, reason: &str) {
+        if self.printed_reason.replace(reason.to_owned()) != reason {
+            self.progress.borrow().line(show::one_line(reason));
+        }
+    }
 }
 
-/// Returns the text of an event that is worth a line, and a time if other events can have the same text.
-fn identity(event: &Event) -> Option<(String, u64)> {
-    let is_step = [EventKind::Placed, EventKind::Started, EventKind::Created, EventKind::AttemptEnded]
-        .contains(&event.kind);
-    is_step.then(|| (event.text.clone(), if event.kind == EventKind::Placed { event.at } else { 0 }))
+fn texts(events: &[Event]) -> HashSet<String> {
+    events.iter().map(|event| event.text.clone()).collect()
 }

@@ -64,7 +64,7 @@ pub async fn follow(globals: &Globals, trigger: &TriggerId) -> CommandResult {
             copied => copied,
         }
     };
-    let ((code, report), ()) = tokio::try_join!(job_end(globals, trigger, &id, None, Events::None), output)?;
+    let ((code, report), ()) = tokio::try_join!(job_end(globals, trigger, &id, None, Events::Waits), output)?;
     eprintln!("{}", report.verdict());
     if code == JOB_FAILED {
         point_to_describe(trigger);
