@@ -1,7 +1,5 @@
 //! Defines the flags that `icp list` and `jar list` share.
 
-use std::num::NonZeroUsize;
-
 use clap::Args;
 
 use crate::show::{Table, Watch};
@@ -13,9 +11,9 @@ pub struct Selection {
     /// List only the names that contain this text, in any letter case.
     #[arg(value_name = "TEXT")]
     filter: Option<String>,
-    /// Maximum number of rows [default: no limit]
-    #[arg(long, value_name = "N")]
-    limit: Option<NonZeroUsize>,
+    /// Show only the first N rows; 0 shows all.
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    limit: usize,
     #[command(flatten)]
     pub watch: Watch,
 }
@@ -28,7 +26,7 @@ impl Selection {
 
     /// Returns the rows within the limit.
     pub fn limited<'a, T>(&self, rows: &'a [T]) -> &'a [T] {
-        &rows[..self.limit.map_or(rows.len(), |limit| limit.get().min(rows.len()))]
+        if self.limit == 0 { rows } else { &rows[..self.limit.min(rows.len())] }
     }
 
     /// Builds the table of the rows within the limit, with a note if there are more.

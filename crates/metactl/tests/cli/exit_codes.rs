@@ -61,7 +61,6 @@ fn what_makes_no_sense_is_usage() {
         vec!["run", "submit", "--label", "team", "job.jar"],
         vec!["jar", "upload", "no/such.jar"],
         vec!["jar", "upload", "Cargo.toml"],
-        vec!["jar", "list", "--limit", "0"],
         vec!["icp", "list", "--status", "nosuch"],
         vec!["run", "wait", "t", "--timeout", "soon"],
         vec!["run", "submit", "-C", "no/such.jar", "job.jar"],

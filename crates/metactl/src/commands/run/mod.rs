@@ -14,7 +14,7 @@ use records::{
     jobs::JobView,
     keys::{JobKey, RunKey, RunOwnerKey, RunTokenKey, encode_segment},
     ownership::Owned as _,
-    record::{JobState, Phase, Run as RunRecord, RunResult, RunToken, TokenEnd},
+    record::{JobState, Phase, Run as RunRecord, RunResult, RunToken, TokenEnd, display_wait_reason},
     runs::{main_failure, shown_phase},
 };
 use reqwest::Method;
@@ -248,7 +248,7 @@ impl RunEntry {
 
 /// Returns what the run's job waits for or, if it has no job record, what the run waits for.
 fn waiting(view: &View, run: &RunRecord, job: Option<&JobView>) -> Option<String> {
-    job.map_or_else(|| run.waiting.clone(), |job| wait_reason(view, job))
+    job.map_or_else(|| run.waiting.as_deref().map(display_wait_reason), |job| wait_reason(view, job))
 }
 
 fn status_word(run: &RunRecord) -> &'static str {
@@ -284,7 +284,6 @@ async fn status(globals: &Globals, trigger: &TriggerId) -> CommandResult {
     object["attempt"] = json!(attempt.map(|last| last.number));
     object["node"] = json!(attempt.map(|last| &last.owner.node));
     object["labels"] = json!(report.labels());
-    object["waiting"] = json!(report.waiting);
     report.verdict().print()?;
     print_fields(&object, &FIELDS)?;
     report.failure().map(|cause| cause.print("failure")).transpose()?;
