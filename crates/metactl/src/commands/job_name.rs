@@ -12,7 +12,13 @@ use records::{
     record::Job,
 };
 
-use crate::{changes, cli::Globals, exit::Failure, rest::Dispatchers, view};
+use crate::{
+    changes,
+    cli::Globals,
+    exit::{FAILED, Failure},
+    rest::Dispatchers,
+    view,
+};
 
 /// The minimum length of a prefix.
 pub const SHORT_PREFIX: usize = 4;
@@ -41,10 +47,13 @@ impl JobName {
     pub async fn job(&self, globals: &Globals) -> Result<JobId, Failure> {
         let key = self.0.as_str().parse().ok().map(|job| JobKey { job });
         let scope = key.iter().fold(Scope::run(&self.0), Scope::and_key);
-        let view = view::load(globals, scope).await?;
-        match key {
-            Some(key) if view.created_at(&key)?.is_some() => Ok(key.job),
-            _ => self.by_trigger_or_prefix(globals, &view, "job", SHORT_PREFIX).await,
+        match (key, view::load(globals, scope).await) {
+            (Some(key), Ok(view)) if view.created_at(&key)?.is_some() => Ok(key.job),
+            // A dispatcher of an earlier release serves no records, but it does serve a job's output.
+            (Some(key), Err(failure)) if failure.code == FAILED && failure.is_server_specific() => {
+                Ok(key.job)
+            }
+            (_, view) => self.by_trigger_or_prefix(globals, &view?, "job", SHORT_PREFIX).await,
         }
     }
 

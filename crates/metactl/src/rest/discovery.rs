@@ -25,7 +25,7 @@ impl Dispatchers {
         if !globals.dispatchers.is_empty() {
             return Self::configured(globals);
         }
-        let (upgraded, others) = live(globals).await?;
+        let (upgraded, others) = live(globals, Capability::PLACEMENT).await?;
         if upgraded.is_empty() && others.is_empty() {
             return Err(Failure::unavailable("no dispatcher is alive: start one with metastored dispatcher"));
         }
@@ -33,9 +33,13 @@ impl Dispatchers {
         Self::new(globals, [upgraded, others].concat())
     }
 
-    /// Like [`Self::find`], without the dispatchers of earlier releases, which would ignore `what`.
-    pub async fn find_upgraded(globals: &Globals, what: &str) -> Result<Self, Failure> {
-        let (mut upgraded, others) = live(globals).await?;
+    /// Like [`Self::find`], without the dispatchers that lack `capability`, which would ignore or reject `what`.
+    pub async fn find_upgraded(
+        globals: &Globals,
+        capability: Capability,
+        what: &str,
+    ) -> Result<Self, Failure> {
+        let (mut upgraded, others) = live(globals, capability).await?;
         if !globals.dispatchers.is_empty() {
             let configured = Self::configured(globals)?;
             if others.is_empty() {
@@ -48,7 +52,8 @@ impl Dispatchers {
         }
         if upgraded.is_empty() {
             return Err(Failure::unavailable(format!(
-                "{what} need a dispatcher with the capability placement: upgrade one (see metactl node list)"
+                "{what} need a dispatcher with the capability {}: upgrade one (see metactl node list)",
+                capability.as_str()
             )));
         }
         Self::new(globals, upgraded)
@@ -82,11 +87,11 @@ impl Dispatchers {
     }
 }
 
-/// Returns the URLs of the live dispatchers that place jobs by capability, and those of the others.
-async fn live(globals: &Globals) -> Result<(Vec<String>, Vec<String>), Failure> {
+/// Returns the URLs of the live dispatchers that have `capability`, and those of the others.
+async fn live(globals: &Globals, capability: Capability) -> Result<(Vec<String>, Vec<String>), Failure> {
     let (mut upgraded, mut others) = (Vec::new(), Vec::new());
     for (_, node) in view::load(globals, Scope::nodes()).await?.all::<NodeKey>()? {
-        let is_upgraded = node.capabilities().contains(Capability::PLACEMENT);
+        let is_upgraded = node.capabilities().contains(capability);
         if is_upgraded { &mut upgraded } else { &mut others }.extend(url_of(globals, &node));
     }
     Ok((upgraded, others))

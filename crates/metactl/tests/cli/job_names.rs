@@ -62,11 +62,7 @@ async fn a_run_is_described_from_the_records_that_are_left() {
     let job = site.json("run status t").await["job"].as_str().unwrap().to_owned();
     let waits = || async {
         let status = site.ok("run status t").await;
-        if status.lines().next().unwrap().contains("not enough free slots") {
-            Ok(status)
-        } else {
-            Err(status)
-        }
+        if status.lines().next().unwrap().contains("needs 9 slots") { Ok(status) } else { Err(status) }
     };
     let status = testkit::eventually_async(crate::site::PATIENCE, "the verdict has the reason", waits).await;
     assert!(status.starts_with("INITIALIZING: ") && status.contains("\nlabels: team=a=b\n"), "{status}");

@@ -101,10 +101,20 @@ fn print_events(timeline: &Timeline) -> io::Result<()> {
     let row = |(event, repeats): (&Event, Vec<u64>)| {
         let again =
             repeats.last().map(|last| format!(" ({} times, last at {})", repeats.len() + 1, elapsed(*last)));
-        vec![show::time(event.at), elapsed(event.at), format!("{}{}", event.text, again.unwrap_or_default())]
+        vec![
+            show::time(event.at),
+            elapsed(event.at),
+            format!("{}{}", event_text(event), again.unwrap_or_default()),
+        ]
     };
     Table::new(&["time", "elapsed", "event"], fold_retries(&timeline.events).into_iter().map(row).collect())
         .print()
+}
+
+/// Marks a wait as such, because a reason like "needs 4 slots" does not say it.
+fn event_text(event: &Event) -> String {
+    let is_unmarked = event.kind == EventKind::Waiting && !event.text.starts_with("waiting");
+    if is_unmarked { format!("waiting: {}", event.text) } else { event.text.clone() }
 }
 
 /// Folds a loop of placements and waits into its first events, each with the times of its repetitions.

@@ -3,7 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use records::{TriggerId, jobs::LaunchSettings, record::Labels};
+use records::{
+    TriggerId,
+    jobs::LaunchSettings,
+    record::{Capability, Labels},
+};
 use reqwest::{
     Method, Response,
     multipart::{Form, Part},
@@ -81,10 +85,16 @@ impl Submit {
         let labels = Labels::parse(&self.labels)?;
         let packages = self.packages(globals).await?;
         let mut body = self.body(&trigger, file.is_none(), &packages);
-        let dispatchers = if configuration.keys().any(|key| LaunchSettings::is_key(key)) {
-            Dispatchers::find_upgraded(globals, "JVM options and environment variables").await?
-        } else if !self.labels.is_empty() {
-            Dispatchers::find_upgraded(globals, "labels").await?
+        let dispatchers = if !self.labels.is_empty() {
+            // Every dispatcher with this capability also has `placement`.
+            Dispatchers::find_upgraded(globals, Capability::INDEXES, "labels").await?
+        } else if configuration.keys().any(|key| LaunchSettings::is_key(key)) {
+            Dispatchers::find_upgraded(
+                globals,
+                Capability::PLACEMENT,
+                "JVM options and environment variables",
+            )
+            .await?
         } else {
             Dispatchers::find(globals).await?
         };
