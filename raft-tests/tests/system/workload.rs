@@ -50,6 +50,7 @@ const EXPECTED: &[&str] = &[
     "run seen completed",
     "run admitted",
     "run admitted before",
+    "indexes trusted",
     "run adopted",
     "run advanced",
     "run deleted",
