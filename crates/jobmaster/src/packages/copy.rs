@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use cluster_member::node_api::sources;
 use cluster_member::session::ActiveSession;
 use icp_store::{Disposal, FetchError, FetchRequest, FileEntry, Manifest as DiskManifest, Modes, StoreError};
 use records::damaged::discard;
@@ -270,11 +269,8 @@ async fn fetch(host: &Host, session: &ActiveSession, unit: &UnitId, found: &Unit
     }
     let manifest = manifest_of(host, session, found).await?;
     let bytes = manifest.total_bytes();
-    // Every byte is verified, so the watch cache is recent enough if it names a holder.
-    let mut view = host.views.borrow().clone();
-    if !sources(&view, unit, found, &host.options.name).is_ok_and(|holders| !holders.is_empty()) {
-        view = load(host, session, sources_scope(unit)).await?;
-    }
+    // Not the watch cache: it may still list a holder that has stopped, and miss its replacement.
+    let view = load(host, session, sources_scope(unit)).await?;
     let sources = find_sources(host, &view, unit, found, &manifest, false).await?;
     let wanted = FetchRequest {
         op: found.op.clone(),
@@ -340,7 +336,7 @@ pub async fn drop_copy(
     host.on_disk(move |store| store.empty_trash(&op).and_then(|()| store.discard(&op)))
         .await
         .map_err(failed)?;
-    tracing::info!(package = %package.unit, op = package.op, ?given_up, "deleted the local copy of a package");
+    tracing::info!(package = %package.unit, op = package.op, files = ?given_up, "deleted the local copy of a package");
     Ok(())
 }
 
@@ -357,7 +353,7 @@ pub async fn forget(host: &Host, session: &ActiveSession, package: &PackageRef) 
     tracing::info!(
         package = %package.unit,
         op = package.op,
-        ?given_up,
+        files = ?given_up,
         "deleted a local copy that has no package record"
     );
     Ok(())
