@@ -161,7 +161,12 @@ fn every_field_may_stand_in_the_query_and_in_the_body_under_each_of_its_names() 
         let read = body(Route::RunAsync, &format!("{{\"{name}\":{in_body}}}"));
         assert_eq!(read.as_ref(), Ok(wanted), "{name} in the body");
     }
-    for name in BODY_FIELDS.iter().chain(ALIASES) {
+    // `RunRequest` does not hold the labels; `crate::labels` reads them.
+    let (in_query, in_body) = (r#"{"k":"v"}"#, r#"{"labels":{"k":"v"}}"#);
+    let pairs = Query::of_pairs([("labels".to_owned(), in_query.to_owned())]).unwrap();
+    assert_eq!(RunRequest::from_query(Route::RunAsync, &pairs), Ok(default()));
+    assert_eq!(body(Route::RunAsync, in_body), Ok(default()));
+    for name in BODY_FIELDS.iter().chain(ALIASES).filter(|name| **name != "labels") {
         assert!(cases.iter().any(|(of, ..)| of == name), "{name} is not tried");
     }
 }

@@ -81,7 +81,7 @@ fn log(app: &AppState, Planned { id, job, step }: &Planned, report: &mut RoundRe
             "ended"
         }
         Driven::Waiting(reason) => {
-            tracing::info!(%trigger, job = %id, node = me, reason, "job is waiting for placement");
+            tracing::info!(%trigger, job = %id, dispatcher = me, reason, "job is waiting for placement");
             "told-to-wait"
         }
         Driven::Settled | Driven::Pausing => "settled",

@@ -210,7 +210,9 @@ impl RunReconciler {
             Advance { trigger: trigger.clone(), epoch, run_retention, token_retention, now_ms: now_ms() };
         let done = self.commit(view, advance(view, &intent)).await?;
         if done == Done::Written && completes {
-            tracing::info!(%trigger, job = %run.job, node = self.app.options.node_name, "run completed");
+            let job = view.readable(&JobKey::new(&run.job))?;
+            let job_state = job.map(|job| job.state.as_str());
+            tracing::info!(%trigger, job = %run.job, node = self.app.options.node_name, job_state, "run completed");
         }
         Ok((done, completes))
     }

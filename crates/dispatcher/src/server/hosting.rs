@@ -52,7 +52,7 @@ pub(super) async fn start_reporting(
     security: Option<Security>,
 ) -> Result<Hosting, jobmaster::NodeError> {
     if options.single_enable {
-        tracing::info!("single.enable = true: jobs run in separate JobMaster processes");
+        tracing::info!("jobs run in separate JobMaster processes (jobmanager.jobmaster.single.enable)");
         let (sender, session) = watch::channel(None);
         let mut node = record(options, advertised);
         if let Some(security) = security {
@@ -63,7 +63,7 @@ pub(super) async fn start_reporting(
         shutdown.spawn("registration", registrar.run(sender, shutdown.clone()));
         return Ok(Hosting { session, node: None });
     }
-    tracing::info!(slots = options.slots, "single.enable = false: jobs run in this process");
+    tracing::info!(slots = options.slots, "jobs run in this process (jobmanager.jobmaster.single.enable)");
     let node =
         NodeOptions { rest_address: Some(advertised.to_owned()), drained, ..node_options(options, host) };
     let node = jobmaster::Node::start(kv, node, shutdown.clone()).await?;

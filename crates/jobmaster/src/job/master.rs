@@ -116,7 +116,7 @@ impl JobMaster {
                 self.resume_attempt(running, &mut progress).await
             }
         };
-        tracing::info!(reason = ?halt, "stopped supervising the job");
+        tracing::info!(reason = %halt, "stopped supervising the job");
         self.settle(halt, progress).await
     }
 

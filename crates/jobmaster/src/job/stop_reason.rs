@@ -47,14 +47,31 @@ impl StopReason {
     pub fn failed(exit: Exit, created: bool) -> Self {
         Self::Over { state: JobState::Failed, exit, created }
     }
-}
 
-impl StopReason {
     /// Marks an ended job as created if `is_created`.
     pub fn with_created(self, is_created: bool) -> Self {
         match self {
             Self::Over { state, exit, created } => Self::Over { state, exit, created: created || is_created },
             other => other,
+        }
+    }
+}
+
+impl std::fmt::Display for StopReason {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Fenced(reason) => write!(f, "lost ownership: {reason}"),
+            Self::Cancelled(reason) => write!(f, "cancelled: {reason}"),
+            Self::Released(reason) => write!(f, "released: {reason}"),
+            Self::Over { state, exit, .. } => match &exit.class {
+                Some(class) => write!(f, "{} ({class})", state.as_str()),
+                None => f.write_str(state.as_str()),
+            },
+            Self::MainFailed { exit, .. } => match (exit.code, exit.signal) {
+                (Some(code), _) => write!(f, "main() exited with code {code}"),
+                (None, Some(signal)) => write!(f, "main() was killed by signal {signal}"),
+                (None, None) => f.write_str("main() failed"),
+            },
         }
     }
 }

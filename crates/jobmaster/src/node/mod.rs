@@ -308,7 +308,12 @@ impl Runner {
             .collect();
         let report = self.host.on_disk(move |store| store.sweep(|op| live_ops.iter().any(|o| o == op))).await;
         match report {
-            Ok(report) => tracing::info!(?report, "cleaned up the package directory"),
+            Ok(report) => tracing::info!(
+                interrupted_operations = ?report.deleted,
+                missing_packages = ?report.dropped,
+                unrecognized_files = ?report.unknown,
+                "cleaned up the package directory"
+            ),
             Err(error) => tracing::error!(%error, "failed to clean up the package directory"),
         }
     }

@@ -27,7 +27,7 @@ impl AttemptEnd {
     }
 
     pub fn of_exit(outcome: AttemptOutcome, exit: &Exit) -> Self {
-        Self { outcome, code: exit.code, signal: exit.signal, text: one_line(key_line(exit)) }
+        Self { outcome, code: exit.code, signal: exit.signal, text: one_line(&key_line(exit)) }
     }
 
     /// Returns how `attempt` ended, or `None` if the record does not show that it has.
@@ -90,12 +90,10 @@ pub(super) fn led_to(job: &Job, placed: &Placed, attempt: &Attempt) -> bool {
         && job.released_epoch < Some(attempt.epoch)
 }
 
-/// Picks the most telling line of an exit's text. After an exit code the text is the end of stderr, whose last
-/// unindented line is the error message, or the root cause of a stack trace.
-fn key_line(exit: &Exit) -> &str {
-    let mut lines = exit.text.lines().filter(|line| !line.trim().is_empty());
-    let last = exit.code.and_then(|_| lines.clone().rfind(|line| !line.starts_with(char::is_whitespace)));
-    last.or_else(|| lines.next()).unwrap_or_default()
+/// Summarizes an exit's text. After an exit code it is the end of stderr; otherwise its first line is the message.
+fn key_line(exit: &Exit) -> String {
+    let first = || exit.text.lines().find(|line| !line.trim().is_empty()).unwrap_or_default().to_owned();
+    exit.code.and_then(|_| super::error_line(&exit.text)).unwrap_or_else(first)
 }
 
 /// Replaces control characters with spaces, and cuts the text at [`MAX_TEXT_BYTES`].

@@ -13,11 +13,13 @@ mod attempt_end;
 mod log;
 mod output;
 mod repeats;
+mod stderr;
 mod timeline;
 mod types;
 
 pub(crate) use log::{record, record_ownerless_end};
 pub use output::{output_scope, stored_output, with_output};
 pub use repeats::{RepeatedRequest, record_repeat};
+pub(crate) use stderr::error_line;
 pub use timeline::{scope, timeline};
 pub use types::{AttemptOutcome, AttemptSummary, Event, EventKind, JobFailure, Timeline};

@@ -102,16 +102,17 @@ fn push_entry(events: &mut Vec<Event>, job: &Job, entry: &Entry) {
             let is_takeover = job.spec.engine == Engine::Flink
                 && job.attempts.iter().any(|known| known.number == *attempt && known.not_started);
             if !is_takeover {
-                let count = job.packages().count();
-                let packages = if count == 1 { "package".to_owned() } else { format!("{count} packages") };
-                let text = format!("node {node} has the job's {packages}");
+                let packages = if job.spec.class_path.is_empty() { "" } else { " and its packages" };
+                let text = format!("node {node} has the JAR{packages}");
                 events.push(Event::new(*at, EventKind::Fetched, text).on(node, Some(*attempt)));
             }
             let note = if is_takeover { ", without running main()" } else { "" };
             let text = format!("attempt {attempt} started on node {node} with epoch {epoch}{note}");
             Event::new(*at, EventKind::Started, text).on(node, Some(*attempt))
         }
-        Entry::Create { at } => Event::new(*at, EventKind::Created, "main() created the job".to_owned()),
+        Entry::Create { at } => {
+            Event::new(*at, EventKind::Created, "the job started successfully".to_owned())
+        }
         Entry::End { at, attempt, node, how } => {
             let verb = match how.outcome {
                 AttemptOutcome::Finished => "finished",

@@ -119,9 +119,9 @@ fn describe(exit: &Exit) -> String {
     summary(cause, &exit.text)
 }
 
-/// Appends the last line of `text` that is not indented. In a Java stack trace, that is the root cause.
+/// Appends the error message of `text`.
 fn summary(cause: String, text: &str) -> String {
-    let Some(line) = text.lines().rfind(|line| line.starts_with(|c: char| !c.is_whitespace())) else {
+    let Some(line) = crate::history::error_line(text) else {
         return cause;
     };
     match line.char_indices().nth(MAX_REASON_CHARS) {

@@ -89,7 +89,7 @@ fn a_job_that_starts_once_stores_no_event() {
         (attempt.ended, attempt.outcome, attempt.exit_code),
         (Some(20), AttemptOutcome::Failed, Some(3))
     );
-    assert_eq!(shown.failure.as_ref().unwrap().summary, "exit code 3: Caused by: no such file");
+    assert_eq!(shown.failure.as_ref().unwrap().summary, "exit code 3: no such file");
     assert_eq!(serde_json::from_value::<Timeline>(serde_json::json!(shown)).unwrap(), shown);
     as_if_released(&s);
     assert_eq!(timeline(&s), shown, "the run names the dispatcher");
@@ -113,7 +113,7 @@ fn each_attempt_keeps_its_cause() {
     let ends: Vec<_> = shown.attempts.iter().map(|it| (it.outcome.as_str(), it.ended.unwrap())).collect();
     assert_eq!(ends, [("failed", 15), ("stopped", 25), ("lost", 40), ("lost", 50)]);
     let causes: Vec<_> = shown.attempts.iter().map(|it| it.cause.clone().unwrap()).collect();
-    assert_eq!(causes[..2], ["exit code 3: Caused by: no such file", "node x is being drained"]);
+    assert_eq!(causes[..2], ["exit code 3: no such file", "node x is being drained"]);
     assert_eq!(causes[2], format!("node {} died or lost its lease", lost.me.node));
     assert_eq!(
         lines(&shown).join(", "),

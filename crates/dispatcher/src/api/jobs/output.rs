@@ -95,12 +95,12 @@ fn find_attempt<'a>(id: &JobId, job: &'a Job, wanted: &str) -> Result<&'a Attemp
             .map(|reason| format!("; waiting: {reason}"))
             .unwrap_or_default();
         let known: Vec<String> = job.attempts.iter().map(|attempt| attempt.number.to_string()).collect();
-        let known = if known.is_empty() {
-            "it has not started yet".to_owned()
+        let text = if known.is_empty() {
+            format!("job {id} has no attempt yet{waiting}")
         } else {
-            format!("known: {}", known.join(", "))
+            format!("job {id} has no attempt {wanted}; it has {}{waiting}", known.join(", "))
         };
-        RestError::new(StatusCode::NOT_FOUND, format!("job {id} has no attempt {wanted}: {known}{waiting}"))
+        RestError::new(StatusCode::NOT_FOUND, text)
     })
 }
 

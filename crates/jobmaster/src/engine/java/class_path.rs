@@ -68,8 +68,8 @@ pub(super) fn find_class(class: &str, path: &[PathBuf], hint: Option<&str>) -> R
     let class: String = class.chars().take(LISTED_CHARS).collect();
     let hint = hint.map(|hint| format!("\n{hint}")).unwrap_or_default();
     let text = format!(
-        "class {class} is not in {searched}; give entryClass its full name, package included, or add the package \
-         that holds it{hint}"
+        "class {class} is not on the class path ({searched}); pass its fully qualified name as entryClass (-c), or \
+         add its library to the run (-C){hint}"
     );
     Err(failure("NO_ENTRY_CLASS", text))
 }

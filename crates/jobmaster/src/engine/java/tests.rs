@@ -96,7 +96,9 @@ fn a_missing_class_is_reported_before_the_start() {
     }
     assert!(missing_entries_hint(&site.dir).unwrap().contains("names gone.jar,"));
     let text = site.failure(&jar, &vec![jar.clone(); 700], Some("a.D"));
-    for words in ["NO_ENTRY_CLASS", "a.D is not in app.jar", "and 691 more", "entryClass", "gone.jar"] {
+    for words in
+        ["NO_ENTRY_CLASS", "a.D is not on the class path (app.jar", "and 691 more", "entryClass", "gone.jar"]
+    {
         assert!(text.contains(words), "{text}");
     }
     let options = vec!["-Xbootclasspath/a:x.jar".to_owned()];

@@ -106,6 +106,8 @@ impl Submission {
         };
         let when = |at: u64| format!("{} ({} ago)", show::time(at), show::age(at));
         let jar = match (&self.jar, &self.program) {
+            // Every uploaded JAR is stored under this name, whatever its file was called.
+            (Some(jar), Some(program)) if jar == "job.jar" => Some(format!("package {program}")),
             (Some(jar), Some(program)) => Some(format!("{jar} (package {program})")),
             (jar, program) => jar.clone().or_else(|| program.clone()),
         };

@@ -72,8 +72,8 @@ pub fn separate_program_arguments(mut args: Vec<OsString>) -> Vec<OsString> {
     let found = flags.enumerate().position(|(at, word)| is_setting(word) && follows_the_jar(&args[..at]));
     if let Some(at) = found {
         eprintln!(
-            "note: -D, --env, --label and --follow after the JAR are arguments of the program; to apply them to the \
-             run, put them before the JAR"
+            "note: -D, --env, --label and --follow after the JAR are arguments of the program, as is everything after \
+             them; to apply them to the run, put them before the JAR"
         );
         args.insert(at, "--".into());
     }

@@ -203,7 +203,7 @@ async fn the_reason_of_a_failure_is_its_root_cause_in_one_line() {
     let (key, mut job) = workload.world.view().all::<JobKey>().unwrap().remove(0);
     let trace = "log line\nException in main\n\tat A.main\nCaused by: no disk\n\tat B.open\n";
     for (code, text, expected) in [
-        (Some(1), trace.to_owned(), "exit code 1: Caused by: no disk".to_owned()),
+        (Some(1), trace.to_owned(), "exit code 1: Exception in main; caused by no disk".to_owned()),
         (None, "é".repeat(300), format!("OWNER_LOST: {}...", "é".repeat(200))),
     ] {
         job.value.state = JobState::Failed;
