@@ -20,7 +20,7 @@ pub const TRIGGER: &str = "run-0000-";
 pub struct Target {
     pub cluster: Cluster,
     pub rest: Rest,
-    jar: String,
+    pub jar: String,
     /// Whether runs get a label, which the release does not support.
     pub labelled: bool,
 }

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
+use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::{Child, Command};
@@ -44,18 +45,22 @@ async fn bytes_per_second(bin: &Path, nodes: usize) -> Result<f64> {
         sleep(Duration::from_millis(50)).await;
     }
     wait_for_nodes(&target, nodes).await?;
-    // Nearly every node fetches the JAR during these runs, and not in the window.
-    let warm_up = 5 * nodes;
-    target.run_all(0..warm_up).await?;
+    distribute_jar(&target).await?;
+    sleep(Duration::from_secs(3)).await;
 
     let before = received.load(Ordering::Relaxed);
     let (runs, started) = (RUNS_PER_NODE * nodes, tokio::time::Instant::now());
     let paced = async |number: usize| {
         tokio::time::sleep_until(started + WINDOW.mul_f64((number + 1) as f64 / runs as f64)).await;
-        target.run(warm_up + number).await
+        target.run(number).await
     };
     futures_util::future::try_join_all((0..runs).map(paced)).await?;
     let bytes = received.load(Ordering::Relaxed) - before;
+    let mut observed_runs = 0;
+    for number in 0..OBSERVED {
+        observed_runs += target.rest.page(&format!("/run-async?order=newest&node=extra-{number}")).await?.0;
+    }
+    eprintln!("{nodes} nodes: the observed ones ran {observed_runs} jobs and received {bytes} bytes");
     for child in &mut children {
         child.kill().await?;
     }
@@ -74,6 +79,19 @@ fn start_node(bin: &Path, dir: &Path, number: usize, endpoint: &str) -> Result<C
     let mut node = Command::new(bin.join("metastored"));
     node.arg("jobmaster").args(settings.iter().flat_map(|setting| ["--set", setting]));
     Ok(node.stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true).spawn()?)
+}
+
+/// Copies the JAR to every node. All nodes see each new copy, which is a cost of the package and not of a run.
+async fn distribute_jar(target: &Target) -> Result<()> {
+    let id = target.jar.split('_').next().unwrap_or_default();
+    let nodes = target.rest.get_ok("/nodes").await;
+    let servers = nodes["nodes"].as_array().into_iter().flatten().filter_map(|node| node["node"].as_str());
+    for node in servers.filter(|name| !name.starts_with("dispatcher")) {
+        let (status, body) =
+            target.rest.post(&format!("/icp/jar-{id}/1/pull?node={node}"), &json!({})).await?;
+        ensure!(status == 200, "failed to copy the JAR to {node}: {body}");
+    }
+    Ok(())
 }
 
 async fn wait_for_nodes(target: &Target, nodes: usize) -> Result<()> {
