@@ -30,6 +30,7 @@ pub mod ownership;
 pub mod packages;
 pub mod parsed;
 pub mod plan;
+mod rank;
 mod reader;
 pub mod record;
 pub mod refusal;

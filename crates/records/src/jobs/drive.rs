@@ -15,6 +15,7 @@ use crate::history;
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, NodeKey};
 use crate::names::JobId;
 use crate::plan::{Plan, Steps};
+use crate::rank::rank;
 use crate::record::{Engine, Exit, Job, JobState, NodeRef, Placed};
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -222,7 +223,7 @@ fn choose(slots: &BTreeMap<NodeRef, NodeSlots>, request: &Drive, found: &Job) ->
         open()
             .filter(|(node, slots)| needed == 0 || free(node, slots) >= needed)
             .filter(|(node, _)| with_last_resort || !is_last_resort(node))
-            .max_by_key(|(node, slots)| (free(node, slots), placement_hash(&request.job, &node.node)))
+            .max_by_key(|(node, slots)| (free(node, slots), rank(request.job.as_str(), &node.node)))
             .map(|(node, _)| node.clone())
     };
     // Such a node is the last resort.
@@ -238,13 +239,5 @@ fn choose(slots: &BTreeMap<NodeRef, NodeSlots>, request: &Drive, found: &Job) ->
         None => "every server node is being drained, is stopping or has no Java".into(),
         Some(largest) if largest < needed => format!("needs {needed} slots, largest node has {largest}"),
         Some(_) => format!("needs {needed} free slots, the freest node has {most_free}"),
-    })
-}
-
-/// A cheap hash of job and node that is the same in every process.
-fn placement_hash(job: &JobId, node: &str) -> u64 {
-    let bytes = job.as_str().bytes().chain(node.bytes());
-    bytes.fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3).rotate_left(17)
     })
 }

@@ -8,6 +8,7 @@ use crate::keys::{CopyKey, below};
 use crate::names::UnitId;
 use crate::nodes;
 use crate::plan::{Plan, Steps};
+use crate::rank::rank;
 use crate::record::{CopyState, Policy, Unit, UnitState};
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -63,14 +64,4 @@ const fn counts(state: CopyState) -> bool {
         CopyState::Present | CopyState::Fetching | CopyState::Draining | CopyState::Corrupt => true,
         CopyState::Failed => false,
     }
-}
-
-/// Hashes the operation id and the node name with FNV-1a. All releases must compute the same value. The final mixing
-/// separates names that differ only in their last character.
-fn rank(op: &str, node: &str) -> u64 {
-    let bytes = op.bytes().chain(node.bytes());
-    let hash: u64 = bytes
-        .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
-    let mixed = (hash ^ (hash >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
-    mixed ^ (mixed >> 33)
 }
