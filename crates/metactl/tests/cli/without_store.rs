@@ -9,6 +9,12 @@ use crate::{
 
 const JAR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello.jar");
 
+/// Returns the words of an output, except ages such as `5s` or `(1m2s`, which change between two calls.
+fn without_ages(output: &str) -> Vec<&str> {
+    let is_age = |word: &str| word.ends_with(['s', 'm']) && word.chars().all(|c| "(0123456789ms".contains(c));
+    output.split_whitespace().filter(|word| !is_age(word)).collect()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_print_the_same_as_through_the_store() {
     let (user, (site, nodes)) = (User::new(), with_lib().await);
@@ -55,7 +61,8 @@ async fn commands_print_the_same_as_through_the_store() {
         ("node list", 0),
     ] {
         let (through, direct) = (user.run(&rest(line)), user.run(&format!("--endpoints {store} {line}")));
-        assert_eq!((through.code, &through.out, &through.err), (code, &direct.out, &direct.err), "{line}");
+        assert_eq!(without_ages(&through.out), without_ages(&direct.out), "{line}");
+        assert_eq!((through.code, &through.err), (code, &direct.err), "{line}");
         assert_eq!(direct.code, code, "{line}");
     }
     user.expect(&rest("icp list"), 0, "lib:1.0");
