@@ -186,7 +186,7 @@ impl Indexer {
     }
 }
 
-/// The input of one [`repair`].
+/// The input of one [`repair()`].
 #[derive(Default)]
 struct Batch {
     keys: Vec<String>,

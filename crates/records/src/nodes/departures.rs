@@ -24,7 +24,7 @@ pub fn departures_scope() -> Scope {
 
 /// Returns the nodes that were registered once and are not now, by name. Scope: [`departures_scope`].
 ///
-/// 1. [`super::register`] writes a [`NodeSeen`] record without a lease, in the same transaction as the registration.
+/// 1. [`super::register()`] writes a [`NodeSeen`] record without a lease, in the same transaction as the registration.
 /// 2. A process that shuts down calls [`mark_stopped`] before it revokes its lease. A node without that mark is *lost*:
 ///    it crashed, or it cannot reach the store.
 /// 3. A dispatcher calls [`settle_departures`], after which the record expires.
