@@ -125,8 +125,9 @@ impl Faults {
             Fault::SlowDisk { replica, max_ms } => {
                 let max = Duration::from_millis(max_ms);
                 world.nodes[replica].speed.set(max / 4, max);
-                // A stamp that shows a lease to be due, and the entry that ends it, wait for the disk each.
-                world.lease_delay += 2 * max;
+                // Three entries wait for the disk in turn: the stamp that makes a lease due, an earlier expiry that
+                // is still in flight, and the lease's own.
+                world.lease_delay += 3 * max;
                 until(Lift::QuickDisk(replica))
             }
             Fault::Split(ref split) => {
