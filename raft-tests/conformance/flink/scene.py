@@ -77,7 +77,12 @@ def upload(url, jar):
     head = f'--{boundary}\r\nContent-Disposition: form-data; name="f"; filename="{jar.name}"\r\n\r\n'
     body = head.encode() + jar.read_bytes() + f"\r\n--{boundary}--\r\n".encode()
     kind = f"multipart/form-data; boundary={boundary}"
-    uploaded = until("an upload", lambda: ask(f"{url}/jars/upload", "POST", body, kind)[1])
+
+    def send():
+        status, response = ask(f"{url}/jars/upload", "POST", body, kind)
+        return None if status == 503 else response
+
+    uploaded = until("an upload", send)
     return uploaded["filename"].rsplit("/", 1)[-1]
 
 
