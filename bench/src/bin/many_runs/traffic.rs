@@ -28,12 +28,12 @@ const RUNS_PER_NODE: usize = 6;
 
 /// Reports the traffic with 200 nodes, with that of 10 as the baseline.
 pub async fn measure(bin: &Path) -> Result<()> {
-    let (few, many) = (bytes_per_second(bin, 10).await?, bytes_per_second(bin, 200).await?);
-    report("store traffic to one node, bytes per second: 10 and 200 nodes", few, many, "at most 2");
+    let (few, many) = (bytes_per_job(bin, 10).await?, bytes_per_job(bin, 200).await?);
+    report("store traffic to one node, bytes per job that it ran: 10 and 200 nodes", few, many, "at most 2");
     Ok(())
 }
 
-async fn bytes_per_second(bin: &Path, nodes: usize) -> Result<f64> {
+async fn bytes_per_job(bin: &Path, nodes: usize) -> Result<f64> {
     let target = Target::start(bin).await?;
     let store = target.cluster.endpoints[0].clone();
     let received = Arc::new(AtomicU64::new(0));
@@ -64,7 +64,7 @@ async fn bytes_per_second(bin: &Path, nodes: usize) -> Result<f64> {
     for child in &mut children {
         child.kill().await?;
     }
-    Ok(bytes as f64 / OBSERVED as f64 / started.elapsed().as_secs_f64())
+    Ok(bytes as f64 / observed_runs as f64)
 }
 
 fn start_node(bin: &Path, dir: &Path, number: usize, endpoint: &str) -> Result<Child> {
