@@ -6,6 +6,7 @@ use flink_rest::RestError;
 use http::{HeaderMap, StatusCode};
 use records::keys::{ManifestKey, UnitKey};
 use records::packages::ready_package;
+use records::record::UnitState;
 use records::{Rejection, Scope, UnitId, View};
 
 use crate::error::ApiError;
@@ -18,8 +19,26 @@ pub async fn file_of(
     digest: &str,
     range: HeaderMap,
 ) -> Result<Response, ApiError> {
+    file_of_op(app, unit, None, digest, range).await
+}
+
+/// Like [`file_of`]. With the package's operation id `op`, the package may also be REMOVING, because the jobs that pin
+/// it still need its files.
+pub(crate) async fn file_of_op(
+    app: &AppState,
+    unit: &UnitId,
+    op: Option<&str>,
+    digest: &str,
+    range: HeaderMap,
+) -> Result<Response, ApiError> {
     let view = app.fresh(Scope::package(unit)).await?;
-    ready_package(&view, unit)?;
+    match op.zip(view.get(&UnitKey::new(unit))?) {
+        Some((op, found)) if found.op != op => {
+            return Err(Rejection::not_found(format!("{unit} does not have the operation id {op:?}")).into());
+        }
+        Some((_, found)) if found.state == UnitState::Removing => {}
+        _ => drop(ready_package(&view, unit)?),
+    }
     let addresses = holders_of(app, &view, unit, digest).await?;
     let path = format!("/blobs/{digest}");
     let mut failures = Vec::new();

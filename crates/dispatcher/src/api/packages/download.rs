@@ -8,7 +8,7 @@ use records::UnitId;
 use crate::api::openapi::{Refused, UnitPath};
 use crate::error::ApiError;
 use crate::params::parameters_of;
-use crate::services::download::file_of;
+use crate::services::download::file_of_op;
 use crate::state::AppState;
 
 /// Downloads one file of a package.
@@ -16,6 +16,7 @@ use crate::state::AppState;
 /// Send `Range: bytes=N-` to resume an interrupted download.
 #[utoipa::path(get, path = "/icp/{name}/{version}/files/{digest}", tag = "packages", operation_id = "icp_file",
     params(UnitPath, ("digest" = String, Path, description = "The file's BLAKE3 hash from the manifest"),
+        ("op" = Option<String>, Query, description = "The package's operation id. With it, a REMOVING package is served too"),
         ("range" = Option<String>, Header, description = "`bytes=N-` starts the download at offset N")),
     responses((status = 200, description = "The file's content", content_type = "application/octet-stream", body = Vec<u8>),
         (status = 206, description = "The file's content from the requested offset", content_type = "application/octet-stream", body = Vec<u8>),
@@ -29,12 +30,12 @@ pub async fn file(
     request: Request,
 ) -> Result<Response, ApiError> {
     let unit = UnitId::new(&name, &version)?;
-    parameters_of(&request, &[])?;
+    let query = parameters_of(&request, &["op"])?;
     let range = request
         .headers()
         .get(header::RANGE)
         .map(|range| (header::RANGE, range.clone()))
         .into_iter()
         .collect();
-    file_of(&app, &unit, &digest, range).await
+    file_of_op(&app, &unit, query.get("op"), &digest, range).await
 }
