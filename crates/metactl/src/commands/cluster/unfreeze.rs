@@ -15,13 +15,10 @@ use serde_json::{Value, json};
 
 use crate::{
     changes,
-    cli::Globals,
+    cli::{Globals, duration},
     exit::{CONFLICT, CommandResult, Failure, OK},
     show, view,
 };
-
-/// How long the records of the jobs that this command fails are kept. It equals the default of `job.retention`.
-const JOB_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
 const ABOUT: &str = "\
 A run that was accepted after the snapshot is unknown to the restored cluster, so submitting it again starts it again.
@@ -38,6 +35,9 @@ pub struct Unfreeze {
     /// Mark the unfinished jobs as FAILED, and fail their runs.
     #[arg(long, conflicts_with = "resume")]
     fail_unfinished: bool,
+    /// How long the failed jobs' records are kept; 0 = forever. Pass the cluster's job.retention, which is not in the store.
+    #[arg(long, default_value = "7d", value_name = "TIME", value_parser = duration, requires = "fail_unfinished")]
+    job_retention: Duration,
 }
 
 /// A run, job or package operation that was in progress when the snapshot was taken.
@@ -90,7 +90,10 @@ impl Unfreeze {
         }
         let check_command = "job list";
         let of_store = |error| Failure::of_plan(records::Failure::Store(error), check_command);
-        let retention = kv.lease_grant(0, JOB_RETENTION).await.map_err(of_store)?.id;
+        let retention = match self.job_retention {
+            Duration::ZERO => 0,
+            keep => kv.lease_grant(0, keep).await.map_err(of_store)?.id,
+        };
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         for (JobKey { job }, _) in jobs {
             let scope = Scope::default().and_job(&job).and_nodes();
