@@ -13,8 +13,8 @@ use process_kit::{config, text};
 use reqwest::header::HeaderValue;
 
 use crate::commands::{
-    alarm, auth, cluster, compact, completion, del, doctor, endpoint, get, icp, jar, job, lease, member,
-    mirror, move_leader, node, put, role, run, snapshot, token, txn, user, watch,
+    alarm, auth, backup, cluster, compact, completion, del, doctor, endpoint, get, icp, jar, job, lease,
+    member, mirror, move_leader, node, put, role, run, snapshot, token, txn, user, watch,
 };
 use crate::context::{
     Layer, Settings,
@@ -254,6 +254,8 @@ pub enum Command {
     Role(role::Role),
     #[command(subcommand)]
     Token(token::Token),
+    #[command(subcommand)]
+    Backup(backup::Backup),
     #[command(subcommand)]
     Snapshot(snapshot::Snapshot),
     Mirror(mirror::Mirror),

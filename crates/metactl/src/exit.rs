@@ -1,6 +1,6 @@
 //! Defines the exit codes, and maps the errors of the store and of dispatchers to them.
 
-use std::{error::Error as _, fmt, io};
+use std::{error::Error as _, fmt, io, path::Path};
 
 use meta_api::status::{ErrorClass, classify};
 use meta_client::{KvError, etcd::requires_tls};
@@ -55,6 +55,10 @@ enum Kind {
     Denied,
     /// The dispatcher does not have the route.
     Unsupported,
+    /// The requested revision has been compacted.
+    Compacted,
+    /// A local file cannot be read or written, or is invalid.
+    File,
 }
 
 impl fmt::Display for Failure {
@@ -96,6 +100,11 @@ impl Failure {
         Self { is_unknown: true, ..Self::unavailable(format!("{}; the outcome is unknown", text.into())) }
     }
 
+    /// Reports a problem with a local file.
+    pub fn of_file(path: &Path, cause: impl fmt::Display) -> Self {
+        Self::failed(format!("{}: {cause}", path.display())).of_kind(Kind::File)
+    }
+
     /// Reports a TLS failure. Unlike an unavailable server, it does not go away with a retry.
     pub fn tls(text: impl Into<String>) -> Self {
         Self::failed(text).of_kind(Kind::Tls)
@@ -132,6 +141,16 @@ impl Failure {
         self.kind == Kind::Tls
     }
 
+    /// Whether a read failed because its revision has been compacted.
+    pub fn is_compacted(&self) -> bool {
+        self.kind == Kind::Compacted
+    }
+
+    /// Whether a local file caused it.
+    pub fn is_about_file(&self) -> bool {
+        self.kind == Kind::File
+    }
+
     /// Whether another CA or credential may help.
     pub fn is_about_access(&self) -> bool {
         matches!(self.kind, Kind::Tls | Kind::Denied)
@@ -163,7 +182,8 @@ impl Failure {
             ErrorClass::Compacted { compact_revision } => Self::failed(format!(
                 "the requested revision has been compacted; the oldest available revision is {}",
                 compact_revision + 1
-            )),
+            ))
+            .of_kind(Kind::Compacted),
             ErrorClass::NotSent(reason) => {
                 Self::unavailable(format!("{endpoint}: {reason}; nothing was changed"))
             }

@@ -1,6 +1,7 @@
 //! Sends requests to dispatchers, with the user's credential and with failover.
 
 mod discovery;
+mod download;
 mod proxy;
 mod stored_records;
 mod upload;
@@ -20,7 +21,7 @@ use reqwest::{
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-pub use self::upload::JarUpload;
+pub use self::{download::PackageFile, upload::JarUpload};
 use crate::{
     context::address::{protects_token, without_scheme},
     exit::Failure,

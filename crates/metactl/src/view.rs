@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Mutex};
 
 use meta_api::convert::{txn_reply_from_wire, txn_to_wire};
 use meta_client::{Revisioned, Snapshot};
-use meta_types::{Op, OpReply, RangeRequest, Txn, TxnReply};
+use meta_types::{Op, OpReply, RangeRequest, Revision, Txn, TxnReply};
 use records::{
     Reader, Scope, View,
     keys::{JobKey, RunKey},
@@ -119,8 +119,13 @@ async fn read_store<T, S: Future<Output = Result<T, Failure>>>(
 
 /// Reads a scope from one replica.
 pub async fn load_from(store: &Store, scope: Scope) -> Result<View, Failure> {
+    load_at(store, scope, 0).await
+}
+
+/// Reads a scope from one replica as it was at `revision`; 0 means the newest.
+pub async fn load_at(store: &Store, scope: Scope, revision: Revision) -> Result<View, Failure> {
     let read = |range: &meta_types::KeyRange| {
-        Op::Range(RangeRequest { range: range.clone(), ..RangeRequest::default() })
+        Op::Range(RangeRequest { range: range.clone(), revision, ..RangeRequest::default() })
     };
     let txn = Txn { success: scope.ranges().iter().map(read).collect(), ..Txn::default() };
     let reply = store.read_txn(txn).await?;
@@ -128,7 +133,8 @@ pub async fn load_from(store: &Store, scope: Scope) -> Result<View, Failure> {
         OpReply::Range(range) => range.kvs,
         OpReply::Put(_) | OpReply::DeleteRange(_) | OpReply::Txn(_) => Vec::new(),
     });
-    Ok(Snapshot::new(reply.revision, scope.ranges().to_vec(), kvs).into())
+    let revision = if revision > 0 { revision } else { reply.revision };
+    Ok(Snapshot::new(revision, scope.ranges().to_vec(), kvs).into())
 }
 
 impl Reader for Store {

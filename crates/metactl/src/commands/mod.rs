@@ -2,6 +2,7 @@
 
 pub mod alarm;
 pub mod auth;
+pub mod backup;
 pub mod cluster;
 pub mod compact;
 pub mod completion;
@@ -70,6 +71,9 @@ fn needs_cluster(command: &Command) -> bool {
     if let Command::Cluster(cluster) = command {
         return cluster.needs_context();
     }
+    if let Command::Backup(backup) = command {
+        return backup.needs_cluster();
+    }
     !matches!(
         command,
         Command::Completion(_)
@@ -105,6 +109,7 @@ async fn execute(command: Command, globals: &Globals) -> CommandResult {
         Command::User(command) => command.run(globals).await,
         Command::Role(command) => command.run(globals).await,
         Command::Token(command) => command.run(globals).await,
+        Command::Backup(command) => command.run(globals).await,
         Command::Snapshot(command) => command.run(globals).await,
         Command::Mirror(command) => command.run(globals).await,
         Command::Icp(command) => command.run(globals).await,

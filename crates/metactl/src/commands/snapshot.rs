@@ -24,7 +24,7 @@ const EXAMPLES: &str = "Examples:
   metactl snapshot restore backup.snap --config conf/replica.toml
 
 Restore on one replica's host, and start the other replicas with empty data directories.
-A snapshot contains no package files: back those up with metactl icp export.";
+A snapshot contains no package files: metactl backup saves the store together with them.";
 
 /// Maximum wait for the next chunk. It is long, because a replica measures its whole state before the first one.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -47,11 +47,18 @@ pub enum Snapshot {
     Restore(Restore),
 }
 
-/// The flags of `snapshot restore`, which are passed to `metastored restore`.
+/// The flags of `snapshot restore`.
 #[derive(Debug, Args)]
 pub struct Restore {
     /// Snapshot file.
     file: PathBuf,
+    #[command(flatten)]
+    replica: ReplicaFlags,
+}
+
+/// The flags that are passed to `metastored restore`.
+#[derive(Debug, Args)]
+pub struct ReplicaFlags {
     /// Config file of the replica.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -80,7 +87,7 @@ async fn save(globals: &Globals, file: &Path) -> CommandResult {
     let unfinished = PathBuf::from(unfinished);
     let failed = |error: std::io::Error| Failure::failed(format!("{}: {error}", unfinished.display()));
     let mut out = File::create(&unfinished).map_err(failed)?;
-    let received = receive(&store, &mut out).await;
+    let received = receive(&store, &mut out, &unfinished).await;
     if let Err(failure) = received.and_then(|()| out.sync_all().map_err(failed)) {
         // Remove the partial file. A failure to do so matters less than the original error.
         let _ = std::fs::remove_file(&unfinished);
@@ -91,8 +98,8 @@ async fn save(globals: &Globals, file: &Path) -> CommandResult {
     print(globals, file, &summary)
 }
 
-/// Streams the snapshot into `out`, and shows the progress on a terminal.
-async fn receive(store: &Store, out: &mut File) -> Result<(), Failure> {
+/// Streams the snapshot into `out`, which is the file `path`, and shows the progress on a terminal.
+pub async fn receive(store: &Store, out: &mut File, path: &Path) -> Result<(), Failure> {
     let failure = |status: tonic::Status| store.failure(&status, "");
     let mut stream = store.snapshots().snapshot(pb::SnapshotRequest {}).await.map_err(failure)?.into_inner();
     let (mut received, mut progress) = (0, show::Progress::new());
@@ -105,14 +112,15 @@ async fn receive(store: &Store, out: &mut File) -> Result<(), Failure> {
             ))
         };
         let Some(part) = next.map_err(stalled)?.map_err(failure)? else { break };
-        out.write_all(&part.blob)?;
+        out.write_all(&part.blob).map_err(|error| Failure::of_file(path, error))?;
         received += part.blob.len() as u64;
         progress.bytes("saving", received, received + part.remaining_bytes);
     }
     Ok(())
 }
 
-fn read(file: &Path) -> Result<Summary, Failure> {
+/// Verifies a snapshot file, and returns its summary.
+pub fn read(file: &Path) -> Result<Summary, Failure> {
     let read = || {
         let opened = File::open(file)?;
         let length = opened.metadata()?.len();
@@ -144,9 +152,23 @@ fn print(globals: &Globals, file: &Path, summary: &Summary) -> CommandResult {
 
 impl Restore {
     fn run(&self) -> CommandResult {
+        let status = self.replica.restore(&self.file, Command::status)?;
+        // `metastored` has already printed any error.
+        Ok(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(crate::exit::FAILED))
+    }
+}
+
+impl ReplicaFlags {
+    /// True if a config file or a key is given.
+    pub fn names_a_replica(&self) -> bool {
+        self.config.is_some() || !self.sets.is_empty()
+    }
+
+    /// Builds the `metastored restore` command for a snapshot file, and executes it with `run`.
+    pub fn restore<T>(&self, file: &Path, run: fn(&mut Command) -> std::io::Result<T>) -> Result<T, Failure> {
         let program = metastored();
         let mut command = Command::new(&program);
-        command.arg("restore").arg(&self.file);
+        command.arg("restore").arg(file);
         if let Some(config) = &self.config {
             command.arg("--config").arg(config);
         }
@@ -156,14 +178,12 @@ impl Restore {
         if let Some(revisions) = self.bump_revision {
             command.args(["--bump-revision", &revisions.to_string()]);
         }
-        let status = command.status().map_err(|error| {
+        run(&mut command).map_err(|error| {
             Failure::failed(format!(
                 "failed to run {}: {error}; restore the snapshot on a replica's host, where metastored is installed",
                 program.display()
             ))
-        })?;
-        // `metastored` has already printed any error.
-        Ok(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(crate::exit::FAILED))
+        })
     }
 }
 

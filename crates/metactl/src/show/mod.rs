@@ -23,7 +23,7 @@ pub use self::{
     progress::Progress,
     style::Tone,
     table::Table,
-    text::{age, now_ms, one_line, plain, span},
+    text::{age, now_ms, one_line, plain, size, span},
     watch::{Frame, Watch},
 };
 use crate::cli::Globals;

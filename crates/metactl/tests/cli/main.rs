@@ -1,6 +1,8 @@
 //! Tests `metactl` as a process: its output, its exit codes and its effects.
 
 mod alarms;
+mod backup_files;
+mod backup_saving;
 mod backups;
 mod class_paths;
 mod cluster_init;

@@ -6,26 +6,22 @@ use std::{
 };
 
 use clap::Args;
-use futures_util::TryStreamExt as _;
 use records::{
     Rejection, Scope, UnitId,
     keys::{ManifestKey, UnitKey},
     packages::ready_package,
     record::{Manifest, ManifestFile},
 };
-use reqwest::{Method, StatusCode, header};
 use serde_json::json;
-use tokio::io::{AsyncSeekExt as _, AsyncWriteExt as _};
 
 use super::{
     archive::{List, Writer},
     files::{Content, ListedFile},
-    path_of,
 };
 use crate::{
     cli::{Globals, duration},
     exit::{CommandResult, Failure, OK},
-    rest::Dispatchers,
+    rest::{Dispatchers, PackageFile},
     show, view,
 };
 
@@ -35,9 +31,6 @@ const EXAMPLES: &str = "Examples:
   tar -tf lib-1.0.tar                               it is a standard tar archive
 
 Each file is verified against its hash. Exits 4 if the package is not READY, and 5 if it does not exist.";
-
-/// Maximum number of attempts to download a file whose connection breaks.
-const TRIES: usize = 5;
 
 /// The flags of `icp export`.
 #[derive(Debug, Args)]
@@ -100,7 +93,10 @@ impl Export {
         let list = List::new(&self.unit.name, &self.unit.version, digest, content);
         let mut writer = Writer::begin(&self.file, &list)?;
         for file in &listed {
-            download(dispatchers, &self.unit, file).await?;
+            let ListedFile { path, size, blake3: hash, .. } = file;
+            dispatchers
+                .download(&PackageFile { unit: &self.unit, op: None, path, size: *size, hash }, &at)
+                .await?;
             writer.add(file)?;
         }
         writer.finish()
@@ -115,51 +111,4 @@ fn listed(file: &ManifestFile, at: &Path) -> ListedFile {
         executable: file.executable.then_some(true),
         at: at.to_owned(),
     }
-}
-
-/// Downloads and verifies a file. After a broken connection it resumes at the last offset, from any node with a copy.
-async fn download(dispatchers: &Dispatchers, unit: &UnitId, file: &ListedFile) -> Result<(), Failure> {
-    let path = format!("{}/files/{}", path_of(unit), file.blake3);
-    let mut local = tokio::fs::File::create(&file.at).await?;
-    let (mut hasher, mut received) = (blake3::Hasher::new(), 0u64);
-    for left in (0..TRIES).rev() {
-        let from = format!("bytes={received}-");
-        let response = dispatchers.call(Method::GET, &path, true, async |request| {
-            Ok(if received == 0 { request } else { request.header(header::RANGE, from.as_str()) })
-        });
-        let response = response.await?;
-        if received > 0 && response.status() != StatusCode::PARTIAL_CONTENT {
-            (hasher, received) = (blake3::Hasher::new(), 0);
-            local.set_len(0).await?;
-            local.rewind().await?;
-        }
-        let mut chunks = response.bytes_stream();
-        let ended = loop {
-            match chunks.try_next().await {
-                Ok(Some(chunk)) => {
-                    received += chunk.len() as u64;
-                    hasher.update(&chunk);
-                    local.write_all(&chunk).await?;
-                }
-                Ok(None) => break Ok(()),
-                Err(error) => break Err(error),
-            }
-        };
-        match ended {
-            Ok(()) => break,
-            Err(error) if left == 0 => {
-                return Err(Failure::unavailable(format!("{}: the connection broke: {error}", file.path)));
-            }
-            Err(_) => {}
-        }
-    }
-    local.flush().await?;
-    if received != file.size || hasher.finalize().to_hex().as_str() != file.blake3 {
-        let text = format!(
-            "{} failed its checksum: run metactl icp check {unit} to find the damaged copy",
-            file.path
-        );
-        return Err(Failure::failed(text));
-    }
-    Ok(())
 }

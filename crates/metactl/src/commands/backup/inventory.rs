@@ -1,0 +1,95 @@
+//! Finds the packages that a snapshot needs, by reading their records at the snapshot's revision.
+
+use std::{cmp::Reverse, path::Path};
+
+use icp_store::{Digest, FileEntry, Manifest, Modes};
+use meta_client::TypedKey as _;
+use meta_types::Revision;
+use records::{
+    Scope, UnitId, View,
+    keys::{ManifestKey, PinKey, UnitKey, below},
+    record::{self, Unit, UnitOrigin, UnitState},
+};
+
+use super::format::{Missing, Package, manifest_path, write_file};
+use crate::{exit::Failure, store::Store, view};
+
+/// The packages at one revision.
+#[derive(Default)]
+pub struct Inventory {
+    /// Newest first, because a new package is the most likely to be removed before it is downloaded.
+    pub packages: Vec<Package>,
+    /// The packages whose records are unreadable.
+    pub unreadable: Vec<Missing>,
+}
+
+impl Inventory {
+    /// Reads the packages at `revision`, and writes their manifests into `backup`.
+    pub async fn collect(store: &Store, revision: Revision, backup: &Path) -> Result<Self, Failure> {
+        let scope = Scope::default().and_all::<UnitKey>().and_all::<PinKey>();
+        let view = view::load_at(store, scope, revision).await?;
+        let mut inventory = Self::default();
+        for key in view.keys::<UnitKey>()? {
+            if let Some(error) = view.read_error(&key)? {
+                inventory.add_unreadable(&key.unit, format!("its record is unreadable: {error}"));
+            }
+        }
+        let mut units = view.all::<UnitKey>()?;
+        units.sort_by_key(|(_, found)| Reverse(found.create_revision));
+        for (UnitKey { unit }, found) in units {
+            if !is_needed(&view, &unit, &found)? {
+                continue;
+            }
+            let Some(digest) = found.manifest.as_ref().and_then(|text| text.parse::<Digest>().ok()) else {
+                inventory.add_unreadable(&unit, "its record names no manifest".to_owned());
+                continue;
+            };
+            let path = manifest_path(backup, &digest);
+            if !path.exists() {
+                let key = ManifestKey { digest: digest.to_string() };
+                let stored = view::load_at(store, Scope::default().and_key(&key), revision).await?;
+                let manifest = stored.readable(&key)?.and_then(|stored| convert(&stored));
+                let Some(manifest) = manifest.filter(|manifest| manifest.digest() == digest) else {
+                    inventory.add_unreadable(&unit, format!("{} is missing or damaged", key.encode()));
+                    continue;
+                };
+                write_file(&path, &manifest.to_json())?;
+            }
+            inventory.packages.push(Package { unit, op: found.op.clone(), manifest: digest });
+        }
+        Ok(inventory)
+    }
+
+    fn add_unreadable(&mut self, unit: &UnitId, reason: String) {
+        self.unreadable.push(Missing { package: unit.to_string(), reason });
+    }
+}
+
+/// True if a job can still start on the package. A restored cluster rolls back or deletes every other package.
+fn is_needed(view: &View, unit: &UnitId, found: &Unit) -> Result<bool, Failure> {
+    let is_pinned = view.count(&below(PinKey::PREFIX, unit))? > 0;
+    Ok(match found.state {
+        UnitState::Ready => is_pinned || found.origin != UnitOrigin::Private,
+        UnitState::Removing => is_pinned,
+        UnitState::Creating | UnitState::Purging => false,
+    })
+}
+
+/// True if a snapshot that is taken now would no longer need the package.
+pub async fn is_obsolete(store: &Store, package: &Package) -> Result<bool, Failure> {
+    let view = view::load_from(store, Scope::package(&package.unit)).await?;
+    match view.readable(&UnitKey::new(&package.unit))? {
+        Some(found) if found.op == package.op => Ok(!is_needed(&view, &package.unit, &found)?),
+        _ => Ok(true),
+    }
+}
+
+/// Converts a manifest record to the form that nodes store. Returns `None` if it is invalid.
+fn convert(stored: &record::Manifest) -> Option<Manifest> {
+    let (mut files, mut modes) = (Vec::new(), Modes::new([], stored.directories()));
+    for file in &stored.files {
+        files.push(FileEntry { path: file.path.clone(), size: file.size, blake3: file.hash.parse().ok()? });
+        modes.executables.extend(file.executable.then(|| file.path.clone()));
+    }
+    Manifest::new(files).ok()?.with_modes(modes).ok()
+}

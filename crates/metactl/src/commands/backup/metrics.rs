@@ -1,0 +1,84 @@
+//! Defines and serves the metrics of `metactl backup schedule`.
+
+use std::{
+    io,
+    net::{SocketAddr, TcpListener},
+    time::Duration,
+};
+
+use axum::{http::StatusCode, response::IntoResponse as _};
+use connection_limits::ListenerKind;
+use process_kit::{Metrics, Readiness, browser::BrowserGuard, ops_routes, serve::serve_as};
+use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
+use tokio_util::sync::CancellationToken;
+
+use super::format::Index;
+use crate::exit::Failure;
+
+const FLAG: &str = "--listen-metrics";
+
+/// The metrics of one schedule.
+pub struct BackupMetrics {
+    registry: Metrics,
+    last_success: Gauge,
+    missing_packages: Gauge,
+    failures: Counter,
+}
+
+impl BackupMetrics {
+    pub fn new(every: Duration) -> Self {
+        let registry = Metrics::new("backup");
+        let gauge = |name: &str, help: &str| {
+            let gauge: Gauge = Gauge::default();
+            registry.with(|all| all.register(name, help, gauge.clone()));
+            gauge
+        };
+        let last_success = gauge(
+            "metastore_backup_last_success_timestamp_seconds",
+            "Unix time at which the newest scheduled backup started, or 0 if there is none",
+        );
+        let missing_packages =
+            gauge("metastore_backup_missing_packages", "Packages that the newest backup lacks");
+        gauge("metastore_backup_interval_seconds", "Time between two backups").set(every.as_secs() as i64);
+        let failures: Counter = Counter::default();
+        let help = "Failures to save a backup or to delete an expired one";
+        registry.with(|all| all.register("metastore_backup_failures", help, failures.clone()));
+        Self { registry, last_success, missing_packages, failures }
+    }
+
+    pub fn succeeded(&self, index: &Index) {
+        self.missing_packages.set(index.missing.len() as i64);
+        self.last_success.set((index.created_ms / 1000) as i64);
+    }
+
+    pub fn failed(&self) {
+        self.failures.inc();
+    }
+
+    /// Serves the metrics until the process exits, and returns the bound address.
+    pub fn serve(&self, address: SocketAddr) -> Result<SocketAddr, Failure> {
+        let guard = BrowserGuard::new((FLAG, &[]), (FLAG, &[]));
+        let guard = guard.map_err(|error| Failure::failed(error.to_string()))?;
+        let routes = guard.checking_host(address.ip().is_loopback()).wrap(
+            "metrics",
+            |text| (StatusCode::FORBIDDEN, text).into_response(),
+            ops_routes(self.registry.clone(), Readiness::new()),
+        );
+        let start = || -> io::Result<SocketAddr> {
+            let listener = TcpListener::bind(address)?;
+            listener.set_nonblocking(true)?;
+            let bound = listener.local_addr()?;
+            // A separate thread, because a backup blocks its own on file I/O.
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            let listener = {
+                let _context = runtime.enter();
+                tokio::net::TcpListener::from_std(listener)?
+            };
+            std::thread::spawn(move || {
+                runtime.block_on(serve_as(ListenerKind::Metrics, listener, routes, CancellationToken::new()));
+            });
+            Ok(bound)
+        };
+        start().map_err(|error| Failure::failed(format!("{FLAG} {address}: {error}")))
+    }
+}

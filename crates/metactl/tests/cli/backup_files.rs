@@ -1,0 +1,121 @@
+//! Tests `metactl backup verify` and `restore` on a stored backup of format version 1, intact and damaged.
+
+use std::{
+    fs,
+    os::unix::fs::{PermissionsExt as _, symlink},
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use serde_json::{Value, json};
+
+use crate::user::User;
+
+/// Copies the stored backup to `backup` in a user's directory. Its package `lib:1.0` has `a.jar`, an executable
+/// `bin/run` and an empty directory `logs`.
+fn with_backup() -> (User, PathBuf) {
+    let user = User::new();
+    let (stored, backup) =
+        (Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/backup-v1"), user.path("backup"));
+    assert!(Command::new("cp").arg("-r").args([&stored, &backup]).status().unwrap().success());
+    (user, backup)
+}
+
+fn file_of(content: &str) -> String {
+    format!("files/{}", blake3::hash(content.as_bytes()))
+}
+
+/// Changes the index, and gives it a valid checksum.
+fn edit_index(backup: &Path, edit: impl FnOnce(&mut Value)) {
+    let mut index = serde_json::from_slice(&fs::read(backup.join("backup.json")).unwrap()).unwrap();
+    edit(&mut index);
+    let text = index.to_string();
+    fs::write(backup.join("backup.json.b3"), format!("{}  backup.json\n", blake3::hash(text.as_bytes())))
+        .unwrap();
+    fs::write(backup.join("backup.json"), text).unwrap();
+}
+
+/// Checks that both commands fail with one line that has `texts`, and write nothing.
+fn assert_rejected(user: &User, texts: &[&str]) {
+    let home = user.path("").display().to_string();
+    let restore = format!("restore {home}backup --set data-dir={home}new/replica --work-dir {home}new/work");
+    for command in [format!("verify {home}backup"), restore] {
+        let did = user.run(&format!("backup {command}"));
+        let has_texts = texts.iter().all(|text| did.err.contains(text));
+        assert!(did.code == 1 && did.err.lines().count() == 1 && has_texts, "{texts:?}: {did:?}");
+        assert!(!user.path("new").exists());
+    }
+}
+
+#[test]
+fn a_stored_backup_is_restored_with_its_modes() {
+    let (user, backup) = with_backup();
+    let (work, data) = (user.path("new/work"), user.path("new/replica"));
+    let packages = format!("backup restore {} --work-dir {}", backup.display(), work.display());
+    let both =
+        format!("{packages} --set data-dir={} --set cluster.initial=r1=127.0.0.1:2380", data.display());
+    let did = user.run(&both);
+    assert!(did.code == 0 && did.out.contains("begins at revision 10000000"), "{did:?}");
+    assert!(did.err.trim_end().ends_with("metactl cluster unfreeze"), "{did:?}");
+    let package = work.join("icp/lib/1.0");
+    let mode = |path| package.join(path).metadata().unwrap().permissions().mode() & 0o777;
+    assert_eq!(["a.jar", "bin/run", "logs"].map(mode), [0o444, 0o555, 0o555]);
+    user.expect(&both, 1, "not empty");
+
+    // Repeating it for the packages replaces a damaged copy, and one of another operation.
+    crate::site::flip(&package.join("a.jar"));
+    assert_eq!(user.run(&packages).code, 0);
+    assert_eq!(fs::read(package.join("a.jar")).unwrap(), b"one");
+    edit_index(&backup, |index| index["packages"][0]["op"] = json!("another"));
+    assert_eq!(user.run(&packages).code, 0);
+    assert!(fs::read_to_string(work.join("icp-store/descriptors/lib@1.0.json")).unwrap().contains("another"));
+    assert!(Command::new("chmod").args(["-R", "u+w"]).arg(work).status().unwrap().success());
+}
+
+#[test]
+fn a_changed_truncated_missing_or_linked_file_is_named() {
+    let (user, backup) = with_backup();
+    let manifest = fs::read_dir(backup.join("manifests")).unwrap().next().unwrap().unwrap().file_name();
+    let manifest = format!("manifests/{}", manifest.display());
+    for name in ["backup.json", "backup.json.b3", "store.snap", &manifest, &file_of("one")] {
+        let (path, outside) = (backup.join(name), user.path("outside"));
+        let intact = fs::read(&path).unwrap();
+        let mut changed = intact.clone();
+        changed[intact.len() / 2] ^= 1;
+        for bytes in [&changed[..], &intact[..intact.len() / 2]] {
+            fs::write(&path, bytes).unwrap();
+            assert_rejected(&user, &[name]);
+        }
+        fs::remove_file(&path).unwrap();
+        assert_rejected(&user, &[name]);
+        fs::write(&outside, intact).unwrap();
+        symlink(&outside, &path).unwrap();
+        assert_rejected(&user, &[name, "not a regular file"]);
+        fs::rename(&outside, &path).unwrap();
+    }
+    fs::write(backup.join(file_of("one")), "o").unwrap();
+    assert_rejected(&user, &["truncated: it has 1 of 3 bytes", "a.jar of package lib:1.0"]);
+}
+
+#[test]
+fn foreign_content_and_escaping_paths_are_rejected() {
+    for (field, value, cause) in [
+        ("/format", json!("other"), "not a Metastore backup"),
+        ("/version", json!(2), "format version 2 is not supported"),
+        ("/store/revision", json!(1), "belongs to another backup"),
+        ("/packages/0/name", json!(".."), "invalid package"),
+        ("/packages/0/version", json!("/tmp"), "invalid package"),
+        ("/packages/0/op", json!("../x"), "invalid package"),
+        ("/packages/0/manifest", json!("../store.snap"), "not a BLAKE3 digest"),
+    ] {
+        let (user, backup) = with_backup();
+        edit_index(&backup, |index| *index.pointer_mut(field).unwrap() = value);
+        assert_rejected(&user, &[cause]);
+    }
+    let (user, backup) = with_backup();
+    let manifest = fs::read_dir(backup.join("manifests")).unwrap().next().unwrap().unwrap().path();
+    fs::write(&manifest, fs::read_to_string(&manifest).unwrap().replace("a.jar", "../a.jar")).unwrap();
+    assert_rejected(&user, &["damaged manifest of lib:1.0", "../a.jar"]);
+    user.expect(&format!("backup verify {}/store.snap", backup.display()), 1, "use metactl snapshot");
+    user.expect(&format!("backup restore {}", backup.display()), 2, "--work-dir");
+}
