@@ -206,14 +206,18 @@ settings_of() {
   settings+=("listen.node=$address:$port" "advertise.node=$(endpoint_of "$name" "$port")")
 }
 
+# The route that shows that a dispatcher or a JobMaster process has started.
+node_probe=readyz
+
 # start_process NAME SINGLE_ENABLE [start|run]: starts it on its host and waits until it serves.
 start_process() {
-  local name=$1 verb=${3:-start} address settings=() url=()
+  local name=$1 verb=${3:-start} address settings=() url=() route=readyz
+  [[ $name = replica-* ]] || route=$node_probe
   may_start "$name" || return 1
   address=$(address_of "${host_of[$name]}") || return 1
   push_secrets "$name" || return 1
   settings_of "$name" "$address" "$2"
-  [ "$verb" = run ] || url=("http://$address:${port_of[$name]}/readyz")
+  [ "$verb" = run ] || url=("http://$address:${port_of[$name]}/$route")
   on_host "${host_of[$name]}" process.sh "$verb" "${name%%-*}" "$name" "${url[@]}" "${settings[@]}" || return
   remember "$name"
 }

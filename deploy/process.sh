@@ -6,6 +6,7 @@
 #   process.sh stop NAME                             send SIGTERM, then SIGKILL after the stop timeout
 #   process.sh stop-all ROLE                         stop every process of that role in this installation
 #   process.sh install NAME                          unpack its TLS files from standard input into secrets/NAME
+#   process.sh restore ROLE NAME BACKUP [KEY=VALUE]...    restore its data; BACKUP - reads a tar archive from standard input
 #
 # ROLE is replica, dispatcher or jobmaster. Its config is $METASTORE_HOME/conf/ROLE.toml, and each KEY=VALUE overrides a
 # key. The process id is in run/NAME.pid, the log in log/NAME.log, and the data in data/NAME (or $METASTORE_DATA/NAME).
@@ -14,7 +15,7 @@ set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 . "$deploy_dir/secrets.sh"
 
-usage() { sed -n '2,13s/^# \{0,1\}//p' "${BASH_SOURCE[0]}" >&2; exit 2; }
+usage() { sed -n '2,14s/^# \{0,1\}//p' "${BASH_SOURCE[0]}" >&2; exit 2; }
 
 # The real path: a process is found again by whichever way its directory was named.
 home=$(realpath -- "${METASTORE_HOME:-$root_dir}")
@@ -120,6 +121,28 @@ run() {
   exec "${words[@]}" {lock}>&-
 }
 
+# restore ROLE NAME BACKUP [KEY=VALUE]...: a replica gets the store, any other process the packages.
+restore() {
+  local role=$1 name=$2 backup=$3 target=(--work-dir "$data/$2/work")
+  take_lock "$name"
+  ! is_running "$name" || die "$name is running: stop it before you restore"
+  mkdir -p "$data"
+  if [ "$backup" = - ]; then
+    backup=$data/.backup-of-$name
+    rm -rf "$backup"
+    # shellcheck disable=SC2064 # the variable is local
+    trap "rm -rf $(printf %q "$backup")" EXIT
+    mkdir -m 700 "$backup"
+    tar -xmf - --no-same-owner --no-overwrite-dir -C "$backup" || die "failed to receive the backup for $name"
+  fi
+  if [ "$role" = replica ]; then
+    secured_settings "$role" "$name"
+    mapfile -t words < <(command_of "$role" "$name" "${@:4}")
+    target=("${words[@]:2}")
+  fi
+  "$home/bin/metactl" -o table backup restore "$backup" "${target[@]}"
+}
+
 stop() {
   local pid
   take_lock "$1"
@@ -147,11 +170,12 @@ stop_all() {
 }
 
 case ${1:-} in
-  start | run | stop-all) [[ ${2:-} =~ ^(replica|dispatcher|jobmaster)$ ]] || usage ;;
+  start | run | restore | stop-all) [[ ${2:-} =~ ^(replica|dispatcher|jobmaster)$ ]] || usage ;;
 esac
 case ${1:-}:$# in
   start:[4-9] | start:[1-9][0-9]) start "${@:2}" ;;
   run:[3-9] | run:[1-9][0-9]) run "${@:2}" ;;
+  restore:[4-9] | restore:[1-9][0-9]) restore "${@:2}" ;;
   install:2) install_secrets "$2" ;;
   stop:2) stop "$2" ;;
   stop-all:2) stop_all "$2" ;;

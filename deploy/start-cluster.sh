@@ -4,6 +4,7 @@
 #
 #   start-cluster.sh           in a secured cluster, first copy each process's TLS files to secrets/ on its host
 #   start-cluster.sh --push    only copy them; running processes reload them
+#   start-cluster.sh --restore BACKUP    first restore a backup of `metactl backup` from this machine into the stopped cluster
 #
 # $METASTORE_HOME is the path of the unpacked archive on every host (default: the archive that contains this script).
 # localhost and 127.0.0.0/8 are started locally, other hosts through ssh $METASTORE_SSH_OPTS HOST. The script skips running
@@ -12,8 +13,9 @@
 # the cluster is secured, a host with an address other than loopback needs security.insecure = true in its conf/*.toml.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/lists.sh"
+. "$deploy_dir/restore.sh"
 
-[[ $# = 0 || $* = --push ]] || { sed -n '2,12s/^# \{0,1\}//p' "${BASH_SOURCE[0]}" >&2; exit 2; }
+[[ $# = 0 || $* = --push || ($# = 2 && $1 = --restore) ]] || { sed -n '2,13s/^# \{0,1\}//p' "${BASH_SOURCE[0]}" >&2; exit 2; }
 read_lists
 keep_inventory
 if [ $# = 1 ]; then
@@ -33,8 +35,10 @@ assign_all_names
 claim_ports "$single"
 warn_of_unused_replicas
 warn_of_mixed_hosts "${replicas[@]}" "${dispatchers[@]}" "${jobmasters[@]}"
+[ $# = 0 ] || restore_cluster "$2" "$single"
 each replicas start_process "$single"
 [ "${#failed[@]}" -lt "${#replicas[@]}" ] || die "no replica is ready; not starting dispatchers or JobMaster processes"
 each dispatchers start_process "$single"
 each jobmasters start_process "$single"
+[ -z "$remaining_step" ] || say "$remaining_step"
 [ "${#failed[@]}" = 0 ] || die "failed: ${failed[*]}"

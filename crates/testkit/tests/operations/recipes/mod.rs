@@ -190,7 +190,7 @@ node.name = "d1"
 store.endpoints = ["10.0.0.1:2379", "10.0.0.2:2379", "10.0.0.3:2379"]
 listen.rest = "10.0.0.1:8081"
 listen.node = "10.0.0.1:8092"
-work-dir = "/var/lib/metastore/dispatcher"
+work-dir = "/var/lib/metastore/dispatcher/work"
 engine.process.java = "/opt/java"
 security.insecure = true
 "#;
@@ -202,7 +202,8 @@ fn backup_and_restore_and_resume() {
     let given = site.try_on("r1", "chown 12345 /var/lib/metastore");
     site.follow("backup-and-restore.md");
     site.soon("metactl job list | grep RUNNING");
-    let owner = "stat -c %u /var/lib/metastore/replica /var/lib/metastore/replica/*/";
+    let owner =
+        "cd /var/lib/metastore; stat -c %u replica replica/*/ dispatcher dispatcher/work/{,lock,icp/*/*/*}";
     assert!(
         !given || site.ok_on("r1", owner).lines().all(|user| user == "12345"),
         "root has restored for itself"
@@ -214,6 +215,9 @@ fn backup_and_restore_and_fail() {
     let site = with_a_run();
     site.follow_second_way("backup-and-restore.md");
     site.soon("metactl job list | grep FAILED");
+    let lease = site.ok(r#"metactl get /job/ --prefix -o json | grep -o '"lease":[0-9]*' | cut -d : -f 2"#);
+    let lease = site.ok(&format!("metactl lease timetolive $(printf %x {lease})"));
+    assert!(lease.contains("2592000"), "--job-retention was ignored: {lease}");
 }
 
 /// No page without a test, none that the index forgets.

@@ -8,6 +8,7 @@ mod find_java;
 mod home;
 mod over_ssh;
 mod pid_files;
+mod restore;
 mod secured;
 mod strangers;
 

@@ -8,7 +8,7 @@ use super::home::{Home, serves};
 use super::{PATIENCE, all_say};
 
 /// Replaces ssh. The remote host has its own copy of the archive, in `remote/`.
-const SSH: &str = r#"#!/bin/bash
+pub const SSH: &str = r#"#!/bin/bash
 while [ "$1" != -- ]; do shift; done
 here=$(printf %q "$METASTORE_HOME")
 exec env -i PATH="$PATH" bash -c "${3//"$here"/"$here/remote"}"
@@ -23,7 +23,7 @@ fn entries(home: &Home, below: &str) -> Vec<String> {
 }
 
 /// Stops what runs on the remote host, also when the test fails.
-struct Remote<'a>(&'a Home);
+pub struct Remote<'a>(pub &'a Home);
 
 impl Drop for Remote<'_> {
     fn drop(&mut self) {

@@ -1,0 +1,102 @@
+//! Destroys every disk of a secured cluster, and restores it from a backup with `start-cluster.sh --restore`.
+
+use std::{fs, os::unix::fs::symlink, process::Command};
+
+use testkit::{Ctl, binaries, eventually, own_address};
+
+use super::PATIENCE;
+use super::home::{Did, Home};
+use super::secured::{Remote, SSH};
+
+/// Replaces Java. It appends the job's argument and the text of its packages to `starts`; `forever` keeps running.
+const JAVA: &str = r#"#!/bin/bash
+[ "$1" = -version ] && { echo 'openjdk version "17.0.0"' >&2; exit 0; }
+while [ "$1" != -cp ]; do shift; done
+IFS=: read -ra files <<< "$2"
+echo "${!#} $(grep -ah ^content "${files[@]}")" >> "${0%/*}/starts"
+[ "${!#}" != forever ] || exec sleep 86400
+"#;
+
+/// Returns an installation with three replicas and two nodes. The first node is reached by ssh.
+fn install() -> (Home, String) {
+    let (host, remote) = (own_address(), own_address());
+    let (replicas, nodes) = (format!("{host}\n").repeat(3), format!("[::ffff:{remote}]\n{host}\n"));
+    let mut home = Home::new(true, &replicas, &format!("{host}\n"), &nodes);
+    home.put_before_path("ssh", SSH);
+    home.put_before_path("java", JAVA);
+    home.env.insert("METASTORE_HOME".into(), home.path("bin").parent().unwrap().display().to_string());
+    fs::create_dir(home.path("remote")).unwrap();
+    for part in ["bin", "conf"] {
+        symlink(home.path(part), home.path("remote").join(part)).unwrap();
+    }
+    let java = home.path("before/java");
+    let config = format!("engine.process.java = {java:?}\njob.sandbox.mode = \"off\"\nnode.slots = 2\n");
+    fs::write(home.path("conf/jobmaster.toml"), config).unwrap();
+    home.ok("metactl cluster init");
+    (home, format!("{host}:2379"))
+}
+
+fn await_starts(home: &Home, expected: &[&str]) {
+    eventually(PATIENCE, "the starts of the jobs", || {
+        let starts = fs::read_to_string(home.path("before/starts")).unwrap_or_default();
+        if starts.lines().eq(expected.iter().copied()) { Ok(()) } else { Err(starts) }
+    });
+}
+
+#[test]
+fn a_cluster_that_lost_every_disk_runs_jobs_on_restored_packages() {
+    let (home, endpoint) = install();
+    let _remote = Remote(&home);
+    let path = |below: &str| home.path(below).display().to_string();
+    let restore = || {
+        let mut command = home.command("start-cluster.sh --restore");
+        Did::of(command.arg(path("backups")).output().unwrap())
+    };
+    assert_eq!(home.run("start-cluster.sh").code, 0);
+    let admin = Ctl::new(&endpoint).with_context(home.path("secure/users/admin/context.toml"));
+    let ctl = |args: &[&str]| admin.ok(&[&["--command-timeout", "1m"], args].concat());
+    for name in ["lib", "old"] {
+        fs::write(home.path("part.jar"), format!("content of {name}\n")).unwrap();
+        ctl(&["icp", "create", &format!("{name}:1"), &path("part.jar")]);
+    }
+    let hello = binaries::root().join("examples/hello.jar").display().to_string();
+    let uploaded = ctl(&["jar", "upload", &hello]);
+    let submit = |id| ctl(&["run", "submit", "--trigger-id", id, "-C", "lib:1", "--wait", &uploaded, id]);
+    submit("used");
+    // This job has a private JAR, and pins a package that is being removed.
+    ctl(&["run", "submit", "--trigger-id", "running", "-C", "old:1", &hello, "forever"]);
+    let mut starts = vec!["used content of lib", "forever content of old"];
+    await_starts(&home, &starts);
+    ctl(&["icp", "remove", "old:1"]);
+    let saved = admin.json(&["--command-timeout", "1m", "backup", "save", &path("backups")]);
+    assert_eq!(saved["packages"], 4, "{saved}");
+
+    assert!(restore().err.contains("replica-1 is running"));
+    assert_eq!(home.run("stop-cluster.sh").code, 0);
+    assert!(restore().err.contains("replica-1 has data"));
+    let disks = ["data", "log", "run", "secrets"].map(|part| [path(part), path(&format!("remote/{part}"))]);
+    for (program, flags) in [("chmod", ["-R", "u+w"]), ("rm", ["-r", "--"])] {
+        assert!(Command::new(program).args(flags).args(disks.as_flattened()).status().unwrap().success());
+    }
+
+    let did = restore();
+    assert!(did.code == 0 && did.out.contains("jobmaster-1: restored 4 packages"), "{did:?}");
+    assert!(did.err.trim_end().ends_with("run: metactl cluster unfreeze"), "{did:?}");
+    assert_eq!(fs::read_dir(home.path("remote/data")).unwrap().count(), 1, "the copy of the backup is left");
+    assert_eq!(admin.json(&["node", "list"]), serde_json::json!([]), "a node registered while frozen");
+    ctl(&["cluster", "unfreeze", "--resume"]);
+    starts.push("forever content of old");
+    await_starts(&home, &starts);
+
+    submit("used");
+    submit("new");
+    starts.push("new content of lib");
+    await_starts(&home, &starts);
+    assert_eq!(admin.json(&["job", "list"]).as_array().unwrap().len(), 3);
+    let revision = admin.json(&["put", "k", "v"])["header"]["revision"].as_i64().unwrap();
+    assert!(revision > saved["revision"].as_i64().unwrap() + 1_000_000_000);
+    eventually(PATIENCE, "the other node has fetched the package", || {
+        let copy = fs::read_to_string(home.path("data/jobmaster-2/work/icp/lib/1/part.jar"));
+        copy.map(|text| assert_eq!(text, "content of lib\n")).map_err(|error| error.to_string())
+    });
+}
