@@ -37,6 +37,8 @@ mod server;
 mod tasks;
 pub mod watch;
 
+pub use self::http::extension::HttpExtension;
+pub use self::http::local_store::{Admission, LocalStore};
 pub use auth::options::AuthOptions;
 #[allow(deprecated)]
 pub use compat::{answer_room, consensus, options, replica};

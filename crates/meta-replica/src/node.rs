@@ -27,6 +27,8 @@ use crate::context::space::SpaceGate;
 use crate::context::{Context, CoreHistory};
 use crate::error::StartError;
 use crate::grpc::KvService;
+use crate::http::extension::{HttpExtension, Mounted};
+use crate::http::local_store::LocalStore;
 use crate::metrics::ReplicaMetrics;
 use crate::metrics::counters::Counters;
 use crate::metrics::traffic::Traffic;
@@ -62,6 +64,23 @@ impl Replica {
     /// then the client port responds with "unavailable". Beginning `shutdown` aborts the wait. Once this has returned,
     /// stop the replica with [`Replica::shutdown`].
     pub async fn start(options: ReplicaOptions, shutdown: &Shutdown) -> Result<Self, StartError> {
+        Box::pin(Self::bind_and_start(options, None, shutdown)).await
+    }
+
+    /// Like [`Replica::start`], and also serves the routes of `extension` on the client port.
+    pub async fn start_extended(
+        options: ReplicaOptions,
+        extension: Arc<dyn HttpExtension>,
+        shutdown: &Shutdown,
+    ) -> Result<Self, StartError> {
+        Box::pin(Self::bind_and_start(options, Some(extension), shutdown)).await
+    }
+
+    async fn bind_and_start(
+        options: ReplicaOptions,
+        extension: Option<Arc<dyn HttpExtension>>,
+        shutdown: &Shutdown,
+    ) -> Result<Self, StartError> {
         let ports = Ports::bind(&options).await?;
         let address = |port: &dyn Listener| port.local_addr().map_err(StartError::Address);
         let raft_options = options.raft(address(&*ports.client)?, address(&*ports.peer)?)?;
@@ -73,7 +92,7 @@ impl Replica {
             workers: Arc::new(Threads),
         };
         let mut replica =
-            Box::pin(Self::start_with(options, raft_options, seams, ports, shutdown, |_| ())).await?;
+            Box::pin(Self::launch(options, raft_options, seams, ports, extension, shutdown, |_| ())).await?;
         replica.tasks.push(spawn_task(&replica.context, open_peer_port::run(replica.context.clone())));
         Ok(replica)
     }
@@ -86,6 +105,18 @@ impl Replica {
         raft_options: RaftOptions,
         seams: Seams,
         ports: Ports,
+        shutdown: &Shutdown,
+        joined: impl FnMut(&RaftHandle),
+    ) -> Result<Self, StartError> {
+        Box::pin(Self::launch(options, raft_options, seams, ports, None, shutdown, joined)).await
+    }
+
+    async fn launch(
+        options: ReplicaOptions,
+        raft_options: RaftOptions,
+        seams: Seams,
+        ports: Ports,
+        extension: Option<Arc<dyn HttpExtension>>,
         shutdown: &Shutdown,
         joined: impl FnMut(&RaftHandle),
     ) -> Result<Self, StartError> {
@@ -154,10 +185,11 @@ impl Replica {
         client.change(
             http::gated(router.fallback(server::not_found), &context),
             Some(KvService(context.clone())),
+            extension.map(|extension| Mounted { extension, store: LocalStore::new(context.clone()) }),
         );
         if let Some(port) = metrics_port {
             let router = http::ops_routes(context.clone(), metrics.clone());
-            port.change(router.fallback(server::not_found), None);
+            port.change(router.fallback(server::not_found), None, None);
         }
         let member = context.headers.member_id;
         tracing::info!(client = %client_addr, peer = %peer_addr, member, "replica started");

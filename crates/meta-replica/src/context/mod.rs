@@ -42,7 +42,7 @@ use crate::rpc::deadline::{Deadline, outcome_unknown, requires_leader};
 use crate::rpc::leader_loss::{ResponseStream, end_without_leader};
 use crate::rpc::response_budget::ResponseBudget;
 use crate::security::ReplicaSecurity;
-use crate::watch::{Headers, History, Hub, KeyFilter, Responses, StreamEnv, serve_filtered};
+use crate::watch::{Headers, History, Hub, KeyFilter, MayWatch, Responses, StreamEnv, serve_filtered};
 
 /// Interval between polls for the feature level while the cluster is being formed.
 const FORMATION_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -241,8 +241,14 @@ impl Context {
             let need = if filter.is_some() { Need::FilteredWatch(range) } else { Need::Read(range) };
             context.authorize(&caller, "Watch", need).map(drop)
         };
-        let env = StreamEnv {
-            may_watch: Arc::new(may_watch),
+        let filter = filter.map(|profile| KeyFilter(Arc::new(move |key| profile.can_read(key))));
+        serve_filtered(self.stream_env(Arc::new(may_watch)), filter, requests, requires_leader)
+    }
+
+    /// Returns what a watch stream needs from this replica. `may_watch` authorizes each of its watches.
+    pub(crate) fn stream_env(&self, may_watch: Arc<MayWatch>) -> StreamEnv {
+        StreamEnv {
+            may_watch,
             hub: self.hub.clone(),
             history: Arc::new(CoreHistory(self.core.clone())),
             headers: self.headers.clone(),
@@ -250,9 +256,7 @@ impl Context {
             leader_patience: self.leader_grace,
             progress_interval: self.progress_interval,
             shutdown: self.shutdown.clone(),
-        };
-        let filter = filter.map(|profile| KeyFilter(Arc::new(move |key| profile.can_read(key))));
-        serve_filtered(env, filter, requests, requires_leader)
+        }
     }
 }
 

@@ -109,7 +109,11 @@ fn page(found: Found, revision: Revision) -> impl Iterator<Item = String> + Send
 }
 
 /// Returns the request's credentials. A name and password, as `curl --user` sends them, are exchanged for a token.
-async fn caller(context: &Context, headers: &HeaderMap, extensions: &Extensions) -> Result<Caller, Status> {
+pub(super) async fn caller(
+    context: &Context,
+    headers: &HeaderMap,
+    extensions: &Extensions,
+) -> Result<Caller, Status> {
     let caller = Caller::from_parts(headers, extensions);
     let Some(basic) = basic_credentials(headers).filter(|_| context.core.read().auth().is_enabled()) else {
         return Ok(caller);

@@ -1,6 +1,8 @@
-//! Serves plain HTTP on the client port: etcd's HTTP endpoints, and `GET /kv/KEY` for curl.
+//! Serves plain HTTP on the client port: etcd's HTTP endpoints, `GET /kv/KEY` for curl, and the routes of an extension.
 
+pub(crate) mod extension;
 mod kv;
+pub(crate) mod local_store;
 mod probes;
 pub(crate) mod scrape;
 

@@ -28,6 +28,7 @@ use tonic::codegen::BoxFuture;
 use tower::{Service, ServiceExt as _};
 
 use crate::grpc::{KV_PATH, KvService, serve_kv};
+use crate::http::extension::Mounted;
 use crate::metrics::traffic::{self, CountedRequest, CountedResponse, Traffic};
 use crate::rpc::response_budget::{first_frame, permit_of};
 use crate::rpc::size_limit::too_large_as_etcd;
@@ -63,17 +64,24 @@ struct Served {
     router: Router,
     /// Bypasses the router: most calls are KV calls, and routing would cost a tenth of a small read.
     kv: Option<KvService>,
+    extension: Option<Mounted>,
+}
+
+impl Served {
+    fn extension_for(&self, path: &str) -> Option<&Mounted> {
+        self.extension.as_ref().filter(|mounted| mounted.extension.serves(path))
+    }
 }
 
 impl Routes {
     /// Starts with `router` alone, without the KV fast path.
     pub(crate) fn new(router: Router) -> Self {
-        Self(Arc::new(RwLock::new(Served { router, kv: None })))
+        Self(Arc::new(RwLock::new(Served { router, kv: None, extension: None })))
     }
 
     /// Replaces the routes for all later requests.
-    pub(crate) fn change(&self, router: Router, kv: Option<KvService>) {
-        *self.0.write() = Served { router, kv };
+    pub(crate) fn change(&self, router: Router, kv: Option<KvService>, extension: Option<Mounted>) {
+        *self.0.write() = Served { router, kv, extension };
     }
 
     fn route(&self, request: Request<CountedRequest<Incoming>>) -> BoxFuture<Response<Body>, Infallible> {
@@ -83,8 +91,11 @@ impl Routes {
         {
             return serve_kv(kv.clone(), request);
         }
-        let router = served.router.clone();
         let request = request.map(axum::body::Body::new);
+        if let Some(extension) = served.extension_for(request.uri().path()) {
+            return Box::pin(extension.respond(request).map(|response| Ok(response.map(Body::new))));
+        }
+        let router = served.router.clone();
         Box::pin(async move { Ok(router.oneshot(request).await?.map(Body::new)) })
     }
 }
@@ -178,9 +189,11 @@ fn counted(
 {
     tower::service_fn(move |request: Request<Incoming>| {
         let call = traffic.begin(&request);
-        let is_http1 = request.version() < Version::HTTP_2;
+        // An extension sets its own deadlines, because it may serve long polls.
+        let has_timeout = request.version() < Version::HTTP_2
+            && routes.0.read().extension_for(request.uri().path()).is_none();
         let response = caller.respond(&routes, traffic::count_request(request, call.as_ref()));
-        let response = if is_http1 { with_request_timeout(response) } else { response };
+        let response = if has_timeout { with_request_timeout(response) } else { response };
         async move {
             let response = with_frames(too_large_as_etcd(response.await?));
             let (response, first) = match permit_of(&response) {

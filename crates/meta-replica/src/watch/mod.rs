@@ -32,5 +32,5 @@ pub(crate) use frames::{EmptyStream, stream_response, with_frames};
 pub use hub::{History, Hub};
 pub(crate) use outbox::KeyFilter;
 pub use outbox::{Outbox, Responses};
-pub(crate) use stream::serve_filtered;
 pub use stream::{Headers, StreamEnv, serve};
+pub(crate) use stream::{MayWatch, serve_filtered};
