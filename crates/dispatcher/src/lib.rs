@@ -8,7 +8,7 @@
 //!
 //! | modules | role |
 //! |---|---|
-//! | `server` | startup and shutdown |
+//! | `server` | startup and shutdown; [`StatusService`], which a replica serves |
 //! | `api` | routers and handlers |
 //! | `access`, `admission` | authentication and authorization; admitting runs |
 //! | `flink_proxy`, `reconcilers` | subsystems |
@@ -39,4 +39,5 @@ pub use api::router::{RestService, openapi_json};
 #[doc(hidden)]
 pub use compat::*;
 pub use config::{DispatcherOptions, JobDefaults};
+pub use server::status::StatusService;
 pub use server::{Dispatcher, StartError};

@@ -43,7 +43,7 @@ impl Denial {
 
     /// 503, not 401: a client must not discard a token that may be valid.
     pub fn unverifiable(cause: String) -> Self {
-        let text = "cannot verify the token, because this dispatcher cannot read the metastore; try again";
+        let text = "cannot verify the token, because this server cannot read the metastore; try again";
         Self {
             error: retry_later(RestError::new(StatusCode::SERVICE_UNAVAILABLE, text)),
             detail: Some(cause),

@@ -10,7 +10,7 @@ pub(crate) mod jobs;
 mod long_list;
 pub(crate) mod openapi;
 pub(crate) mod packages;
-mod paging;
+pub(crate) mod paging;
 #[doc(alias = "WebSubmissionExtension")]
 pub(crate) mod router;
 pub(crate) mod run_async;

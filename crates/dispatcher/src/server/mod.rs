@@ -4,6 +4,7 @@
 pub(crate) mod hosting;
 mod port;
 pub(crate) mod registrar;
+pub(crate) mod status;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

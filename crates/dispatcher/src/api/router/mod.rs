@@ -2,6 +2,7 @@
 
 pub(crate) mod document;
 mod reverse_proxy;
+pub(crate) mod status;
 
 use axum::extract::{DefaultBodyLimit, Request};
 use axum::middleware::{self, Next};

@@ -1,0 +1,67 @@
+//! Serves the status routes in a process that is not a dispatcher.
+
+use std::sync::Arc;
+
+use axum::extract::Request;
+use axum::response::Response;
+use flink_rest::path::canonical;
+use meta_client::Kv;
+use meta_types::KeyRange;
+use process_kit::{Metrics, Readiness, Shutdown};
+use records::Scope;
+use records::keys::{FlinkJobKey, JobOutputKey, JobRepeatKey, NodeSeenKey};
+use tokio::sync::watch;
+use tower::ServiceExt as _;
+
+use super::{StartError, app_state};
+use crate::access::Gate;
+use crate::api::paging::has_parameter;
+use crate::api::router::{RestService, status};
+use crate::config::DispatcherOptions;
+use crate::state::live::start_cache;
+
+/// The read-only routes below `/run-async`, `/jobs`, `/icp` and `/nodes`, served by a dispatcher's handlers.
+///
+/// It uses the store only during a request, and only to read and watch. It has no listener, so the caller provides TLS,
+/// the browser guard and each request's [`process_kit::serve::Peer`].
+#[derive(Clone)]
+pub struct StatusService(RestService);
+
+impl StatusService {
+    /// Builds the service on the current runtime. If `is_secured`, it requires the credentials and roles that a
+    /// dispatcher with `security.enable` does. Long polls return when `shutdown` begins.
+    pub fn new(kv: Arc<dyn Kv>, is_secured: bool, shutdown: &Shutdown) -> Result<Self, StartError> {
+        // A cache that is stopped before it loads stays empty, and handlers then read from the store.
+        let stopped = Shutdown::new();
+        stopped.begin();
+        let no_cache = start_cache(kv.clone(), Readiness::new(), &stopped);
+        // Nothing is uploaded. With a directory that exists, nothing is created either.
+        let options = DispatcherOptions { web_tmpdir: "/".into(), ..DispatcherOptions::default() };
+        let (_, no_session) = watch::channel(None);
+        let app = app_state(kv, options, "", no_session, &Metrics::new("replica"), no_cache, shutdown)?;
+        let gate = is_secured.then(|| Gate::start(app.clone(), shutdown));
+        Ok(Self(status::service(app, gate)))
+    }
+
+    /// True for the paths of the status routes, and for the other paths below them, which get an error.
+    pub fn serves(path: &str) -> bool {
+        status::is_status_path(path)
+    }
+
+    /// True if the request may wait for a change, and so take long without using the CPU.
+    pub fn is_long_poll(request: &Request) -> bool {
+        canonical(request.uri().path()).starts_with("/run-async/") && has_parameter(request, &["wait"])
+    }
+
+    /// Returns the key ranges whose content a response may show.
+    pub fn ranges() -> Vec<KeyRange> {
+        let jobs = Scope::everything().and_indexes().and_all::<JobRepeatKey>().and_all::<JobOutputKey>();
+        jobs.and_all::<FlinkJobKey>().and_all::<NodeSeenKey>().ranges().to_vec()
+    }
+
+    /// Serves a request.
+    pub async fn respond(&self, request: Request) -> Response {
+        let Ok(response) = self.0.clone().oneshot(request).await;
+        response
+    }
+}
