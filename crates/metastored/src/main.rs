@@ -4,6 +4,7 @@ mod args;
 mod conf;
 mod restore;
 mod roles;
+mod status;
 
 use std::process::ExitCode;
 use std::thread::available_parallelism;

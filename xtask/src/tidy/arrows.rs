@@ -82,6 +82,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "metastored",
         &[
             "meta-types",
+            "meta-api",
             "process-kit",
             "meta-replica",
             "meta-client",

@@ -5,6 +5,7 @@ use process_kit::{BootArgs, Shutdown, boot, shutdown::GRACE};
 use tokio::runtime::Builder;
 
 use super::{announce_ready, stop_replica};
+use crate::status::start_replica;
 
 /// Builds a replica's runtime, with one thread for every two CPUs. The steps of a write are sequential, so more threads
 /// mostly wake each other: on two CPUs that takes a quarter of all CPU time. Disk I/O has its own threads.
@@ -33,7 +34,7 @@ pub async fn run(args: &BootArgs) -> anyhow::Result<()> {
 /// Serves until a signal; `ready` is called once clients are served and a leader is known.
 pub async fn serve(options: ReplicaOptions, ready: impl Fn(&Replica)) -> anyhow::Result<()> {
     let shutdown = Shutdown::on_signals(GRACE)?;
-    let replica = match Replica::start(options, &shutdown).await {
+    let replica = match start_replica(options, &shutdown).await {
         Err(StartError::Stopped) => return Ok(()),
         started => started?,
     };

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, path::PathBuf};
 
 use dispatcher::{Dispatcher, DispatcherOptions, JobDefaults};
 use jobmaster::HostConfig;
-use meta_replica::{Replica, ReplicaOptions};
+use meta_replica::ReplicaOptions;
 use process_kit::security::Security;
 use process_kit::{BootArgs, ConfigError, Shutdown, shutdown::GRACE, telemetry::LogConfig};
 use tls_kit::Role;
@@ -13,6 +13,7 @@ use super::{
     StoreConfig, adopt_orphans, announce_ready, grace_with_jobs, stop_replica, store, until_registered,
 };
 use crate::args::Ports;
+use crate::status::start_replica;
 
 /// The name of the replica and of the node.
 const NAME: &str = "standalone";
@@ -108,7 +109,7 @@ pub async fn run(args: &BootArgs, ports: Ports) -> anyhow::Result<()> {
     let grace = grace_with_jobs(&config.host);
     let shutdown = Shutdown::on_signals(grace + GRACE)?;
     adopt_orphans();
-    let replica = Replica::start(config.replica(), &shutdown).await?;
+    let replica = start_replica(config.replica(), &shutdown).await?;
     let endpoint = replica.client_addr().to_string();
     let own = StoreConfig { endpoints: vec![endpoint.clone()], ..StoreConfig::default() };
     let security = config.security()?;

@@ -7,6 +7,7 @@ mod etcd;
 mod guard;
 mod sandbox;
 mod standalone;
+mod status;
 mod stopping;
 mod support;
 mod tls;

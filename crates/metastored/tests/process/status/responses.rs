@@ -1,0 +1,245 @@
+//! Compares the responses of three replicas with a dispatcher's, and then removes the dispatcher and the quorum.
+
+use std::fs;
+
+use futures_util::future::join_all;
+use meta_client::{EtcdKv, EtcdOptions, Kv as _};
+use meta_types::{Op, PutRequest, RangeRequest, Txn};
+use reqwest::Method;
+use reqwest::multipart::{Form, Part};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use testkit::{Rest, eventually_async, fake_java};
+
+use super::{Server, assert_error, plain_client, send};
+use crate::etcd::member::free_address;
+use crate::support::PATIENCE;
+
+const FAILED_JOB: &str = "00000000000000000000000000000bad";
+const WAITING_JOB: &str = "00000000000000000000000000000b16";
+const SECRET: &str = "sesame";
+
+struct Cluster {
+    /// The dispatcher is connected only to the last one.
+    replicas: Vec<Server>,
+    http: reqwest::Client,
+    dir: TempDir,
+}
+
+impl Cluster {
+    async fn start() -> Self {
+        let (dir, http) = (tempfile::tempdir().unwrap(), plain_client());
+        let members = ["r1", "r2", "r3"].map(|name| (name, free_address(), free_address()));
+        let initial = members.map(|(name, _, peer)| format!("{name}={peer}")).join(",");
+        let replicas = members.map(|(name, client, peer)| {
+            let settings = [
+                format!("data-dir={}", dir.path().join(name).display()),
+                format!("listen.client={client}"),
+                format!("listen.peer={peer}"),
+                format!("cluster.initial={initial}"),
+            ];
+            Server::start("replica", &dir, name, format!("http://{client}"), &settings)
+        });
+        join_all(replicas.iter().map(|replica| replica.ready(&http))).await;
+        Self { replicas: replicas.into(), http, dir }
+    }
+
+    async fn start_dispatcher(&self) -> Server {
+        let (rest, dir) = (free_address(), self.dir.path());
+        let settings = [
+            format!("store.endpoints={}", self.replicas[2].url),
+            format!("listen.rest={rest}"),
+            format!("listen.node={}", free_address()),
+            format!("work-dir={}", dir.join("work").display()),
+            format!("engine.process.java={}", fake_java::write(dir).display()),
+            "job.sandbox.mode=off".to_owned(),
+            "dispatcher.slots=2".to_owned(),
+            "node.lease=90s".to_owned(),
+        ];
+        let dispatcher = Server::start("dispatcher", &self.dir, "d1", format!("http://{rest}"), &settings);
+        dispatcher.ready(&self.http).await;
+        dispatcher
+    }
+
+    /// Sends a GET to the first replica.
+    async fn get(&self, path: &str) -> (u16, Value) {
+        send(self.http.get(self.replicas[0].at(path))).await
+    }
+
+    async fn until_watches(&self, count: usize) {
+        let line = format!("\netcd_debugging_mvcc_watcher_total {count}\n");
+        eventually_async(PATIENCE, &line, || async {
+            let (_, metrics) = self.get("/metrics").await;
+            metrics.as_str().unwrap().contains(&line).then_some(()).ok_or_else(String::new)
+        })
+        .await;
+    }
+
+    fn has_status_thread(&self) -> bool {
+        let threads = fs::read_dir(format!("/proc/{}/task", self.replicas[0].child.id())).unwrap();
+        threads
+            .flatten()
+            .any(|thread| fs::read(thread.path().join("comm")).is_ok_and(|name| name == b"status\n"))
+    }
+}
+
+#[tokio::test]
+async fn every_replica_responds_like_a_dispatcher_while_it_has_a_quorum() {
+    let mut cluster = Cluster::start().await;
+    let dispatcher = cluster.start_dispatcher().await;
+    submit_runs(&cluster, &dispatcher).await;
+    assert!(!cluster.has_status_thread(), "the thread exists before the first request");
+    responses_are_equal(&cluster, &dispatcher).await;
+    assert!(cluster.has_status_thread());
+    other_requests_name_a_dispatcher(&cluster, &dispatcher).await;
+    long_polls_are_limited_and_woken(&cluster, &dispatcher).await;
+    reads_see_acknowledged_writes(&cluster, &dispatcher).await;
+
+    drop(dispatcher);
+    assert_eq!(cluster.get("/run-async/a%2Fbad").await.1["run"]["job-state"], "FAILED");
+    assert_eq!(cluster.get("/icp/lib/1.0.0").await.1["status"], "READY");
+    a_long_list_is_complete(&cluster).await;
+
+    cluster.replicas.truncate(1);
+    // Each of these waits for a quorum, so the last ones are over the limit.
+    let (busy, served): (Vec<_>, Vec<_>) = join_all((0..40).map(|_| cluster.get("/icp/lib/1.0.0")))
+        .await
+        .into_iter()
+        .partition(|(_, body)| body.to_string().contains("already serving 32 status requests"));
+    assert!(!busy.is_empty() && busy.iter().all(|(status, _)| *status == 503), "{busy:?}");
+    assert!(served.len() >= 32);
+    served.into_iter().for_each(|response| assert_error(response, 503, "the metastore is unavailable"));
+    assert_eq!(cluster.get("/icp/lib/1.0.0?stale=true").await.1["status"], "READY");
+}
+
+/// Creates a package, a run that fails and a run that waits for slots.
+async fn submit_runs(cluster: &Cluster, dispatcher: &Server) {
+    let form = Form::new().part("file", Part::text("x").file_name("x.jar"));
+    let created = send(cluster.http.put(dispatcher.at("/icp/lib/1.0.0")).multipart(form)).await;
+    assert_eq!(created.0, 200, "{created:?}");
+    let rest = Rest::new(&dispatcher.url);
+    let jar = rest.upload("hello.jar", include_bytes!("../../../../../examples/hello.jar").to_vec()).await;
+    for (trigger, job, parallelism) in [("a/bad", FAILED_JOB, 1), ("big", WAITING_JOB, 99)] {
+        let run = json!({
+            "triggerId": trigger, "jobId": job, "jarId": jar, "entryClass": "Throw", "parallelism": parallelism,
+            "packages": ["lib:1.0.0"], "labels": {"team": "data"}, "flinkConfiguration": {"db.password": SECRET},
+        });
+        let (status, body) = rest.post("/run-async", &run).await.unwrap();
+        assert!(status < 300, "{status} {body}");
+    }
+    for (path, field) in [("/run-async/a%2Fbad", "completed-at"), ("/run-async/big", "waiting")] {
+        eventually_async(PATIENCE, field, || async {
+            let body = rest.get_ok(path).await;
+            if body["run"][field].is_null() { Err(body.to_string()) } else { Ok(()) }
+        })
+        .await;
+    }
+}
+
+async fn responses_are_equal(cluster: &Cluster, dispatcher: &Server) {
+    let found = "/run-async /run-async?limit=1 /run-async?label=team=data&limit=1 /run-async/a%2Fbad /run-async/big \
+                 /run-async/a%2Fbad?wait=1m /run-async/big?wait=1ms /run-async/a%2Fbad/history /jobs /v1/jobs/ \
+                 /jobs/overview /jobs?state=FAILED /icp /icp/lib /icp/lib/1.0.0 /icp/lib/latest \
+                 /icp/lib/1.0.0/refs /nodes /nodes?stale=true";
+    let of_job = ",/status,/execution-result,/exceptions,/config,/jobmanager/config,/history,/creator,/plan,\
+                  /metrics,/accumulators,/checkpoints";
+    let mut paths: Vec<_> = found.split(' ').map(|path| (path.to_owned(), 200)).collect();
+    for job in [FAILED_JOB, WAITING_JOB] {
+        paths.extend(of_job.split(',').map(|route| (format!("/jobs/{job}{route}"), 200)));
+    }
+    let missing = ["/run-async/none", "/icp/lib/2.0.0", "/nodes/d1/none"].map(|path| (path, 404));
+    let invalid = ["/jobs/xyz", "/icp?stael=true", "/run-async?revision=999999"].map(|path| (path, 400));
+    paths.extend(missing.into_iter().chain(invalid).map(|(path, status)| (path.to_owned(), status)));
+    paths.push((format!("/jobs/{FAILED_JOB}/checkpoints/config"), 404));
+    for ((path, status), replica) in paths.iter().zip(cluster.replicas.iter().cycle()) {
+        // A background write may come between the two requests.
+        let (actual, _, body) = eventually_async(PATIENCE, path, || async {
+            let ours = comparable(cluster, replica, path).await;
+            let theirs = comparable(cluster, dispatcher, path).await;
+            if ours == theirs { Ok(ours) } else { Err(format!("{ours:?}\n{theirs:?}")) }
+        })
+        .await;
+        assert!(actual == *status && !body.to_string().contains(SECRET), "{path}: {actual} {body}");
+    }
+}
+
+/// Returns the status, the headers that clients use, and the body without the fields that depend on the clock.
+async fn comparable(cluster: &Cluster, server: &Server, path: &str) -> (u16, String, Value) {
+    let response = cluster.http.get(server.at(path)).send().await.unwrap();
+    let headers =
+        ["content-type", "link", "access-control-allow-origin"].map(|name| response.headers().get(name));
+    let (status, headers) = (response.status().as_u16(), format!("{headers:?}"));
+    let mut body = response.json().await.unwrap();
+    remove_clock(&mut body);
+    (status, headers, body)
+}
+
+fn remove_clock(value: &mut Value) {
+    match value {
+        Value::Object(fields) => {
+            fields.retain(|name, _| name != "now" && name != "duration");
+            fields.values_mut().for_each(remove_clock);
+        }
+        Value::Array(rows) => rows.iter_mut().for_each(remove_clock),
+        _ => {}
+    }
+}
+
+async fn other_requests_name_a_dispatcher(cluster: &Cluster, dispatcher: &Server) {
+    for (method, path, status) in [
+        (Method::POST, "/run-async".to_owned(), 405),
+        (Method::DELETE, "/run-async/big".to_owned(), 405),
+        (Method::DELETE, "/icp/lib/1.0.0".to_owned(), 405),
+        (Method::PATCH, format!("/jobs/{WAITING_JOB}"), 405),
+        (Method::GET, format!("/jobs/{WAITING_JOB}/yarn-cancel"), 501),
+        (Method::GET, format!("/jobs/{FAILED_JOB}/attempts/1/stdout"), 501),
+        (Method::GET, "/nodes/d1/icp".to_owned(), 501),
+    ] {
+        let response = send(cluster.http.request(method, cluster.replicas[0].at(&path)).body("{}")).await;
+        assert_error(response, status, &format!("to a dispatcher: {}", dispatcher.url));
+    }
+    assert_eq!(cluster.get("/run-async/big").await.1["status"]["id"], "IN_PROGRESS");
+    assert_eq!(cluster.get("/jars").await, (404, json!("404 page not found\n")));
+}
+
+async fn long_polls_are_limited_and_woken(cluster: &Cluster, dispatcher: &Server) {
+    cluster.until_watches(0).await;
+    let polls = join_all((0..128).map(|_| cluster.get("/run-async/big?wait=5m")));
+    let cancel = async {
+        cluster.until_watches(128).await;
+        assert_error(cluster.get("/run-async/big?wait=5m").await, 503, "already serving 128 long polls");
+        assert_eq!(cluster.get("/run-async/big").await.0, 200);
+        assert_eq!(send(cluster.http.patch(dispatcher.at(&format!("/jobs/{WAITING_JOB}")))).await.0, 202);
+    };
+    let (responses, ()) = tokio::join!(polls, cancel);
+    assert!(responses.iter().all(|(_, body)| body["status"]["id"] == "COMPLETED"), "{responses:?}");
+    cluster.until_watches(0).await;
+}
+
+/// At least one of the two replicas that do not take the write is a follower.
+async fn reads_see_acknowledged_writes(cluster: &Cluster, dispatcher: &Server) {
+    let jar = send(cluster.http.get(dispatcher.at("/jars"))).await.1["files"][0]["id"].clone();
+    for round in 0..6 {
+        let run = json!({ "triggerId": format!("new-{round}"), "jarId": jar, "parallelism": 99 });
+        assert!(send(cluster.http.post(dispatcher.at("/run-async")).json(&run)).await.0 < 300);
+        let url = cluster.replicas[round % 2].at(&format!("/run-async/new-{round}"));
+        assert_eq!(send(cluster.http.get(url)).await.0, 200);
+    }
+}
+
+/// The list is longer than a handler buffers, so it is read while it is sent.
+async fn a_long_list_is_complete(cluster: &Cluster) {
+    let before = cluster.get("/run-async").await.1.as_array().unwrap().len();
+    let options = EtcdOptions { call_timeout: PATIENCE, probe_interval: PATIENCE, ..EtcdOptions::default() };
+    let kv = EtcdKv::connect([&cluster.replicas[0].url], options).unwrap();
+    let run = kv.range(RangeRequest::get("/run/big")).await.unwrap().value.kvs[0].value.clone();
+    for batch in 0..25 {
+        let key = |index: usize| format!("/run/{batch:032}{index:032}").into();
+        let put =
+            |index| Op::Put(PutRequest { key: key(index), value: run.clone(), ..PutRequest::default() });
+        kv.txn(Txn { success: (0..100).map(put).collect(), ..Txn::default() }).await.unwrap();
+    }
+    let response = cluster.http.get(cluster.replicas[0].at("/run-async")).send().await.unwrap();
+    assert_eq!(response.content_length(), None);
+    assert_eq!(response.json::<Vec<Value>>().await.unwrap().len(), before + 2500);
+}
