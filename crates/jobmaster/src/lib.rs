@@ -4,7 +4,7 @@
 //! Each module imports only from the modules listed below it:
 //!
 //! ```text
-//! node         startup, registration, lease renewal and shutdown
+//! node         startup, registration, lease renewal and shutdown; releasing the lease of a dead process
 //! api          the node's HTTP API
 //! job          claims jobs; a JobMaster takes one from the claim to its final record
 //! packages     the package agent, the deploy and register coordinators, repair, garbage collection
@@ -44,6 +44,8 @@ pub use config::sandbox::{SandboxConfig, SandboxState};
 pub use config::{HostConfig, JobmasterConfig, NodeOptions};
 pub use engine::process::find_program;
 pub use node::Node;
+pub use node::release::{RELEASE_WITHIN, ReleaseError, release_lease};
 pub use node_error::NodeError;
 pub use packages::copy::to_record as manifest_record;
 pub use supervisor::orphans::adopt_orphans;
+pub use supervisor::work_dir::WorkDir;

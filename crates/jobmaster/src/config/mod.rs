@@ -30,7 +30,7 @@ process_kit::config! {
     pub struct HostConfig {
         include { security: process_kit::security::SecurityOptions, sandbox: SandboxConfig, flink_tls: FlinkTlsOptions }
         /// Directory for this node's packages, job attempts and job output. Each process needs its own. The path must
-        /// not contain a colon.
+        /// not contain a colon. A dispatcher that runs no jobs keeps only its lock and boot id here.
         "work-dir" => work_dir: PathBuf = PathBuf::from("work"),
         /// Address of the node API, which serves packages and job output to dispatchers and other nodes. If unset: the
         /// first free port from 8092 to 8099 on 127.0.0.1, or only 8092 if advertise.node is set.
@@ -128,7 +128,8 @@ process_kit::config! {
         /// Total parallelism of the jobs that this node runs at once. 0 = the number of CPU cores.
         "node.slots" => slots: u32 = 0,
         /// TTL of this node's lease. Its jobs move to other nodes after this time without a renewal. A longer lease
-        /// tolerates longer store outages, but delays failover. It must exceed 2 x node.keep-alive + node.lease.margin.
+        /// tolerates longer store outages, but delays failover from a silent host. The lease of a process that is
+        /// killed on a live host is released at once. It must exceed 2 x node.keep-alive + node.lease.margin.
         "node.lease" => lease: Duration = Duration::from_secs(15),
         /// How long the record and the output of a job are kept after it has ended. 0 = forever.
         "job.retention" => job_retention: Duration = Duration::from_secs(7 * 24 * 3600),

@@ -40,7 +40,7 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io;
 use std::io::Read;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::mpsc;
@@ -97,6 +97,8 @@ fn guard(dir: PathBuf, deadline: Boottime) -> Result<(), String> {
             eprintln!("guard: {reason}");
             record(Cause::Deadline, &InitReport::Killed)
         }
+        // The parent may have died before this guard took the lock, and its lease may be released already.
+        Ok(()) if sys::is_hung_up(io::stdin().as_fd()) => record(Cause::ParentGone, &InitReport::Killed),
         Ok(()) => match start(&dir, &spec, deadline) {
             Ok(running) => {
                 let (cause, report) = running.supervise(&dir);

@@ -87,8 +87,11 @@ impl JobMaster {
         created: bool,
     ) -> Result<(), Rejection> {
         let (id, epoch, now_ms) = (&self.id, self.epoch, now_ms());
-        let output =
-            if state == JobState::Failed { output_tail::read(&self.host, id, epoch).await } else { None };
+        let output = if state == JobState::Failed {
+            output_tail::read(&self.host.jobs_dir, id, epoch).await
+        } else {
+            None
+        };
         let planner = |view: &View, retention| {
             let plan =
                 ended(view, id, epoch, &Ending { state, exit: exit.clone(), created, retention, now_ms })?;
@@ -108,7 +111,7 @@ impl JobMaster {
         ran: Duration,
     ) -> Result<(), Rejection> {
         let (id, epoch, now_ms, dice) = (&self.id, self.epoch, now_ms(), rand::random());
-        let output = output_tail::read(&self.host, id, epoch).await;
+        let output = output_tail::read(&self.host.jobs_dir, id, epoch).await;
         let ran_ms = u64::try_from(ran.as_millis()).unwrap_or(u64::MAX);
         let planner = |view: &View, retention| {
             let ending = Ending { state: JobState::Failed, exit: exit.clone(), created, retention, now_ms };

@@ -11,15 +11,14 @@ use tokio::time::timeout;
 
 use crate::blocking::blocking;
 use crate::guard::logs;
-use crate::state::Host;
 use crate::supervisor::work_dir::attempts_of;
 
 /// The longest time by which a slow disk delays the end of a job.
 const READ_WAIT: Duration = Duration::from_secs(5);
 
 /// Returns the end of the output of this epoch's attempt, or `None` if there was no attempt or the read fails.
-pub(super) async fn read(host: &Host, job: &JobId, epoch: Revision) -> Option<OutputTail> {
-    let job_dir = host.jobs_dir.join(job.as_str());
+pub(super) async fn read(jobs_dir: &Path, job: &JobId, epoch: Revision) -> Option<OutputTail> {
+    let job_dir = jobs_dir.join(job.as_str());
     let read = timeout(READ_WAIT, blocking(move || of_epoch(&job_dir, epoch))).await;
     read.unwrap_or_else(|elapsed| Err(elapsed.into())).unwrap_or_else(|error| {
         tracing::warn!(%job, %error, "failed to read the end of the attempt's output; not storing it");

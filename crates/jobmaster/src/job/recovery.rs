@@ -2,9 +2,11 @@
 //! (`on-lost-store: keep`) whose JobMaster ended with the lease.
 
 use std::path::Path;
+use std::time::Duration;
 
 use cluster_member::now_ms;
 use cluster_member::session::ActiveSession;
+use meta_client::Kv;
 use meta_types::Revision;
 use records::history::with_output;
 use records::jobs::{AfterFailure, Ending, MainFailed, ended, main_failed, release_at};
@@ -22,18 +24,32 @@ use crate::node_error::NodeError;
 use crate::state::Host;
 use crate::supervisor::work_dir::{Leftover, attempts_of, kill_left};
 
+/// What reporting an outcome needs. It works without a running node.
+#[derive(Clone, Copy)]
+pub(crate) struct Reporter<'a> {
+    pub kv: &'a dyn Kv,
+    pub jobs_dir: &'a Path,
+    pub job_retention: Duration,
+}
+
+impl<'a> Reporter<'a> {
+    pub(crate) fn of(host: &'a Host) -> Self {
+        Self { kv: &*host.kv, jobs_dir: &host.jobs_dir, job_retention: host.options.job_retention }
+    }
+}
+
 /// Reports the attempts of an earlier process that belong to a current epoch. It starts from the owner keys, because
 /// the work directory also holds the attempts of every job that has ended here.
-pub(crate) async fn report_owned(host: &Host) {
+pub(crate) async fn report_owned(reporter: Reporter<'_>) {
     let mut backoff = Policy::UNAVAILABLE.start();
     let owners = loop {
-        match View::load(&*host.kv, Scope::default().and_all::<JobOwnerKey>()).await {
+        match View::load(reporter.kv, Scope::default().and_all::<JobOwnerKey>()).await {
             Ok(view) => break view,
             Err(error) => tracing::warn!(%error, "failed to read the owners of jobs; retrying"),
         }
         sleep(backoff.next_delay()).await;
     };
-    let jobs_dir = host.jobs_dir.clone();
+    let jobs_dir = reporter.jobs_dir.to_path_buf();
     let read = move || {
         let mut leftovers = Vec::new();
         for JobOwnerKey { job } in owners.keys().unwrap_or_default() {
@@ -42,15 +58,15 @@ pub(crate) async fn report_owned(host: &Host) {
         }
         leftovers
     };
-    report(host, blocking(read).await).await;
+    report(reporter, blocking(read).await).await;
 }
 
 /// Reports the attempts that exited under an earlier process without being reported, if their epoch is still current.
-async fn report(host: &Host, leftovers: Vec<Leftover>) {
+async fn report(reporter: Reporter<'_>, leftovers: Vec<Leftover>) {
     for leftover in leftovers {
         let ended = leftover.exit.as_ref().filter(|exit| exit.cause == Cause::Exited);
         if let Some(exit) = ended.filter(|_| !leftover.spec.submits) {
-            report_end(host, &leftover.job, &leftover.dir, &leftover.spec, exit).await;
+            report_end(reporter, &leftover.job, &leftover.dir, &leftover.spec, exit).await;
         }
     }
 }
@@ -61,7 +77,7 @@ pub async fn report_kept_attempt(host: &Host, session: &ActiveSession, job: &Job
     let job_dir = host.jobs_dir.join(job.as_str());
     match blocking(move || kill_and_read_exit(&job_dir, epoch)).await {
         Ok(Some((dir, spec, exit))) if exit.cause == Cause::Exited => {
-            return report_end(host, job, &dir, &spec, &exit).await;
+            return report_end(Reporter::of(host), job, &dir, &spec, &exit).await;
         }
         Ok(_) => {}
         Err(error) => {
@@ -98,7 +114,7 @@ fn kill_and_read_exit(
     Ok(found)
 }
 
-async fn report_end(host: &Host, job: &JobId, dir: &AttemptDir, spec: &Spec, exit: &ExitRecord) {
+async fn report_end(reporter: Reporter<'_>, job: &JobId, dir: &AttemptDir, spec: &Spec, exit: &ExitRecord) {
     let created = was_created(spec, exit);
     let (state, end) = match judge(dir, spec, exit, created) {
         Ok(end) => (JobState::Finished, end),
@@ -109,28 +125,28 @@ async fn report_end(host: &Host, job: &JobId, dir: &AttemptDir, spec: &Spec, exi
     let mut backoff = Policy::UNAVAILABLE.start();
     loop {
         let outcome = async {
-            let view = View::load(&*host.kv, scope.clone()).await?;
+            let view = View::load(reporter.kv, scope.clone()).await?;
             let owner = view.get(&JobOwnerKey::new(job))?;
             if owner.is_none_or(|owner| owner.create_revision != epoch) {
                 return Ok(());
             }
-            let retention = host.kv.lease_grant(0, host.options.job_retention).await?.id;
+            let retention = reporter.kv.lease_grant(0, reporter.job_retention).await?.id;
             let ending = Ending { state, exit: end.clone(), created, retention, now_ms: now_ms() };
             if state == JobState::Failed {
                 // No monotonic clock measured the run time, so assume 0, which does not reset the job's failure count.
                 let params = MainFailed { ending, ran_ms: 0, dice: rand::random() };
-                let output = output_tail::read(host, job, epoch).await;
+                let output = output_tail::read(reporter.jobs_dir, job, epoch).await;
                 let planner = |view: &View| {
                     let plan = main_failed(view, job, epoch, &params)?;
                     Ok(with_output(view, job, epoch, plan, output.as_ref(), retention))
                 };
-                let after = carry_out(&*host.kv, &scope, planner).await?.answer;
+                let after = carry_out(reporter.kv, &scope, planner).await?.answer;
                 if matches!(after, AfterFailure::Restarts { .. }) && output.is_none() {
                     // No record is attached to the lease. If this fails, it expires by itself.
-                    let _ = host.kv.lease_revoke(retention).await;
+                    let _ = reporter.kv.lease_revoke(retention).await;
                 }
             } else {
-                carry_out(&*host.kv, &scope, |view| ended(view, job, epoch, &ending)).await?;
+                carry_out(reporter.kv, &scope, |view| ended(view, job, epoch, &ending)).await?;
             }
             tracing::info!(
                 %job,

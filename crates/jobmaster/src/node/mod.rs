@@ -3,6 +3,7 @@
 
 mod port;
 pub(crate) mod registrar;
+pub(crate) mod release;
 mod sandbox;
 mod watch_cache;
 
@@ -34,7 +35,7 @@ use crate::engine::flink::cancelled::CancelledJobs;
 use crate::engine::process::find_program;
 use crate::guard::cgroup;
 use crate::job::claims::Claims;
-use crate::job::recovery;
+use crate::job::recovery::{self, Reporter};
 use crate::node::port::NodePort;
 use crate::node::registrar::{LeaseTiming, Registrar};
 use crate::node_error::NodeError;
@@ -191,7 +192,7 @@ impl Runner {
     async fn run_sessions(&self, sessions: watch::Sender<Option<Session>>) {
         let end = self.host.shutdown.token();
         let prepared = async {
-            recovery::report_owned(&self.host).await;
+            recovery::report_owned(Reporter::of(&self.host)).await;
             self.sweep().await;
         };
         tokio::select! {

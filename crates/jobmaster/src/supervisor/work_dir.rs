@@ -7,6 +7,8 @@
 //! 4. Read the attempts' exit records, which are reported if their epoch is still current.
 //!
 //! Only then does the node end its predecessor's registration, register, delete files or start anything.
+//!
+//! The supervisor of a dead process takes the same steps through a [`Vacant`] directory before it releases the lease.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -16,6 +18,7 @@ use std::{fs, io};
 
 use records::JobId;
 use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::config::limits::TAKE_OVER_GRACE;
@@ -53,24 +56,57 @@ pub struct Leftover {
     pub exit: Option<ExitRecord>,
 }
 
+/// A work directory that no process runs on. While this value exists, a starting process waits instead of failing.
+pub(crate) struct Vacant {
+    path: PathBuf,
+    /// Boot ids of the processes that ran here. All of them are dead.
+    pub boots: Vec<String>,
+    lock: File,
+    /// Held around `lock`, and so dropped after it. A running process holds only `lock`.
+    _takeover: File,
+}
+
+impl Vacant {
+    /// Locks the directory at `path`, which has no symbolic links. Fails if a process runs on it.
+    pub(crate) fn lock(path: &Path) -> Result<Self, NodeError> {
+        let open = |name| {
+            let file = OpenOptions::new().create(true).truncate(false).write(true).open(path.join(name));
+            file.map_err(|source| NodeError::Io { path: path.into(), source })
+        };
+        let try_lock = |file: &File| flock(file, FlockOperation::NonBlockingLockExclusive);
+        let (takeover, lock) = (open("takeover")?, open("lock")?);
+        let give_up = Instant::now() + TAKE_OVER_WITHIN;
+        while try_lock(&takeover) == Err(Errno::WOULDBLOCK) && Instant::now() < give_up {
+            std::thread::sleep(PAUSE);
+        }
+        if try_lock(&lock).is_err() {
+            let pid = fs::read_to_string(path.join("lock")).unwrap_or_default();
+            let holder = if pid.is_empty() { pid } else { format!(" (pid {pid})") };
+            return Err(NodeError::InUse { path: path.into(), holder });
+        }
+        let boots =
+            fs::read_to_string(path.join("boots")).unwrap_or_default().lines().map(Into::into).collect();
+        Ok(Self { path: path.into(), boots, lock, _takeover: takeover })
+    }
+
+    /// Returns once the attempts of `jobs` have no guard, and no process has a marker of this directory. Its time does
+    /// not depend on the number of ended jobs whose output is kept.
+    pub(crate) fn kill_attempts(&self, jobs: &[JobId]) -> Result<(), NodeError> {
+        let jobs_dir = self.path.join("jobs");
+        let attempts = jobs.iter().flat_map(|job| attempts_of(&jobs_dir.join(job.as_str())));
+        kill_attempts(&jobs_dir, attempts.map(|(_, dir)| dir))
+    }
+}
+
 impl WorkDir {
     /// Locks the directory, creating it if needed, and records this boot in it.
     pub fn take(path: &Path) -> Result<Self, NodeError> {
         let io = |source| NodeError::Io { path: path.into(), source };
         fs::create_dir_all(path).map_err(io)?;
         let path = path.canonicalize().map_err(io)?;
-        let lock_path = path.join("lock");
-        let mut lock =
-            OpenOptions::new().create(true).truncate(false).write(true).open(&lock_path).map_err(io)?;
-        if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err() {
-            let pid = fs::read_to_string(&lock_path).unwrap_or_default();
-            let holder = if pid.is_empty() { pid } else { format!(" (pid {pid})") };
-            return Err(NodeError::InUse { path, holder });
-        }
+        let Vacant { mut lock, boots: predecessors, .. } = Vacant::lock(&path)?;
         lock.set_len(0).and_then(|()| write!(lock, "{}", std::process::id())).map_err(io)?;
         let boot = format!("{:032x}", rand::random::<u128>());
-        let predecessors: Vec<String> =
-            fs::read_to_string(path.join("boots")).unwrap_or_default().lines().map(Into::into).collect();
         let id = identity(&path).map_err(io)?;
         let taken = Self { path, id, boot, predecessors, _lock: lock };
         // Record the boot id before registering, so that a successor can end this registration.
@@ -107,24 +143,29 @@ impl WorkDir {
 
     /// Kills the processes of an earlier run. It needs neither memory nor a descriptor for an attempt that has ended.
     pub(crate) fn kill_processes(&self) -> Result<(), NodeError> {
-        let mut unfinished = Vec::new();
-        for (_, dir) in each_attempt(&self.jobs()) {
-            let lock = take_lock(&dir)?;
-            if matches!(dir.read_exit(), Ok(Some(_))) {
-                dir.remove_launch_files();
-            } else {
-                // The lock stops a guard that was spawned just before its parent died.
-                unfinished.push((dir, lock));
-            }
-        }
-        if !kill_marked(&format!("{}/", self.jobs().display()), TAKE_OVER_WITHIN) {
-            return Err(NodeError::Leftover { path: self.jobs() });
-        }
-        for (dir, _lock) in unfinished {
-            dir.remove_launch_files();
-        }
-        Ok(())
+        kill_attempts(&self.jobs(), each_attempt(&self.jobs()).map(|(_, dir)| dir))
     }
+}
+
+/// Waits for the guards of `attempts`, then kills every process that has a marker of the directory `jobs`.
+fn kill_attempts(jobs: &Path, attempts: impl Iterator<Item = AttemptDir>) -> Result<(), NodeError> {
+    let mut unfinished = Vec::new();
+    for dir in attempts {
+        let lock = take_lock(&dir)?;
+        if matches!(dir.read_exit(), Ok(Some(_))) {
+            dir.remove_launch_files();
+        } else {
+            // The lock stops a guard that was spawned just before its parent died.
+            unfinished.push((dir, lock));
+        }
+    }
+    if !kill_marked(&format!("{}/", jobs.display()), TAKE_OVER_WITHIN) {
+        return Err(NodeError::Leftover { path: jobs.into() });
+    }
+    for (dir, _lock) in unfinished {
+        dir.remove_launch_files();
+    }
+    Ok(())
 }
 
 impl Leftover {

@@ -370,6 +370,20 @@ fn where_namespaces_are_refused_the_guard_is_a_subreaper() {
     assert_eq!(marked(&attempt), 0);
 }
 
+/// The lease may have been released before the guard took the attempt's lock.
+#[test]
+fn a_guard_whose_parent_is_already_dead_starts_nothing() {
+    let attempt = attempt(TREE, Isolation::Subreaper);
+    let (closed, _) = std::io::pipe().unwrap();
+    // A process that another test is starting may still hold a copy of the writing end.
+    assert_eq!(std::io::read_to_string(&closed).unwrap(), "");
+    let mut guard = Command::new(env!("CARGO_BIN_EXE_jobmaster-guard"));
+    guard.arg(attempt.dir.path()).arg(Boottime::NEVER.as_ns().to_string()).stdin(closed);
+    assert!(guard.status().unwrap().success());
+    assert_eq!(attempt.dir.read_exit().unwrap().unwrap().cause, Cause::ParentGone);
+    assert!(!attempt.dir.path().join("guard.json").exists(), "init was started");
+}
+
 #[test]
 fn two_guards_never_run_one_attempt() {
     let attempt = attempt(TREE, Isolation::Namespace);

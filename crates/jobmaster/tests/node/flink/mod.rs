@@ -4,6 +4,7 @@
 mod after_submission;
 pub mod fake;
 mod parameters;
+mod release;
 mod tls;
 
 use std::fs;
