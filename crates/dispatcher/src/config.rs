@@ -123,8 +123,9 @@ process_kit::config! {
         /// Grace period before the dispatcher rolls back a create whose coordinator is lost, forgets a dead node's
         /// package copies, or removes an unreferenced upload. Keep it longer than a node's restart.
         "icp.grace" => icp_grace: Duration = Duration::from_secs(60),
-        /// TTL of this process's lease. If the process fails, others take over its runs and jobs after this time. A
-        /// shorter lease speeds up failover, but expires during shorter outages of the store.
+        /// TTL of this process's lease. If its host fails or is cut off, others take over its runs and jobs after this
+        /// time. A shorter lease speeds that up, but expires during shorter outages of the store. The lease of a
+        /// process that is killed on a live host is released at once.
         "node.lease" => lease: Duration = Duration::from_secs(15),
         /// How long a completed run stays in the store. After that, its status request returns 410 with only the
         /// result. 0 = forever.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use cluster_member::now_ms;
 use cluster_member::session::{Session, report_security, security_status};
-use jobmaster::{HostConfig, NodeOptions};
+use jobmaster::{HostConfig, NodeOptions, WorkDir};
 use meta_client::Kv;
 use process_kit::Shutdown;
 use process_kit::security::Security;
@@ -28,6 +28,15 @@ pub struct Hosting {
     pub node: Option<jobmaster::Node>,
 }
 
+/// What a registration can use beyond the configuration. A hosted server node brings its own.
+#[derive(Default)]
+pub(super) struct Identity {
+    /// The TLS settings, whose state is kept in the node record.
+    pub security: Option<Security>,
+    /// The locked directory that has the boot ids of this process and of its predecessors.
+    pub directory: Option<WorkDir>,
+}
+
 /// Registers this process in the configured mode. `drained` is cancelled at shutdown, once the REST server has finished
 /// its requests.
 pub async fn start(
@@ -38,29 +47,32 @@ pub async fn start(
     shutdown: &Shutdown,
     drained: CancellationToken,
 ) -> Result<Hosting, jobmaster::NodeError> {
-    start_reporting(kv, options, host, advertised, shutdown, drained, None).await
+    start_as(kv, options, host, advertised, shutdown, drained, Identity::default()).await
 }
 
-/// Like [`start`], and keeps the state of `security` in the record. A hosted server node does that itself.
-pub(super) async fn start_reporting(
+/// Like [`start`], with an [`Identity`].
+pub(super) async fn start_as(
     kv: Arc<dyn Kv>,
     options: &DispatcherOptions,
     host: HostConfig,
     advertised: &str,
     shutdown: &Shutdown,
     drained: CancellationToken,
-    security: Option<Security>,
+    Identity { security, directory }: Identity,
 ) -> Result<Hosting, jobmaster::NodeError> {
     if options.single_enable {
         tracing::info!("jobs run in separate JobMaster processes (jobmanager.jobmaster.single.enable)");
         let (sender, session) = watch::channel(None);
         let mut node = record(options, advertised);
+        if let Some(directory) = &directory {
+            node.boot.clone_from(&directory.boot);
+        }
         if let Some(security) = security {
             node.set_security(&security_status(&security));
             tokio::spawn(report_security(kv.clone(), security, session.clone()));
         }
         let registrar = Registrar { kv, name: options.node_name.clone(), node, ttl: options.lease, drained };
-        shutdown.spawn("registration", registrar.run(sender, shutdown.clone()));
+        shutdown.spawn("registration", registrar.run_on(directory, sender, shutdown.clone()));
         return Ok(Hosting { session, node: None });
     }
     tracing::info!(slots = options.slots, "jobs run in this process (jobmanager.jobmaster.single.enable)");

@@ -15,7 +15,7 @@ use cluster_member::session::Session;
 use cluster_member::watch_cache::WatchCache;
 use connection_limits::ListenerKind;
 use flink_rest::cluster::Cluster;
-use jobmaster::HostConfig;
+use jobmaster::{HostConfig, WorkDir};
 use meta_client::Kv;
 use process_kit::net::{BindError, Listen, bind_protected};
 use process_kit::serve::serve_with;
@@ -33,7 +33,7 @@ use crate::reconcilers::packages::PackageReconciler;
 use crate::reconcilers::placement::PlacementReconciler;
 use crate::reconcilers::runs::RunReconciler;
 use crate::reconcilers::{history_budget, indexer, runner};
-use crate::server::hosting::Hosting;
+use crate::server::hosting::{Hosting, Identity};
 use crate::server::port::RestPort;
 use crate::state::AppState;
 use crate::state::history_metrics::HistoryMetrics;
@@ -103,6 +103,18 @@ impl Dispatcher {
         host: HostConfig,
         shutdown: Shutdown,
     ) -> Result<Self, StartError> {
+        Self::start_on(None, kv, options, host, shutdown).await
+    }
+
+    /// Like [`Self::start`]. A dispatcher that hosts no JobMasters holds `directory` while it runs, so that its lease
+    /// can be released as soon as it is dead: by its successor, or by [`jobmaster::release_lease`].
+    pub async fn start_on(
+        directory: Option<WorkDir>,
+        kv: Arc<dyn Kv>,
+        options: DispatcherOptions,
+        host: HostConfig,
+        shutdown: Shutdown,
+    ) -> Result<Self, StartError> {
         let (port, flink) = prepare(&options, &host)?;
         let listener = bind_protected(listen_of(&options), host.security.enable).await?;
         let rest_address = listener.local_addr().map_err(|source| BindError::Refused {
@@ -117,10 +129,9 @@ impl Dispatcher {
         // The guard also fires if startup fails, when there are no requests to drain.
         let draining = drained.clone().drop_guard();
         let is_secured = host.security.enable;
-        let security = Some(port.protection.security.clone());
+        let identity = Identity { security: Some(port.protection.security.clone()), directory };
         let Hosting { session, node } =
-            hosting::start_reporting(kv.clone(), &options, host, &advertised, &shutdown, drained, security)
-                .await?;
+            hosting::start_as(kv.clone(), &options, host, &advertised, &shutdown, drained, identity).await?;
         let watch_cache = start_cache(kv.clone(), readiness.clone(), &shutdown);
         let mut app = app_state(kv, options, &advertised, session.clone(), &metrics, watch_cache, &shutdown)?;
         app.nodes = NodeClient::with_transport(app.mirror.views(), port.protection.transport())?;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_member::session::{KeepAlive, Registration, Session, until_drained};
+use jobmaster::WorkDir;
 use meta_client::Kv;
 use process_kit::Shutdown;
 use records::record::Node;
@@ -34,14 +35,30 @@ impl Registrar {
     /// Registers, renews the lease, and registers again after losing it. At shutdown it waits a bounded time for
     /// requests in flight, then revokes the lease so that other dispatchers take over immediately.
     pub async fn run(self, session: watch::Sender<Option<Session>>, shutdown: Shutdown) {
+        self.run_on(None, session, shutdown).await;
+    }
+
+    /// Like [`Self::run`]. It first revokes the lease of an earlier process on `directory`, whose lock it holds.
+    pub(super) async fn run_on(
+        self,
+        directory: Option<WorkDir>,
+        session: watch::Sender<Option<Session>>,
+        shutdown: Shutdown,
+    ) {
         let token = shutdown.token();
-        let registration = Registration::new(&*self.kv, &self.name, &self.node, self.ttl);
+        let mut registration = Registration::new(&*self.kv, &self.name, &self.node, self.ttl);
+        if let Some(directory) = &directory {
+            registration.predecessors = &directory.predecessors;
+        }
         let keep_alive = KeepAlive::every(self.ttl / 4);
         while !token.is_cancelled() {
             let held = tokio::select! {
                 () = token.cancelled() => return,
                 registered = registration.register(|| (), |_| ()) => registered.session,
             };
+            if let Some(directory) = &directory {
+                directory.forget_predecessors();
+            }
             session.send_replace(Some(held.clone()));
             tracing::info!(
                 node = held.me.node,
