@@ -48,6 +48,9 @@ pub enum Role {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "FLAG")]
         flags: Vec<String>,
     },
+    /// Release the lease of a dead dispatcher or server node on this host, so that its work moves at once
+    #[command(subcommand)]
+    Release(Leased),
     /// Create a replica's data directory from a snapshot
     Restore(RestoreArgs),
     /// Print the annotated config file of a role
@@ -59,6 +62,15 @@ pub enum Role {
     /// Print the OpenAPI description of the dispatcher's REST API
     #[command(hide = true)]
     Openapi,
+}
+
+/// A role that holds a lease in a store outside its process, with the flags that it was started with.
+#[derive(Debug, Subcommand)]
+pub enum Leased {
+    /// Release the lease of the dead dispatcher that had this config
+    Dispatcher(BootArgs),
+    /// Confirm that the jobs of the dead server node that had this config are dead, and release its lease
+    Jobmaster(BootArgs),
 }
 
 /// Which ports standalone listens on.

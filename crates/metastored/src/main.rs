@@ -5,7 +5,9 @@ mod conf;
 mod restore;
 mod roles;
 mod status;
+mod supervisor;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 use std::thread::available_parallelism;
 
@@ -14,6 +16,7 @@ use process_kit::ConfigError;
 use tokio::runtime::Builder;
 
 use crate::args::{Cli, Role};
+use crate::supervisor::{parent, sibling};
 
 /// With glibc's allocator or mimalloc, a replica's memory keeps growing under a steady load (see the `soak` benchmark).
 #[global_allocator]
@@ -25,16 +28,31 @@ const EXIT_USAGE: u8 = 2;
 fn main() -> ExitCode {
     // Check for the job guard first, because it must fork before any thread is started.
     let mut arguments = std::env::args_os().skip(1);
-    if arguments.next().is_some_and(|first| first == "guard") {
-        return jobmaster::guard::main(arguments);
-    }
-    let role = Cli::parse().role;
-    match run(role) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("metastored: {error:#}");
-            ExitCode::from(if error.is::<ConfigError>() { EXIT_USAGE } else { 1 })
-        }
+    let done = match arguments.next().as_ref().and_then(|first| first.to_str()) {
+        Some("guard") => return jobmaster::guard::main(arguments),
+        Some(sibling::COMMAND) => sibling::run(arguments, release),
+        _ => match Cli::parse().role {
+            Role::Dispatcher(boot) | Role::Jobmaster(boot) if parent::is_needed(&boot) => {
+                parent::run(release)
+            }
+            role => run(role).map(|()| ExitCode::SUCCESS),
+        },
+    };
+    done.unwrap_or_else(|error| {
+        eprintln!("metastored: {error:#}");
+        ExitCode::from(if error.is::<ConfigError>() { EXIT_USAGE } else { 1 })
+    })
+}
+
+/// Runs `metastored release` for the dead server that had these arguments.
+fn release(server: Vec<OsString>) {
+    let command = ["metastored", "release"].map(OsString::from);
+    let parsed = Cli::try_parse_from(command.into_iter().chain(server));
+    match parsed.map_err(anyhow::Error::from).and_then(|cli| run(cli.role)) {
+        Ok(()) => {}
+        Err(error) if tracing::enabled!(tracing::Level::WARN) => tracing::warn!("{error:#}"),
+        // Logging has not started if the config has become invalid.
+        Err(error) => eprintln!("metastored release: {error:#}"),
     }
 }
 
@@ -56,6 +74,7 @@ fn serve(role: Role) -> anyhow::Result<()> {
     let _ = connection_limits::raise_descriptor_limit();
     let mut runtime = match role {
         Role::Replica(_) | Role::Etcd { .. } => roles::replica::runtime(available_parallelism()?.get()),
+        Role::Release(_) => Builder::new_current_thread(),
         _ => Builder::new_multi_thread(),
     };
     let runtime = runtime.enable_all().build()?;
@@ -66,6 +85,7 @@ fn serve(role: Role) -> anyhow::Result<()> {
             Role::Jobmaster(boot) => roles::jobmaster::run(&boot).await,
             Role::Standalone { boot, ports } => roles::standalone::run(&boot, ports).await,
             Role::Etcd { flags } => roles::etcd::run(&flags).await,
+            Role::Release(role) => roles::release::run(&role).await,
             Role::Restore(_) | Role::Conf { .. } | Role::Openapi => Ok(()),
         }
     });

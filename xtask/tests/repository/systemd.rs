@@ -16,6 +16,18 @@ fn only_the_process_itself_is_told_to_stop() {
     }
 }
 
+/// systemd kills the supervisor together with the main process, so the unit must release the lease.
+#[test]
+fn the_lease_is_released_with_the_flags_of_the_start() {
+    let units = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("deploy/systemd");
+    for role in ["jobmaster", "dispatcher"] {
+        let text = std::fs::read_to_string(units.join(format!("metastore-{role}.service"))).unwrap();
+        let value = |key| text.lines().find_map(|line| line.strip_prefix(key)).unwrap();
+        let (program, flags) = value("ExecStart=").split_once(' ').unwrap();
+        assert_eq!(value("ExecStopPost="), format!("-{program} release {flags}"));
+    }
+}
+
 #[test]
 fn systemd_accepts_the_units() {
     if Command::new("systemd-analyze").arg("--version").output().is_err() {

@@ -1,18 +1,40 @@
 //! Starts and stops `metastored dispatcher`.
 
+use std::path::PathBuf;
+
 use dispatcher::{Dispatcher, DispatcherOptions};
-use jobmaster::HostConfig;
+use jobmaster::{HostConfig, NodeError, WorkDir};
 use process_kit::{BootArgs, Shutdown, telemetry::LogConfig};
 use tls_kit::Role;
 
 use super::{
     StoreConfig, adopt_orphans, announce_ready, grace_with_jobs, store, until_registered, until_stopped,
 };
+use crate::supervisor::sibling::Supervisor;
 
 process_kit::config! {
     /// A dispatcher's config. The `host` keys for jobs and packages apply only while it also acts as a server node.
     pub struct DispatcherRole {
         include { log: LogConfig, store: StoreConfig, dispatcher: DispatcherOptions, host: HostConfig }
+    }
+}
+
+impl DispatcherRole {
+    /// Returns the directory that the process locks while it runs. Dispatchers that run no jobs may share a `work-dir`.
+    pub(super) fn locked_directory(&self) -> PathBuf {
+        if self.dispatcher.single_enable {
+            self.host.work_dir.join("dispatchers").join(&self.dispatcher.node_name)
+        } else {
+            self.host.work_dir.clone()
+        }
+    }
+
+    /// Locks the directory of a dispatcher that runs no jobs. Such a dispatcher also works without one.
+    fn take_directory(&self) -> Option<WorkDir> {
+        let warn = |error: &NodeError| {
+            tracing::warn!(%error, "failed to lock work-dir; if this process is killed, failover takes node.lease");
+        };
+        WorkDir::take(&self.locked_directory()).inspect_err(warn).ok()
     }
 }
 
@@ -34,10 +56,15 @@ pub async fn run(args: &BootArgs) -> anyhow::Result<()> {
     }
     let grace = grace_with_jobs(&config.host);
     let shutdown = Shutdown::on_signals(grace)?;
-    if !config.dispatcher.single_enable {
+    let _supervisor = Supervisor::start();
+    let directory = if config.dispatcher.single_enable {
+        config.take_directory()
+    } else {
         adopt_orphans();
-    }
-    let dispatcher = Dispatcher::start(kv, config.dispatcher, config.host, shutdown.clone()).await?;
+        None
+    };
+    let dispatcher =
+        Dispatcher::start_on(directory, kv, config.dispatcher, config.host, shutdown.clone()).await?;
     if until_registered(dispatcher.session.clone(), &shutdown).await {
         announce_ready("dispatcher", &format!("rest={}://{}", security.scheme(), dispatcher.rest_address));
     }

@@ -8,6 +8,7 @@ use tls_kit::Role;
 use super::{
     StoreConfig, adopt_orphans, announce_ready, grace_with_jobs, store, until_registered, until_stopped,
 };
+use crate::supervisor::sibling::Supervisor;
 
 process_kit::config! {
     /// The config of a JobMaster process.
@@ -37,6 +38,7 @@ pub async fn run(args: &BootArgs) -> anyhow::Result<()> {
     )?;
     let grace = grace_with_jobs(&config.jobmaster.host);
     let shutdown = Shutdown::on_signals(grace)?;
+    let _supervisor = Supervisor::start();
     adopt_orphans();
     let node = Node::start(kv, config.jobmaster.node_options(), shutdown.clone()).await?;
     if until_registered(node.session(), &shutdown).await {

@@ -3,6 +3,7 @@
 pub mod dispatcher;
 pub mod etcd;
 pub mod jobmaster;
+pub mod release;
 pub mod replica;
 pub mod standalone;
 

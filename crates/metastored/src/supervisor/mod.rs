@@ -1,0 +1,25 @@
+//! Supervises a dispatcher or a server node: waits for its death, and then runs `metastored release` for it.
+//!
+//! The supervisor must outlive the server. It is a [`sibling`] process, so that the started process remains the server
+//! for signals, exit codes and `/proc`. Only as PID 1, whose death kills the whole container, is it the [`parent`].
+//! Under systemd, `ExecStopPost` takes its place. Decision 0025 gives the reasons.
+
+pub mod parent;
+pub mod sibling;
+
+use std::ffi::OsString;
+
+/// If this variable is set, the server starts no supervisor, because another process releases its lease.
+const SUPERVISED_ENV: &str = "METASTORE_SUPERVISED";
+
+/// Releases the lease of the dead server that had these arguments, and logs the outcome.
+pub type Release = fn(Vec<OsString>);
+
+fn is_supervised() -> bool {
+    std::env::var_os(SUPERVISED_ENV).is_some_and(|value| !value.is_empty())
+}
+
+/// Returns this process's arguments without the program name.
+fn arguments() -> Vec<OsString> {
+    std::env::args_os().skip(1).collect()
+}

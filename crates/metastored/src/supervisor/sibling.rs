@@ -1,0 +1,109 @@
+//! Runs the supervisor as a detached process beside the server: `metastored supervisor SERVER_PID`.
+//!
+//! Its stdin is a socket whose other end only the server holds, so it closes however the server dies. The server sends
+//! its arguments over it, each followed by NUL, and one more byte before an orderly exit. The arguments are not on the
+//! supervisor's command line, because scripts find the server by them.
+
+use std::ffi::{OsStr, OsString};
+use std::io::{self, Read as _, Write as _};
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, ExitCode, Stdio};
+
+use anyhow::{Context as _, bail};
+use tokio::io::AsyncReadExt as _;
+use tokio::task::JoinHandle;
+
+use super::{Release, arguments, is_supervised};
+
+/// The first argument of the supervisor process.
+pub const COMMAND: &str = "supervisor";
+/// Makes the process start the supervisor and exit, so that the supervisor is not a child of the server.
+const DETACH: &str = "--detach";
+/// Sent before an orderly exit, after which there is nothing to release.
+const DISMISSED: &[u8] = b".";
+const CONSEQUENCE: &str = "if this process is killed, failover takes node.lease";
+
+/// The server's handle on its supervisor. Dropping it, other than by a panic, makes the supervisor exit.
+pub struct Supervisor {
+    socket: UnixStream,
+    watch: JoinHandle<()>,
+}
+
+impl Supervisor {
+    /// Starts the supervisor, unless there is one. Call it before this process becomes a subreaper and would adopt it.
+    pub fn start() -> Option<Self> {
+        if is_supervised() {
+            return None;
+        }
+        Self::spawn()
+            .inspect_err(|error| tracing::warn!(%error, "failed to start the supervisor; {CONSEQUENCE}"))
+            .ok()
+    }
+
+    fn spawn() -> io::Result<Self> {
+        let (mut socket, theirs) = UnixStream::pair()?;
+        let pid = std::process::id().to_string();
+        let status = command().args([DETACH, &pid]).stdin(OwnedFd::from(theirs)).process_group(0).status()?;
+        if !status.success() {
+            return Err(io::Error::other(status.to_string()));
+        }
+        socket.write_all(&encode(&arguments()))?;
+        socket.set_nonblocking(true)?;
+        let mut watched = tokio::net::UnixStream::from_std(socket.try_clone()?)?;
+        let watch = tokio::spawn(async move {
+            // The supervisor never writes, so this returns when it has exited.
+            let _ = watched.read_u8().await;
+            tracing::warn!("the supervisor has exited; {CONSEQUENCE}");
+        });
+        Ok(Self { socket, watch })
+    }
+}
+
+impl Drop for Supervisor {
+    fn drop(&mut self) {
+        self.watch.abort();
+        if std::thread::panicking() {
+            return;
+        }
+        // This fails only if the supervisor has exited.
+        let _ = self.socket.write_all(DISMISSED);
+    }
+}
+
+/// Runs the supervisor process. `args` are those after [`COMMAND`].
+pub fn run(args: impl Iterator<Item = OsString>, release: Release) -> anyhow::Result<ExitCode> {
+    match args.collect::<Vec<_>>().as_slice() {
+        [detach, pid] if detach == DETACH => drop(command().arg(pid).spawn().context("failed to detach")?),
+        [_pid] => {
+            // Signals to the server's terminal or process group must not reach the supervisor.
+            let _ = rustix::process::setsid();
+            let mut received = Vec::new();
+            io::stdin().read_to_end(&mut received).context("failed to wait for the server's exit")?;
+            if let Some(arguments) = decode(&received) {
+                release(arguments);
+            }
+        }
+        _ => bail!("{COMMAND} is an internal command: a dispatcher or a server node starts it"),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the command that runs this program as a supervisor, even if its file has been replaced.
+fn command() -> Command {
+    let mut command = Command::new("/proc/self/exe");
+    command.arg0("metastored").arg(COMMAND).stdout(Stdio::null());
+    command
+}
+
+fn encode(arguments: &[OsString]) -> Vec<u8> {
+    arguments.iter().flat_map(|argument| argument.as_bytes().iter().copied().chain([0])).collect()
+}
+
+/// Returns the server's arguments, or `None` if it has dismissed the supervisor.
+fn decode(received: &[u8]) -> Option<Vec<OsString>> {
+    let arguments = received.strip_suffix(&[0])?.split(|byte| *byte == 0);
+    Some(arguments.map(|argument| OsStr::from_bytes(argument).to_owned()).collect())
+}
