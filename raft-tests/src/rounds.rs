@@ -3,6 +3,9 @@
 //! moment: in half of the rounds about when they submit, else while their jobs start and run. Afterwards each trigger
 //! has exactly one job, that job has ended well, no two of its children ever lived at the same time, and nothing is
 //! stuck.
+//!
+//! The lease of a killed dispatcher or node is released by its supervisor, by its restart, or by whichever of the two
+//! comes first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt as _;
@@ -51,6 +54,8 @@ pub struct Counts {
     pub tries: u32,
     /// Those that were answered by an error or not at all.
     pub unanswered: u32,
+    /// Leases that the supervisor of a killed process released before they expired.
+    pub released: usize,
     /// Blows that hit, by whom and with what.
     pub blows: BTreeMap<(Victim, &'static str), u32>,
 }
@@ -127,12 +132,18 @@ impl Rounds {
             self.counts.rounds += 1;
         }
         self.world.cluster.ctl().ok(&["doctor"]);
+        let cluster = &self.world.cluster;
+        let logs = cluster.pids.keys().map(|name| cluster.path().join(format!("{name}.log")));
+        let logs = logs.map(|log| std::fs::read_to_string(log).unwrap_or_default());
+        self.counts.released =
+            logs.map(|log| log.matches("released the lease of a dead process").count()).sum();
         self.counts
     }
 
     async fn round(&mut self, round: u32) {
         let victim = Victim::draw(&mut self.victims, &mut self.random);
-        let blow = if self.only_kills { Blow::Kill } else { Blow::draw(&mut self.random) };
+        let blow =
+            if self.only_kills { Blow::draw_kill(&mut self.random) } else { Blow::draw(&mut self.random) };
         let moment = Duration::from_millis(self.random.random_range(0..BLOW_WITHIN_MS));
         let triggers: Vec<String> =
             (0..self.random.random_range(1..=MOST_RUNS)).map(|n| format!("round-{round}-{n}")).collect();
@@ -158,7 +169,7 @@ impl Rounds {
         };
         println!("round {round}: {} runs, {what}", triggers.len());
         if let Some(struck) = struck {
-            let kind = if blow == Blow::Kill { "kill" } else { "stop" };
+            let kind = if matches!(blow, Blow::Stop(_)) { "stop" } else { "kill" };
             *self.counts.blows.entry((struck.victim, kind)).or_default() += 1;
             struck.make_good(&mut self.world.cluster).await;
         }

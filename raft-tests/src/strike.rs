@@ -27,6 +27,10 @@ pub enum Victim {
 pub enum Blow {
     /// SIGKILL.
     Kill,
+    /// SIGKILL, and the restart waits until the process's supervisor has finished.
+    KillAndAwaitRelease,
+    /// SIGKILL of the process's supervisor, and then of the process.
+    KillWithSupervisor,
     /// SIGSTOP, and SIGCONT after so long.
     Stop(Duration),
 }
@@ -42,10 +46,19 @@ impl Blow {
     /// Half of them kill; stops last from 1 to 30 s, most of them a few.
     pub fn draw(random: &mut impl Rng) -> Self {
         if random.random_bool(0.5) {
-            return Self::Kill;
+            return Self::draw_kill(random);
         }
         let seconds = 1.0 + (LONGEST_STOP - 1.0) * random.random::<f64>().powi(3);
         Self::Stop(Duration::from_secs_f64(seconds))
+    }
+
+    /// Draws a kill. They differ only for the processes that have a supervisor.
+    pub fn draw_kill(random: &mut impl Rng) -> Self {
+        match random.random_range(0..4) {
+            0 => Self::Kill,
+            1 => Self::KillWithSupervisor,
+            _ => Self::KillAndAwaitRelease,
+        }
     }
 }
 
@@ -86,7 +99,10 @@ pub fn strike(cluster: &Cluster, victim: Victim, blow: Blow, random: &mut impl R
         }
         std::thread::sleep(LOOK);
     };
-    send(pid, if blow == Blow::Kill { Signal::KILL } else { Signal::STOP });
+    if blow == Blow::KillWithSupervisor {
+        kill_supervisor(pid);
+    }
+    send(pid, if matches!(blow, Blow::Stop(_)) { Signal::STOP } else { Signal::KILL });
     Some(Struck { name, victim, pid, blow })
 }
 
@@ -117,11 +133,14 @@ impl Struck {
                 tokio::time::sleep(length).await;
                 send(self.pid, Signal::CONT);
             }
-            Blow::Kill if self.victim == Victim::Guard => {}
-            Blow::Kill => tokio::task::block_in_place(|| {
+            _ if self.victim == Victim::Guard => {}
+            blow => tokio::task::block_in_place(|| {
                 // On a busy machine it dies a moment after the signal.
                 let gone = || if is_gone(self.pid) { Ok(()) } else { Err(self.name.clone()) };
                 eventually(RECOVERY, "what was killed is gone", gone);
+                if blow == Blow::KillAndAwaitRelease {
+                    until_supervisor_exits(self.pid);
+                }
                 cluster.restart(&self.name);
             }),
         }
@@ -174,6 +193,31 @@ pub fn processes_of(job: &str) -> Vec<u32> {
             environ.split(|byte| *byte == 0).any(|pair| pair == mark.as_bytes())
         })
         .collect()
+}
+
+/// Returns the PID of a server process's supervisor, while it runs.
+pub fn supervisor_of(server: u32) -> Option<u32> {
+    let command = format!("metastored\0supervisor\0{server}\0");
+    let entries = std::fs::read_dir("/proc").ok()?.flatten();
+    let mut pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
+    pids.find(|pid| {
+        std::fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line == command.as_bytes())
+    })
+}
+
+/// Kills a server process's supervisor, if it has one.
+pub fn kill_supervisor(server: u32) {
+    if let Some(supervisor) = supervisor_of(server) {
+        send(supervisor, Signal::KILL);
+        until_supervisor_exits(server);
+    }
+}
+
+/// Waits until a server process has no supervisor.
+pub fn until_supervisor_exits(server: u32) {
+    eventually(RECOVERY, "the supervisor exits", || {
+        supervisor_of(server).map_or(Ok(()), |pid| Err(format!("process {pid} is running")))
+    });
 }
 
 /// True if nothing of the process runs any more.

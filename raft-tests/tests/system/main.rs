@@ -1,6 +1,7 @@
 //! Tests whole clusters under faults, and the simulator with its workload.
 
 mod checked_workload;
+mod failover;
 mod frozen;
 mod kept;
 mod leader_deaths;

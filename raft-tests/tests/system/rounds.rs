@@ -35,6 +35,7 @@ fn check(counts: &Counts) {
     println!("{counts:?}");
     // With so many a blow has hit somebody who submitted.
     assert!(counts.rounds < 100 || counts.unanswered > 0);
+    assert!(counts.rounds < 100 || counts.released > 0, "no supervisor released a lease");
     assert!(counts.runs >= counts.rounds as usize);
     let never = counts.never_hit();
     assert!(never.is_empty() || (counts.rounds as usize) < Victim::ALL.len(), "no blow hit any of {never:?}");

@@ -13,7 +13,7 @@ use testkit::{ClusterOptions, Rest, eventually_async};
 /// So long that nothing in these tests waits for a lease to run out: what goes on was handed over.
 const NEVER: &str = "10m";
 
-fn no_lease_ends(options: ClusterOptions) -> ClusterOptions {
+pub fn no_lease_ends(options: ClusterOptions) -> ClusterOptions {
     options.set("node.lease", NEVER).set("node.lease.margin", "60s")
 }
 

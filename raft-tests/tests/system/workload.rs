@@ -37,6 +37,7 @@ const EXPECTED: &[&str] = &[
     "process registered",
     "process waits for its predecessor",
     "process killed",
+    "lease released by the supervisor",
     "process cut off",
     "process died in the middle",
     "process frozen",

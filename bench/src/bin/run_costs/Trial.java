@@ -12,6 +12,10 @@ public final class Trial {
         Instant first = Instant.now();
         switch (args[0]) {
             case "stamp" -> stamp(Path.of(args[1]), first);
+            case "stamp-attempt" -> {
+                stamp(Path.of(args[1], System.getenv("JOB_ATTEMPT")), first);
+                Thread.currentThread().join();
+            }
             case "block" -> Thread.currentThread().join();
             case "exit" -> System.exit(3);
             case "throw" -> throw new IllegalStateException("boom");

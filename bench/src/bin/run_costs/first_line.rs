@@ -60,12 +60,13 @@ pub async fn measure() -> Result<()> {
     Ok(())
 }
 
-fn now() -> Duration {
+/// Returns the time since 1970, as main() stamps it.
+pub fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 /// The time that main() wrote, since 1970.
-async fn stamp_of(file: &Path) -> Result<Duration> {
+pub async fn stamp_of(file: &Path) -> Result<Duration> {
     let until = tokio::time::Instant::now() + PATIENCE;
     loop {
         if let Ok(text) = std::fs::read_to_string(file) {

@@ -76,15 +76,23 @@ impl Process {
                         std::future::pending::<()>().await;
                     }
                 };
+                let mut is_killed = false;
                 tokio::select! {
                     biased;
-                    () = killed => env.tally.count("process killed"),
+                    () = killed => {
+                        env.tally.count("process killed");
+                        is_killed = true;
+                    }
                     () = session.death.notified() => {
                         let how = if session.is_cut_off() { "process cut off" } else { "process died in the middle" };
                         env.tally.count(how);
                     }
                     () = session.loses_its_lease(until) => env.tally.count("process lost its lease"),
                     () = work(session.clone()) => {}
+                }
+                // Its supervisor releases the lease, unless the whole host has failed.
+                if is_killed && client.chance.one_in(2) && client.kv.lease_revoke(session.lease).await.is_ok() {
+                    env.tally.count("lease released by the supervisor");
                 }
                 let away = client.chance.between(AWAY.0, AWAY.1);
                 tokio::select! {

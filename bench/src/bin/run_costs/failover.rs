@@ -1,0 +1,91 @@
+//! Measures failover with default settings: from SIGKILL of a node or a dispatcher until another process has its work.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use raft_tests::figures::{Lengths, ms, pss_mib};
+use raft_tests::strike::supervisor_of;
+use raft_tests::{RECOVERY, job_of, owner_of, run_request};
+use serde_json::json;
+use testkit::{Cluster, ClusterOptions, Rest, eventually_async};
+
+use crate::first_line::{now, stamp_of};
+use crate::trial;
+
+const ROUNDS: usize = 10;
+
+/// Prints the times for separate JobMaster processes, and for dispatchers that host them.
+pub async fn measure() -> Result<()> {
+    for (layout, jobmasters) in [("separate nodes", 2), ("dispatchers that host jobs", 0)] {
+        let scratch = tempfile::tempdir()?;
+        let jar = std::fs::read(trial::build(scratch.path())?)?;
+        let mut cluster = Cluster::start(&ClusterOptions::new(3, 2, jobmasters));
+        let supervisor =
+            supervisor_of(cluster.pids["dispatcher-1"]).context("dispatcher-1 has no supervisor")?;
+        println!("{layout}; an idle supervisor takes {:.1} MiB (PSS)", pss_mib(supervisor));
+        let jar = cluster.rest(0).upload("trial.jar", jar).await;
+        kill_nodes(&mut cluster, &jar, scratch.path()).await?;
+        kill_dispatchers(&mut cluster, &jar).await?;
+    }
+    Ok(())
+}
+
+/// Kills the owner of one job repeatedly. The times include the script that sends the signal.
+async fn kill_nodes(cluster: &mut Cluster, jar: &str, stamps: &Path) -> Result<()> {
+    let rest = cluster.rest(0);
+    let request = run_request(jar, "moves", trial::CLASS, &["stamp-attempt", &stamps.display().to_string()]);
+    ensure!(rest.post("/run-async", &request).await?.0 == 200, "the run was rejected");
+    let job = job_of(&rest, "moves").await;
+    let mut moved = Lengths::default();
+    for attempt in 2..ROUNDS + 2 {
+        let owner = owner_of(&rest, "moves").await;
+        let killed = now();
+        cluster.kill(&owner);
+        moved.push(stamp_of(&stamps.join(attempt.to_string())).await?.saturating_sub(killed));
+        cluster.restart(&owner);
+    }
+    rest.patch(&format!("/jobs/{job}?mode=cancel")).await?;
+    print("node killed, until main() runs on another", &moved);
+    Ok(())
+}
+
+/// Kills the owner of a run that stays in progress repeatedly, and restarts it.
+async fn kill_dispatchers(cluster: &mut Cluster, jar: &str) -> Result<()> {
+    let mut request = run_request(jar, "adopted", trial::CLASS, &["block"]);
+    // No node has that many slots.
+    request["parallelism"] = json!(10_000);
+    ensure!(cluster.rest(0).post("/run-async", &request).await?.0 == 200, "the run was rejected");
+    let (mut adopted, mut served) = (Lengths::default(), Lengths::default());
+    for round in 0..ROUNDS {
+        let (owner, other) = (round % 2, (round + 1) % 2);
+        let name = |index: usize| format!("dispatcher-{}", index + 1);
+        let killed = Instant::now();
+        let rest = cluster.rest(other);
+        let adoption = tokio::spawn(until_owned(rest, name(other), killed));
+        cluster.kill(&name(owner));
+        adopted.push(adoption.await?);
+        let started = Instant::now();
+        cluster.restart(&name(owner));
+        served.push(started.elapsed());
+    }
+    print("dispatcher killed, until its run is adopted", &adopted);
+    print("dispatcher started again, until it is ready", &served);
+    Ok(())
+}
+
+async fn until_owned(rest: Rest, owner: String, since: Instant) -> Duration {
+    eventually_async(RECOVERY, "the run is adopted", || async {
+        let run = rest.get_ok("/run-async/adopted").await;
+        if run["run"]["owner"] == owner { Ok(since.elapsed()) } else { Err(run.to_string()) }
+    })
+    .await
+}
+
+fn print(what: &str, times: &Lengths) {
+    println!(
+        "  {what:<45} median {}, longest {} (of {ROUNDS})",
+        ms(times.percentile(50)),
+        ms(times.percentile(100))
+    );
+}

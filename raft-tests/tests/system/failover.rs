@@ -1,0 +1,228 @@
+//! Tests that the lease of a killed process is released, and only then. No lease expires within these tests.
+
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use raft_tests::strike::{
+    Stopped, children, is_gone, kill_supervisor, processes_of, send, supervisor_of, until_supervisor_exits,
+};
+use raft_tests::{JobCluster, RECOVERY, job_of, job_reaches, owner_of, run_request};
+use rustix::process::Signal;
+use serde_json::json;
+use testkit::{Cluster, ClusterOptions, binaries, eventually, eventually_async};
+
+use crate::run_cases::no_lease_ends;
+
+fn state_of(cluster: &Cluster, node: &str) -> String {
+    let list = cluster.ctl().ok(&["node", "list", "--all"]);
+    let row = list.lines().find(|row| row.split_whitespace().next() == Some(node)).unwrap_or_default();
+    let state = row.split_whitespace().find(|word| ["alive", "lost", "stopped"].contains(word));
+    state.unwrap_or(&list).to_owned()
+}
+
+fn until_state(cluster: &Cluster, node: &str, state: &str) {
+    eventually(RECOVERY, &format!("{node} is {state}"), || match state_of(cluster, node) {
+        now if now == state => Ok(()),
+        now => Err(now),
+    });
+}
+
+fn until_starts(world: &JobCluster, job: &str, count: usize) {
+    eventually(RECOVERY, "main() starts", || match world.starts_of(job) {
+        starts if starts.len() == count => Ok(()),
+        starts => Err(format!("{starts:?}")),
+    });
+}
+
+/// Submits a run and returns its job and node, once main() has started.
+async fn start_job(world: &JobCluster, request: serde_json::Value) -> (String, String) {
+    let rest = world.cluster.rest(0);
+    assert_eq!(rest.post("/run-async", &request).await.unwrap().0, 200);
+    let trigger = request["triggerId"].as_str().unwrap();
+    (job_of(&rest, trigger).await, owner_of(&rest, trigger).await)
+}
+
+/// Runs the command of the systemd units' `ExecStopPost`, and returns its exit code and stderr.
+fn release(cluster: &Cluster, role: &str) -> (Option<i32>, String) {
+    let mut command = Command::new(binaries::path("metastored"));
+    command.args(["release", role, "--config"]).arg(cluster.path().join(format!("{role}-1.toml")));
+    let output = command.output().unwrap();
+    (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_moves_only_after_its_processes_are_dead() {
+    let world = JobCluster::start(1, 1, 2, no_lease_ends);
+    let directory = world.scratch.path().display().to_string();
+    let (job, owner) =
+        start_job(&world, run_request(&world.upload().await, "t", "Locked", &[&directory, "600"])).await;
+    let (node, attempt) = (world.cluster.pids[&owner], processes_of(&job));
+    // A paused guard does not kill its attempt, so the supervisor must.
+    let _guard = Stopped::stop(&children(node));
+    send(node, Signal::KILL);
+    until_state(&world.cluster, &owner, "lost");
+    assert!(
+        !attempt.is_empty() && attempt.iter().all(|pid| is_gone(*pid)),
+        "released before {attempt:?} died"
+    );
+    until_starts(&world, &job, 2);
+    world.no_overlap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_that_had_exited_does_not_run_again_and_a_kept_job_waits_for_its_node() {
+    let mut world = JobCluster::start(1, 1, 1, |options| no_lease_ends(options).set("node.slots", "2"));
+    let (jar, directory) = (world.upload().await, world.scratch.path().display().to_string());
+    let go = world.scratch.path().join("go");
+    assert!(Command::new("mkfifo").arg(&go).status().unwrap().success());
+    let mut keep = run_request(&jar, "kept", "Locked", &[&directory, "600"]);
+    keep["flinkConfiguration"] = json!({ "on-lost-store": "keep" });
+    let ((exits, node), (kept, _)) = tokio::join!(
+        start_job(&world, run_request(&jar, "exits", "LockedUntil", &[&directory])),
+        start_job(&world, keep)
+    );
+
+    // The node is paused, so only the guard records the exit.
+    let pid = world.cluster.pids[&node];
+    let _paused = Stopped::stop(&[pid]);
+    std::fs::write(go, "").unwrap();
+    let record = world.cluster.path().join(format!("{node}/work/jobs/{exits}/1/exit.json"));
+    eventually(RECOVERY, "the exit record", || std::fs::metadata(&record).map_err(|error| error.to_string()));
+    world.cluster.kill(&node);
+    until_state(&world.cluster, &node, "lost");
+
+    let rest = world.cluster.rest(0);
+    job_reaches(&rest, &exits, "FINISHED").await;
+    assert_eq!(rest.get_ok("/run-async/kept").await["run"]["job-node"], node);
+    world.cluster.restart(&node);
+    until_starts(&world, &kept, 2);
+    assert_eq!(world.starts_of(&exits).len(), 1);
+    world.no_overlap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_runs_of_a_killed_dispatcher_are_adopted() {
+    for jobmasters in [1, 0] {
+        let world = JobCluster::start(1, 2, jobmasters, no_lease_ends);
+        let mut waits = run_request(&world.upload().await, "t", "Hello", &[]);
+        waits["parallelism"] = json!(10_000);
+        assert_eq!(world.cluster.rest(0).post("/run-async", &waits).await.unwrap().0, 200);
+        let rest = world.cluster.rest(1);
+        assert_eq!(rest.get_ok("/run-async/t").await["run"]["owner"], "dispatcher-1");
+        world.cluster.kill("dispatcher-1");
+        eventually_async(RECOVERY, "the run is adopted", || async {
+            let run = rest.get_ok("/run-async/t").await;
+            if run["run"]["owner"] == "dispatcher-2" { Ok(()) } else { Err(run.to_string()) }
+        })
+        .await;
+    }
+}
+
+#[test]
+fn a_secured_node_without_jobs_and_a_secured_dispatcher_are_released() {
+    let cluster = Cluster::start_secured(&no_lease_ends(ClusterOptions::new(1, 1, 1)));
+    for name in ["jobmaster-1", "dispatcher-1"] {
+        cluster.kill(name);
+        until_state(&cluster, name, "lost");
+    }
+}
+
+#[test]
+fn without_its_supervisor_a_process_is_released_by_its_restart_or_by_the_command() {
+    let mut cluster = Cluster::start(&no_lease_ends(ClusterOptions::new(1, 1, 1)));
+    for role in ["dispatcher", "jobmaster"] {
+        let name = format!("{role}-1");
+        let pid = cluster.pids[&name];
+        kill_supervisor(pid);
+        let paused = Stopped::stop(&[pid]);
+        let (code, error) = release(&cluster, role);
+        assert!(code == Some(1) && error.contains(&format!("a running process (pid {pid})")), "{error}");
+        drop(paused);
+
+        cluster.kill(&name);
+        assert_eq!(state_of(&cluster, &name), "alive");
+        // Returns once the new process is registered.
+        cluster.restart(&name);
+
+        kill_supervisor(cluster.pids[&name]);
+        cluster.kill(&name);
+        assert_eq!(release(&cluster, role).0, Some(0));
+        assert_eq!(state_of(&cluster, &name), "lost");
+        assert_eq!(release(&cluster, role).0, Some(0), "nothing is left to release");
+    }
+}
+
+#[test]
+fn a_clean_stop_dismisses_the_supervisor() {
+    let cluster = Cluster::start(&no_lease_ends(ClusterOptions::new(1, 0, 1)));
+    let pid = cluster.pids["jobmaster-1"];
+    eventually(RECOVERY, "the supervisor starts", || supervisor_of(pid).ok_or_else(String::new));
+    send(pid, Signal::TERM);
+    until_supervisor_exits(pid);
+    assert_eq!(state_of(&cluster, "jobmaster-1"), "stopped");
+    let log = std::fs::read_to_string(cluster.path().join("jobmaster-1.log")).unwrap();
+    assert!(!log.contains("supervisor") && !log.contains("dead process"), "{log}");
+}
+
+/// A server node that is PID 1 of a namespace, as in a container. It is killed when dropped.
+struct Container(Child);
+
+impl Container {
+    fn command() -> Command {
+        let mut unshare = Command::new("unshare");
+        unshare.args(["--map-root-user", "--pid", "--fork", "--kill-child", "--mount-proc"]);
+        unshare
+    }
+
+    fn start(cluster: &Cluster, work_dir: &Path) -> Self {
+        let mut command = Self::command();
+        command.arg(binaries::path("metastored")).arg("jobmaster").stdout(Stdio::null());
+        let (endpoints, work_dir) =
+            (format!("store.endpoints={}", cluster.endpoints[0]), format!("work-dir={}", work_dir.display()));
+        let sets = ["node.name=pod", "listen.node=127.0.0.1:0", "node.lease=10m", "node.lease.margin=60s"];
+        for set in sets.into_iter().chain([endpoints.as_str(), work_dir.as_str()]) {
+            command.args(["--set", set]);
+        }
+        let container = Self(command.spawn().unwrap());
+        until_state(cluster, "pod", "alive");
+        container
+    }
+
+    fn init(&self) -> u32 {
+        children(self.0.id())[0]
+    }
+
+    fn exit_code(&mut self) -> Option<i32> {
+        eventually(RECOVERY, "the container exits", || self.0.try_wait().unwrap().ok_or_else(String::new))
+            .code()
+    }
+}
+
+impl Drop for Container {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[test]
+fn as_pid_1_the_supervisor_is_the_parent() {
+    if !Container::command().arg("true").status().is_ok_and(|status| status.success()) {
+        eprintln!("cannot create a PID namespace here: the supervisor is not tested as PID 1");
+        return;
+    }
+    let cluster = Cluster::start(&ClusterOptions::new(1, 0, 0));
+    let work_dir = cluster.path().join("pod");
+
+    let mut container = Container::start(&cluster, &work_dir);
+    let servers = children(container.init());
+    assert_eq!(servers.len(), 1, "the server starts no second supervisor");
+    send(servers[0], Signal::KILL);
+    assert_eq!(container.exit_code(), Some(137));
+    assert_eq!(state_of(&cluster, "pod"), "lost");
+
+    let mut container = Container::start(&cluster, &work_dir);
+    send(container.init(), Signal::TERM);
+    assert_eq!(container.exit_code(), Some(0));
+    assert_eq!(state_of(&cluster, "pod"), "stopped");
+}
