@@ -29,12 +29,20 @@ impl Quota {
         self.remaining().is_none()
     }
 
+    /// Bytes that count towards the quota.
+    pub(crate) fn used(&self) -> u64 {
+        self.used_by(&self.core.read())
+    }
+
+    fn used_by(&self, core: &Core) -> u64 {
+        core.live_bytes() + if self.counts_history { core.history_bytes() } else { 0 }
+    }
+
     /// Bytes left below the quota, or `None` while it is exceeded. Logs each change between the two.
     pub(crate) fn remaining(&self) -> Option<u64> {
         let core = self.core.read();
-        let history = if self.counts_history { core.history_bytes() } else { 0 };
         // Still under the lock, so that an older size cannot overwrite the result of a newer one.
-        self.update(core.live_bytes() + history)
+        self.update(self.used_by(&core))
     }
 
     fn update(&self, used: u64) -> Option<u64> {

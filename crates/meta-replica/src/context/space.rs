@@ -10,7 +10,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use meta_api::status::refusal_to_status;
-use meta_raft::{NotSent, ProposeError, RaftStatus};
+use meta_raft::{DiskSpace, NotSent, ProposeError, RaftStatus};
 use meta_types::{Command, Op, PutRequest, Rejection, Txn};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -54,6 +54,8 @@ pub(crate) struct SpaceGate {
     changed: Notify,
     /// Asks the disk alarm task for a new measurement.
     pub(crate) measure_disk: Notify,
+    /// The latest measurement, for the metrics.
+    pub(crate) measured: Mutex<Option<DiskSpace>>,
 }
 
 impl SpaceGate {

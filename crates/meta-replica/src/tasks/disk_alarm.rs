@@ -31,7 +31,9 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) async fn run(context: Arc<Context>) {
     loop {
         let logged = context.consensus.log_bytes();
-        let Some(space) = context.consensus.disk_room().await else {
+        let measured = context.consensus.disk_room().await;
+        *context.space.measured.lock() = measured;
+        let Some(space) = measured else {
             // Writes go on without a measurement: some file systems never report their free space.
             context.space.set_disk_budget(DiskBudget::UntilLogBytes(u64::MAX));
             tokio::time::sleep(POLL_INTERVAL).await;

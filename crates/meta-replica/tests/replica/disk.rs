@@ -13,6 +13,7 @@ use tempfile::TempDir;
 use tonic::Code;
 use tonic::transport::Channel;
 
+use crate::http::http;
 use crate::rig::{channel, get, options, put, range, within};
 
 const SEGMENT: u64 = 128 << 10;
@@ -82,6 +83,9 @@ async fn a_full_disk_refuses_growth_and_nothing_else() {
     limit(&disk, 2 << 20);
     let (replica, mut kv) = start(&disk).await;
     put(&mut kv, "kept", "v").await;
+    assert_eq!(gauge(&replica, r#"metastore_alarms{kind="nospace"}"#).await, 0);
+    assert!(gauge(&replica, "metastore_disk_free_bytes").await > 1 << 20);
+    assert!(gauge(&replica, "metastore_disk_needed_bytes").await >= SEGMENT);
     put_until(&mut kv, true).await;
     let full = MemDiskFaults { capacity_bytes: Some(disk.used_bytes()), ..MemDiskFaults::default() };
     disk.set_faults(full);
@@ -101,6 +105,12 @@ async fn a_full_disk_refuses_growth_and_nothing_else() {
     disk.set_faults(MemDiskFaults::default());
     put_until(&mut kv, false).await;
     replica.shutdown().await;
+}
+
+async fn gauge(replica: &Replica, series: &str) -> u64 {
+    let (_, text) = http(replica.client_addr(), "/metrics").await;
+    let value = text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
+    value.unwrap_or_else(|| panic!("no {series} in {text}")).parse().unwrap()
 }
 
 fn limit(disk: &MemDisk, bytes: u64) {
@@ -182,5 +192,7 @@ async fn a_disk_that_filled_up_during_a_restart_rejects_the_first_put() {
     let (replica, mut kv) = start(&disk).await;
     let rejected = kv.put(pb::PutRequest { key: "k".into(), ..Default::default() }).await.unwrap_err();
     assert_eq!(rejected.code(), Code::ResourceExhausted);
+    assert_eq!(gauge(&replica, r#"metastore_alarms{kind="nospace"}"#).await, 1);
+    assert_eq!(gauge(&replica, r#"metastore_alarms{kind="corrupt"}"#).await, 0);
     replica.shutdown().await;
 }

@@ -5,9 +5,11 @@ mod etcd;
 use std::fmt;
 use std::sync::{Arc, Weak};
 
+use meta_types::AlarmKind;
 use process_kit::Metrics;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
@@ -52,8 +54,26 @@ impl Collector for StateCollector {
             let counter = ConstCounter::new(value);
             counter.encode(encoder.encode_descriptor(name, help, None, counter.metric_type())?)?;
         }
+        alarms(&mut encoder, &context)?;
         etcd::encode(&mut encoder, &context)
     }
+}
+
+/// Encodes the number of active alarms, with the kinds that `metactl alarm list` shows.
+fn alarms(encoder: &mut DescriptorEncoder<'_>, context: &Context) -> fmt::Result {
+    let (mut no_space, mut corrupt) = (0_i64, 0_i64);
+    for alarm in context.core.read().alarms() {
+        match alarm.kind {
+            AlarmKind::NoSpace | AlarmKind::DiskFull => no_space += 1,
+            AlarmKind::Corrupt => corrupt += 1,
+        }
+    }
+    let help = "Active alarms of all members, by kind";
+    let mut family = encoder.encode_descriptor("metastore_alarms", help, None, MetricType::Gauge)?;
+    for (kind, count) in [("nospace", no_space), ("corrupt", corrupt)] {
+        family.encode_family(&[("kind", kind)])?.encode_gauge(&count)?;
+    }
+    Ok(())
 }
 
 fn gauges(context: &Context) -> Vec<(&'static str, &'static str, i64)> {
@@ -64,6 +84,8 @@ fn gauges(context: &Context) -> Vec<(&'static str, &'static str, i64)> {
         (core.revision(), core.compact_revision(), live, history, core.leases().len())
     };
     let status = context.status.borrow().clone();
+    let voters = status.members.iter().filter(|member| member.voter).count();
+    let (free, needed) = context.space.measured.lock().map_or((0, 0), |disk| (disk.free, disk.needed));
     let flag = i64::from;
     vec![
         ("metastore_revision", "Latest revision applied by this replica", revision),
@@ -75,11 +97,18 @@ fn gauges(context: &Context) -> Vec<(&'static str, &'static str, i64)> {
             "Storage quota, above which puts are rejected",
             context.quota.limit() as i64,
         ),
+        ("metastore_quota_used_bytes", "Size that counts towards the quota", context.quota.used() as i64),
         (
             "metastore_quota_exceeded",
             "1 if the quota is exceeded and puts are rejected",
             flag(context.quota.is_exceeded()),
         ),
+        (
+            "metastore_disk_free_bytes",
+            "Disk space available to this replica",
+            i64::try_from(free).unwrap_or(i64::MAX),
+        ),
+        ("metastore_disk_needed_bytes", "Free disk space below which puts are rejected", needed as i64),
         ("metastore_leases", "Number of leases", leases as i64),
         ("metastore_watch_streams", "Open watch streams", watches.streams as i64),
         ("metastore_watches", "Active watches", watches.watches as i64),
@@ -99,6 +128,7 @@ fn gauges(context: &Context) -> Vec<(&'static str, &'static str, i64)> {
             flag(*context.has_leader.borrow()),
         ),
         ("metastore_raft_members", "Number of members, including learners", status.members.len() as i64),
+        ("metastore_raft_voters", "Number of voting members", voters as i64),
         (
             "metastore_serving",
             "1 once this replica has caught up after its start and serves reads",
