@@ -132,7 +132,7 @@ impl Dispatcher {
         let identity = Identity { security: Some(port.protection.security.clone()), directory };
         let Hosting { session, node } =
             hosting::start_as(kv.clone(), &options, host, &advertised, &shutdown, drained, identity).await?;
-        let watch_cache = start_cache(kv.clone(), readiness.clone(), &shutdown);
+        let watch_cache = start_cache(kv.clone(), readiness.clone(), &metrics, &shutdown);
         let mut app = app_state(kv, options, &advertised, session.clone(), &metrics, watch_cache, &shutdown)?;
         app.nodes = NodeClient::with_transport(app.mirror.views(), port.protection.transport())?;
         app.flink = flink.map(Arc::new);

@@ -34,11 +34,12 @@ impl StatusService {
         // A cache that is stopped before it loads stays empty, and handlers then read from the store.
         let stopped = Shutdown::new();
         stopped.begin();
-        let no_cache = start_cache(kv.clone(), Readiness::new(), &stopped);
+        let unexported = Metrics::new("replica");
+        let no_cache = start_cache(kv.clone(), Readiness::new(), &unexported, &stopped);
         // Nothing is uploaded. With a directory that exists, nothing is created either.
         let options = DispatcherOptions { web_tmpdir: "/".into(), ..DispatcherOptions::default() };
         let (_, no_session) = watch::channel(None);
-        let app = app_state(kv, options, "", no_session, &Metrics::new("replica"), no_cache, shutdown)?;
+        let app = app_state(kv, options, "", no_session, &unexported, no_cache, shutdown)?;
         let gate = is_secured.then(|| Gate::start(app.clone(), shutdown));
         Ok(Self(status::service(app, gate)))
     }

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use cluster_member::watch_cache::{CacheOptions, WatchCache};
 use meta_client::Kv;
 use meta_types::RangeRequest;
-use process_kit::{Readiness, Shutdown};
+use process_kit::{Metrics, Readiness, Shutdown};
 use records::Scope;
 use records::keys::{JarKey, ManifestKey};
 use records::live::{self, LiveWork};
 use tokio::sync::OwnedRwLockReadGuard;
 
+use super::ended_jobs::CountEndedJobs;
 use super::job_cache::JobSnapshot;
 use super::reader::StoreReader;
 use super::{AppState, Freshness};
@@ -18,11 +19,17 @@ use crate::error::ApiError;
 
 /// Starts a cache of the live jobs and runs, the nodes and the packages. It omits the outcomes of package requests,
 /// which accumulate like finished runs.
-pub(crate) fn start_cache(kv: Arc<dyn Kv>, readiness: Readiness, shutdown: &Shutdown) -> WatchCache {
+pub(crate) fn start_cache(
+    kv: Arc<dyn Kv>,
+    readiness: Readiness,
+    metrics: &Metrics,
+    shutdown: &Shutdown,
+) -> WatchCache {
     let kept = live::scope(Scope::packages().and_all::<ManifestKey>().and_all::<JarKey>());
     let mut options = CacheOptions::default();
     options.kept = kept.ranges().to_vec();
-    WatchCache::start_selected(kv, options, LiveWork::jobs_and_runs(), readiness, shutdown)
+    let selection = metrics.with(|registry| CountEndedJobs::new(LiveWork::jobs_and_runs(), registry));
+    WatchCache::start_selected(kv, options, selection, readiness, shutdown)
 }
 
 impl AppState {

@@ -1,5 +1,7 @@
 //! Holds the application state (store client, configuration, session, caches) and bounds store calls with deadlines.
 
+pub(crate) mod cluster_gauges;
+mod ended_jobs;
 pub(crate) mod history_metrics;
 pub(crate) mod job_cache;
 pub(crate) mod live;

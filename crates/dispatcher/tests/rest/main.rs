@@ -4,6 +4,7 @@ mod access;
 mod all_jobs;
 mod cached_waits;
 mod class_paths;
+mod cluster_metrics;
 mod declared_length;
 mod departures;
 mod error_codes;

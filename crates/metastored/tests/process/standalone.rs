@@ -15,6 +15,8 @@ fn exported(text: &str) -> BTreeSet<String> {
 fn documented() -> Vec<(String, bool)> {
     let page = include_str!("../../../../docs/reference/metrics.md");
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `metastore_"));
+    // metactl exports the metrics of backups.
+    let rows = rows.filter(|row| !row.starts_with("backup_"));
     rows.map(|row| {
         let mut cells = row.split('|');
         let name = cells.next().unwrap().trim().trim_end_matches('`');

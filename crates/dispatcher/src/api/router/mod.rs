@@ -1,6 +1,7 @@
 //! Builds the REST service from Flink's routes and our own. Every route is also served under `/v1`.
 
 pub(crate) mod document;
+mod operations;
 mod reverse_proxy;
 pub(crate) mod status;
 
@@ -9,7 +10,7 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use flink_rest::RestError;
 use http::{Method, StatusCode};
-use process_kit::{Metrics, Readiness, ops_routes};
+use process_kit::{Metrics, Readiness};
 use tower::util::BoxCloneSyncService;
 use utoipa::openapi::OpenApi;
 use utoipa_axum::router::OpenApiRouter;
@@ -46,7 +47,7 @@ pub(crate) fn service_with(
         .layer(DefaultBodyLimit::disable())
         .layer(middleware::from_fn(reject_unroutable))
         .with_state(app.clone())
-        .merge(ops_routes(metrics, readiness))
+        .merge(operations::routes(app.clone(), metrics, readiness))
         .layer(middleware::from_fn_with_state(gate, access::enforce))
         .layer(middleware::from_fn(process_kit::refused::read_rest));
     reverse_proxy::wrap(&app, router)

@@ -1,0 +1,140 @@
+//! Computes the gauges that describe the whole cluster: its nodes, slots, live jobs and packages.
+//!
+//! Every dispatcher exports them, so queries take the `max`. One that cannot read the store exports no values instead
+//! of its last ones, which would hide those of the others. They are read for a scrape, so an idle cluster pays nothing.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_member::now_ms;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::DescriptorEncoder;
+use prometheus_client::metrics::MetricType;
+use records::frozen::refuse_if_frozen;
+use records::keys::FrozenKey;
+use records::record::JobState;
+use records::{Rejection, Scope, View, live, nodes, packages};
+use tokio::time::{Instant, timeout};
+
+use super::job_cache::JobSnapshot;
+use super::reader::StoreReader;
+use super::{AppState, Freshness};
+use crate::error::ApiError;
+
+/// Scrapes within this time share one read, which bounds the load that scrapers can cause.
+const REUSE_FOR: Duration = Duration::from_millis(500);
+
+/// The name and help text of a gauge.
+type Gauge = (&'static str, &'static str);
+
+const FROZEN: Gauge = ("metastore_cluster_frozen", "1 from a restore until the cluster is unfrozen");
+const NODES: Gauge = ("metastore_cluster_nodes", "Dispatchers and server nodes, by state");
+const SERVER_NODES: Gauge = ("metastore_cluster_server_nodes", "Registered processes that run jobs");
+const SLOTS: Gauge = ("metastore_cluster_slots", "Slots of the registered server nodes, by state");
+const JOBS: Gauge = ("metastore_cluster_jobs", "Jobs that have not ended, by state");
+const RUNS_WAITING: Gauge = ("metastore_cluster_runs_waiting", "Runs whose job is not created yet");
+const LONGEST_WAIT: Gauge = ("metastore_cluster_longest_run_wait_seconds", "Age of the oldest waiting run");
+const PACKAGES: Gauge = ("metastore_cluster_packages", "Packages, by state");
+const GAUGES: [Gauge; 8] = [FROZEN, NODES, SERVER_NODES, SLOTS, JOBS, RUNS_WAITING, LONGEST_WAIT, PACKAGES];
+
+/// A gauge, its label `state` if it has one, and the value.
+type Sample = (Gauge, Option<&'static str>, i64);
+
+/// The result of the latest read. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ClusterGauges {
+    samples: Arc<parking_lot::Mutex<Vec<Sample>>>,
+    /// When that read ended. It is locked during a read.
+    read_at: Arc<tokio::sync::Mutex<Option<Instant>>>,
+}
+
+impl ClusterGauges {
+    /// Reads the current values, or removes them if the store does not respond within `limit`.
+    pub(crate) async fn refresh(&self, app: &AppState, limit: Duration) {
+        let mut read_at = self.read_at.lock().await;
+        if read_at.is_some_and(|at| at.elapsed() < REUSE_FOR) {
+            return;
+        }
+        let samples = match timeout(limit, read(app)).await {
+            Ok(read) => read.map_err(|error| error.to_string()),
+            Err(_) => Err(format!("the store did not respond within {limit:?}")),
+        };
+        *self.samples.lock() = samples.unwrap_or_else(|error| {
+            tracing::warn!(%error, "failed to read the cluster-wide metrics; omitting them");
+            Vec::new()
+        });
+        *read_at = Some(Instant::now());
+    }
+}
+
+impl Collector for ClusterGauges {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let samples = self.samples.lock();
+        for (name, help) in GAUGES {
+            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+            for (_, state, value) in samples.iter().filter(|(gauge, ..)| gauge.0 == name) {
+                match state {
+                    Some(state) => family.encode_family(&[("state", *state)])?.encode_gauge(value)?,
+                    None => family.encode_gauge(value)?,
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn read(app: &AppState) -> Result<Vec<Sample>, ApiError> {
+    // The watch cache lacks these records. Their revision also shows whether the cache is current.
+    let members = app.fresh(nodes::departures_scope().and_all::<FrozenKey>()).await?;
+    let work = match app.mirror.view_at(members.revision()).await {
+        Some(view) => view,
+        None => live::load(&StoreReader::new(app, Freshness::Linearizable), Scope::packages()).await?,
+    };
+    let mut samples = of_nodes(&members)?;
+    samples.extend(of_packages(&work)?);
+    samples.extend(of_jobs(&*app.last_jobs.at(work).await, now_ms())?);
+    Ok(samples)
+}
+
+fn of_nodes(view: &View) -> Result<Vec<Sample>, Rejection> {
+    let (alive, departed) = (nodes::live(view)?, nodes::departed(view)?);
+    let stopped = departed.iter().filter(|(_, seen)| seen.stopped).count();
+    Ok(vec![
+        (FROZEN, None, refuse_if_frozen(view).is_err().into()),
+        (NODES, Some("alive"), alive.len() as i64),
+        (NODES, Some("stopped"), stopped as i64),
+        (NODES, Some("lost"), (departed.len() - stopped) as i64),
+        (SERVER_NODES, None, alive.iter().filter(|(_, node)| node.is_server()).count() as i64),
+    ])
+}
+
+fn of_packages(view: &View) -> Result<[Sample; 6], Rejection> {
+    let packages = packages::packages(view)?;
+    Ok(["creating", "ready", "degraded", "lost", "removing", "purging"].map(|state| {
+        let count = packages.iter().filter(|package| package.status.eq_ignore_ascii_case(state)).count();
+        (PACKAGES, Some(state), count as i64)
+    }))
+}
+
+fn of_jobs(jobs: &JobSnapshot, now_ms: u64) -> Result<Vec<Sample>, Rejection> {
+    let (mut used, mut free) = (0, 0);
+    for node in jobs.slots()?.values() {
+        used += i64::from(node.slots) - node.free;
+        free += if node.closed { 0 } else { node.free.max(0) };
+    }
+    let jobs = jobs.joined()?;
+    let in_state = |state| jobs.iter().filter(|job| job.state() == state).count() as i64;
+    let waiting = || jobs.iter().filter(|job| !job.job.state.is_terminal() && !job.job.is_created());
+    let longest_ms = waiting().map(|job| now_ms.saturating_sub(job.job.admitted_at_ms)).max().unwrap_or(0);
+    Ok(vec![
+        (SLOTS, Some("used"), used),
+        (SLOTS, Some("free"), free),
+        (JOBS, Some("initializing"), in_state(JobState::Initializing)),
+        (JOBS, Some("running"), in_state(JobState::Running)),
+        (JOBS, Some("restarting"), in_state(JobState::Restarting)),
+        (JOBS, Some("cancelling"), in_state(JobState::Cancelling)),
+        (RUNS_WAITING, None, waiting().count() as i64),
+        (LONGEST_WAIT, None, (longest_ms / 1000) as i64),
+    ])
+}

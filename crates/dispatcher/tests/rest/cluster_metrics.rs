@@ -1,0 +1,123 @@
+//! Tests the metrics that every dispatcher exports for the whole cluster.
+
+use std::sync::Arc;
+
+use meta_client::{Kv as _, TypedKey as _};
+use meta_types::PutRequest;
+use records::index::Facet;
+use records::keys::FrozenKey;
+use records::record::JobState;
+use serde_json::json;
+
+use crate::faults::{Loss, Lossy};
+use crate::support::{Cluster, PATIENCE};
+
+/// Returns a dispatcher's cluster-wide samples, without the prefix of their names.
+async fn samples(cluster: &Cluster, dispatcher: usize) -> Vec<String> {
+    let response = cluster.get(dispatcher, "/metrics").await;
+    assert_eq!(response.status, 200);
+    response.text.lines().filter_map(|line| Some(line.strip_prefix("metastore_cluster_")?.into())).collect()
+}
+
+/// Waits until every dispatcher exports all of `expected`.
+async fn until_exported(cluster: &Cluster, expected: &[&str]) {
+    for dispatcher in 0..cluster.dispatchers.len() {
+        testkit::eventually_async(PATIENCE, "the samples are exported", || async {
+            let found = samples(cluster, dispatcher).await;
+            let missing = expected.iter().find(|sample| !found.iter().any(|line| line == **sample));
+            missing.map_or(Ok(()), |sample| Err(format!("no {sample} in {found:#?}")))
+        })
+        .await;
+    }
+}
+
+async fn submit(cluster: &Cluster, jar: &str, trigger: &str, class: &str, parallelism: u32) {
+    let body = json!({ "triggerId": trigger, "jarId": jar, "entryClass": class, "parallelism": parallelism });
+    let response = cluster.post(0, "/run-async", &body.to_string()).await;
+    assert_eq!(response.status, 200, "{}", response.text);
+}
+
+async fn put(cluster: &Cluster, key: String, value: &'static str) {
+    cluster
+        .kv
+        .put(PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() })
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
+async fn every_dispatcher_reports_waiting_runs_slots_and_a_lost_node_with_its_package() {
+    let cluster = Cluster::start(2).await;
+    let node = cluster.node("n1", 3).await;
+    let jar = cluster.upload().await;
+    submit(&cluster, &jar, "runs", "Forever", 2).await;
+    cluster.completed(0, "runs").await;
+    submit(&cluster, &jar, "waits", "Forever", 2).await;
+    let healthy = [
+        "frozen 0",
+        "server_nodes 1",
+        "runs_waiting 1",
+        r#"nodes{state="alive"} 3"#,
+        r#"nodes{state="lost"} 0"#,
+        r#"slots{state="used"} 2"#,
+        r#"slots{state="free"} 1"#,
+        r#"jobs{state="running"} 1"#,
+        r#"jobs{state="initializing"} 1"#,
+        r#"packages{state="ready"} 1"#,
+        r#"packages{state="lost"} 0"#,
+    ];
+    until_exported(&cluster, &healthy).await;
+
+    node.die();
+    let degraded = [
+        "server_nodes 0",
+        r#"nodes{state="lost"} 1"#,
+        r#"slots{state="free"} 0"#,
+        r#"jobs{state="restarting"} 1"#,
+        r#"packages{state="lost"} 1"#,
+    ];
+    until_exported(&cluster, &degraded).await;
+    let has_aged =
+        |line: &String| line.strip_prefix("longest_run_wait_seconds ").is_some_and(|age| age != "0");
+    cluster.until(|| async { samples(&cluster, 0).await.iter().any(has_aged).then_some(()) }).await;
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn every_dispatcher_counts_each_ended_job_once_and_no_repaired_index_entry() {
+    let cluster = Cluster::start(2).await;
+    cluster.node("n1", 4).await;
+    let jar = cluster.upload().await;
+    put(&cluster, format!("{}000000000000/{:032}", Facet::state(JobState::Canceled).prefix(), 1), "{}").await;
+    // `Throw` fails its run; `FailTask` fails after its run has succeeded.
+    for class in ["Finish", "Throw", "FailTask"] {
+        submit(&cluster, &jar, class, class, 1).await;
+    }
+    let ended = [
+        r#"jobs_ended_total{state="finished"} 1"#,
+        r#"jobs_ended_total{state="failed"} 2"#,
+        r#"jobs_ended_total{state="canceled"} 0"#,
+        "runs_waiting 0",
+        "longest_run_wait_seconds 0",
+    ];
+    until_exported(&cluster, &ended).await;
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_dispatcher_without_the_store_exports_no_stale_gauges() {
+    let mut cluster = Cluster::start(0).await;
+    let store = Lossy::new(cluster.kv.clone(), Loss::Request);
+    cluster.add_dispatcher(Arc::new(store.clone())).await;
+    until_exported(&cluster, &["frozen 0"]).await;
+
+    store.away.send_replace(true);
+    let is_counter = |line: &String| line.starts_with("jobs_ended_total");
+    cluster.until(|| async { samples(&cluster, 0).await.iter().all(is_counter).then_some(()) }).await;
+
+    let marker = r#"{"v":1,"since_ms":0,"snapshot_revision":1}"#;
+    put(&cluster, FrozenKey::new(&"1f".to_owned()).encode(), marker).await;
+    store.away.send_replace(false);
+    until_exported(&cluster, &["frozen 1"]).await;
+    cluster.stop().await;
+}
