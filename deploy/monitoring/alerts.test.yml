@@ -1,0 +1,422 @@
+# Tests of alerts.yml: promtool test rules alerts.test.yml
+#
+# In each test, the alert is silent at first, and then fires once for the cluster "bad". The other clusters come close to
+# its condition, and must stay silent. A series has one value a minute unless the test sets `interval`.
+rule_files:
+  - alerts.yml
+evaluation_interval: 1m
+
+tests:
+  # A restart and the targets of other systems do not count.
+  - name: MetastoreProcessDown
+    interval: 1m
+    input_series:
+      - { series: 'up{metastore_cluster="bad", instance="r1"}', values: '0x10 1x5' }
+      - { series: 'up{metastore_cluster="restarted", instance="r1"}', values: '1x4 0x2 1x10' }
+      - { series: 'up{job="other"}', values: '0x20' }
+    promql_expr_test:
+      - { eval_time: 4m, exp_samples: [], expr: &MetastoreProcessDown 'count by (metastore_cluster) (ALERTS{alertname="MetastoreProcessDown", alertstate="firing"})' }
+      - { eval_time: 7m, exp_samples: &bad [{ labels: '{metastore_cluster="bad"}', value: 1 }], expr: *MetastoreProcessDown }
+      - { eval_time: 12m, exp_samples: [], expr: *MetastoreProcessDown }
+
+  # A replaced target does not count.
+  - name: MetastoreTargetsMissing
+    interval: 1m
+    input_series:
+      - { series: 'up{metastore_cluster="bad", instance="r1"}', values: '1x2 stale' }
+      - { series: 'up{metastore_cluster="replaced", instance="r1"}', values: '1x2 stale' }
+      - { series: 'up{metastore_cluster="replaced", instance="r2"}', values: '_x3 1x20' }
+    promql_expr_test:
+      - { eval_time: 7m, exp_samples: [], expr: &MetastoreTargetsMissing 'count by (metastore_cluster) (ALERTS{alertname="MetastoreTargetsMissing", alertstate="firing"})' }
+      - { eval_time: 9m, exp_samples: *bad, expr: *MetastoreTargetsMissing }
+
+  # 29 days are left. The issuer of "renewed" acts within minutes of the 30th day, as cert-manager does.
+  - name: MetastoreCertificateExpiring
+    interval: 1m
+    input_series:
+      - { series: 'metastore_tls_certificate_expiry_timestamp_seconds{metastore_cluster="bad", instance="r1", kind="ca"}', values: '2505600x70' }
+      - { series: 'metastore_tls_certificate_expiry_timestamp_seconds{metastore_cluster="good", instance="r1", kind="ca"}', values: '2678400x70' }
+      - { series: 'metastore_tls_certificate_expiry_timestamp_seconds{metastore_cluster="renewed", instance="r1", kind="certificate"}', values: '2592000x5 7776000x65' }
+    promql_expr_test:
+      - { eval_time: 59m, exp_samples: [], expr: &MetastoreCertificateExpiring 'count by (metastore_cluster) (ALERTS{alertname="MetastoreCertificateExpiring", alertstate="firing"})' }
+      - { eval_time: 1h, exp_samples: *bad, expr: *MetastoreCertificateExpiring }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: MetastoreCertificateExpiring
+        exp_alerts:
+          - exp_labels: { metastore_cluster: bad, instance: r1, kind: ca, severity: warning }
+            exp_annotations:
+              summary: "bad: the ca of r1 expires in 28d 23h 0m 0s"
+              runbook: docs/alerts/MetastoreCertificateExpiring.md
+
+  # Two days are left, and four in "good".
+  - name: MetastoreCertificateExpiryImminent
+    interval: 1m
+    input_series:
+      - { series: 'metastore_tls_certificate_expiry_timestamp_seconds{metastore_cluster="bad", instance="r1", kind="certificate"}', values: '172800x9 7776000x5' }
+      - { series: 'metastore_tls_certificate_expiry_timestamp_seconds{metastore_cluster="good", instance="r1", kind="certificate"}', values: '345600x15' }
+    promql_expr_test:
+      - { eval_time: 4m, exp_samples: [], expr: &MetastoreCertificateExpiryImminent 'count by (metastore_cluster) (ALERTS{alertname="MetastoreCertificateExpiryImminent", alertstate="firing"})' }
+      - { eval_time: 6m, exp_samples: *bad, expr: *MetastoreCertificateExpiryImminent }
+      - { eval_time: 11m, exp_samples: [], expr: *MetastoreCertificateExpiryImminent }
+
+  # One burst and evictions of idle connections do not count.
+  - name: MetastoreConnectionsRejected
+    interval: 1m
+    input_series:
+      - { series: 'metastore_connections_dropped_total{metastore_cluster="bad", reason="rejected"}', values: '0+5x20' }
+      - { series: 'metastore_connections_dropped_total{metastore_cluster="burst", reason="rejected"}', values: '0x2 500x20' }
+      - { series: 'metastore_connections_dropped_total{metastore_cluster="idle", reason="evicted"}', values: '0+5x20' }
+    promql_expr_test:
+      - { eval_time: 10m, exp_samples: [], expr: &MetastoreConnectionsRejected 'count by (metastore_cluster) (ALERTS{alertname="MetastoreConnectionsRejected", alertstate="firing"})' }
+      - { eval_time: 12m, exp_samples: *bad, expr: *MetastoreConnectionsRejected }
+
+  # The last replica of "bad" first has no leader, then does not respond. In "good", only one replica is partitioned.
+  - name: MetastoreNoQuorum
+    interval: 1m
+    input_series:
+      - { series: 'up{metastore_cluster="bad", instance="r1"}', values: '1x4 0x4 1x5' }
+      - { series: 'metastore_raft_has_leader{metastore_cluster="bad", instance="r1"}', values: '1 1 0 0 0 stale _x4 1x5' }
+      - { series: 'up{metastore_cluster="good", instance="r1"}', values: '1x15' }
+      - { series: 'metastore_raft_has_leader{metastore_cluster="good", instance="r1"}', values: '0x15' }
+      - { series: 'metastore_raft_has_leader{metastore_cluster="good", instance="r2"}', values: '1x15' }
+    promql_expr_test:
+      - { eval_time: 2m, exp_samples: [], expr: &MetastoreNoQuorum 'count by (metastore_cluster) (ALERTS{alertname="MetastoreNoQuorum", alertstate="firing"})' }
+      - { eval_time: 3m, exp_samples: *bad, expr: *MetastoreNoQuorum }
+      - { eval_time: 8m, exp_samples: *bad, expr: *MetastoreNoQuorum }
+      - { eval_time: 11m, exp_samples: [], expr: *MetastoreNoQuorum }
+
+  # Two of three voters and a learner are available. The others have four of five, and one of one.
+  - name: MetastoreQuorumAtRisk
+    interval: 1m
+    input_series:
+      - { series: 'metastore_raft_has_leader{metastore_cluster="bad", instance="r1"}', values: '1x20' }
+      - { series: 'metastore_raft_has_leader{metastore_cluster="bad", instance="r2"}', values: '1x20' }
+      - { series: 'metastore_raft_has_leader{metastore_cluster="bad", instance="r3"}', values: '1x20' }
+      - { series: 'metastore_raft_voters{metastore_cluster="bad", instance="r1"}', values: '3x20' }
+      - { series: 'etcd_server_is_learner{metastore_cluster="bad", instance="r3"}', values: '1x20' }
+      - { series: 'metastore_raft_has_leader{metastore_cluster="five", instance="r1"}', values: '1x20' }
+      - { series: 'metastore_raft_has_leader{metastore_cluster="five", instance="r2"}', values: '1x20' }
+      - { series: 'metastore_raft_has_leader{metastore_cluster="five", instance="r3"}', values: '1x20' }
+      - { series: 'metastore_raft_has_leader{metastore_cluster="five", instance="r4"}', values: '1x20' }
+      - { series: 'metastore_raft_voters{metastore_cluster="five", instance="r1"}', values: '5x20' }
+      - { series: 'metastore_raft_has_leader{metastore_cluster="single", instance="r1"}', values: '1x20' }
+      - { series: 'metastore_raft_voters{metastore_cluster="single", instance="r1"}', values: '1x20' }
+    promql_expr_test:
+      - { eval_time: 14m, exp_samples: [], expr: &MetastoreQuorumAtRisk 'count by (metastore_cluster) (ALERTS{alertname="MetastoreQuorumAtRisk", alertstate="firing"})' }
+      - { eval_time: 16m, exp_samples: *bad, expr: *MetastoreQuorumAtRisk }
+
+  # One replica is partitioned. In "good" it is a removed member, whose membership is outdated.
+  - name: MetastoreReplicaUnavailable
+    interval: 1m
+    input_series:
+      - { series: 'metastore_raft_has_leader{metastore_cluster="bad", instance="r1"}', values: '1x20' }
+      - { series: 'metastore_raft_has_leader{metastore_cluster="bad", instance="r2"}', values: '1x20' }
+      - { series: 'metastore_raft_has_leader{metastore_cluster="bad", instance="r3"}', values: '0x9 1x5' }
+      - { series: 'metastore_raft_members{metastore_cluster="bad", instance="r1"}', values: '3x20' }
+      - { series: 'metastore_raft_has_leader{metastore_cluster="good", instance="r1"}', values: '1x20' }
+      - { series: 'metastore_raft_members{metastore_cluster="good", instance="r1"}', values: '1x20' }
+      - { series: 'metastore_raft_has_leader{metastore_cluster="good", instance="r2"}', values: '0x20' }
+      - { series: 'metastore_raft_members{metastore_cluster="good", instance="r2"}', values: '2x20' }
+    promql_expr_test:
+      - { eval_time: 4m, exp_samples: [], expr: &MetastoreReplicaUnavailable 'count by (metastore_cluster) (ALERTS{alertname="MetastoreReplicaUnavailable", alertstate="firing"})' }
+      - { eval_time: 6m, exp_samples: *bad, expr: *MetastoreReplicaUnavailable }
+      - { eval_time: 11m, exp_samples: [], expr: *MetastoreReplicaUnavailable }
+
+  # Two replicas of "good" see the same five changes. A real etcd is not our concern.
+  - name: MetastoreFrequentLeaderChanges
+    interval: 1m
+    input_series:
+      - { series: 'etcd_server_leader_changes_seen_total{metastore_cluster="bad", instance="r1", metastore_role="replica"}', values: '0+1x30' }
+      - { series: 'etcd_server_leader_changes_seen_total{metastore_cluster="bad", instance="r2", metastore_role="replica"}', values: '0+1x30' }
+      - { series: 'etcd_server_leader_changes_seen_total{metastore_cluster="good", instance="r1", metastore_role="replica"}', values: '1x10 1+1x5 6x15' }
+      - { series: 'etcd_server_leader_changes_seen_total{metastore_cluster="good", instance="r2", metastore_role="replica"}', values: '1x10 1+1x5 6x15' }
+      - { series: 'etcd_server_leader_changes_seen_total{job="etcd"}', values: '0+1x30' }
+    promql_expr_test:
+      - { eval_time: 10m, exp_samples: [], expr: &MetastoreFrequentLeaderChanges 'count by (metastore_cluster) (ALERTS{alertname="MetastoreFrequentLeaderChanges", alertstate="firing"})' }
+      - { eval_time: 22m, exp_samples: *bad, expr: *MetastoreFrequentLeaderChanges }
+    alert_rule_test:
+      - eval_time: 22m
+        alertname: MetastoreFrequentLeaderChanges
+        exp_alerts:
+          - exp_labels: { metastore_cluster: bad, severity: warning }
+            exp_annotations:
+              summary: "bad: the leader changed 15 times in 15 minutes"
+              runbook: docs/alerts/MetastoreFrequentLeaderChanges.md
+
+  # 2% of the syncs are slow, and 0.5% in "good".
+  - name: MetastoreSlowDisk
+    interval: 1m
+    input_series:
+      - { series: 'etcd_disk_wal_fsync_duration_seconds_bucket{metastore_cluster="bad", instance="r1", le="0.064", metastore_role="replica"}', values: '0+980x20' }
+      - { series: 'etcd_disk_wal_fsync_duration_seconds_bucket{metastore_cluster="bad", instance="r1", le="0.256", metastore_role="replica"}', values: '0+1000x20' }
+      - { series: 'etcd_disk_wal_fsync_duration_seconds_bucket{metastore_cluster="bad", instance="r1", le="+Inf", metastore_role="replica"}', values: '0+1000x20' }
+      - { series: 'etcd_disk_wal_fsync_duration_seconds_bucket{metastore_cluster="good", instance="r1", le="0.064", metastore_role="replica"}', values: '0+995x20' }
+      - { series: 'etcd_disk_wal_fsync_duration_seconds_bucket{metastore_cluster="good", instance="r1", le="0.256", metastore_role="replica"}', values: '0+1000x20' }
+      - { series: 'etcd_disk_wal_fsync_duration_seconds_bucket{metastore_cluster="good", instance="r1", le="+Inf", metastore_role="replica"}', values: '0+1000x20' }
+    promql_expr_test:
+      - { eval_time: 10m, exp_samples: [], expr: &MetastoreSlowDisk 'count by (metastore_cluster) (ALERTS{alertname="MetastoreSlowDisk", alertstate="firing"})' }
+      - { eval_time: 12m, exp_samples: *bad, expr: *MetastoreSlowDisk }
+    alert_rule_test:
+      - eval_time: 12m
+        alertname: MetastoreSlowDisk
+        exp_alerts:
+          - exp_labels: { metastore_cluster: bad, instance: r1, metastore_role: replica, severity: warning }
+            exp_annotations:
+              summary: "bad: the p99 latency of log syncs on r1 is 160ms"
+              runbook: docs/alerts/MetastoreSlowDisk.md
+
+  # Less than twice the needed space is free. The disk of "unknown" cannot be measured.
+  - name: MetastoreDiskAlmostFull
+    interval: 1m
+    input_series:
+      - { series: 'metastore_disk_free_bytes{metastore_cluster="bad", instance="r1"}', values: '1536x40' }
+      - { series: 'metastore_disk_needed_bytes{metastore_cluster="bad", instance="r1"}', values: '1024x40' }
+      - { series: 'metastore_disk_free_bytes{metastore_cluster="good", instance="r1"}', values: '4096-1x40' }
+      - { series: 'metastore_disk_needed_bytes{metastore_cluster="good", instance="r1"}', values: '1024x40' }
+      - { series: 'metastore_disk_free_bytes{metastore_cluster="unknown", instance="r1"}', values: '0x40' }
+      - { series: 'metastore_disk_needed_bytes{metastore_cluster="unknown", instance="r1"}', values: '0x40' }
+    promql_expr_test:
+      - { eval_time: 29m, exp_samples: [], expr: &MetastoreDiskAlmostFull 'count by (metastore_cluster) (ALERTS{alertname="MetastoreDiskAlmostFull", alertstate="firing"})' }
+      - { eval_time: 31m, exp_samples: *bad, expr: *MetastoreDiskAlmostFull }
+    alert_rule_test:
+      - eval_time: 31m
+        alertname: MetastoreDiskAlmostFull
+        exp_alerts:
+          - exp_labels: { metastore_cluster: bad, instance: r1, severity: warning }
+            exp_annotations:
+              summary: "bad: the disk of r1 is filling up; 1.5kiB are free"
+              runbook: docs/alerts/MetastoreDiskAlmostFull.md
+
+  # Much space is free, but it will be gone in three hours.
+  - name: MetastoreDiskAlmostFull
+    interval: 1m
+    input_series:
+      - { series: 'metastore_disk_free_bytes{metastore_cluster="bad", instance="r1"}', values: '180000-1000x40' }
+      - { series: 'metastore_disk_needed_bytes{metastore_cluster="bad", instance="r1"}', values: '1024x40' }
+    promql_expr_test:
+      - { eval_time: 29m, exp_samples: [], expr: *MetastoreDiskAlmostFull }
+      - { eval_time: 32m, exp_samples: *bad, expr: *MetastoreDiskAlmostFull }
+
+  # In "good", the history budget keeps the usage between 75% and 85%.
+  - name: MetastoreQuotaAlmostFull
+    interval: 1m
+    input_series:
+      - { series: 'metastore_quota_used_bytes{metastore_cluster="bad"}', values: '90x15' }
+      - { series: 'metastore_quota_bytes{metastore_cluster="bad"}', values: '100x15' }
+      - { series: 'metastore_quota_used_bytes{metastore_cluster="good"}', values: '75+1x10 75+1x5' }
+      - { series: 'metastore_quota_bytes{metastore_cluster="good"}', values: '100x15' }
+    promql_expr_test:
+      - { eval_time: 9m, exp_samples: [], expr: &MetastoreQuotaAlmostFull 'count by (metastore_cluster) (ALERTS{alertname="MetastoreQuotaAlmostFull", alertstate="firing"})' }
+      - { eval_time: 11m, exp_samples: *bad, expr: *MetastoreQuotaAlmostFull }
+
+  # First the quota is full, then a disk.
+  - name: MetastoreWritesRejected
+    interval: 1m
+    input_series:
+      - { series: 'metastore_quota_exceeded{metastore_cluster="bad"}', values: '1x3 0x10' }
+      - { series: 'metastore_alarms{metastore_cluster="bad", kind="nospace"}', values: '0x5 1x3 0x5' }
+      - { series: 'metastore_quota_exceeded{metastore_cluster="good"}', values: '0x15' }
+      - { series: 'metastore_alarms{metastore_cluster="good", kind="nospace"}', values: '0x15' }
+    promql_expr_test:
+      - { eval_time: 0m, exp_samples: [], expr: &MetastoreWritesRejected 'count by (metastore_cluster) (ALERTS{alertname="MetastoreWritesRejected", alertstate="firing"})' }
+      - { eval_time: 2m, exp_samples: *bad, expr: *MetastoreWritesRejected }
+      - { eval_time: 5m, exp_samples: [], expr: *MetastoreWritesRejected }
+      - { eval_time: 8m, exp_samples: *bad, expr: *MetastoreWritesRejected }
+
+  # Two replicas report the same alarm.
+  - name: MetastoreStateCorrupt
+    interval: 1m
+    input_series:
+      - { series: 'metastore_alarms{metastore_cluster="bad", instance="r1", kind="corrupt"}', values: '0 1 1 0' }
+      - { series: 'metastore_alarms{metastore_cluster="bad", instance="r2", kind="corrupt"}', values: '0 1 1 0' }
+      - { series: 'metastore_alarms{metastore_cluster="full", instance="r1", kind="nospace"}', values: '1x3' }
+    promql_expr_test:
+      - { eval_time: 0m, exp_samples: [], expr: &MetastoreStateCorrupt 'count by (metastore_cluster) (ALERTS{alertname="MetastoreStateCorrupt", alertstate="firing"})' }
+      - { eval_time: 1m, exp_samples: *bad, expr: *MetastoreStateCorrupt }
+      - { eval_time: 3m, exp_samples: [], expr: *MetastoreStateCorrupt }
+
+  # A cluster without a quorum has its own alert, and a store alone needs no dispatcher.
+  - name: MetastoreNoDispatcher
+    interval: 1m
+    input_series:
+      - { series: 'up{metastore_cluster="bad", metastore_role="dispatcher"}', values: '1x10' }
+      - { series: 'metastore_raft_has_leader{metastore_cluster="bad"}', values: '1x10' }
+      - { series: 'metastore_cluster_nodes{metastore_cluster="bad", state="alive"}', values: '3 3 stale _x4 3x3' }
+      - { series: 'up{metastore_cluster="no-quorum", metastore_role="dispatcher"}', values: '1x10' }
+      - { series: 'metastore_raft_has_leader{metastore_cluster="no-quorum"}', values: '0x10' }
+      - { series: 'up{metastore_cluster="store", metastore_role="replica"}', values: '1x10' }
+      - { series: 'metastore_raft_has_leader{metastore_cluster="store"}', values: '1x10' }
+    promql_expr_test:
+      - { eval_time: 3m, exp_samples: [], expr: &MetastoreNoDispatcher 'count by (metastore_cluster) (ALERTS{alertname="MetastoreNoDispatcher", alertstate="firing"})' }
+      - { eval_time: 5m, exp_samples: *bad, expr: *MetastoreNoDispatcher }
+      - { eval_time: 8m, exp_samples: [], expr: *MetastoreNoDispatcher }
+
+  # The restore of "good" is completed within ten minutes.
+  - name: MetastoreClusterFrozen
+    interval: 1m
+    input_series:
+      - { series: 'metastore_cluster_frozen{metastore_cluster="bad", instance="d1"}', values: '1x20' }
+      - { series: 'metastore_cluster_frozen{metastore_cluster="bad", instance="d2"}', values: '1x20' }
+      - { series: 'metastore_cluster_frozen{metastore_cluster="good", instance="d1"}', values: '1x9 0x10' }
+    promql_expr_test:
+      - { eval_time: 14m, exp_samples: [], expr: &MetastoreClusterFrozen 'count by (metastore_cluster) (ALERTS{alertname="MetastoreClusterFrozen", alertstate="firing"})' }
+      - { eval_time: 16m, exp_samples: *bad, expr: *MetastoreClusterFrozen }
+
+  # A frozen cluster has its own alert.
+  - name: MetastoreNoServerNode
+    interval: 1m
+    input_series:
+      - { series: 'metastore_cluster_server_nodes{metastore_cluster="bad"}', values: '0x9 1x5' }
+      - { series: 'metastore_cluster_server_nodes{metastore_cluster="good"}', values: '1x15' }
+      - { series: 'metastore_cluster_server_nodes{metastore_cluster="frozen"}', values: '0x15' }
+      - { series: 'metastore_cluster_frozen{metastore_cluster="frozen"}', values: '1x15' }
+    promql_expr_test:
+      - { eval_time: 4m, exp_samples: [], expr: &MetastoreNoServerNode 'count by (metastore_cluster) (ALERTS{alertname="MetastoreNoServerNode", alertstate="firing"})' }
+      - { eval_time: 6m, exp_samples: *bad, expr: *MetastoreNoServerNode }
+      - { eval_time: 11m, exp_samples: [], expr: *MetastoreNoServerNode }
+
+  # A clean stop and a frozen cluster do not count.
+  - name: MetastoreNodeLost
+    interval: 1m
+    input_series:
+      - { series: 'metastore_cluster_nodes{metastore_cluster="bad", state="lost"}', values: '1x15' }
+      - { series: 'metastore_cluster_nodes{metastore_cluster="good", state="stopped"}', values: '1x15' }
+      - { series: 'metastore_cluster_nodes{metastore_cluster="frozen", state="lost"}', values: '1x15' }
+      - { series: 'metastore_cluster_frozen{metastore_cluster="frozen"}', values: '1x15' }
+    promql_expr_test:
+      - { eval_time: 9m, exp_samples: [], expr: &MetastoreNodeLost 'count by (metastore_cluster) (ALERTS{alertname="MetastoreNodeLost", alertstate="firing"})' }
+      - { eval_time: 11m, exp_samples: *bad, expr: *MetastoreNodeLost }
+
+  # Two dispatchers report the same two packages.
+  - name: MetastorePackageLost
+    interval: 1m
+    input_series:
+      - { series: 'metastore_cluster_packages{metastore_cluster="bad", instance="d1", state="lost"}', values: '2x10' }
+      - { series: 'metastore_cluster_packages{metastore_cluster="bad", instance="d2", state="lost"}', values: '2x10' }
+      - { series: 'metastore_cluster_packages{metastore_cluster="good", state="degraded"}', values: '2x10' }
+      - { series: 'metastore_cluster_packages{metastore_cluster="frozen", state="lost"}', values: '2x10' }
+      - { series: 'metastore_cluster_frozen{metastore_cluster="frozen"}', values: '1x10' }
+    promql_expr_test:
+      - { eval_time: 4m, exp_samples: [], expr: &MetastorePackageLost 'count by (metastore_cluster) (ALERTS{alertname="MetastorePackageLost", alertstate="firing"})' }
+      - { eval_time: 6m, exp_samples: *bad, expr: *MetastorePackageLost }
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: MetastorePackageLost
+        exp_alerts:
+          - exp_labels: { metastore_cluster: bad, severity: critical }
+            exp_annotations:
+              summary: "bad: no live node has an intact copy of 2 of the packages"
+              runbook: docs/alerts/MetastorePackageLost.md
+
+  # The queue of "busy" is never empty, but it moves.
+  - name: MetastoreRunsWaiting
+    interval: 1m
+    input_series:
+      - { series: 'metastore_cluster_longest_run_wait_seconds{metastore_cluster="bad", instance="d1"}', values: '0+60x20 0' }
+      - { series: 'metastore_cluster_longest_run_wait_seconds{metastore_cluster="busy", instance="d1"}', values: '600x25' }
+      - { series: 'metastore_cluster_longest_run_wait_seconds{metastore_cluster="busy", instance="d2"}', values: '600x25' }
+    promql_expr_test:
+      - { eval_time: 16m, exp_samples: [], expr: &MetastoreRunsWaiting 'count by (metastore_cluster) (ALERTS{alertname="MetastoreRunsWaiting", alertstate="firing"})' }
+      - { eval_time: 18m, exp_samples: *bad, expr: *MetastoreRunsWaiting }
+      - { eval_time: 21m, exp_samples: [], expr: *MetastoreRunsWaiting }
+    alert_rule_test:
+      - eval_time: 18m
+        alertname: MetastoreRunsWaiting
+        exp_alerts:
+          - exp_labels: { metastore_cluster: bad, severity: warning }
+            exp_annotations:
+              summary: "bad: a run has waited 18m 0s for its job to start"
+              runbook: docs/alerts/MetastoreRunsWaiting.md
+
+  # Half of the jobs fail, and d2 restarts. In "busy" a tenth fails. Two dispatchers of "quiet" see the same two failures.
+  - name: MetastoreRunsFailing
+    interval: 1m
+    input_series:
+      - { series: 'metastore_cluster_jobs_ended_total{metastore_cluster="bad", instance="d1", state="failed"}', values: '0+1x20' }
+      - { series: 'metastore_cluster_jobs_ended_total{metastore_cluster="bad", instance="d1", state="finished"}', values: '0+1x20' }
+      - { series: 'metastore_cluster_jobs_ended_total{metastore_cluster="bad", instance="d1", state="canceled"}', values: '0+9x20' }
+      - { series: 'metastore_cluster_jobs_ended_total{metastore_cluster="bad", instance="d2", state="failed"}', values: '0+1x8 0+1x11' }
+      - { series: 'metastore_cluster_jobs_ended_total{metastore_cluster="busy", instance="d1", state="failed"}', values: '0+1x20' }
+      - { series: 'metastore_cluster_jobs_ended_total{metastore_cluster="busy", instance="d1", state="finished"}', values: '0+9x20' }
+      - { series: 'metastore_cluster_jobs_ended_total{metastore_cluster="quiet", instance="d1", state="failed"}', values: '0x3 2x17' }
+      - { series: 'metastore_cluster_jobs_ended_total{metastore_cluster="quiet", instance="d2", state="failed"}', values: '0x3 2x17' }
+    promql_expr_test:
+      - { eval_time: 6m, exp_samples: [], expr: &MetastoreRunsFailing 'count by (metastore_cluster) (ALERTS{alertname="MetastoreRunsFailing", alertstate="firing"})' }
+      - { eval_time: 15m, exp_samples: *bad, expr: *MetastoreRunsFailing }
+
+  # A crash loop counts, and occasional restarts do not.
+  - name: MetastoreJobsRestarting
+    interval: 1m
+    input_series:
+      - { series: 'metastore_cluster_jobs{metastore_cluster="bad", state="restarting"}', values: '1x2 0 1x2 0 1x2 0 1x2 0 1x2 0' }
+      - { series: 'metastore_cluster_jobs{metastore_cluster="good", state="restarting"}', values: '0x2 5 0x2 5 0x2 5 0x2 5 0x2 5' }
+      - { series: 'metastore_cluster_jobs{metastore_cluster="good", state="running"}', values: '9x20' }
+    promql_expr_test:
+      - { eval_time: 9m, exp_samples: [], expr: &MetastoreJobsRestarting 'count by (metastore_cluster) (ALERTS{alertname="MetastoreJobsRestarting", alertstate="firing"})' }
+      - { eval_time: 15m, exp_samples: *bad, expr: *MetastoreJobsRestarting }
+
+  # Each dispatcher counts its own requests, so they add up. One burst does not count.
+  - name: MetastoreSubmissionsThrottled
+    interval: 1m
+    input_series:
+      - { series: 'metastore_dispatcher_run_requests_total{metastore_cluster="bad", instance="d1", outcome="limited"}', values: '0+60x20' }
+      - { series: 'metastore_dispatcher_run_requests_total{metastore_cluster="bad", instance="d2", outcome="limited"}', values: '0+30x20' }
+      - { series: 'metastore_dispatcher_run_requests_total{metastore_cluster="burst", outcome="limited"}', values: '0x2 500x20' }
+      - { series: 'metastore_dispatcher_run_requests_total{metastore_cluster="good", outcome="accepted"}', values: '0+60x20' }
+    promql_expr_test:
+      - { eval_time: 10m, exp_samples: [], expr: &MetastoreSubmissionsThrottled 'count by (metastore_cluster) (ALERTS{alertname="MetastoreSubmissionsThrottled", alertstate="firing"})' }
+      - { eval_time: 12m, exp_samples: *bad, expr: *MetastoreSubmissionsThrottled }
+    alert_rule_test:
+      - eval_time: 12m
+        alertname: MetastoreSubmissionsThrottled
+        exp_alerts:
+          - exp_labels: { metastore_cluster: bad, severity: warning }
+            exp_annotations:
+              summary: "bad: dispatchers throttle 1.50 submissions a second"
+              runbook: docs/alerts/MetastoreSubmissionsThrottled.md
+
+  # Failures during a short outage of the store do not count.
+  - name: MetastoreReconcilerFailing
+    interval: 1m
+    input_series:
+      - { series: 'metastore_dispatcher_reconcile_failures_total{metastore_cluster="bad", name="runs"}', values: '0+1x20' }
+      - { series: 'metastore_dispatcher_reconcile_failures_total{metastore_cluster="good", name="runs"}', values: '0+10x3 30x17' }
+    promql_expr_test:
+      - { eval_time: 15m, exp_samples: [], expr: &MetastoreReconcilerFailing 'count by (metastore_cluster) (ALERTS{alertname="MetastoreReconcilerFailing", alertstate="firing"})' }
+      - { eval_time: 17m, exp_samples: *bad, expr: *MetastoreReconcilerFailing }
+
+  # The hourly schedule of "bad" makes one backup and disappears.
+  - name: MetastoreBackupTooOld
+    interval: 1h
+    input_series:
+      - { series: 'metastore_backup_last_success_timestamp_seconds{metastore_cluster="bad"}', values: '60 stale' }
+      - { series: 'metastore_backup_interval_seconds{metastore_cluster="bad"}', values: '3600 stale' }
+      - { series: 'metastore_backup_last_success_timestamp_seconds{metastore_cluster="good"}', values: '0+3600x3' }
+      - { series: 'metastore_backup_interval_seconds{metastore_cluster="good"}', values: '3600x3' }
+      - { series: 'metastore_backup_last_success_timestamp_seconds{metastore_cluster="daily"}', values: '60x3' }
+      - { series: 'metastore_backup_interval_seconds{metastore_cluster="daily"}', values: '86400x3' }
+    promql_expr_test:
+      - { eval_time: 2h29m, exp_samples: [], expr: &MetastoreBackupTooOld 'count by (metastore_cluster) (ALERTS{alertname="MetastoreBackupTooOld", alertstate="firing"})' }
+      - { eval_time: 2h35m, exp_samples: *bad, expr: *MetastoreBackupTooOld }
+
+  # A failure whose retry succeeds does not count.
+  - name: MetastoreBackupFailing
+    interval: 1m
+    input_series:
+      - { series: 'metastore_backup_failures_total{metastore_cluster="bad"}', values: '0+1x20' }
+      - { series: 'metastore_backup_failures_total{metastore_cluster="good"}', values: '0 1x20' }
+    promql_expr_test:
+      - { eval_time: 15m, exp_samples: [], expr: &MetastoreBackupFailing 'count by (metastore_cluster) (ALERTS{alertname="MetastoreBackupFailing", alertstate="firing"})' }
+      - { eval_time: 17m, exp_samples: *bad, expr: *MetastoreBackupFailing }
+
+  # It resolves with the next complete backup.
+  - name: MetastoreBackupIncomplete
+    interval: 1m
+    input_series:
+      - { series: 'metastore_backup_missing_packages{metastore_cluster="bad"}', values: '1x9 0x5' }
+      - { series: 'metastore_backup_missing_packages{metastore_cluster="good"}', values: '0x15' }
+    promql_expr_test:
+      - { eval_time: 4m, exp_samples: [], expr: &MetastoreBackupIncomplete 'count by (metastore_cluster) (ALERTS{alertname="MetastoreBackupIncomplete", alertstate="firing"})' }
+      - { eval_time: 6m, exp_samples: *bad, expr: *MetastoreBackupIncomplete }
+      - { eval_time: 11m, exp_samples: [], expr: *MetastoreBackupIncomplete }

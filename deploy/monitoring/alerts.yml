@@ -1,0 +1,273 @@
+# Prometheus alert rules for Metastore. The annotation `runbook` names each alert's page in the manual.
+#
+# Every target needs the labels metastore_cluster and metastore_role: see prometheus.yml. The rules ignore `job`.
+# Each dispatcher reports the metastore_cluster_* metrics for its whole cluster, so the rules take their maximum.
+# After a change, run: promtool test rules alerts.test.yml
+groups:
+  - name: metastore-processes
+    rules:
+      - alert: MetastoreProcessDown
+        expr: up{metastore_cluster!=""} == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: Prometheus cannot scrape {{ $labels.metastore_role }} {{ $labels.instance }}"
+          runbook: docs/alerts/MetastoreProcessDown.md
+
+      - alert: MetastoreTargetsMissing
+        expr: |
+          group by (metastore_cluster) (last_over_time(up{metastore_cluster!=""}[6h]))
+          unless on (metastore_cluster) up{metastore_cluster!=""}
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: all scrape targets have disappeared"
+          runbook: docs/alerts/MetastoreTargetsMissing.md
+
+      - alert: MetastoreCertificateExpiring
+        expr: |
+          min by (metastore_cluster, instance, kind) (metastore_tls_certificate_expiry_timestamp_seconds) - time()
+          < 30 * 86400
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: the {{ $labels.kind }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          runbook: docs/alerts/MetastoreCertificateExpiring.md
+
+      - alert: MetastoreCertificateExpiryImminent
+        expr: |
+          min by (metastore_cluster, instance, kind) (metastore_tls_certificate_expiry_timestamp_seconds) - time()
+          < 3 * 86400
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: the {{ $labels.kind }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          runbook: docs/alerts/MetastoreCertificateExpiryImminent.md
+
+      - alert: MetastoreConnectionsRejected
+        expr: rate(metastore_connections_dropped_total{reason="rejected"}[5m]) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: {{ $labels.instance }} rejects {{ $labels.listener }} connections at its limit"
+          runbook: docs/alerts/MetastoreConnectionsRejected.md
+
+  - name: metastore-store
+    rules:
+      # Starts from `up`, so that it also fires when no replica responds to a scrape.
+      - alert: MetastoreNoQuorum
+        expr: |
+          group by (metastore_cluster) (up{metastore_cluster!=""})
+          unless on (metastore_cluster) metastore_raft_has_leader == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: no replica reports a leader with a quorum"
+          runbook: docs/alerts/MetastoreNoQuorum.md
+
+      # The available voters are a bare majority, and at least one voter is missing.
+      - alert: MetastoreQuorumAtRisk
+        expr: |
+          count by (metastore_cluster) (metastore_raft_has_leader == 1 unless etcd_server_is_learner == 1)
+          <= floor(max by (metastore_cluster) (metastore_raft_voters and metastore_raft_has_leader == 1) / 2) + 1
+          < max by (metastore_cluster) (metastore_raft_voters and metastore_raft_has_leader == 1)
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: only {{ $value }} voters are available; one more failure loses the quorum"
+          runbook: docs/alerts/MetastoreQuorumAtRisk.md
+
+      # Compares with the membership, so that it also covers a replica that is partitioned or is no target any more.
+      - alert: MetastoreReplicaUnavailable
+        expr: |
+          max by (metastore_cluster) (metastore_raft_members and metastore_raft_has_leader == 1)
+          - count by (metastore_cluster) (metastore_raft_has_leader == 1)
+          > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: {{ $value }} of the replicas are down or cannot reach the leader"
+          runbook: docs/alerts/MetastoreReplicaUnavailable.md
+
+      - alert: MetastoreFrequentLeaderChanges
+        expr: |
+          max by (metastore_cluster) (increase(etcd_server_leader_changes_seen_total{metastore_role="replica"}[15m]))
+          > 6
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: the leader changed {{ $value | printf \"%.0f\" }} times in 15 minutes"
+          runbook: docs/alerts/MetastoreFrequentLeaderChanges.md
+
+      - alert: MetastoreSlowDisk
+        expr: |
+          histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket{metastore_role="replica"}[5m]))
+          > 0.1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: the p99 latency of log syncs on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
+          runbook: docs/alerts/MetastoreSlowDisk.md
+
+      - alert: MetastoreDiskAlmostFull
+        expr: |
+          metastore_disk_free_bytes < 2 * metastore_disk_needed_bytes
+          or (metastore_disk_free_bytes and predict_linear(metastore_disk_free_bytes[6h], 4 * 3600) < metastore_disk_needed_bytes)
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: the disk of {{ $labels.instance }} is filling up; {{ $value | humanize1024 }}B are free"
+          runbook: docs/alerts/MetastoreDiskAlmostFull.md
+
+      # At 85% the history budget frees space. Usage stays above that only if no run history is left to expire.
+      - alert: MetastoreQuotaAlmostFull
+        expr: max by (metastore_cluster) (metastore_quota_used_bytes / metastore_quota_bytes) > 0.85
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: {{ $value | humanizePercentage }} of the quota is used"
+          runbook: docs/alerts/MetastoreQuotaAlmostFull.md
+
+      - alert: MetastoreWritesRejected
+        expr: group by (metastore_cluster) (metastore_quota_exceeded == 1 or metastore_alarms{kind="nospace"} > 0)
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: the store rejects puts because a disk or the quota is full"
+          runbook: docs/alerts/MetastoreWritesRejected.md
+
+      - alert: MetastoreStateCorrupt
+        expr: group by (metastore_cluster) (metastore_alarms{kind="corrupt"} > 0)
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: the store rejects requests because the replicas' states differ"
+          runbook: docs/alerts/MetastoreStateCorrupt.md
+
+  - name: metastore-runs
+    rules:
+      # A dispatcher exports metastore_cluster_nodes only while it can read the store.
+      - alert: MetastoreNoDispatcher
+        expr: |
+          group by (metastore_cluster) (up{metastore_role=~"dispatcher|node"})
+          and on (metastore_cluster) metastore_raft_has_leader == 1
+          unless on (metastore_cluster) metastore_cluster_nodes
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: the store has a quorum, but no dispatcher can read it"
+          runbook: docs/alerts/MetastoreNoDispatcher.md
+
+      - alert: MetastoreClusterFrozen
+        expr: max by (metastore_cluster) (metastore_cluster_frozen) == 1
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: the restored cluster is frozen and runs no jobs"
+          runbook: docs/alerts/MetastoreClusterFrozen.md
+
+      # No process can register in a frozen cluster, so this rule and the next two are silent there.
+      - alert: MetastoreNoServerNode
+        expr: |
+          max by (metastore_cluster) (metastore_cluster_server_nodes) == 0
+          unless on (metastore_cluster) metastore_cluster_frozen == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: no server node is registered, so no job can run"
+          runbook: docs/alerts/MetastoreNoServerNode.md
+
+      - alert: MetastoreNodeLost
+        expr: |
+          max by (metastore_cluster) (metastore_cluster_nodes{state="lost"}) > 0
+          unless on (metastore_cluster) metastore_cluster_frozen == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: {{ $value }} of the dispatchers and server nodes left without a clean stop"
+          runbook: docs/alerts/MetastoreNodeLost.md
+
+      - alert: MetastorePackageLost
+        expr: |
+          max by (metastore_cluster) (metastore_cluster_packages{state="lost"}) > 0
+          unless on (metastore_cluster) metastore_cluster_frozen == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: no live node has an intact copy of {{ $value }} of the packages"
+          runbook: docs/alerts/MetastorePackageLost.md
+
+      - alert: MetastoreRunsWaiting
+        expr: max by (metastore_cluster) (metastore_cluster_longest_run_wait_seconds) > 900
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: a run has waited {{ $value | humanizeDuration }} for its job to start"
+          runbook: docs/alerts/MetastoreRunsWaiting.md
+
+      - alert: MetastoreRunsFailing
+        expr: |
+          max by (metastore_cluster) (increase(metastore_cluster_jobs_ended_total{state="failed"}[15m]))
+          / max by (metastore_cluster) (
+            sum without (state) (increase(metastore_cluster_jobs_ended_total{state=~"finished|failed"}[15m]))
+          ) > 0.25
+          and max by (metastore_cluster) (increase(metastore_cluster_jobs_ended_total{state="failed"}[15m])) >= 3
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: {{ $value | humanizePercentage }} of the jobs that ended in 15 minutes failed"
+          runbook: docs/alerts/MetastoreRunsFailing.md
+
+      # The median also catches a crash loop, in which the job runs briefly between its restarts.
+      - alert: MetastoreJobsRestarting
+        expr: |
+          max by (metastore_cluster) (quantile_over_time(0.5, metastore_cluster_jobs{state="restarting"}[10m])) >= 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: {{ $value }} of the jobs keep restarting or cannot restart"
+          runbook: docs/alerts/MetastoreJobsRestarting.md
+
+      - alert: MetastoreSubmissionsThrottled
+        expr: sum by (metastore_cluster) (rate(metastore_dispatcher_run_requests_total{outcome="limited"}[5m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: dispatchers throttle {{ $value | printf \"%.2f\" }} submissions a second"
+          runbook: docs/alerts/MetastoreSubmissionsThrottled.md
+
+      - alert: MetastoreReconcilerFailing
+        expr: rate(metastore_dispatcher_reconcile_failures_total[5m]) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: the reconciler {{ $labels.name }} of {{ $labels.instance }} keeps failing"
+          runbook: docs/alerts/MetastoreReconcilerFailing.md
+
+  - name: metastore-backups
+    rules:
+      # Looks back three days, so that it also fires when the schedule's process is gone.
+      - alert: MetastoreBackupTooOld
+        expr: |
+          time() - max by (metastore_cluster) (last_over_time(metastore_backup_last_success_timestamp_seconds[3d]))
+          > 2 * max by (metastore_cluster) (last_over_time(metastore_backup_interval_seconds[3d]))
+        for: 30m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: no backup has succeeded for two intervals of the schedule"
+          runbook: docs/alerts/MetastoreBackupTooOld.md
+
+      - alert: MetastoreBackupFailing
+        expr: increase(metastore_backup_failures_total[10m]) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: the backups of {{ $labels.instance }} keep failing"
+          runbook: docs/alerts/MetastoreBackupFailing.md
+
+      - alert: MetastoreBackupIncomplete
+        expr: metastore_backup_missing_packages > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: the newest backup of {{ $labels.instance }} lacks {{ $value }} of the packages"
+          runbook: docs/alerts/MetastoreBackupIncomplete.md
