@@ -7,6 +7,7 @@ mod differential;
 mod flink;
 mod golden;
 mod mixed;
+mod monitoring;
 mod robustness;
 
 use std::{
@@ -61,6 +62,8 @@ enum Part {
     Robustness,
     /// Replicas of an older version are replaced one by one while a client writes.
     Mixed,
+    /// The alert rules and the dashboard, with promtool and a Prometheus that scrapes real clusters.
+    Monitoring,
     /// Jobs on a real Flink, through deaths of either.
     Flink,
 }
@@ -85,6 +88,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::Clients => clients::run(),
             Part::Robustness => robustness::run(args),
             Part::Mixed => mixed::run(),
+            Part::Monitoring => monitoring::run(),
             Part::Flink => flink::run(args.short),
         };
         match ended {

@@ -1,0 +1,117 @@
+//! Runs a cluster on loopback with `deploy/local-cluster.sh`, and a backup schedule beside it.
+
+use std::fs::{self, File};
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+
+use anyhow::Context as _;
+
+use crate::tools;
+
+/// Every job fails at once and needs no Java. The quota is quick to fill, and a lease is quick to expire.
+const SETTINGS: [&str; 5] = [
+    "engine.process.java=/bin/false",
+    "quota=1MiB",
+    "node.lease=4s",
+    "node.keep-alive=500ms",
+    "node.lease.margin=1s",
+];
+
+/// A running cluster. Its processes are killed when it is dropped.
+pub struct Cluster {
+    binaries: PathBuf,
+    pub dir: PathBuf,
+    /// The `KEY=VALUE` lines in which the script describes the cluster.
+    facts: String,
+    /// The backup schedule and the address of its metrics.
+    schedule: Option<(Child, String)>,
+}
+
+impl Cluster {
+    /// Starts a cluster in `dir`. `flags` are those of `local-cluster.sh start`.
+    pub fn start(binaries: &Path, dir: PathBuf, flags: &str) -> anyhow::Result<Self> {
+        let mut cluster = Self { binaries: binaries.to_owned(), dir, facts: String::new(), schedule: None };
+        let mut start = cluster.script(&["start"]);
+        start.args(flags.split(' ')).args(SETTINGS.iter().flat_map(|setting| ["--set", setting]));
+        cluster.facts = tools::output(&mut start)?;
+        Ok(cluster)
+    }
+
+    /// Starts the backup schedule, or restarts it on the same address with other `flags`.
+    pub fn schedule_backups(&mut self, flags: &str) -> anyhow::Result<()> {
+        let address = match self.kill_schedule() {
+            Some(address) => address,
+            None => TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string(),
+        };
+        let log = File::create(self.dir.join("backup.log"))?;
+        let mut schedule = self.metactl(&format!("backup schedule --listen-metrics {address} {flags}"));
+        schedule.arg(self.dir.join("backups")).stdout(log.try_clone()?).stderr(log);
+        self.schedule = Some((schedule.spawn()?, address));
+        Ok(())
+    }
+
+    fn kill_schedule(&mut self) -> Option<String> {
+        let (mut schedule, address) = self.schedule.take()?;
+        // Both fail only if it has ended already.
+        let _ = schedule.kill();
+        let _ = schedule.wait();
+        Some(address)
+    }
+
+    /// Returns the `HOST:PORT` of each process that has this value of the label `metastore_role`.
+    pub fn targets(&self, role: &str) -> anyhow::Result<Vec<String>> {
+        let prefix = match role {
+            "backup" => return Ok(self.schedule.iter().map(|(_, address)| address.clone()).collect()),
+            "node" => "jobmaster",
+            role => role,
+        };
+        let address = |name: &String| {
+            let url = fs::read_to_string(self.dir.join(format!("{name}.url")))?;
+            Ok(url.trim().split_once("://").context("a URL has no scheme")?.1.to_owned())
+        };
+        self.names().iter().filter(|name| name.starts_with(prefix)).map(address).collect()
+    }
+
+    /// Returns metactl for this cluster, with arguments that are separated by spaces.
+    pub fn metactl(&self, arguments: &str) -> Command {
+        let fact = |key| self.facts.lines().find_map(|line| line.strip_prefix(key)).unwrap_or_default();
+        let mut command = tools::program(&self.binaries.join("metactl").to_string_lossy(), &[]);
+        command.env("METACTL_CONTEXT", fact("context=")).env("METACTL_ENDPOINTS", fact("endpoints="));
+        command.env_remove("METACTL_DISPATCHER").env("METASTORE_SECURE_DIR", self.dir.join("secure"));
+        command.args(arguments.split(' '));
+        command
+    }
+
+    /// Runs metactl, which must succeed.
+    pub fn run(&self, arguments: &str) -> anyhow::Result<()> {
+        tools::output(&mut self.metactl(arguments)).map(drop)
+    }
+
+    pub fn kill(&self, name: &str) -> anyhow::Result<()> {
+        tools::output(&mut self.script(&["kill", name])).map(drop)
+    }
+
+    /// Reads the names from the directory, where they are also after a start that failed halfway.
+    fn names(&self) -> Vec<String> {
+        let listing = fs::read_to_string(self.dir.join("cluster")).unwrap_or_default();
+        listing.lines().filter_map(|line| Some(line.strip_prefix("name=")?.to_owned())).collect()
+    }
+
+    fn script(&self, arguments: &[&str]) -> Command {
+        let mut command = tools::program("bash", &["deploy/local-cluster.sh"]);
+        command.args(arguments).arg("--dir").arg(&self.dir).env("METASTORE_BIN", &self.binaries);
+        command
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        self.kill_schedule();
+        // A clean stop would wait for the quorum. A kill fails only for a process that has ended already.
+        // The replicas go last, so that the supervisors of the others can release their leases and exit.
+        for name in self.names().into_iter().rev() {
+            let _ = self.kill(&name);
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Reads the alert rules and the dashboard in `deploy/monitoring`, and finds the selectors in their queries.
+
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+use serde_json::Value;
+
+use crate::tools;
+
+/// The labels whose names look like those of metrics.
+const TARGET_LABELS: [&str; 2] = ["metastore_cluster", "metastore_role"];
+
+pub fn directory() -> PathBuf {
+    tools::root().join("deploy/monitoring")
+}
+
+pub fn read(name: &str) -> anyhow::Result<String> {
+    std::fs::read_to_string(directory().join(name))
+        .with_context(|| format!("reading deploy/monitoring/{name}"))
+}
+
+/// Returns the queries of all panels, with Grafana's variables still in them.
+pub fn dashboard_queries() -> anyhow::Result<Vec<String>> {
+    let dashboard: Value = serde_json::from_str(&read("dashboard.json")?)?;
+    let targets = items(&dashboard["panels"]).flat_map(|panel| items(&panel["targets"]));
+    targets.map(|target| Ok(target["expr"].as_str().context("a target has no expr")?.to_owned())).collect()
+}
+
+/// Iterates over a JSON array. Any other value has no items.
+pub fn items(array: &Value) -> impl Iterator<Item = &Value> {
+    array.as_array().into_iter().flatten()
+}
+
+/// Returns each metric that a text names, with its label matchers if it has any.
+pub fn selectors(text: &str) -> Vec<&str> {
+    let is_word = |it: char| it.is_ascii_alphanumeric() || it == '_';
+    let (mut found, mut rest) = (Vec::new(), text);
+    while let Some(start) = rest.find(is_word) {
+        rest = &rest[start..];
+        let (word, after) = rest.split_at(rest.find(|it| !is_word(it)).unwrap_or(rest.len()));
+        let matchers = after.find('}').filter(|_| after.starts_with('{')).map_or(0, |end| end + 1);
+        let has_prefix = ["metastore_", "etcd_", "grpc_", "process_"].iter().any(|it| word.starts_with(it));
+        let (selector, remainder) = rest.split_at(word.len() + matchers);
+        if matchers > 0 || (has_prefix && !TARGET_LABELS.contains(&word)) {
+            found.push(selector);
+        }
+        rest = remainder;
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    fn page(path: &str) -> String {
+        std::fs::read_to_string(tools::root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
+    }
+
+    /// Returns the name and the text of each rule.
+    fn rules() -> Vec<(String, String)> {
+        let text = read("alerts.yml").unwrap();
+        let rules = text.split("- alert: ").skip(1).map(|rule| rule.split_once('\n').unwrap());
+        rules.map(|(name, rule)| (name.to_owned(), rule.to_owned())).collect()
+    }
+
+    /// Returns the names of all series in the reference, and those that Prometheus adds.
+    fn documented_series() -> BTreeSet<String> {
+        let etcd = page("docs/reference/etcd-compat.md");
+        let (_, etcd) = etcd.split_once("\n## Metrics\n").unwrap();
+        let (etcd, _) = etcd.split_once("\n### Metrics that are not exported").unwrap();
+        let mut series = BTreeSet::from(["up", "ALERTS"].map(String::from));
+        for row in etcd.lines().chain(page("docs/reference/metrics.md").lines()) {
+            let Some((names, rest)) = row.strip_prefix("| `").and_then(|row| row.split_once("` |")) else {
+                continue;
+            };
+            for name in names.split("`, `") {
+                let suffixes: &[&str] = match rest.split_whitespace().next() {
+                    _ if name == "etcd_disk_wal_fsync_duration_seconds" => &["_bucket"],
+                    Some("histogram") => &["_bucket", "_sum", "_count"],
+                    Some("counter") => &["_total"],
+                    Some("info") => &["_info"],
+                    _ => &[""],
+                };
+                series.extend(suffixes.iter().map(|suffix| format!("{name}{suffix}")));
+            }
+        }
+        series
+    }
+
+    #[test]
+    fn selectors_are_told_from_labels_and_functions() {
+        let query =
+            r#"max by (metastore_cluster) (rate(etcd_a_total{b="c"}[5m])) unless up{d!=""} or metastore_e"#;
+        assert_eq!(selectors(query), [r#"etcd_a_total{b="c"}"#, r#"up{d!=""}"#, "metastore_e"]);
+    }
+
+    #[test]
+    fn every_alert_has_a_page_a_row_in_the_index_and_a_promtool_test() {
+        let (index, tests) = (page("docs/alerts/README.md"), read("alerts.test.yml").unwrap());
+        let mut expected = BTreeSet::from(["README.md".to_owned()]);
+        for (name, rule) in rules() {
+            let path = format!("docs/alerts/{name}.md");
+            assert!(rule.contains(&format!("runbook: {path}\n")), "{name} does not name its page");
+            let text = page(&path);
+            let headings: Vec<_> = text.lines().filter_map(|line| line.strip_prefix("## ")).collect();
+            assert_eq!(headings, ["Meaning", "Impact", "Diagnosis", "Remedy"], "{path}");
+
+            let value = |key: &str| rule.split_once(key)?.1.split_whitespace().next();
+            let (severity, duration) = (value("severity: ").unwrap(), value(" for: ").unwrap_or("0m"));
+            let row = format!("| [{name}]({name}.md) | {severity} | {duration} |");
+            assert!(index.contains(&row), "docs/alerts/README.md lacks {row}");
+
+            let silent = format!(
+                "exp_samples: [], expr: &{name} 'count by (metastore_cluster) (ALERTS{{alertname=\"{name}\""
+            );
+            assert!(tests.contains(&silent), "no test shows that {name} stays silent");
+            let fires = |line: &str| line.ends_with(&format!("expr: *{name} }}")) && !line.contains("[]");
+            assert!(tests.lines().any(fires), "no test shows that {name} fires");
+            expected.insert(format!("{name}.md"));
+        }
+        let pages = std::fs::read_dir(tools::root().join("docs/alerts")).unwrap();
+        let pages: BTreeSet<_> = pages.map(|page| page.unwrap().file_name().into_string().unwrap()).collect();
+        assert_eq!(pages, expected);
+    }
+
+    #[test]
+    fn every_metric_of_the_rules_their_pages_and_the_dashboard_is_in_the_reference() {
+        let documented = documented_series();
+        let mut texts = dashboard_queries().unwrap();
+        for (name, rule) in rules() {
+            let uncommented = rule.lines().filter(|line| !line.trim_start().starts_with('#'));
+            texts.extend([uncommented.collect(), page(&format!("docs/alerts/{name}.md"))]);
+        }
+        for selector in texts.iter().flat_map(|text| selectors(text)) {
+            let name = selector.split('{').next().unwrap();
+            assert!(documented.contains(name), "{name} is not in docs/reference");
+        }
+    }
+
+    #[test]
+    fn every_selector_of_the_dashboard_is_limited_to_the_chosen_cluster() {
+        let queries = dashboard_queries().unwrap();
+        assert!(!queries.is_empty());
+        for selector in queries.iter().flat_map(|query| selectors(query)) {
+            assert!(selector.contains(r#"metastore_cluster="$cluster""#), "{selector}");
+        }
+    }
+}

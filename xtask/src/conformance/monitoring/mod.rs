@@ -1,0 +1,184 @@
+//! Checks `deploy/monitoring`: with promtool, and with a Prometheus that scrapes two real clusters.
+//!
+//! The secured cluster suffers one fault after another. The plain one stays healthy, so any alert about it shows a rule
+//! that mixes clusters.
+
+mod cluster;
+mod files;
+mod prometheus;
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+
+use self::cluster::Cluster;
+use self::files::items;
+use self::prometheus::Prometheus;
+use super::{Ended, has, place};
+use crate::{shipped, tools};
+
+/// The value of `metastore_cluster` in `prometheus-secured.yml`.
+const SECURED: &str = "production";
+/// These alerts describe the machine, which may be overloaded or short of disk space.
+const ABOUT_THE_MACHINE: [&str; 3] = ["SlowDisk", "DiskAlmostFull", "FrequentLeaderChanges"];
+/// A killed replica can fail a reconciler's round, which counts for five minutes.
+const SIDE_EFFECT: &str = "ReconcilerFailing";
+const DEADLINE: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Needs `prometheus` and `promtool`. After a failure, the logs and data stay in `target/conformance/monitoring`.
+pub fn run() -> anyhow::Result<Ended> {
+    if let Some(lacking) = ["prometheus", "promtool"].into_iter().find(|program| !has(program)) {
+        return Ok(Ended::Lacks(format!("no {lacking}")));
+    }
+    let binaries = match std::env::var_os("METASTORE_BIN") {
+        Some(directory) => std::path::absolute(directory)?,
+        None => shipped::build_debug()?,
+    };
+    let dir = place().join("monitoring");
+    remove(&dir)?;
+    // Much of the live check is waiting, so promtool runs beside it.
+    std::thread::scope(|scope| {
+        let offline = scope.spawn(check_offline);
+        let live = check_live(&binaries, &dir);
+        offline.join().expect("promtool's thread panicked").and(live)
+    })?;
+    remove(&dir)?;
+    Ok(Ended::Passed)
+}
+
+fn remove(dir: &Path) -> anyhow::Result<()> {
+    if dir.exists() {
+        // Packages are read-only.
+        tools::run(tools::program("chmod", &["-R", "u+w"]).arg(dir))?;
+        fs::remove_dir_all(dir)?;
+    }
+    Ok(())
+}
+
+fn check_offline() -> anyhow::Result<()> {
+    for arguments in [
+        "check rules --lint=all --lint-fatal alerts.yml",
+        "check config --syntax-only prometheus.yml prometheus-secured.yml",
+        "test rules alerts.test.yml",
+    ] {
+        let arguments: Vec<_> = arguments.split(' ').collect();
+        tools::run(tools::program("promtool", &arguments).current_dir(files::directory()))?;
+    }
+    Ok(())
+}
+
+fn check_live(binaries: &Path, dir: &Path) -> anyhow::Result<()> {
+    let plain = Cluster::start(binaries, dir.join("plain"), "--replicas 1 --dispatchers 1 --jobmasters 1")?;
+    let flags = "--secure --replicas 3 --dispatchers 2 --jobmasters 1";
+    let mut secured = Cluster::start(binaries, dir.join("secured"), flags)?;
+    secured.run("cluster cert issue prometheus --role viewer")?;
+    std::os::unix::fs::symlink(secured.dir.join("secure/users/prometheus"), dir.join("metastore"))?;
+    secured.run("icp create lib:1 examples/hello.jar")?;
+    secured.schedule_backups("--every 1h")?;
+    let prometheus =
+        Prometheus::start(dir, [("prometheus.yml", &plain), ("prometheus-secured.yml", &secured)])?;
+    let has_backup = "metastore_backup_last_success_timestamp_seconds > 0";
+    until("the first backup is saved", || has_data(&prometheus, has_backup))?;
+    // One failure is no alert, and creates the series of attempts.
+    fail_a_job(&secured)?;
+
+    until("every selector matches and every panel has data", || check_queries(&prometheus))?;
+    until("healthy clusters fire nothing", || check_alerts(&prometheus, &[]))?;
+    cause_faults(&mut secured, &prometheus)
+}
+
+fn fail_a_job(cluster: &Cluster) -> anyhow::Result<()> {
+    let output = cluster.metactl("run submit --wait examples/hello.jar").output()?;
+    ensure!(output.stdout.starts_with(b"FAILED"), "the job did not fail: {output:?}");
+    Ok(())
+}
+
+fn has_data(prometheus: &Prometheus, query: &str) -> anyhow::Result<()> {
+    ensure!(!prometheus.query(query)?.is_empty(), "no data for {query}");
+    Ok(())
+}
+
+fn check_queries(prometheus: &Prometheus) -> anyhow::Result<()> {
+    let has_data = |query: &str| has_data(prometheus, query);
+    has_data("count(up == 1) == count(up)")?;
+    let rules = prometheus.rules()?;
+    ensure!(!rules.is_empty(), "no rule is loaded");
+    for rule in &rules {
+        files::selectors(rule["query"].as_str().unwrap_or_default()).into_iter().try_for_each(has_data)?;
+    }
+    for query in files::dashboard_queries()? {
+        let query = query.replace("$cluster", SECURED).replace("$__rate_interval", "1m");
+        has_data(&query)?;
+        // A healthy cluster has no series of alerts.
+        files::selectors(&query).into_iter().filter(|it| !it.starts_with("ALERTS")).try_for_each(has_data)?;
+    }
+    Ok(())
+}
+
+/// Fails unless exactly the alerts `expected`, without the prefix of their names, fire, all for the secured cluster.
+fn check_alerts(prometheus: &Prometheus, expected: &[&str]) -> anyhow::Result<()> {
+    let mut firing = BTreeSet::new();
+    for rule in prometheus.rules()? {
+        ensure!(rule["health"] == "ok", "a rule was not evaluated: {rule}");
+        let name = rule["name"].as_str().unwrap_or_default().trim_start_matches("Metastore");
+        if ABOUT_THE_MACHINE.contains(&name) || (name == SIDE_EFFECT && !expected.is_empty()) {
+            continue;
+        }
+        for alert in items(&rule["alerts"]) {
+            // A summary that failed to render is an error message instead.
+            let summary = alert["annotations"]["summary"].as_str().unwrap_or_default();
+            ensure!(summary.starts_with(SECURED), "unexpected alert {alert}");
+            firing.insert(name.to_owned());
+        }
+    }
+    let expected: BTreeSet<_> = expected.iter().copied().map(String::from).collect();
+    ensure!(firing == expected, "{firing:?} fire instead of {expected:?}");
+    Ok(())
+}
+
+fn cause_faults(cluster: &mut Cluster, prometheus: &Prometheus) -> anyhow::Result<()> {
+    cluster.run("cluster cert renew dispatcher-1 --valid-for 2d")?;
+    (0..4).try_for_each(|_| fail_a_job(cluster))?;
+    cluster.run("run submit --parallelism 9999 examples/hello.jar")?;
+    cluster.kill("jobmaster-1")?;
+    cluster.kill("replica-3")?;
+    // These need no dispatcher that can read the store.
+    let lasting = ["CertificateExpiring", "CertificateExpiryImminent", "RunsFailing", "ProcessDown"];
+    let degraded = ["NodeLost", "NoServerNode", "PackageLost", "ReplicaUnavailable", "QuorumAtRisk"];
+    let mut expected = [&lasting[..], &degraded].concat();
+    until("a short-lived certificate, failed jobs, a killed node and a killed replica fire", || {
+        // MetastoreRunsWaiting needs 15 minutes of this.
+        let waits = prometheus.query("metastore_cluster_longest_run_wait_seconds > 0")?;
+        ensure!(waits.len() == 2, "not both dispatchers report the waiting run: {waits:?}");
+        check_alerts(prometheus, &expected)
+    })?;
+
+    let value = cluster.dir.join("value");
+    fs::write(&value, vec![b'v'; 1100 << 10])?;
+    tools::output(cluster.metactl("put large").stdin(File::open(value)?))?;
+    let full = ["QuotaAlmostFull", "WritesRejected"];
+    expected.extend(full);
+    until("a full quota fires", || check_alerts(prometheus, &expected))?;
+
+    cluster.kill("replica-2")?;
+    cluster.schedule_backups("--every 1s --command-timeout 1s")?;
+    let expected = [&lasting[..], &full, &["NoQuorum", "BackupFailing", "BackupTooOld"]].concat();
+    until("a lost quorum and the failing backups fire", || check_alerts(prometheus, &expected))
+}
+
+/// Repeats `check` until it succeeds, and returns its last error after [`DEADLINE`].
+fn until(what: &str, check: impl Fn() -> anyhow::Result<()>) -> anyhow::Result<()> {
+    tools::step(what, || {
+        let end = Instant::now() + DEADLINE;
+        loop {
+            match check() {
+                Err(_) if Instant::now() < end => std::thread::sleep(POLL_INTERVAL),
+                result => return result.with_context(|| format!("waiting until {what}")),
+            }
+        }
+    })
+}

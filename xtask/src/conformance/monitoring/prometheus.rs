@@ -1,0 +1,96 @@
+//! Runs a Prometheus on the shipped example configurations and rules, and queries it.
+
+use std::fs::{self, File};
+use std::io::{Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::process::{Child, Command};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use serde_json::Value;
+
+use super::cluster::Cluster;
+use super::files::{self, items};
+
+const GLOBAL: &str = "global: { scrape_interval: 1s, evaluation_interval: 1s }\nrule_files: [alerts.yml]\n";
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A running Prometheus. It is killed when it is dropped.
+pub struct Prometheus {
+    process: Child,
+    address: String,
+}
+
+impl Prometheus {
+    /// Starts in `dir`, and scrapes each cluster with the jobs of the example file that is paired with it.
+    ///
+    /// The rules lose their `for` clauses, so that an alert fires as soon as its condition holds.
+    pub fn start(dir: &Path, examples: [(&str, &Cluster); 2]) -> anyhow::Result<Self> {
+        let mut config = format!("{GLOBAL}scrape_configs:\n");
+        for (example, cluster) in examples {
+            config += &retarget(&files::read(example)?, cluster)?;
+        }
+        fs::write(dir.join("prometheus.yml"), config)?;
+        let rules = files::read("alerts.yml")?;
+        let rules: Vec<_> = rules.lines().filter(|line| !line.trim_start().starts_with("for: ")).collect();
+        fs::write(dir.join("alerts.yml"), rules.join("\n"))?;
+
+        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
+        let mut command = Command::new("prometheus");
+        command.args([
+            "--config.file=prometheus.yml",
+            "--storage.tsdb.path=data",
+            "--web.listen-address",
+            &address,
+        ]);
+        command.current_dir(dir).stderr(File::create(dir.join("prometheus.log"))?);
+        Ok(Self { process: command.spawn().context("starting prometheus")?, address })
+    }
+
+    /// Returns the series of an instant query.
+    pub fn query(&self, query: &str) -> anyhow::Result<Vec<Value>> {
+        let encoded: Vec<_> = query.bytes().map(|byte| format!("%{byte:02x}")).collect();
+        let data =
+            self.get(&format!("query?query={}", encoded.concat())).with_context(|| query.to_owned())?;
+        Ok(items(&data["result"]).cloned().collect())
+    }
+
+    /// Returns every rule with its query, its health and its active alerts.
+    pub fn rules(&self) -> anyhow::Result<Vec<Value>> {
+        Ok(items(&self.get("rules")?["groups"]).flat_map(|group| items(&group["rules"])).cloned().collect())
+    }
+
+    fn get(&self, path: &str) -> anyhow::Result<Value> {
+        let mut stream = TcpStream::connect(&self.address).context("connecting to Prometheus")?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+        stream.write_all(format!("GET /api/v1/{path} HTTP/1.0\r\n\r\n").as_bytes())?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        let body = response.split_once("\r\n\r\n").map_or("", |(_, body)| body);
+        let mut json: Value = serde_json::from_str(body).unwrap_or_default();
+        ensure!(json["status"] == "success", "Prometheus responded with {response}");
+        Ok(json["data"].take())
+    }
+}
+
+impl Drop for Prometheus {
+    fn drop(&mut self) {
+        // Both fail only if it has ended already.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+/// Returns the scrape jobs of an example, with all its addresses replaced by those of `cluster`.
+fn retarget(example: &str, cluster: &Cluster) -> anyhow::Result<String> {
+    let (_, jobs) = example.split_once("scrape_configs:\n").context("an example has no scrape_configs")?;
+    let mut parts = jobs.split("targets:");
+    let mut jobs = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let (_, rest) = part.split_once("]\n").context("targets must be a list in brackets")?;
+        let role = rest.split_once("metastore_role: ").and_then(|(_, role)| role.split_whitespace().next());
+        jobs += &format!("targets: {:?}\n{rest}", cluster.targets(role.context("targets have no role")?)?);
+    }
+    Ok(jobs)
+}
