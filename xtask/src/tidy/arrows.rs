@@ -153,7 +153,7 @@ const DOORS: &[(&str, &[&str])] = &[
     ("rcgen", &["tls-kit"]),
     ("backon", &["retry-policy"]),
     ("bincode", &["meta-types"]),
-    ("prometheus-client", &["process-kit", "meta-replica", "dispatcher", "jobmaster"]),
+    ("prometheus-client", &["process-kit", "meta-replica", "dispatcher", "jobmaster", "metactl"]),
 ];
 
 /// Crates without I/O, clock, thread or chance: what they may not name.
