@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-/// A seed that takes longer, in real time, hangs.
+/// A seed that takes longer in real time, not counting the time that it waits for a CPU, hangs.
 const HANGS_AFTER: Duration = Duration::from_secs(180);
 
 /// Runs a seed and reads its report. Why not, if there is none.
@@ -32,10 +32,15 @@ pub fn run_with(
         stdout.read_to_string(&mut text).map(|_| text)
     });
     let started = Instant::now();
+    let mut limit = HANGS_AFTER;
     let status = loop {
+        let elapsed = started.elapsed();
+        if elapsed >= limit {
+            limit = limit.max(HANGS_AFTER + wait_for_cpu(child.id()));
+        }
         match child.try_wait() {
             Ok(Some(status)) => break status,
-            Ok(None) if started.elapsed() < HANGS_AFTER => std::thread::sleep(Duration::from_millis(10)),
+            Ok(None) if elapsed < limit => std::thread::sleep(Duration::from_millis(10)),
             Ok(None) => {
                 let _ = child.kill();
                 let _ = child.wait();
@@ -47,6 +52,17 @@ pub fn run_with(
     let text = reader.join().map_err(|_| "its output cannot be read".to_owned())?;
     let text = text.map_err(|e| e.to_string())?;
     serde_json::from_str(text.trim()).map_err(|_| format!("ended with {status} and no report"))
+}
+
+/// Returns the longest time that a thread of the process has waited for a CPU, or zero if the kernel does not report it.
+/// CI runs the simulation at the lowest priority, where a seed can starve for minutes.
+fn wait_for_cpu(pid: u32) -> Duration {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let waits = threads.filter_map(|thread| {
+        let statistics = std::fs::read_to_string(thread.path().join("schedstat")).ok()?;
+        statistics.split(' ').nth(1)?.parse().ok()
+    });
+    Duration::from_nanos(waits.max().unwrap_or(0))
 }
 
 /// What a report says must not be, and was.
