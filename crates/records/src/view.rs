@@ -93,11 +93,20 @@ impl View {
 
     /// Every readable record whose key starts with `prefix`.
     pub fn under<K: TypedKey>(&self, prefix: &str) -> Result<Found<K>, Rejection> {
+        self.selected(prefix, &|_| true)
+    }
+
+    /// Like [`Self::under`], but parses only the records whose key is `wanted`.
+    pub(crate) fn selected<K: TypedKey>(
+        &self,
+        prefix: &str,
+        wanted: &dyn Fn(&K) -> bool,
+    ) -> Result<Found<K>, Rejection> {
         if !self.snapshot.is_partial(prefix.as_bytes()) {
             self.covered(prefix)?;
         }
         let read = |kv: &Arc<KeyValue>| {
-            let key = K::decode(std::str::from_utf8(&kv.key).ok()?)?;
+            let key = K::decode(std::str::from_utf8(&kv.key).ok()?).filter(wanted)?;
             Some((key, Stored::read(kv).ok()?))
         };
         Ok(self.snapshot.scan(prefix.as_bytes()).filter_map(read).collect())

@@ -29,8 +29,15 @@ fn may_run(job: &Job) -> bool {
     last.is_some_and(|last| job.released_epoch.is_none_or(|released| released < last.epoch))
 }
 
+/// True if the step wrote or deleted the key.
+fn is_changed(before: &View, after: &View, key: &impl TypedKey) -> bool {
+    let key = key.encode();
+    before.snapshot().get(key.as_bytes()) != after.snapshot().get(key.as_bytes())
+}
+
+/// Parses only the records that the step changed: no other can break a rule, and tests check every step of long histories.
 fn check(before: &View, after: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
-    for (key, was) in before.all::<UnitKey>()? {
+    for (key, was) in before.selected(UnitKey::PREFIX, &|key: &UnitKey| is_changed(before, after, key))? {
         if after.get(&key)?.is_some_and(|is| is.op == was.op && is.state < was.state) {
             note(found, "S1", key.encode(), "its state moved backward");
         }
@@ -38,7 +45,10 @@ fn check(before: &View, after: &View, found: &mut Vec<Violation>) -> Result<(), 
             note(found, "S1", key.encode(), "was replaced without having been removed");
         }
     }
-    for (key, was) in before.all::<JobKey>()? {
+    let job_or_owner_changed = |key: &JobKey| {
+        is_changed(before, after, key) || is_changed(before, after, &JobOwnerKey::new(&key.job))
+    };
+    for (key, was) in before.selected(JobKey::PREFIX, &job_or_owner_changed)? {
         let Some(is) = after.get(&key)? else { continue };
         if was.state.is_terminal() && is.value != was.value {
             note(found, "S2", key.encode(), format!("changed after it was {}", was.state.as_str()));
@@ -68,7 +78,7 @@ fn check(before: &View, after: &View, found: &mut Vec<Violation>) -> Result<(), 
             note(found, "S5", key.encode(), "lost its owner while an attempt may be running");
         }
     }
-    for (key, was) in before.all::<RunKey>()? {
+    for (key, was) in before.selected(RunKey::PREFIX, &|key: &RunKey| is_changed(before, after, key))? {
         let Some(is) = after.get(&key)? else { continue };
         if was.result.is_some() && is.result != was.result {
             note(found, "S3", key.encode(), "its result changed");
