@@ -12,7 +12,7 @@ process_kit::config! {
     pub struct SandboxConfig {
         /// Whether jobs run in a sandbox, with a clean environment and without access to the node's files: "auto" (with
         /// security.enable, as far as the host allows), "required" (always; the node does not start if the host allows
-        /// only part of it) or "off".
+        /// only part of it), "confined" (always; the node does not start if jobs could read its keys) or "off".
         "job.sandbox.mode" => mode: String = "auto".to_owned(),
         /// The user that sandboxed jobs run as if the node runs as root: a name, or UID:GID.
         "job.sandbox.user" => user: String = "nobody".to_owned(),
@@ -34,6 +34,7 @@ process_kit::config! {
 pub(crate) enum Mode {
     Auto,
     Required,
+    Confined,
     Off,
 }
 
@@ -42,9 +43,10 @@ impl SandboxConfig {
         match self.mode.as_str() {
             "auto" => Ok(Mode::Auto),
             "required" => Ok(Mode::Required),
+            "confined" => Ok(Mode::Confined),
             "off" => Ok(Mode::Off),
             other => {
-                let text = format!("expected auto, required or off, found {other:?}");
+                let text = format!("expected confined, auto, required or off, found {other:?}");
                 Err(ConfigError::invalid("job.sandbox.mode", text))
             }
         }
@@ -90,8 +92,17 @@ pub(crate) struct Level {
     pub has_own_root: bool,
     /// Whether a job runs as `account` instead of the node's user.
     pub changes_user: bool,
+    /// Whether Landlock limits the paths that a job opens.
+    pub uses_landlock: bool,
     /// The user that jobs run as.
     pub account: Account,
+}
+
+impl Level {
+    /// Returns true if a mechanism separates jobs from the node's files.
+    pub fn confines(&self) -> bool {
+        self.has_own_root || self.changes_user || self.uses_landlock
+    }
 }
 
 /// A user of the host.
@@ -114,7 +125,7 @@ impl HostConfig {
     /// Returns true if jobs are to run in a sandbox.
     pub(crate) fn wants_sandbox(&self) -> Result<bool, ConfigError> {
         let mode = self.sandbox.mode()?;
-        Ok(mode == Mode::Required || (mode == Mode::Auto && self.security.enable))
+        Ok(matches!(mode, Mode::Required | Mode::Confined) || (mode == Mode::Auto && self.security.enable))
     }
 }
 

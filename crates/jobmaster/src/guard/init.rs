@@ -182,7 +182,7 @@ fn spawn(spec: &Spec, sandbox: Option<&Plan>, ends: &Ends, limited: Limited) -> 
     let soft_open_files = std::env::var(SOFT_OPEN_FILES_ENV).ok().and_then(|limit| limit.parse().ok());
     let open_files =
         soft_open_files.map(|soft| Rlimit { current: Some(soft), ..getrlimit(Resource::Nofile) });
-    let restriction = sandbox.map(Plan::restriction);
+    let restriction = sandbox.map(Plan::restriction).transpose()?;
     // SAFETY: between fork and exec only plain system calls are made, and no memory is allocated.
     unsafe {
         command.pre_exec(move || {

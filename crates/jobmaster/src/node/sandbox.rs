@@ -58,16 +58,8 @@ pub(super) async fn select(options: &NodeOptions, jobs: &Path) -> Result<Sandbox
 }
 
 async fn strongest(options: &NodeOptions, jobs: &Path) -> Result<SandboxState, NodeError> {
-    let own = account::own();
-    let mut users = vec![(false, own.clone())];
-    if own.uid == 0 {
-        users.insert(0, (true, account::configured(&options.host.sandbox.user)?));
-    }
-    let levels = users.into_iter().flat_map(|(changes_user, account)| {
-        [true, false].map(|has_own_root| Level { has_own_root, changes_user, account: account.clone() })
-    });
     let mut failures: Vec<String> = Vec::new();
-    for level in levels {
+    for level in levels(options)? {
         match probe(options, &level, jobs).await? {
             Ok(()) if failures.is_empty() => return Ok(SandboxState { level: Some(level), warning: None }),
             Ok(()) => {
@@ -77,15 +69,36 @@ async fn strongest(options: &NodeOptions, jobs: &Path) -> Result<SandboxState, N
             Err(reason) if failures.contains(&reason) => {}
             Err(reason) => failures.push(reason),
         }
-        if options.host.sandbox.mode()? == Mode::Required {
-            break;
-        }
     }
+    let remedy = match options.host.sandbox.mode()? {
+        Mode::Confined => "Enable Landlock, allow mount namespaces, run the node as root",
+        Mode::Auto | Mode::Required | Mode::Off => "Allow mount namespaces",
+    };
     let text = format!(
-        "this host cannot run jobs in a sandbox: {}. Allow mount namespaces, or choose another mode",
+        "this host cannot run jobs in a sandbox: {}. {remedy}, or choose another mode",
         failures.join("; ")
     );
     Err(ConfigError::invalid("job.sandbox.mode", text).into())
+}
+
+/// Returns the levels that `job.sandbox.mode` accepts, strongest first.
+fn levels(options: &NodeOptions) -> Result<Vec<Level>, ConfigError> {
+    let none =
+        Level { has_own_root: false, changes_user: false, uses_landlock: false, account: account::own() };
+    let mut levels = Vec::new();
+    if none.account.uid == 0 {
+        let account = account::configured(&options.host.sandbox.user)?;
+        let other_user = Level { changes_user: true, account, ..none.clone() };
+        levels.extend([Level { has_own_root: true, ..other_user.clone() }, other_user]);
+    }
+    levels.push(Level { has_own_root: true, ..none.clone() });
+    levels.extend([Level { uses_landlock: true, ..none.clone() }, none]);
+    match options.host.sandbox.mode()? {
+        Mode::Required => levels.truncate(1),
+        Mode::Confined => levels.retain(Level::confines),
+        Mode::Auto | Mode::Off => {}
+    }
+    Ok(levels)
 }
 
 /// Says what an incomplete sandbox leaves open, and the remedy.
@@ -96,6 +109,10 @@ fn exposure(level: &Level) -> String {
         (false, true) => format!(
             "jobs run as user {user} without a mount namespace, so they share /tmp, can signal each other, and can read \
              every file that is open to that user; allow the node to create mount namespaces"
+        ),
+        (false, false) if level.uses_landlock => format!(
+            "jobs run as the node's user {user} under Landlock, so they cannot read its keys, but share /tmp, see its \
+             processes, and can change the modes of its files; allow user namespaces"
         ),
         (false, false) => format!(
             "jobs run as the node's user {user} without a mount namespace, so they can read its keys and each other's \

@@ -25,6 +25,11 @@ const SYSTEM_PATHS: [(&str, &str); 7] = [
 /// Hidden on every host: where the packaged configuration puts all processes' files, and the host's processes.
 pub(super) const HIDDEN_PATHS: [&str; 3] = ["/etc/metastore", "/var/lib/metastore", "/proc"];
 
+/// A job without a root of its own reads the host's version of these.
+pub(super) const HOST_READ_PATHS: [&str; 2] = ["/etc/passwd", "/proc"];
+/// It also shares these with the host: a JVM ignores `TMPDIR`.
+pub(super) const HOST_TMP_PATHS: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
+
 pub(super) const DEVICE_LINKS: [(&str, &str); 4] = [
     ("/dev/fd", "/proc/self/fd"),
     ("/dev/stdin", "/proc/self/fd/0"),

@@ -103,7 +103,8 @@ impl<'a> Sandbox<'a> {
         }
         let inputs = [packages, launch_files].concat();
         let root = self.level.has_own_root.then(|| self.policy.root(dir, &inputs, account));
-        Ok(Plan { root, user, is_probe: false })
+        let landlock = self.level.uses_landlock.then(|| self.policy.landlock_paths(dir, &inputs, account));
+        Ok(Plan { root, landlock, user, is_probe: false })
     }
 
     /// Without a root of its own, an attempt gets its own primary group. That closes its directory to other jobs, and

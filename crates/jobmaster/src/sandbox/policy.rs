@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use process_kit::ConfigError;
 
 use super::account::{WRITE, permits};
-use super::defaults::{DEVICE_LINKS, HIDDEN_PATHS, system_paths};
+use super::defaults::{DEVICE_LINKS, HIDDEN_PATHS, HOST_READ_PATHS, HOST_TMP_PATHS, system_paths};
 use super::paths::{Hidden, Resolved, Visible};
 use crate::config::HostConfig;
 use crate::config::sandbox::{Account, secrets_of};
-use crate::guard::sandbox::Root;
+use crate::guard::sandbox::{Bind, Root};
 use crate::guard::spec::AttemptDir;
 
 const READ_KEY: &str = "job.sandbox.read-paths";
@@ -78,8 +78,8 @@ impl Policy {
         paths.filter(|path| !permits(user, path, WRITE)).collect()
     }
 
-    /// Returns the root file system of one attempt. `inputs` are its own read-only paths.
-    pub fn root(&self, dir: &AttemptDir, inputs: &[PathBuf], user: &Account) -> Root {
+    /// Returns the paths that one attempt sees. `inputs` are its own read-only paths.
+    fn visible(&self, dir: &AttemptDir, inputs: &[PathBuf], user: &Account) -> Visible {
         let mut visible = Visible::default();
         self.readable.iter().for_each(|path| visible.add_without(path, &self.hidden, user));
         self.writable.iter().for_each(|path| visible.add(path, true));
@@ -87,6 +87,29 @@ impl Policy {
         for path in [dir.current_dir(), dir.signal_dir()] {
             visible.add(&Resolved::of(&path), true);
         }
+        visible
+    }
+
+    /// Returns the paths that one attempt may open if it stays on the host's file system.
+    pub fn landlock_paths(&self, dir: &AttemptDir, inputs: &[PathBuf], user: &Account) -> Vec<Bind> {
+        let mut visible = self.visible(dir, inputs, user);
+        for path in HOST_READ_PATHS {
+            visible.add(&Resolved::of(Path::new(path)), false);
+        }
+        visible.add(&Resolved::of(&dir.tmp_dir()), true);
+        // A rule covers everything below its directory, so one that holds a protected path stays closed.
+        let protected = || self.hidden.paths.iter().chain(&self.readable);
+        for tmp in HOST_TMP_PATHS.map(|path| Resolved::of(Path::new(path))) {
+            if !protected().any(|path| path.depends_on(&tmp.path)) {
+                visible.add(&tmp, true);
+            }
+        }
+        visible.binds()
+    }
+
+    /// Returns the root file system of one attempt.
+    pub fn root(&self, dir: &AttemptDir, inputs: &[PathBuf], user: &Account) -> Root {
+        let visible = self.visible(dir, inputs, user);
         let mut links = visible.links();
         links.extend(DEVICE_LINKS.map(|(link, target)| (link.into(), target.into())));
         // The JVM takes user.name and user.home from here.

@@ -3,6 +3,7 @@
 //! The node decides everything and writes a [`Plan`] into the attempt's directory. Init builds the file system, and the
 //! program gives up its privileges between fork and exec. If a step fails, the program does not start.
 
+mod landlock;
 mod mounts;
 mod privileges;
 mod seccomp;
@@ -27,6 +28,9 @@ pub(crate) const SANDBOX_ENV: &str = "JOB_GUARD_SANDBOX";
 pub(crate) struct Plan {
     /// The job's file system; `None` keeps the host's.
     pub root: Option<Root>,
+    /// The only paths that the job may open, enforced by Landlock on the host's file system.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub landlock: Option<Vec<Bind>>,
     /// The job's user; `None` keeps the node's.
     pub user: Option<Credentials>,
     /// Sets up the sandbox and exits with 0 instead of starting the program.
@@ -97,14 +101,16 @@ impl Plan {
         self.root.as_ref().map_or(Ok(()), |root| mounts::enter(root, spec.limits.memory_bytes))
     }
 
-    /// Returns the step that the program takes between fork and exec. It does not allocate.
-    pub(super) fn restriction(&self) -> privileges::Restriction {
-        privileges::Restriction::new(self.user.as_ref(), self.root.is_some())
+    /// Returns the step that the program takes between fork and exec.
+    pub(super) fn restriction(&self) -> Result<privileges::Restriction, String> {
+        let ruleset = self.landlock.as_deref().map(landlock::Ruleset::new).transpose()?;
+        let filters_calls = self.root.is_some() || ruleset.is_some();
+        Ok(privileges::Restriction::new(self.user.as_ref(), ruleset, filters_calls))
     }
 
     /// Restricts this process as the program would be, and checks that it can still use the working directory.
     pub(super) fn probe(&self, spec: &Spec) -> Result<(), String> {
-        self.restriction().apply().map_err(|(step, error)| format!("failed to {step}: {error}"))?;
+        self.restriction()?.apply().map_err(|(step, error)| format!("failed to {step}: {error}"))?;
         access(&spec.current_dir, Access::WRITE_OK)
             .map_err(|e| format!("the user of jobs cannot traverse the directories down to work-dir: {e}"))
     }

@@ -8,6 +8,7 @@ use rustix::thread::{
     set_thread_res_uid,
 };
 
+use super::landlock::Ruleset;
 use super::{Credentials, seccomp};
 
 /// The step that failed, and its error.
@@ -16,16 +17,17 @@ pub(in crate::guard) type Failure = (&'static str, io::Error);
 /// The restrictions of a job's processes, prepared so that applying them does not allocate.
 pub(in crate::guard) struct Restriction {
     user: Option<(Uid, Gid, Vec<Gid>)>,
+    ruleset: Option<Ruleset>,
     filters_calls: bool,
 }
 
 impl Restriction {
-    pub(super) fn new(user: Option<&Credentials>, filters_calls: bool) -> Self {
+    pub(super) fn new(user: Option<&Credentials>, ruleset: Option<Ruleset>, filters_calls: bool) -> Self {
         let user = user.map(|user| {
             let groups = user.groups.iter().map(|gid| Gid::from_raw(*gid)).collect();
             (Uid::from_raw(user.uid), Gid::from_raw(user.gid), groups)
         });
-        Self { user, filters_calls }
+        Self { user, ruleset, filters_calls }
     }
 
     /// Restricts the calling process, which must have one thread. A change of user clears its parent-death signal.
@@ -43,6 +45,9 @@ impl Restriction {
             .map_err(failed("drop the capabilities"))?;
         // Without it, user 0 would regain its capabilities at exec, and any user could through a setuid program.
         set_no_new_privs(true).map_err(failed("set no_new_privs"))?;
+        if let Some(ruleset) = &self.ruleset {
+            ruleset.enforce().map_err(|error| ("enforce the Landlock rules", error))?;
+        }
         if self.filters_calls {
             seccomp::install().map_err(|error| ("install the seccomp filter", error))?;
         }

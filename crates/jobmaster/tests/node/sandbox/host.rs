@@ -89,6 +89,30 @@ pub fn allows_namespaces() -> bool {
     is_allowed
 }
 
+/// Returns the version of the kernel's Landlock, or -1 if it has none.
+pub fn landlock_abi() -> libc::c_long {
+    // SAFETY: with this flag the call reads no memory.
+    unsafe { libc::syscall(libc::SYS_landlock_create_ruleset, 0_usize, 0_usize, 1_u32) }
+}
+
+/// Makes Landlock unavailable to all threads of this process, and to their children.
+pub fn deny_landlock() {
+    use libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_LD, BPF_RET, BPF_W};
+
+    let step = |code: u32, jf, k| libc::sock_filter { code: code as u16, jt: 0, jf, k };
+    let mut filter = [
+        step(BPF_LD | BPF_W | BPF_ABS, 0, 0),
+        step(BPF_JMP | BPF_JEQ, 1, libc::SYS_landlock_create_ruleset as u32),
+        step(BPF_RET, 0, libc::SECCOMP_RET_ERRNO | libc::ENOSYS.unsigned_abs()),
+        step(BPF_RET, 0, libc::SECCOMP_RET_ALLOW),
+    ];
+    let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
+    let (operation, flags) = (libc::SECCOMP_SET_MODE_FILTER, libc::SECCOMP_FILTER_FLAG_TSYNC);
+    rustix::thread::set_no_new_privs(true).unwrap();
+    // SAFETY: the program and its instructions live until the call returns.
+    assert_eq!(unsafe { libc::syscall(libc::SYS_seccomp, operation, flags, &raw const program) }, 0);
+}
+
 /// A cluster whose directory has `shared/`, which jobs can write to, and a `java` that runs its argument as a script.
 pub struct Host {
     pub cluster: Cluster,

@@ -5,7 +5,7 @@ use process_kit::Shutdown;
 use testkit::pki::TestPki;
 use tls_kit::Role;
 
-use super::host::{Host, NodeUser, is_child_as};
+use super::host::{Host, NodeUser, deny_landlock, is_child_as, landlock_abi};
 use super::{ALWAYS_ALLOWED, ALWAYS_DENIED, kill_guard_and_expect_no_overlap, prelude};
 
 /// The options of a node with `security.enable` and this `job.sandbox.mode`.
@@ -52,6 +52,50 @@ async fn root_without_namespaces_runs_jobs_as_another_user_and_warns() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unprivileged_node_without_namespaces_confines_jobs_with_landlock() {
+    if !is_child_as(&[NodeUser::Unprivileged]) {
+        return;
+    }
+    let abi = landlock_abi();
+    if abi < 1 {
+        return eprintln!("SKIPPED: this kernel has no Landlock");
+    }
+    let (host, pki) = (Host::new().await, TestPki::new());
+    let mut options = secured(&host, &pki, "confined");
+    options.host.isolation = "subreaper".into();
+    let key = options.host.security.key_file.display().to_string();
+    let at = host.start(options).await;
+    let warning = host.warning().await.unwrap();
+    assert!(warning.contains("under Landlock"), "{warning}");
+    let neighbor = "echo x > mine; echo $$ > $TOP/shared/pid; : > $TOP/shared/started; await never";
+    let neighbor = host.submit(&at.1, neighbor).await;
+    host.until_shared("started").await;
+    let mut allowed = vec!["echo x > $TOP/shared/result", "echo x > /dev/null", "[ $(id -u) != 0 ]"];
+    let mut denied = vec![
+        "cat $KEY",
+        "ln -s $KEY link && cat link",
+        "ln $KEY copy",
+        "cat /proc/$NODE/root$KEY",
+        "cat /proc/$NODE/environ",
+        "true < /proc/$PPID/mem",
+        "chmod u+w $JAR && echo x >> $JAR",
+        "ln -s $KEY ../stdout.9",
+        "cat ../spec.json",
+        "cat $TOP/a/jobs/$NEIGHBOR/1/cwd/mine",
+        "cat /proc/$(cat $TOP/shared/pid)/environ",
+        "unshare --user true",
+    ];
+    allowed.extend((abi >= 2).then_some("mkdir a b && : > a/file && ln a/file b/file"));
+    denied.extend((abi >= 6).then_some(["kill -0 $NODE", "kill -0 $PPID"]).into_iter().flatten());
+    let prelude = format!("{} NEIGHBOR={neighbor} KEY={key} JAR=$TOP/a/icp/app/1.0.0/app.jar", prelude());
+    allowed.extend(ALWAYS_ALLOWED);
+    denied.extend(ALWAYS_DENIED);
+    host.check(&at, &prelude, &allowed, &denied).await;
+    kill_guard_and_expect_no_overlap(&host, &at.0, &at.1, "").await;
+    at.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_that_allows_neither_way_is_reported_or_rejected() {
     if !is_child_as(&[NodeUser::Unprivileged]) {
         return;
@@ -65,6 +109,11 @@ async fn a_host_that_allows_neither_way_is_reported_or_rejected() {
     let started = Node::start(host.cluster.kv.clone(), without_namespaces("required"), Shutdown::new()).await;
     let error = started.err().unwrap().to_string();
     assert!(error.contains("job.sandbox.mode") && error.contains("isolation = subreaper"), "{error}");
+
+    deny_landlock();
+    let started = Node::start(host.cluster.kv.clone(), without_namespaces("confined"), Shutdown::new()).await;
+    let error = started.err().unwrap().to_string();
+    assert!(error.contains("job.sandbox.mode") && error.contains("Landlock is not available"), "{error}");
 
     let at = host.start(without_namespaces("auto")).await;
     let warning = host.warning().await.unwrap();
