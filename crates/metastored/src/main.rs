@@ -1,5 +1,6 @@
 //! The server binary. It parses the command line, loads the config, starts logging and runs one of five roles.
 
+mod allocator;
 mod args;
 mod conf;
 mod restore;
@@ -17,10 +18,6 @@ use tokio::runtime::Builder;
 
 use crate::args::{Cli, Role};
 use crate::supervisor::{parent, sibling};
-
-/// With glibc's allocator or mimalloc, a replica's memory keeps growing under a steady load (see the `soak` benchmark).
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Exit code for an invalid config or command line. Nothing was started.
 const EXIT_USAGE: u8 = 2;

@@ -1,5 +1,6 @@
 //! The binary as an operator meets it: started, asked, stopped, and told nonsense.
 
+mod allocator;
 mod audit;
 mod bad_input;
 mod connections;
