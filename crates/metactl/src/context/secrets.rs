@@ -2,7 +2,7 @@
 
 use std::{
     io::IsTerminal as _,
-    os::unix::fs::PermissionsExt as _,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
 };
 
@@ -50,12 +50,18 @@ impl Secret {
 pub fn warn_if_shared(path: &Path, what: &str) {
     let Ok(metadata) = path.metadata() else { return };
     let mode = metadata.permissions().mode() & 0o777;
-    if metadata.is_file() && mode & 0o044 != 0 {
+    if metadata.is_file() && is_shared(mode, metadata.uid(), metadata.gid()) {
         let path = path.display();
         eprintln!(
             "warning: other users can read the {what} in {path} (mode {mode:04o}): run chmod 600 {path}"
         );
     }
+}
+
+/// Root may give a secret to a group, as Kubernetes does for a pod's `fsGroup`. The reader cannot change that mode.
+fn is_shared(mode: u32, owner: u32, group: u32) -> bool {
+    let is_granted_by_root = owner == 0 && group != 0;
+    mode & if is_granted_by_root { 0o004 } else { 0o044 } != 0
 }
 
 /// Returns the `Authorization` header for a token, which may have been copied with quotes or with `Bearer`.
