@@ -1,10 +1,15 @@
 //! Decides how a process connects to the HTTP ports of its cluster, and describes failed requests.
 
 use std::error::Error;
+use std::time::Duration;
 
 use reqwest::redirect::Policy;
 use reqwest::{Client, ClientBuilder};
 use tls_kit::Connector;
+
+/// How long an unused connection is kept. A process can vanish without closing it and return at another address under
+/// the same name; a request on the old connection would then hang until TCP gives up.
+const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The TLS settings and the scheme of calls to other processes.
 #[derive(Debug, Clone)]
@@ -32,7 +37,8 @@ impl Transport {
             Some(connector) => (connector.clone(), Policy::none()),
             None => (Connector::system(), Policy::default()),
         };
-        Client::builder().no_proxy().redirect(redirects).tls_backend_preconfigured(connector.config(&[]))
+        let builder = Client::builder().no_proxy().pool_idle_timeout(POOL_IDLE_TIMEOUT);
+        builder.redirect(redirects).tls_backend_preconfigured(connector.config(&[]))
     }
 
     /// Returns the URL of `path` at `HOST:PORT`.
