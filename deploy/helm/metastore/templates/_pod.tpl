@@ -1,0 +1,116 @@
+{{/* The parts that all pods share. A template that takes a list expects the root context and a role. */}}
+
+{{/* node.sandbox for a node, and empty for other roles. */}}
+{{- define "metastore.sandbox" -}}
+{{- if eq (last .) "node" }}{{ (first .).Values.node.sandbox }}{{ end -}}
+{{- end }}
+
+{{- define "metastore.podSpec" -}}
+{{- $ := first . -}}
+{{- $sandbox := include "metastore.sandbox" . -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+{{- if eq $sandbox "namespaces" }}
+hostUsers: false
+{{- end }}
+securityContext:
+  runAsNonRoot: {{ ne $sandbox "user" }}
+  runAsUser: {{ ternary 0 10001 (eq $sandbox "user") }}
+  runAsGroup: 10001
+  fsGroup: 10001
+  # The default would make every package file writable again at each start.
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: {{ ternary "Unconfined" "RuntimeDefault" (eq $sandbox "namespaces") }}
+{{- with $.Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+{{- range $key, $value := pick (index $.Values (last .)) "nodeSelector" "tolerations" "priorityClassName" }}
+{{- with $value }}
+{{ $key }}: {{ toJson . }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "metastore.container" -}}
+{{- $ := first . -}}
+{{- $sandbox := include "metastore.sandbox" . -}}
+image: "{{ $.Values.image.repository }}:{{ coalesce (index $.Values (last .)).imageTag $.Values.image.tag $.Chart.AppVersion }}"
+imagePullPolicy: {{ $.Values.image.pullPolicy }}
+terminationMessagePolicy: FallbackToLogsOnError
+resources: {{ toJson (index $.Values (last .)).resources }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
+    {{- if eq $sandbox "user" }}
+    add: [CHOWN, DAC_OVERRIDE, FOWNER, KILL, SETGID, SETUID]
+    {{- end }}
+  {{- if eq $sandbox "namespaces" }}
+  # The kernel lets a job mount its own /proc only if no part of the container's is masked.
+  procMount: Unmasked
+  appArmorProfile: {type: Unconfined}
+  {{- end }}
+{{- end }}
+
+{{/* The volume of a Secret with keys, which only the pod's group can read. The second item names both. */}}
+{{- define "metastore.secretVolume" -}}
+secret:
+  secretName: {{ include "metastore.name" (first .) }}-{{ last . }}-tls
+  defaultMode: 0440
+{{- end }}
+
+{{/* The volumes with a server's configuration and certificates. */}}
+{{- define "metastore.configVolumes" -}}
+{{- $ := first . -}}
+{{- $name := printf "%s-%s" (include "metastore.name" $) (last .) -}}
+- name: config
+  configMap: {name: {{ $name }}}
+{{- if and (eq $.Values.tls.source "cert-manager") (eq (last .) "replica") }}
+# The pods of a StatefulSet share one template, so each gets all replicas' files and selects its own.
+- name: tls
+  projected:
+    defaultMode: 0440
+    sources:
+      {{- range $i := until (int $.Values.replica.count) }}
+      - secret:
+          name: {{ $name }}-{{ $i }}-tls
+          items:
+            - {key: tls.crt, path: {{ $name }}-{{ $i }}.crt}
+            - {key: tls.key, path: {{ $name }}-{{ $i }}.key}
+            {{- if eq $i 0 }}
+            - {key: ca.crt, path: ca.crt}
+            {{- end }}
+      {{- end }}
+{{- else if include "metastore.secured" $ }}
+- name: tls
+  {{- include "metastore.secretVolume" . | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{/* No subPath: a volume that is mounted with one does not receive renewed certificates. */}}
+{{- define "metastore.configMounts" -}}
+- {name: config, mountPath: /etc/metastore/config, readOnly: true}
+{{- if include "metastore.secured" . }}
+- {name: tls, mountPath: /etc/metastore/tls, readOnly: true}
+{{- end }}
+{{- end }}
+
+{{/* The spec of a PersistentVolumeClaim, from a `storage` value. */}}
+{{- define "metastore.claim" -}}
+accessModes: [ReadWriteOnce]
+{{- with .className }}
+storageClassName: {{ quote . }}
+{{- end }}
+resources:
+  requests:
+    storage: {{ .size }}
+{{- end }}
+
+{{- define "metastore.backupClaim" -}}
+{{- default (print (include "metastore.name" .) "-backup") .Values.backup.existingClaim -}}
+{{- end }}

@@ -1,0 +1,63 @@
+{{- if .Values.restore.enabled }}
+{{- if not (or .Values.backup.enabled .Values.backup.existingClaim) }}
+{{- fail "restore.enabled needs the volume with the backups: set backup.enabled or backup.existingClaim" }}
+{{- end }}
+{{- $name := include "metastore.name" . }}
+{{- $of := list $ "backup" }}
+{{- /* Rendered on an upgrade, this would delete the StatefulSets of a running cluster. */}}
+{{- if .Release.IsUpgrade }}
+{{- fail "restore.enabled applies only to `helm install`: uninstall the release first, or set it to false" }}
+{{- end }}
+{{- /* The StatefulSets adopt these claims by their names. Helm rejects the installation if one exists already. */}}
+{{- range $role := list "replica" "node" }}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: data-{{ $name }}-{{ $role }}-0
+  namespace: {{ $.Release.Namespace | quote }}
+  labels:
+    {{- include "metastore.selector" (list $ $role) | nindent 4 }}
+  annotations:
+    helm.sh/resource-policy: keep
+spec:
+  {{- include "metastore.claim" (index $.Values $role).storage | nindent 2 }}
+{{- end }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- include "metastore.metadata" (list $ "restore" "restore") | nindent 2 }}
+spec:
+  backoffLimit: 0
+  template:
+    metadata:
+      labels:
+        {{- include "metastore.selector" (list $ "restore") | nindent 8 }}
+    spec:
+      {{- include "metastore.podSpec" $of | nindent 6 }}
+      restartPolicy: Never
+      containers:
+        - name: restore
+          {{- include "metastore.container" $of | nindent 10 }}
+          command: [metactl, backup, restore]
+          args:
+            - /backup/metastore{{ with .Values.restore.backup }}/{{ . }}{{ end }}
+            - --work-dir=/node/work
+            {{- include "metastore.configArgs" (list $ "replica" (print $name "-replica-0")) | nindent 12 }}
+          volumeMounts:
+            {{- include "metastore.configMounts" $ | nindent 12 }}
+            - {name: backup, mountPath: /backup}
+            - {name: replica, mountPath: /var/lib/metastore}
+            - {name: node, mountPath: /node}
+      volumes:
+        {{- include "metastore.configVolumes" (list $ "replica") | nindent 8 }}
+        - name: backup
+          persistentVolumeClaim:
+            claimName: {{ include "metastore.backupClaim" $ }}
+        {{- range $role := list "replica" "node" }}
+        - name: {{ $role }}
+          persistentVolumeClaim:
+            claimName: data-{{ $name }}-{{ $role }}-0
+        {{- end }}
+{{- end }}

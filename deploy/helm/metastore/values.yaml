@@ -1,0 +1,152 @@
+# docs/operations/kubernetes.md describes the installation and its operation.
+
+# Prefix of all object names, at most 40 characters. Empty = the release name.
+fullnameOverride: ""
+
+image:
+  # No image is published: build the Dockerfile and push the result to your registry.
+  repository: metastore
+  # Empty = the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets with registry credentials.
+  pullSecrets: []
+
+# DNS suffix of the Kubernetes cluster. It is part of every advertised address and certificate.
+clusterDomain: cluster.local
+# Address on which all ports listen. Use "[::]" if pods have IPv6 addresses.
+bindAddress: 0.0.0.0
+
+tls:
+  # Where certificates come from:
+  #   cert-manager   the chart requests them
+  #   secrets        you create them with deploy/helm/secrets.sh, from the output of `metactl cluster init`
+  #   none           no TLS and no authentication: every client that reaches a port can read all data and run code
+  source: cert-manager
+  certManager:
+    # An existing issuer that fills ca.crt, such as {kind: ClusterIssuer, name: my-ca}. Anyone who can use it can issue
+    # an administrator's certificate. Empty = the chart creates a CA for this release.
+    issuerRef: {}
+    # Lifetime of a certificate. cert-manager renews it after two thirds, and processes reload it without a restart.
+    # Keep it above 2160h, or `metactl cluster status` warns of the expiry before the renewal.
+    duration: 8760h
+    # Further DNS names of the dispatchers, such as that of a load balancer.
+    restNames: []
+
+replica:
+  # 3 tolerate one failure, and 5 tolerate two. To change it later, add or remove the members first.
+  count: 3
+  # Replaces image.tag for this role, so that an upgrade can take one role at a time.
+  imageTag: ""
+  # Keys of conf/replica.toml, such as {quota: 4GiB}.
+  config: {}
+  storage:
+    # Five times the state, plus 320 MiB. Every write waits for a sync, so choose a class with low latency.
+    size: 16Gi
+    # Empty = the cluster's default class.
+    className: ""
+  # A replica holds all data in memory: about 6Gi if you fill the default quota.
+  resources:
+    requests: {cpu: 500m, memory: 1Gi}
+  # required: a pod stays pending until it finds a host without another pod of its kind. preferred: it shares one.
+  antiAffinity: required
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+  podAnnotations: {}
+
+dispatcher:
+  count: 2
+  imageTag: ""
+  # Keys of conf/dispatcher.toml, such as {web.public-url: "https://jobs.example.com"}.
+  config: {}
+  # The Service of the REST API and the web console.
+  service:
+    type: ClusterIP
+    annotations: {}
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+  antiAffinity: preferred
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+  podAnnotations: {}
+
+node:
+  count: 2
+  imageTag: ""
+  # How jobs are separated from the node's key and from each other. A node that cannot set it up does not start.
+  #   landlock     needs Landlock in the kernel; meets the "restricted" Pod Security Standard
+  #   user         the node runs as root with six capabilities, and jobs as another user; meets "baseline"
+  #   namespaces   the full sandbox; needs user namespaces for pods, and the "privileged" standard
+  sandbox: landlock
+  # Keys of conf/jobmaster.toml.
+  config:
+    node.slots: 2
+    # Without a limit for each job, one job can exhaust the container's memory, and all of its jobs are killed.
+    engine.process.limits.memory: 1GiB
+  storage:
+    # Packages and the output of jobs.
+    size: 16Gi
+    className: ""
+  # Allow the memory limit of a job for each slot, plus 512Mi.
+  resources:
+    requests: {cpu: "1", memory: 2560Mi}
+    limits: {memory: 2560Mi}
+  # Must exceed jobmaster.stop-timeout (10 s) by 7 s for the final writes.
+  terminationGracePeriodSeconds: 30
+  # Jobs see these only if job.sandbox.pass-env, job.sandbox.read-paths or job.sandbox.write-paths lists them.
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
+  antiAffinity: preferred
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+  podAnnotations: {}
+
+networkPolicy:
+  enabled: true
+  # Each of these lists holds NetworkPolicy peers that are admitted besides the release's own pods.
+  # Clients of the REST API. The default is every pod of the namespace.
+  restFrom:
+    - podSelector: {}
+  # Clients of the store.
+  storeFrom: []
+  # Prometheus. It scrapes the client, REST and node ports, and that of the backup.
+  metricsFrom: []
+  # Egress rules for nodes and their jobs, besides DNS and the release's own pods. Empty = no restriction.
+  jobEgress: []
+
+backup:
+  # Saves the store and its packages to a volume on a schedule.
+  enabled: false
+  every: 1h
+  # Number of backups to retain.
+  keep: 24
+  # An existing PersistentVolumeClaim. Empty = the chart creates one, which `helm uninstall` keeps.
+  existingClaim: ""
+  storage:
+    size: 32Gi
+    className: ""
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+  podAnnotations: {}
+
+restore:
+  # Starts no server, and instead restores the newest backup into new volumes. Follow the manual's procedure.
+  enabled: false
+  # A backup's name, as `metactl backup list` shows it. Empty = the newest; required if the volume has backups from
+  # before an earlier restore.
+  backup: ""
+
+# These objects need the Prometheus Operator.
+monitoring:
+  podMonitor: false
+  # The alert rules cover every cluster that Prometheus scrapes, so enable them in one release only.
+  rules: false
+  # Labels by which your Prometheus selects both.
+  labels: {}
