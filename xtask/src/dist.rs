@@ -16,8 +16,14 @@ const MARK: &[u8] = concat!("known bugs are ", "built in").as_bytes();
 
 /// Builds and writes `metastore-VERSION-linux-ARCH.tar.gz` into `out`.
 pub fn run(out: &Path) -> anyhow::Result<()> {
+    println!("{}", write(out, None)?.display());
+    Ok(())
+}
+
+/// Writes the archive with the binaries in `prebuilt`, or else with a release build. Returns its path.
+pub fn write(out: &Path, prebuilt: Option<&Path>) -> anyhow::Result<PathBuf> {
     let root = tools::root();
-    let built = shipped::build_release()?;
+    let built = prebuilt.map_or_else(shipped::build_release, |dir| Ok(dir.to_owned()))?;
     for binary in BINARIES {
         refuse_controls(&built.join(binary))?;
     }
@@ -32,8 +38,7 @@ pub fn run(out: &Path) -> anyhow::Result<()> {
     let archive = out.join(format!("{name}.tar.gz"));
     pack(&out, &name, &archive)?;
     fs::remove_dir_all(&tree)?;
-    println!("{}", archive.display());
-    Ok(())
+    Ok(archive)
 }
 
 /// A binary with known bugs in it is not shipped. It carries a mark that says so.
@@ -72,6 +77,9 @@ fn lay_out(root: &Path, built: &Path, tree: &Path) -> anyhow::Result<()> {
     }
     for file in ["LICENSE", "README.md", "ARCHITECTURE.md", "CONTRIBUTING.md"] {
         copy(&root.join(file), &tree.join(file))?;
+    }
+    for dir in ["helm", "monitoring"] {
+        copy_tree(&root.join("deploy").join(dir), &tree.join(dir))?;
     }
     copy_tree(&root.join("docs"), &tree.join("docs"))
 }
@@ -163,6 +171,8 @@ mod tests {
         for file in [
             "LICENSE",
             "docs/guides/getting-started.md",
+            "helm/metastore/files/alerts.yml",
+            "monitoring/dashboard.json",
             "bin/lib.sh",
             "bin/lists.sh",
             "bin/names.sh",

@@ -3,6 +3,7 @@
 //! of `cargo xtask check`.
 
 mod clients;
+mod deployment;
 mod differential;
 mod flink;
 mod golden;
@@ -45,13 +46,23 @@ pub struct Conformance {
     /// Rounds of each profile and fault (robustness).
     #[arg(long, default_value_t = 1)]
     rounds: u32,
-    /// Only the tour, on the newest version (flink).
+    /// Only the tour, on the newest version (flink); only the default installation (chart).
     #[arg(long)]
     short: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, ValueEnum)]
 enum Part {
+    /// The Helm chart's pods, in network namespaces.
+    Chart,
+    /// The Helm chart's manifests, against a real kube-apiserver.
+    ApiServer,
+    /// The Dockerfile, and the compose file's services on its result.
+    Image,
+    /// `cargo install --git`, and a job with the installed binaries.
+    Install,
+    /// The archive of `cargo xtask dist`, and its demo.
+    Archive,
     /// The same random calls to a real etcd and to a replica of ours.
     Differential,
     /// Edge cases, against the answers that etcd 3.7.3 gave.
@@ -83,6 +94,11 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
         let name = part.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
         eprintln!("== {name}");
         let ended = match part {
+            Part::Chart => deployment::chart::run(args.short),
+            Part::ApiServer => deployment::api_server::run(),
+            Part::Image => deployment::image::run(),
+            Part::Install => deployment::install::from_git(),
+            Part::Archive => deployment::install::from_archive(),
             Part::Differential => differential::run(args),
             Part::Golden => golden::run(),
             Part::Clients => clients::run(),

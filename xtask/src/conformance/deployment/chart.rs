@@ -1,0 +1,227 @@
+//! Lints the Helm chart, and runs its pods through the events that Kubernetes causes.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context as _, ensure};
+use serde_json::{Value, json};
+
+use super::kubelet::Cluster;
+use super::manifests::{CHART, EVERYTHING, NAMESPACE, RELEASE, find, helm, render};
+use super::{
+    Ended, HELLO, binaries, certificates, containers, eventually, expect_hidden_from_jobs, items, run_hello,
+    text,
+};
+use crate::tools::{self, step};
+
+const NODE_KEY: &str = "/etc/metastore/tls/tls.key";
+
+/// Runs every scenario, or only the default installation's start and restart.
+pub fn run(is_short: bool) -> anyhow::Result<Ended> {
+    if let Some(lacks) = containers::unavailable(&["helm", "java", "openssl"]) {
+        return Ok(lacks);
+    }
+    let binaries = binaries()?;
+    step("helm lint", lint)?;
+    let mut cluster = Cluster::new("chart-default", &binaries)?;
+    step("pods start before their peers and names exist", || first_start(&mut cluster))?;
+    step("pods return with new addresses", || replace_pods(&mut cluster))?;
+    if !is_short {
+        step("the nodes' host vanishes", || lose_nodes(&mut cluster))?;
+        step("all pods lose power and swap addresses", || swap_addresses(&mut cluster))?;
+        step("backup and restore", || backup_and_restore(&mut cluster))?;
+        drop(cluster);
+        step("cluster init, the full sandbox and five replicas", || grow_with_secrets(&binaries))?;
+        step("jobs as another user", || run_job_with(&binaries, "node.sandbox=user"))?;
+        step("no TLS", || run_job_with(&binaries, "tls.source=none"))?;
+    }
+    Ok(Ended::Passed)
+}
+
+fn lint() -> anyhow::Result<()> {
+    for values in ["", EVERYTHING] {
+        tools::output(&mut helm(&["lint", "--strict", CHART], values))?;
+    }
+    for (values, cause) in [
+        ("replica.count=4", "count"),
+        ("replicas=3", "replicas"),
+        ("fullnameOverride=1st", "starting with a letter"),
+        ("monitoring.podMonitor=true", "networkPolicy.metricsFrom"),
+        ("restore.enabled=true", "backup.existingClaim"),
+    ] {
+        let error = render(values).err().with_context(|| format!("the chart accepts {values}"))?.to_string();
+        let message = error.split_once("Error:").unwrap_or_default().1;
+        ensure!(message.contains(cause), "the error for {values} does not name {cause}: {error}");
+    }
+    let objects = render(EVERYTHING)?;
+    let rules = find(&objects, "PrometheusRule", &RELEASE.into())?;
+    ensure!(items(&rules["spec"]["groups"]).count() > 0, "the PrometheusRule has no rules");
+    Ok(())
+}
+
+fn hello(cluster: &Cluster, trigger: &str) -> anyhow::Result<String> {
+    run_hello(&|args| cluster.metactl(args), Path::new(HELLO), trigger)
+}
+
+/// Waits until the verdict is "healthy", and returns the status.
+fn healthy(cluster: &Cluster) -> anyhow::Result<Value> {
+    let check = ["cluster", "status", "--check", "-o", "json"];
+    let status = eventually("the cluster is healthy", || tools::output(&mut cluster.metactl(&check)))?;
+    Ok(serde_json::from_str(&status)?)
+}
+
+/// Checks that the first run's trigger id still makes no second job, and that a new run works.
+fn expect_intact(cluster: &Cluster, trigger: &str) -> anyhow::Result<()> {
+    let jobs = healthy(cluster)?["counts"]["jobs"].clone();
+    hello(cluster, "first")?;
+    ensure!(healthy(cluster)?["counts"]["jobs"] == jobs, "a used trigger id made a second job");
+    hello(cluster, trigger).map(drop)
+}
+
+fn first_start(cluster: &mut Cluster) -> anyhow::Result<()> {
+    cluster.apply("")?;
+    let early = ["node-1", "dispatcher-0", "replica-2"];
+    early.iter().try_for_each(|name| cluster.start(name))?;
+    cluster.until_all_pass("livenessProbe")?;
+    for name in early {
+        ensure!(cluster.probe(name, "readinessProbe").is_err(), "{name} is ready without a store");
+    }
+    cluster.start_servers()?;
+    let status = healthy(cluster)?;
+    ensure!(status["security"]["secured"] == true, "the default is not secured: {status}");
+    let output = cluster.metactl(&["member", "list"]).output()?;
+    ensure!(output.stderr.is_empty(), "metactl warns in a pod: {}", String::from_utf8_lossy(&output.stderr));
+    let anonymous = cluster.get("dispatcher-0", &json!({"scheme": "https", "port": "rest", "path": "/jobs"}));
+    ensure!(
+        anonymous.is_err_and(|error| error.to_string().contains("error: 401")),
+        "/jobs needs no credential"
+    );
+    hello(cluster, "first")?;
+    expect_hidden_from_jobs(&|args| cluster.metactl(args), NODE_KEY)
+}
+
+/// The remaining pods keep connections to the old addresses, and DNS is stale at first.
+fn replace_pods(cluster: &mut Cluster) -> anyhow::Result<()> {
+    for prefix in ["node", "dispatcher-1", "replica-1", "replica-2"] {
+        cluster.delete(prefix)?;
+    }
+    cluster.start_servers()?;
+    expect_intact(cluster, "replaced")
+}
+
+/// The dispatchers' connections to the nodes stay open, and lead nowhere.
+fn lose_nodes(cluster: &mut Cluster) -> anyhow::Result<()> {
+    healthy(cluster)?;
+    ["node-0", "node-1"].iter().try_for_each(|name| cluster.take(name)?.power_off())?;
+    cluster.start_servers()?;
+    // First, because a status request would use up the dead connections.
+    tools::output(&mut cluster.metactl(&["icp", "create", "after:1.0", HELLO]))?;
+    expect_intact(cluster, "vanished")
+}
+
+/// Until DNS is current, every name leads to another process.
+fn swap_addresses(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let (names, mut hosts): (Vec<_>, Vec<_>) =
+        cluster.running.iter().map(|(name, pod)| (name.clone(), pod.host)).unzip();
+    names.iter().try_for_each(|name| cluster.take(name)?.power_off())?;
+    hosts.rotate_left(1);
+    names.iter().zip(hosts).rev().try_for_each(|(name, host)| cluster.start_at(name, host))?;
+    cluster.start_servers()?;
+    expect_intact(cluster, "swapped")
+}
+
+/// Follows the procedure of `docs/operations/kubernetes.md`.
+fn backup_and_restore(cluster: &mut Cluster) -> anyhow::Result<()> {
+    tools::output(&mut cluster.metactl(&["icp", "create", "lib:1.0", HELLO]))?;
+    cluster.apply("backup.enabled=true")?;
+    cluster.start("backup")?;
+    cluster.until_all_pass("livenessProbe")?;
+    cluster.until_all_pass("readinessProbe")?;
+    eventually("a backup succeeds", || {
+        let metrics =
+            cluster.get("backup", &json!({"scheme": "http", "port": "metrics", "path": "/metrics"}))?;
+        let last = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix("metastore_backup_last_success_timestamp_seconds "));
+        ensure!(last.context("no metric")?.parse::<f64>()? > 0.0, "see backup.log");
+        Ok(())
+    })?;
+    delete_all(cluster)?;
+    for claim in fs::read_dir(cluster.dir.join("claims"))? {
+        let claim = claim?;
+        if claim.file_name().to_string_lossy().starts_with("data-") {
+            fs::remove_dir_all(claim.path())?;
+        }
+    }
+    cluster.apply("backup.enabled=true,restore.enabled=true")?;
+    cluster.start("restore")?;
+    cluster.take("restore")?.wait()?;
+    cluster.apply("backup.enabled=true")?;
+    for name in ["replica-2", "replica-1", "node-1", "node-0", "dispatcher-0", "replica-0"] {
+        cluster.start(name)?;
+    }
+    cluster.until_all_pass("startupProbe")?;
+    cluster.publish_names()?;
+    eventually("the store is unfrozen", || tools::output(&mut cluster.metactl(&["cluster", "unfreeze"])))?;
+    cluster.start_servers()?;
+    let jobs = healthy(cluster)?["counts"]["jobs"].clone();
+    tools::output(&mut cluster.metactl(&[
+        "run",
+        "submit",
+        "--trigger-id",
+        "first",
+        "--wait",
+        HELLO,
+        "1",
+        "1",
+    ]))?;
+    ensure!(healthy(cluster)?["counts"]["jobs"] == jobs, "a used trigger id made a second job");
+    tools::output(&mut cluster.metactl(&["run", "submit", "-C", "lib:1.0", "--wait", HELLO, "1", "1"]))
+        .map(drop)
+}
+
+fn delete_all(cluster: &mut Cluster) -> anyhow::Result<()> {
+    ["backup", "node", "dispatcher", "replica"].iter().try_for_each(|prefix| cluster.delete(prefix))
+}
+
+fn grow_with_secrets(binaries: &Path) -> anyhow::Result<()> {
+    let mut cluster = Cluster::new("chart-secrets", binaries)?;
+    let apply = |cluster: &mut Cluster, replicas: u32| {
+        let secrets = certificates::script_output(binaries, &cluster.dir.join("secure"), replicas)?;
+        certificates::store(&secrets, &cluster.dir.join("secrets"))?;
+        cluster.apply(&format!("tls.source=secrets,node.sandbox=namespaces,replica.count={replicas}"))
+    };
+    apply(&mut cluster, 3)?;
+    cluster.start_servers()?;
+    let status = healthy(&cluster)?;
+    ensure!(status["warnings"] == json!([]), "the full sandbox has warnings: {}", status["warnings"]);
+    hello(&cluster, "first")?;
+    expect_hidden_from_jobs(&|args| cluster.metactl(args), "/etc/metastore/tls/metastore-node-0.key")?;
+    for name in ["replica-3", "replica-4"].map(|name| format!("{RELEASE}-{name}")) {
+        let peer = format!("{name}.{RELEASE}-replica.{NAMESPACE}.svc.cluster.local:2380");
+        tools::output(&mut cluster.metactl(&["member", "add", &name, "--peer", &peer]))?;
+    }
+    apply(&mut cluster, 5)?;
+    cluster.start_servers()?;
+    // The changed config restarts the old replicas, one at a time.
+    for name in ["replica-2", "replica-1", "replica-0"] {
+        cluster.delete(name)?;
+        cluster.start_servers()?;
+    }
+    let status = healthy(&cluster)?;
+    let voters = items(&status["replicas"]).filter(|it| ["leader", "follower"].contains(&text(&it["state"])));
+    ensure!(voters.count() == 5, "expected five voters: {}", status["replicas"]);
+    expect_intact(&cluster, "grown")
+}
+
+/// Forms a cluster of five replicas with these values, and runs a job.
+fn run_job_with(binaries: &Path, values: &str) -> anyhow::Result<()> {
+    let mut cluster = Cluster::new(&format!("chart-{}", values.replace(['.', '='], "-")), binaries)?;
+    cluster.apply(&format!("{values},replica.count=5,node.count=1,dispatcher.count=1"))?;
+    cluster.start_servers()?;
+    hello(&cluster, "first")?;
+    if healthy(&cluster)?["security"]["secured"] == true {
+        expect_hidden_from_jobs(&|args| cluster.metactl(args), NODE_KEY)?;
+    }
+    delete_all(&mut cluster)
+}

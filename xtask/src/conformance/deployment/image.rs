@@ -1,0 +1,156 @@
+//! Builds the Dockerfile with Buildah, and runs the compose file's services on the image's file system.
+
+use std::collections::BTreeMap;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+use serde_json::Value;
+
+use super::containers::{self, Container, Mount, Network, Spec};
+use super::{Ended, HELLO, binaries, eventually, expect_hidden_from_jobs, items, run_hello, scratch, text};
+use crate::shipped::BINARIES;
+use crate::tools::{self, step};
+
+const TAG: &str = "localhost/metastore-conformance";
+
+/// Builds the last stage around binaries of this machine. The base image must be in Buildah's storage.
+pub fn run() -> anyhow::Result<Ended> {
+    if let Some(lacks) = containers::unavailable(&["buildah", "docker-compose"]) {
+        return Ok(lacks);
+    }
+    let dockerfile = fs::read_to_string(tools::root().join("Dockerfile"))?;
+    let base = dockerfile.lines().rev().find_map(|line| line.strip_prefix("FROM ")).context("no FROM")?;
+    if buildah(&["inspect", "--type=image", base]).is_err() {
+        return Ok(Ended::Lacks(format!("no base image: run buildah pull {base}")));
+    }
+    let (dir, binaries) = (scratch("image")?, binaries()?);
+    step("buildah build", || {
+        fs::create_dir(dir.join("binaries"))?;
+        for name in BINARIES {
+            fs::copy(binaries.join(name), dir.join("binaries").join(name))?;
+        }
+        let context = format!("--build-context=binaries={}", dir.join("binaries").display());
+        buildah(&["build", "--layers", "--pull-never", "--isolation=chroot", &context, "--tag", TAG, "."])
+            .map(drop)
+    })?;
+    let image: Value = serde_json::from_str(&buildah(&["inspect", "--type=image", TAG])?)?;
+    let mounted = Mounted(buildah(&["from", "--pull-never", TAG])?);
+    let root = buildah(&["mount", &mounted.0])?;
+    let model = ["--file", "deploy/compose.yaml", "--profile", "tools", "config", "--format", "json"];
+    let model: Value = serde_json::from_str(&tools::output(&mut tools::program("docker-compose", &model))?)?;
+    let network = Network::new(&dir, Path::new(&root))?;
+    let (services, image) = (model["services"].clone(), image["OCIv1"]["config"].clone());
+    let mut project = Project { services, image, dir, network, last_host: 1 };
+    step("the compose file's services", || project.run())?;
+    Ok(Ended::Passed)
+}
+
+fn buildah(args: &[&str]) -> anyhow::Result<String> {
+    Ok(tools::output(&mut tools::program("buildah", args))?.trim().to_owned())
+}
+
+/// A working container of Buildah, which is removed when this value is dropped.
+struct Mounted(String);
+
+impl Drop for Mounted {
+    fn drop(&mut self) {
+        let _ = buildah(&["rm", &self.0]);
+    }
+}
+
+struct Project {
+    services: Value,
+    /// The image's configuration.
+    image: Value,
+    dir: PathBuf,
+    network: Network,
+    last_host: u8,
+}
+
+impl Project {
+    /// Starts the project twice on the same volumes, with a job each time.
+    fn run(&mut self) -> anyhow::Result<()> {
+        let mut jobs = Vec::new();
+        for trigger in ["first", "second"] {
+            let servers = self.up()?;
+            // It idles, so that each metactl command can run in it.
+            let idle = Spec { command: vec!["sleep".into(), "infinity".into()], ..self.spec("metactl")? };
+            let tool = self.start("metactl", idle)?;
+            let metactl = |args: &[&str]| tool.exec("metactl", args);
+            eventually("the cluster is healthy", || {
+                tools::output(&mut metactl(&["cluster", "status", "--check"]))
+            })?;
+            jobs.push(run_hello(&metactl, Path::new(HELLO), "first")?);
+            run_hello(&metactl, Path::new(HELLO), trigger)?;
+            expect_hidden_from_jobs(&metactl, "/var/lib/metastore/secrets/node-1/tls.key")?;
+            // All at once, as `docker compose down` does.
+            servers.values().try_for_each(|server| server.signal("TERM"))?;
+            servers.into_values().try_for_each(Container::wait)?;
+        }
+        ensure!(jobs[0] == jobs[1], "a used trigger id made a second job");
+        Ok(())
+    }
+
+    fn up(&mut self) -> anyhow::Result<BTreeMap<String, Container>> {
+        self.start("init", self.spec("init")?)?.wait()?;
+        let services = self.services.as_object().context("no services")?.clone();
+        let mut servers = BTreeMap::new();
+        for (name, _) in services.iter().filter(|(_, service)| service["healthcheck"].is_object()) {
+            servers.insert(name.clone(), self.start(name, self.spec(name)?)?);
+        }
+        self.network.publish(servers.iter().map(|(name, server)| (name.clone(), server.host)))?;
+        for (name, server) in &mut servers {
+            let test: Vec<_> = items(&services[name]["healthcheck"]["test"]).map(text).collect();
+            eventually(&format!("{name} is healthy"), || {
+                server.check_running()?;
+                tools::output(&mut server.exec(test[1], &test[2..]))
+            })?;
+        }
+        Ok(servers)
+    }
+
+    fn start(&mut self, name: &str, spec: Spec) -> anyhow::Result<Container> {
+        self.last_host += 1;
+        self.network.start(name, self.last_host, spec)
+    }
+
+    fn spec(&self, name: &str) -> anyhow::Result<Spec> {
+        let service = &self.services[name];
+        let or_image = |field: &str, default: &str| {
+            if service[field].is_null() { &self.image[default] } else { &service[field] }
+        };
+        let (uid, gid) = text(or_image("user", "User")).split_once(':').context("the user is not UID:GID")?;
+        let mut spec = Spec { uid: uid.parse()?, gid: gid.parse()?, ..Spec::default() };
+        ensure!(
+            service["read_only"] == true && (name == "init" || spec.uid != 0),
+            "{name} has too many rights"
+        );
+        spec.capabilities = items(&service["cap_add"]).map(|name| text(name).to_owned()).collect();
+        let words = items(or_image("entrypoint", "Entrypoint")).chain(items(&service["command"]));
+        // The model keeps `$` escaped.
+        spec.command = words.map(|word| text(word).replace("$$", "$")).collect();
+        let inherited = items(&self.image["Env"]).filter_map(|entry| text(entry).split_once('='));
+        let own = service["environment"]
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(|(name, value)| (name.as_str(), text(value)));
+        spec.env = inherited.chain(own).map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        let mut mount = |source: PathBuf, mode: Option<u32>, target: &str, is_writable: bool| {
+            fs::create_dir_all(&source)?;
+            mode.map_or(Ok(()), |mode| fs::set_permissions(&source, Permissions::from_mode(mode)))?;
+            spec.mounts.push(Mount { source, target: target.to_owned(), is_writable });
+            anyhow::Ok(())
+        };
+        for volume in items(&service["volumes"]) {
+            let source = self.dir.join("volumes").join(text(&volume["source"]));
+            mount(source, None, text(&volume["target"]), volume["read_only"] != true)?;
+        }
+        for target in items(&service["tmpfs"]).filter_map(|entry| text(entry).split(':').next()) {
+            mount(self.dir.join(format!("tmpfs/{name}{target}")), Some(0o1777), target, true)?;
+        }
+        Ok(spec)
+    }
+}

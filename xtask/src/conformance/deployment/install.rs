@@ -1,0 +1,92 @@
+//! Checks the two installations without a container, `cargo install` and the archive, outside the checkout.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context as _, ensure};
+
+use super::containers::Process;
+use super::{Ended, eventually, lacking, prebuilt, run_hello};
+use crate::conformance::place;
+use crate::shipped::BINARIES;
+use crate::{dist, tools};
+
+/// Installs the checkout's last commit into `target/conformance/installed`, and runs a job with the result.
+/// `METASTORE_BIN` skips the installation.
+pub fn from_git() -> anyhow::Result<Ended> {
+    if let Some(lacks) = lacking(&["git", "java"]) {
+        return Ok(lacks);
+    }
+    let outside = tempfile::tempdir()?;
+    let installed = prebuilt()?.map_or_else(|| cargo_install(outside.path()), Ok)?;
+    for name in BINARIES {
+        fs::copy(installed.join(name), outside.path().join(name))?;
+    }
+    fs::copy(tools::root().join("examples/hello.jar"), outside.path().join("hello.jar"))?;
+    check_allocator(&outside.path().join("metastored"))?;
+
+    let program = |name: &str, args: &[&str]| user_command(&outside.path().join(name), args, outside.path());
+    let log = outside.path().join("standalone.log");
+    let _server = Process::logged(&mut program("metastored", &["standalone", "--ports", "free"]), &log)?;
+    let endpoint = eventually("metastored is ready", || {
+        let log = fs::read_to_string(&log)?;
+        let ready = log.split_once("ready standalone client=").and_then(|(_, rest)| rest.split_once(' '));
+        ready.map(|(endpoint, _)| endpoint.to_owned()).with_context(|| log.clone())
+    })?;
+    let metactl = |args: &[&str]| program("metactl", &[&["--endpoints", &endpoint][..], args].concat());
+    let submit = || run_hello(&metactl, Path::new("hello.jar"), "first");
+    ensure!(submit()? == submit()?, "one trigger id made two jobs");
+    eprintln!("the binaries in {} ran the job", installed.display());
+    Ok(Ended::Passed)
+}
+
+fn cargo_install(outside: &Path) -> anyhow::Result<PathBuf> {
+    let (url, root) = (format!("file://{}", tools::root().display()), place().join("installed"));
+    let mut cargo = tools::cargo(&["install", "--locked", "--force", "--git", &url]);
+    cargo.args(BINARIES).arg("--root").arg(&root).arg("--target-dir").arg(place().join("install-build"));
+    // `cargo xtask` has put these into the environment, and a user's `cargo install` does not have them.
+    let config: toml::Table = toml::from_str(&fs::read_to_string(tools::root().join(".cargo/config.toml"))?)?;
+    for name in config.get("env").and_then(toml::Value::as_table).into_iter().flat_map(toml::Table::keys) {
+        cargo.env_remove(name);
+    }
+    tools::run(cargo.current_dir(outside))?;
+    Ok(root.join("bin"))
+}
+
+/// Writes the archive, unpacks it, and runs its demo. `METASTORE_BIN` names the binaries to pack.
+pub fn from_archive() -> anyhow::Result<Ended> {
+    if let Some(lacks) = lacking(&["java"]) {
+        return Ok(lacks);
+    }
+    let outside = tempfile::tempdir()?;
+    let archive = dist::write(&place().join("dist"), prebuilt()?.as_deref())?;
+    let run = |program: &Path, args: &[&str]| tools::run(&mut user_command(program, args, outside.path()));
+    run(Path::new("tar"), &["--strip-components=1", "-xf", &archive.to_string_lossy()])?;
+    run(Path::new("sha256sum"), &["--quiet", "--check", "SHA256SUMS"])?;
+    check_allocator(&outside.path().join("bin/metastored"))?;
+    run(&outside.path().join("bin/demo.sh"), &["--no-install"])?;
+    Ok(Ended::Passed)
+}
+
+/// Returns a command that runs in `dir`, with no variable that could lead to the checkout or to a user's cluster.
+fn user_command(program: &Path, args: &[&str], dir: &Path) -> Command {
+    let mut command = Command::new(program);
+    let kept = std::env::vars_os().filter(|(name, _)| name == "PATH" || name == "JAVA_HOME");
+    command.args(args).current_dir(dir).env_clear().envs(kept).env("HOME", dir);
+    command
+}
+
+/// Compares jemalloc's own report of its options with those in `crates/metastored/src/allocator.rs`.
+fn check_allocator(metastored: &Path) -> anyhow::Result<()> {
+    let source = fs::read_to_string(tools::root().join("crates/metastored/src/allocator.rs"))?;
+    let settings = source.split_once("b\"").and_then(|(_, rest)| rest.split_once("\\0"));
+    let output =
+        Command::new(metastored).arg("--version").env("_RJEM_MALLOC_CONF", "stats_print:true").output()?;
+    let report = String::from_utf8_lossy(&output.stderr);
+    for setting in settings.context("allocator.rs has no settings")?.0.split(',') {
+        let line = format!("opt.{}\n", setting.replace(':', ": "));
+        ensure!(report.contains(&line), "{} lacks the allocator's setting {setting}", metastored.display());
+    }
+    Ok(())
+}

@@ -1,0 +1,99 @@
+//! Checks what operators deploy: the Helm chart, the image with its compose file, `cargo install` and the archive.
+//!
+//! No container engine and no kubelet takes part. `containers` runs the rendered commands in namespaces of its own.
+
+pub mod api_server;
+mod certificates;
+pub mod chart;
+mod containers;
+pub mod image;
+pub mod install;
+mod kubelet;
+mod manifests;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use serde_json::Value;
+
+use super::{Ended, place};
+use crate::{shipped, tools};
+
+/// The longest wait for a condition. It is generous, because other checks may load the machine.
+const DEADLINE: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The example job in the image.
+const HELLO: &str = "/opt/metastore/examples/hello.jar";
+
+/// Returns the outcome of a check that cannot run without one of these programs.
+fn lacking(programs: &[&str]) -> Option<Ended> {
+    programs.iter().find(|program| !tools::has(program)).map(|program| Ended::Lacks(format!("no {program}")))
+}
+
+/// Returns the directory that `METASTORE_BIN` names, if it is set.
+fn prebuilt() -> anyhow::Result<Option<PathBuf>> {
+    Ok(std::env::var_os("METASTORE_BIN").map(std::path::absolute).transpose()?)
+}
+
+fn binaries() -> anyhow::Result<PathBuf> {
+    prebuilt()?.map_or_else(shipped::build_debug, Ok)
+}
+
+/// Returns an empty directory for a check's data and logs, which stay there after it.
+fn scratch(name: &str) -> anyhow::Result<PathBuf> {
+    let dir = place().join(name);
+    if dir.exists() {
+        fs::remove_dir_all(&dir)?;
+    }
+    fs::create_dir_all(&dir)?;
+    Ok(dir)
+}
+
+/// Repeats `attempt` until it succeeds. At the deadline, returns its last error.
+fn eventually<T>(what: &str, mut attempt: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let start = Instant::now();
+    loop {
+        match attempt() {
+            Ok(value) => return Ok(value),
+            Err(error) if start.elapsed() > DEADLINE => {
+                return Err(error.context(format!("timed out waiting until {what}")));
+            }
+            Err(_) => std::thread::sleep(POLL_INTERVAL),
+        }
+    }
+}
+
+/// Submits the example job under `trigger`, waits for it, and checks its output. Returns the job's id.
+fn run_hello(metactl: &dyn Fn(&[&str]) -> Command, jar: &Path, trigger: &str) -> anyhow::Result<String> {
+    let jar = jar.to_string_lossy();
+    let submit = ["run", "submit", "--trigger-id", trigger, "--wait", &jar, "1", "1"];
+    let report = tools::output(&mut metactl(&submit))?;
+    let output = tools::output(&mut metactl(&["run", "logs", trigger]))?;
+    ensure!(output.contains("Goodbye"), "run {trigger} printed {output:?}");
+    let job = report.lines().find_map(|line| line.strip_prefix("job: "));
+    job.map(str::to_owned).with_context(|| format!("no job id in {report:?}"))
+}
+
+/// Checks that a job cannot open its node's private key.
+fn expect_hidden_from_jobs(metactl: &dyn Fn(&[&str]) -> Command, key: &str) -> anyhow::Result<()> {
+    // The JVM reports whether it could open this file, so the check needs no program of its own.
+    let option = format!("env.java.opts.all=-XX:VMOptionsFile={key}");
+    let output = metactl(&["run", "submit", "-D", &option, "--follow", HELLO]).output()?;
+    let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    ensure!(text.contains("Could not open options file"), "a job was not denied {key}: {text}");
+    Ok(())
+}
+
+/// Returns a JSON string, or "" for any other value.
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// Iterates over a JSON array; any other value is empty.
+fn items(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
+}
