@@ -35,8 +35,13 @@ x-replica: &replica
     <<: *health
     test: [CMD, curl, --fail, --silent, --insecure, "https://localhost:2379/readyz"]
 
-x-node: &node
+# Compose stops these before the replicas, so that they can release their leases.
+x-member: &member
   <<: *server
+  depends_on: [replica-1, replica-2, replica-3]
+
+x-node: &node
+  <<: *member
   command: [jobmaster, --set=job.sandbox.mode=confined]
   healthcheck:
     <<: *health
@@ -88,7 +93,7 @@ services:
     volumes: ["replica-3:/var/lib/metastore"]
 
   dispatcher-1:
-    <<: *server
+    <<: *member
     command: [dispatcher]
     ports: ["127.0.0.1:${METASTORE_PORT:-8081}:8081"]
     healthcheck:

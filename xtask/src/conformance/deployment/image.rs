@@ -85,7 +85,7 @@ impl Project {
             jobs.push(run_hello(&metactl, Path::new(HELLO), "first")?);
             run_hello(&metactl, Path::new(HELLO), trigger)?;
             expect_hidden_from_jobs(&metactl, "/var/lib/metastore/secrets/node-1/tls.key")?;
-            // All at once, as `docker compose down` does.
+            // All at once, as when the host shuts down.
             servers.values().try_for_each(|server| server.signal("TERM"))?;
             servers.into_values().try_for_each(Container::wait)?;
         }
