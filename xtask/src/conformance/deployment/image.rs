@@ -84,7 +84,8 @@ impl Project {
             })?;
             jobs.push(run_hello(&metactl, Path::new(HELLO), "first")?);
             run_hello(&metactl, Path::new(HELLO), trigger)?;
-            expect_hidden_from_jobs(&metactl, "/var/lib/metastore/secrets/node-1/tls.key")?;
+            // Unlike the key, this file has the same path on every node.
+            expect_hidden_from_jobs(&metactl, "/var/lib/metastore/config.toml")?;
             // All at once, as when the host shuts down.
             servers.values().try_for_each(|server| server.signal("TERM"))?;
             servers.into_values().try_for_each(Container::wait)?;

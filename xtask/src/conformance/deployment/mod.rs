@@ -78,7 +78,7 @@ fn run_hello(metactl: &dyn Fn(&[&str]) -> Command, jar: &Path, trigger: &str) ->
     job.map(str::to_owned).with_context(|| format!("no job id in {report:?}"))
 }
 
-/// Checks that a job cannot open its node's private key.
+/// Checks that a job cannot open a file of its node, such as the private `key`.
 fn expect_hidden_from_jobs(metactl: &dyn Fn(&[&str]) -> Command, key: &str) -> anyhow::Result<()> {
     // The JVM reports whether it could open this file, so the check needs no program of its own.
     let option = format!("env.java.opts.all=-XX:VMOptionsFile={key}");
