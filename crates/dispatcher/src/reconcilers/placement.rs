@@ -17,8 +17,9 @@ use meta_types::Revision;
 use process_kit::RoundReport;
 use records::jobs::{
     Drive, Driven, NodeSlots, Step, capable_nodes, count_slots, drive_among, job as job_view, lost_host,
+    wait_for_lost_package,
 };
-use records::keys::{JobCancelKey, JobKey, JobOwnerKey, RunOwnerKey};
+use records::keys::{CopyKey, JobCancelKey, JobKey, JobOwnerKey, RunOwnerKey};
 use records::ownership::Actor;
 use records::record::{Job, NodeRef};
 use records::{Changes, Class, JobId, Parsed, View, mod_revision};
@@ -50,6 +51,9 @@ pub struct PlacementReconciler {
     open: BTreeSet<(Revision, JobId)>,
     /// The unowned jobs that need no evaluation until they or the free slots change. They cost nothing per round.
     settled: BTreeSet<(Revision, JobId)>,
+    /// The settled jobs that wait for a lost package. Any change of a copy reopens them.
+    without_package: BTreeSet<(Revision, JobId)>,
+    copies: Changes<CopyKey>,
     /// The free slots at the start of the previous round.
     last_slots: Slots,
     /// The time until the next restart delay expires.
@@ -84,6 +88,8 @@ impl PlacementReconciler {
             seen: HashMap::new(),
             open: BTreeSet::new(),
             settled: BTreeSet::new(),
+            without_package: BTreeSet::new(),
+            copies: Changes::default(),
             last_slots: Slots::new(),
             next_due: RECONCILE_EVERY,
             forced: HashSet::new(),
@@ -96,6 +102,11 @@ impl PlacementReconciler {
     /// Applies the changes since the last view.
     fn apply_changes(&mut self, view: &View) {
         self.run_owners.update(view);
+        if !self.copies.keys_since(view).is_empty() {
+            for at in std::mem::take(&mut self.without_package) {
+                self.open.extend(self.settled.take(&at));
+            }
+        }
         let jobs = self.jobs.update(view).into_iter().map(|key| key.job);
         let owners = self.owners.update(view).into_iter().map(|key| key.job);
         let cancels: Vec<JobId> = self.cancels.keys_since(view).into_iter().map(|(key, _)| key.job).collect();
@@ -117,6 +128,7 @@ impl PlacementReconciler {
             let at = (before.create_revision, id.clone());
             self.open.remove(&at);
             self.settled.remove(&at);
+            self.without_package.remove(&at);
         }
         self.occupying.remove(&id);
         let job = self.jobs.get(&JobKey::new(&id)).filter(|job| !job.state.is_terminal());
@@ -150,7 +162,7 @@ impl PlacementReconciler {
         }
         let free = || slots.values().filter(|slots| !slots.closed).map(|slots| slots.free.max(0));
         let (total, largest) = (free().sum::<i64>(), free().max().unwrap_or(0));
-        let jobs = &self.jobs;
+        let (jobs, without_package) = (&self.jobs, &self.without_package);
         // A job that waits for a capable node must not use up the count at the expense of the jobs behind it.
         let fits = |id: &JobId| {
             jobs.get(&JobKey::new(id)).is_some_and(|job| {
@@ -162,7 +174,13 @@ impl PlacementReconciler {
         let count = usize::try_from(total).unwrap_or(usize::MAX);
         let woken: Vec<_> = match largest {
             0 => Vec::new(),
-            _ => self.settled.iter().filter(|(_, id)| fits(id)).take(count).cloned().collect(),
+            _ => self
+                .settled
+                .difference(without_package)
+                .filter(|(_, id)| fits(id))
+                .take(count)
+                .cloned()
+                .collect(),
         };
         for at in woken {
             self.settled.remove(&at);
@@ -237,7 +255,7 @@ impl PlacementReconciler {
             retention: self.app.retentions.job.lease(&*self.app.kv).await?,
             now_ms: now_ms(),
         };
-        let step = match drive_among(view, slots, &intent) {
+        let mut step = match drive_among(view, slots, &intent) {
             Ok(step) => step,
             Err(rejection) if rejection.class == Class::Unreadable => return Err(rejection.into()),
             Err(rejection) => {
@@ -246,6 +264,14 @@ impl PlacementReconciler {
             }
         };
         let at = (job.create_revision, id.clone());
+        self.without_package.remove(&at);
+        if matches!(step.driven, Driven::Placed(_))
+            && !step.writes.is_empty()
+            && let Some(wait) = wait_for_lost_package(view, id, job, intent.now_ms)?
+        {
+            self.without_package.insert(at.clone());
+            step = wait;
+        }
         let is_new = job.mod_revision == job.create_revision
             && job.placed.is_none()
             && self.seen.get(id).is_some_and(|seen| seen.since.elapsed() < STATUS_DELAY);

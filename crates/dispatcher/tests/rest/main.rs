@@ -17,6 +17,7 @@ mod hosting;
 mod jar_launch;
 mod jars;
 mod live_work;
+mod lost_packages;
 mod maintenance;
 mod many_waiting;
 mod openapi;

@@ -25,6 +25,7 @@ mod jvm_options;
 mod keep;
 mod launch_settings;
 mod list;
+mod lost_package;
 mod owner;
 mod restart;
 mod restart_settings;
@@ -43,6 +44,7 @@ pub use id_prefix::JobIdPrefix;
 pub use keep::{ON_LOST_STORE, cancel_by_force, is_kept, lost_host, on_lost_store, resume};
 pub use launch_settings::LaunchSettings;
 pub use list::{JobView, job, jobs, jobs_among, readable_job};
+pub use lost_package::wait_for_lost_package;
 pub use owner::{
     Ending, adopt, cancelling, created, ended, release, release_at, release_unstarted, release_unstarted_at,
     say_waiting, say_waiting_at, start_attempt, submit,

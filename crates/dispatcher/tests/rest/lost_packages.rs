@@ -1,0 +1,42 @@
+//! Tests the placement of a job whose package no live node has.
+
+use meta_client::Kv as _;
+use records::jobs::{claim, claimable, release_unstarted};
+use records::keys::{CopyKey, JobKey, NodeKey};
+use records::packages::{CopyReport, failed, present};
+use records::{Scope, View, carry_out};
+use serde_json::json;
+
+use crate::support::Cluster;
+
+#[tokio::test]
+async fn a_job_waits_until_its_lost_package_has_a_copy_again() {
+    let cluster = Cluster::start(1).await;
+    let (kv, me) = (&cluster.kv, cluster.deaf_node("n1", 1).await.me());
+    let body = json!({ "triggerId": "T1", "jarId": cluster.upload().await, "entryClass": "Forever" });
+    assert_eq!(cluster.post(0, "/run-async", &body.to_string()).await.status, 200);
+    let load = || async { View::load(kv, Scope::everything()).await.unwrap() };
+    let placed = || cluster.until(|| async { claimable(&load().await, &me).unwrap().pop() });
+    let (job, _) = placed().await;
+
+    // The node claims the job, finds no source for its JAR, and releases it.
+    let view = load().await;
+    let lease = view.get(&NodeKey::new(&me.node)).unwrap().unwrap().lease;
+    kv.lease_keep_alive(lease).await.unwrap();
+    let (key, copy) = view.all::<CopyKey>().unwrap().remove(0);
+    let report = CopyReport { unit: key.unit, op: copy.op.clone(), me: me.clone(), for_job: None };
+    let all = Scope::everything();
+    let epoch = carry_out(kv, &all, |view| claim(view, &job, &me, lease)).await.unwrap().answer;
+    carry_out(kv, &all, |view| failed(view, &report, "no source")).await.unwrap();
+    carry_out(kv, &all, |view| release_unstarted(view, &job, epoch, "no source", Some(1))).await.unwrap();
+
+    let reason = format!("no live node has package {}", report.unit);
+    let waiting = cluster.until(|| async {
+        let found = load().await.get(&JobKey::new(&job)).unwrap()?;
+        found.waiting.as_ref()?.starts_with(&reason).then_some(found)
+    });
+    assert_eq!(waiting.await.placed, None);
+    carry_out(kv, &all, |view| present(view, &report, 1)).await.unwrap();
+    placed().await;
+    cluster.stop().await;
+}
