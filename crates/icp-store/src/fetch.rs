@@ -7,13 +7,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use reqwest::Client;
+use reqwest::{Client, Response};
 use retry_policy::Policy;
 use thiserror::Error;
 use tokio::fs::OpenOptions;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 
 use crate::error::StoreError;
 use crate::manifest::{FileEntry, Manifest};
@@ -95,6 +96,18 @@ impl Fetcher {
         Self { store, downloads: peers.serving_at(address), peers, transfers: Mutex::default() }
     }
 
+    /// Returns a fetcher whose downloads fail once `stop` is cancelled. It shares no transfers with this one.
+    #[must_use]
+    pub fn until(&self, stop: CancellationToken) -> Self {
+        let (store, peers) = (self.store.clone(), self.peers.clone());
+        Self { store, peers, downloads: self.downloads.until(stop), transfers: Mutex::default() }
+    }
+
+    /// The client for downloads, which tells a peer where this node serves the file afterwards.
+    pub fn downloads(&self) -> &Peers {
+        &self.downloads
+    }
+
     /// The client for other calls to peers.
     pub fn peers(&self) -> &Peers {
         &self.peers
@@ -137,7 +150,7 @@ impl Fetcher {
     pub async fn receive(&self, wanted: &FetchRequest, sources: &[String]) -> Result<Sealed, FetchError> {
         let (store, w) = (self.store.clone(), wanted.clone());
         let mut staging = blocking(move || {
-            store.check_space(w.manifest.total_bytes())?;
+            store.check_space_for(&w.op, w.manifest.total_bytes())?;
             store.stage(&w.op)
         })
         .await?;
@@ -314,6 +327,25 @@ pub async fn download_part_from(
     Ok(false)
 }
 
+/// Extends `part` to the `available` bytes that the peer has received of a file for the upload `op`. The content is not
+/// verified. Returns false if the peer did not send them.
+pub async fn download_received(
+    peer: &Peer,
+    op: &str,
+    file: &FileEntry,
+    available: u64,
+    part: &Path,
+) -> Result<bool, StoreError> {
+    let length = async || tokio::fs::metadata(part).await.map_or(0, |m| m.len());
+    let had = length().await.min(file.size);
+    if had >= available {
+        return Ok(true);
+    }
+    // The response ends early while the upload is incomplete, so only the length tells whether it failed.
+    let _ = append(peer, peer.received_bytes(op, &file.blake3, had), file, part, had).await?;
+    Ok(length().await >= available)
+}
+
 /// Appends the missing bytes to `part`. The outer error is a local one, and the inner error is the peer's.
 async fn download(
     peer: &Peer,
@@ -321,6 +353,17 @@ async fn download(
     part: &Path,
     had: u64,
     ignore_busy: bool,
+) -> Result<Result<(), PeerError>, StoreError> {
+    append(peer, peer.blob(&file.blake3, had, ignore_busy), file, part, had).await
+}
+
+/// Appends the response to `request`, which is sent only if bytes are missing.
+async fn append(
+    peer: &Peer,
+    request: impl Future<Output = Result<Response, PeerError>>,
+    file: &FileEntry,
+    part: &Path,
+    had: u64,
 ) -> Result<Result<(), PeerError>, StoreError> {
     let io = |doing| crate::fsx::context(doing, part);
     let mut out = OpenOptions::new().create(true).append(true).open(part).await.map_err(io("open"))?;
@@ -330,11 +373,11 @@ async fn download(
     if had == file.size {
         return Ok(Ok(()));
     }
-    let response = match peer.blob(&file.blake3, had, ignore_busy).await {
+    let response = match request.await {
         Ok(response) => response,
         Err(e) => return Ok(Err(e)),
     };
-    let mut bytes = response.bytes_stream();
+    let mut bytes = std::pin::pin!(response.bytes_stream().take_until(peer.stopped()));
     let mut size = had;
     while let Some(chunk) = bytes.next().await {
         let broken = |why: String| PeerError::Unreachable { peer: peer.address().into(), why };

@@ -5,9 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::Stream;
 use reqwest::header::{self, HeaderMap, HeaderName, HeaderValue};
-use reqwest::{Body, Client, Response, StatusCode};
+use reqwest::{Body, Client, RequestBuilder, Response, StatusCode};
 use serde_json::Value;
 use thiserror::Error;
+use tokio_util::sync::CancellationToken;
 
 use crate::digest::Digest;
 use crate::inspect::Finding;
@@ -93,18 +94,32 @@ pub struct Peers {
     transport: Transport,
     /// The value of [`NODE_HEADER`].
     own_address: Option<HeaderValue>,
+    /// Makes downloads fail.
+    stop: CancellationToken,
 }
 
 impl Peers {
     /// Creates a client that connects through `transport`.
     pub fn new(transport: Transport) -> Self {
-        Self { client: build(&transport, HeaderMap::new()), transport, own_address: None }
+        Self {
+            client: build(&transport, HeaderMap::new()),
+            transport,
+            own_address: None,
+            stop: CancellationToken::new(),
+        }
     }
 
     /// Returns a clone that reports `address` with each download, so that the peer can send other nodes there.
     #[must_use]
     pub fn serving_at(&self, address: &str) -> Self {
         Self { own_address: HeaderValue::from_str(address).ok(), ..self.clone() }
+    }
+
+    /// Returns a clone whose downloads fail once `stop` is cancelled. Unlike dropping a transfer's future, that leaves no
+    /// disk operation in flight.
+    #[must_use]
+    pub fn until(&self, stop: CancellationToken) -> Self {
+        Self { stop, ..self.clone() }
     }
 
     /// The scheme and TLS settings of its connections.
@@ -121,7 +136,7 @@ impl Peers {
 /// Uses the client over plain HTTP.
 impl From<Client> for Peers {
     fn from(client: Client) -> Self {
-        Self { client, transport: Transport::plain(), own_address: None }
+        Self { client, transport: Transport::plain(), own_address: None, stop: CancellationToken::new() }
     }
 }
 
@@ -161,9 +176,23 @@ impl Peer {
         Err(PeerError::Refused { peer: self.address.clone(), status: status.as_u16(), message })
     }
 
+    /// Returns when this client's downloads are stopped.
+    pub(crate) async fn stopped(&self) {
+        self.peers.stop.cancelled().await;
+    }
+
+    async fn send(&self, request: RequestBuilder) -> Result<Response, PeerError> {
+        match self.peers.stop.run_until_cancelled(request.send()).await {
+            Some(sent) => sent.map_err(|e| self.unreachable(&e)),
+            None => Err(PeerError::Unreachable {
+                peer: self.address.clone(),
+                why: "the transfer was stopped".into(),
+            }),
+        }
+    }
+
     async fn get(&self, path: &str) -> Result<Response, PeerError> {
-        let response =
-            self.peers.client.get(self.url(path)).send().await.map_err(|e| self.unreachable(&e))?;
+        let response = self.send(self.peers.client.get(self.url(path))).await?;
         self.accept(response).await
     }
 
@@ -196,14 +225,34 @@ impl Peer {
 
     /// Requests a blob's bytes from `offset` on. With `insist`, the peer sends them even if it is busy.
     pub async fn blob(&self, digest: &Digest, offset: u64, insist: bool) -> Result<Response, PeerError> {
-        let mut request = self.peers.client.get(self.url(&format!("/blobs/{digest}")));
+        let request = self.peers.client.get(self.url(&format!("/blobs/{digest}")));
+        let request = if insist { request.header(INSIST_HEADER, "1") } else { request };
+        self.bytes_from(request, offset).await
+    }
+
+    /// Returns how many bytes of each file the peer has for the upload `op`, in the order of the manifest.
+    pub async fn received(&self, op: &str) -> Result<Vec<u64>, PeerError> {
+        let response = self.get(&format!("/uploads/{op}")).await?;
+        response.json().await.map_err(|e| self.unreachable(&e))
+    }
+
+    /// Requests the bytes of a file that the peer has received for the upload `op` so far, from `offset` on.
+    pub(crate) async fn received_bytes(
+        &self,
+        op: &str,
+        digest: &Digest,
+        offset: u64,
+    ) -> Result<Response, PeerError> {
+        self.bytes_from(self.peers.client.get(self.url(&format!("/uploads/{op}/{digest}"))), offset).await
+    }
+
+    async fn bytes_from(&self, mut request: RequestBuilder, offset: u64) -> Result<Response, PeerError> {
         if let Some(address) = &self.peers.own_address {
             request = request.header(NODE_HEADER, address);
         }
-        let request = if insist { request.header(INSIST_HEADER, "1") } else { request };
         let request =
             if offset == 0 { request } else { request.header(header::RANGE, format!("bytes={offset}-")) };
-        let response = request.send().await.map_err(|e| self.unreachable(&e))?;
+        let response = self.send(request).await?;
         if let Some(holders) = response.headers().get(HOLDERS_HEADER) {
             let holders = holders.to_str().unwrap_or_default();
             let holders = holders.split(',').filter(|holder| !holder.is_empty()).map(str::to_owned);

@@ -126,6 +126,13 @@ impl PackageStore {
         Ok(())
     }
 
+    /// Like [`Self::check_space`], for `total` bytes of which the partial files of `op` already hold some.
+    pub fn check_space_for(&self, op: &str, total: u64) -> Result<(), StoreError> {
+        let parts = fsx::read_dir_if_any(&self.layout().staging().join(op).join("parts"))?;
+        let held: u64 = parts.iter().filter_map(|part| part.metadata().ok()).map(|part| part.len()).sum();
+        self.check_space(total.saturating_sub(held))
+    }
+
     /// Starts or resumes receiving the package of `op`.
     pub fn stage(&self, op: &str) -> Result<Staging, StoreError> {
         self.layout().create_dirs()?;

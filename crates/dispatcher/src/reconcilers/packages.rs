@@ -137,11 +137,17 @@ impl PackageReconciler {
         let mut expired = Vec::new();
         for cleanup in waiting {
             let since = *self.seen.entry(cleanup.clone()).or_insert(now);
-            if now.duration_since(since) >= grace {
+            if now.duration_since(since) >= grace || self.blocks_a_rollback(&cleanup) {
                 expired.push(cleanup);
             }
         }
         expired
+    }
+
+    /// Returns true for a dead node's copy of an aborted create. Nothing can use that copy, and its record keeps the name
+    /// reserved, so it gets no grace period.
+    fn blocks_a_rollback(&self, cleanup: &Cleanup) -> bool {
+        matches!(cleanup, Cleanup::Row { unit, .. } if self.units.get(&UnitKey::new(unit)).is_some_and(|found| found.aborted))
     }
 
     async fn clean_up(&self, cleanup: &Cleanup, report: &mut RoundReport) -> Result<(), ApiError> {

@@ -1,5 +1,6 @@
 //! Inspects an uploaded JAR and deploys it as a package through a live node, which replicates it and reports READY.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use cluster_member::body::SpooledFile;
@@ -8,7 +9,7 @@ use flink_rest::startable::check_class_name;
 use flink_rest::{RestError, jar};
 use http::StatusCode;
 use records::ownership::Actor;
-use records::packages::{JAR_UNIT_PREFIX, package_status, ready_package};
+use records::packages::{JAR_UNIT_PREFIX, package_status, ready_package, stalled};
 use records::record::{Capabilities, Capability, PackageRef};
 use records::{Class, Scope, UnitId};
 use serde_json::Value;
@@ -25,8 +26,8 @@ pub const JAR_PATH: &str = "job.jar";
 pub const JAR_VERSION: &str = "1";
 /// The number of nodes that must hold an uploaded JAR, if that many are alive.
 const JAR_COPIES: usize = 2;
-/// How long to poll the store for the outcome of a deploy whose node did not respond.
-const LOST_NODE_WAIT: Duration = Duration::from_secs(5);
+/// How long to poll the store for the outcome of a deploy whose node did not respond, before the next node is tried.
+const LOST_NODE_WAIT: Duration = Duration::from_secs(2);
 /// The interval between two polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -69,10 +70,14 @@ pub(crate) async fn deploy_jar_as(
     file: &SpooledFile,
     actor: &Actor,
 ) -> Result<JarPackage, ApiError> {
-    let servers = app.live_servers().await?;
-    let deploy = Deploy { origin, copies: JAR_COPIES.min(servers.len()) };
-    let mut last = error::no_server_node();
-    for (name, node) in servers {
+    let (mut last, mut tried) = (error::no_server_node(), HashSet::new());
+    loop {
+        // A failed try can take as long as a lease, so the nodes are read again.
+        let servers = app.live_servers().await?;
+        let deploy = Deploy { origin, copies: JAR_COPIES.min(servers.len()) };
+        let Some((name, node)) = servers.into_iter().find(|(name, _)| tried.insert(name.clone())) else {
+            return Err(last.into());
+        };
         let Some(address) = node.value.node_address.as_deref() else { continue };
         let uuid = random_uuid();
         let unit = jar_unit(&uuid)?;
@@ -97,7 +102,6 @@ pub(crate) async fn deploy_jar_as(
         }
         tracing::warn!(node = name, error = %last, "failed to upload a JAR to a node; trying the next one");
     }
-    Err(last.into())
 }
 
 async fn find_ready(app: &AppState, uuid: &str, unit: &UnitId) -> Result<JarPackage, ApiError> {
@@ -113,10 +117,15 @@ async fn await_ready(app: &AppState, uuid: &str, unit: &UnitId) -> Option<JarPac
         match find_ready(app, uuid, unit).await {
             Ok(jar) => return Some(jar),
             Err(ApiError::Refused(rejection)) if rejection.class == Class::NotFound => return None,
-            Err(_) if Instant::now() >= deadline => return None,
+            Err(_) if Instant::now() >= deadline || is_stalled(app, unit).await => return None,
             Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
+}
+
+/// Returns true if the coordinator is lost and no other node has the JAR.
+async fn is_stalled(app: &AppState, unit: &UnitId) -> bool {
+    app.fresh(Scope::package(unit)).await.is_ok_and(|view| matches!(stalled(&view, unit), Ok(Some(_))))
 }
 
 /// Converts a node's error response to the error for the client.

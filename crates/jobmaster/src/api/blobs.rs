@@ -11,10 +11,12 @@ use futures_util::TryStreamExt;
 use icp_store::Digest;
 use icp_store::peer::HOLDERS_HEADER;
 use serde_json::json;
+use tokio::fs::File;
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio_util::io::ReaderStream;
 
-use crate::api::error::{ApiError, bad_request, disk_failed, not_found};
+use crate::api::error::{ApiError, bad_request, disk_failed, no_upload, not_found};
+use crate::blocking::blocking;
 use crate::state::Host;
 
 /// Bytes read from a file at a time.
@@ -36,12 +38,54 @@ pub async fn blob(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let digest: Digest = digest.parse().map_err(bad_request)?;
+    let file = open_blob(&host, digest).await?;
+    serve(&host, digest, file, &headers).await
+}
+
+/// Handles `GET /uploads/{op}`: lists how many bytes of each file this node has received, for the create's standby.
+pub(crate) async fn received(
+    State(host): State<Arc<Host>>,
+    Path(op): Path<String>,
+) -> Result<Response, ApiError> {
+    let upload = host.uploads.get(&op).ok_or_else(|| no_upload(&op))?;
+    Ok(axum::Json(blocking(move || upload.progress()).await).into_response())
+}
+
+/// Handles `GET /uploads/{op}/{hash}`, with an optional range: serves what this node has received of a file.
+pub(crate) async fn received_bytes(
+    State(host): State<Arc<Host>>,
+    Path((op, digest)): Path<(String, String)>,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    let digest: Digest = digest.parse().map_err(bad_request)?;
+    let upload = host.uploads.get(&op).ok_or_else(|| no_upload(&op))?;
+    let partial = match upload.part(&digest) {
+        Some(part) => File::open(part).await.ok(),
+        None => None,
+    };
+    let file = match partial {
+        Some(file) => file,
+        None => open_blob(&host, digest).await?,
+    };
+    serve(&host, digest, file, &headers).await
+}
+
+async fn open_blob(host: &Host, digest: Digest) -> Result<File, ApiError> {
     let path = host.on_disk(move |store| store.blob(&digest)).await;
     let path = path.ok_or_else(|| not_found(format!("no file with hash {digest} is on this node")))?;
-    let mut file = tokio::fs::File::open(path).await.map_err(disk_failed)?;
+    File::open(path).await.map_err(disk_failed)
+}
+
+/// Responds with the bytes that the file has now, or with the requested range of them.
+async fn serve(
+    host: &Host,
+    digest: Digest,
+    mut file: File,
+    headers: &HeaderMap,
+) -> Result<Response, ApiError> {
     let size = file.metadata().await.map_err(disk_failed)?.len();
     if size >= FAN_OUT_MIN_BYTES
-        && let Some(holders) = host.given.others(digest, &headers)
+        && let Some(holders) = host.given.others(digest, headers)
     {
         return Ok(busy(&holders));
     }

@@ -85,6 +85,11 @@ pub fn not_found(text: impl Into<String>) -> ApiError {
     ApiError(StatusCode::NOT_FOUND, "NOT_FOUND", text.into())
 }
 
+/// Returns the 404 for an operation whose upload this node does not coordinate.
+pub(crate) fn no_upload(op: &str) -> ApiError {
+    not_found(format!("no upload of operation {op} is in progress on this node"))
+}
+
 /// Returns a 500 with the code EIO, for a disk error.
 pub fn disk_failed(error: impl std::fmt::Display) -> ApiError {
     ApiError(StatusCode::INTERNAL_SERVER_ERROR, "EIO", error.to_string())

@@ -41,6 +41,8 @@ pub fn routes(host: Arc<Host>) -> Router {
             "/packages/{name}/{version}/files/{digest}",
             put(uploads::put_file).layer(DefaultBodyLimit::disable()),
         )
+        .route("/uploads/{op}", get(blobs::received))
+        .route("/uploads/{op}/{digest}", get(blobs::received_bytes))
         .route("/blobs/have", post(uploads::have).layer(file_list()))
         .route("/packages/{name}/{version}/manifest", get(packages::manifest))
         .route("/packages/{name}/{version}/register", post(register::post))

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::api::create_query::PutQuery;
-use crate::api::error::{ApiError, bad_request, not_found};
+use crate::api::error::{ApiError, bad_request, no_upload};
 use crate::packages::deploy::{Listed, create_from_list};
 use crate::state::Host;
 use crate::transfer::upload::Upload;
@@ -88,9 +88,7 @@ pub struct UploadQuery {
 }
 
 fn upload_of(host: &Host, op: &str) -> Result<Arc<Upload>, ApiError> {
-    host.uploads
-        .get(op)
-        .ok_or_else(|| not_found(format!("no upload of operation {op} is in progress on this node")))
+    host.uploads.get(op).ok_or_else(|| no_upload(op))
 }
 
 /// Handles `GET /packages/{name}/{version}/upload?op=`: lists the files that are still missing.

@@ -68,6 +68,10 @@ pub(crate) const MAX_WATCH_LAG: Duration = Duration::from_secs(10);
 pub(crate) const PRUNE_PAUSE: Duration = Duration::from_millis(8);
 /// How long an incomplete upload may be idle before the create is rolled back.
 pub const UPLOAD_ABANDONED: Duration = Duration::from_secs(60);
+/// The standby copies an upload only if the package has at least this size. A smaller one is quickly sent again.
+pub(crate) const STANDBY_MIN_BYTES: u64 = 1 << 20;
+/// Interval at which the standby asks the coordinator for new bytes. About this much of an upload is lost in a failover.
+pub(crate) const STANDBY_POLL: Duration = Duration::from_millis(250);
 /// How long the store keeps the outcome of a create that has a request id.
 pub const REQUEST_KEPT: Duration = Duration::from_secs(24 * 3600);
 /// Maximum length of a client's request id, in bytes.

@@ -10,11 +10,12 @@ use records::keys::{CopyKey, ManifestKey, UnitKey};
 use records::packages::{
     CopyReport, corrupt, disk_full, drains, dropped, failed, fetching, present, was_ready,
 };
-use records::record::{Copy, CopyState, Manifest, ManifestFile, PackageRef, Unit};
+use records::record::{Copy, CopyState, Manifest, ManifestFile, PackageRef, Unit, UnitState};
 use records::{Class, JobId, Plan, Rejection, Scope, UnitId, View};
 use retry_policy::Policy;
 use tokio::time::sleep;
 
+use crate::packages::interrupt::when_superseded;
 use crate::packages::register::target::adopt_late;
 use crate::packages::repair::{UnverifiedCopy, quick_damage};
 use crate::packages::sources::{find_sources, sources_scope};
@@ -212,7 +213,14 @@ async fn ensure_locked(
         Err(error) => {
             host.metrics.fetches.get_or_create(&End { end: "failed" }).inc();
             tracing::warn!(package = %unit, error = error.why, "failed to fetch a package");
-            host.commit(session, &scope, |view| error.plan(view, &report)).await?;
+            let record_failure = |view: &View| match view.get(&UnitKey::new(unit))? {
+                // The failure must not count against the new coordinator, which has the files or is getting them.
+                Some(now) if now.epoch > found.epoch => {
+                    Err(Rejection::fenced(format!("{unit} has a new coordinator")))
+                }
+                _ => error.plan(view, &report),
+            };
+            host.commit(session, &scope, record_failure).await?;
             Err(error.into())
         }
     }
@@ -278,7 +286,13 @@ async fn fetch(host: &Host, session: &ActiveSession, unit: &UnitId, found: &Unit
         version: unit.version.clone(),
         manifest,
     };
-    let fetched = host.fetcher.fetch(&wanted, &sources).await;
+    let fetched = if found.state == UnitState::Creating {
+        // A rollback waits for this fetch, and a new coordinator replaces its source.
+        let (stop, _watching) = when_superseded(host, unit, found);
+        host.fetcher.until(stop).fetch(&wanted, &sources).await
+    } else {
+        host.fetcher.fetch(&wanted, &sources).await
+    };
     fetched.map_err(|error| CopyError { code: error.code(), why: error.to_string() })?;
     Ok(bytes)
 }

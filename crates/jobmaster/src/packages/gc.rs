@@ -11,11 +11,13 @@ use cluster_member::reconciler::Round;
 use cluster_member::session::ActiveSession;
 use process_kit::RoundReport;
 use records::keys::UnitKey;
+use records::record::{Unit, UnitState};
 use records::{Rejection, Scope};
 use tokio::time::sleep;
 
 use crate::config::limits::{LEFTOVERS_EVERY, LEFTOVERS_PAUSE};
 use crate::packages::copy::load;
+use crate::packages::operation::FIRST_EPOCH;
 use crate::state::Host;
 
 /// The garbage collector's name among the reconcilers.
@@ -62,7 +64,12 @@ async fn collect(host: &Arc<Host>, session: &ActiveSession, did: &mut RoundRepor
 
 async fn known_ops(host: &Arc<Host>, session: &ActiveSession) -> Result<HashSet<String>, Rejection> {
     let view = load(host, session, Scope::default().and_all::<UnitKey>()).await?;
-    Ok(view.all::<UnitKey>()?.into_iter().map(|(_, unit)| unit.value.op).collect())
+    // A former coordinator that is no target has no use for what it staged.
+    let is_abandoned = |unit: &Unit| {
+        unit.state == UnitState::Ready && unit.epoch > FIRST_EPOCH && !unit.targets.contains(&session.me.node)
+    };
+    let units = view.all::<UnitKey>()?.into_iter().map(|(_, unit)| unit.value);
+    Ok(units.filter(|unit| !is_abandoned(unit)).map(|unit| unit.op).collect())
 }
 
 /// Deletes the files of an operation that the store does not have. Skips it for this round if it is locked or in use.

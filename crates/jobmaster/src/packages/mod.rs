@@ -4,9 +4,12 @@
 pub(crate) mod agent;
 pub(crate) mod copy;
 pub(crate) mod deploy;
+mod failover;
 pub(crate) mod gc;
+mod interrupt;
 pub(crate) mod operation;
 pub(crate) mod register;
 pub(crate) mod repair;
 mod restore;
 mod sources;
+mod standby;

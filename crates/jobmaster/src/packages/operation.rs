@@ -18,7 +18,7 @@ use crate::state::usage::UsageGuard;
 use crate::transfer::error::CreateError;
 
 /// The epoch of an operation before any takeover.
-const FIRST_EPOCH: u64 = 1;
+pub(crate) const FIRST_EPOCH: u64 = 1;
 
 /// A create or registration, which this node coordinates for as long as this value lives.
 pub struct Operation {

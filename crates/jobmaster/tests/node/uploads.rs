@@ -254,15 +254,8 @@ async fn a_package_spreads_as_a_tree() {
     assert_eq!(given[0], 2 * bytes.len(), "{given:?}");
 }
 
-/// T2': the node that has the whole package finishes what its lost coordinator began.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_create_of_a_lost_coordinator_is_finished_by_a_node_that_has_it() {
-    let cluster = Cluster::new().await;
-    let b = cluster.node("b").await;
-    let content: (&str, &[u8]) = ("app.jar", b"everything");
-    assert_eq!(b.put(&unit("same"), "", &[content]).await.0, 200);
-
-    // A coordinator that reserved the package and announced its files: b has their bytes already.
+/// Registers a node `x`, which announces package `app` for request `r` and serves no file. Returns the node's lease.
+async fn announce_from_unreachable_node(cluster: &Cluster, content: (&str, &[u8])) -> meta_types::LeaseId {
     let lease = cluster.kv.grant(Duration::from_secs(3600)).id;
     let kept = cluster.kv.grant(Duration::from_secs(3600)).id;
     let node = NodeRecord {
@@ -296,7 +289,7 @@ async fn a_create_of_a_lost_coordinator_is_finished_by_a_node_that_has_it() {
         coordinator: lost,
         manifest: Some((digest.clone(), jobmaster::manifest_record(&manifest))),
         uploading: false,
-        targets: Targets::Named(vec!["b".into(), "x".into()]),
+        targets: Targets::Live,
         policy: Policy::All,
         request: Some(("r".into(), kept)),
         now_ms: 0,
@@ -304,6 +297,40 @@ async fn a_create_of_a_lost_coordinator_is_finished_by_a_node_that_has_it() {
     };
     let scope = Scope::package(&app).and_manifest(&digest).and_request("r");
     carry_out(&*cluster.kv, &scope, |view| reserve(view, &wish)).await.unwrap();
+    lease
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repeated_request_resumes_a_create_whose_targets_lost_their_source() {
+    let cluster = Cluster::new().await;
+    let (b, c) = (cluster.node("b").await, cluster.node("c").await);
+    let content: (&str, &[u8]) = ("app.jar", b"everything");
+    let lease = announce_from_unreachable_node(&cluster, content).await;
+    let client = Client { node: &b, unit: unit("app") };
+    let both_failed = |view: &records::View| {
+        let rows = view.all::<CopyKey>().unwrap();
+        (rows.iter().filter(|(_, row)| row.state == CopyState::Failed).count() == 2).then_some(())
+    };
+    cluster.until("both fetches fail", Scope::packages(), both_failed).await;
+
+    assert!(cluster.kv.revoke(lease));
+    let (status, begun) = client.begin("request=r", &[content]).await;
+    assert_eq!((status, asked_for(&begun)), (202, vec![(Digest::of(content.1), 0)]), "{begun}");
+    assert_eq!(client.send(&"0".repeat(32), content.1, 0, content.1).await.0, 200);
+    assert_eq!(until_state(&cluster, &client.unit, UnitState::Ready).await.epoch, 2);
+    assert!(b.has(&client.unit, "app.jar") && c.has(&client.unit, "app.jar"));
+}
+
+/// T2': the node that has the whole package finishes what its lost coordinator began.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_create_of_a_lost_coordinator_is_finished_by_a_node_that_has_it() {
+    let cluster = Cluster::new().await;
+    let b = cluster.node("b").await;
+    let content: (&str, &[u8]) = ("app.jar", b"everything");
+    assert_eq!(b.put(&unit("same"), "", &[content]).await.0, 200);
+
+    // b has the bytes already.
+    let (app, lease) = (unit("app"), announce_from_unreachable_node(&cluster, content).await);
     let row = CopyKey::new(&app, &"b".to_owned());
     cluster
         .until("PRESENT on b", Scope::package(&app), |view| {

@@ -2,9 +2,9 @@
 //!
 //! The caller chooses the grace period. The preconditions make an early or repeated call harmless.
 
-use meta_client::TypedKey;
+use meta_client::{Stored, TypedKey};
 
-use super::publish::purge;
+use super::publish::{MAX_GUARDED_COPIES, purge};
 use super::unit_of_op;
 use crate::keys::{CopyKey, NodeKey, PinKey, UnitKey, below};
 use crate::names::UnitId;
@@ -17,19 +17,10 @@ use crate::view::View;
 /// T2: rolls back a create operation whose coordinator is lost. Scope: [`crate::Scope::package`].
 pub fn coordinator_lost(view: &View, unit: &UnitId, op: &str) -> Result<Plan<()>, Rejection> {
     let (key, found) = unit_of_op(view, unit, op)?;
-    match found.state {
-        UnitState::Purging => return Ok(Plan::already(())),
-        UnitState::Creating => {}
-        UnitState::Ready | UnitState::Removing => {
-            return Err(Rejection::wrong_state(format!("{unit} is not being created")));
-        }
+    if found.state == UnitState::Purging {
+        return Ok(Plan::already(()));
     }
-    if nodes::is_alive(view, &found.coordinator)? {
-        return Err(Rejection::wrong_state(format!(
-            "{unit}: coordinator {} is still alive",
-            found.coordinator.node
-        )));
-    }
+    check_lost(view, unit, &found)?;
     let coordinator = NodeKey::new(&found.coordinator.node);
     let steps = Steps::new().gone(&coordinator, found.coordinator.incarnation);
     purge(view, &key, &found, steps, &format!("coordinator {} was lost", found.coordinator.node))
@@ -60,11 +51,20 @@ pub fn is_stranded(unit: &Unit, me: &NodeRef, carried: impl Fn(&str) -> bool) ->
 /// live node must hold a verified copy. Scope: [`crate::Scope::package`].
 pub fn take_over(view: &View, unit: &UnitId, op: &str, me: &NodeRef) -> Result<Plan<u64>, Rejection> {
     let (key, found) = unit_of_op(view, unit, op)?;
+    if found.state == UnitState::Creating && found.coordinator == *me {
+        return Ok(Plan::already(found.epoch));
+    }
+    check_lost(view, unit, &found)?;
+    if !has_live_copy(view, unit, &found)? {
+        return Err(Rejection::wrong_state(format!("{unit}: no live node has a copy; create it again")));
+    }
+    replace_coordinator(view, &key, &found, found.value.clone(), me)
+}
+
+/// Fails unless the package is CREATING and its coordinator is no longer registered.
+pub(super) fn check_lost(view: &View, unit: &UnitId, found: &Unit) -> Result<(), Rejection> {
     if found.state != UnitState::Creating {
         return Err(Rejection::wrong_state(format!("{unit} is not being created")));
-    }
-    if found.coordinator == *me {
-        return Ok(Plan::already(found.epoch));
     }
     if nodes::is_alive(view, &found.coordinator)? {
         return Err(Rejection::wrong_state(format!(
@@ -72,25 +72,41 @@ pub fn take_over(view: &View, unit: &UnitId, op: &str, me: &NodeRef) -> Result<P
             found.coordinator.node
         )));
     }
-    let rows = view.under::<CopyKey>(&below(CopyKey::PREFIX, unit))?;
+    Ok(())
+}
+
+/// True if the package is announced and a live node has a verified copy.
+pub(super) fn has_live_copy(view: &View, unit: &UnitId, found: &Unit) -> Result<bool, Rejection> {
     let mut held = false;
-    for (row, copy) in &rows {
-        let writer = NodeRef { node: row.node.clone(), incarnation: copy.incarnation };
-        held |= copy.op == op && copy.state == CopyState::Present && nodes::is_alive(view, &writer)?;
+    for (row, copy) in view.under::<CopyKey>(&below(CopyKey::PREFIX, unit))? {
+        let writer = NodeRef { node: row.node, incarnation: copy.incarnation };
+        held |= copy.op == found.op && copy.state == CopyState::Present && nodes::is_alive(view, &writer)?;
     }
-    if found.manifest.is_none() || found.uploading || !held {
-        return Err(Rejection::wrong_state(format!("{unit}: no live node has a copy; create it again")));
-    }
-    let mut record = found.value.clone();
-    record.epoch += 1;
-    record.coordinator = me.clone();
-    let epoch = record.epoch;
-    Ok(Steps::new()
-        .unchanged(&key, &found)
+    Ok(held && found.manifest.is_some() && !found.uploading)
+}
+
+/// Writes `record` with `me` as its coordinator, and returns the next epoch. The targets of a create that failed to fetch
+/// may only have lost their source, so their records are deleted and they try again.
+pub(super) fn replace_coordinator(
+    view: &View,
+    key: &UnitKey,
+    found: &Stored<Unit>,
+    record: Unit,
+    me: &NodeRef,
+) -> Result<Plan<u64>, Rejection> {
+    let mut steps = Steps::new()
+        .unchanged(key, found)
         .gone(&NodeKey::new(&found.coordinator.node), found.coordinator.incarnation)
-        .stands(&NodeKey::new(&me.node), me.incarnation)
-        .put(&key, &record)
-        .answer(epoch))
+        .stands(&NodeKey::new(&me.node), me.incarnation);
+    if found.origin != UnitOrigin::Register {
+        let rows = view.under::<CopyKey>(&below(CopyKey::PREFIX, &key.unit))?;
+        let failed = rows.iter().filter(|(_, copy)| copy.state == CopyState::Failed);
+        for (row, copy) in failed.take(MAX_GUARDED_COPIES) {
+            steps = steps.unchanged(row, copy).delete(row);
+        }
+    }
+    let epoch = found.epoch + 1;
+    Ok(steps.put(key, &Unit { epoch, coordinator: me.clone(), ..record }).answer(epoch))
 }
 
 /// N4: deletes the copy record of a node that is not registered. A node that has returned updates its own record.

@@ -15,8 +15,8 @@ use crate::record::{Capability, Copy, CopyState, Manifest, Policy, ReqOutcome, U
 use crate::refusal::Rejection;
 use crate::view::View;
 
-/// The maximum number of copies in T3's preconditions, to stay within a transaction's limit of compares.
-const MAX_GUARDED_COPIES: usize = 60;
+/// The maximum number of copies in a plan's preconditions, to stay within a transaction's limit of compares.
+pub(super) const MAX_GUARDED_COPIES: usize = 60;
 
 /// Lets the targets start fetching. It records the manifest once the coordinator has received and hashed the files, or
 /// marks the upload as complete if the reservation included the manifest. Scope: [`crate::Scope::package`] and the

@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use super::publish::settle_request;
 use super::refs::{Refs, refs};
+use super::register::was_ready;
 use crate::keys::{PinKey, UnitKey, below};
 use crate::names::UnitId;
 use crate::ownership::Actor;
@@ -115,6 +116,19 @@ pub fn force_remove_as(view: &View, request: &Remove, actor: &Actor) -> Result<P
         steps = settle_request(view, steps, &found, ReqOutcome::Failed(request.reason.clone()))?;
     }
     Ok(steps.put(&key, &record).delete_prefix(&pins).answer(outcome))
+}
+
+/// Fails if the package has been READY. Followed by [`force_remove`] on the same view, it aborts a create operation
+/// without ever removing a package that jobs may use. Scope: [`crate::Scope::package`].
+pub fn check_abortable(view: &View, request: &Remove) -> Result<(), Rejection> {
+    let (_, found) = find(view, request)?;
+    if was_ready(&found) {
+        return Err(Rejection::wrong_state(format!(
+            "{} is already created: remove it instead",
+            request.unit
+        )));
+    }
+    Ok(())
 }
 
 /// Returns what [`remove`] or [`force_remove`] would do, or the error that it would return, without writing.

@@ -28,6 +28,7 @@ mod many;
 mod ownership;
 mod register;
 mod restart;
+mod resume;
 mod retention;
 mod schedules;
 mod sim;

@@ -278,9 +278,23 @@ impl Node {
         if found.state != UnitState::Creating || found.coordinator == self.session.me || chance.one_in(4) {
             return;
         }
-        let plan = packages::take_over(view, unit, &found.op, &self.session.me);
-        let Some(epoch) = self.session.act("create taken over", view, plan).await else { return };
+        // Sometimes the client repeats its request here, and sends the files again.
+        let content = found.manifest.as_deref().and_then(|digest| digest.strip_prefix("digest-"));
+        let is_stalled = packages::stalled(view, unit).is_ok_and(|found| found.is_some());
+        let resent = content.filter(|_| is_stalled && chance.one_in(4)).map(coordinator::manifest);
+        let (what, plan) = match resent {
+            Some(_) => ("create resumed", packages::resume(view, unit, &found.op, &self.session.me)),
+            None => ("create taken over", packages::take_over(view, unit, &found.op, &self.session.me)),
+        };
+        let Some(epoch) = self.session.act(what, view, plan).await else { return };
         self.local.lock().carried.insert(found.op.clone());
+        if let Some((digest, manifest)) = resent {
+            self.truth.publish(&self.session.me.node, &package, &digest);
+            let scope = Scope::package(unit).and_manifest(&digest);
+            let plan = |view: &View| packages::announce(view, unit, &found.op, epoch, &digest, &manifest);
+            // A rejection means that the create was removed or taken over, which the next step finds out.
+            let _ = self.session.carry("package announced", &scope, plan).await;
+        }
         coordinator::bring_about(&self.session, &self.truth, chance, &package, epoch).await;
         self.local.lock().carried.remove(&found.op);
     }

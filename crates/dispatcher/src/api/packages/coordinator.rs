@@ -5,8 +5,9 @@ use axum::response::Response;
 use cluster_member::node_api::{MAX_FILE_LIST_BYTES, NodeError, NodeResponse};
 use flink_rest::{RestError, respond};
 use http::StatusCode;
-use records::UnitId;
 use records::keys::encode_segment;
+use records::packages::{stalled, standby};
+use records::{Scope, UnitId};
 
 use crate::body::text_body;
 use crate::error;
@@ -17,8 +18,22 @@ use crate::state::AppState;
 /// Returns the address of a server node that responds to a probe. The probe is needed because a streamed body cannot be
 /// retried.
 pub async fn reachable_server(app: &AppState) -> Result<String, ApiError> {
+    first_reachable(app, None).await
+}
+
+/// Like [`reachable_server`]. If the package's create has lost its coordinator, prefers the node that has its files.
+async fn coordinator_for(app: &AppState, unit: &UnitId) -> Result<String, ApiError> {
+    let view = app.fresh(Scope::package(unit)).await?;
+    // The node reports an unreadable record.
+    let found = stalled(&view, unit).ok().flatten();
+    first_reachable(app, found.and_then(|found| standby(&view, &found).ok().flatten())).await
+}
+
+async fn first_reachable(app: &AppState, preferred: Option<String>) -> Result<String, ApiError> {
+    let mut servers = app.live_servers().await?;
+    servers.sort_by_key(|(name, _)| Some(name) != preferred.as_ref());
     let mut last = error::no_server_node();
-    for (_, node) in app.live_servers().await? {
+    for (_, node) in servers {
         let Some(address) = node.value.node_address else { continue };
         match app.nodes.pass_get(&address, "/livez").await {
             Ok(reply) if reply.status().is_success() => return Ok(address),
@@ -52,7 +67,7 @@ pub async fn begin(
     request: Request,
 ) -> Result<Response, ApiError> {
     let list = text_body(request, MAX_FILE_LIST_BYTES, "the list of files").await?.into();
-    let address = reachable_server(app).await?;
+    let address = coordinator_for(app, unit).await?;
     let reply = app.nodes.post_json(&address, &format!("{}?{passed}", path_of(unit)), list).await;
     let reply = reply.map_err(|error| unknown(&error, unit))?;
     Ok(created(unit, &reply))

@@ -12,8 +12,8 @@ use records::damaged::salvage_package;
 use records::keys::{UnitKey, encode_value};
 use records::names::LATEST;
 use records::packages::{
-    PackageStatus, Remove, force_remove_as, package_status, packages, preview, remove as plan_remove,
-    resolve, versions_status,
+    PackageStatus, Remove, check_abortable, force_remove_as, package_status, packages, preview,
+    remove as plan_remove, resolve, versions_status,
 };
 use records::{Rejection, Scope, UnitId, View};
 use serde_json::{Value, json};
@@ -37,7 +37,7 @@ const CREATE_PARAMETERS: &[&str] = &["nodes", "timeout_ms", "request", "private"
     params(UnitPath,
         ("nodes" = Option<String>, Query, description = "The nodes that must hold the package: `all` (default), `majority`, or comma-separated names"),
         ("timeout_ms" = Option<u64>, Query, description = "The timeout in milliseconds. Defaults to 5 minutes"),
-        ("request" = Option<String>, Query, description = "An idempotency key: a retry with the same key refers to the same create"),
+        ("request" = Option<String>, Query, description = "An idempotency key: a retry with the same key refers to the same create, and resumes it if its coordinator was lost"),
         ("private" = Option<bool>, Query, description = "Remove the package automatically once no job uses it")),
     request_body(content((FilesForm = "multipart/form-data"), (FileListWithModes = "application/json"))),
     responses((status = 200, description = "The package is READY. If it already existed with the same content, its copies were verified and repaired", body = PackageStatus),
@@ -140,12 +140,12 @@ fn describe_all(view: &View, packages: &[PackageStatus]) -> Result<Vec<Value>, R
 /// removal waits for.
 #[utoipa::path(delete, path = "/icp/{name}/{version}", tag = "packages", operation_id = "icp_remove",
     params(UnitPath,
-        ("mode" = Option<String>, Query, description = "`safe` (default) waits for the jobs that use the package; `force` ends them"),
+        ("mode" = Option<String>, Query, description = "`safe` (default) waits for the jobs that use the package; `force` ends them; `abort` rolls back a create in progress, and never removes a package that has become READY"),
         ("op" = Option<String>, Query, description = "Remove the package only if this operation created it"),
         ("dry-run" = Option<bool>, Query, description = "Report the effects without changing anything")),
     responses((status = 200, description = "The removal has started, or its preview with `dry-run`", body = Removed),
         (status = 404, description = "The package does not exist", body = Refused),
-        (status = 409, description = "IN_PROGRESS, or `op` does not match", body = Refused)))]
+        (status = 409, description = "IN_PROGRESS, or `op` does not match. WRONG_STATE: `abort` came too late", body = Refused)))]
 pub async fn remove(
     State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
@@ -153,27 +153,29 @@ pub async fn remove(
 ) -> Result<Response, ApiError> {
     let unit = UnitId::new(&name, &version)?;
     let query = parameters_of(&request, &["mode", "op", "dry-run"])?;
-    let forced = match query.non_empty("mode") {
-        None | Some("safe") => false,
-        Some("force") => true,
+    let (forced, aborts, reason) = match query.non_empty("mode") {
+        None | Some("safe") => (false, false, "removed"),
+        Some("force") => (true, false, "forced by an operator"),
+        Some("abort") => (true, true, "the create was aborted"),
         Some(other) => {
-            let text = format!("mode: expected safe or force, found \"{other}\"");
+            let text = format!("mode: expected safe, force or abort, found \"{other}\"");
             return Err(RestError::new(StatusCode::BAD_REQUEST, text).into());
         }
     };
-    let reason = if forced { "forced by an operator" } else { "removed" };
     let intent = Remove {
         unit: unit.clone(),
         op: query.non_empty("op").map(str::to_owned),
         reason: reason.to_owned(),
     };
+    let check_mode = |view: &View| if aborts { check_abortable(view, &intent) } else { Ok(()) };
     if flag_of(&query, "dry-run")? {
         let view = app.fresh(Scope::package(&unit)).await?;
+        check_mode(&view)?;
         return Ok(respond::ok(&preview(&view, &intent, forced)?));
     }
     let status_route = format!("GET /icp/{name}/{version}");
     let (actor, key) = (actor_of(&request), UnitKey::new(&unit));
-    if intent.op.is_none() {
+    if intent.op.is_none() && !aborts {
         let salvaged = app
             .carry(&Scope::package(&unit), |view| {
                 actor.check(view, &key)?;
@@ -189,7 +191,7 @@ pub async fn remove(
         let found = view.get(&key)?;
         let request = found.and_then(|found| found.value.request);
         let scope = Scope::package(&unit).and_request(request.as_deref().unwrap_or_default());
-        app.carry(&scope, |view| force_remove_as(view, &intent, &actor)).await
+        app.carry(&scope, |view| check_mode(view).and_then(|()| force_remove_as(view, &intent, &actor))).await
     } else {
         app.carry(&Scope::package(&unit), |view| {
             actor.check(view, &key)?;

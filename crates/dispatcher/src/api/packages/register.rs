@@ -1,28 +1,37 @@
 //! Handles `POST /icp/:name/:version/register`, which makes a package from files that are already on the nodes.
 //!
-//! A random live node coordinates. Its response, including the findings for each node, is returned unchanged.
+//! A random live node coordinates. Its response, including the findings for each node, is returned unchanged. If it is
+//! lost, the request is repeated on another node, which resumes the registration.
 
 use std::time::Duration;
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
-use cluster_member::node_api::{NodeError, actor_query};
+use cluster_member::node_api::{NodeError, NodeResponse, actor_query};
 use flink_rest::{RestError, respond};
 use http::StatusCode;
-use records::UnitId;
 use records::keys::encode_value;
+use records::packages::is_coordinated;
+use records::{Scope, UnitId};
+use tokio::time::{Instant, sleep};
 
 use crate::api::openapi::{Refused, Registered, UnitPath};
+use crate::api::packages::coordinator::unknown;
 use crate::error;
 use crate::error::ApiError;
 use crate::limits::DEPLOY_DEADLINE;
 use crate::params::{actor_of, parameters_of};
+use crate::services::warning::add_warning;
 use crate::state::AppState;
 
 /// The query parameters of a register. They are forwarded to the coordinator.
 const PARAMETERS: &[&str] = &["nodes", "from", "expect", "timeout_ms"];
 /// The time that a coordinator may need after its timeout to roll back.
 const ROLLBACK_TIME: Duration = Duration::from_secs(10);
+/// The number of coordinators that one request may lose before it fails.
+const MAX_FAILOVERS: usize = 3;
+/// The interval between two reads of the package's record while a coordinator does not respond.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Creates a package from files that are already on the nodes.
 ///
@@ -53,21 +62,62 @@ pub async fn register(
                 RestError::new(StatusCode::BAD_REQUEST, text)
             };
             within = Duration::from_millis(value.parse().map_err(|_| wrong())?);
+        } else {
+            passed.push(format!("&{parameter}={}", encode_value(value)));
         }
-        passed.push(format!("{parameter}={}", encode_value(value)));
     }
-    let passed = passed.join("&") + &actor_query(&actor_of(&request));
+    let passed = passed.concat() + &actor_query(&actor_of(&request));
+    let (start, mut left, mut lost) = (Instant::now(), within, Vec::new());
+    loop {
+        let query = format!("timeout_ms={}{passed}", left.as_millis());
+        let error = match send(&app, &unit, &query, left).await? {
+            (node, Ok(reply)) => {
+                let mut response = respond::json(reply.status, &reply.body);
+                for lost in lost {
+                    add_warning(
+                        &mut response,
+                        &format!("coordinator {lost} was lost; continued on node {node}"),
+                    );
+                }
+                return Ok(response);
+            }
+            (node, Err(error)) => {
+                tracing::warn!(package = %unit, node, %error, "lost the coordinator of a registration");
+                lost.push(node);
+                error
+            }
+        };
+        loop {
+            left = within.saturating_sub(start.elapsed());
+            if left.is_zero() || lost.len() > MAX_FAILOVERS {
+                return Err(unknown(&error, &unit).into());
+            }
+            if app
+                .fresh(Scope::package(&unit))
+                .await
+                .is_ok_and(|view| matches!(is_coordinated(&view, &unit), Ok(false)))
+            {
+                break;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Sends the request to the first node that accepts a connection. Returns its name, and its response unless it was lost.
+async fn send(
+    app: &AppState,
+    unit: &UnitId,
+    query: &str,
+    within: Duration,
+) -> Result<(String, Result<NodeResponse, NodeError>), ApiError> {
     let mut last = error::no_server_node();
-    for (_, node) in app.live_servers().await? {
+    for (name, node) in app.live_servers().await? {
         let Some(address) = node.value.node_address else { continue };
-        match app.nodes.post_register(&address, &unit, &passed, within.saturating_add(ROLLBACK_TIME)).await {
-            Ok(response) => return Ok(respond::json(response.status, &response.body)),
+        match app.nodes.post_register(&address, unit, query, within.saturating_add(ROLLBACK_TIME)).await {
             // The request was not sent, so it is safe to try the next node.
             Err(error @ NodeError::NotReached { .. }) => last = error.into(),
-            Err(error @ NodeError::Lost { .. }) => {
-                let text = format!("{error}; outcome unknown: check GET /icp/{name}/{version}");
-                return Err(RestError::new(StatusCode::BAD_GATEWAY, text).into());
-            }
+            outcome => return Ok((name, outcome)),
         }
     }
     Err(last.into())

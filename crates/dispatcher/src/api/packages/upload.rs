@@ -21,7 +21,8 @@ use crate::state::AppState;
     params(UnitPath, ("op" = String, Query, description = "The operation id from the create's response")),
     responses((status = 200, description = "The files that remain to be uploaded", body = Missing),
         (status = 404, description = "The operation is unknown or has ended; repeat the create with its request id to get the outcome", body = Refused),
-        (status = 409, description = "The package is no longer being created", body = Refused)))]
+        (status = 409, description = "The package is no longer being created", body = Refused),
+        (status = 503, description = "The coordinator was lost; repeat the create with its request id to continue on another node", body = Refused)))]
 pub async fn missing(
     State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
@@ -91,8 +92,8 @@ async fn coordinator_of(app: &AppState, unit: &UnitId, op: &str) -> Result<Strin
         None => {
             let coordinator = &found.coordinator.node;
             let text = format!(
-                "lost node {coordinator}, which coordinates the create of {unit}; another node will complete \
-                 it, or it will be rolled back"
+                "lost node {coordinator}, which coordinates the create of {unit}; repeat the create with its \
+                 request id to continue on another node"
             );
             Err(error::retry_later(RestError::new(StatusCode::SERVICE_UNAVAILABLE, text)).into())
         }

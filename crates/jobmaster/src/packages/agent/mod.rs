@@ -25,8 +25,10 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::config::limits::{FETCH_BACKOFF, RESCAN_EVERY};
 use crate::packages::agent::tasks::{Outcome, Task, execute};
+use crate::packages::operation::FIRST_EPOCH;
 use crate::packages::register::target::is_due;
 use crate::packages::repair::quick_damage;
+use crate::packages::standby::is_standby;
 use crate::state::Host;
 
 /// The agent's name among the reconcilers.
@@ -37,6 +39,20 @@ struct LocalCopy {
     op: String,
     /// Registered in place, and not yet confirmed to have been READY.
     tentative: bool,
+}
+
+/// The part of a package's record that a task's failure can depend on. A change of it ends the task's backoff.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Phase {
+    epoch: u64,
+    uploading: bool,
+    aborted: bool,
+}
+
+impl Phase {
+    fn of(unit: &Unit) -> Self {
+        Self { epoch: unit.epoch, uploading: unit.uploading, aborted: unit.aborted }
+    }
 }
 
 /// Reconciles the packages on disk with the records, for the duration of one session.
@@ -56,10 +72,10 @@ pub struct PackageAgent {
     nodes: Changes<NodeKey>,
     /// Whether the next round examines all packages, not only the changed ones.
     all_due: bool,
-    /// Packages that have a running task.
-    busy: HashSet<PackageRef>,
-    /// When each operation whose task failed may be retried.
-    retry_at: HashMap<String, Instant>,
+    /// Packages that have a running task, with the phase in which it started.
+    busy: HashMap<PackageRef, Option<Phase>>,
+    /// When each operation whose task failed may be retried, if it is still in that phase.
+    retry_at: HashMap<String, (Instant, Option<Phase>)>,
     rounds: RoundRecorder,
 }
 
@@ -79,7 +95,7 @@ impl PackageAgent {
             pins: Changes::default(),
             nodes: Changes::default(),
             all_due: true,
-            busy: HashSet::new(),
+            busy: HashMap::new(),
             retry_at: HashMap::new(),
         }
     }
@@ -113,7 +129,7 @@ impl PackageAgent {
     /// Finds copies whose files were deleted or modified. A fixed deadline, so that a busy cluster cannot postpone it.
     async fn check_copies(&mut self) {
         self.damaged.clear();
-        self.retry_at.retain(|_, at| Instant::now() < *at);
+        self.retry_at.retain(|_, (at, _)| Instant::now() < *at);
         for unit in self.disk.keys() {
             if quick_damage(&self.host, unit).await.is_some() {
                 self.damaged.insert(unit.clone());
@@ -141,11 +157,12 @@ impl PackageAgent {
             Outcome::Done | Outcome::MovedOn | Outcome::NotYet => None,
         };
         self.rounds.finished(&did, error.as_deref());
+        let phase = self.busy.remove(task.package()).flatten();
         if matches!(outcome, Outcome::Done | Outcome::MovedOn) {
             self.retry_at.remove(op);
         } else {
             let retry_at = Instant::now() + FETCH_BACKOFF.start().next_delay();
-            self.retry_at.insert(op.clone(), retry_at);
+            self.retry_at.insert(op.clone(), (retry_at, phase));
             // Wake the agent when the backoff has passed.
             let host = self.host.clone();
             tokio::spawn(async move {
@@ -153,7 +170,6 @@ impl PackageAgent {
                 host.disk_changed.notify_one();
             });
         }
-        self.busy.remove(task.package());
     }
 
     /// Lists the packages on disk if the last scan is outdated. The error is a message for the operator.
@@ -186,10 +202,13 @@ impl PackageAgent {
             format!("failed to read the records: {rejection}")
         })?;
         for task in todo {
-            let retry_at = self.retry_at.get(&task.package().op);
-            if retry_at.is_some_and(|at| Instant::now() < *at) || !self.busy.insert(task.package().clone()) {
+            let package = task.package();
+            let phase = self.units.get(&UnitKey::new(&package.unit)).map(|unit| Phase::of(unit));
+            let retry_at = self.retry_at.get(&package.op).filter(|(_, failed_in)| *failed_in == phase);
+            if retry_at.is_some_and(|(at, _)| Instant::now() < *at) || self.busy.contains_key(package) {
                 continue;
             }
+            self.busy.insert(package.clone(), phase);
             self.damaged.remove(&task.package().unit);
             let (host, session) = (self.host.clone(), self.session.clone());
             tasks.spawn(async move {
@@ -286,13 +305,16 @@ impl PackageAgent {
                 let due = is_due(unit, mine.map(|row| (row.state, row.digest.is_some())));
                 (target && due).then_some(Task::TakePart(package))
             }
+            UnitState::Creating if is_standby(view, unit, me)? => Some(Task::FollowUpload(package)),
             UnitState::Creating => {
                 let known = unit.manifest.is_some() && !unit.uploading && unit.coordinator != *me;
                 let is_lost = || Ok::<_, Rejection>(!nodes::is_alive(view, &unit.coordinator)?);
                 if known && reported == Some(CopyState::Present) && is_lost()? {
                     return Ok(Some(Task::TakeOver(package)));
                 }
-                (known && target && reported.is_none()).then_some(Task::Ensure(package))
+                // A takeover interrupts the fetches, and leaves their records as they are.
+                let is_interrupted = unit.epoch > FIRST_EPOCH && reported == Some(CopyState::Fetching);
+                (known && target && (reported.is_none() || is_interrupted)).then_some(Task::Ensure(package))
             }
             UnitState::Ready => match reported {
                 Some(CopyState::Present) if !here || self.damaged.contains(&key.unit) => {

@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::{Create, Listed, TAKEN_OVER_DEADLINE, busy};
 use crate::config::limits::REQUEST_KEPT;
 use crate::packages::copy::to_record;
+use crate::packages::failover::{Resumed, resume_stalled};
 use crate::packages::operation::Operation;
 use crate::packages::restore::{check_same_content, restore};
 use crate::state::Host;
@@ -62,28 +63,21 @@ impl Coordinator {
         Ok(Self { me, operation, actor: Actor::ANONYMOUS })
     }
 
-    pub async fn create_from_body(&self, params: &Create, body: Form) -> Result<PackageStatus, CreateError> {
-        let unit = &self.operation.unit;
+    pub async fn create_from_body(
+        &mut self,
+        params: &Create,
+        body: Form,
+    ) -> Result<PackageStatus, CreateError> {
         match self.reserve(params, None, false).await {
             Ok(Reserved::Started { targets }) => {
-                tracing::info!(package = %unit, op = self.operation.op, ?targets, "started creating a package");
-                let begun = self.receive_and_announce(&targets, body, params.declared_bytes).await;
-                self.conclude(begun).await
+                let Operation { unit, op, .. } = &self.operation;
+                tracing::info!(package = %unit, op, ?targets, "started creating a package");
+                self.create(self.receive_and_announce(&targets, body, params.declared_bytes)).await
             }
             Ok(Reserved::Ready { .. }) => self.restore_from(body).await,
-            Ok(Reserved::Joined { .. }) => Err(busy(unit)),
+            Ok(Reserved::Joined { .. }) => Err(busy(&self.operation.unit)),
             Err(error) => Err(error),
         }
-    }
-
-    /// Reserves the package with its manifest.
-    pub async fn reserve_listed(
-        &self,
-        params: &Create,
-        manifest: &Manifest,
-        records_modes: bool,
-    ) -> Result<Reserved, CreateError> {
-        self.reserve(params, Some(manifest), records_modes).await
     }
 
     /// Runs a create that was reserved with a file list. `response` receives the files that the client must send.
@@ -94,9 +88,12 @@ impl Coordinator {
         response: oneshot::Sender<Listed>,
     ) -> Result<PackageStatus, CreateError> {
         tracing::info!(package = %self.operation.unit, op = self.operation.op, ?targets, "started creating a package");
-        let begun = self.upload_and_announce(targets, manifest, response).await;
-        self.operation.host.uploads.remove(&self.operation.op);
-        self.conclude(begun).await
+        self.create(async {
+            let begun = self.upload_and_announce(targets, manifest, response).await;
+            self.operation.host.uploads.remove(&self.operation.op);
+            begun
+        })
+        .await
     }
 
     async fn upload_and_announce(
@@ -123,9 +120,10 @@ impl Coordinator {
         self.publish_and_announce(targets, sealed).await
     }
 
-    /// Reserves the package's name. Retries transient rejections until the deadline.
-    async fn reserve(
-        &self,
+    /// Reserves the package's name, or resumes the create that the same request began on a lost coordinator. Retries
+    /// transient rejections until the deadline.
+    pub async fn reserve(
+        &mut self,
         params: &Create,
         manifest: Option<&Manifest>,
         records_modes: bool,
@@ -143,6 +141,12 @@ impl Coordinator {
             now_ms: now_ms(),
             from: None,
         };
+        if let Some(Resumed { operation, targets }) =
+            resume_stalled(&self.operation, &params, &self.actor).await?
+        {
+            self.operation = operation;
+            return Ok(Reserved::Started { targets });
+        }
         let mut scope = self.operation.scope();
         if let Some((digest, _)) = &params.manifest {
             scope = scope.and_manifest(digest);
@@ -195,8 +199,15 @@ impl Coordinator {
         restored
     }
 
-    /// Waits for READY if the package was announced, and otherwise rolls the create back.
-    async fn conclude(&self, begun: Result<(), CreateError>) -> Result<PackageStatus, CreateError> {
+    /// Runs `receive`, which stages and announces the files. Then waits for READY, or rolls the create back.
+    async fn create(
+        &self,
+        receive: impl Future<Output = Result<(), CreateError>>,
+    ) -> Result<PackageStatus, CreateError> {
+        // After a takeover, this node's own transfer may still be writing to the staging directory.
+        let turn = self.operation.host.turns.of(&self.operation.op).lock_owned().await;
+        let begun = receive.await;
+        drop(turn);
         match begun {
             Ok(()) => self.finish_create().await,
             Err(error) => self.give_up(error).await,
@@ -221,9 +232,22 @@ impl Coordinator {
     }
 
     async fn give_up(&self, error: CreateError) -> Result<PackageStatus, CreateError> {
-        self.discard_staging().await;
+        if !self.was_replaced() {
+            self.discard_staging().await;
+        }
         self.operation.undo(&reason_of(&error)).await;
         Err(error)
+    }
+
+    /// Returns true if the create continues under another coordinator, whose work the staged files now belong to.
+    fn was_replaced(&self) -> bool {
+        let Operation { host, unit, op, epoch, .. } = &self.operation;
+        let found = host.views.borrow().get(&UnitKey::new(unit)).ok().flatten();
+        // The second coordinator can be this node after it has registered again.
+        host.creates.count(op) > 1
+            || found.is_some_and(|found| {
+                found.op == *op && found.epoch > *epoch && found.state == UnitState::Creating
+            })
     }
 
     async fn receive_and_announce(
@@ -306,7 +330,12 @@ impl Coordinator {
                     && found.state == UnitState::Creating
                     && found.epoch == self.operation.epoch
             });
-            let reason = found.and_then(|found| found.error.clone());
+            let reason = found.and_then(|found| match found.state {
+                UnitState::Creating | UnitState::Ready => {
+                    Some(format!("node {} took over", found.coordinator.node))
+                }
+                UnitState::Removing | UnitState::Purging => found.error.clone(),
+            });
             Ok((!ours).then(|| reason.unwrap_or_else(|| "it was removed".into())))
         };
         match self.operation.next(over).await? {

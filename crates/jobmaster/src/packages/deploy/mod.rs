@@ -8,7 +8,8 @@
 //! ```
 //! The coordinator sends no messages that could be lost. Each target's agent reacts to the announced record, and
 //! responds by writing the record of its copy. If this process dies, a node that holds the complete package takes over
-//! the create. If none does, a dispatcher rolls it back after `icp.grace`.
+//! the create. If none does, the client's repeated request resumes it on another node. Without that, a dispatcher rolls
+//! it back after `icp.grace`.
 
 mod coordinator;
 
@@ -123,13 +124,13 @@ pub(crate) async fn create_from_list(
 }
 
 async fn run_listed(
-    coordinator: Coordinator,
+    mut coordinator: Coordinator,
     params: Create,
     manifest: Manifest,
     records_modes: bool,
     response: oneshot::Sender<Listed>,
 ) -> Result<Option<Listed>, CreateError> {
-    let reserved = match coordinator.reserve_listed(&params, &manifest, records_modes).await {
+    let reserved = match coordinator.reserve(&params, Some(&manifest), records_modes).await {
         // The digests differ, but perhaps only in modes that one side does not record.
         Err(CreateError::Refused(rejection)) if rejection.class == Class::Exists => {
             check_same_content(&coordinator.operation, &manifest, records_modes).await?;
@@ -147,7 +148,7 @@ async fn run_listed(
             Ok(Some(Listed::Begun { op, missing: missing.unwrap_or_default() }))
         }
         Some(Reserved::Started { targets }) => {
-            let upload = async |coordinator: &Coordinator| {
+            let upload = async |coordinator: &mut Coordinator| {
                 coordinator.create_listed(&targets, manifest, response).await
             };
             counted(coordinator, upload).await.map(|_| None)
@@ -181,10 +182,10 @@ pub async fn take_over(
 
 /// Runs a create, and counts its outcome in the metrics.
 async fn counted<T>(
-    coordinator: Coordinator,
-    execute: impl AsyncFnOnce(&Coordinator) -> Result<T, CreateError>,
+    mut coordinator: Coordinator,
+    execute: impl AsyncFnOnce(&mut Coordinator) -> Result<T, CreateError>,
 ) -> Result<T, CreateError> {
-    let outcome = execute(&coordinator).await;
+    let outcome = execute(&mut coordinator).await;
     let end = if outcome.is_ok() { "ok" } else { "failed" };
     coordinator.operation.host.metrics.creates.get_or_create(&End { end }).inc();
     outcome

@@ -7,7 +7,8 @@
 //!   -> equal, and as expected: announce -> every live target PRESENT: READY | one failed, or timeout: roll back
 //! ```
 //! Each target's agent reacts to the reserved record, and responds by writing the record of its copy. If this process
-//! dies, a dispatcher rolls the registration back after `icp.grace`, and the nodes return the files to their owner.
+//! dies, a repeated request resumes the registration on another node, with the targets' reports. Without one, a
+//! dispatcher rolls it back after `icp.grace`, and the nodes return the files to their owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,6 +29,7 @@ use records::{Class, Rejection, UnitId, View};
 use tokio::time::{Instant, sleep};
 
 use crate::packages::copy::to_record;
+use crate::packages::failover::{Resumed, resume_stalled};
 use crate::packages::operation::Operation;
 use crate::packages::register::report::{FailureKind, Findings, Report, Row, compare, unexpected};
 use crate::packages::register::target::inspect;
@@ -124,6 +126,9 @@ impl Coordinator {
             now_ms: now_ms(),
             from: self.params.from.clone(),
         };
+        if let Some(Resumed { operation, .. }) = resume_stalled(&self.operation, &params, actor).await? {
+            return Self { operation, ..self }.execute().await;
+        }
         let scope = self.operation.scope();
         match self.operation.write(&scope, true, |view| reserve_as(view, &params, true, actor)).await? {
             Reserved::Started { targets } => {

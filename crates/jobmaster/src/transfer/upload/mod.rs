@@ -6,7 +6,7 @@ mod file;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures_util::future::join_all;
@@ -129,6 +129,20 @@ impl Upload {
             received: self.received(digest),
         })
         .collect()
+    }
+
+    /// Returns how many bytes of each file this node has, in the order of the manifest.
+    pub(crate) fn progress(&self) -> Vec<u64> {
+        let wanted = self.state.lock().wanted.clone();
+        let bytes = |file: &FileEntry| {
+            if wanted.contains_key(&file.blake3) { self.received(&file.blake3) } else { file.size }
+        };
+        self.manifest.files().iter().map(bytes).collect()
+    }
+
+    /// Returns the partial file of a hash, which exists only while the file is being received.
+    pub(crate) fn part(&self, digest: &Digest) -> Option<&Path> {
+        self.parts.get(digest).map(PathBuf::as_path)
     }
 
     fn received(&self, digest: &Digest) -> u64 {
@@ -275,6 +289,18 @@ fn take_part(staging: &mut Staging, entries: &[FileEntry]) -> Result<(), StoreEr
     Ok(())
 }
 
+/// Stages a file that this node copied completely before it took the create over. Returns false if there is none.
+fn take_complete_part(staging: &mut Staging, file: &FileEntry) -> Result<bool, StoreError> {
+    if !std::fs::metadata(staging.part(file)).is_ok_and(|part| part.len() >= file.size) {
+        return Ok(false);
+    }
+    match staging.add_part(file) {
+        Ok(()) => Ok(true),
+        Err(StoreError::Hash { .. }) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
 type Staged = (Staging, BTreeMap<Digest, u64>, HashMap<Digest, PathBuf>);
 
 /// Stages the files that exist as blobs, creates the empty ones, and checks the free space for the rest.
@@ -291,9 +317,12 @@ fn stage(store: &PackageStore, op: &str, files: &[FileEntry]) -> Result<Staged, 
             staging.add(empty)?;
             continue;
         }
+        if take_complete_part(&mut staging, file)? {
+            continue;
+        }
         wanted.insert(file.blake3, file.size);
         parts.insert(file.blake3, staging.part(file));
     }
-    store.check_space(wanted.values().fold(0, |sum, size| sum.saturating_add(*size)))?;
+    store.check_space_for(op, wanted.values().fold(0, |sum, size| sum.saturating_add(*size)))?;
     Ok((staging, wanted, parts))
 }

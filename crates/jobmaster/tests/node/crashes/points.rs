@@ -68,8 +68,8 @@ pub fn points() -> Vec<Point> {
         both(Create, First, Ready, Leader, ready),
         both(Create, First, Announce, Second, ready),
         both(Create, First, Ready, Second, ready),
-        // The target's.
-        both(Create, Second, Fetching, First, undone),
+        // The target's. A coordinator that returns with its copy before the rollback finishes the create.
+        both(Create, Second, Fetching, First, [Either, Undone]),
         both(Create, Second, Present, First, ready),
         both(Create, Second, Fetching, Second, ready),
         both(Create, Second, Present, Second, ready),
@@ -84,7 +84,7 @@ pub fn points() -> Vec<Point> {
         both(CreateListed, First, Ready, Leader, ready),
         both(CreateListed, First, Reserve, Second, ready),
         both(CreateListed, First, Announce, Second, ready),
-        both(CreateListed, Second, Fetching, First, undone),
+        both(CreateListed, Second, Fetching, First, [Either, Undone]),
         both(CreateListed, Second, Present, First, ready),
         both(CreateListed, Second, Fetching, Second, ready),
         both(CreateListed, Second, Present, Second, ready),

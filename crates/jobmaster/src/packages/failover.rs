@@ -1,0 +1,71 @@
+//! Handles a request for a package whose coordinator is lost, so that the client does not wait for `icp.grace`.
+//!
+//! A repeated request continues the operation on this node. Any other request of its owner rolls it back first.
+
+use records::keys::UnitKey;
+use records::ownership::Actor;
+use records::packages::{Reserve, coordinator_lost, is_repeated, resume, stalled};
+use records::record::PackageRef;
+use records::{Class, Scope, View};
+
+use crate::packages::operation::Operation;
+use crate::transfer::error::CreateError;
+
+/// An operation that this node has taken over for a repeated request.
+pub(crate) struct Resumed {
+    /// The operation, under its original id and a new epoch.
+    pub operation: Operation,
+    /// The nodes that should hold the package.
+    pub targets: Vec<String>,
+}
+
+/// Resumes or rolls back the stalled operation that holds the name, if there is one. After `None`, the caller reserves
+/// the name for `new`, which also reports any other obstacle.
+pub(crate) async fn resume_stalled(
+    new: &Operation,
+    request: &Reserve,
+    actor: &Actor,
+) -> Result<Option<Resumed>, CreateError> {
+    match try_resume(new, request, actor).await {
+        // Another process got there first.
+        Err(CreateError::Refused(rejection))
+            if matches!(rejection.class, Class::WrongState | Class::Fenced) =>
+        {
+            Ok(None)
+        }
+        outcome => outcome,
+    }
+}
+
+async fn try_resume(
+    new: &Operation,
+    request: &Reserve,
+    actor: &Actor,
+) -> Result<Option<Resumed>, CreateError> {
+    let Operation { host, unit, .. } = new;
+    let load = async || View::load(&*host.kv, Scope::package(unit)).await.ok();
+    let Some(view) = load().await else { return Ok(None) };
+    if stalled(&view, unit)?.is_none() {
+        return Ok(None);
+    }
+    // The planner cannot tell two requests on one node apart, so the second must read the result of the first.
+    let _turn = host.turns.of(&unit.to_string()).lock_owned().await;
+    let Some(view) = load().await else { return Ok(None) };
+    let Some(found) = stalled(&view, unit)? else { return Ok(None) };
+    actor.check(&view, &UnitKey::new(unit))?;
+    let (op, lost) = (&found.op, &found.coordinator.node);
+    let package = PackageRef { unit: unit.clone(), op: op.clone() };
+    // Created before the write: the package agent rolls back this node's operations that are not running.
+    let mut operation = Operation::taken_over(host.clone(), &package, found.epoch, new.timeout)
+        .with_request(found.request.clone());
+    let scope = operation.scope();
+    if !is_repeated(&view, &found, request, new.request.as_deref())? {
+        operation.write(&scope, false, |view| coordinator_lost(view, unit, op)).await?;
+        tracing::info!(package = %unit, op, lost, "rolled back an operation whose coordinator is lost");
+        return Ok(None);
+    }
+    operation.epoch =
+        operation.write(&scope, false, |view| resume(view, unit, op, &request.coordinator)).await?;
+    tracing::info!(package = %unit, op, lost, epoch = operation.epoch, "resumed an operation whose coordinator is lost");
+    Ok(Some(Resumed { operation, targets: found.targets.clone() }))
+}

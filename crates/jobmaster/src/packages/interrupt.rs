@@ -1,0 +1,25 @@
+//! Stops a transfer when a change of its package's record makes it pointless.
+
+use records::keys::UnitKey;
+use records::record::Unit;
+use records::{UnitId, View};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::state::Host;
+
+/// Returns a token that is cancelled once the create `found` is aborted, has a new coordinator or is gone. The watch
+/// cache must have shown that create already. Dropping the guard ends the watch.
+pub(crate) fn when_superseded(host: &Host, unit: &UnitId, found: &Unit) -> (CancellationToken, DropGuard) {
+    let (mut views, key) = (host.views.clone(), UnitKey::new(unit));
+    let (op, epoch) = (found.op.clone(), found.epoch);
+    let is_superseded = move |view: &View| {
+        view.get(&key).is_ok_and(|now| now.is_none_or(|now| now.op != op || now.aborted || now.epoch > epoch))
+    };
+    let token = CancellationToken::new();
+    let stop = token.clone();
+    tokio::spawn(async move {
+        stop.run_until_cancelled(async { views.wait_for(is_superseded).await.is_ok() }).await;
+        stop.cancel();
+    });
+    (token.clone(), token.drop_guard())
+}

@@ -1,0 +1,70 @@
+//! Tests resuming a package operation whose coordinator is lost.
+
+use records::Class;
+use records::keys::{CopyKey, UnitKey};
+use records::packages::{self, Progress, Reserve, Targets};
+use records::record::UnitOrigin;
+
+use crate::world::{World, content, report, reserve};
+
+#[test]
+fn a_resumed_create_fences_its_old_coordinator_and_forgets_failed_fetches() {
+    let world = World::default();
+    let (a, b, c) = (world.server("a"), world.server("b"), world.server("c"));
+    let request = Reserve { targets: Targets::Live, ..reserve("p:1", "x", &a) };
+    let unit = &request.unit;
+    world.must(|view| packages::reserve(view, &request));
+    world.must(|view| packages::present(view, &report(unit, "op-x", &a), 3));
+    world.must(|view| packages::failed(view, &report(unit, "op-x", &c), "no source"));
+    assert_eq!(world.refused(|view| packages::resume(view, unit, "op-x", &b.me)).class, Class::WrongState);
+
+    world.kill(&a);
+    let rival = packages::resume(&world.view(), unit, "op-x", &c.me).unwrap();
+    for _ in 0..2 {
+        assert_eq!(world.must(|view| packages::resume(view, unit, "op-x", &b.me)), 2);
+    }
+    assert!(world.commit(rival).is_none());
+    assert!(world.view().get(&CopyKey::new(unit, &c.me.node)).unwrap().is_none());
+    assert!(matches!(packages::progress(&world.view(), unit, "op-x"), Ok(Progress::Waiting { .. })));
+    assert_eq!(world.refused(|view| packages::abort(view, unit, "op-x", 1, "late")).class, Class::Fenced);
+    // Nothing is fetched or READY until the new coordinator has the files.
+    assert_eq!(world.refused(|view| packages::ready(view, unit, "op-x", 2)).class, Class::WrongState);
+    assert_eq!(
+        world.refused(|view| packages::fetching(view, &report(unit, "op-x", &c), 0)).class,
+        Class::NotYet
+    );
+
+    let (digest, manifest) = content("x");
+    world.must(|view| packages::announce(view, unit, "op-x", 2, &digest, &manifest));
+    world.must(|view| packages::present(view, &report(unit, "op-x", &c), 3));
+    world.kill(&b);
+    assert!(packages::stalled(&world.view(), unit).unwrap().is_none(), "c can finish without the client");
+    assert_eq!(world.refused(|view| packages::resume(view, unit, "op-x", &c.me)).class, Class::WrongState);
+}
+
+#[test]
+fn only_the_same_request_is_a_repetition() {
+    let world = World::default();
+    let (a, _b) = (world.server("a"), world.server("b"));
+    let create = Reserve { request: Some(("r".into(), 0)), ..reserve("p:1", "x", &a) };
+    let on_all = Reserve { targets: Targets::Live, ..reserve("q:1", "y", &a) };
+    let register = Reserve { origin: UnitOrigin::Register, manifest: None, ..on_all };
+    let repeats = |first: &Reserve, second: Reserve, id| {
+        world.must(|view| packages::reserve(view, first));
+        let view = world.view();
+        packages::is_repeated(&view, &view.get(&UnitKey::new(&first.unit)).unwrap().unwrap(), &second, id)
+            .unwrap()
+    };
+    assert!(repeats(&create, create.clone(), Some("r")));
+    assert!(!repeats(&create, create.clone(), Some("other")));
+    assert!(!repeats(&create, create.clone(), None));
+    assert!(!repeats(&create, reserve("p:1", "other content", &a), Some("r")));
+    assert!(!repeats(&create, register.clone(), Some("r")));
+    assert!(repeats(&register, register.clone(), None));
+    assert!(!repeats(&register, Reserve { from: Some("/opt".into()), ..register.clone() }, None));
+    assert!(!repeats(
+        &register,
+        Reserve { targets: Targets::Named(vec!["b".into()]), ..register.clone() },
+        None
+    ));
+}
