@@ -30,6 +30,7 @@ Exit codes:
   0 success   1 failure   2 usage error   3 unavailable or timed out   4 conflict   5 not found   141 stdout closed
   run wait, run submit --wait: 0 job finished, 10 job failed, 11 job cancelled
   cluster status --check: 0 healthy, 6 degraded, 3 no quorum or unavailable
+  icp create, icp import: 130 interrupted by SIGINT, 143 by SIGTERM
 
 One replica's address is enough; metactl discovers the other processes through the store.
   metactl --endpoints 127.0.0.1:2379 cluster status

@@ -26,6 +26,10 @@ pub const JOB_FAILED: u8 = 10;
 /// `run submit --wait`: the job was cancelled.
 pub const JOB_CANCELLED: u8 = 11;
 
+/// SIGINT (Ctrl-C) ended the command. A shell reports the same code.
+pub const INTERRUPTED: u8 = 128 + 2;
+/// SIGTERM ended the command. A shell reports the same code.
+pub const TERMINATED: u8 = 128 + 15;
 /// The reader closed stdout. A shell reports the same code for SIGPIPE.
 pub const PIPE_CLOSED: u8 = 128 + 13;
 
@@ -129,6 +133,16 @@ impl Failure {
     /// Whether another server may succeed.
     pub fn is_server_specific(&self) -> bool {
         self.code == UNAVAILABLE || matches!(self.kind, Kind::Tls | Kind::Unsupported)
+    }
+
+    /// Whether the request was sent to a dispatcher that did not respond.
+    pub fn is_unknown(&self) -> bool {
+        self.is_unknown
+    }
+
+    /// Whether a dispatcher forwarded the request to a node that did not respond. Every release words that the same way.
+    pub fn is_node_lost(&self) -> bool {
+        self.code == UNAVAILABLE && self.text.contains("; outcome unknown: check GET /icp/")
     }
 
     /// Whether the connection to a replica broke for an unknown reason.

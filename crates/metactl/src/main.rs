@@ -14,6 +14,7 @@ mod errors;
 mod exit;
 mod rest;
 mod show;
+mod signals;
 mod store;
 mod tls;
 mod txn_text;

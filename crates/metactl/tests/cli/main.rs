@@ -7,6 +7,7 @@ mod backups;
 mod class_paths;
 mod cluster_init;
 mod contexts;
+mod coordinator_loss;
 mod describe;
 mod exit_codes;
 mod flink_runs;

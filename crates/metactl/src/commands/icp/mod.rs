@@ -1,5 +1,6 @@
 //! Implements `metactl icp`: the commands that manage packages.
 
+mod abort;
 mod archive;
 mod check;
 mod class_path;
@@ -7,6 +8,7 @@ mod copies;
 mod create;
 mod deploy;
 mod export;
+mod failover;
 mod files;
 mod import;
 mod list;
@@ -17,6 +19,7 @@ mod pull;
 mod refs;
 mod register;
 mod remove;
+mod request;
 mod restore;
 mod status;
 mod upload;

@@ -1,24 +1,31 @@
 //! Reports a deployment's progress on stderr: as one updating line on a terminal, and otherwise as one JSON event per
 //! change of a node's status.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use records::{UnitId, packages::PackageStatus};
 use serde_json::json;
 
-use crate::show;
+use crate::{exit::Failure, show};
 
 /// The progress reporter of one deployment. It remembers each node's last reported status.
 pub struct Progress {
     unit: String,
     line: show::Progress,
     reported: HashMap<String, &'static str>,
+    /// The notes that were printed. A wait repeats the same ones.
+    notes: HashSet<String>,
 }
 
 impl Progress {
     /// Creates a reporter that has printed nothing yet.
     pub fn new(unit: &UnitId) -> Self {
-        Self { unit: unit.to_string(), line: show::Progress::new(), reported: HashMap::new() }
+        Self {
+            unit: unit.to_string(),
+            line: show::Progress::new(),
+            reported: HashMap::new(),
+            notes: HashSet::new(),
+        }
     }
 
     /// Reports that `sent` of `total` bytes are uploaded.
@@ -26,9 +33,24 @@ impl Progress {
         self.line.bytes(format!("{}: uploading", self.unit), sent, total);
     }
 
+    /// Prints a line about the deployment, unless it was printed before.
+    pub fn note(&mut self, text: String) {
+        let line = format!("{}: {text}", self.unit);
+        if self.notes.insert(text) {
+            self.line.line(line);
+        }
+    }
+
     /// Reports a failure that will be retried.
-    pub fn note(&self, text: &str) {
-        self.line.line(format!("{}: {text}; retrying", self.unit));
+    pub fn retrying(&mut self, failure: &Failure) {
+        self.note(format!("{failure}; retrying"));
+    }
+
+    /// Reports the coordinator if it is not the first one.
+    pub fn coordinator(&mut self, node: &str, epoch: u64) {
+        if epoch > 1 {
+            self.note(format!("node {node} took over as coordinator"));
+        }
     }
 
     /// Reports the status of each node's copy.

@@ -3,20 +3,25 @@
 use std::time::Duration;
 
 use clap::Args;
-use records::{UnitId, keys::encode_value};
+use records::{Scope, UnitId, keys::encode_value, packages::is_coordinated};
 use reqwest::Method;
 use serde_json::Value;
+use tokio::time::{Instant, sleep, timeout_at};
 
-use super::path_of;
+use super::{failover::CoordinatorWatch, path_of, progress::Progress};
 use crate::{
     cli::{Globals, duration},
     exit::{CommandResult, FAILED, Failure, OK},
     rest::{Dispatchers, of_body},
-    show,
+    show, view,
 };
 
 /// Added to the request timeout, so that the dispatcher can report the timeout itself.
 const RESPONSE_GRACE: Duration = Duration::from_secs(30);
+/// How often the request is repeated after a loss.
+const MAX_REPEATS: usize = 3;
+/// Interval between reads of the package's records while waiting to repeat the request.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The flags of `icp register`.
 #[derive(Debug, Args)]
@@ -40,14 +45,7 @@ pub struct Register {
 
 impl Register {
     pub async fn run(self, globals: &Globals) -> CommandResult {
-        let dispatchers = Dispatchers::find(globals).await?;
-        let (path, within) = (self.path(), self.timeout + RESPONSE_GRACE);
-        let response =
-            dispatchers.send(Method::POST, &path, false, async |request| Ok(request.timeout(within))).await?;
-        let status = response.status().as_u16();
-        let body = response.text().await.map_err(|error| {
-            Failure::unavailable(format!("{error}; check with metactl icp status {}", self.unit))
-        })?;
+        let (status, body) = self.send_with_failover(globals).await?;
         let response: Value = serde_json::from_str(&body).unwrap_or(Value::Null);
         let rows = rows(&response);
         if globals.json() && !response.is_null() {
@@ -70,10 +68,64 @@ impl Register {
         Err(failure)
     }
 
-    fn path(&self) -> String {
+    /// Sends the request, and repeats it if the dispatcher or the coordinator is lost. The next coordinator then resumes
+    /// the registration. Returns the status and body of the response.
+    async fn send_with_failover(&self, globals: &Globals) -> Result<(u16, String), Failure> {
+        let (unit, deadline) = (&self.unit, Instant::now() + self.timeout);
+        let (mut watch, mut progress) = (CoordinatorWatch::new(globals, unit), Progress::new(unit));
+        let check = format!("icp status {unit}");
+        let (mut left, mut repeats) = (self.timeout, 0);
+        loop {
+            let failure = match watch.unless_lost(self.send(globals, left)).await {
+                Ok(Ok((status, body))) => {
+                    let failure = of_body(status, &body);
+                    // The dispatcher may have resumed the first request meanwhile.
+                    let is_resumed = repeats > 0 && status == 409 && body.contains("\"IN_PROGRESS\"");
+                    if !is_resumed && !failure.is_node_lost() {
+                        return Ok((status, body));
+                    }
+                    failure
+                }
+                Ok(Err(failure)) if failure.is_unknown() => failure,
+                Ok(Err(failure)) if repeats > 0 => {
+                    return Err(failure.with_note(&format!("check with metactl {check}")));
+                }
+                Ok(Err(failure)) => return Err(failure),
+                Err(node) => Failure::unknown(format!("coordinator {node} was lost")),
+            };
+            repeats += 1;
+            if repeats > MAX_REPEATS {
+                return Err(failure.with_check_command(&check));
+            }
+            progress.retrying(&failure);
+            if !matches!(timeout_at(deadline, self.until_uncoordinated(globals)).await, Ok(Ok(()))) {
+                return Err(failure.with_check_command(&check));
+            }
+            left = deadline.saturating_duration_since(Instant::now());
+        }
+    }
+
+    async fn send(&self, globals: &Globals, within: Duration) -> Result<(u16, String), Failure> {
+        let (dispatchers, path) = (Dispatchers::find(globals).await?, self.path(within));
+        let sent =
+            dispatchers.send(Method::POST, &path, false, async |it| Ok(it.timeout(within + RESPONSE_GRACE)));
+        let response = sent.await?;
+        let status = response.status().as_u16();
+        Ok((status, response.text().await.map_err(|error| Failure::unknown(error.to_string()))?))
+    }
+
+    /// Waits until the registration has ended, or its coordinator's lease has.
+    async fn until_uncoordinated(&self, globals: &Globals) -> Result<(), Failure> {
+        while is_coordinated(&view::load(globals, Scope::package(&self.unit)).await?, &self.unit)? {
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    fn path(&self, within: Duration) -> String {
         let nodes = encode_value(&self.nodes).replace("%2C", ",");
         let mut path =
-            format!("{}/register?nodes={nodes}&timeout_ms={}", path_of(&self.unit), self.timeout.as_millis());
+            format!("{}/register?nodes={nodes}&timeout_ms={}", path_of(&self.unit), within.as_millis());
         for (name, value) in [("from", &self.from), ("expect", &self.expect)] {
             if let Some(value) = value {
                 path.push_str(&format!("&{name}={}", encode_value(value)));
@@ -105,7 +157,7 @@ mod tests {
             expect: Some("abc".into()),
             timeout: Duration::from_secs(5),
         };
-        let path = register.path();
+        let path = register.path(register.timeout);
         assert!(path.starts_with("/icp/lib/1.0/register?nodes=a,b&timeout_ms=5000&from="), "{path}");
         assert!(path.ends_with("my%20libs&expect=abc"), "{path}");
     }

@@ -59,8 +59,8 @@ impl Site {
         Self { dir, replica, kv, dispatcher, shutdown }
     }
 
-    pub async fn node(&self, name: &str) -> (Node, Shutdown) {
-        let options = NodeOptions {
+    pub fn node_options(&self, name: &str) -> NodeOptions {
+        NodeOptions {
             name: name.into(),
             slots: 1,
             host: HostConfig {
@@ -71,9 +71,12 @@ impl Site {
                 ..HostConfig::default()
             },
             ..NodeOptions::default()
-        };
+        }
+    }
+
+    pub async fn node(&self, name: &str) -> (Node, Shutdown) {
         let end = Shutdown::new();
-        let node = Node::start(self.kv.clone(), options, end.clone()).await.unwrap();
+        let node = Node::start(self.kv.clone(), self.node_options(name), end.clone()).await.unwrap();
         let mut session = node.session();
         tokio::time::timeout(PATIENCE, session.wait_for(Option::is_some)).await.unwrap().unwrap();
         (node, end)

@@ -1,0 +1,108 @@
+//! Nodes that can be killed, and a proxy that stalls an upload at a known offset.
+
+use std::{
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use jobmaster::{Node, NodeOptions};
+use meta_client::EtcdKv;
+use meta_types::LeaseId;
+use process_kit::Shutdown;
+use tokio::{
+    io::{AsyncReadExt as _, copy},
+    net::{TcpListener, TcpStream},
+    runtime::{Builder, Runtime},
+    time::timeout,
+};
+use tokio_util::{io::InspectReader, sync::CancellationToken};
+
+use crate::site::{PATIENCE, Site};
+
+/// A node in its own runtime. Its lease outlasts every test, so only a revocation ends it.
+pub struct Victim {
+    runtime: Option<Runtime>,
+    lease: LeaseId,
+    _node: Node,
+}
+
+impl Victim {
+    pub async fn start(site: &Site, name: &str) -> Self {
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let mut options = NodeOptions { lease: Duration::from_secs(600), ..site.node_options(name) };
+        options.host.lease_margin = Duration::from_secs(60);
+        let endpoint = site.replica.client_addr().to_string();
+        let node = runtime.spawn(async move {
+            let kv = Arc::new(EtcdKv::connect([endpoint], Default::default()).unwrap());
+            Node::start(kv, options, Shutdown::new()).await.unwrap()
+        });
+        let node = node.await.unwrap();
+        let mut session = node.session();
+        timeout(PATIENCE, session.wait_for(Option::is_some)).await.unwrap().unwrap();
+        let lease = session.borrow().as_ref().unwrap().lease;
+        Self { runtime: Some(runtime), lease, _node: node }
+    }
+
+    /// Ends all of the node's tasks and closes its sockets. It stays registered.
+    pub async fn crash(&mut self) {
+        let runtime = self.runtime.take();
+        tokio::task::spawn_blocking(move || drop(runtime)).await.unwrap();
+    }
+
+    /// Crashes the node and revokes its lease.
+    pub async fn kill(&mut self, site: &Site) {
+        self.crash().await;
+        site.kv.lease_revoke(self.lease).await.unwrap();
+    }
+}
+
+impl Drop for Victim {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+/// A TCP proxy whose connections go silent after a number of bytes from the client.
+pub struct Stall {
+    pub url: String,
+    /// The bytes that were forwarded from clients.
+    pub forwarded: Arc<AtomicU64>,
+    /// Closes the silent connections.
+    pub close: CancellationToken,
+}
+
+impl Stall {
+    pub async fn start(target: SocketAddr, after: u64) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let (forwarded, close) = (Arc::new(AtomicU64::new(0)), CancellationToken::new());
+        let stall = Self { url, forwarded: forwarded.clone(), close: close.clone() };
+        tokio::spawn(async move {
+            while let Ok((mut client, _)) = listener.accept().await {
+                let (forwarded, close) = (forwarded.clone(), close.clone());
+                tokio::spawn(async move {
+                    let Ok(mut server) = TcpStream::connect(target).await else { return };
+                    let ((requests, mut to_client), (mut responses, mut to_server)) =
+                        (client.split(), server.split());
+                    let mut requests = InspectReader::new(requests.take(after), |bytes: &[u8]| {
+                        forwarded.fetch_add(bytes.len() as u64, Ordering::SeqCst);
+                    });
+                    let is_full = tokio::select! {
+                        sent = copy(&mut requests, &mut to_server) => sent.is_ok_and(|sent| sent == after),
+                        _ = copy(&mut responses, &mut to_client) => false,
+                    };
+                    if is_full {
+                        close.cancelled().await;
+                    }
+                });
+            }
+        });
+        stall
+    }
+}
