@@ -1,0 +1,140 @@
+//! Measures what the loss of a coordinator costs `icp create` and `icp register`, and how soon Ctrl-C frees a name.
+//!
+//! Run with `cargo run --release -p bench --bin coordinator_failover` on an idle machine. It uses default settings.
+
+use std::io::Write as _;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use clap::Parser;
+use raft_tests::figures::{Lengths, ms};
+use rand::RngCore as _;
+use testkit::{Cluster, ClusterOptions, binaries};
+
+const NODES: usize = 3;
+const PACKAGE: &str = "big:1";
+const STATUS_PATH: &str = "/icp/big/1";
+/// How long a command may take to reserve its package.
+const RESERVE_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Parser)]
+struct Args {
+    /// Size of the package in MiB. Each node and the client store one copy.
+    #[arg(long, default_value_t = 300)]
+    mib: usize,
+    /// Number of times that each figure is measured.
+    #[arg(long, default_value_t = 5)]
+    rounds: u32,
+}
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    let args = Args::parse();
+    let mut cluster = Cluster::start(&ClusterOptions::new(3, 1, NODES));
+    let file = cluster.path().join("big.bin");
+    write_random(&file, args.mib)?;
+    for verb in ["create", "register"] {
+        let (mut plain, mut replaced, mut disturbed) =
+            (Lengths::default(), Lengths::default(), Lengths::default());
+        for round in 0..args.rounds {
+            let (child, _) = begin(&cluster, verb, &file).await?;
+            let took = finish(child, Instant::now())?;
+            plain.push(took);
+            remove(&mut cluster, None);
+
+            let (child, coordinator) = begin(&cluster, verb, &file).await?;
+            let reserved = Instant::now();
+            // The kills are spread over the first half of the operation.
+            tokio::time::sleep(took * round / (2 * args.rounds)).await;
+            let killed = Instant::now();
+            cluster.kill(&coordinator);
+            replaced.push(until_replaced(&cluster, &coordinator, killed).await?);
+            disturbed.push(finish(child, reserved)?);
+            remove(&mut cluster, Some(&coordinator));
+        }
+        println!("icp {verb} of {} MiB on {NODES} nodes", args.mib);
+        print("from the reservation to the exit", &plain);
+        print("the same with the coordinator killed", &disturbed);
+        print("from the kill to the next coordinator", &replaced);
+        let lost = disturbed.percentile(100).saturating_sub(plain.percentile(50));
+        println!("  time lost, at most: {}", ms(lost));
+    }
+    let mut freed = Lengths::default();
+    for _ in 0..args.rounds {
+        let (mut child, _) = begin(&cluster, "create", &file).await?;
+        let interrupted = Instant::now();
+        Command::new("sh").args(["-c", "kill -INT $0", &child.id().to_string()]).status()?;
+        ensure!(child.wait()?.code() == Some(130), "the create was not interrupted: raise --mib");
+        freed.push(interrupted.elapsed());
+        ensure!(cluster.rest(0).get(STATUS_PATH).await?.0 == 404, "the name is still reserved");
+    }
+    println!("icp create");
+    print("from SIGINT to the exit, with the name free", &freed);
+    Ok(())
+}
+
+fn write_random(path: &Path, mib: usize) -> Result<()> {
+    let (mut file, mut block) = (std::fs::File::create(path)?, vec![0; 1 << 20]);
+    for _ in 0..mib {
+        rand::rng().fill_bytes(&mut block);
+        file.write_all(&block)?;
+    }
+    Ok(())
+}
+
+/// Starts the command, and returns it with the name of its coordinator once the package is reserved.
+async fn begin(cluster: &Cluster, verb: &str, file: &Path) -> Result<(Child, String)> {
+    let mut command = Command::new(binaries::path("metactl"));
+    command.args(["--endpoints", &cluster.endpoints.join(","), "icp", verb, PACKAGE]);
+    if verb == "create" {
+        command.arg(file);
+    } else {
+        for node in 1..=NODES {
+            let directory = cluster.path().join(format!("jobmaster-{node}/work/icp/big/1"));
+            std::fs::create_dir_all(&directory)?;
+            std::fs::copy(file, directory.join("big.bin"))?;
+        }
+    }
+    let child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
+    let (rest, start) = (cluster.rest(0), Instant::now());
+    loop {
+        if let Some(coordinator) = rest.get(STATUS_PATH).await?.1["coordinator"].as_str() {
+            return Ok((child, coordinator.to_owned()));
+        }
+        ensure!(start.elapsed() < RESERVE_TIMEOUT, "icp {verb} did not reserve {PACKAGE}");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+async fn until_replaced(cluster: &Cluster, lost: &str, since: Instant) -> Result<Duration> {
+    let rest = cluster.rest(0);
+    loop {
+        let (_, status) = rest.get(STATUS_PATH).await?;
+        if status["coordinator"].as_str().context("the operation was rolled back")? != lost {
+            return Ok(since.elapsed());
+        }
+        ensure!(status["status"] == "CREATING", "the operation ended before the kill: raise --mib");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+fn finish(child: Child, since: Instant) -> Result<Duration> {
+    let output = child.wait_with_output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Ok(since.elapsed())
+}
+
+/// Restarts the killed node, and removes the package once every node has it.
+fn remove(cluster: &mut Cluster, killed: Option<&str>) {
+    if let Some(node) = killed {
+        cluster.restart(node);
+        cluster.ctl().ok(&["icp", "wait", PACKAGE]);
+    }
+    cluster.ctl().ok(&["icp", "remove", PACKAGE, "--wait"]);
+}
+
+fn print(what: &str, times: &Lengths) {
+    println!("  {what:<45} median {}, longest {}", ms(times.percentile(50)), ms(times.percentile(100)));
+}
