@@ -16,6 +16,10 @@ pub(crate) const RECONNECT: Policy = constant(50);
 /// Delay between attempts to replicate to an unreachable peer. It is at least twice [`RECONNECT`], so that the link
 /// never rejects an attempt as too early.
 pub(crate) const REPLICATION: Policy = constant(100);
+/// Delay between attempts to subscribe to the leader's beacons.
+pub(crate) const BEACONS: Policy = constant(200);
+/// Delay before a voter is asked again whether it suspects the leader.
+pub(crate) const SUSPECTS: Policy = constant(10);
 
 const fn constant(millis: u64) -> Policy {
     Policy::new(Duration::from_millis(millis), Duration::from_millis(millis))

@@ -95,10 +95,14 @@ process_kit::config! {
         /// after the last heartbeat: 1.3 s by default.
         "raft.election.min" => election_min: Duration = Timing::default().election_min,
         /// Upper bound of the random election timeout, and the duration of the leader's lease. A follower waits for
-        /// both, so it campaigns up to twice this after the last heartbeat: 1.6 s by default. Lower values shorten
-        /// failover when the leader's machine fails, but cause needless elections on a busy machine or network. A
-        /// leader whose disk stalls for longer than this transfers its leadership.
+        /// both, so it campaigns up to twice this after the last heartbeat: 1.6 s by default. Lower values replace a
+        /// leader that runs but sends no heartbeats sooner, but cause needless elections on a busy machine or network.
+        /// A leader whose disk stalls for longer than this transfers its leadership.
         "raft.election.max" => election_max: Duration = Timing::default().election_max,
+        /// How long the leader may be silent, because it is frozen or its host is gone, before a quorum of followers
+        /// replaces it without waiting for the election timeout. A busy leader is not silent. At least 300ms; 0s turns
+        /// this off. If unset, it is 450ms, or off if `raft.heartbeat` or a `raft.election` key is above its default.
+        "raft.failure-timeout" => failure_timeout: Option<Duration> = None,
         /// Log growth that triggers a store checkpoint. If the last checkpoint is larger, its size applies instead. A
         /// higher value means fewer checkpoints, but more disk space and a longer log replay at startup.
         "checkpoint.min-log-bytes" => checkpoint_min_log: ByteSize = ByteSize(64 << 20),
@@ -226,6 +230,7 @@ impl ReplicaOptions {
                 heartbeat: self.heartbeat,
                 election_min: self.election_min,
                 election_max: self.election_max,
+                failure_timeout: self.failure_timeout,
                 ..Timing::default()
             },
             checkpoints: CheckpointOptions {

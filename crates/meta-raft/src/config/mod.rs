@@ -96,7 +96,7 @@ pub(crate) fn check_initial_members(options: &RaftOptions) -> Result<(), StartEr
 /// After each message from the leader, a follower honors the leader's lease for `election_max`, and votes for no other
 /// candidate. Its election timeout, a random time between `election_min` and `election_max`, starts only when that
 /// lease expires. It therefore campaigns after `election_max + election_min` to `2 * election_max` of silence: 1.3 to
-/// 1.6 s by default.
+/// 1.6 s by default. A leader whose process has exited, or is silent for `failure_timeout`, is replaced sooner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
     /// Interval between the leader's heartbeats. Must be less than `election_min`.
@@ -105,6 +105,9 @@ pub struct Timing {
     pub election_min: Duration,
     /// Upper bound of that wait, and the duration of the leader's lease.
     pub election_max: Duration,
+    /// How long the leader's process may be silent before a quorum of followers replaces it: at least 300 ms, or zero
+    /// for no such limit. `None` means 450 ms, or no limit if one of the three durations above exceeds its default.
+    pub failure_timeout: Option<Duration>,
     /// Minimum timeout for an append that makes no progress. openraft passes the heartbeat interval, which is too short
     /// for a large append to a slow disk. Also the timeout of a read index round.
     pub append_floor: Duration,
@@ -124,9 +127,38 @@ impl Default for Timing {
             heartbeat: Duration::from_millis(200),
             election_min: Duration::from_millis(500),
             election_max: Duration::from_millis(800),
+            failure_timeout: None,
             append_floor: Duration::from_secs(1),
             install: Duration::from_secs(30),
             connect: Duration::from_secs(1),
+        }
+    }
+}
+
+/// Four beacons must be missing in a row. That outlasts one TCP retransmission, which takes at least 200 ms.
+const DEFAULT_FAILURE_TIMEOUT: Duration = Duration::from_millis(450);
+/// Three beacon intervals.
+const MIN_FAILURE_TIMEOUT: Duration = Duration::from_millis(300);
+
+impl Timing {
+    /// Returns the failure timeout that applies, if any. An operator who has raised another timing expects longer
+    /// pauses to be tolerated, so the default does not apply then.
+    pub(crate) fn effective_failure_timeout(&self) -> Option<Duration> {
+        let default = Self::default();
+        let is_raised = self.heartbeat > default.heartbeat
+            || self.election_min > default.election_min
+            || self.election_max > default.election_max;
+        let timeout = self.failure_timeout.or((!is_raised).then_some(DEFAULT_FAILURE_TIMEOUT));
+        timeout.filter(|timeout| !timeout.is_zero())
+    }
+
+    fn check_failure_timeout(&self) -> Result<(), StartError> {
+        match self.effective_failure_timeout() {
+            Some(timeout) if timeout < MIN_FAILURE_TIMEOUT => Err(StartError::Config(format!(
+                "invalid Raft timing: raft.failure-timeout is {timeout:?}; use at least {MIN_FAILURE_TIMEOUT:?}, or 0s \
+                 to turn it off"
+            ))),
+            _ => Ok(()),
         }
     }
 }
@@ -187,4 +219,28 @@ pub struct Seams {
     pub net: Arc<dyn Net>,
     /// Threads for blocking work.
     pub workers: Arc<dyn Workers>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_failure_timeout_yields_to_raised_timings() {
+        let (default, ms) = (Timing::default(), Duration::from_millis);
+        for (timing, expected) in [
+            (default, Some(ms(450))),
+            (Timing { heartbeat: ms(50), ..default }, Some(ms(450))),
+            (Timing { heartbeat: ms(499), ..default }, None),
+            (Timing { election_min: ms(799), ..default }, None),
+            (Timing { election_max: ms(5000), ..default }, None),
+            (Timing { election_max: ms(5000), failure_timeout: Some(ms(300)), ..default }, Some(ms(300))),
+            (Timing { failure_timeout: Some(ms(0)), ..default }, None),
+        ] {
+            assert_eq!(timing.effective_failure_timeout(), expected, "{timing:?}");
+            timing.check_failure_timeout().unwrap();
+        }
+        let error = Timing { failure_timeout: Some(ms(299)), ..default }.check_failure_timeout().unwrap_err();
+        assert!(error.to_string().contains("raft.failure-timeout is 299ms; use at least 300ms"), "{error}");
+    }
 }

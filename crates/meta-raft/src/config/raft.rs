@@ -10,6 +10,7 @@ use crate::error::StartError;
 
 /// Builds and validates openraft's configuration.
 pub(crate) fn openraft_config(options: &RaftOptions) -> Result<Arc<Config>, StartError> {
+    options.timing.check_failure_timeout()?;
     let Timing { heartbeat, election_min, election_max, install, .. } = options.timing;
     let ms = |d: Duration| d.as_millis() as u64;
     let config = Config {

@@ -31,14 +31,17 @@ use crate::membership::handler::MembershipHandler;
 use crate::monitor::disk_space::DiskSpaceMonitor;
 use crate::monitor::integrity::IntegrityMonitor;
 use crate::monitor::leader_failure::LeaderFailureMonitor;
+use crate::monitor::leader_silence::LeaderSilenceMonitor;
 use crate::monitor::peer_health::PeerHealthMonitor;
 use crate::monitor::removal::RemovalMonitor;
 use crate::monitor::slow_disk::SlowDiskMonitor;
 use crate::monitor::status::StatusPublisher;
+use crate::monitor::suspicion::Suspicion;
 use crate::propose::proposer::Proposer;
 use crate::state::State;
 use crate::state::hook::ApplyHook;
 use crate::state::lease_clock::LeaseClock;
+use crate::transport::beacon::Beacons;
 use crate::transport::peers::Peers;
 use crate::types::member_record::MemberV1;
 use crate::types::status::RaftStatus;
@@ -114,7 +117,7 @@ impl Launch {
         let (to, status) = watch::channel(RaftStatus { member_id, cluster_id, ..RaftStatus::default() });
         let members = self.members(&raft, &status);
         let disk_space = Arc::new(self.disk_space_monitor());
-        let leader_left = Arc::new(Notify::new());
+        let (leader_left, suspicion) = self.monitor_leader(&raft, &status, &mut tasks);
         *self.server.running.write() = Some(Arc::new(Running {
             cluster_id,
             member_id,
@@ -128,7 +131,9 @@ impl Launch {
                 self.parts.checkpoints.clone(),
                 self.options.timing.install,
             ),
-            leader_left: leader_left.clone(),
+            leader_left,
+            suspicion,
+            beacons: Beacons::new(self.seams.workers.clone()),
             callers: self.caller_check(&status),
         }));
         tasks.spawn(self.status_publisher(&raft, to).run());
@@ -139,7 +144,6 @@ impl Launch {
         tasks.spawn(self.cluster_maintenance(&members).run());
         tasks.spawn(PeerHealthMonitor { handler: members.handler.clone(), status: status.clone() }.run());
         tasks.spawn(self.removal_monitor(&status).run());
-        tasks.spawn(self.leader_failure_monitor(&raft, &status, leader_left).run());
         let feature_level_marker = self.feature_level_marker();
         let identity = feature_level_marker.writing.clone();
         tasks.spawn(feature_level_marker.run());
@@ -219,13 +223,28 @@ impl Launch {
         }
     }
 
-    fn leader_failure_monitor(
+    /// Spawns the tasks that detect a failed leader, and returns what the peer server shares with them.
+    fn monitor_leader(
         &self,
         raft: &Raft,
         status: &watch::Receiver<RaftStatus>,
-        left: Arc<Notify>,
-    ) -> LeaderFailureMonitor {
-        LeaderFailureMonitor { raft: raft.clone(), peers: self.peers.clone(), status: status.clone(), left }
+        tasks: &mut JoinSet<()>,
+    ) -> (Arc<Notify>, Arc<Suspicion>) {
+        let (left, suspicion) = (Arc::new(Notify::new()), Arc::new(Suspicion::new()));
+        let (raft, peers, status) = (raft.clone(), self.peers.clone(), status.clone());
+        if let Some(timeout) = self.options.timing.effective_failure_timeout() {
+            let silence = LeaderSilenceMonitor {
+                raft: raft.clone(),
+                peers: peers.clone(),
+                state: self.parts.state.clone(),
+                status: status.clone(),
+                suspicion: suspicion.clone(),
+                timeout,
+            };
+            tasks.spawn(silence.run());
+        }
+        tasks.spawn(LeaderFailureMonitor { raft, peers, status, left: left.clone() }.run());
+        (left, suspicion)
     }
 
     fn disk_space_monitor(&self) -> DiskSpaceMonitor {

@@ -26,7 +26,9 @@ use crate::checkpoint::store::Checkpoints;
 use crate::leader::handler::LeaderHandler;
 use crate::membership::admission;
 use crate::membership::forwarder::ChangeForwarder;
+use crate::monitor::suspicion::Suspicion;
 use crate::seams::net::{BoxFuture, Handshake, Incoming, Listener, MemberCertificate, Secured};
+use crate::transport::beacon::Beacons;
 use crate::transport::certificate::{reject, require_name};
 use crate::transport::frame::{self, Frame, Outgoing};
 use crate::transport::idle;
@@ -53,6 +55,8 @@ pub(crate) struct Running {
     pub(crate) installer: checkpoint_server::Installer,
     /// Notified whenever a connection from the leader closes.
     pub(crate) leader_left: Arc<Notify>,
+    pub(crate) suspicion: Arc<Suspicion>,
+    pub(crate) beacons: Beacons,
     pub(crate) callers: CallerCheck,
 }
 
@@ -152,6 +156,7 @@ impl PeerServer {
             (Purpose::FetchCheckpoint, Some(running)) => {
                 checkpoint_server::serve_fetch(stream, hello.protocol, &running.checkpoints).await
             }
+            (Purpose::Beacons, Some(running)) => running.beacons.serve(stream).await,
             (_, None) => Ok(()),
         }
     }
@@ -214,6 +219,7 @@ async fn serve_calls(
                 check_sender(&body, from, certificate)?;
             }
             if let Request::Append(append) = body {
+                running.suspicion.on_append();
                 let pending = start_append(&running.raft, append.join(frame.tail)?).await;
                 if appends.send((id, pending)).await.is_err() {
                     break;
@@ -327,6 +333,7 @@ async fn handle(running: &Running, from: u64, request: Request, frame: Frame) ->
             })
         }
         Request::StateHashes => Reply::StateHashes(members.handler.state.hashes.newest()),
+        Request::Suspects { term } => Reply::Suspects(running.suspicion.holds(term)),
         Request::Members(request) => Reply::Members(members.handler.handle(&request).await),
     }
 }

@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
 use std::thread::Thread;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
@@ -34,6 +35,23 @@ pub trait Workers: Send + Sync + 'static {
     /// Returns the simulated latency of one disk operation. `None` for a real disk, where the call itself blocks.
     fn disk_time(&self) -> Option<BoxFuture<'static, ()>> {
         None
+    }
+
+    /// Calls `work` after every `interval` until it returns false. `work` must not block. By default it runs as a task;
+    /// [`Threads`] gives it a thread, so that a busy runtime does not delay it.
+    fn periodic(
+        &self,
+        _name: &str,
+        interval: Duration,
+        mut work: Box<dyn FnMut() -> bool + Send>,
+    ) -> io::Result<()> {
+        tokio::spawn(async move {
+            tokio::time::sleep(interval).await;
+            while work() {
+                tokio::time::sleep(interval).await;
+            }
+        });
+        Ok(())
     }
 }
 
@@ -121,6 +139,21 @@ impl Workers for Threads {
 
     fn blocking(&self, work: Box<dyn FnOnce() + Send>) {
         drop(tokio::task::spawn_blocking(work));
+    }
+
+    fn periodic(
+        &self,
+        name: &str,
+        interval: Duration,
+        mut work: Box<dyn FnMut() -> bool + Send>,
+    ) -> io::Result<()> {
+        let repeat = move || {
+            std::thread::sleep(interval);
+            while work() {
+                std::thread::sleep(interval);
+            }
+        };
+        std::thread::Builder::new().name(name.into()).spawn(repeat).map(drop)
     }
 }
 

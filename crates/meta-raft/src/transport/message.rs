@@ -17,7 +17,8 @@ use crate::types::{LogId, TypeConfig, Vote};
 
 /// Starts every hello, to tell a peer from an unrelated client.
 pub(crate) const MAGIC: u32 = 0x4d53_5052;
-/// Version of the messages in this module. `Members` and `StateHashes` require feature level 2.
+/// Version of the messages in this module. `Members` and `StateHashes` require feature level 2, and `Beacons`
+/// and `Suspects` level 5.
 pub(crate) const PROTOCOL: u32 = 1;
 /// Version of the admission requests on a `Discovery` connection, which replicas of feature level 1 reject: see
 /// `membership::admission`.
@@ -38,6 +39,8 @@ pub(crate) enum Purpose {
     FetchCheckpoint,
     /// A discovery or admission request. The sender need not be a member.
     Discovery,
+    /// The receiver sends beacons: see `transport::beacon`.
+    Beacons,
 }
 
 /// The first message on a connection.
@@ -94,6 +97,11 @@ pub(crate) enum Request {
     Members(MembershipRequest),
     /// Requests the receiver's recent state hashes.
     StateHashes,
+    /// Asks whether the receiver finds its leader silent too.
+    Suspects {
+        /// The leader's term.
+        term: u64,
+    },
 }
 
 /// The response to a [`Request`].
@@ -117,6 +125,8 @@ pub(crate) enum Reply {
     Members(MembershipResponse),
     /// Recent state hashes, each with its log index.
     StateHashes(Vec<StateHash>),
+    /// True if the receiver suspects the leader of that term.
+    Suspects(bool),
 }
 
 /// The outcome of a batch at the leader.

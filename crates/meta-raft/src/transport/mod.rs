@@ -4,6 +4,7 @@
 //! heartbeat. It opens with a hello that names the cluster, the sender and the intended member. The receiver
 //! rejects a mismatch with a readable reason and closes the connection.
 
+pub(crate) mod beacon;
 pub(crate) mod certificate;
 pub(crate) mod frame;
 pub(crate) mod idle;

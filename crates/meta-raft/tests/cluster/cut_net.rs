@@ -16,12 +16,18 @@ pub struct CutNet {
     cut: watch::Sender<bool>,
     /// An address that refuses this replica, and how often it did.
     refused: watch::Sender<(String, usize)>,
+    /// The address from which the last beacon came.
+    beacon: watch::Sender<String>,
 }
 
 impl CutNet {
     /// Whole.
     pub fn new() -> Self {
-        Self { cut: watch::Sender::new(false), refused: watch::Sender::default() }
+        Self {
+            cut: watch::Sender::new(false),
+            refused: watch::Sender::default(),
+            beacon: watch::Sender::default(),
+        }
     }
 
     /// From now on connections to this address are refused, as by a firewall.
@@ -33,6 +39,12 @@ impl CutNet {
     pub async fn has_refused(&self) {
         let mut refused = self.refused.subscribe();
         refused.wait_for(|(_, times)| *times > 0).await.expect("the net is there");
+    }
+
+    /// Waits for the next beacon from this address.
+    pub async fn has_beacon_from(&self, addr: &str) {
+        self.beacon.send_replace(String::new());
+        self.beacon.subscribe().wait_for(|from| from == addr).await.expect("the net is there");
     }
 
     fn refuses(&self, addr: &str) -> bool {
@@ -48,7 +60,7 @@ impl CutNet {
         self.cut.send_replace(cut);
     }
 
-    fn guard(&self, inner: Box<dyn Connection>) -> io::Result<Box<dyn Connection>> {
+    fn guard(&self, inner: Box<dyn Connection>, addr: &str) -> io::Result<Box<dyn Connection>> {
         if *self.cut.borrow() {
             return Err(io::ErrorKind::NetworkUnreachable.into());
         }
@@ -56,7 +68,13 @@ impl CutNet {
         let broken = Box::pin(async move {
             let _ = cut.wait_for(|cut| *cut).await;
         });
-        Ok(Box::new(Guarded { inner, broken, is_broken: false }))
+        Ok(Box::new(Guarded {
+            inner,
+            broken,
+            is_broken: false,
+            addr: addr.to_owned(),
+            beacon: self.beacon.clone(),
+        }))
     }
 }
 
@@ -73,7 +91,7 @@ impl Net for CutNet {
             if self.refuses(addr) {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }
-            self.guard(TcpNet.connect(addr).await?)
+            self.guard(TcpNet.connect(addr).await?, addr)
         })
     }
 }
@@ -88,7 +106,7 @@ impl Listener for CutListener {
         Box::pin(async move {
             loop {
                 // One that comes while it is cut off is closed at once.
-                if let Ok(guarded) = self.net.guard(self.port.accept().await?) {
+                if let Ok(guarded) = self.net.guard(self.port.accept().await?, "") {
                     return Ok(guarded);
                 }
             }
@@ -104,6 +122,9 @@ struct Guarded {
     inner: Box<dyn Connection>,
     broken: Pin<Box<dyn Future<Output = ()> + Send>>,
     is_broken: bool,
+    /// Empty for an accepted connection.
+    addr: String,
+    beacon: watch::Sender<String>,
 }
 
 impl Guarded {
@@ -120,7 +141,12 @@ impl AsyncRead for Guarded {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.check(cx)?;
-        Pin::new(&mut self.inner).poll_read(cx, buf)
+        let read = Pin::new(&mut self.inner).poll_read(cx, buf);
+        // Every other message is a frame of several bytes.
+        if buf.filled() == [0] {
+            self.beacon.send_replace(self.addr.clone());
+        }
+        read
     }
 }
 

@@ -16,5 +16,6 @@ mod moves;
 mod new_clusters;
 mod partitions;
 mod reads;
+mod silent_leader;
 mod slow_links;
 mod slow_net;

@@ -7,7 +7,7 @@ use meta_types::codec::{decode_body, encode_body};
 use openraft::raft::AppendEntriesRequest;
 
 use super::*;
-use crate::transport::message::{Append, Reply, Request};
+use crate::transport::message::{Append, Purpose, Reply, Request};
 use crate::types::{Entry, EntryPayload};
 
 const GOLDEN: &str = include_str!("../../../testdata/peer-protocol-v1.hex");
@@ -62,6 +62,13 @@ fn raft_messages_keep_their_released_bytes() {
 
     let (head, _) = Append::split(append(7, log_id(3, 1))).unwrap();
     assert_eq!(encode_body(&Request::Append(head)).unwrap(), golden("append"));
+}
+
+#[test]
+fn failure_detection_messages_keep_their_bytes() {
+    assert_eq!(encode_body(&Purpose::Beacons).unwrap(), golden("beacons"));
+    assert_eq!(encode_body(&Request::Suspects { term: 7 }).unwrap(), golden("suspects"));
+    assert_eq!(encode_body(&Reply::Suspects(true)).unwrap(), golden("suspected"));
 }
 
 #[test]

@@ -140,7 +140,8 @@ pub fn may_be_same(one: &str, other: &str) -> bool {
 
 /// Sets the heartbeat interval and the election timeouts. etcd has one timeout T and starts an election T to 2T after
 /// the last heartbeat. Metastore's defaults correspond to T = 1 s and scale with T. A default heartbeat interval is
-/// only scaled down: even with a long timeout, followers should hear from the leader promptly.
+/// only scaled down: even with a long timeout, followers should hear from the leader promptly. An explicit T also
+/// turns the failure timeout off, which would start an election before T.
 fn timing(settings: &Settings, options: &mut ReplicaOptions) -> Result<(), ConfigError> {
     let heartbeat: u64 = settings.number("--heartbeat-interval");
     let election: u64 = settings.number("--election-timeout");
@@ -162,6 +163,9 @@ fn timing(settings: &Settings, options: &mut ReplicaOptions) -> Result<(), Confi
     };
     options.election_min = scaled(options.election_min);
     options.election_max = scaled(options.election_max);
+    if settings.names().any(|name| name == "--election-timeout") {
+        options.failure_timeout = Some(Duration::ZERO);
+    }
     Ok(())
 }
 
@@ -231,8 +235,9 @@ mod tests {
             ("--heartbeat-interval=150", "raft.heartbeat=150ms"),
             (
                 "--election-timeout=500",
-                "raft.election.min=250ms raft.election.max=400ms raft.heartbeat=100ms",
+                "raft.election.min=250ms raft.election.max=400ms raft.heartbeat=100ms raft.failure-timeout=0ms",
             ),
+            ("--election-timeout=1000", "raft.failure-timeout=0ms"),
             (
                 "--listen-peer-urls=http://127.0.0.1:1,http://127.0.0.1:2",
                 "listen.peer=127.0.0.1:1 listen.peer-also=[\"127.0.0.1:2\"]",

@@ -37,7 +37,7 @@ pub const FLAGS: &[Flag] = &[
         "--election-timeout",
         Number,
         "1000",
-        Honoured("raft.election.min, raft.election.max, raft.heartbeat"),
+        Honoured("raft.election.min, raft.election.max, raft.heartbeat, raft.failure-timeout"),
     ),
     row(
         "--initial-election-tick-advance",
