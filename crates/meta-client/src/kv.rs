@@ -13,6 +13,8 @@ use meta_types::{
 use thiserror::Error;
 use tokio::sync::Notify;
 
+use crate::inspect::Inspect;
+
 /// A response and the store's revision at its linearization point.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Revisioned<T> {
@@ -161,6 +163,10 @@ pub trait Kv: Send + Sync + 'static {
     /// Returns one replica's usage, as of that replica's revision. Returns `None` if the store does not report it.
     async fn usage(&self) -> Result<Option<Revisioned<Usage>>, KvError> {
         Ok(None)
+    }
+    /// Returns the calls that report on the store's members, alarms and leases, if the implementation has them.
+    fn inspect(&self) -> Option<&dyn Inspect> {
+        None
     }
     /// Returns a client with its own connections, driven by the calling runtime, for calls that must succeed while the
     /// runtime of `self` is busy. Returns `None` if the implementation has no such client; use `self` then.

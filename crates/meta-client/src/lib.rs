@@ -7,6 +7,7 @@ pub use crate::compat::Mirrored;
 pub mod commit;
 mod compat;
 pub mod etcd;
+pub mod inspect;
 pub mod key;
 mod key_map;
 pub mod kv;

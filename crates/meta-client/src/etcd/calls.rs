@@ -19,6 +19,7 @@ use super::EtcdKv;
 use super::activity::{Activity, Observed};
 use super::connection::{Repeat, timed};
 use super::login::Line;
+use crate::inspect::Inspect;
 use crate::kv::{Kv, KvError, LeaseGranted, Revisioned, Usage, WatchRequest, Watcher};
 
 /// gRPC's NOT_FOUND.
@@ -180,6 +181,10 @@ impl Kv for EtcdKv {
         let is_reported = reply.feature_level > 0 && reply.db_size_quota > 0;
         let value = Usage::new(reply.db_size_in_use.unsigned_abs(), reply.db_size_quota.unsigned_abs());
         Ok(is_reported.then(|| Revisioned { revision: revision(reply.header.as_ref()), value }))
+    }
+
+    fn inspect(&self) -> Option<&dyn Inspect> {
+        Some(self)
     }
 
     fn apart(&self) -> Option<Arc<dyn Kv>> {

@@ -161,6 +161,20 @@ impl Connections {
         (at, self.token.on(self.channels[at].1.clone()))
     }
 
+    /// Returns the name and the channel of every endpoint.
+    pub fn all(&self) -> impl Iterator<Item = (&str, Line)> {
+        self.channels.iter().map(|(name, channel)| (name.as_str(), self.token.on(channel.clone())))
+    }
+
+    /// Creates a channel to an address that is not one of the endpoints, with the same credentials.
+    pub fn dial(&self, url: &str) -> Result<Line, KvError> {
+        let uses_tls = is_https(&self.channels[0].0);
+        // An advertised URL must not downgrade the token to plain text.
+        let url = if uses_tls { url.replacen("http://", "https://", 1) } else { url.to_owned() };
+        let unknown = || KvError::NotSent(format!("{url} is not one of the client's endpoints"));
+        Ok(self.token.on(channel(&url, &self.options, self.connector.as_ref().ok_or_else(unknown)?)?))
+    }
+
     /// Obtains a new token from the endpoint with index `at`.
     async fn log_in(&self, at: usize, limit: Duration) -> Result<(), Status> {
         let Some(login) = &self.options.login else { return Ok(()) };

@@ -15,6 +15,7 @@ mod activity;
 mod calls;
 mod channel;
 mod connection;
+mod inspect;
 mod login;
 mod watch;
 

@@ -1,0 +1,102 @@
+//! Implements [`Inspect`] for [`EtcdKv`].
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::future::join_all;
+use meta_api::pb::etcdserverpb as pb;
+use meta_api::pb::etcdserverpb::cluster_client::ClusterClient;
+use meta_api::pb::etcdserverpb::lease_client::LeaseClient;
+use meta_api::pb::etcdserverpb::maintenance_client::MaintenanceClient;
+use meta_types::LeaseId;
+use tonic::{Response, Status};
+
+use super::EtcdKv;
+use super::connection::{Repeat, timed};
+use super::login::Line;
+use crate::inspect::{Alarm, Inspect, Member, MemberStatus};
+use crate::kv::{KvError, Usage};
+
+/// What one endpoint reports: its status and the members that it knows.
+type Report = Result<(pb::StatusResponse, Vec<pb::Member>), String>;
+
+#[async_trait]
+impl Inspect for EtcdKv {
+    async fn members(&self, timeout: Duration) -> Result<Vec<Member>, KvError> {
+        // The configured endpoints come first, because a member's advertised URL may not be reachable from here.
+        let (names, lines): (Vec<_>, Vec<_>) = self.connections.all().unzip();
+        let reports = join_all(lines.into_iter().map(|line| report(line, timeout))).await;
+        let responded = || reports.iter().flatten();
+        let Some((_, members)) = responded().max_by_key(|(status, _)| status.raft_applied_index) else {
+            let errors = names.iter().zip(&reports).filter_map(|(name, it)| Some((name, it.as_ref().err()?)));
+            let errors: Vec<_> = errors.map(|(name, error)| format!("{name}: {error}")).collect();
+            return Err(KvError::NotSent(errors.join("; ")));
+        };
+        let describe = async |member: &pb::Member| {
+            let url = member.client_ur_ls.first().cloned();
+            let own =
+                responded().find(|(status, _)| status.header.is_some_and(|it| it.member_id == member.id));
+            let tried = names.iter().position(|name| url.as_ref().is_some_and(|url| is_same(name, url)));
+            let status = match (own, tried.and_then(|at| reports[at].as_ref().err()), &url) {
+                (Some((status, _)), ..) => Ok(status.clone()),
+                (None, Some(error), _) => Err(error.clone()),
+                (None, None, Some(url)) => match self.connections.dial(url) {
+                    Ok(line) => report(line, timeout).await.map(|(status, _)| status),
+                    Err(error) => Err(error.to_string()),
+                },
+                (None, None, None) => Err("it has not started yet".to_owned()),
+            };
+            let (id, name, is_voter) = (member.id, member.name.clone(), !member.is_learner);
+            Member { id, name, url, is_voter, status: status.map(member_status) }
+        };
+        Ok(join_all(members.iter().map(describe)).await)
+    }
+
+    async fn alarms(&self) -> Result<Vec<Alarm>, KvError> {
+        let call = |channel: Line, limit| {
+            // The default action is GET.
+            let request = timed(pb::AlarmRequest::default(), limit);
+            async move { MaintenanceClient::new(channel).alarm(request).await }
+        };
+        let raised = self.connections.call(Repeat::Always, call).await?.into_inner().alarms;
+        Ok(raised.iter().map(|it| Alarm { member: it.member_id, kind: it.alarm().as_str_name() }).collect())
+    }
+
+    async fn leases(&self) -> Result<Vec<LeaseId>, KvError> {
+        let call = |channel: Line, limit| {
+            let request = timed(pb::LeaseLeasesRequest {}, limit);
+            async move {
+                LeaseClient::new(channel).max_decoding_message_size(usize::MAX).lease_leases(request).await
+            }
+        };
+        let leases = self.connections.call(Repeat::Always, call).await?.into_inner().leases;
+        Ok(leases.iter().map(|lease| lease.id).collect())
+    }
+}
+
+async fn report(line: Line, timeout: Duration) -> Report {
+    let ask = async {
+        let status = MaintenanceClient::new(line.clone()).status(pb::StatusRequest {}).await?.into_inner();
+        let members = ClusterClient::new(line).member_list(pb::MemberListRequest::default()).await;
+        Ok::<_, Status>((status, members.map(Response::into_inner)?.members))
+    };
+    match tokio::time::timeout(timeout, ask).await {
+        Ok(report) => report.map_err(|status| status.message().to_owned()),
+        Err(_) => Err(format!("no response within {timeout:?}")),
+    }
+}
+
+/// Compares two endpoints without their schemes.
+fn is_same(a: &str, b: &str) -> bool {
+    a.rsplit("://").next() == b.rsplit("://").next()
+}
+
+fn member_status(status: pb::StatusResponse) -> MemberStatus {
+    MemberStatus {
+        leader: Some(status.leader).filter(|leader| *leader != 0),
+        applied: status.raft_applied_index,
+        usage: Usage::new(status.db_size_in_use.unsigned_abs(), status.db_size_quota.unsigned_abs()),
+        // etcd has no program version of its own.
+        version: if status.program_version.is_empty() { status.version } else { status.program_version },
+    }
+}

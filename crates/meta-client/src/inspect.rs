@@ -1,0 +1,59 @@
+//! Defines [`Inspect`], which reports on the store itself: its members, alarms and leases.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use meta_types::LeaseId;
+
+use crate::kv::{KvError, Usage};
+
+/// Read-only calls for status pages. [`crate::Kv::inspect`] returns an implementation.
+#[async_trait]
+pub trait Inspect: Send + Sync {
+    /// Asks every member for its status, and waits up to `timeout` for each step. It needs no quorum.
+    async fn members(&self, timeout: Duration) -> Result<Vec<Member>, KvError>;
+    /// Returns the active alarms.
+    async fn alarms(&self) -> Result<Vec<Alarm>, KvError>;
+    /// Returns the ids of all leases. A secured store denies this to dispatchers and nodes.
+    async fn leases(&self) -> Result<Vec<LeaseId>, KvError>;
+}
+
+/// One member of the store.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Member {
+    /// The member id.
+    pub id: u64,
+    /// The name, which is empty until the member has started.
+    pub name: String,
+    /// The first of its client URLs.
+    pub url: Option<String>,
+    /// False for a learner.
+    pub is_voter: bool,
+    /// Its own report, or why it gave none.
+    pub status: Result<MemberStatus, String>,
+}
+
+/// What a member reports about itself.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct MemberStatus {
+    /// The id of the leader that it knows.
+    pub leader: Option<u64>,
+    /// The index of the last log entry that it has applied.
+    pub applied: u64,
+    /// The version of its binary.
+    pub version: String,
+    /// Its size and its quota, which is 0 if it reports none.
+    pub usage: Usage,
+}
+
+/// An active alarm.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Alarm {
+    /// The id of the member that raised it.
+    pub member: u64,
+    /// `NOSPACE` or `CORRUPT`. An alarm of a later release is `NONE`.
+    pub kind: &'static str,
+}
