@@ -63,6 +63,7 @@ clean_up() {
     local_cluster stop > /dev/null 2>&1 || true
   elif [ -n "$keep" ]; then
     tell "The cluster is still running: endpoints $endpoints, dispatchers ${dispatchers[*]}"
+    tell "Web console: ${dispatchers[0]}/ui/"
     tell "Stop it with: $deploy_dir/local-cluster.sh stop --dir $dir"
   else
     local_cluster stop > /dev/null && rm -rf "$dir"

@@ -195,7 +195,7 @@ pub mod log_handlers {
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod log_stream {
-    pub use crate::api::jobs::output_stream::whole;
+    pub use crate::services::output::stream::whole;
 }
 
 #[doc(hidden)]

@@ -112,6 +112,9 @@ process_kit::config! {
         /// Whether this dispatcher accepts code. If false, submitting a run, uploading or deleting a JAR, and creating
         /// or registering a package return 403. Cancelling jobs, deleting runs and removing packages still work.
         "web.submit.enable" => web_submit: bool = true,
+        /// Whether this dispatcher serves the web console at /ui/. Without security.enable, and unless web.submit.enable
+        /// is false, the console shows the store's keys and the arguments of runs to every client.
+        "web.console.enable" => web_console: bool = true,
         /// With security.enable, the invalid tokens that one client address may send in a minute; 0 = no limit. Further
         /// ones are delayed and get 429. Valid credentials from that address still work.
         "web.auth.max-failures" => auth_max_failures: u32 = 30,

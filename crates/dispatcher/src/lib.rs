@@ -9,6 +9,7 @@
 //! | modules | role |
 //! |---|---|
 //! | `server` | startup and shutdown; [`StatusService`], which a replica serves |
+//! | `console` | the web console |
 //! | `api` | routers and handlers |
 //! | `access`, `admission` | authentication and authorization; admitting runs |
 //! | `flink_proxy`, `reconcilers` | subsystems |
@@ -24,6 +25,7 @@ mod api;
 mod body;
 mod compat;
 mod config;
+mod console;
 mod error;
 mod flink_proxy;
 pub mod limits;

@@ -39,6 +39,10 @@ impl AuditedRequest {
         format!("{} {}", self.method, self.resource)
     }
 
+    pub fn allowed(&self, detail: &str) {
+        self.line().allowed(detail);
+    }
+
     pub fn denied(&self, denial: &Denial) {
         let detail = denial.detail.as_ref().map(|detail| format!(" ({detail})")).unwrap_or_default();
         self.line().denied(&without_tokens(&format!("{}{detail}", denial.error)));

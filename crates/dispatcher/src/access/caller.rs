@@ -33,6 +33,11 @@ impl Caller {
         if self.role == Some(Role::Admin) { Actor::admin(&self.name) } else { Actor::restricted(&self.name) }
     }
 
+    /// Returns `None` for a process of the cluster, and for a certificate without a role.
+    pub fn user_role(&self) -> Option<UserRole> {
+        self.role.and_then(|role| role.name().parse().ok())
+    }
+
     /// Checks the caller's role. `action` describes the request in the error.
     pub fn authorize(&self, access: Access, query: Option<&str>, action: &str) -> Result<(), Denial> {
         let needed = match access {
@@ -47,8 +52,7 @@ impl Caller {
             Access::Owner(_) => UserRole::Submitter,
             Access::Role(role) => role,
         };
-        let user_role = self.role.and_then(|role| role.name().parse::<UserRole>().ok());
-        if user_role.is_some_and(|role| role >= needed) {
+        if self.user_role().is_some_and(|role| role >= needed) {
             return Ok(());
         }
         let has = self.role.map_or("no role".to_owned(), |role| format!("the role {role}"));

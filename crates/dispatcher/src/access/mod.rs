@@ -5,6 +5,7 @@
 
 mod audit;
 mod caller;
+pub(crate) mod cookie;
 mod denial;
 mod in_flight;
 mod owners;
@@ -24,13 +25,14 @@ use http::StatusCode;
 use http::request::Parts;
 use process_kit::Shutdown;
 use process_kit::serve::Peer;
+use records::record::UserRole;
 use records::tokens::Secret;
 
 use self::audit::{AuditedRequest, PendingChange};
 use self::caller::{Caller, take_token};
 use self::denial::Denial;
 use self::in_flight::Bearer;
-use self::policy::Access;
+use self::policy::{Access, Rule};
 use self::throttle::Throttle;
 use self::tokens::TokenCache;
 use crate::flink_proxy;
@@ -47,22 +49,34 @@ pub(crate) struct Gate {
     throttle: Arc<Throttle>,
 }
 
+/// The authenticated user of a request, in its extensions.
+#[derive(Debug, Clone)]
+pub(crate) struct User {
+    pub name: String,
+    pub role: UserRole,
+    /// True if the user logged in to the console, and so can log out.
+    pub has_cookie: bool,
+}
+
 /// Enforces access control as a middleware. Without a gate, it only keeps Metastore tokens from being forwarded.
 pub(crate) async fn enforce(State(gate): State<Option<Gate>>, mut request: Request, next: Next) -> Response {
     let Some(gate) = gate else {
         caller::drop_token(request.headers_mut());
+        cookie::take(request.headers_mut());
         return next.run(request).await;
     };
     match gate.serve(request, next).await {
         Ok(response) => response,
-        Err(denial) => {
-            // Delay only after the audit line is written, because a disconnect during the delay would suppress it.
-            if denial.error.status() == StatusCode::TOO_MANY_REQUESTS {
-                tokio::time::sleep(THROTTLE_DELAY).await;
-            }
-            denial.error.into_response()
-        }
+        Err(denial) => throttled(denial).await.into_response(),
     }
+}
+
+/// Delays a 429. Call it after the audit line is written, because a disconnect during the delay would suppress that.
+async fn throttled(denial: Denial) -> RestError {
+    if denial.error.status() == StatusCode::TOO_MANY_REQUESTS {
+        tokio::time::sleep(THROTTLE_DELAY).await;
+    }
+    denial.error
 }
 
 impl Gate {
@@ -76,6 +90,30 @@ impl Gate {
         Self { tokens, throttle: Arc::new(Throttle::new(app.options.auth_max_failures)), app }
     }
 
+    /// Verifies the token of a login to the console. Failures are audited and throttled like those of any request.
+    pub async fn log_in(&self, head: &Parts, token: &str) -> Result<Secret, RestError> {
+        let peer: Peer = head.extensions.get().cloned().unwrap_or_default();
+        let mut audit = AuditedRequest::new(head, peer.address);
+        let verified = async {
+            cookie::check_same_origin(&head.headers)?;
+            let (caller, secret) = self
+                .authenticate(Some(Secret::parse(token).ok_or_else(Denial::invalid_token)), &peer)
+                .await?;
+            Ok((caller, secret.ok_or_else(Denial::invalid_token)?))
+        };
+        match verified.await {
+            Ok((caller, secret)) => {
+                audit.caller = Some(caller);
+                audit.allowed("logged in to the console");
+                Ok(secret)
+            }
+            Err(denial) => {
+                audit.denied(&denial);
+                Err(throttled(denial).await)
+            }
+        }
+    }
+
     async fn serve(&self, request: Request, next: Next) -> Result<Response, Denial> {
         let (mut head, body) = request.into_parts();
         let rule = policy::rule(&head.method, route_of(&head), head.uri.path());
@@ -84,7 +122,7 @@ impl Gate {
         }
         let peer: Peer = head.extensions.get().cloned().unwrap_or_default();
         let mut audit = AuditedRequest::new(&head, peer.address);
-        let admitted = self.admit(&mut head, &peer, rule.access, &mut audit).await;
+        let admitted = self.admit(&mut head, &peer, rule, &mut audit).await;
         let secret = admitted.inspect_err(|denial| audit.denied(denial))?;
         let bearer = secret.map(|secret| Bearer { tokens: self.tokens.clone(), secret });
         let request = Request::from_parts(head, body);
@@ -109,11 +147,16 @@ impl Gate {
         &self,
         head: &mut Parts,
         peer: &Peer,
-        access: Access,
+        Rule { access, is_change }: Rule,
         audit: &mut AuditedRequest,
     ) -> Result<Option<Secret>, Denial> {
-        let (caller, secret) = self.authenticate(take_token(&mut head.headers), peer).await?;
+        let (header, cookie) = (take_token(&mut head.headers), cookie::take(&mut head.headers));
+        let has_cookie = header.is_none() && cookie.is_some();
+        let (caller, secret) = self.authenticate(header.or(cookie), peer).await?;
         audit.caller = Some(caller.clone());
+        if has_cookie && is_change {
+            cookie::check_same_origin(&head.headers)?;
+        }
         if policy::is_ambiguous(route_of(head), head.uri.path()) {
             let text = "the path has an empty or dot segment, or a reserved character in a segment";
             return Err(RestError::new(StatusCode::BAD_REQUEST, text).into());
@@ -124,6 +167,9 @@ impl Gate {
             owners::check(&self.app, &actor, object, head).await.map_err(RestError::from)?;
         }
         head.extensions.insert(actor);
+        if let Some(role) = caller.user_role() {
+            head.extensions.insert(User { name: caller.name, role, has_cookie });
+        }
         Ok(secret)
     }
 

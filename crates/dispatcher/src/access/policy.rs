@@ -130,6 +130,9 @@ pub(super) fn rule(method: &Method, route: Option<&str>, path: &str) -> Rule {
     let read = match (method.as_str(), route) {
         ("GET" | "HEAD", Some("/livez" | "/readyz")) => Some(Access::Open),
         ("GET" | "HEAD", Some("/metrics")) => Some(Access::AnyRole),
+        ("GET" | "HEAD", Some("/ui/login" | "/ui/assets/{version}/{file}"))
+        | ("POST", Some("/ui/login" | "/ui/logout")) => Some(Access::Open),
+        ("GET" | "HEAD", Some(route)) if route.starts_with("/ui") => Some(Access::Role(console_role(route))),
         ("GET", Some("/reconcilers")) => Some(Access::ViewerOrDispatcher),
         ("GET", Some(route)) if READS.contains(&route) || route.starts_with(VERTEX) => {
             Some(Access::Role(UserRole::Viewer))
@@ -142,6 +145,15 @@ pub(super) fn rule(method: &Method, route: Option<&str>, path: &str) -> Rule {
     };
     let access = read.unwrap_or_else(|| change(method, route.unwrap_or_default()));
     Rule { access, is_change: read.is_none() }
+}
+
+/// Returns the role that a page of the console requires. Pages only read: their buttons call the REST API.
+fn console_role(route: &str) -> UserRole {
+    match route {
+        "/ui/submit" | "/ui/create-package" => UserRole::Submitter,
+        _ if route.starts_with("/ui/store") => UserRole::Admin,
+        _ => UserRole::Viewer,
+    }
 }
 
 fn change(method: &Method, route: &str) -> Access {
@@ -179,7 +191,7 @@ fn is_web_file(path: &str) -> bool {
 pub(super) fn is_ambiguous(route: Option<&str>, path: &str) -> bool {
     // These paths are never forwarded, and their ids may contain any character.
     let is_local = route.is_some_and(|route| {
-        ["/run-async", "/jars", "/icp", "/nodes"].iter().any(|root| route.starts_with(root))
+        ["/run-async", "/jars", "/icp", "/nodes", "/ui"].iter().any(|root| route.starts_with(root))
     });
     let is_odd = |segment: &str| {
         let decoded = percent_decode_str(segment).decode_utf8_lossy();

@@ -137,7 +137,8 @@ pub async fn fallback(State(app): State<AppState>, request: Request) -> Response
     }
 }
 
-fn is_default(app: &AppState) -> bool {
+/// True if jobs run on Flink by default, in which case its web UI is served at `/`.
+pub(crate) fn is_default(app: &AppState) -> bool {
     app.options.restart.engine == Engine::Flink.as_str()
 }
 

@@ -28,6 +28,7 @@ use crate::access::Gate;
 use crate::api::router;
 use crate::api::router::RestService;
 use crate::config::DispatcherOptions;
+use crate::console;
 use crate::reconcilers::departures;
 use crate::reconcilers::packages::PackageReconciler;
 use crate::reconcilers::placement::PlacementReconciler;
@@ -137,7 +138,10 @@ impl Dispatcher {
         app.nodes = NodeClient::with_transport(app.mirror.views(), port.protection.transport())?;
         app.flink = flink.map(Arc::new);
         let gate = is_secured.then(|| Gate::start(app.clone(), &shutdown));
-        let service = port.guard(router::service_with(app.clone(), metrics.clone(), readiness.clone(), gate));
+        let with_console = |rest| console::attach(rest, &app, gate.clone());
+        let service =
+            router::service_with(app.clone(), metrics.clone(), readiness.clone(), gate.clone(), with_console);
+        let service = port.guard(service);
         spawn_reconcilers(&app, &shutdown);
         spawn_maintenance(&app, &metrics, &shutdown);
         spawn_readiness(session.clone(), readiness, &shutdown);

@@ -7,7 +7,7 @@ use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
 use cluster_member::port::PortSecurity;
 use flink_rest::RestError;
-use http::StatusCode;
+use http::{Method, StatusCode};
 use process_kit::ConfigError;
 use process_kit::browser::{BrowserGuard, Verdict};
 use process_kit::security::SecurityOptions;
@@ -74,9 +74,12 @@ impl RestPort {
 }
 
 /// Checks a request by its path without a reverse proxy's prefix, so that links to the start page work below one.
+/// Every page of the console counts as a start page: none changes anything, and users share links to them.
 fn check(guard: &BrowserGuard, urls: &[PublicUrl], request: &mut Request) -> Verdict {
     let original = request.uri().clone();
-    if let Some(route) = urls.iter().find_map(|url| url.strip(original.path())) {
+    let route = urls.iter().find_map(|url| url.strip(original.path())).unwrap_or(original.path());
+    let route = if request.method() == Method::GET && route.starts_with("/ui/") { "/ui/" } else { route };
+    if route != original.path() {
         let mut parts = original.clone().into_parts();
         parts.path_and_query = if route.is_empty() { "/" } else { route }.parse().ok();
         *request.uri_mut() = parts.try_into().unwrap_or_else(|_| original.clone());

@@ -5,6 +5,7 @@ mod all_jobs;
 mod cached_waits;
 mod class_paths;
 mod cluster_metrics;
+mod console;
 mod declared_length;
 mod departures;
 mod error_codes;

@@ -142,6 +142,7 @@ fn print_banner(client: &str, rest: SocketAddr, security: &Security) {
         "
 Store (etcd API):  {endpoint}
 REST API:          {rest}
+Web console:       {rest}/ui/
 
 Try:
   metactl --endpoints {endpoint}{ca} cluster status

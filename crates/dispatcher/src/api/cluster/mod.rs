@@ -1,5 +1,6 @@
 //! Handles the routes that describe the cluster: its nodes, their configuration and their reconcilers.
 
+pub(crate) mod drain;
 pub(crate) mod job_manager;
 pub(crate) mod node_facts;
 pub(crate) mod overview;

@@ -8,5 +8,3 @@ pub(crate) mod lifecycle;
 pub(crate) mod list;
 pub(crate) mod lookup;
 pub(crate) mod output;
-pub(crate) mod output_stream;
-mod output_tail;

@@ -28,15 +28,17 @@ pub type RestService = BoxCloneSyncService<Request, Response, std::convert::Infa
 
 /// Builds the REST service without authentication.
 pub fn service(app: AppState, metrics: Metrics, readiness: Readiness) -> RestService {
-    service_with(app, metrics, readiness, None)
+    service_with(app, metrics, readiness, None, |router| router)
 }
 
-/// Builds the REST service. A `gate` decides on every request, including those that match no route.
+/// Builds the REST service. A `gate` decides on every request, including those that match no route. `extend`
+/// adds routes that enforce access control themselves.
 pub(crate) fn service_with(
     app: AppState,
     metrics: Metrics,
     readiness: Readiness,
     gate: Option<Gate>,
+    extend: impl FnOnce(axum::Router) -> axum::Router,
 ) -> RestService {
     let to_flink = middleware::from_fn_with_state(app.clone(), flink_proxy::route);
     let router = flink_routes::routes()
@@ -50,7 +52,7 @@ pub(crate) fn service_with(
         .merge(operations::routes(app.clone(), metrics, readiness))
         .layer(middleware::from_fn_with_state(gate, access::enforce))
         .layer(middleware::from_fn(process_kit::refused::read_rest));
-    reverse_proxy::wrap(&app, router)
+    reverse_proxy::wrap(&app, extend(router))
 }
 
 /// Returns Metastore's own routes. Each is built from its handler's annotation, so all are in the OpenAPI document.
@@ -72,6 +74,7 @@ fn own_routes() -> OpenApiRouter<AppState> {
         .routes(routes!(packages::copies::pull))
         .routes(routes!(packages::copies::refs))
         .routes(routes!(cluster::overview::nodes))
+        .routes(routes!(cluster::drain::drain, cluster::drain::cancel_drain))
         .routes(routes!(cluster::reconcilers::reconcilers))
         .routes(routes!(cluster::record_pages::runs))
         .routes(routes!(cluster::record_pages::jobs))

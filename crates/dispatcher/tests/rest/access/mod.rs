@@ -1,6 +1,7 @@
 //! Tests authentication, roles, ownership and the audit log of a dispatcher with `security.enable`.
 
 mod audit;
+mod console;
 mod credentials;
 mod ownership;
 mod revocation;

@@ -31,7 +31,7 @@ pub const SUBMITTED_JOB: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
 /// A job that the mock has, and that no dispatcher has seen.
 pub const FOREIGN_JOB: &str = "ffffffffffffffffffffffffffffffff";
 
-/// The method and path of each request that reached Flink, with ` AUTHORIZED` if it had an `Authorization` header.
+/// The method and path of each request that reached Flink, with ` AUTHORIZED` if it had a credential.
 pub type Forwarded = Arc<Mutex<Vec<String>>>;
 
 pub struct Secured {
@@ -190,7 +190,8 @@ pub fn assert_response(response: &Answer, status: u16, text: &str) {
 
 async fn mock_flink(State(forwarded): State<Forwarded>, request: Request) -> Response {
     let line = format!("{} {}", request.method(), request.uri().path());
-    let leak = if request.headers().contains_key("authorization") { " AUTHORIZED" } else { "" };
+    let has_token = request.headers().get("cookie").is_some_and(|it| it.to_str().unwrap().contains("mst_"));
+    let leak = if has_token || request.headers().contains_key("authorization") { " AUTHORIZED" } else { "" };
     let is_repeated = forwarded.lock().contains(&line);
     forwarded.lock().push(format!("{line}{leak}"));
     let _ = axum::body::to_bytes(request.into_body(), usize::MAX).await;

@@ -1,0 +1,68 @@
+// Runs the buttons that call the REST API. Their data attributes describe the request.
+
+import { closest, messageOf, navigate, notify, showDialog } from "./dom.js";
+import { call } from "./http.js";
+import { refresh } from "./live.js";
+
+/** @typedef {{node: string, file: string, state: string, detail?: string}} Finding */
+/** @typedef {{clean: boolean, rows: Finding[], repair?: {node: string, state: string}[]}} CheckResult */
+
+export function startActions() {
+  document.addEventListener("click", async (event) => {
+    const href = closest(event, "[data-href]")?.getAttribute("data-href");
+    if (href) location.assign(href);
+    const button = closest(event, "button[data-method]");
+    if (!(button instanceof HTMLElement) || button.ariaBusy) return;
+    const title = button.ariaLabel ?? "";
+    button.ariaBusy = "true";
+    try {
+      await run(button, title);
+    } catch (error) {
+      showDialog({ title, text: `The request failed. ${messageOf(error)}` });
+    } finally {
+      button.ariaBusy = null;
+    }
+  });
+}
+
+/**
+ * @param {HTMLElement} button
+ * @param {string} title
+ */
+async function run(button, title) {
+  const { method = "", url = "", confirm, done = "", next, report } = button.dataset;
+  const label = button.textContent ?? "";
+  if (confirm) {
+    const killed = report === "forced-removal" ? await jobsKilledBy(url) : [];
+    const text = killed.length > 0 ? `${confirm} This kills the following jobs:` : confirm;
+    if (!(await showDialog({ title, text, items: killed, confirm: label }))) return;
+  }
+  const response = await call(method, url);
+  if (next) return navigate(next, done);
+  if (report === "check") showDialog({ title, ...describeCheck(response) });
+  else notify(done);
+  await refresh();
+}
+
+/**
+ * Asks which jobs a forced removal would end now; the page may be older.
+ * @param {string} url
+ */
+async function jobsKilledBy(url) {
+  /** @type {{refs: {jobs: {job: string, run: string}[]}}} */
+  const preview = await call("DELETE", `${url}&dry-run=true`);
+  return preview.refs.jobs.map(({ job, run }) => `${run} (job ${job})`);
+}
+
+/** @param {CheckResult} result */
+function describeCheck({ clean, rows, repair = [] }) {
+  if (clean) return { text: `Every copy matches the manifest. Nodes checked: ${rows.length}.` };
+  const findings = rows
+    .filter(({ state }) => state !== "OK")
+    .map(({ node, file, state, detail }) => `${node}: ${file === "*" ? "" : `${file} is `}${state}${detail ? `, ${detail}` : ""}`);
+  const repairs = repair.map(
+    ({ node, state }) => `${node}: ${state === "WAITING" ? "the repair waits for running jobs" : "the copy is being replaced"}`,
+  );
+  const text = rows.length === 0 ? "No node has a copy." : "Some copies are damaged or could not be checked.";
+  return { text, items: [...findings, ...repairs] };
+}

@@ -1,0 +1,135 @@
+// Sends the forms that submit a run and create a package, with the progress of their uploads.
+
+import { parsePairs, splitArguments } from "./arguments.js";
+import { closest, find, formatBytes, messageOf, navigate } from "./dom.js";
+import { call, root } from "./http.js";
+
+/**
+ * The id of each file that was uploaded, so that a corrected form does not upload it again.
+ * @type {WeakMap<File, string>}
+ */
+const uploadedJars = new WeakMap();
+
+export function startForms() {
+  document.addEventListener("submit", ({ target: form }) => {
+    if (!(form instanceof HTMLFormElement)) return;
+    if (form.id === "submit-run") send(form, submitRun);
+    if (form.id === "create-package") send(form, createPackage);
+  });
+  document.addEventListener("change", (event) => {
+    const select = closest(event, "select[name=jarId]");
+    if (select instanceof HTMLSelectElement) find("#new-jar").toggleAttribute("disabled", select.value !== "");
+  });
+  // Keeps empty fields out of the URL.
+  document.addEventListener("formdata", (event) => {
+    if (!closest(event, "[data-filters]")) return;
+    const fields = [...event.formData];
+    for (const [name] of fields) event.formData.delete(name);
+    for (const [name, value] of fields) if (value !== "") event.formData.append(name, value);
+  });
+}
+
+/**
+ * @param {HTMLFormElement} form
+ * @param {(form: HTMLFormElement) => Promise<void>} action
+ */
+async function send(form, action) {
+  const button = find("form button.primary");
+  if (button.ariaBusy) return;
+  button.ariaBusy = "true";
+  find("#form-error").textContent = "";
+  try {
+    await action(form);
+  } catch (error) {
+    find("#form-error").textContent = messageOf(error);
+  } finally {
+    find("#upload").hidden = true;
+    button.ariaBusy = null;
+  }
+}
+
+/** @param {ProgressEvent} progress */
+function showProgress({ loaded, total }) {
+  find("#upload").hidden = false;
+  Object.assign(find("#upload progress"), { max: total, value: loaded });
+  find("#upload span").textContent =
+    loaded < total ? `Uploaded ${formatBytes(loaded)} of ${formatBytes(total)}` : "Copying to the nodes";
+}
+
+/**
+ * @param {HTMLFormElement} form
+ * @param {string} name
+ */
+function control(form, name) {
+  return /** @type {HTMLInputElement} */ (form.elements.namedItem(name));
+}
+
+/**
+ * Builds the JSON of a run request, without its JAR.
+ * @param {HTMLFormElement} form
+ */
+function runRequest(form) {
+  const original = JSON.parse(form.dataset.original ?? "{}");
+  const text = (/** @type {string} */ name) => control(form, name).value.trim() || undefined;
+  /** @type {(name: string, unchanged: unknown, parse: (text: string) => unknown) => unknown} */
+  const edited = (name, unchanged, parse) => {
+    const { value, defaultValue } = control(form, name);
+    return value === defaultValue ? (unchanged ?? undefined) : parse(value);
+  };
+  return {
+    triggerId: text("triggerId") ?? "",
+    programArgsList: edited("arguments", original.programArgsList, splitArguments),
+    packages: text("packages")?.split(/[\s,]+/).filter(Boolean),
+    labels: edited("labels", original.labels, (lines) => parsePairs("Labels", lines)),
+    entryClass: text("entryClass"),
+    parallelism: text("parallelism") && Number(text("parallelism")),
+    savepointPath: text("savepointPath"),
+    restoreMode: original.restoreMode ?? undefined,
+    allowNonRestoredState: original.allowNonRestoredState ?? undefined,
+    flinkConfiguration: edited("configuration", original.flinkConfiguration, (lines) => parsePairs("Configuration", lines)),
+  };
+}
+
+/** @param {HTMLFormElement} form */
+async function submitRun(form) {
+  const request = runRequest(form);
+  let jarId = control(form, "jarId")?.value || undefined;
+  const file = jarId ? undefined : control(form, "jarfile").files?.[0];
+  const body = new FormData();
+  if (file && file.size > Number(form.dataset.maxBytes)) {
+    throw new Error(`The JAR is larger than ${formatBytes(Number(form.dataset.maxBytes))} (web.upload.max-bytes).`);
+  }
+  if (file && control(form, "keep").checked) jarId = await uploadJar(file);
+  else if (file) body.append("jarfile", file);
+  body.append("request", JSON.stringify({ ...request, jarId }));
+  /** @type {{warnings?: string[]}} */
+  const { warnings = [] } = await call("POST", `${root}/run-async`, body, jarId ? undefined : showProgress);
+  navigate(`${root}/ui/runs/${encodeURIComponent(request.triggerId)}`, ["The run is submitted.", ...warnings].join(" "));
+}
+
+/** @param {File} file */
+async function uploadJar(file) {
+  if (!uploadedJars.has(file)) {
+    const body = new FormData();
+    body.append("jarfile", file);
+    uploadedJars.set(file, (await call("POST", `${root}/jars/upload`, body, showProgress)).filename);
+  }
+  return uploadedJars.get(file);
+}
+
+/** @param {HTMLFormElement} form */
+async function createPackage(form) {
+  const files = ["files", "folder"].flatMap((name) => [...(control(form, name).files ?? [])]);
+  if (files.length === 0) throw new Error("Choose the package's files, or a folder.");
+  const body = new FormData();
+  for (const file of files) {
+    const path = file.webkitRelativePath.replace(/^[^/]*\//, "") || file.name;
+    // A browser would send these as percent escapes, which would rename the file.
+    if (/["\r\n]/.test(path)) throw new Error(`A browser cannot upload the file name ${path}. Use metactl icp create.`);
+    body.append("file", file, path);
+  }
+  const id = ["name", "version"].map((name) => encodeURIComponent(control(form, name).value.trim())).join("/");
+  if (/(^|\/)\.{0,2}(\/|$)/.test(id)) throw new Error("The name and the version need a letter or a digit.");
+  await call("PUT", `${root}/icp/${id}?nodes=${control(form, "nodes").value}`, body, showProgress);
+  navigate(`${root}/ui/packages/${id}`, "The package is ready.");
+}

@@ -1,0 +1,48 @@
+//! Keeps a browser's token in a cookie, and decides which requests that cookie may authenticate.
+//!
+//! A browser attaches the cookie by itself, so a change also needs `Sec-Fetch-Site: same-origin`, which no page can
+//! forge. `SameSite=Lax` alone would trust other ports and sibling hosts, and Flink has routes that change state by GET.
+
+use http::header::COOKIE;
+use http::{HeaderMap, HeaderValue};
+use records::tokens::Secret;
+
+use super::denial::Denial;
+use crate::public_url::PublicUrl;
+
+const NAME: &str = "metastore-token";
+/// How long a browser keeps the cookie.
+const MAX_AGE_SECONDS: u32 = 12 * 3600;
+
+/// Returns the `Set-Cookie` value that stores a token, or deletes the cookie.
+pub(crate) fn set(secret: Option<&Secret>, public: &PublicUrl) -> String {
+    let (value, max_age) = secret.map_or(("", 0), |secret| (secret.expose(), MAX_AGE_SECONDS));
+    format!("{NAME}={value}; Path={}/; Max-Age={max_age}; HttpOnly; Secure; SameSite=Lax", public.prefix())
+}
+
+/// Removes the cookie, so that no handler can forward it, and returns its token. Other cookies stay for a proxy.
+pub(super) fn take(headers: &mut HeaderMap) -> Option<Result<Secret, Denial>> {
+    let start = format!("{NAME}=");
+    let lines = headers.get_all(COOKIE).iter();
+    let pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';')).map(<[u8]>::trim_ascii);
+    let (ours, others): (Vec<_>, Vec<_>) = pairs.partition(|pair| pair.starts_with(start.as_bytes()));
+    // A browser sends the cookie with the longest path first.
+    let secret = Secret::parse(&String::from_utf8_lossy(&ours.first()?[start.len()..]));
+    let others = HeaderValue::from_bytes(&others.join(&b"; "[..])).ok().filter(|others| !others.is_empty());
+    headers.remove(COOKIE);
+    headers.extend(others.map(|others| (COOKIE, others)));
+    Some(secret.ok_or_else(Denial::invalid_token))
+}
+
+/// Fails unless the browser says that a page of this dispatcher sent the request.
+pub(super) fn check_same_origin(headers: &HeaderMap) -> Result<(), Denial> {
+    let text = match headers.get("sec-fetch-site") {
+        Some(site) if site == "same-origin" => return Ok(()),
+        Some(_) => "only the console's own pages may log in or make changes with its cookie",
+        None => {
+            "the request has no Sec-Fetch-Site header: open the console over HTTPS in a current browser, or send \
+             Authorization: Bearer TOKEN"
+        }
+    };
+    Err(Denial::forbidden(text.to_owned()))
+}

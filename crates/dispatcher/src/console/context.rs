@@ -1,0 +1,111 @@
+//! Describes the request for a page: who asks, what they may do, and the URLs under which they reach this dispatcher.
+
+use std::convert::Infallible;
+
+use axum::extract::FromRequestParts;
+use cluster_member::now_ms;
+use http::request::Parts;
+use records::keys::encode_segment;
+use records::record::UserRole;
+use records::{JobId, UnitId};
+
+use super::params::Params;
+use crate::access::{Gate, User};
+use crate::flink_proxy;
+use crate::public_url::PublicUrl;
+use crate::state::AppState;
+
+/// The request for a page.
+pub(super) struct Context {
+    pub app: AppState,
+    pub public: PublicUrl,
+    /// The page's path, without a proxy's prefix.
+    pub path: String,
+    pub params: Params,
+    /// `None` without `security.enable`, and before a login.
+    pub user: Option<User>,
+    pub gate: Option<Gate>,
+    pub now_ms: u64,
+}
+
+impl FromRequestParts<AppState> for Context {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(head: &mut Parts, app: &AppState) -> Result<Self, Infallible> {
+        Ok(Self {
+            app: app.clone(),
+            public: head.extensions.get().cloned().unwrap_or_default(),
+            path: head.uri.path().to_owned(),
+            params: Params::parse(head.uri.query().unwrap_or_default()),
+            user: head.extensions.get().cloned(),
+            gate: head.extensions.get::<Option<Gate>>().cloned().flatten(),
+            now_ms: now_ms(),
+        })
+    }
+}
+
+/// These methods decide what a page offers. The REST API decides what is allowed.
+impl Context {
+    pub fn has_role(&self, role: UserRole) -> bool {
+        self.user.as_ref().map_or(self.gate.is_none(), |user| user.role >= role)
+    }
+
+    pub fn may_submit(&self) -> bool {
+        self.has_role(UserRole::Submitter) && self.app.options.web_submit
+    }
+
+    /// True for an admin, and for the submitter who created the object.
+    pub fn may_change(&self, creator: Option<&str>) -> bool {
+        let is_own = self.user.as_ref().is_some_and(|user| Some(user.name.as_str()) == creator);
+        self.has_role(UserRole::Admin) || (is_own && self.has_role(UserRole::Submitter))
+    }
+
+    /// True if the user may see an object's secrets, such as a run's arguments. Without authentication that is limited
+    /// to dispatchers whose clients can run code anyway.
+    pub fn may_see_secrets(&self, creator: Option<&str>) -> bool {
+        self.may_change(creator) && (self.gate.is_some() || self.app.options.web_submit)
+    }
+}
+
+impl Context {
+    /// Returns the URL of a route, below a proxy's prefix.
+    pub fn url(&self, route: &str) -> String {
+        self.public.path(route)
+    }
+
+    /// Returns the URL of a route with a query.
+    pub fn url_with(&self, route: &str, pairs: &[(&str, &str)]) -> String {
+        pairs
+            .iter()
+            .fold(Params::default(), |params, (name, value)| params.with(name, value))
+            .on(&self.url(route))
+    }
+
+    /// Returns this page's URL with one parameter replaced.
+    pub fn here_with(&self, name: &str, value: impl AsRef<[u8]>) -> String {
+        self.params.with(name, value).on(&self.url(&self.path))
+    }
+
+    pub fn job_url(&self, job: &JobId) -> String {
+        self.url(&format!("/ui/jobs/{job}"))
+    }
+
+    pub fn node_url(&self, node: &str) -> String {
+        self.url(&format!("/ui/nodes/{}", encode_segment(node)))
+    }
+
+    /// Returns the URL of a package below `root`, which is `/ui/packages` or `/icp`.
+    pub fn package_url(&self, root: &str, unit: &UnitId) -> String {
+        self.url(&format!("{root}/{}/{}", encode_segment(&unit.name), encode_segment(&unit.version)))
+    }
+
+    /// Returns the URL of Flink's web UI: through this dispatcher if it proxies the UI, and otherwise Flink's own.
+    pub fn flink_url(&self) -> Option<String> {
+        let flink = self.app.flink.as_ref()?;
+        let scheme = if flink.is_https() { "https" } else { "http" };
+        Some(match flink_proxy::is_default(&self.app) {
+            true => self.url("/"),
+            false => format!("{scheme}://{}{}/", flink.address(), flink.path_prefix()),
+        })
+    }
+}

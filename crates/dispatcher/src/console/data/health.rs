@@ -1,0 +1,105 @@
+//! Collects the cluster's verdict as `metactl cluster status` does. It needs no quorum.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use meta_client::inspect::Member;
+use records::health::{self, Alarm, Health, Observed, Replica};
+use records::keys::NodeKey;
+use serde_json::Value;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout};
+
+use crate::error::ApiError;
+use crate::state::AppState;
+
+/// How long a report is reused, which bounds the load of any number of open consoles.
+const MAX_AGE: Duration = Duration::from_secs(1);
+/// How long a replica or a node has to respond.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
+/// How long the store has to serve a linearizable read. It outlasts an election.
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The health of the cluster.
+pub(in crate::console) struct Report {
+    pub health: Health,
+    /// The store's members, or why no endpoint listed them.
+    pub members: Result<Vec<Member>, String>,
+    /// False if the store served no linearizable read.
+    pub is_readable: bool,
+}
+
+/// A report, and when it was completed.
+type Entry = Option<(Instant, Arc<Report>)>;
+
+/// The most recent report. Concurrent requests wait for one assessment.
+#[derive(Clone, Default)]
+pub(in crate::console) struct HealthCache(Arc<Mutex<Entry>>);
+
+impl HealthCache {
+    pub async fn report(&self, app: &AppState) -> Result<Arc<Report>, ApiError> {
+        let mut cached = self.0.lock().await;
+        if let Some((_, report)) = cached.as_ref().filter(|(at, _)| at.elapsed() < MAX_AGE) {
+            return Ok(report.clone());
+        }
+        let report = Arc::new(assess(app).await?);
+        *cached = Some((Instant::now(), report.clone()));
+        Ok(report)
+    }
+}
+
+/// Lists the store's members. A store without this call has none.
+pub(in crate::console) async fn members(app: &AppState) -> Result<Vec<Member>, String> {
+    let Some(store) = app.kv.inspect() else { return Ok(Vec::new()) };
+    let mut members = store.members(PROBE_TIMEOUT).await.map_err(|error| error.to_string())?;
+    members.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(members)
+}
+
+/// Returns the meaning of an alarm, and the name of the member that raised it.
+pub(in crate::console) fn named(alarm: &meta_client::inspect::Alarm, members: &[Member]) -> (Alarm, String) {
+    let kind = match alarm.kind {
+        "NOSPACE" => Alarm::NoSpace,
+        "CORRUPT" => Alarm::Corrupt,
+        _ => Alarm::Unknown,
+    };
+    let member = members.iter().find(|member| member.id == alarm.member);
+    (kind, member.map_or_else(|| format!("{:x}", alarm.member), |member| member.name.clone()))
+}
+
+async fn assess(app: &AppState) -> Result<Report, ApiError> {
+    let alarms = async { timeout(PROBE_TIMEOUT, app.kv.inspect()?.alarms()).await.ok()?.ok() };
+    let read = timeout(READ_TIMEOUT, app.fresh(health::scope()));
+    let (members, alarms, view, probes) = tokio::join!(members(app), alarms, read, flink_probes(app));
+    let view = view.ok().and_then(Result::ok);
+    let known = members.as_deref().unwrap_or_default();
+    let mut observed = Observed::default();
+    observed.replicas = known
+        .iter()
+        .map(|it| Replica::new(&it.name, it.is_voter, it.status.as_ref().err().cloned()))
+        .collect();
+    observed.alarms = alarms.iter().flatten().map(|alarm| named(alarm, known)).collect();
+    observed.add_reconcilers(&probes);
+    Ok(Report { health: health::assess(&observed, view.as_ref())?, members, is_readable: view.is_some() })
+}
+
+/// Returns the reconciler rows of one node for each Flink cluster. Asking every node would grow with the cluster.
+async fn flink_probes(app: &AppState) -> Vec<Value> {
+    let view = app.mirror.views().borrow().clone();
+    let nodes = view.all::<NodeKey>().unwrap_or_default().into_iter();
+    let by_cluster: BTreeMap<_, _> = nodes
+        .filter_map(|(key, node)| Some((node.value.flink?, (key.node, node.value.node_address?))))
+        .collect();
+    let ask = async |(node, address): &(String, String)| {
+        let response = timeout(PROBE_TIMEOUT, app.nodes.get_json(address, "/reconcilers")).await;
+        let response: Value = response.ok()?.ok()?;
+        let mut rows = response["reconcilers"].as_array()?.clone();
+        for row in rows.iter_mut().filter_map(Value::as_object_mut) {
+            row.insert("node".to_owned(), node.as_str().into());
+        }
+        Some(rows)
+    };
+    join_all(by_cluster.values().map(ask)).await.into_iter().flatten().flatten().collect()
+}

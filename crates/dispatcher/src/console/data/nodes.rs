@@ -1,0 +1,55 @@
+//! Joins the live processes with their slots and their jobs.
+
+use std::collections::BTreeMap;
+
+use records::jobs::JobView;
+use records::nodes::{is_draining, live};
+use records::record::Node;
+
+use crate::error::ApiError;
+use crate::state::{AppState, Freshness};
+
+/// A registered process.
+pub(in crate::console) struct LiveNode {
+    pub name: String,
+    pub record: Node,
+    pub is_draining: bool,
+    pub used_slots: u64,
+    /// The active jobs that it owns or that are placed on it.
+    pub jobs: Vec<JobView>,
+}
+
+impl LiveNode {
+    pub fn state(&self) -> &'static str {
+        match (self.record.stopping, self.is_draining) {
+            (true, _) => "stopping",
+            (_, true) if self.jobs.is_empty() => "drained",
+            (_, true) => "draining",
+            _ => "ready",
+        }
+    }
+}
+
+/// Returns the live processes, ordered by name.
+pub(in crate::console) async fn read(app: &AppState) -> Result<Vec<LiveNode>, ApiError> {
+    let snapshot = app.live_jobs(Freshness::Linearizable).await?;
+    let mut jobs = BTreeMap::<String, Vec<JobView>>::new();
+    for job in snapshot.joined()?.into_iter().filter(|job| !job.state().is_terminal()) {
+        let placed = job.job.placed.as_ref().map(|placed| &placed.node);
+        if let Some(node) = job.owner.as_ref().map(|owner| &owner.node).or(placed).cloned() {
+            jobs.entry(node).or_default().push(job);
+        }
+    }
+    let slots = snapshot.slots()?;
+    let mut nodes = Vec::new();
+    for (of, record) in live(snapshot.view())? {
+        nodes.push(LiveNode {
+            is_draining: is_draining(snapshot.view(), &of.node)?,
+            used_slots: slots.get(&of).map_or(0, |it| (i64::from(it.slots) - it.free).unsigned_abs()),
+            jobs: jobs.remove(&of.node).unwrap_or_default(),
+            name: of.node,
+            record: record.value,
+        });
+    }
+    Ok(nodes)
+}

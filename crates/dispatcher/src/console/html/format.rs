@@ -1,0 +1,101 @@
+//! Formats times, sizes and raw bytes for display. Times are in UTC, as in logs.
+
+use std::fmt::Write as _;
+
+use maud::{Markup, html};
+use records::time::rfc3339;
+
+/// Formats a duration with at most two units.
+pub(in crate::console) fn duration(ms: u64) -> String {
+    let (seconds, minutes, hours) = (ms / 1000, ms / 60_000, ms / 3_600_000);
+    match seconds {
+        0 => format!("{ms} ms"),
+        1..10 => format!("{seconds}.{} s", ms % 1000 / 100),
+        10..60 => format!("{seconds} s"),
+        60..3600 => format!("{minutes} min {} s", seconds % 60),
+        3600..86_400 => format!("{hours} h {} min", minutes % 60),
+        _ => format!("{} d {} h", hours / 24, hours % 24),
+    }
+}
+
+/// Renders an age, with the exact time as its tooltip.
+pub(in crate::console) fn ago(at_ms: u64, now_ms: u64) -> Markup {
+    let age = match now_ms.saturating_sub(at_ms) / 1000 {
+        seconds @ 0..60 => format!("{seconds} s"),
+        seconds @ 60..3600 => format!("{} min", seconds / 60),
+        seconds @ 3600..172_800 => format!("{} h", seconds / 3600),
+        seconds => format!("{} d", seconds / 86_400),
+    };
+    html! { time datetime=(rfc3339(at_ms)) title=(utc(at_ms)) { (age) " ago" } }
+}
+
+pub(in crate::console) fn utc(at_ms: u64) -> String {
+    rfc3339(at_ms).replace('T', " ").replace('Z', " UTC")
+}
+
+pub(in crate::console) fn bytes(count: u64) -> String {
+    let unit = (count.max(1).ilog2() / 10).min(4);
+    match unit {
+        0 => format!("{count} B"),
+        _ => {
+            let name = ["KiB", "MiB", "GiB", "TiB"][unit as usize - 1];
+            format!("{:.1} {name}", count as f64 / 1024_f64.powi(unit.cast_signed()))
+        }
+    }
+}
+
+/// Formats a count with thousands separators.
+pub(in crate::console) fn number(count: u64) -> String {
+    match count {
+        0..1000 => count.to_string(),
+        _ => format!("{},{:03}", number(count / 1000), count % 1000),
+    }
+}
+
+/// Formats a count with a regular noun.
+pub(in crate::console) fn count(count: usize, noun: &str) -> String {
+    format!("{} {noun}{}", number(count as u64), if count == 1 { "" } else { "s" })
+}
+
+/// Shows bytes as text, with escapes for invalid UTF-8 and for control characters other than those in `kept`.
+pub(in crate::console) fn printable(bytes: &[u8], kept: &[char]) -> String {
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            if c.is_control() && !kept.contains(&c) { text.extend(c.escape_debug()) } else { text.push(c) }
+        }
+        for byte in chunk.invalid() {
+            let _ = write!(text, "\\x{byte:02x}");
+        }
+    }
+    text
+}
+
+/// Joins arguments so that `splitArguments` of the submit form, or a shell, splits them into the same list.
+pub(in crate::console) fn quoted(arguments: &[String]) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_=./:,@%+".contains(c);
+    let quote = |argument: &String| match !argument.is_empty() && argument.chars().all(is_plain) {
+        true => argument.clone(),
+        false => format!("'{}'", argument.replace('\'', r#"'"'"'"#)),
+    };
+    arguments.iter().map(quote).collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn figures_change_their_unit_at_its_boundary() {
+        let durations = [999, 1_250, 59_999, 60_000, 3_600_000, 90_000_000].map(duration);
+        assert_eq!(durations, ["999 ms", "1.2 s", "59 s", "1 min 0 s", "1 h 0 min", "1 d 1 h"]);
+        assert_eq!([0, 1023, 1024, 3 << 29].map(bytes), ["0 B", "1023 B", "1.0 KiB", "1.5 GiB"]);
+        assert_eq!([999, 1000, 1_002_003].map(number), ["999", "1,000", "1,002,003"]);
+    }
+
+    #[test]
+    fn raw_bytes_and_arguments_are_unambiguous() {
+        assert_eq!(printable(b"a\xff\x00\n\xc3\xa9", &['\n']), "a\\xff\\0\n\u{e9}");
+        assert_eq!(quoted(&["-x=1", "", "a b", "it's"].map(String::from)), r#"-x=1 '' 'a b' 'it'"'"'s'"#);
+    }
+}

@@ -1,0 +1,120 @@
+//! Renders the document around a page's content.
+
+use axum::response::{Html, IntoResponse, Response};
+use maud::{DOCTYPE, Markup, html};
+
+use crate::console::assets;
+use crate::console::context::Context;
+
+/// The part of the console that a page belongs to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::console) enum Section {
+    Overview,
+    Runs,
+    Packages,
+    Nodes,
+    Store,
+    Login,
+    Error,
+}
+
+/// A page's content and title.
+pub(in crate::console) struct Page {
+    section: Section,
+    title: String,
+    content: Markup,
+    /// The interval at which the browser fetches the page again and updates it in place.
+    refresh_ms: Option<u32>,
+}
+
+impl Page {
+    pub fn new(section: Section, title: impl Into<String>, content: Markup) -> Self {
+        Self { section, title: title.into(), content, refresh_ms: Some(2000) }
+    }
+
+    pub fn refreshed_every(self, ms: u32) -> Self {
+        Self { refresh_ms: Some(ms), ..self }
+    }
+
+    pub fn without_refresh(self) -> Self {
+        Self { refresh_ms: None, ..self }
+    }
+
+    pub fn render(self, context: &Context) -> Response {
+        let asset = |file| context.url(&assets::route(file));
+        let document = html! {
+            (DOCTYPE)
+            html lang="en" {
+                head {
+                    meta charset="utf-8";
+                    meta name="viewport" content="width=device-width, initial-scale=1";
+                    meta name="color-scheme" content="light dark";
+                    title { (self.title) " · Metastore" }
+                    link rel="icon" href=(asset("icon.svg"));
+                    link rel="stylesheet" href=(asset("console.css"));
+                    script type="module" src=(asset("main.js")) {}
+                }
+                body data-root=(context.url("")) {
+                    (top_bar(context, self.section))
+                    div #outage role="alert" {}
+                    main #main tabindex="-1" data-refresh=[self.refresh_ms] { (self.content) }
+                    div #notice role="status" {}
+                    (dialog())
+                }
+            }
+        };
+        Html(document.into_string()).into_response()
+    }
+}
+
+fn top_bar(context: &Context, current: Section) -> Markup {
+    let sections = [
+        (Section::Overview, "/ui/", "Overview"),
+        (Section::Runs, "/ui/runs", "Runs"),
+        (Section::Packages, "/ui/packages", "Packages"),
+        (Section::Nodes, "/ui/nodes", "Nodes"),
+    ];
+    let store = context.may_see_secrets(None).then_some((Section::Store, "/ui/store", "Store"));
+    html! {
+        header #top {
+            a.skip href="#main" { "Skip to the content" }
+            a.brand href=(context.url("/ui/")) {
+                img src=(context.url(&assets::route("icon.svg"))) alt="" width="24" height="24";
+                "Metastore"
+            }
+            @if current != Section::Login {
+                nav aria-label="Sections" {
+                    @for (section, route, name) in sections.into_iter().chain(store) {
+                        a href=(context.url(route)) aria-current=[(section == current).then_some("page")] { (name) }
+                    }
+                    @if let Some(url) = context.flink_url() { a href=(url) { "Flink" } }
+                }
+            }
+            @if let Some(user) = &context.user {
+                div.user {
+                    span { bdi { (user.name) } " " span.muted { "(" (user.role) ")" } }
+                    @if user.has_cookie {
+                        form method="post" action=(context.url("/ui/logout")) { button.small { "Log out" } }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// The dialog that scripts fill for a confirmation or a result.
+fn dialog() -> Markup {
+    html! {
+        dialog #dialog aria-labelledby="dialog-title" aria-describedby="dialog-text" {
+            form method="dialog" {
+                h2 #dialog-title {}
+                p #dialog-text {}
+                ul #dialog-items tabindex="0" aria-labelledby="dialog-title" {}
+                div.actions {
+                    button #dialog-close value="close" autofocus { "Close" }
+                    button #dialog-confirm .danger value="confirm" { "Confirm" }
+                }
+            }
+        }
+    }
+}

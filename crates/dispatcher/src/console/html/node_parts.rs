@@ -1,0 +1,43 @@
+//! Renders the elements that the list of nodes and a node's own page share.
+
+use maud::{Markup, html};
+use records::keys::encode_segment;
+use records::record::{Role, UserRole};
+
+use super::action::Action;
+use super::format::count;
+use super::widgets::meter;
+use crate::console::context::Context;
+use crate::console::data::nodes::LiveNode;
+
+pub(in crate::console) fn roles(roles: &[Role]) -> String {
+    let name = |role: &Role| match role {
+        Role::Dispatcher => "dispatcher",
+        Role::Jobmaster => "server node",
+    };
+    roles.iter().map(name).collect::<Vec<_>>().join(", ")
+}
+
+pub(in crate::console) fn slots(node: &LiveNode) -> Markup {
+    let total = u64::from(node.record.slots);
+    meter("Slots in use", node.used_slots, total, &format!("{} of {total}", node.used_slots))
+}
+
+/// Renders the button that starts or cancels a drain, if the user may use it.
+pub(in crate::console) fn drain_button(context: &Context, node: &LiveNode) -> Markup {
+    if !node.record.is_server() || !context.has_role(UserRole::Admin) {
+        return html! {};
+    }
+    let url = context.url(&format!("/nodes/{}/drain", encode_segment(&node.name)));
+    let action = Action { url, subject: node.name.clone(), ..Action::default() };
+    if node.is_draining {
+        let done = format!("Node {} accepts jobs again.", node.name);
+        return html! { (Action { label: "Cancel drain", method: "DELETE", done, ..action }) };
+    }
+    let confirm = format!(
+        "The node takes no new jobs. It has {}; those that may move start again on other nodes.",
+        count(node.jobs.len(), "job")
+    );
+    let done = format!("Node {} is draining.", node.name);
+    html! { (Action { label: "Drain", method: "PUT", confirm, done, ..action }) }
+}

@@ -1,0 +1,82 @@
+//! Renders cards, tables, form fields and other small elements.
+
+use std::collections::BTreeMap;
+
+use maud::{Markup, Render, html};
+
+use crate::console::context::Context;
+
+/// Renders a titled section. `aside` stands beside the title. A refresh matches sections by `id`.
+pub(in crate::console) fn card(id: &str, title: &str, aside: Markup, content: Markup) -> Markup {
+    html! { section.card id=(id) { header { h2 { (title) } (aside) } (content) } }
+}
+
+/// Renders a table. A column whose name starts with `~` is hidden on narrow screens; its cells need the class `wide`.
+pub(in crate::console) fn table(name: &str, columns: &[&str], rows: Markup) -> Markup {
+    html! {
+        div.scroll role="region" aria-label=(name) tabindex="0" {
+            table {
+                thead { tr { @for column in columns {
+                    th.wide[column.starts_with('~')] scope="col" { (column.trim_start_matches('~')) }
+                } } }
+                tbody { (rows) }
+            }
+        }
+    }
+}
+
+/// Renders an empty state, with a command to try unless `command` is empty.
+pub(in crate::console) fn empty(text: &str, command: &str) -> Markup {
+    html! { div.empty { p { (text) } @if !command.is_empty() { pre { code { (command) } } } } }
+}
+
+/// Renders one entry of a `dl.facts`.
+pub(in crate::console) fn fact(name: &str, value: impl Render) -> Markup {
+    html! { div { dt { (name) } dd { (value) } } }
+}
+
+pub(in crate::console) fn meter(name: &str, used: u64, total: u64, text: &str) -> Markup {
+    html! { span.meter { progress aria-label=(name) value=(used) max=(total.max(1)) {} span { (text) } } }
+}
+
+/// Renders labels as links to the runs that have them.
+pub(in crate::console) fn labels(context: &Context, labels: &BTreeMap<String, String>) -> Markup {
+    html! {
+        span.labels {
+            @for (name, value) in labels {
+                @let label = format!("{name}={value}");
+                a href=(context.url_with("/ui/runs", &[("label", &label)])) { (label) }
+            }
+        }
+    }
+}
+
+/// Renders links of which one is current. Each is its text, its URL, and whether it is the current one.
+pub(in crate::console) fn tabs<'a>(
+    name: &str,
+    links: impl IntoIterator<Item = (&'a str, String, bool)>,
+) -> Markup {
+    html! {
+        nav.tabs aria-label=(name) {
+            @for (text, url, is_current) in links { a href=(url) aria-current=[is_current.then_some("true")] { (text) } }
+        }
+    }
+}
+
+/// Renders a form's control with its label, and a hint unless that is empty.
+pub(in crate::console) fn field(label: &str, hint: &str, control: Markup) -> Markup {
+    html! { label.field { span { (label) } (control) @if !hint.is_empty() { small { (hint) } } } }
+}
+
+/// Renders the end of a form that `forms.js` sends: its error, its button and the progress of its upload.
+pub(in crate::console) fn upload_footer(button: &str, cancel_url: &str) -> Markup {
+    html! {
+        p #form-error role="alert" {}
+        div.actions {
+            button.primary { (button) }
+            a.button href=(cancel_url) { "Cancel" }
+            span #upload .meter hidden { progress aria-label="Upload" {} span role="status" {} }
+        }
+        noscript { p { "This form needs JavaScript." } }
+    }
+}

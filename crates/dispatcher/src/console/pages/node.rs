@@ -1,0 +1,114 @@
+//! Renders one node: its jobs, its packages and its registration.
+
+use axum::extract::Path;
+use maud::{Markup, html};
+use records::keys::{CopyKey, JarKey, NodeSeenKey, UnitKey};
+use records::names::check_node;
+use records::packages::package_status;
+use records::record::Node;
+use records::{Rejection, Scope, View};
+
+use super::PageResult;
+use crate::console::context::Context;
+use crate::console::data::nodes::{self, LiveNode};
+use crate::console::data::packages_and_nodes;
+use crate::console::html::format::{ago, utc};
+use crate::console::html::{
+    Page, Paging, Section, Tone, badge, callout, card, empty, fact, node_parts, package_parts,
+};
+use crate::error::ApiError;
+
+pub(in crate::console) async fn show(context: Context, Path(name): Path<String>) -> PageResult {
+    check_node(&name)?;
+    let all_runs =
+        html! { a href=(context.url_with("/ui/runs", &[("node", &name)])) { "All runs on this node" } };
+    let content = match nodes::read(&context.app).await?.iter().find(|node| node.name == name) {
+        Some(node) => {
+            let packages = packages(&context, &packages_and_nodes(&context.app).await?, &name)?;
+            html! {
+                header.page-head {
+                    div.title { h1 { (name) } (badge(node.state())) }
+                    div.actions { (node_parts::drain_button(&context, node)) }
+                }
+                (card("registration", "Process", html! {}, registration(node)))
+                @if node.record.is_server() {
+                    div #work .columns {
+                        (card("jobs", "Active jobs", all_runs, jobs(&context, node)))
+                        (card("packages", "Packages", html! {}, packages))
+                    }
+                }
+            }
+        }
+        None => {
+            let departure = departure(&context, &name).await?;
+            html! { (departure) p { (all_runs) } }
+        }
+    };
+    Ok(Page::new(Section::Nodes, name, content).render(&context))
+}
+
+async fn departure(context: &Context, name: &String) -> Result<Markup, ApiError> {
+    let key = NodeSeenKey::new(name);
+    let seen = context.app.fresh(Scope::default().and_key(&key)).await?.get(&key)?;
+    let seen = seen.ok_or_else(|| Rejection::not_found(format!("there is no node {name}")))?;
+    let (state, title) = match seen.stopped {
+        true => ("stopped", "The node was stopped"),
+        false => ("lost", "The node left without a clean stop"),
+    };
+    Ok(html! {
+        header.page-head { div.title { h1 { (name) } (badge(state)) } }
+        (callout(Tone::of(state), title, html! {
+            p {
+                @if let Some(at) = seen.left_at_ms { "It left " (ago(at, context.now_ms)) ". " }
+                "Start it again or, if it is gone for good, run " code { "metactl node forget " (name) } "."
+            }
+        }))
+    })
+}
+
+fn registration(node: &LiveNode) -> Markup {
+    let Node { roles, version, node_address, java, flink, started_at_ms, .. } = &node.record;
+    html! {
+        dl.facts {
+            (fact("Roles", node_parts::roles(roles)))
+            (fact("Version", version))
+            (fact("Started", utc(*started_at_ms)))
+            @if let Some(url) = node.record.rest_url() { (fact("REST API", url)) }
+            @if let Some(address) = node_address { (fact("Node API", address)) }
+            @if node.record.is_server() {
+                (fact("Slots in use", node_parts::slots(node)))
+                (fact("Java", java.as_deref().unwrap_or("not found")))
+            }
+            @if let Some(flink) = flink { (fact("Flink cluster", flink)) }
+        }
+    }
+}
+
+fn jobs(context: &Context, node: &LiveNode) -> Markup {
+    let paging = Paging::of(context, "jobs", &node.jobs);
+    html! {
+        @if node.jobs.is_empty() { (empty("No job is on this node.", "")) }
+        ul.items { @for job in paging.rows { li { a href=(context.job_url(&job.id)) { (job.job.trigger) } (badge(job.state().as_str())) } } }
+        (paging.links)
+    }
+}
+
+fn packages(context: &Context, view: &View, node: &String) -> Result<Markup, Rejection> {
+    let mut held = view.keys::<UnitKey>()?;
+    held.retain(|key| matches!(view.created_at(&CopyKey::new(&key.unit, node)), Ok(Some(_))));
+    let (paging, jars) = (Paging::of(context, "packages", &held), view.all::<JarKey>()?);
+    Ok(html! {
+        @if held.is_empty() { (empty("This node holds no package.", "")) }
+        ul.items {
+            @for key in paging.rows {
+                @let package = package_status(view, &key.unit)?;
+                @let jar = jars.iter().find(|(_, jar)| jar.unit == key.unit);
+                li {
+                    a href=(context.package_url("/ui/packages", &key.unit)) { @if let Some((_, jar)) = jar { (jar.file_name) } @else { (key.unit) } }
+                    span { @for copy in package.nodes.iter().filter(|copy| copy.node == *node) { (package_parts::copy(&package, copy)) } }
+                }
+            }
+        }
+        (paging.links)
+    })
+}

@@ -1,0 +1,90 @@
+//! Renders the live dispatchers and server nodes, and those that have left.
+
+use std::cmp::Reverse;
+
+use maud::{Markup, html};
+use records::View;
+use records::keys::{CopyKey, UnitKey};
+use records::nodes::{departed, departures_scope};
+use records::record::{NodeSeen, UserRole};
+
+use super::PageResult;
+use crate::console::context::Context;
+use crate::console::data::nodes::{self, LiveNode};
+use crate::console::data::packages_and_nodes;
+use crate::console::html::format::{ago, count};
+use crate::console::html::{Page, Paging, Section, Tone, badge, card, empty, field, node_parts, table};
+
+pub(in crate::console) async fn show(context: Context) -> PageResult {
+    let app = &context.app;
+    let (mut live, packages) = tokio::try_join!(nodes::read(app), packages_and_nodes(app))?;
+    let mut left = departed(&app.fresh(departures_scope()).await?)?;
+    let search = context.params.text("q").unwrap_or_default();
+    let matches = |name: &str| name.to_lowercase().contains(&search.to_lowercase());
+    live.retain(|node| matches(&node.name));
+    live.sort_by_cached_key(|node| Tone::of(node.state()) == Tone::Good);
+    left.retain(|(name, _)| matches(name));
+    left.sort_by_key(|(_, seen)| (seen.stopped, Reverse(seen.left_at_ms)));
+    let (live_page, left_page) = (Paging::of(&context, "page", &live), Paging::of(&context, "left", &left));
+    let units = packages.keys::<UnitKey>()?;
+    let rows = html! { @for node in live_page.rows { (row(&context, node, packages_on(&packages, &units, &node.name))) } };
+    let mut columns = vec!["Node", "State", "Slots in use", "~Jobs", "~Packages", "~Version", "~Started"];
+    columns.extend(context.has_role(UserRole::Admin).then_some("~Actions"));
+    let content = html! {
+        header.page-head { h1 { "Nodes" } }
+        form #filters .filters role="search" data-keep data-filters {
+            (field("Search", "", html! { input type="search" name="q" value=(search) placeholder="Node name"; }))
+            div.actions { button { "Filter" } }
+        }
+        (card("live", "Live nodes", html! { span.muted { (count(live.len(), "node")) } }, html! {
+            @if live.is_empty() { (empty("No live node matches.", "")) } @else {
+                (table("Live nodes", &columns, rows))
+                (live_page.links)
+            }
+            @if search.is_empty() && !live.iter().any(|node| node.record.is_server()) {
+                (empty("No server node is alive, so no job can run. Start one:", "metastored jobmaster --config conf/jobmaster.toml"))
+            }
+        }))
+        @if !left.is_empty() {
+            (card("left", "Nodes that have left", html! {}, html! {
+                (table("Nodes that have left", &["Node", "State", "Left", "~Version"], html! {
+                    @for (name, seen) in left_page.rows { (departed_row(&context, name, seen)) }
+                }))
+                (left_page.links)
+            }))
+        }
+    };
+    Ok(Page::new(Section::Nodes, "Nodes", content).render(&context))
+}
+
+/// Counts the packages and JARs of which a node has a copy.
+fn packages_on(view: &View, units: &[UnitKey], node: &String) -> usize {
+    units.iter().filter(|key| matches!(view.created_at(&CopyKey::new(&key.unit, node)), Ok(Some(_)))).count()
+}
+
+fn row(context: &Context, node: &LiveNode, packages: usize) -> Markup {
+    let is_server = node.record.is_server();
+    html! {
+        tr id={ "node-" (node.name) } {
+            td.name { a href=(context.node_url(&node.name)) { (node.name) } small { (node_parts::roles(&node.record.roles)) } }
+            td { (badge(node.state())) }
+            td { @if is_server { (node_parts::slots(node)) } }
+            td.wide { @if is_server { (node.jobs.len()) } }
+            td.wide { @if is_server { (packages) } }
+            td.wide { (node.record.version) }
+            td.wide.nowrap { (ago(node.record.started_at_ms, context.now_ms)) }
+            @if context.has_role(UserRole::Admin) { td.wide { (node_parts::drain_button(context, node)) } }
+        }
+    }
+}
+
+fn departed_row(context: &Context, name: &str, seen: &NodeSeen) -> Markup {
+    html! {
+        tr {
+            td.name { a href=(context.node_url(name)) { (name) } small { (node_parts::roles(&seen.roles)) } }
+            td { (badge(if seen.stopped { "stopped" } else { "lost" })) }
+            td.nowrap { @if let Some(at) = seen.left_at_ms { (ago(at, context.now_ms)) } }
+            td.wide { (seen.version) }
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Renders one package: its copies, the jobs that hold it, its files, and the buttons that check and remove it.
+
+use axum::extract::Path;
+use maud::{Markup, html};
+use records::keys::{ManifestKey, UnitKey, encode_value};
+use records::ownership::Owned as _;
+use records::packages::{PackageStatus, Refs, package_status, refs};
+use records::record::{Unit, UnitState, UserRole};
+use records::{Rejection, Scope, UnitId};
+
+use super::PageResult;
+use crate::console::context::Context;
+use crate::console::data::packages_and_nodes;
+use crate::console::html::format::{ago, bytes, count};
+use crate::console::html::package_parts::{self, copy_state};
+use crate::console::html::{Action, Page, Paging, Section, Tone, badge, callout, card, empty, table};
+use crate::error::ApiError;
+
+pub(in crate::console) async fn show(
+    context: Context,
+    Path((name, version)): Path<(String, String)>,
+) -> PageResult {
+    let id = UnitId::new(&name, &version)?;
+    let view = packages_and_nodes(&context.app).await?;
+    let missing = || Rejection::not_found(format!("there is no package {id}; it may have been removed"));
+    let unit = view.get(&UnitKey::new(&id))?.ok_or_else(missing)?.value;
+    let (package, refs) = (package_status(&view, &id)?, refs(&view, &id)?);
+    let files = files(&context, &unit).await?;
+    let content = html! {
+        header.page-head {
+            div {
+                div.title { h1 { (id) } (badge(package.status)) }
+                p.muted {
+                    (count(usize::try_from(unit.files).unwrap_or(usize::MAX), "file")) " · " (bytes(unit.bytes))
+                    " · created " (ago(unit.created_at_ms, context.now_ms))
+                    @if let Some(user) = unit.created_by() { " by " (user) }
+                }
+            }
+            @if context.may_change(unit.created_by()) { (actions(&context, &id, &unit, &refs)) }
+        }
+        (problem(&package))
+        (card("copies", "Copies", package_parts::copies(&package), copies(&context, &package)))
+        div #details .columns {
+            (card("holders", "Jobs that hold it", html! {}, holders(&context, &refs)))
+            (card("files", "Files", html! {}, files))
+        }
+    };
+    Ok(Page::new(Section::Packages, id.to_string(), content).refreshed_every(1000).render(&context))
+}
+
+fn problem(package: &PackageStatus) -> Markup {
+    let (title, text) = match package.status {
+        "LOST" => (
+            "No live node has an intact copy",
+            "Start a node that has one, or create the package again with the same files.",
+        ),
+        "DEGRADED" => ("The package has fewer copies than it should", "Jobs can still use it."),
+        "REMOVING" => {
+            ("The package is being removed", "It is deleted when the jobs that hold it have ended.")
+        }
+        "PURGING" => ("The package is being deleted", package.error.as_deref().unwrap_or_default()),
+        _ => return html! {},
+    };
+    callout(Tone::of(package.status), title, html! { p { (text) } })
+}
+
+fn actions(context: &Context, id: &UnitId, unit: &Unit, refs: &Refs) -> Markup {
+    let url = context.package_url("/icp", id);
+    let check = |label, repair: bool| Action {
+        label,
+        method: "POST",
+        url: format!("{url}/check?repair={repair}"),
+        subject: id.to_string(),
+        report: Some("check"),
+        ..Action::default()
+    };
+    let remove = |label, mode: &str, confirm: &str| Action {
+        label,
+        method: "DELETE",
+        url: format!("{url}?mode={mode}&op={}", encode_value(&unit.op)),
+        subject: id.to_string(),
+        confirm: confirm.to_owned(),
+        done: format!("The removal of {id} has started."),
+        next: Some(context.url("/ui/packages")),
+        report: (mode == "force").then_some("forced-removal"),
+    };
+    // Only an admin may end jobs this way.
+    let may_force = refs.jobs.is_empty() || context.has_role(UserRole::Admin);
+    html! {
+        div.actions {
+            @if unit.state == UnitState::Ready {
+                (check("Check", false))
+                (check("Repair", true))
+                (remove("Remove", "safe", "No new run can use the package. It is deleted when the jobs that hold it have ended."))
+            }
+            @if may_force && unit.state != UnitState::Purging {
+                (remove("Force remove", "force", "The package is deleted at once."))
+            }
+        }
+    }
+}
+
+fn copies(context: &Context, package: &PackageStatus) -> Markup {
+    let mut copies: Vec<_> = package.nodes.iter().collect();
+    copies.sort_by_cached_key(|copy| Tone::of(copy_state(copy)));
+    let paging = Paging::of(context, "page", &copies);
+    let rows = html! {
+        @for copy in paging.rows {
+            tr {
+                td { a href=(context.node_url(&copy.node)) { (copy.node) } }
+                td { (package_parts::copy(package, copy)) }
+                td.nowrap { @if copy.usage_count > 0 { (count(copy.usage_count, "job")) } }
+                td.text { (copy.error.as_deref().unwrap_or_default()) }
+            }
+        }
+    };
+    html! { (table("Copies", &["Node", "State", "In use by", "Error"], rows)) (paging.links) }
+}
+
+fn holders(context: &Context, refs: &Refs) -> Markup {
+    let paging = Paging::of(context, "jobs", &refs.jobs);
+    html! {
+        @if refs.jobs.is_empty() { (empty("No active job uses this package.", "")) }
+        ul.items {
+            @for hold in paging.rows {
+                @let running = refs.uses.iter().find(|it| it.holder == hold.job.as_str());
+                li {
+                    a href=(context.job_url(&hold.job)) { (hold.run) }
+                    span.muted { @if let Some(running) = running { "on " (running.node) } @else { "not running" } }
+                }
+            }
+        }
+        (paging.links)
+    }
+}
+
+async fn files(context: &Context, unit: &Unit) -> Result<Markup, ApiError> {
+    let unknown = || empty("The list of files is not known yet.", "");
+    let Some(digest) = unit.manifest.clone() else { return Ok(unknown()) };
+    let view = context.app.fresh(Scope::default().and_manifest(&digest)).await?;
+    let Some(manifest) = view.readable(&ManifestKey { digest })? else { return Ok(unknown()) };
+    let paging = Paging::of(context, "files", &manifest.files);
+    Ok(html! {
+        ul.items { @for file in paging.rows { li { code { (file.path) } span.muted { (bytes(file.size)) } } } }
+        (paging.links)
+    })
+}

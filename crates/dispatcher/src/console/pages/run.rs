@@ -1,0 +1,198 @@
+//! Renders one run: what it waits for or why it failed, its attempts, its output, its events and its request.
+
+use axum::extract::Path;
+use flink_rest::sensitive;
+use maud::{Markup, html};
+use records::history::JobFailure;
+use records::keys::encode_segment;
+use records::ownership::Owned as _;
+use records::record::{Engine, Job};
+use records::{JobId, TriggerId};
+
+use super::PageResult;
+use crate::console::context::Context;
+use crate::console::data::run_details::{self, RunDetails};
+use crate::console::html::format::{ago, duration, quoted, utc};
+use crate::console::html::{
+    Action, Page, Section, Tone, attempts, badge, callout, card, empty, fact, labels, tabs,
+};
+
+pub(in crate::console) async fn by_trigger(context: Context, Path(trigger): Path<String>) -> PageResult {
+    let job = run_details::job_of(&context.app, &trigger.parse::<TriggerId>()?).await?;
+    show(&context, &job).await
+}
+
+pub(in crate::console) async fn by_job(context: Context, Path(job): Path<String>) -> PageResult {
+    show(&context, &job.parse()?).await
+}
+
+async fn show(context: &Context, id: &JobId) -> PageResult {
+    let run = run_details::read(&context.app, id, context.now_ms).await?;
+    let (job, state) = (&run.job.job.value, run.job.state());
+    let end_ms = job.ended_at_ms.unwrap_or(context.now_ms);
+    let content = html! {
+        header.page-head {
+            div {
+                div.title { h1 { (job.trigger) } (badge(state.as_str())) @if run.is_deleted { (badge("deleted")) } }
+                p.muted {
+                    bdi { (job.spec.name) } " · submitted " (ago(job.admitted_at_ms, context.now_ms))
+                    @if let Some(user) = job.created_by() { " by " (user) }
+                    @if state.is_terminal() { " · took " (duration(end_ms.saturating_sub(job.admitted_at_ms))) }
+                }
+            }
+            (actions(context, &run))
+        }
+        @if let Some(failure) = &run.timeline.failure {
+            (self::failure(failure))
+        } @else if let Some(reason) = &run.waiting {
+            (callout(Tone::Waiting, "The job is waiting", html! {
+                p { (reason) }
+                p { a href=(context.url("/ui/nodes")) { "See the nodes and their slots" } }
+            }))
+        }
+        @if !run.timeline.attempts.is_empty() {
+            (card("attempts", "Attempts", html! {}, attempts::render(context, &run.timeline.attempts, job.admitted_at_ms, end_ms)))
+        }
+        (output(context, &run))
+        div #details .columns {
+            (card("events", "Events", html! {}, events(&run)))
+            (card("request", "Request", html! {}, request(context, id, job)))
+        }
+    };
+    let page = Page::new(
+        Section::Runs,
+        format!("{} ({})", job.trigger, state.as_str().to_ascii_lowercase()),
+        content,
+    );
+    Ok(page.refreshed_every(if state.is_terminal() { 5000 } else { 1000 }).render(context))
+}
+
+fn actions(context: &Context, run: &RunDetails) -> Markup {
+    let (id, job, has_ended) = (&run.job.id, &run.job.job.value, run.job.state().is_terminal());
+    let cancel = |label, query: &str, confirm: &str| Action {
+        label,
+        method: "PATCH",
+        url: context.url(&format!("/jobs/{id}?mode=cancel{query}")),
+        subject: job.trigger.to_string(),
+        confirm: confirm.to_owned(),
+        done: "The job is being cancelled.".to_owned(),
+        ..Action::default()
+    };
+    let delete = Action {
+        label: "Delete run",
+        method: "DELETE",
+        url: context.url(&format!("/run-async/{}", encode_segment(job.trigger.as_str()))),
+        subject: job.trigger.to_string(),
+        confirm: "The run disappears from the list. Its trigger id stays reserved, and its job's record remains until it expires."
+            .to_owned(),
+        done: "The run is deleted.".to_owned(),
+        next: Some(context.url("/ui/runs")),
+        ..Action::default()
+    };
+    let flink = context.flink_url().filter(|_| job.spec.engine == Engine::Flink && job.is_created());
+    html! {
+        div.actions {
+            @if let Some(flink) = flink {
+                a.button href={ (flink) "#/job/" (if has_ended { "completed" } else { "running" }) "/" (id) "/overview" } { "Open in Flink" }
+            }
+            @if context.may_submit() && context.may_see_secrets(job.created_by()) {
+                a.button href=(context.url_with("/ui/submit", &[("from", id.as_str())])) { "Run again" }
+            }
+            @if context.may_change(job.created_by()) {
+                @if has_ended {
+                    @if run.stated.is_some() && !run.is_deleted { (delete) }
+                } @else if !run.job.cancel_wished {
+                    (cancel("Cancel job", "", "The job is stopped and does not start again."))
+                } @else if run.job.is_kept {
+                    (cancel("Force cancel", "&force=true", "The job ends without waiting for its node. Its processes may still run there."))
+                }
+            }
+        }
+    }
+}
+
+fn failure(failure: &JobFailure) -> Markup {
+    let content = html! {
+        p { (failure.summary) }
+        @if !failure.summary.contains(failure.text.trim()) { pre tabindex="0" { (failure.text) } }
+    };
+    callout(Tone::Bad, &format!("The run failed with {}", failure.class), content)
+}
+
+/// Renders the frame that `output.js` fills. Without `attempt` in the URL, it follows the job to each new attempt.
+fn output(context: &Context, run: &RunDetails) -> Markup {
+    let attempts = &run.timeline.attempts;
+    let wanted = context.params.text("attempt").and_then(|number| number.parse::<u32>().ok());
+    let Some(attempt) = attempts.iter().find(|attempt| Some(attempt.number) == wanted).or(attempts.last())
+    else {
+        return card(
+            "output-card",
+            "Output",
+            html! {},
+            empty("The job has not started, so it has no output.", ""),
+        );
+    };
+    let stream = if context.params.text("stream").as_deref() == Some("stderr") { "stderr" } else { "stdout" };
+    let (id, number) = (&run.job.id, attempt.number);
+    let streams =
+        ["stdout", "stderr"].map(|it| (it, context.here_with("stream", it) + "#output-card", it == stream));
+    let source = [("attempt", &*number.to_string()), ("stream", stream)];
+    let content = html! {
+        div #output data-keep data-url=(context.url_with(&format!("/ui/jobs/{id}/output"), &source))
+            data-ended[attempt.ended.is_some()] {
+            pre #output-text tabindex="0" role="region" aria-label="Output text" {}
+            div.pager {
+                span #output-status .muted {}
+                @for (position, name) in [("start", "Start"), ("earlier", "Earlier"), ("later", "Later"), ("end", "Follow")] {
+                    button.small type="button" data-output=(position) hidden { (name) }
+                }
+            }
+        }
+    };
+    let aside = html! {
+        div.actions {
+            (tabs("Stream", streams))
+            a href=(context.url(&format!("/jobs/{id}/attempts/{number}/{stream}"))) download={ (id) "-" (number) "-" (stream) ".txt" } { "Download" }
+        }
+    };
+    card("output-card", &format!("Output of attempt {number}"), aside, content)
+}
+
+fn events(run: &RunDetails) -> Markup {
+    let start_ms = run.job.job.admitted_at_ms;
+    html! {
+        ol.events {
+            @for event in &run.timeline.events {
+                li { span.muted title=(utc(event.at)) { "+" (duration(event.at.saturating_sub(start_ms))) } span { (event.text) } }
+            }
+        }
+    }
+}
+
+fn request(context: &Context, id: &JobId, job: &Job) -> Markup {
+    let (spec, shows_secrets) = (&job.spec, context.may_see_secrets(job.created_by()));
+    let package = |unit| html! { a href=(context.package_url("/ui/packages", unit)) { (unit) } " " };
+    html! {
+        dl.facts {
+            (fact("Job id", html! { code { (id) } }))
+            (fact("Submitted", utc(job.admitted_at_ms)))
+            (fact("Entry class", spec.entry_class.as_deref().unwrap_or("from the manifest")))
+            @if !shows_secrets {
+                (fact("Arguments", html! { span.muted { "shown only to the submitter and to admins" } }))
+            } @else if !spec.args.is_empty() {
+                (fact("Arguments", html! { code { (quoted(&spec.args)) } }))
+            }
+            (fact("Engine", spec.engine.as_str()))
+            (fact("Parallelism", spec.parallelism))
+            @if spec.engine.is_process() { (fact("Restart strategy", spec.restart.as_str())) }
+            @if !spec.class_path.is_empty() { (fact("Packages", html! { @for it in &spec.class_path { (package(&it.unit)) } })) }
+            @if !job.labels().is_empty() { (fact("Labels", labels(context, &job.labels()))) }
+            @if let Some(path) = spec.savepoint_path.as_ref().filter(|_| shows_secrets) { (fact("Savepoint", path)) }
+            @if !spec.configuration.is_empty() {
+                (fact("Configuration", html! {
+                    @for (key, value) in &spec.configuration { div { code { (key) " = " (sensitive::shown(key, value)) } } }
+                }))
+            }
+        }
+    }
+}

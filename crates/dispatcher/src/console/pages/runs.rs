@@ -1,0 +1,134 @@
+//! Renders the list of runs, newest first. Its filters, search and page are in the URL.
+
+use maud::{Markup, html};
+use records::View;
+use records::listing::{Kind, Order, Query, Row};
+use records::ownership::Owned as _;
+
+use super::PageResult;
+use crate::console::context::Context;
+use crate::console::data::run_counts::PERIODS;
+use crate::console::data::search;
+use crate::console::html::format::{ago, duration};
+use crate::console::html::{PAGE_ROWS, Page, Section, badge, cursor_links, empty, field, labels, table};
+use crate::error::ApiError;
+
+const FILTERS: [&str; 7] = ["q", "state", "label", "node", "submitter", "since", "until"];
+const STATES: [&str; 7] =
+    ["INITIALIZING", "RUNNING", "RESTARTING", "CANCELLING", "FINISHED", "FAILED", "CANCELED"];
+
+pub(in crate::console) async fn show(context: Context) -> PageResult {
+    // A mistyped filter must leave the form in place, so that the user can correct it.
+    let list = match list(&context).await {
+        Err(ApiError::Refused(rejection)) => html! { p.problem role="alert" { (rejection.text) } },
+        list => list?,
+    };
+    let content = html! {
+        header.page-head {
+            h1 { "Runs" }
+            @if context.may_submit() { a.button.primary href=(context.url("/ui/submit")) { "Submit a run" } }
+        }
+        (filters(&context))
+        section #runs .card { (list) }
+    };
+    Ok(Page::new(Section::Runs, "Runs", content).render(&context))
+}
+
+fn is_filtered(context: &Context) -> bool {
+    FILTERS.iter().any(|name| context.params.text(name).is_some())
+}
+
+fn query(context: &Context) -> Result<Query, ApiError> {
+    let mut query = Query::new(Kind::Jobs, Order::Newest);
+    query.limit = PAGE_ROWS;
+    for name in ["state", "node", "submitter", "since", "until", "cursor"] {
+        let value = context.params.text(name).unwrap_or_default();
+        match PERIODS.iter().find(|period| name == "since" && period.id == value) {
+            Some(period) => query.filter.since_ms = Some(context.now_ms.saturating_sub(period.length_ms())),
+            None => query.set(name, &value)?,
+        }
+    }
+    context.params.all("label").try_for_each(|label| query.set("label", &label))?;
+    Ok(query)
+}
+
+async fn list(context: &Context) -> Result<Markup, ApiError> {
+    let query = query(context)?;
+    let (page, is_cut) = match context.params.text("q") {
+        Some(start) => search::by_id(&context.app, &query, &start).await?,
+        None => (search::page(&context.app, &query).await?, false),
+    };
+    let next = page.next.as_ref().map(ToString::to_string);
+    let rows = html! { @for row in &page.rows { (self::row(context, row, &page.view)) } };
+    Ok(html! {
+        @if !page.rows.is_empty() {
+            (table("Runs", &["Run", "State", "~Details", "~Node", "Submitted", "~Duration"], rows))
+        } @else if next.is_some() {
+            (empty("None of the runs on this page matches. Older ones may.", ""))
+        } @else if is_filtered(context) || query.cursor.is_some() {
+            (empty("No run matches.", ""))
+        } @else {
+            (empty("There are no runs yet. Submit a JAR here, or try:", "metactl run submit --wait examples/hello.jar"))
+        }
+        @if is_cut { p.pager.muted { "More than " (PAGE_ROWS) " ids start like this. Type more of the id." } }
+        @for unreadable in page.unreadable() { p.problem { (unreadable) } }
+        (cursor_links(context, next.as_ref().map(String::as_bytes), ["Newest", "Older"]))
+    })
+}
+
+fn row(context: &Context, row: &Row, view: &View) -> Markup {
+    let job = row.job.as_ref().map(|job| &job.job.value);
+    let end_ms = job.and_then(|job| job.ended_at_ms).unwrap_or(context.now_ms);
+    let reason = row.reason(view, context.now_ms);
+    html! {
+        tr id={ "job-" (row.job_id) } {
+            td.name {
+                a href=(context.job_url(&row.job_id)) { (row.trigger) }
+                @if let Some(job) = job {
+                    small { bdi { (job.spec.name) } @if let Some(user) = job.created_by() { " by " (user) } }
+                }
+                @if let Some(reason) = &reason { small.narrow { (reason) } }
+            }
+            td { (badge(row.state().unwrap_or("expired"))) }
+            td.wide.text { @if let Some(reason) = &reason { p { (reason) } } (labels(context, &row.labels())) }
+            td.wide.nowrap { @if let Some(node) = row.node() { a.quiet href=(context.node_url(node)) { (node) } } }
+            td.nowrap { (ago(row.admitted_at_ms(), context.now_ms)) }
+            td.wide.nowrap { (duration(end_ms.saturating_sub(row.admitted_at_ms()))) }
+        }
+    }
+}
+
+fn filters(context: &Context) -> Markup {
+    let value = |name| context.params.text(name).unwrap_or_default();
+    let (state, since) = (value("state").to_ascii_uppercase(), value("since"));
+    let text = |name, example: &str| html! { input name=(name) value=(value(name)) placeholder=(example) spellcheck="false"; };
+    html! {
+        form #filters .filters role="search" action=(context.url("/ui/runs")) data-keep data-filters {
+            (field("Search", "", html! { input type="search" name="q" value=(value("q")) placeholder="Start of a trigger id or job id"; }))
+            (field("State", "", html! {
+                select name="state" {
+                    option value="" { "any" }
+                    @for name in STATES { option value=(name) selected[name == state] { (name.to_ascii_lowercase()) } }
+                }
+            }))
+            (field("Submitted", "", html! {
+                select name="since" {
+                    option value="" { "any time" }
+                    @for period in &PERIODS { option value=(period.id) selected[period.id == since] { "last " (period.name) } }
+                    @if !since.is_empty() && PERIODS.iter().all(|period| period.id != since) {
+                        option value=(since) selected { "since " (since) }
+                    }
+                }
+            }))
+            @if !value("until").is_empty() { (field("Before", "", text("until", ""))) }
+            (field("Label", "", text("label", "key=value")))
+            @for label in context.params.all("label").skip(1) { (field("Label", "", html! { input name="label" value=(label); })) }
+            (field("Node", "", text("node", "")))
+            @if context.gate.is_some() { (field("Submitter", "", text("submitter", ""))) }
+            div.actions {
+                button { "Filter" }
+                @if is_filtered(context) { a.button href=(context.url("/ui/runs")) { "Clear" } }
+            }
+        }
+    }
+}

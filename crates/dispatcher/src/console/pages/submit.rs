@@ -1,0 +1,159 @@
+//! Renders the form that submits a run. With `from`, it is filled with the request of an earlier job.
+//!
+//! The trigger id is chosen when the form opens, so sending the form twice creates one job.
+
+use std::collections::BTreeMap;
+
+use flink_rest::RestError;
+use http::StatusCode;
+use maud::{Markup, html};
+use records::keys::{JarKey, UnitKey};
+use records::ownership::Owned as _;
+use records::record::{Job, StatedRequest, UnitOrigin, UnitState};
+use records::{Rejection, View};
+use serde_json::json;
+
+use super::PageResult;
+use crate::console::context::Context;
+use crate::console::data::{packages_and_nodes, run_details};
+use crate::console::html::format::{quoted, utc};
+use crate::console::html::{Page, Section, field, upload_footer};
+use crate::error::ApiError;
+
+/// The most uploaded JARs, and the most packages, that the form suggests.
+const MAX_CHOICES: usize = 100;
+
+/// The values that the form opens with.
+#[derive(Default)]
+struct Draft {
+    stated: StatedRequest,
+    labels: BTreeMap<String, String>,
+    /// The run that is repeated.
+    source: Option<Job>,
+}
+
+pub(in crate::console) async fn show(context: Context) -> PageResult {
+    context.app.check_submit_enabled()?;
+    let (draft, view) = (draft(&context).await?, packages_and_nodes(&context.app).await?);
+    let stated = &draft.stated;
+    // Text fields lose details such as line breaks in values, so the script sends these for unchanged fields.
+    let original = json!({
+        "programArgsList": stated.program_args, "flinkConfiguration": stated.flink_configuration, "labels": draft.labels,
+        "restoreMode": stated.restore_mode, "allowNonRestoredState": stated.allow_non_restored_state,
+    });
+    let content = html! {
+        header.page-head { h1 { @if let Some(job) = &draft.source { "Run " (job.trigger) " again" } @else { "Submit a run" } } }
+        form #submit-run .card.form method="dialog" autocomplete="off" data-original=(original.to_string())
+            data-max-bytes=(context.app.options.upload_max_bytes.0) {
+            (jar_fields(&context, &draft, &view)?)
+            (field("Arguments", "Separated by spaces. Put quotes around an argument that contains spaces.", html! {
+                textarea name="arguments" rows="2" spellcheck="false" { (quoted(stated.program_args.as_deref().unwrap_or_default())) }
+            }))
+            (field("Packages", "For the class path: NAME:VERSION, or NAME for the latest version. Separated by commas.", html! {
+                input name="packages" list="package-names" value=(stated.packages.as_deref().unwrap_or_default().join(", "));
+            }))
+            datalist #package-names { @for name in package_names(&view)? { option value=(name) {} } }
+            (field("Labels", "One KEY=VALUE on each line. You can filter runs by them.", pairs("labels", &draft.labels)))
+            (field("Trigger id", "Sending this form again with the same id starts no second job.", html! {
+                input name="triggerId" value=(format!("run-{:016x}", rand::random::<u64>())) required maxlength="64" spellcheck="false";
+            }))
+            (options(stated))
+            (upload_footer("Submit", &context.url("/ui/runs")))
+        }
+    };
+    Ok(Page::new(Section::Runs, "Submit a run", content).without_refresh().render(&context))
+}
+
+async fn draft(context: &Context) -> Result<Draft, ApiError> {
+    let Some(from) = context.params.text("from") else {
+        let stated = StatedRequest { jar_id: context.params.text("jar"), ..StatedRequest::default() };
+        return Ok(Draft { stated, ..Draft::default() });
+    };
+    let run = run_details::read(&context.app, &from.parse()?, context.now_ms).await?;
+    let job = run.job.job.value.clone();
+    if !context.may_see_secrets(job.created_by()) {
+        let text = format!("job {from} belongs to another user: running it again requires the role admin");
+        return Err(RestError::new(StatusCode::FORBIDDEN, text).into());
+    }
+    let spec = job.spec.clone();
+    // After the trigger id has expired, the job still has the request with its defaults applied.
+    let stated = run.stated.unwrap_or_else(|| StatedRequest {
+        entry_class: spec.entry_class,
+        program_args: Some(spec.args),
+        parallelism: Some(spec.parallelism),
+        savepoint_path: spec.savepoint_path,
+        restore_mode: spec.restore_mode,
+        allow_non_restored_state: Some(spec.allow_non_restored_state),
+        flink_configuration: Some(spec.configuration),
+        packages: Some(spec.class_path.iter().map(|package| package.unit.to_string()).collect()),
+        ..StatedRequest::default()
+    });
+    Ok(Draft { stated, labels: job.labels(), source: Some(job) })
+}
+
+fn jar_fields(context: &Context, draft: &Draft, view: &View) -> Result<Markup, Rejection> {
+    let mut jars = view.all::<JarKey>()?;
+    let program = draft.source.as_ref().map(|job| &job.spec.program.unit);
+    let chosen = jars
+        .iter()
+        .find(|(key, jar)| Some(&jar.unit) == program || Some(&key.jar) == draft.stated.jar_id.as_ref());
+    let chosen = chosen.map(|(key, _)| key.jar.clone());
+    jars.sort_by_key(|(key, jar)| std::cmp::Reverse((Some(&key.jar) == chosen.as_ref(), jar.uploaded_at_ms)));
+    let hint = match (program, &chosen) {
+        (Some(_), None) => "The JAR of the earlier run is no longer stored. Choose its file again.",
+        _ => "",
+    };
+    Ok(html! {
+        @if !jars.is_empty() {
+            (field("JAR", "", html! {
+                select name="jarId" {
+                    option value="" { "Upload a file" }
+                    @for (key, jar) in jars.iter().take(MAX_CHOICES) {
+                        option value=(key.jar) selected[Some(&key.jar) == chosen.as_ref()] {
+                            (jar.file_name) ", uploaded " (utc(jar.uploaded_at_ms))
+                            @if let Some(user) = jar.created_by().filter(|_| context.gate.is_some()) { " by " (user) }
+                        }
+                    }
+                }
+            }))
+        }
+        fieldset #new-jar disabled[chosen.is_some()] {
+            (field("JAR file", hint, html! { input name="jarfile" type="file" accept=".jar" required; }))
+            label.check { input name="keep" type="checkbox" checked; "Keep the JAR, so that it can be run again" }
+        }
+    })
+}
+
+fn package_names(view: &View) -> Result<Vec<String>, Rejection> {
+    let mut units = view.all::<UnitKey>()?;
+    units.retain(|(_, unit)| {
+        unit.state == UnitState::Ready && matches!(unit.origin, UnitOrigin::Icp | UnitOrigin::Register)
+    });
+    units.sort_by_key(|(_, unit)| std::cmp::Reverse(unit.created_at_ms));
+    Ok(units.iter().take(MAX_CHOICES).map(|(key, _)| key.unit.to_string()).collect())
+}
+
+fn pairs(name: &str, pairs: &BTreeMap<String, String>) -> Markup {
+    html! { textarea name=(name) rows="2" spellcheck="false" { @for (key, value) in pairs { (key) "=" (value) "\n" } } }
+}
+
+fn options(stated: &StatedRequest) -> Markup {
+    let configuration = stated.flink_configuration.clone().unwrap_or_default();
+    let is_used =
+        stated.entry_class.is_some() || stated.parallelism.is_some() || stated.savepoint_path.is_some();
+    html! {
+        details open[is_used || !configuration.is_empty()] {
+            summary { "More options" }
+            (field("Entry class", "Only if it is not the class that the JAR's manifest names.", html! {
+                input name="entryClass" value=[&stated.entry_class] spellcheck="false";
+            }))
+            (field("Parallelism", "The number of slots that the job takes.", html! {
+                input name="parallelism" type="number" min="1" value=[stated.parallelism];
+            }))
+            (field("Savepoint", "The path of the state that a Flink job starts from.", html! {
+                input name="savepointPath" value=[&stated.savepoint_path] spellcheck="false";
+            }))
+            (field("Configuration", "One KEY=VALUE on each line, such as restart-strategy.type=fixed-delay.", pairs("configuration", &configuration)))
+        }
+    }
+}

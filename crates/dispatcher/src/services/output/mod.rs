@@ -1,0 +1,97 @@
+//! Reads a job's output from the node that ran the attempt. If that node cannot serve a failed attempt's output, the
+//! response is the tail that it stored.
+
+pub(crate) mod stream;
+mod tail;
+
+use axum::response::Response;
+use flink_rest::RestError;
+use http::StatusCode;
+use records::history::{output_scope, stored_output};
+use records::keys::{JobKey, NodeKey};
+use records::record::{Attempt, Job, NodeRef, display_wait_reason};
+use records::{JobId, Scope, View};
+
+use crate::error::ApiError;
+use crate::state::AppState;
+
+/// Reads `stream` of an attempt, which is a number or `latest`. A negative `offset` counts from the end.
+pub(crate) async fn read(
+    app: &AppState,
+    id: &JobId,
+    attempt: &str,
+    stream: &str,
+    offset: i64,
+    limit: Option<u64>,
+) -> Result<Response, ApiError> {
+    if stream != "stdout" && stream != "stderr" {
+        let text = format!("unknown output stream \"{stream}\"; use stdout or stderr");
+        return Err(RestError::new(StatusCode::NOT_FOUND, text).into());
+    }
+    let key = JobKey::new(id);
+    let view = app.fresh(Scope::nodes().and_key(&key)).await?;
+    let job = view.get(&key)?.ok_or_else(|| no_job(id))?;
+    let attempt = find_attempt(id, &job, attempt)?;
+    let path = format!("/jobs/{id}/attempts/{}/{stream}", attempt.number);
+    let from_node = async {
+        let address = address_of(&view, &attempt.owner)?;
+        let response = match limit {
+            Some(limit) => {
+                app.nodes.pass_get(&address, &format!("{path}?offset={offset}&limit={limit}")).await
+            }
+            None => stream::whole(&app.nodes, &address, &path, offset).await,
+        };
+        Ok::<_, ApiError>(response.map_err(RestError::from)?)
+    };
+    let from_node = from_node.await;
+    if from_node.as_ref().is_ok_and(|response| response.status().is_success()) {
+        return from_node;
+    }
+    let Some(stored) = stored_output(&app.fresh(output_scope(id, attempt)).await?, id, attempt)? else {
+        return from_node;
+    };
+    Ok(tail::respond(if stream == "stdout" { &stored.stdout } else { &stored.stderr }, offset, limit))
+}
+
+fn no_job(id: &JobId) -> RestError {
+    RestError::new(StatusCode::NOT_FOUND, format!("there is no job {id}"))
+}
+
+fn find_attempt<'a>(id: &JobId, job: &'a Job, wanted: &str) -> Result<&'a Attempt, RestError> {
+    let found = match wanted {
+        "latest" => job.attempts.last(),
+        number => {
+            let number: u32 = number.parse().map_err(|_| {
+                let text = format!("attempt: expected its number or latest, found \"{number}\"");
+                RestError::new(StatusCode::BAD_REQUEST, text)
+            })?;
+            job.attempts.iter().find(|attempt| attempt.number == number)
+        }
+    };
+    found.ok_or_else(|| {
+        let waiting = job
+            .waiting
+            .as_deref()
+            .map(display_wait_reason)
+            .map(|reason| format!("; waiting: {reason}"))
+            .unwrap_or_default();
+        let known: Vec<String> = job.attempts.iter().map(|attempt| attempt.number.to_string()).collect();
+        let text = if known.is_empty() {
+            format!("job {id} has no attempt yet{waiting}")
+        } else {
+            format!("job {id} has no attempt {wanted}; it has {}{waiting}", known.join(", "))
+        };
+        RestError::new(StatusCode::NOT_FOUND, text)
+    })
+}
+
+/// Returns a node's current address. A restarted node still has the output of its earlier attempts.
+fn address_of(view: &View, owner: &NodeRef) -> Result<String, ApiError> {
+    let node = view.get(&NodeKey { node: owner.node.clone() })?;
+    let address = node.and_then(|node| node.value.node_address);
+    address.ok_or_else(|| {
+        let text =
+            format!("the output is on node {}, which is not alive; start the node to read it", owner.node);
+        RestError::new(StatusCode::SERVICE_UNAVAILABLE, text).into()
+    })
+}

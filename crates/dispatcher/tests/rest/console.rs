@@ -1,0 +1,144 @@
+//! Tests the web console without a browser. `console/tests` has the tests in Chromium.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::response::Html;
+use axum::routing::get;
+use meta_client::Kv as _;
+use meta_types::PutRequest;
+use serde_json::json;
+
+use crate::support::{Answer, Cluster};
+
+const MARKUP: &str = "<img/src=x>";
+const BROWSER: [(&str, &str); 1] = [("accept", "text/html,*/*")];
+
+async fn open(cluster: &Cluster, path: &str, headers: &[(&str, &str)]) -> Answer {
+    crate::support::http::send(&cluster.dispatchers[0].service, "GET", path, headers, Vec::new()).await
+}
+
+#[tokio::test]
+async fn only_a_browser_is_sent_to_the_console() {
+    let mut cluster = Cluster::start(1).await;
+    assert_eq!(open(&cluster, "/", &BROWSER).await.header("location"), Some("/ui/"));
+    assert_eq!(cluster.get(0, "/").await.status, 404);
+    let proxied = open(&cluster, "/", &[BROWSER[0], ("x-forwarded-prefix", "/a/b")]).await;
+    assert_eq!(proxied.header("location"), Some("/a/b/ui/"));
+
+    cluster.add_dispatcher_with(Arc::new(cluster.kv.clone()), |options| options.web_console = false).await;
+    assert_eq!(cluster.get(1, "/ui/").await.status, 404);
+}
+
+#[tokio::test]
+async fn the_console_and_a_proxied_flink_link_to_each_other() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut cluster = Cluster::start(0).await;
+    cluster.add_dispatcher_before_flink(listener.local_addr().unwrap().to_string()).await;
+    let flink = Router::new().route("/", get(async || Html("<body>Flink</body>")));
+    tokio::spawn(async move { axum::serve(listener, flink).await });
+
+    assert!(open(&cluster, "/", &BROWSER).await.text.starts_with("<body>Flink<a href=\"ui/\""));
+    assert_eq!(cluster.get(0, "/").await.text, "<body>Flink</body>");
+    assert!(cluster.get(0, "/ui/runs").await.text.contains("<a href=\"/\">Flink</a>"));
+}
+
+#[tokio::test]
+async fn every_page_escapes_users_text_and_stays_below_the_prefix() {
+    let cluster = Cluster::start(1).await;
+    let _node = cluster.node("n1", 1).await;
+    let request = json!({
+        "triggerId": MARKUP, "jarId": cluster.upload().await, "parallelism": 9, "programArgsList": [MARKUP],
+        "labels": { "a": MARKUP }, "flinkConfiguration": { MARKUP: MARKUP }, "jobId": "1".repeat(32),
+    });
+    assert_eq!(cluster.post(0, "/run-async", &request.to_string()).await.status, 200);
+    cluster
+        .kv
+        .put(PutRequest { key: MARKUP.into(), value: MARKUP.into(), ..PutRequest::default() })
+        .await
+        .unwrap();
+
+    let (encoded, job) = ("%3Cimg%2Fsrc%3Dx%3E", "1".repeat(32));
+    for (page, status) in [
+        ("runs".to_owned(), 200),
+        (format!("runs?q={encoded}&node={encoded}&label={encoded}&since={encoded}"), 200),
+        (format!("runs/{encoded}"), 200),
+        (format!("runs/x{encoded}"), 404),
+        (format!("jobs/{job}"), 200),
+        (format!("jobs/{encoded}"), 400),
+        (format!("submit?from={job}"), 200),
+        (format!("packages?q={encoded}&page=99"), 200),
+        (format!("nodes?q={encoded}"), 200),
+        ("store".to_owned(), 200),
+        (format!("store/key?key={encoded}"), 200),
+    ] {
+        let response = open(&cluster, &format!("/ui/{page}"), &[("x-forwarded-prefix", "/p")]).await;
+        assert_eq!(response.status, status, "{page}: {}", response.text);
+        assert!(
+            response.text.contains("&lt;img/src") && !response.text.contains(MARKUP),
+            "{page}: {}",
+            response.text
+        );
+        assert!(response.header("content-security-policy").unwrap().starts_with("default-src 'none'"));
+        let mut urls = response.text.split("=\"/").skip(1).map(|rest| rest.split('"').next().unwrap());
+        assert_eq!(urls.find(|url| !url.starts_with('p') && *url != "job/"), None, "{page}");
+    }
+}
+
+#[tokio::test]
+async fn every_script_that_a_page_needs_is_embedded() {
+    let cluster = Cluster::start(1).await;
+    let page = cluster.get(0, "/ui/").await.text;
+    let directory = page.split('"').find_map(|url| url.strip_suffix("main.js")).unwrap();
+    for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/console/assets")).unwrap() {
+        let file = file.unwrap();
+        let served = cluster.get(0, &format!("{directory}{}", file.file_name().display())).await;
+        assert_eq!(served.text, std::fs::read_to_string(file.path()).unwrap());
+    }
+}
+
+#[tokio::test]
+async fn a_link_from_another_site_opens_a_page_but_no_route() {
+    let cluster = Cluster::start(1).await;
+    for (path, destination, status) in [
+        ("/ui/runs", "document", 200),
+        ("/ui/runs", "iframe", 403),
+        ("/ui/runs", "empty", 403),
+        ("/jobs", "document", 403),
+    ] {
+        let headers = [("sec-fetch-site", "cross-site"), ("sec-fetch-dest", destination)];
+        assert_eq!(open(&cluster, path, &headers).await.status, status, "{path} as {destination}");
+    }
+}
+
+#[tokio::test]
+async fn an_open_dispatcher_that_runs_no_code_shows_no_secrets() {
+    let mut cluster = Cluster::start(1).await;
+    let _node = cluster.node("n1", 1).await;
+    cluster.add_dispatcher_with(Arc::new(cluster.kv.clone()), |options| options.web_submit = false).await;
+    let request = json!({ "triggerId": "t", "jarId": cluster.upload().await, "programArgsList": ["sesame"] });
+    cluster.post(0, "/run-async", &request.to_string()).await;
+    assert!(cluster.get(0, "/ui/runs/t").await.text.contains("sesame"));
+    assert!(!cluster.get(1, "/ui/runs/t").await.text.contains("sesame"));
+    for page in ["store", "store/key?key=/run/t", "store/leases", "store/alarms", "submit"] {
+        assert_eq!(cluster.get(1, &format!("/ui/{page}")).await.status, 403, "{page}");
+    }
+}
+
+#[tokio::test]
+async fn a_drain_is_started_and_cancelled() {
+    let cluster = Cluster::start(1).await;
+    let _node = cluster.node("n1", 1).await;
+    let service = &cluster.dispatchers[0].service;
+    for (method, node, status, drains) in [
+        ("PUT", "n1", 200, 1),
+        ("PUT", "n1", 200, 1),
+        ("PUT", "n2", 404, 1),
+        ("PUT", "d1", 409, 1),
+        ("DELETE", "n1", 200, 0),
+    ] {
+        let path = format!("/nodes/{node}/drain");
+        let response = crate::support::http::send(service, method, &path, &[], Vec::new()).await;
+        assert_eq!((response.status, cluster.count("/node-drain/")), (status, drains), "{method} {path}");
+    }
+}
