@@ -6,6 +6,7 @@ mod conformance;
 mod dist;
 mod generate;
 mod lint;
+mod npm;
 mod prove;
 mod releases;
 mod servers;

@@ -1,9 +1,10 @@
 //! Implements `cargo xtask bench --runs`, which measures the job service (`bench/src/bin/many_runs`).
 
-use crate::{releases, shipped, tools};
+use crate::{npm, releases, shipped, tools};
 
 /// Builds this version and the latest release, and prints the result table.
 pub fn run(rounds: usize) -> anyhow::Result<()> {
+    npm::install()?;
     let dir = tools::target().join("bench/release");
     releases::check_out(&dir, releases::LATEST).map_err(anyhow::Error::msg)?;
     let (released, built) = (releases::build(&dir, true)?, shipped::build_release()?);

@@ -4,6 +4,7 @@
 
 mod clients;
 mod deployment;
+mod console;
 mod differential;
 mod flink;
 mod golden;
@@ -77,6 +78,8 @@ enum Part {
     Monitoring,
     /// Jobs on a real Flink, through deaths of either.
     Flink,
+    /// The web console in headless Chromium.
+    Console,
 }
 
 /// How a part ended that did not fail.
@@ -105,6 +108,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::Robustness => robustness::run(args),
             Part::Mixed => mixed::run(),
             Part::Monitoring => monitoring::run(),
+            Part::Console => console::run(),
             Part::Flink => flink::run(args.short),
         };
         match ended {

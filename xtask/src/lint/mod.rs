@@ -2,13 +2,14 @@
 
 mod scripts;
 
-use crate::{shipped, tidy, tools};
+use crate::{npm, shipped, tidy, tools};
 
 /// Runs every check and stops at the first that fails.
 pub fn run() -> anyhow::Result<()> {
     tools::step("fmt", || tools::run(&mut tools::cargo(&["fmt", "--all", "--check"])))?;
     tools::step("tidy", tidy::run)?;
     tools::step("scripts", scripts::check)?;
+    tools::step("eslint and tsc", || tools::run(&mut npm::script("lint")?))?;
     tools::step("clippy", clippy)?;
     tools::step("docs", docs)
 }

@@ -18,9 +18,10 @@ use records::record::Run;
 use crate::load::{TRIGGER, Target};
 use crate::report;
 
-const REAL: usize = 2_000;
+/// The number of runs that really run.
+pub const REAL: usize = 2_000;
 /// Lets allocators return free memory, and background work end.
-const SETTLE: Duration = Duration::from_secs(15);
+pub const SETTLE: Duration = Duration::from_secs(15);
 const REQUESTS: usize = 100;
 const PAGES: [&str; 2] =
     ["/run-async?order=newest&label=team=a&limit=100", "/run-async?order=newest&state=FINISHED&limit=100"];
@@ -39,21 +40,27 @@ pub async fn measure(bin: &Path, finished: usize) -> Result<()> {
     let small = figures(&target).await?;
 
     let kv = EtcdKv::connect(&target.cluster.endpoints, EtcdOptions::default())?;
-    let templates = templates(&kv).await?;
-    let keys = templates.iter().flat_map(|template| &template.keys);
-    let bytes: usize = keys.clone().map(|kv| kv.key.len() + kv.value.len()).sum();
-    println!("| store bytes per run, in {} keys | | {} | | |", keys.count() / REAL, bytes / REAL);
-    let copies = finished / REAL;
-    for copy in 1..copies {
-        write_copy(&kv, &templates, copy).await?;
-    }
-    let counted = target.rest.get_ok("/overview").await["jobs-finished"].clone();
-    ensure!(counted == copies * REAL, "/overview counts {counted} finished jobs, not {}", copies * REAL);
+    let counted = multiply(&target, &kv, finished).await?;
     let large = figures(&target).await?;
     for ((name, goal, small), (_, _, large)) in small.iter().zip(&large) {
         report(&format!("{name}: {REAL} and {counted} runs"), *small, *large, goal);
     }
     Ok(())
+}
+
+/// Copies the real runs until there are about `finished`, and returns their number.
+pub async fn multiply(target: &Target, kv: &EtcdKv, finished: usize) -> Result<usize> {
+    let templates = templates(kv).await?;
+    let keys = templates.iter().flat_map(|template| &template.keys);
+    let bytes: usize = keys.clone().map(|kv| kv.key.len() + kv.value.len()).sum();
+    println!("| store bytes per run, in {} keys | | {} | | |", keys.count() / REAL, bytes / REAL);
+    let copies = finished / REAL;
+    for copy in 1..copies {
+        write_copy(kv, &templates, copy).await?;
+    }
+    let counted = target.rest.get_ok("/overview").await["jobs-finished"].clone();
+    ensure!(counted == copies * REAL, "/overview counts {counted} finished jobs, not {}", copies * REAL);
+    Ok(copies * REAL)
 }
 
 /// Returns the name, target and value of each figure.

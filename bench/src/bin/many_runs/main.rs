@@ -2,6 +2,7 @@
 //!
 //! Jobs are `/bin/true`, so the figures are those of the job service and not of a JVM.
 
+mod console;
 mod history;
 mod load;
 mod rate;
@@ -20,6 +21,8 @@ enum Part {
     History,
     /// The store's traffic to one node, with 10 and with 200 nodes.
     Traffic,
+    /// The console's pages in a small and in a large cluster. It needs Node.js and Chromium.
+    Console,
 }
 
 #[derive(Debug, Parser)]
@@ -37,7 +40,7 @@ struct Args {
     #[arg(long, default_value_t = 200_000)]
     finished: usize,
     /// What to measure.
-    #[arg(value_enum, default_values = ["rate", "history", "traffic"])]
+    #[arg(value_enum, default_values = ["rate", "history", "traffic", "console"])]
     parts: Vec<Part>,
 }
 
@@ -49,6 +52,7 @@ async fn main() -> Result<()> {
         match part {
             Part::Rate => rate::measure(&args.released, &args.bin, args.rounds).await?,
             Part::History => history::measure(&args.bin, args.finished).await?,
+            Part::Console => console::measure(&args.bin, args.finished).await?,
             Part::Traffic => traffic::measure(&args.bin).await?,
         }
     }

@@ -1,0 +1,305 @@
+// Uses the console of a secured cluster as its users would. The tests share the cluster, and run in order.
+
+import assert from "node:assert/strict";
+import { after, before, test } from "node:test";
+
+import { audit, launch, logIn, openPage } from "./browser.js";
+import { buildJar, startCluster, startProxy } from "./cluster.js";
+
+const MARKUP = "<img src=x onerror=alert(1)>";
+/** A trigger id cannot contain spaces. */
+const TRIGGER = `"'><img/src=x/onerror=alert(1)>#?%`;
+
+let cluster, browser, jar, page, problems;
+let hasFailed = false;
+const tokens = {};
+
+before(async () => {
+  cluster = await startCluster();
+  [browser, jar] = await Promise.all([launch(), buildJar(cluster.directory)]);
+  for (const [name, role] of [["root", "admin"], ["alice", "submitter"], ["guest", "viewer"]]) {
+    tokens[name] = await cluster.token(name, role);
+  }
+  ({ page, problems } = await openPage(browser, cluster.url));
+});
+
+after(async () => {
+  await browser?.close();
+  await cluster?.stop();
+});
+
+/** Defines a test that must leave no console error. It is skipped if an earlier one, which it builds on, has failed. */
+function step(name, body) {
+  test(name, async (t) => {
+    if (hasFailed) return t.skip();
+    hasFailed = true;
+    await body(t);
+    assert.deepEqual(problems.splice(0), []);
+    hasFailed = false;
+  });
+}
+
+const open = (route) => page.goto(`${cluster.url}/ui/${route}`);
+const button = (name) => page.locator("button:visible", { hasText: name });
+const link = (name) => page.getByRole("link", { name, exact: true }).first();
+const see = (selector, text) => page.locator(selector, { hasText: text }).first().waitFor();
+const field = (name) => page.locator(`[name=${name}]`);
+const countJobs = async () => (await cluster.metactl("get", "--prefix", "--keys-only", "/job/")).split(/\s+/).filter(Boolean).length;
+
+async function confirm(name) {
+  await page.locator("main").getByRole("button", { name: new RegExp(`^${name}:`) }).click();
+  await page.getByRole("dialog").getByRole("button", { name }).click();
+}
+
+async function submit(fields) {
+  await open("submit");
+  await field("jarId").selectOption({ index: 1 });
+  await page.getByText("More options").click();
+  for (const [name, value] of Object.entries(fields)) await field(name).fill(value);
+  await button("Submit").click();
+  await see("h1", fields.triggerId);
+}
+
+step("a browser is sent to the login, and a token logs it in", async () => {
+  await page.goto(cluster.url);
+  await page.getByLabel("Token").fill(`mst_${"0".repeat(64)}`);
+  await button("Log in").click();
+  await see("[role=alert]", "invalid or was revoked");
+  assert.match(problems.splice(0).join(), /^Failed to load resource.* 403 \S* ?\S+$/);
+  await audit(page, "login");
+
+  await logIn(page, cluster.url, ` ${tokens.root} `);
+  const [cookie] = await page.context().cookies();
+  assert.deepEqual([cookie.httpOnly, cookie.secure, cookie.sameSite], [true, true, "Lax"]);
+  await see("#callout", "healthy");
+  assert.equal(await page.locator("#replicas .badge", { hasText: "follower" }).count(), 2);
+  await open("runs");
+  await see(".empty", "metactl run submit");
+});
+
+step("a package is created and checked", async () => {
+  await open("packages");
+  await link("Create a package").click();
+  await field("name").fill("lib");
+  await field("version").fill("1.0.0");
+  await field("files").setInputFiles({ name: `${MARKUP}.txt`, mimeType: "text/plain", buffer: Buffer.from(MARKUP) });
+  await audit(page, "create-package");
+  await button("Create").click();
+  await see(".title", "ready");
+  await see("#files", MARKUP);
+  await button("Check").click();
+  await see("dialog", "Nodes checked: 2");
+  await page.keyboard.press("Escape");
+});
+
+step("a form that is sent twice makes one job, whose output is followed", async () => {
+  await open("submit");
+  await field("jarfile").setInputFiles({ name: `${MARKUP}.jar`, mimeType: "application/java-archive", buffer: jar });
+  await field("arguments").fill(`tick "${MARKUP}`);
+  await field("packages").fill("lib");
+  await field("labels").fill(`${MARKUP.replaceAll("=", ":")}=${MARKUP}`);
+  await field("triggerId").fill(TRIGGER);
+  await button("Submit").click();
+  await see("#form-error", "not closed");
+  await audit(page, "submit");
+  await field("arguments").fill(`tick "${MARKUP}"`);
+
+  // The first response is lost after the dispatcher has accepted the run.
+  const loseResponse = async (route) => {
+    await route.fetch({ headers: { ...route.request().headers(), authorization: `Bearer ${tokens.root}` } });
+    await route.abort();
+  };
+  await page.route("**/run-async", loseResponse, { times: 1 });
+  await button("Submit").dblclick();
+  await see("#form-error", "outcome is unknown");
+  assert.match(problems.splice(0).join(), /ERR_FAILED/);
+  assert.equal(await countJobs(), 1);
+  await button("Submit").dblclick();
+  await see("h1", TRIGGER);
+  assert.equal(await countJobs(), 1);
+
+  await see("#output-text", `attempt 1 got [tick|${MARKUP}]`);
+  const ticks = (await page.locator("#output-text").textContent()).split("tick ").length;
+  await see("#output-text", `tick ${ticks + 3}`);
+  await see("#request", MARKUP);
+});
+
+step("the job moves when its node is killed", async () => {
+  const node = await page.locator("#attempt-1 td.wide a").textContent();
+  await button("Cancel job").focus();
+  await cluster.kill(node);
+  await see("#attempt-1", "lost");
+  await see("#output-text", "attempt 2 got");
+  assert.notEqual(await page.locator("#attempt-2 td.wide a").textContent(), node);
+  assert.equal(await page.evaluate(() => document.activeElement.textContent), "Cancel job", "a refresh keeps the focus");
+  await audit(page, "run");
+
+  await open("nodes");
+  await see("#left", node);
+  await audit(page, "nodes");
+  await cluster.start(node);
+  await see("#live", node);
+});
+
+step("a viewer sees the run, but no button and no argument", async () => {
+  const viewer = await openPage(browser, cluster.url);
+  await logIn(viewer.page, `${cluster.url}/ui/runs/${encodeURIComponent(TRIGGER)}`, tokens.guest);
+  assert.equal(await viewer.page.locator("h1").textContent(), TRIGGER);
+  assert.doesNotMatch(await viewer.page.locator("#request").textContent(), /tick/);
+  for (const route of [`runs/${encodeURIComponent(TRIGGER)}`, "", "runs", "packages", "packages/lib/1.0.0", "jars", "nodes"]) {
+    await viewer.page.goto(`${cluster.url}/ui/${route}`);
+    const offered = viewer.page.locator("[data-method], [href*='/submit'], [href*='/create-'], [href*='/store']");
+    assert.equal(await offered.count(), 0, route);
+  }
+  await viewer.page.getByRole("button", { name: "Log out" }).click();
+  await viewer.page.getByLabel("Token").waitFor();
+  assert.deepEqual([await viewer.page.context().cookies(), viewer.problems], [[], []]);
+  await viewer.page.close();
+});
+
+step("a failure and a wait are explained", async () => {
+  await submit({ triggerId: "broken", arguments: `fail '${MARKUP}'`, configuration: `note=${MARKUP}` });
+  await see("#callout", `IllegalStateException: ${MARKUP}`);
+  await link("stderr").click();
+  await see("#output-text", MARKUP);
+  await audit(page, "run-failed");
+
+  await submit({ triggerId: "too-wide", arguments: "tick", parallelism: "99" });
+  await see("#callout", "slots");
+  await open("");
+  await see("#waits", "too-wide");
+  await see("#failures", MARKUP);
+  await see(".legend", "1 failed");
+  await audit(page, "overview");
+});
+
+step("filters and the search are in the URL", async () => {
+  await open("runs");
+  assert.deepEqual(await page.locator("td.name > a").allTextContents(), ["too-wide", "broken", TRIGGER]);
+  await audit(page, "runs");
+  await field("state").selectOption("FAILED");
+  await button("Filter").click();
+  await page.waitForURL("**/ui/runs?state=FAILED");
+  assert.deepEqual(await page.locator("td.name > a").allTextContents(), ["broken"]);
+  await open(`runs?q=${encodeURIComponent(TRIGGER.slice(0, 9))}`);
+  assert.equal(await field("q").inputValue(), TRIGGER.slice(0, 9));
+  await page.locator(".labels a").click();
+  await page.waitForURL("**/ui/runs?label=*");
+  assert.deepEqual(await page.locator("td.name > a").allTextContents(), [TRIGGER]);
+});
+
+step("the job is cancelled, run again, and deleted", async () => {
+  await link(TRIGGER).click();
+  await confirm("Cancel job");
+  await see(".title", "canceled");
+  const cancelled = page.url();
+  await link("Run again").click();
+  await field("triggerId").fill("again");
+  await button("Submit").click();
+  await see("#output-text", `attempt 1 got [tick|${MARKUP}]`);
+  await see("#request", "lib:1.0.0");
+
+  await page.goto(cancelled);
+  await confirm("Delete run");
+  await see("#notice", "deleted");
+  assert.deepEqual(await page.locator("td.name > a").allTextContents(), ["again", "too-wide", "broken"]);
+});
+
+step("a forced removal names the job that it kills", async () => {
+  await open("packages");
+  await audit(page, "packages");
+  await link("lib:1.0.0").click();
+  await see("#holders", "again");
+  await audit(page, "package");
+  await button("Force remove").click();
+  await see("dialog li", "again");
+  await audit(page, "dialog");
+  await button("Go back").click();
+  await see(".title", "ready");
+  await confirm("Force remove");
+  await see(".empty", "no packages yet");
+  await open("runs/again");
+  await see(".title", /failed|canceled/);
+});
+
+step("64 MiB of output stay out of the page", async () => {
+  await submit({ triggerId: "flood", arguments: "flood" });
+  await page.evaluate(() => {
+    const text = () => document.getElementById("output-text")?.textContent ?? "";
+    window.longest = 0;
+    new MutationObserver(() => (window.longest = Math.max(window.longest, text().length))).observe(document.body, { childList: true, subtree: true });
+  });
+  await see("#output-text", "end of the flood");
+  await see("#output-status", "of 64.0 MiB");
+  await button("Start").click();
+  await see("#output-text", "attempt 1 got [flood]");
+  await button("Later").click();
+  await see("#output-status", "from byte 65,536");
+  await button("Follow").click();
+  await see("#output-text", "end of the flood");
+  assert.equal(await page.evaluate(() => window.longest), 64 * 1024);
+});
+
+step("a node is drained", async () => {
+  await open("nodes/jobmaster-1");
+  await confirm("Drain");
+  await see(".title", "drained");
+  await audit(page, "node");
+  await button("Cancel drain").click();
+  await see(".title", "ready");
+});
+
+step("an admin reads keys, versions, leases and alarms", async () => {
+  for (const value of ["first", MARKUP]) await cluster.metactl("put", `/flink-disposal/${MARKUP}`, value);
+  await open("store?prefix=/flink-disposal/");
+  await audit(page, "store");
+  await link(`/flink-disposal/${MARKUP}`).click();
+  await see("#version-1", "first");
+  await see("#version-2", MARKUP);
+  await audit(page, "store-key");
+  await cluster.metactl("del", `/flink-disposal/${MARKUP}`);
+  await open("store?prefix=/other/");
+  await see("#keys", "may not read");
+  await link("Leases").click();
+  await see("#leases", "dispatcher-1");
+  await link("Alarms").click();
+  await see("#alarms", "No alarm");
+  await open("jars");
+  await see("#jars", `${MARKUP}.jar`);
+  await audit(page, "jars");
+});
+
+step("it works below a proxy's prefix", async (t) => {
+  const proxy = await startProxy(cluster, "/tools/metastore");
+  const alice = await openPage(browser, `${proxy.url}/`);
+  t.after(() => alice.page.close().then(proxy.stop));
+  await logIn(alice.page, `${proxy.url}/`, tokens.alice);
+  await alice.page.getByRole("link", { name: "Submit a run" }).click();
+  await alice.page.getByLabel("JAR file").setInputFiles({ name: "once.jar", mimeType: "application/java-archive", buffer: jar });
+  await alice.page.getByLabel("Keep the JAR").uncheck();
+  await alice.page.locator("[name=arguments]").fill("fail proxied");
+  await alice.page.getByRole("button", { name: "Submit" }).click();
+  await alice.page.locator("#output-text", { hasText: "got [fail|proxied]" }).waitFor();
+  assert.deepEqual(alice.problems, []);
+});
+
+step("a lost replica, quorum or dispatcher is reported until it is back", async () => {
+  const recovered = () => page.locator("#outage:empty").waitFor({ state: "attached" });
+  await open("");
+  await cluster.kill("replica-1");
+  await see("#callout", "replica-1 is down");
+  await cluster.kill("replica-2");
+  await see("#outage", "The store has no quorum");
+  await audit(page, "outage");
+  await Promise.all([cluster.start("replica-1"), cluster.start("replica-2")]);
+  await recovered();
+  await see("#callout", "healthy");
+  assert.deepEqual(problems, []);
+
+  await cluster.kill("dispatcher-1");
+  await see("#outage", "The dispatcher is unreachable");
+  await cluster.start("dispatcher-1");
+  await recovered();
+  // The browser itself logs each refused connection.
+  assert.deepEqual(problems.splice(0).filter((problem) => !problem.includes("net::ERR_")), []);
+});

@@ -1,0 +1,41 @@
+//! Runs the npm scripts that lint and test the web console.
+
+use std::fs::{self, File};
+use std::process::Command;
+
+use anyhow::ensure;
+
+use crate::tools;
+
+const DIRECTORY: &str = "crates/dispatcher/console";
+
+/// Returns the command of a script, after it has installed the locked packages.
+pub fn script(name: &str) -> anyhow::Result<Command> {
+    install()?;
+    Ok(npm(&["run", "--silent", name]))
+}
+
+/// Installs the packages of the lock file, unless they are there.
+pub fn install() -> anyhow::Result<()> {
+    ensure!(
+        tools::has("npm"),
+        "npm is needed to check the console's scripts: install Node.js 20.11 or newer"
+    );
+    let directory = tools::root().join(DIRECTORY);
+    // The linters and the browser test may start at the same time.
+    let manifest = File::open(directory.join("package.json"))?;
+    manifest.lock()?;
+    let (wanted, installed) =
+        (directory.join("package-lock.json"), directory.join("node_modules/installed.json"));
+    if fs::read(&installed).ok() != Some(fs::read(&wanted)?) {
+        tools::run(&mut npm(&["ci", "--no-audit", "--no-fund", "--ignore-scripts"]))?;
+        fs::copy(wanted, installed)?;
+    }
+    Ok(())
+}
+
+fn npm(args: &[&str]) -> Command {
+    let mut command = tools::program("npm", args);
+    command.current_dir(tools::root().join(DIRECTORY));
+    command
+}
