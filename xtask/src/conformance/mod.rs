@@ -3,8 +3,8 @@
 //! of `cargo xtask check`.
 
 mod clients;
-mod deployment;
 mod console;
+mod deployment;
 mod differential;
 mod flink;
 mod golden;
