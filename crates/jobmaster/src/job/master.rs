@@ -109,11 +109,11 @@ impl JobMaster {
         let halt = match left {
             None => {
                 tracing::info!("claimed the job");
-                self.supervise(&mut progress).await
+                Box::pin(self.supervise(&mut progress)).await
             }
             Some(running) => {
                 tracing::info!(attempt = running.spec.attempt, "resuming a kept attempt");
-                self.resume_attempt(running, &mut progress).await
+                Box::pin(self.resume_attempt(running, &mut progress)).await
             }
         };
         tracing::info!(reason = %halt, "stopped supervising the job");

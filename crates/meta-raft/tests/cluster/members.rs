@@ -94,7 +94,16 @@ async fn a_learner_stays_one_until_it_is_promoted() {
     let peer_addr = cluster.nodes[3].options.peer_addr.clone();
     cluster.at(0).change_members(MemberChange::Update { id, peer_addr }, SOON).await.unwrap();
     assert!(cluster.at(3).status().borrow().is_learner());
-    cluster.at(3).change_members(promote.clone(), SOON).await.unwrap();
+    // The learner may not have acknowledged that update yet.
+    let promoted = async {
+        loop {
+            match cluster.at(3).change_members(promote.clone(), SOON).await {
+                Err(ChangeError::Refused(ChangeRejection::NotInSync)) => tokio::task::yield_now().await,
+                outcome => break outcome,
+            }
+        }
+    };
+    tokio::time::timeout(SOON, promoted).await.unwrap().unwrap();
     voters(&cluster, 0, 4).await;
     let again = cluster.at(2).change_members(promote, SOON).await;
     assert_eq!(again, Err(ChangeError::Refused(ChangeRejection::NotLearner)));

@@ -89,7 +89,7 @@ impl Coordinator {
     ) -> Result<PackageStatus, CreateError> {
         tracing::info!(package = %self.operation.unit, op = self.operation.op, ?targets, "started creating a package");
         self.create(async {
-            let begun = self.upload_and_announce(targets, manifest, response).await;
+            let begun = Box::pin(self.upload_and_announce(targets, manifest, response)).await;
             self.operation.host.uploads.remove(&self.operation.op);
             begun
         })

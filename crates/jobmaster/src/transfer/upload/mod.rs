@@ -194,7 +194,7 @@ impl Upload {
         };
         let waited =
             async { tokio::try_join!(async { fetched.await.map_err(CreateError::from) }, self.wait()) };
-        match timeout_at(deadline, waited).await {
+        match Box::pin(timeout_at(deadline, waited)).await {
             Ok(done) => done.map_err(|error| match error {
                 CreateError::Received(crate::transfer::multipart::ReceiveError::Store(error)) => {
                     CreateError::of_disk(node, &error)
