@@ -66,7 +66,10 @@ impl RealNode {
         let mut bytes = std::fs::read(&at).unwrap();
         bytes[0] ^= 1;
         std::fs::set_permissions(&at, std::fs::Permissions::from_mode(0o644)).unwrap();
+        // With its old modification time, only a full check finds the damage.
+        let modified = at.metadata().unwrap().modified().unwrap();
         std::fs::write(&at, bytes).unwrap();
+        std::fs::File::open(&at).unwrap().set_modified(modified).unwrap();
     }
 
     async fn stop(&self) {

@@ -40,7 +40,10 @@ fn flip(node: &TestNode, path: &str) {
     let mut bytes = std::fs::read(&at).unwrap();
     bytes[0] ^= 1;
     std::fs::set_permissions(&at, std::fs::Permissions::from_mode(0o644)).unwrap();
+    // Like bit rot, it keeps the modification time. Otherwise the node's own quick check could find it first.
+    let modified = at.metadata().unwrap().modified().unwrap();
     std::fs::write(&at, bytes).unwrap();
+    std::fs::File::open(&at).unwrap().set_modified(modified).unwrap();
 }
 
 fn row_in(view: &View, package: &PackageRef, node: &TestNode) -> Option<Stored<Copy>> {

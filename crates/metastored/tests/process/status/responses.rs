@@ -97,7 +97,12 @@ async fn every_replica_responds_like_a_dispatcher_while_it_has_a_quorum() {
 
     drop(dispatcher);
     assert_eq!(cluster.get("/run-async/a%2Fbad").await.1["run"]["job-state"], "FAILED");
-    assert_eq!(cluster.get("/icp/lib/1.0.0").await.1["status"], "READY");
+    // The dispatcher had the only copy, and its supervisor releases its lease.
+    eventually_async(PATIENCE, "the package is LOST", || async {
+        let (_, package) = cluster.get("/icp/lib/1.0.0").await;
+        if package["status"] == "LOST" { Ok(()) } else { Err(package.to_string()) }
+    })
+    .await;
     a_long_list_is_complete(&cluster).await;
 
     cluster.replicas.truncate(1);
@@ -109,7 +114,7 @@ async fn every_replica_responds_like_a_dispatcher_while_it_has_a_quorum() {
     assert!(!busy.is_empty() && busy.iter().all(|(status, _)| *status == 503), "{busy:?}");
     assert!(served.len() >= 32);
     served.into_iter().for_each(|response| assert_error(response, 503, "the metastore is unavailable"));
-    assert_eq!(cluster.get("/icp/lib/1.0.0?stale=true").await.1["status"], "READY");
+    assert_eq!(cluster.get("/icp/lib/1.0.0?stale=true").await.1["status"], "LOST");
 }
 
 /// Creates a package, a run that fails and a run that waits for slots.

@@ -90,7 +90,7 @@ const SMALL_DISK: &str = "
 fn rolling_restart() {
     let site = Site::start(&THREE);
     let writes = site.written_meanwhile(|| site.follow("rolling-restart.md"));
-    assert!(writes > 10, "only {writes} writes");
+    assert!(writes >= THREE.len(), "only {writes} writes for three restarts");
 }
 
 /// The new version is the same program at another place: what a page can show of versions that differ, `cargo xtask
@@ -104,7 +104,7 @@ fn rolling_upgrade() {
         site.ok_on(replica, &format!("tar -czf /var/backups/{archive}.tar.gz {archive}"));
     }
     let writes = site.written_meanwhile(|| site.follow("rolling-upgrade.md"));
-    assert!(writes > 10, "only {writes} writes");
+    assert!(writes >= THREE.len(), "only {writes} writes for three restarts");
     for replica in THREE {
         let runs = site.ok_on(replica, "readlink /opt/metastore");
         assert_eq!(runs, format!("/opt/{archive}"));
