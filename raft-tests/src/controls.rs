@@ -51,7 +51,7 @@ pub const JUDGED: [Judged; Control::ALL.len()] = [
     judged(Control::PurgeBeforeVerified, 15, &["log-order"]),
     judged(Control::SnapshotOfTwoMoments, 15, &["snapshot"]),
     judged(Control::HashKvOfNewest, 15, &["hash-kv"]),
-    judged(Control::AlarmsWithoutReadIndex, 15, &["alarms"]),
+    judged(Control::AlarmsWithoutReadIndex, 45, &["alarms"]),
     judged(Control::MoveLeaderUnseen, 15, &["move-leader"]),
     judged(Control::MembersWithoutReadIndex, 40, &["members"]),
     judged(Control::LockOutOfTurn, 15, &["turn"]),

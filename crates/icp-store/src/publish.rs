@@ -71,6 +71,15 @@ impl Publish {
             if existing.op != sealed.op {
                 return Err(StoreError::OtherOp { expected: sealed.op, found: existing.op });
             }
+            // A resumed create keeps its operation id, although its client may have sent other files.
+            let (expected, found) = (existing.manifest.digest(), sealed.manifest.digest());
+            if expected != found {
+                return Err(StoreError::Hash {
+                    path: format!("the manifest of {name}:{version}"),
+                    expected,
+                    found,
+                });
+            }
             fsx::delete_tree(&sealed.dir)?;
             return Ok(None);
         }

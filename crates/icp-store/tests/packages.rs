@@ -33,6 +33,20 @@ fn publish(store: &PackageStore, op: &str, name: &str, files: &[(&str, &[u8])]) 
     manifest
 }
 
+#[test]
+fn an_operation_cannot_publish_two_contents() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    let first = publish(&store, "op1", "lib", &[("a", b"x")]);
+    assert_eq!(publish(&store, "op1", "lib", &[("a", b"x")]), first);
+    let mut staging = store.stage("op1").unwrap();
+    let writer = staging.create_file("a").unwrap();
+    staging.add(writer).unwrap();
+    let error = staging.seal().unwrap().publish("lib", "1.0.0").unwrap_err();
+    assert!(matches!(error, StoreError::Hash { .. }), "{error}");
+    assert_eq!(store.installed("lib", "1.0.0").unwrap().unwrap().manifest, first);
+}
+
 /// D3.
 #[test]
 fn nested_directories_are_kept_and_the_tree_is_read_only() {

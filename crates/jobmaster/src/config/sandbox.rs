@@ -12,7 +12,7 @@ process_kit::config! {
     pub struct SandboxConfig {
         /// Whether jobs run in a sandbox, with a clean environment and without access to the node's files: "auto" (with
         /// security.enable, as far as the host allows), "required" (always; the node does not start if the host allows
-        /// only part of it), "confined" (always; the node does not start if jobs could read its keys) or "off".
+        /// only part of it), "confined" (always; the node does not start if jobs could open its keys) or "off".
         "job.sandbox.mode" => mode: String = "auto".to_owned(),
         /// The user that sandboxed jobs run as if the node runs as root: a name, or UID:GID.
         "job.sandbox.user" => user: String = "nobody".to_owned(),

@@ -130,7 +130,11 @@ async fn report_end(reporter: Reporter<'_>, job: &JobId, dir: &AttemptDir, spec:
             if owner.is_none_or(|owner| owner.create_revision != epoch) {
                 return Ok(());
             }
-            let retention = reporter.kv.lease_grant(0, reporter.job_retention).await?.id;
+            let retention = match reporter.job_retention {
+                // The record is kept forever.
+                Duration::ZERO => 0,
+                ttl => reporter.kv.lease_grant(0, ttl).await?.id,
+            };
             let ending = Ending { state, exit: end.clone(), created, retention, now_ms: now_ms() };
             if state == JobState::Failed {
                 // No monotonic clock measured the run time, so assume 0, which does not reset the job's failure count.
@@ -141,7 +145,7 @@ async fn report_end(reporter: Reporter<'_>, job: &JobId, dir: &AttemptDir, spec:
                     Ok(with_output(view, job, epoch, plan, output.as_ref(), retention))
                 };
                 let after = carry_out(reporter.kv, &scope, planner).await?.answer;
-                if matches!(after, AfterFailure::Restarts { .. }) && output.is_none() {
+                if matches!(after, AfterFailure::Restarts { .. }) && output.is_none() && retention != 0 {
                     // No record is attached to the lease. If this fails, it expires by itself.
                     let _ = reporter.kv.lease_revoke(retention).await;
                 }

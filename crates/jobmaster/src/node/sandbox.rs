@@ -111,8 +111,8 @@ fn exposure(level: &Level) -> String {
              every file that is open to that user; allow the node to create mount namespaces"
         ),
         (false, false) if level.uses_landlock => format!(
-            "jobs run as the node's user {user} under Landlock, so they cannot read its keys, but share /tmp, see its \
-             processes, and can change the modes of its files; allow user namespaces"
+            "jobs run as the node's user {user} under Landlock, so they cannot open its keys, but share /tmp, see its \
+             processes, can use its Unix sockets, and can change the modes of its files; allow user namespaces"
         ),
         (false, false) => format!(
             "jobs run as the node's user {user} without a mount namespace, so they can read its keys and each other's \

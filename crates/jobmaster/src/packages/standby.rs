@@ -29,6 +29,13 @@ pub(crate) fn is_standby(view: &View, unit: &Unit, me: &NodeRef) -> Result<bool,
         && standby(view, unit)?.as_ref() == Some(&me.node))
 }
 
+/// Applies [`is_standby`] to the watch cache.
+pub(crate) fn stands_by(host: &Host, session: &ActiveSession, package: &PackageRef) -> bool {
+    let view = host.views.borrow().clone();
+    let unit = view.get(&UnitKey::new(&package.unit)).ok().flatten();
+    unit.is_some_and(|unit| is_standby(&view, &unit, &session.me).unwrap_or(false))
+}
+
 /// Copies what the coordinator receives, until the upload ends or another node coordinates it.
 pub(crate) async fn follow_upload(
     host: &Host,

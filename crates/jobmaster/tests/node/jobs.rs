@@ -358,10 +358,14 @@ async fn a_returning_node_reports_how_the_job_ended_and_takes_its_name_back_at_o
     drop(pipe);
     assert!(dir.read_exit().unwrap().unwrap().is_success());
 
-    let a = cluster.node("a").await;
+    let mut options = cluster.options("a");
+    options.host.job_retention = std::time::Duration::ZERO;
+    let a = cluster.node_with(options).await;
     let (state, _, record) = cluster.until_over(&job).await;
     assert_eq!((state, record.is_created(), record.attempt), (JobState::Finished, true, 1));
     let view = cluster.view(Scope::jobs()).await;
+    let stored = view.get(&records::keys::JobKey::new(&job)).unwrap().unwrap();
+    assert_eq!(stored.lease, 0, "a retention of 0 keeps the record forever");
     assert!(view.get(&JobOwnerKey::new(&job)).unwrap().is_none());
     a.stop().await;
 }

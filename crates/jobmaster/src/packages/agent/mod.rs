@@ -305,7 +305,7 @@ impl PackageAgent {
                 let due = is_due(unit, mine.map(|row| (row.state, row.digest.is_some())));
                 (target && due).then_some(Task::TakePart(package))
             }
-            UnitState::Creating if is_standby(view, unit, me)? => Some(Task::FollowUpload(package)),
+            UnitState::Creating if is_standby(view, unit, me)? => Some(Task::Ensure(package)),
             UnitState::Creating => {
                 let known = unit.manifest.is_some() && !unit.uploading && unit.coordinator != *me;
                 let is_lost = || Ok::<_, Rejection>(!nodes::is_alive(view, &unit.coordinator)?);

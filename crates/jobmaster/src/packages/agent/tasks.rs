@@ -10,18 +10,16 @@ use records::{Class, JobId, Scope};
 use crate::packages::copy::{EnsureError, Requester, drop_copy, ensure, forget, report};
 use crate::packages::deploy::take_over;
 use crate::packages::register::target::{confirm, take_part};
-use crate::packages::standby::follow_upload;
+use crate::packages::standby::{follow_upload, stands_by};
 use crate::state::Host;
 
 /// One step of the package agent for one package.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Task {
-    /// Fetch or verify the copy, so that it is PRESENT.
+    /// Fetch or verify the copy, so that it is PRESENT. The standby of a create starts while the files are uploaded.
     Ensure(PackageRef),
     /// Fetch the package although this node is not a target, to replace a copy that another node lost.
     MakeGood(PackageRef),
-    /// Copy the files of a create from its coordinator while they are being uploaded.
-    FollowUpload(PackageRef),
     /// Run the next step of a registration that targets this node.
     TakePart(PackageRef),
     /// Record on disk that the package was READY, so that the registered files now belong to it.
@@ -48,7 +46,6 @@ impl Task {
         match self {
             Self::Ensure(package)
             | Self::MakeGood(package)
-            | Self::FollowUpload(package)
             | Self::TakePart(package)
             | Self::Confirm(package)
             | Self::Keep(package, _)
@@ -65,7 +62,6 @@ impl Task {
         match self {
             Self::Ensure(_) => "copies-ensured",
             Self::MakeGood(_) => "lost-copies-made-good",
-            Self::FollowUpload(_) => "uploads-followed",
             Self::TakePart(_) => "register-steps",
             Self::Confirm(_) => "registered-confirmed",
             Self::Keep(..) => "kept-for-jobs",
@@ -101,7 +97,9 @@ pub async fn execute(host: &Arc<Host>, session: &ActiveSession, task: &Task) -> 
     let package = task.package();
     let outcome = match task {
         Task::TakePart(package) => take_part(host, session, package).await,
-        Task::FollowUpload(package) => follow_upload(host, session, package).await,
+        Task::Ensure(package) if stands_by(host, session, package) => {
+            follow_upload(host, session, package).await
+        }
         Task::Confirm(package) => confirm(host, package).await,
         Task::Ensure(package) | Task::MakeGood(package) => {
             ensure(host, session, package, Requester::Node).await
