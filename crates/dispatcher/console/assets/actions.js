@@ -1,6 +1,6 @@
 // Runs the buttons that call the REST API. Their data attributes describe the request.
 
-import { closest, messageOf, navigate, notify, showDialog } from "./dom.js";
+import { closest, find, messageOf, navigate, notify, showDialog } from "./dom.js";
 import { call } from "./http.js";
 import { refresh } from "./live.js";
 
@@ -42,6 +42,7 @@ async function run(button, title) {
   if (report === "check") showDialog({ title, ...describeCheck(response) });
   else notify(done);
   await refresh();
+  if (!button.isConnected) find("main").focus({ preventScroll: true });
 }
 
 /**
@@ -55,14 +56,17 @@ async function jobsKilledBy(url) {
 }
 
 /** @param {CheckResult} result */
-function describeCheck({ clean, rows, repair = [] }) {
+function describeCheck({ clean, rows, repair }) {
   if (clean) return { text: `Every copy matches the manifest. Nodes checked: ${rows.length}.` };
   const findings = rows
     .filter(({ state }) => state !== "OK")
     .map(({ node, file, state, detail }) => `${node}: ${file === "*" ? "" : `${file} is `}${state}${detail ? `, ${detail}` : ""}`);
-  const repairs = repair.map(
-    ({ node, state }) => `${node}: ${state === "WAITING" ? "the repair waits for running jobs" : "the copy is being replaced"}`,
-  );
-  const text = rows.length === 0 ? "No node has a copy." : "Some copies are damaged or could not be checked.";
-  return { text, items: [...findings, ...repairs] };
+  if (rows.length === 0) return { text: "No node has a copy." };
+  const waiting = repair?.filter(({ state }) => state === "WAITING") ?? [];
+  const repairs = waiting.map(({ node }) => `${node}: the repair waits for running jobs`);
+  let remedy = "No node has shown an intact copy. If none has one, create the package again with the same files.";
+  if (rows.some(({ state }) => state === "OK")) {
+    remedy = repair ? "Damaged copies are being replaced from an intact one." : "Repair replaces damaged copies.";
+  }
+  return { text: `Some copies are damaged or could not be checked. ${remedy}`, items: [...findings, ...repairs] };
 }

@@ -2,10 +2,10 @@
 
 import { parsePairs, splitArguments } from "./arguments.js";
 import { closest, find, formatBytes, messageOf, navigate } from "./dom.js";
-import { call, root } from "./http.js";
+import { Rejected, call, root } from "./http.js";
 
 /**
- * The id of each file that was uploaded, so that a corrected form does not upload it again.
+ * The id of each file that was uploaded, so that a retry does not upload it again.
  * @type {WeakMap<File, string>}
  */
 const uploadedJars = new WeakMap();
@@ -20,6 +20,8 @@ export function startForms() {
     const select = closest(event, "select[name=jarId]");
     if (select instanceof HTMLSelectElement) find("#new-jar").toggleAttribute("disabled", select.value !== "");
   });
+  // After the back button, filters must show what the URL has, and not what was typed last.
+  addEventListener("pageshow", () => document.querySelector("[data-filters]")?.closest("form")?.reset());
   // Keeps empty fields out of the URL.
   document.addEventListener("formdata", (event) => {
     if (!closest(event, "[data-filters]")) return;
@@ -37,11 +39,14 @@ async function send(form, action) {
   const button = find("form button.primary");
   if (button.ariaBusy) return;
   button.ariaBusy = "true";
+  button.scrollIntoView({ block: "nearest" });
   find("#form-error").textContent = "";
   try {
     await action(form);
   } catch (error) {
-    find("#form-error").textContent = messageOf(error);
+    const hint = messageOf(error).startsWith("DIFFERENT") ? " To start another run, change the trigger id." : "";
+    find("#form-error").textContent = messageOf(error) + hint;
+    button.scrollIntoView({ block: "nearest" });
   } finally {
     find("#upload").hidden = true;
     button.ariaBusy = null;
@@ -102,8 +107,12 @@ async function submitRun(form) {
   if (file && control(form, "keep").checked) jarId = await uploadJar(file);
   else if (file) body.append("jarfile", file);
   body.append("request", JSON.stringify({ ...request, jarId }));
+  const submitted = call("POST", `${root}/run-async`, body, jarId ? undefined : showProgress).catch(async (error) => {
+    if (file && error instanceof Rejected) await discardJar(file);
+    throw error;
+  });
   /** @type {{warnings?: string[]}} */
-  const { warnings = [] } = await call("POST", `${root}/run-async`, body, jarId ? undefined : showProgress);
+  const { warnings = [] } = await submitted;
   navigate(`${root}/ui/runs/${encodeURIComponent(request.triggerId)}`, ["The run is submitted.", ...warnings].join(" "));
 }
 
@@ -115,6 +124,15 @@ async function uploadJar(file) {
     uploadedJars.set(file, (await call("POST", `${root}/jars/upload`, body, showProgress)).filename);
   }
   return uploadedJars.get(file);
+}
+
+/**
+ * Deletes the upload of a run that was rejected. If that fails, the JAR stays in the list and is used for the next try.
+ * @param {File} file
+ */
+async function discardJar(file) {
+  const id = uploadedJars.get(file)?.split("/").pop();
+  if (id) await call("DELETE", `${root}/jars/${encodeURIComponent(id)}`).then(() => uploadedJars.delete(file), () => {});
 }
 
 /** @param {HTMLFormElement} form */

@@ -7,6 +7,9 @@ const POLL_TIMEOUT_MS = 15000;
 /** The prefix of all routes behind a reverse proxy. */
 export const root = document.body.dataset.root ?? "";
 
+/** The error of a request that certainly changed nothing. */
+export class Rejected extends Error {}
+
 /**
  * @param {XMLHttpRequest} request
  * @param {XMLHttpRequestBodyInit | null} body
@@ -55,7 +58,9 @@ export async function call(method, url, body = null, onUpload) {
   }
   if (request.status === 401) throw new Error("Your login has ended. Log in again in another tab, and then retry.");
   if (request.status >= 300) {
-    throw new Error(request.response?.errors?.[0] ?? `The request failed with HTTP status ${request.status}.`);
+    const message = request.response?.errors?.[0] ?? `The request failed with HTTP status ${request.status}.`;
+    // Flink's routes start their messages with a Java class.
+    throw new (request.status < 500 ? Rejected : Error)(message.replace(/^org\.apache\.flink\.\S+: /, ""));
   }
   return request.response;
 }

@@ -47,7 +47,7 @@ export function startOutput() {
 async function read() {
   clearTimeout(timer);
   const own = ++generation;
-  const { url, ended } = document.getElementById("output")?.dataset ?? {};
+  const { url, ended, missing } = document.getElementById("output")?.dataset ?? {};
   if (!url || document.hidden) return;
   if (url !== shown.url) {
     [shown, position] = [emptyWindow(url), null];
@@ -66,6 +66,8 @@ async function read() {
     shown.isTailOnly = response.request.getResponseHeader("x-log-tail-only") !== null;
     shown.isFinal = position !== null || ended !== undefined;
     render(end === 0);
+  } else if (response.status === 404 && missing) {
+    find("#output-status").textContent = missing;
   } else {
     find("#output-status").textContent = `Cannot read the output: ${response.error || "the dispatcher is unreachable"}.`;
   }

@@ -96,13 +96,18 @@ step("a form that is sent twice makes one job, whose output is followed", async 
   await open("submit");
   await field("jarfile").setInputFiles({ name: `${MARKUP}.jar`, mimeType: "application/java-archive", buffer: jar });
   await field("arguments").fill(`tick "${MARKUP}`);
-  await field("packages").fill("lib");
   await field("labels").fill(`${MARKUP.replaceAll("=", ":")}=${MARKUP}`);
   await field("triggerId").fill(TRIGGER);
   await button("Submit").click();
   await see("#form-error", "not closed");
   await audit(page, "submit");
   await field("arguments").fill(`tick "${MARKUP}"`);
+  await field("packages").fill("missing:1");
+  await button("Submit").click();
+  await see("#form-error", "missing");
+  assert.match(problems.splice(0).join(), /status of 404/);
+  assert.equal(await cluster.metactl("get", "--prefix", "/jar/"), "", "a rejected run leaves no upload");
+  await field("packages").fill("lib");
 
   // The first response is lost after the dispatcher has accepted the run.
   const loseResponse = async (route) => {

@@ -14,7 +14,7 @@ use crate::state::AppState;
 /// The largest start page of Flink that gets the link.
 const MAX_PAGE_BYTES: usize = 1 << 20;
 
-const LINK: &str = "<a href=\"ui/\" style=\"position:fixed;left:16px;bottom:64px;z-index:1000;padding:6px 12px;\
+const LINK: &str = "<a href=\"ui/\" style=\"position:fixed;right:16px;bottom:8px;z-index:1000;padding:6px 12px;\
     border-radius:6px;background:#2953d6;color:#fff;font:600 13px system-ui,sans-serif\">Metastore console</a>";
 
 pub(super) async fn serve(State(app): State<AppState>, mut request: Request, next: Next) -> Response {

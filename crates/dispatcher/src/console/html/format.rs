@@ -1,7 +1,5 @@
 //! Formats times, sizes and raw bytes for display. Times are in UTC, as in logs.
 
-use std::fmt::Write as _;
-
 use maud::{Markup, html};
 use records::time::rfc3339;
 
@@ -57,15 +55,65 @@ pub(in crate::console) fn count(count: usize, noun: &str) -> String {
     format!("{} {noun}{}", number(count as u64), if count == 1 { "" } else { "s" })
 }
 
-/// Shows bytes as text, with escapes for invalid UTF-8 and for control characters other than those in `kept`.
+/// Shows bytes as text. It writes `\xNN` for invalid UTF-8, for characters that change the writing direction, and for
+/// control characters other than those in `kept`.
 pub(in crate::console) fn printable(bytes: &[u8], kept: &[char]) -> String {
+    let escape =
+        |bytes: &[u8]| bytes.iter().fold(String::new(), |text, byte| text + &format!("\\x{byte:02x}"));
+    let is_hidden =
+        |c: char| c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
-            if c.is_control() && !kept.contains(&c) { text.extend(c.escape_debug()) } else { text.push(c) }
+            match is_hidden(c) && !kept.contains(&c) {
+                true => text += &escape(c.to_string().as_bytes()),
+                false => text.push(c),
+            }
         }
-        for byte in chunk.invalid() {
-            let _ = write!(text, "\\x{byte:02x}");
+        text += &escape(chunk.invalid());
+    }
+    text
+}
+
+/// Shows a key so that [`parse_key`] returns its bytes.
+pub(in crate::console) fn key_text(key: &[u8]) -> String {
+    key.split(|byte| *byte == b'\\').map(|part| printable(part, &[])).collect::<Vec<_>>().join(r"\x5c")
+}
+
+/// Reads a key in which `\xNN` stands for one byte.
+pub(in crate::console) fn parse_key(mut text: &[u8]) -> Vec<u8> {
+    let mut key = Vec::new();
+    while let Some(first) = text.first() {
+        let escaped = text.strip_prefix(br"\x").and_then(|rest| hex::decode(rest.get(..2)?).ok()?.pop());
+        key.push(escaped.unwrap_or(*first));
+        text = &text[if escaped.is_some() { 4 } else { 1 }..];
+    }
+    key
+}
+
+/// Indents a JSON text and changes nothing else, whereas parsing it would round numbers and reorder fields.
+pub(in crate::console) fn indented(json: &str) -> String {
+    let (mut text, mut depth, mut is_in_string, mut is_escaped) = (String::new(), 0, false, false);
+    let line = |depth: usize| format!("\n{}", "  ".repeat(depth));
+    for c in json.chars() {
+        if is_in_string {
+            (is_in_string, is_escaped) = (c != '"' || is_escaped, c == '\\' && !is_escaped);
+            text.push(c);
+            continue;
+        }
+        is_in_string = c == '"';
+        match c {
+            '{' | '[' => depth += 1,
+            '}' | ']' => depth -= 1,
+            _ => {}
+        }
+        match c {
+            '{' | '[' | ',' => text += &format!("{c}{}", line(depth)),
+            '}' | ']' if text.trim_end().ends_with(['{', '[']) => text = format!("{}{c}", text.trim_end()),
+            '}' | ']' => text += &format!("{}{c}", line(depth)),
+            ':' => text += ": ",
+            _ if c.is_whitespace() => {}
+            _ => text.push(c),
         }
     }
     text
@@ -95,7 +143,12 @@ mod tests {
 
     #[test]
     fn raw_bytes_and_arguments_are_unambiguous() {
-        assert_eq!(printable(b"a\xff\x00\n\xc3\xa9", &['\n']), "a\\xff\\0\n\u{e9}");
+        assert_eq!(printable(b"a\xff\x00\n\xc3\xa9", &['\n']), "a\\xff\\x00\n\u{e9}");
+        assert_eq!(printable("\u{202e}abc".as_bytes(), &[]), r"\xe2\x80\xaeabc");
+        let key: Vec<u8> = (0..=255).chain(*br"\xff").collect();
+        assert_eq!(parse_key(key_text(&key).as_bytes()), key);
+        let json = indented(r#"{"z":1.10, "a":[],"z":"\\\",{"}"#);
+        assert_eq!(json, "{\n  \"z\": 1.10,\n  \"a\": [],\n  \"z\": \"\\\\\\\",{\"\n}");
         assert_eq!(quoted(&["-x=1", "", "a b", "it's"].map(String::from)), r#"-x=1 '' 'a b' 'it'"'"'s'"#);
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use maud::{Markup, Render, html};
 
+use super::format::printable;
 use crate::console::context::Context;
 
 /// Renders a titled section. `aside` stands beside the title. A refresh matches sections by `id`.
@@ -45,7 +46,7 @@ pub(in crate::console) fn labels(context: &Context, labels: &BTreeMap<String, St
         span.labels {
             @for (name, value) in labels {
                 @let label = format!("{name}={value}");
-                a href=(context.url_with("/ui/runs", &[("label", &label)])) { (label) }
+                a href=(context.url_with("/ui/runs", &[("label", &label)])) { (printable(label.as_bytes(), &[])) }
             }
         }
     }

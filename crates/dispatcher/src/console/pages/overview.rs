@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use axum::Extension;
 use maud::{Markup, html};
-use meta_client::inspect::Member;
 use records::health::Verdict;
 use records::index::is_trusted;
 use records::jobs::{JobView, lost_host};
@@ -51,7 +50,7 @@ pub(in crate::console) async fn show(
         }
         (verdict(&report))
         @if let Some(work) = work { (work) }
-        (card("replicas", "Replicas", html! {}, replicas(&report.members)))
+        (card("replicas", "Replicas", html! {}, replicas(&report)))
     };
     Ok(Page::new(Section::Overview, "Overview", content).render(&context))
 }
@@ -195,8 +194,10 @@ async fn history(context: &Context, load: &Load) -> Result<Markup, ApiError> {
     Ok(card("history", "Runs over time", tabs("Period", periods), content))
 }
 
-fn replicas(members: &Result<Vec<Member>, String>) -> Markup {
-    let members = match members {
+fn replicas(report: &Report) -> Markup {
+    // A replica may still remember a leader that has lost its quorum.
+    let has_quorum = report.health.verdict != Verdict::NoQuorum;
+    let members = match &report.members {
         Ok(members) if members.is_empty() => return empty("The store does not list its members.", ""),
         Ok(members) => members,
         Err(error) => return empty(error, "metactl endpoint health"),
@@ -209,7 +210,7 @@ fn replicas(members: &Result<Vec<Member>, String>) -> Markup {
                 td.nowrap { (member.name) }
                 @match &member.status {
                     Ok(status) => {
-                        td { (badge(match status.leader {
+                        td { (badge(match status.leader.filter(|_| has_quorum) {
                             None => "no leader",
                             Some(leader) if leader == member.id => "leader",
                             Some(_) if member.is_voter => "follower",

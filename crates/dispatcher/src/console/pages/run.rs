@@ -12,7 +12,7 @@ use records::{JobId, TriggerId};
 use super::PageResult;
 use crate::console::context::Context;
 use crate::console::data::run_details::{self, RunDetails};
-use crate::console::html::format::{ago, duration, quoted, utc};
+use crate::console::html::format::{ago, duration, printable, quoted, utc};
 use crate::console::html::{
     Action, Page, Section, Tone, attempts, badge, callout, card, empty, fact, labels, tabs,
 };
@@ -136,10 +136,13 @@ fn output(context: &Context, run: &RunDetails) -> Markup {
     let (id, number) = (&run.job.id, attempt.number);
     let streams =
         ["stdout", "stderr"].map(|it| (it, context.here_with("stream", it) + "#output-card", it == stream));
+    let missing = (run.job.job.spec.engine == Engine::Flink).then_some(
+        "The node has no output. If main() ran on the JobManager, its output is in Flink's web UI.",
+    );
     let source = [("attempt", &*number.to_string()), ("stream", stream)];
     let content = html! {
         div #output data-keep data-url=(context.url_with(&format!("/ui/jobs/{id}/output"), &source))
-            data-ended[attempt.ended.is_some()] {
+            data-ended[attempt.ended.is_some()] data-missing=[missing] {
             pre #output-text tabindex="0" role="region" aria-label="Output text" {}
             div.pager {
                 span #output-status .muted {}
@@ -180,7 +183,7 @@ fn request(context: &Context, id: &JobId, job: &Job) -> Markup {
             @if !shows_secrets {
                 (fact("Arguments", html! { span.muted { "shown only to the submitter and to admins" } }))
             } @else if !spec.args.is_empty() {
-                (fact("Arguments", html! { code { (quoted(&spec.args)) } }))
+                (fact("Arguments", html! { code { @for argument in spec.args.chunks(1) { bdi { (printable(quoted(argument).as_bytes(), &[])) } " " } } }))
             }
             (fact("Engine", spec.engine.as_str()))
             (fact("Parallelism", spec.parallelism))

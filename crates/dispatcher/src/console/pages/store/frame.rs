@@ -7,7 +7,7 @@ use maud::{Markup, html};
 use meta_client::KvError;
 
 use crate::console::context::Context;
-use crate::console::html::format::printable;
+use crate::console::html::format::key_text;
 use crate::console::html::{Page, Section, tabs};
 use crate::console::params::Params;
 
@@ -45,7 +45,7 @@ pub(super) fn render(context: &Context, title: &str, content: Markup) -> Respons
 
 pub(super) fn key_link(context: &Context, key: &[u8]) -> Markup {
     let url = Params::default().with("key", key).on(&context.url("/ui/store/key"));
-    html! { a href=(url) { code { (printable(key, &[])) } } }
+    html! { a href=(url) { code { (key_text(key)) } } }
 }
 
 /// Links to a lease, unless it is 0.

@@ -8,7 +8,7 @@ use records::keys::{JarKey, JobKey, JobOwnerKey, NodeKey, RunKey, RunTokenKey, T
 
 use super::frame::{check_access, key_link, lease_link, render, unless_denied};
 use crate::console::context::Context;
-use crate::console::html::format::{number, printable};
+use crate::console::html::format::{key_text, number, parse_key};
 use crate::console::html::{PAGE_ROWS, card, cursor_links, empty, field, table};
 use crate::console::pages::PageResult;
 use crate::error::ApiError;
@@ -27,7 +27,7 @@ const PREFIXES: [&str; 8] = [
 
 pub(in crate::console) async fn show(context: Context) -> PageResult {
     check_access(&context)?;
-    let prefix = context.params.bytes("prefix").unwrap_or_default();
+    let prefix = &parse_key(context.params.bytes("prefix").unwrap_or_default())[..];
     let mut range =
         if prefix.is_empty() { KeyRange::between("\0", "\0") } else { KeyRange::prefix(prefix.to_vec()) };
     if let Some(cursor) = context.params.bytes("cursor").filter(|cursor| cursor.starts_with(prefix)) {
@@ -48,7 +48,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
     let shortcuts = shortcuts(&context).await?;
     let content = html! {
         form #filters .filters role="search" {
-            (field("Prefix", "", html! { input type="search" name="prefix" value=(printable(prefix, &[])) placeholder="/job/" spellcheck="false"; }))
+            (field("Prefix", "", html! { input type="search" name="prefix" value=(key_text(prefix)) placeholder="/job/" spellcheck="false"; }))
             div.actions { button { "List" } }
         }
         p.labels { (shortcuts) }

@@ -9,10 +9,12 @@ use serde_json::Value;
 
 use super::frame::{check_access, lease_link, render, unless_denied};
 use crate::console::context::Context;
-use crate::console::html::format::{bytes, printable};
+use crate::console::html::format::{bytes, indented, key_text, printable};
 use crate::console::html::{card, cursor_links, empty};
 use crate::console::pages::PageResult;
 
+/// gRPC's status for a revision in the future.
+const OUT_OF_RANGE: i32 = 11;
 /// The versions on one page.
 const PAGE_VERSIONS: usize = 10;
 /// The most bytes of a value that are shown.
@@ -38,10 +40,13 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
                 end = Some("A dispatcher may not read this key. Use metactl get with an admin's certificate.")
             }
             Err(KvError::Compacted { .. }) => end = Some("Older versions have been compacted."),
+            Err(KvError::Rejected { code: OUT_OF_RANGE, .. }) => {
+                end = Some("The store has no such revision yet.")
+            }
             Err(error) => return Err(error.into()),
         }
     }
-    let (name, next) = (printable(key, &[]), revision.map(|revision| revision.to_string()));
+    let (name, next) = (key_text(key), revision.map(|revision| revision.to_string()));
     let content = html! {
         h2.key { code { (name) } }
         @for kv in &versions { (version(&context, kv)) }
@@ -53,8 +58,9 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
 
 fn version(context: &Context, kv: &KeyValue) -> Markup {
     let shown = &kv.value[..kv.value.len().min(MAX_VALUE_BYTES)];
-    let json = serde_json::from_slice::<Value>(shown).ok().filter(Value::is_object);
-    let text = json.map_or_else(|| printable(shown, &['\n', '\t']), |json| format!("{json:#}"));
+    let is_json = serde_json::from_slice::<Value>(shown).is_ok_and(|json| json.is_object());
+    let json = is_json.then(|| indented(&String::from_utf8_lossy(shown)));
+    let text = printable(json.as_ref().map_or(shown, String::as_bytes), &['\n', '\t']);
     let facts = html! {
         span.muted {
             "revision " (kv.mod_revision) " · " (bytes(kv.value.len() as u64))
