@@ -359,7 +359,7 @@ async fn a_returning_node_reports_how_the_job_ended_and_takes_its_name_back_at_o
     assert!(dir.read_exit().unwrap().unwrap().is_success());
 
     let mut options = cluster.options("a");
-    options.host.job_retention = std::time::Duration::ZERO;
+    options.job_retention = std::time::Duration::ZERO;
     let a = cluster.node_with(options).await;
     let (state, _, record) = cluster.until_over(&job).await;
     assert_eq!((state, record.is_created(), record.attempt), (JobState::Finished, true, 1));
