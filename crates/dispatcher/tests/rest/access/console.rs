@@ -80,7 +80,7 @@ async fn pages_follow_roles_and_ownership() {
     let again = format!("submit?from={job}");
     for (user, is_owner) in [("viewer", false), ("bob", false), ("alice", true), ("admin", true)] {
         let page = site.call(user, "GET /ui/runs/t").await.text;
-        for part in ["--password sesame", "Cancel job", "Run again"] {
+        for part in ["sesame", "Cancel job", "Run again"] {
             assert_eq!(page.contains(part), is_owner, "{user}: {part}");
         }
         assert!(page.contains("db.password = ******"));
