@@ -15,6 +15,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("meta-store", &["meta-types"]),
     ("meta-raft", &["meta-types", "meta-core", "meta-store", "connection-limits", "retry-policy", "tls-kit"]),
     ("meta-api", &["meta-types"]),
+    ("etcd-snapshot", &["meta-types"]),
     (
         "meta-replica",
         &[
@@ -23,6 +24,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "meta-store",
             "meta-raft",
             "meta-api",
+            "etcd-snapshot",
             "process-kit",
             "connection-limits",
             "retry-policy",
@@ -99,6 +101,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         &[
             "meta-types",
             "meta-api",
+            "etcd-snapshot",
             "meta-client",
             "records",
             "icp-store",
