@@ -2,12 +2,14 @@
 //!
 //! * [`pb`] is generated from `proto/`. Other crates use `meta_types` and go through [`convert`].
 //! * [`snapshot`] defines the backup file format.
+//! * [`socket_url`] parses the URLs of Unix sockets.
 //! * [`status`] maps rejections to gRPC statuses, and tells a client what a status implies about its request.
 
 pub mod codec;
 mod compat;
 pub mod convert;
 pub mod snapshot;
+pub mod socket_url;
 pub mod status;
 
 /// Generated messages, clients and servers.

@@ -1,10 +1,12 @@
 //! Defines and validates a replica's config keys.
 
+mod connections;
 mod tls;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
+use meta_api::socket_url::SocketUrl;
 use meta_raft::{CheckpointKind, CheckpointOptions, HTTPS, InitialMember, JoinOptions, RaftOptions, Timing};
 use meta_types::limits::{MAX_REQUEST_BYTES, MAX_TXN_OPS, MOST_REQUEST_BYTES, RequestLimits};
 use process_kit::address::{self, AddressError};
@@ -14,6 +16,8 @@ use process_kit::security::SecurityOptions;
 use process_kit::telemetry::LogConfig;
 use std::net::SocketAddr;
 
+pub use self::connections::ConnectionOptions;
+pub(crate) use self::connections::Socket;
 pub use self::tls::PortTlsOptions;
 use crate::auth::options::AuthOptions;
 use crate::auth::passwords::COSTS;
@@ -23,7 +27,10 @@ use crate::error::StartError;
 process_kit::config! {
     /// Configuration of a replica.
     pub struct ReplicaOptions {
-        include { log: LogConfig, security: SecurityOptions, tls: PortTlsOptions, auth: AuthOptions }
+        include {
+            log: LogConfig, security: SecurityOptions, tls: PortTlsOptions, auth: AuthOptions,
+            connections: ConnectionOptions
+        }
         /// Requests slower than this are reported in one log line every 10 s. 0 disables the report.
         "log.slow-calls" => slow_calls: Duration = Duration::from_millis(300),
         /// Address of the client port, which serves etcd's gRPC API, the HTTP endpoints and metrics.
@@ -39,7 +46,8 @@ process_kit::config! {
         "listen.metrics" => listen_metrics: Vec<SocketAddr> = vec![],
         /// Comma-separated HOST:PORT addresses that the member list shows to clients. Empty = listen.client, which must
         /// then not be a wildcard address. An `https://` prefix overrides tls.mode, also in advertise.peer and
-        /// cluster.initial.
+        /// cluster.initial. A `unix://` or `unixs://` URL names a socket; without listen.client-tcp, the first socket is
+        /// the default.
         "advertise.client" => advertise_client: String = String::new(),
         /// The HOST:PORT at which other replicas connect to this one. Empty = listen.peer, which must then not be a
         /// wildcard address.
@@ -165,9 +173,10 @@ impl ReplicaOptions {
         meta_raft::stored_identity(&self.data_dir).map(|identity| (identity.cluster_name, identity.node_name))
     }
 
-    /// The addresses of the client port, in the order in which they are bound.
+    /// The TCP addresses of the client port, in the order in which they are bound.
     pub(crate) fn client_addresses(&self) -> Vec<SocketAddr> {
-        [&[self.listen_client][..], &self.listen_client_also].concat()
+        let all = [&[self.listen_client][..], &self.listen_client_also].concat();
+        if self.connections.client_tcp { all } else { Vec::new() }
     }
 
     /// The addresses of the peer port, in the order in which they are bound.
@@ -202,6 +211,11 @@ impl ReplicaOptions {
             advertised_addresses(key, set, bound).map(|addresses| format!("{scheme}{addresses}"))
         };
         let peer_addr = advertised("advertise.peer", &self.advertise_peer, peer, self.serves_tls_to_peers())?;
+        let (advertise_client, client) = match self.connections.instead_of_tcp() {
+            Some(socket) if self.advertise_client.is_empty() => (socket.to_string(), self.listen_client),
+            Some(_) => (self.advertise_client.clone(), self.listen_client),
+            None => (self.advertise_client.clone(), client),
+        };
         let stored = self.stored_names();
         let mut initial = match self.initial.iter().map(|text| initial_member(text)).collect() {
             Err(_) if stored.is_some() => Vec::new(),
@@ -219,7 +233,7 @@ impl ReplicaOptions {
             peer_addr,
             client_addr: advertised(
                 "advertise.client",
-                &self.advertise_client,
+                &advertise_client,
                 client,
                 self.serves_tls_to_clients(),
             )?,
@@ -266,8 +280,14 @@ fn host_port(text: &str, default_port: Option<u16>) -> Result<String, AddressErr
 fn advertised_addresses(key: &'static str, set: &str, bound: SocketAddr) -> Result<String, StartError> {
     if !set.is_empty() {
         let addresses = set.split(',').filter(|address| !address.trim().is_empty());
-        let addresses: Result<Vec<_>, _> =
-            addresses.map(|address| host_port(address, Some(bound.port()))).collect();
+        let normalize = |address| match SocketUrl::parse(address).map_err(|error| error.to_string())? {
+            Some(_) if key != "advertise.client" => {
+                Err("peers cannot use Unix sockets; use HOST:PORT".to_owned())
+            }
+            Some(socket) => Ok(socket.to_string()),
+            None => host_port(address, Some(bound.port())).map_err(|error| error.to_string()),
+        };
+        let addresses: Result<Vec<_>, _> = addresses.map(normalize).collect();
         let invalid = |error| StartError::Config { key, why: format!("{set:?}: {error}") };
         return addresses.map(|addresses| addresses.join(",")).map_err(invalid);
     }
@@ -300,10 +320,12 @@ pub(crate) fn listen_addresses(options: &ReplicaOptions) -> [Vec<Listen>; 5] {
     let keys = "any client that connects can read and write every key";
     let log = "any client that connects can write to the Raft log";
     let metrics = "any client that connects can read the store's metrics";
+    let clients = options.client_addresses();
+    let (client, client_also) = clients.split_at(clients.len().min(1));
     [
-        listen(&[options.listen_client], "listen.client", keys),
+        listen(client, "listen.client", keys),
         listen(&[options.listen_peer], "listen.peer", log),
-        listen(&options.listen_client_also, "listen.client-also", keys),
+        listen(client_also, "listen.client-also", keys),
         listen(&options.listen_peer_also, "listen.peer-also", log),
         listen(&options.listen_metrics, "listen.metrics", metrics),
     ]

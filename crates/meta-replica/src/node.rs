@@ -48,6 +48,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_millis(750);
 /// A running replica.
 pub struct Replica {
     client_addr: SocketAddr,
+    client_endpoint: String,
     peer_addr: SocketAddr,
     /// The client address that the membership should list.
     advertised: String,
@@ -138,14 +139,8 @@ impl Replica {
         let mut servers = JoinSet::new();
         let mut open = |kind, listener, port: &Arc<HttpPort>| {
             let routes = Routes::new(server::waiting_routes(&formed));
-            servers.spawn(server::serve(
-                kind,
-                listener,
-                port.clone(),
-                routes.clone(),
-                traffic.clone(),
-                end.clone(),
-            ));
+            let (port, options, traffic) = (port.clone(), options.connections.clone(), traffic.clone());
+            servers.spawn(server::serve(kind, listener, port, options, routes.clone(), traffic, end.clone()));
             routes
         };
         let client = open(ListenerKind::Client, client, &security.client_port);
@@ -192,13 +187,30 @@ impl Replica {
             port.change(router.fallback(server::not_found), None, None);
         }
         let member = context.headers.member_id;
-        tracing::info!(client = %client_addr, peer = %peer_addr, member, "replica started");
-        Ok(Self { client_addr, peer_addr, advertised, raft, context, metrics, servers, tasks })
+        let socket = options.connections.instead_of_tcp();
+        let client_endpoint = socket.map_or_else(|| client_addr.to_string(), |url| url.to_string());
+        tracing::info!(client = %client_endpoint, peer = %peer_addr, member, "replica started");
+        Ok(Self {
+            client_addr,
+            client_endpoint,
+            peer_addr,
+            advertised,
+            raft,
+            context,
+            metrics,
+            servers,
+            tasks,
+        })
     }
 
-    /// Returns the bound address of the client port.
+    /// Returns the bound address of the client port, or `0.0.0.0:0` if it has only Unix sockets.
     pub fn client_addr(&self) -> SocketAddr {
         self.client_addr
+    }
+
+    /// Returns [`Self::client_addr`] as text, or the URL of the first socket if the port has only Unix sockets.
+    pub fn client_endpoint(&self) -> &str {
+        &self.client_endpoint
     }
 
     /// Returns the bound address of the peer port.

@@ -8,6 +8,7 @@ use std::{
 };
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum, parser::ValueSource};
+use meta_api::socket_url::SocketUrl;
 use meta_client::etcd::Login;
 use process_kit::{config, text};
 use reqwest::header::HeaderValue;
@@ -77,8 +78,8 @@ pub struct GlobalFlags {
     /// Context file with the addresses, the CA and a credential; '' for none [default: ~/.config/metastore/context.toml]
     #[arg(long = "context", global = true, env = "METACTL_CONTEXT", value_name = "FILE", value_parser = path, help_heading = CONNECTION)]
     context_file: Option<PathBuf>,
-    /// Comma-separated client addresses of replicas, as HOST:PORT or https://HOST:PORT. One is enough; the others are
-    /// used for failover [default: 127.0.0.1:2379]
+    /// Comma-separated client addresses of replicas, as HOST:PORT, https://HOST:PORT, unix://PATH or unixs://PATH. One
+    /// is enough; the others are used for failover [default: 127.0.0.1:2379]
     #[arg(long, global = true, env = "METACTL_ENDPOINTS", value_delimiter = ',', value_parser = store_endpoint, help_heading = CONNECTION)]
     endpoints: Vec<String>,
     /// Comma-separated dispatcher URLs, tried in order. The run, job, jar and icp commands use them instead of the store.
@@ -217,6 +218,8 @@ impl Globals {
             is_given_plain || (is_anonymous && !self.endpoints.iter().any(|given| is_tls(given)));
         if self.store_uses_tls() || (is_tls(url) && !stays_plain) {
             with_tls(url)
+        } else if let Some(socket) = SocketUrl::of(url) {
+            socket.to_string()
         } else {
             address.to_owned()
         }

@@ -7,7 +7,8 @@ use meta_api::pb::etcdserverpb::{
     self as pb, auth_client::AuthClient, cluster_client::ClusterClient, kv_client::KvClient,
     lease_client::LeaseClient, maintenance_client::MaintenanceClient, watch_client::WatchClient,
 };
-use meta_client::etcd::{Line, TlsDialer, Token, requires_tls};
+use meta_api::socket_url::SocketUrl;
+use meta_client::etcd::{Line, SocketDialer, TlsDialer, Token, requires_tls};
 use meta_types::limits::MAX_GRPC_MESSAGE_BYTES;
 use tokio::time::timeout;
 use tonic::{
@@ -65,7 +66,7 @@ impl Store {
         leaderless.ok_or_else(|| Failure::of_all("", &failures))
     }
 
-    /// Connects to one endpoint, over TLS if it starts with `https://`, and logs in if there is a user.
+    /// Connects to one endpoint, over TLS if its scheme is `https` or `unixs`, and logs in if there is a user.
     pub async fn connect_to(endpoint: &str, globals: &Globals) -> Result<Self, Failure> {
         let address = endpoint.trim_start_matches("http://").trim_end_matches('/');
         let channel = open(address, globals).await?;
@@ -128,9 +129,14 @@ impl Store {
 
 async fn open(address: &str, globals: &Globals) -> Result<Channel, Failure> {
     let invalid = |error| Failure::usage(format!("--endpoints {address}: {error}; expected HOST:PORT"));
-    let built = Endpoint::from_shared(format!("http://{}", without_scheme(address))).map_err(invalid)?;
+    let socket = SocketUrl::of(address);
+    let authority = if socket.is_some() { SocketDialer::AUTHORITY } else { without_scheme(address) };
+    let built = Endpoint::from_shared(format!("http://{authority}")).map_err(invalid)?;
     let built = built.timeout(globals.command_timeout).tcp_nodelay(true);
-    let connected = if is_tls(address) {
+    let connected = if let Some(socket) = socket {
+        let dialer = SocketDialer::new(socket, globals.tls.connector());
+        timeout(TLS_CONNECT_TIMEOUT.min(globals.command_timeout), built.connect_with_connector(dialer)).await
+    } else if is_tls(address) {
         let origin = Endpoint::from_shared(address.to_owned()).map_err(invalid)?.uri().clone();
         let (built, dialer) = (built.origin(origin), TlsDialer::new(globals.tls.connector()));
         timeout(TLS_CONNECT_TIMEOUT.min(globals.command_timeout), built.connect_with_connector(dialer)).await

@@ -2,6 +2,7 @@
 
 use std::{error::Error, io, path::PathBuf};
 
+use meta_api::socket_url::SocketUrl;
 use process_kit::address::strip_https;
 use tls_kit::{ALPN_GRPC, Connector, Identity, Role, Setting, Tls, TlsOptions};
 use tokio::{
@@ -81,6 +82,10 @@ impl Credentials {
     /// Connects to a store endpoint again to see whether TLS caused a failed call. gRPC reports neither that a TLS
     /// port received plain text nor that the server rejected the certificate after a TLS 1.3 handshake.
     pub async fn probe(&self, endpoint: &str) -> Option<Failure> {
+        // A socket's name may look like HOST:PORT.
+        if SocketUrl::of(endpoint).is_some() {
+            return None;
+        }
         let address = without_scheme(endpoint);
         let is_tls = strip_https(endpoint).is_some();
         if !is_tls && accepts_plain_text(address).await {

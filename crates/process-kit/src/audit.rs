@@ -5,6 +5,8 @@
 
 use std::net::SocketAddr;
 
+use tokio::net::unix::UCred;
+
 /// Longest value in a line, in characters.
 const MAX_VALUE: usize = 512;
 
@@ -16,6 +18,8 @@ pub struct Audit<'a> {
     pub listener: &'static str,
     /// The address of the connection, never that of a forwarding header.
     pub peer: Option<SocketAddr>,
+    /// The client's process, if the connection is to a Unix socket.
+    pub process: Option<UCred>,
     /// The HTTP or gRPC method.
     pub action: &'a str,
     /// The path, key or name that the request concerns.
@@ -29,13 +33,19 @@ pub struct Audit<'a> {
 impl<'a> Audit<'a> {
     /// A request without an authenticated user.
     pub fn new(listener: &'static str, peer: Option<SocketAddr>, action: &'a str, resource: &'a str) -> Self {
-        Self { listener, peer, action, resource, user: "", role: "" }
+        Self { listener, peer, process: None, action, resource, user: "", role: "" }
     }
 
     /// Names the authenticated user.
     #[must_use]
     pub fn by(self, user: &'a str, role: &'a str) -> Self {
         Self { user, role, ..self }
+    }
+
+    /// Names the process at the other end of a Unix socket, which has no address.
+    #[must_use]
+    pub fn with_process(self, process: Option<UCred>) -> Self {
+        Self { process, ..self }
     }
 
     /// Logs a permitted change and its result, such as an HTTP status.
@@ -51,8 +61,10 @@ impl<'a> Audit<'a> {
     fn log(self, decision: &str, detail: &str) {
         let [user, action, resource, detail] = [self.user, self.action, self.resource, detail].map(shorten);
         let (listener, role, peer) = (self.listener, self.role, self.peer.map(tracing::field::display));
+        let (peer_uid, peer_pid) = (self.process.map(|it| it.uid()), self.process.and_then(|it| it.pid()));
         tracing::info!(
-            target: "audit", audit = true, listener, peer, user, role, action, resource, detail, "request {decision}"
+            target: "audit", audit = true, listener, peer, peer_uid, peer_pid, user, role, action, resource, detail,
+            "request {decision}"
         );
     }
 }

@@ -171,8 +171,10 @@ impl Verdict {
     ) -> Option<Response> {
         match self {
             Self::Deny(message) => {
-                let peer = request.extensions().get::<Peer>().and_then(|peer| peer.address);
-                Audit::new(listener, peer, request.method().as_str(), request.uri().path()).denied(message);
+                let peer = request.extensions().get::<Peer>().cloned().unwrap_or_default();
+                let audit =
+                    Audit::new(listener, peer.address, request.method().as_str(), request.uri().path());
+                audit.with_process(peer.process).denied(message);
                 Some(forbidden(message.clone()))
             }
             Self::AllowOrigin(_) if request.method() == Method::OPTIONS => {

@@ -3,7 +3,10 @@
 use std::{io, net::SocketAddr};
 
 use thiserror::Error;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
+
+/// Length of the listen backlog of a shared port.
+const BACKLOG: u32 = 1024;
 
 /// Why a port could not be bound.
 #[derive(Debug, Error)]
@@ -78,16 +81,34 @@ pub async fn bind(listen: Listen) -> Result<TcpListener, BindError> {
 
 /// Like [`bind`]. If the port `is_protected` by authentication, any address is allowed without a warning.
 pub async fn bind_protected(listen: Listen, is_protected: bool) -> Result<TcpListener, BindError> {
+    bind_reusing(listen, is_protected, false).await
+}
+
+/// Like [`bind_protected`]. With `reuse_port`, other sockets of this user that set `SO_REUSEPORT` share the port.
+pub async fn bind_reusing(
+    listen: Listen,
+    is_protected: bool,
+    reuse_port: bool,
+) -> Result<TcpListener, BindError> {
     let Listen { addr, key, exposes, .. } = listen;
     if !is_protected && !addr.ip().is_loopback() {
         listen.check()?;
         tracing::warn!(%addr, key, "port is open to other machines without authentication: {exposes}");
     }
     connection_limits::enforce_descriptor_limit();
-    TcpListener::bind(addr).await.map_err(|source| match source.kind() {
+    let bound = if reuse_port { bind_shared(addr) } else { TcpListener::bind(addr).await };
+    bound.map_err(|source| match source.kind() {
         io::ErrorKind::AddrInUse => BindError::InUse { addr, key },
         _ => BindError::Refused { addr, key, source },
     })
+}
+
+fn bind_shared(addr: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.set_reuseport(true)?;
+    socket.bind(addr)?;
+    socket.listen(BACKLOG)
 }
 
 /// Binds the first free port of `addr.port()..=last`. Port 0 selects any free port.

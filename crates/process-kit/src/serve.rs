@@ -20,6 +20,7 @@ use retry_policy::Policy;
 use tls_kit::{Acceptor, Identity, Stream};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
+use tokio::net::unix::UCred;
 use tokio::sync::SetOnce;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -80,6 +81,8 @@ pub async fn serve_with<S>(
 pub struct Peer {
     /// Its address, if the transport has one.
     pub address: Option<SocketAddr>,
+    /// Its process, if the connection is to a Unix socket. This identifies a client in logs, and grants nothing.
+    pub process: Option<UCred>,
     /// Whether the connection is encrypted.
     pub is_tls: bool,
     /// The holder of its verified certificate.
@@ -102,7 +105,7 @@ pub async fn handshake<C: AsyncRead + AsyncWrite + Unpin>(
         accepted = acceptor.accept(stream, address) => accepted?,
         () = end.cancelled().then(|()| tokio::time::sleep(FIRST_REQUEST_GRACE)) => return None,
     };
-    let peer = Peer { address, is_tls: accepted.stream.is_tls(), identity: accepted.identity };
+    let peer = Peer { address, process: None, is_tls: accepted.stream.is_tls(), identity: accepted.identity };
     Some((accepted.stream, peer))
 }
 

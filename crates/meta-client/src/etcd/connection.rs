@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use meta_api::socket_url::SocketUrl;
 use meta_api::status::{ErrorClass, classify};
 use meta_types::seams::Rng;
 use retry_policy::{Backoff, Policy};
@@ -14,7 +15,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
 use super::activity::Activity;
-use super::channel::{channel, is_https};
+use super::channel::{channel, uses_tls};
 use super::login::{Line, Login, Token};
 use crate::kv::KvError;
 
@@ -72,7 +73,7 @@ impl Rng for ProcessRng {
 /// Configures an endpoint (`HOST:PORT` or `http://HOST:PORT`) with the client's timeouts, without connecting.
 pub fn endpoint(name: &str, options: &EtcdOptions) -> Result<Endpoint, KvError> {
     // tonic would connect in plain text.
-    if is_https(name) {
+    if uses_tls(name) {
         return Err(KvError::NotSent(format!("{name} needs TLS; connect with etcd::channel")));
     }
     let uri = if name.contains("://") { name.to_owned() } else { format!("http://{name}") };
@@ -168,9 +169,12 @@ impl Connections {
 
     /// Creates a channel to an address that is not one of the endpoints, with the same credentials.
     pub fn dial(&self, url: &str) -> Result<Line, KvError> {
-        let uses_tls = is_https(&self.channels[0].0);
         // An advertised URL must not downgrade the token to plain text.
-        let url = if uses_tls { url.replacen("http://", "https://", 1) } else { url.to_owned() };
+        let url = match (uses_tls(&self.channels[0].0), SocketUrl::of(url)) {
+            (true, Some(socket)) => socket.with_tls().to_string(),
+            (true, None) => url.replacen("http://", "https://", 1),
+            (false, _) => url.to_owned(),
+        };
         let unknown = || KvError::NotSent(format!("{url} is not one of the client's endpoints"));
         Ok(self.token.on(channel(&url, &self.options, self.connector.as_ref().ok_or_else(unknown)?)?))
     }
@@ -186,7 +190,7 @@ impl Connections {
     /// Logs in before the first call over TLS, where a call without a token would run as the certificate's holder.
     async fn log_in_first(&self, at: usize, limit: Duration) -> Result<(), KvError> {
         let is_due = self.options.login.is_some() && !self.has_logged_in.load(Ordering::Relaxed);
-        if !is_due || !is_https(&self.channels[at].0) {
+        if !is_due || !uses_tls(&self.channels[at].0) {
             return Ok(());
         }
         let result = Box::pin(tokio::time::timeout(limit, self.log_in(at, limit))).await;

@@ -8,6 +8,7 @@ use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::cluster_client::ClusterClient;
 use meta_api::pb::etcdserverpb::lease_client::LeaseClient;
 use meta_api::pb::etcdserverpb::maintenance_client::MaintenanceClient;
+use meta_api::socket_url::{check_responder, preferred_url};
 use meta_types::LeaseId;
 use tonic::{Response, Status};
 
@@ -33,7 +34,7 @@ impl Inspect for EtcdKv {
             return Err(KvError::NotSent(errors.join("; ")));
         };
         let describe = async |member: &pb::Member| {
-            let url = member.client_ur_ls.first().cloned();
+            let url = preferred_url(&member.client_ur_ls).cloned();
             let own =
                 responded().find(|(status, _)| status.header.is_some_and(|it| it.member_id == member.id));
             let tried = names.iter().position(|name| url.as_ref().is_some_and(|url| is_same(name, url)));
@@ -41,7 +42,9 @@ impl Inspect for EtcdKv {
                 (Some((status, _)), ..) => Ok(status.clone()),
                 (None, Some(error), _) => Err(error.clone()),
                 (None, None, Some(url)) => match self.connections.dial(url) {
-                    Ok(line) => report(line, timeout).await.map(|(status, _)| status),
+                    Ok(line) => report(line, timeout).await.and_then(|(status, _)| {
+                        check_responder(url, member.id, status.header.map(|it| it.member_id)).map(|()| status)
+                    }),
                     Err(error) => Err(error.to_string()),
                 },
                 (None, None, None) => Err("it has not started yet".to_owned()),

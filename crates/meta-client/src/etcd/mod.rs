@@ -26,7 +26,7 @@ use meta_types::seams::Rng;
 use tls_kit::Connector;
 use tonic::transport::Channel;
 
-pub use channel::{TlsDialer, channel};
+pub use channel::{SocketDialer, TlsDialer, channel};
 pub use connection::{EtcdOptions, endpoint, requires_tls};
 pub use login::{Line, Login, Token};
 
@@ -49,7 +49,7 @@ impl EtcdKv {
         Self::connect_with(endpoints, options, Connector::system())
     }
 
-    /// Like [`Self::connect`]. Endpoints of the form `https://HOST:PORT` use `connector`, and all others plain text.
+    /// Like [`Self::connect`]. `https://` and `unixs://` endpoints use `connector`, and all others plain text.
     pub fn connect_with(
         endpoints: impl IntoIterator<Item = impl AsRef<str>>,
         options: EtcdOptions,

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use connection_limits::configure_tcp;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::unix::UCred;
 use tokio::net::{TcpListener, TcpStream};
 
 /// A boxed future that can move between threads.
@@ -90,6 +91,8 @@ pub struct Incoming {
     pub stream: Box<dyn Connection>,
     /// The caller's address, if the network has one.
     pub remote: Option<SocketAddr>,
+    /// The calling process, if the connection is to a Unix socket.
+    pub process: Option<UCred>,
     /// Index of the listen address that accepted the connection, if the port has several.
     pub address_index: usize,
 }
@@ -97,7 +100,7 @@ pub struct Incoming {
 impl Incoming {
     /// Wraps a connection to a port's first address.
     pub fn new(stream: Box<dyn Connection>, remote: Option<SocketAddr>) -> Self {
-        Self { stream, remote, address_index: 0 }
+        Self { stream, remote, process: None, address_index: 0 }
     }
 }
 

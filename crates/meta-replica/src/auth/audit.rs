@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use meta_types::{AuthChange, Command, KeyRange};
 use process_kit::audit::Audit;
+use tokio::net::unix::UCred;
 use tonic::Status;
 
 use super::caller::Caller;
@@ -16,6 +17,7 @@ const UNKNOWN: &str = "outcome unknown: the call was canceled";
 /// A request, its sender and its target.
 pub(crate) struct Entry {
     address: Option<SocketAddr>,
+    process: Option<UCred>,
     user: String,
     role: &'static str,
     action: String,
@@ -30,7 +32,14 @@ impl Entry {
             (None, Some(holder)) => (holder.common_name.clone(), holder.role.map_or("", |role| role.name())),
             (None, None) => (String::new(), ""),
         };
-        Self { address: caller.address, user, role, action: action.to_owned(), target }
+        Self {
+            address: caller.address,
+            process: caller.process,
+            user,
+            role,
+            action: action.to_owned(),
+            target,
+        }
     }
 
     pub(crate) fn denied(&self, status: &Status) {
@@ -42,7 +51,8 @@ impl Entry {
     }
 
     fn line(&self) -> Audit<'_> {
-        Audit::new("client", self.address, &self.action, &self.target).by(&self.user, self.role)
+        let audit = Audit::new("client", self.address, &self.action, &self.target);
+        audit.with_process(self.process).by(&self.user, self.role)
     }
 }
 

@@ -7,6 +7,7 @@ use http::{Extensions, HeaderMap, HeaderName, header};
 use meta_api::status::TOKEN;
 use process_kit::serve::Peer;
 use tls_kit::Identity;
+use tokio::net::unix::UCred;
 use tonic::Request;
 
 static TOKEN_HEADER: HeaderName = HeaderName::from_static(TOKEN);
@@ -22,6 +23,8 @@ pub(crate) struct Caller {
     pub(crate) certificate: Option<Arc<Identity>>,
     /// The connection's remote address. Headers such as `X-Forwarded-For` never change it.
     pub(crate) address: Option<SocketAddr>,
+    /// The process at the other end of a Unix socket. It grants no permission.
+    pub(crate) process: Option<UCred>,
     /// Set for a long-running call whose token was valid when the call began.
     pub(crate) ignores_expiry: bool,
 }
@@ -44,6 +47,7 @@ impl Caller {
             token: token.map(|token| without_scheme(token.to_str().unwrap_or_default()).to_owned()),
             certificate: certificate.filter(|_| !headers.contains_key(&GATEWAY_HEADER)),
             address: peer.and_then(|peer| peer.address),
+            process: peer.and_then(|peer| peer.process),
             ignores_expiry: false,
         }
     }

@@ -1,7 +1,7 @@
 //! Limits the rate of failed logins.
 //!
 //! Failures count per source address, and per user name at that address. They never count per user alone, because any
-//! stranger could then lock a user out.
+//! stranger could then lock a user out. On a Unix socket, the client's user id takes the place of the address.
 
 use std::hash::Hash;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -20,19 +20,25 @@ const ADDRESS_FACTOR: u64 = 10;
 /// Identifies the buckets that a login counts against.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Source {
-    network: Option<IpAddr>,
+    origin: Origin,
     /// Hashed, so that an entry has a fixed size.
     user: [u8; 32],
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct Origin {
+    network: Option<IpAddr>,
+    uid: Option<u32>,
+}
+
 impl Source {
-    pub(crate) fn new(address: Option<SocketAddr>, user: &str) -> Self {
+    pub(crate) fn new(address: Option<SocketAddr>, uid: Option<u32>, user: &str) -> Self {
         let network = address.map(|address| match address.ip().to_canonical() {
             // One host usually controls a whole /64.
             IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() & (u128::MAX << 64)).into(),
             ip => ip,
         });
-        Self { network, user: blake3::hash(user.as_bytes()).into() }
+        Self { origin: Origin { network, uid }, user: blake3::hash(user.as_bytes()).into() }
     }
 }
 
@@ -64,7 +70,7 @@ impl<K: Hash + Eq> Buckets<K> {
 /// Counts the failed logins at one replica.
 pub(crate) struct LoginLimit {
     users: Buckets<Source>,
-    addresses: Buckets<Option<IpAddr>>,
+    addresses: Buckets<Origin>,
     clock: Arc<dyn Clock>,
 }
 
@@ -78,7 +84,7 @@ impl LoginLimit {
     /// Fails with the time to wait if `source` has reached a limit.
     pub(crate) fn check(&self, source: &Source) -> Result<(), Duration> {
         let now = self.now();
-        match self.users.wait_ms(source, now).max(self.addresses.wait_ms(&source.network, now)) {
+        match self.users.wait_ms(source, now).max(self.addresses.wait_ms(&source.origin, now)) {
             0 => Ok(()),
             wait => Err(Duration::from_millis(wait)),
         }
@@ -92,7 +98,7 @@ impl LoginLimit {
         } else {
             let now = self.now();
             self.users.add(source, now);
-            self.addresses.add(source.network, now);
+            self.addresses.add(source.origin, now);
         }
     }
 
@@ -115,7 +121,7 @@ mod tests {
     }
 
     fn source(address: &str, user: &str) -> Source {
-        Source::new(Some(SocketAddr::new(address.parse().unwrap(), 1)), user)
+        Source::new(Some(SocketAddr::new(address.parse().unwrap(), 1)), None, user)
     }
 
     /// Fails logins until they are rejected, and returns how many were allowed.
@@ -143,6 +149,13 @@ mod tests {
         limit.record(source("2001:db8::1", "alice"), true);
         assert!(limit.check(&source("2001:db8::1", "root")).is_err());
         assert_eq!(limit.check(&source("2001:db8:0:1::1", "root")), Ok(()));
+    }
+
+    #[test]
+    fn on_a_unix_socket_one_local_user_cannot_lock_out_another() {
+        let limit = LoginLimit::new(10, Arc::new(TestClock::default()));
+        assert_eq!(exhaust(&limit, |n| Source::new(None, Some(65_534), &format!("user{n}"))), 100);
+        assert_eq!(limit.check(&Source::new(None, Some(1_000), "user0")), Ok(()));
     }
 
     #[test]

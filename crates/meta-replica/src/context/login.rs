@@ -23,7 +23,7 @@ impl Context {
         password: String,
         deadline: &Deadline,
     ) -> Result<String, Status> {
-        let source = Source::new(caller.address, name);
+        let source = Source::new(caller.address, caller.process.map(|process| process.uid()), name);
         let result = self.try_log_in(source, name, password, deadline).await;
         if let Err(status) = &result
             && is_rejection(status)

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::cluster_server::Cluster;
+use meta_api::socket_url::SocketUrl;
 use meta_api::status::NO_LEADER;
 use meta_raft::{ChangeError, ChangeRejection, HTTPS, MemberChange, MemberStatus};
 use meta_types::controls::{Control, active};
@@ -74,7 +75,8 @@ fn to_wire(member: MemberStatus, security: &ReplicaSecurity) -> pb::Member {
 fn urls(addresses: &str, tls_by_default: bool) -> Vec<String> {
     let addresses = addresses.split(',').filter(|address| !address.is_empty());
     let scheme = if tls_by_default { HTTPS } else { "http://" };
-    addresses.map(|it| if it.starts_with(HTTPS) { it.to_owned() } else { format!("{scheme}{it}") }).collect()
+    let has_scheme = |address: &str| address.starts_with(HTTPS) || SocketUrl::of(address).is_some();
+    addresses.map(|it| if has_scheme(it) { it.to_owned() } else { format!("{scheme}{it}") }).collect()
 }
 
 /// The address of a member's one peer URL. It keeps `https://` only if `tls.mode` does not imply it.

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use meta_api::socket_url::SocketUrl;
 use meta_raft::{HTTPS, RaftOptions};
 use process_kit::ConfigError;
 use process_kit::browser::host_of;
@@ -154,9 +155,12 @@ fn check_secured(options: &ReplicaOptions, node_name: &str, peer: &Tls) -> Resul
 
 /// A missing name is only a warning without `security.enable`, because a proxy may terminate TLS.
 fn check_hosts(options: &ReplicaOptions, tls: &Tls, advertised: &str) -> Result<(), ConfigError> {
-    let uses_tls = |address: &&str| address.starts_with(HTTPS) || !options.tls.etcd_compatible;
-    for address in advertised.split(',').filter(uses_tls) {
-        match tls.check_host(&host_of(address)) {
+    let verified_host = |address: &str| match SocketUrl::of(address) {
+        Some(socket) => socket.is_tls().then(|| socket.server_name().to_owned()),
+        None => (address.starts_with(HTTPS) || !options.tls.etcd_compatible).then(|| host_of(address)),
+    };
+    for host in advertised.split(',').filter_map(verified_host) {
+        match tls.check_host(&host) {
             Err(error) if !options.security.enable => tracing::warn!("{error}"),
             other => other?,
         }

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use meta_api::socket_url::SocketUrl;
 use meta_raft::{RaftOptions, without_scheme};
 use process_kit::ConfigError;
 use process_kit::browser::BrowserGuard;
@@ -10,7 +11,7 @@ use tls_kit::{AcceptPolicy, Acceptor, ClientAuth, Tls};
 
 use super::files::allows_plain;
 use super::rule::Rule;
-use crate::config::ReplicaOptions;
+use crate::config::{ReplicaOptions, Socket};
 
 /// The addresses of one port, in the order in which they are bound.
 pub(crate) struct HttpPort(Vec<HttpAddress>);
@@ -35,9 +36,18 @@ impl HttpPort {
         options: &ReplicaOptions,
         raft: &RaftOptions,
         tls: &Tls,
+        sockets: &[Socket],
     ) -> Result<Self, ConfigError> {
+        // A job on this host may be able to open the socket, so its permissions cannot replace a credential.
+        if let Some(socket) = sockets.iter().find(|socket| options.security.enable && socket.serves_plain) {
+            let why = format!(
+                "{:?} allows plain text, which security.enable forbids; use unixs://",
+                socket.url.path()
+            );
+            return Err(ConfigError::invalid(socket.key, why));
+        }
         let keys = &options.tls;
-        let port = Settings { name: "client", options, raft, tls };
+        let port = Settings { name: "client", options, raft, tls, sockets };
         port.build(&options.client_addresses(), &keys.client_plaintext, &keys.client_mixed)
     }
 
@@ -45,11 +55,12 @@ impl HttpPort {
         options: &ReplicaOptions,
         raft: &RaftOptions,
         tls: &Tls,
+        sockets: &[Socket],
     ) -> Result<Self, ConfigError> {
-        let port = Settings { name: "metrics", options, raft, tls };
+        let port = Settings { name: "metrics", options, raft, tls, sockets };
         // `Replica::start_with` may be given a metrics port that the options do not list.
         let unlisted = [options.listen_client];
-        match options.listen_metrics.is_empty() {
+        match options.listen_metrics.is_empty() && sockets.is_empty() {
             true => port.build(&unlisted, &options.tls.client_plaintext, &[]),
             false => port.build(&options.listen_metrics, &options.tls.metrics_plaintext, &[]),
         }
@@ -75,6 +86,7 @@ struct Settings<'a> {
     options: &'a ReplicaOptions,
     raft: &'a RaftOptions,
     tls: &'a Tls,
+    sockets: &'a [Socket],
 }
 
 impl Settings<'_> {
@@ -95,7 +107,26 @@ impl Settings<'_> {
                 tls_guard: Arc::new(guard.clone()),
             })
         };
-        addresses.iter().map(address).collect::<Result<_, _>>().map(HttpPort)
+        // A browser cannot connect to a socket, so there is no DNS rebinding, and clients make up the host name.
+        let socket = |socket: &Socket| {
+            Ok(HttpAddress {
+                acceptor: self.socket_acceptor(socket)?,
+                plain_guard: Arc::new(guard.clone().checking_host(is_listed)),
+                tls_guard: Arc::new(guard.clone()),
+            })
+        };
+        let all = addresses.iter().map(address).chain(self.sockets.iter().map(socket));
+        all.collect::<Result<_, _>>().map(HttpPort)
+    }
+
+    fn socket_acceptor(&self, socket: &Socket) -> Result<Option<Acceptor>, ConfigError> {
+        if !socket.serves_tls {
+            return Ok(None);
+        }
+        if self.tls.identity().is_none() && !self.options.tls.client_auto {
+            return Err(ConfigError::invalid(socket.key, "a unixs URL needs tls.cert-file and tls.key-file"));
+        }
+        self.acceptor(socket.serves_plain || allows_plain(self.options))
     }
 
     fn acceptor(&self, allow_plain: bool) -> Result<Option<Acceptor>, ConfigError> {
@@ -126,6 +157,7 @@ impl Settings<'_> {
             false => security.browser_guard(),
         };
         let advertised = self.raft.client_addr.split(',').chain([self.raft.peer_addr.as_str()]);
+        let advertised = advertised.filter(|address| SocketUrl::of(address).is_none());
         Ok(advertised.map(without_scheme).fold(guard?, BrowserGuard::advertising))
     }
 }

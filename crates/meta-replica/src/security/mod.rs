@@ -32,7 +32,7 @@ use self::http_port::HttpPort;
 use self::peer_net::PeerNet;
 use self::peer_port::PeerHandshake;
 use self::rule::Rule;
-use crate::config::ReplicaOptions;
+use crate::config::{ReplicaOptions, Socket};
 use crate::error::StartError;
 
 /// The TLS settings and access rules of one replica's ports.
@@ -77,7 +77,8 @@ impl ReplicaSecurity {
         raft: &RaftOptions,
         generate: Generate,
     ) -> Result<Self, StartError> {
-        Self::try_load(options, raft, generate).map_err(|error| match error {
+        let sockets = [options.connections.client()?, options.connections.metrics()?];
+        Self::try_load(options, raft, &sockets, generate).map_err(|error| match error {
             ConfigError::Invalid { key, message } => StartError::Config { key, why: message },
             other => StartError::Config { key: "TLS", why: other.to_string() },
         })
@@ -86,14 +87,15 @@ impl ReplicaSecurity {
     fn try_load(
         options: &ReplicaOptions,
         raft: &RaftOptions,
+        [client_sockets, metrics_sockets]: &[Vec<Socket>; 2],
         generate: Generate,
     ) -> Result<Self, ConfigError> {
         let files = Files::load(options, raft, generate)?;
         let peer_rule = Rule::for_peers(options)?;
         let by_mode = options.security.mode != TlsMode::Allow && !options.tls.etcd_compatible;
         Ok(Self {
-            client_port: Arc::new(HttpPort::client(options, raft, &files.client)?),
-            metrics_port: Arc::new(HttpPort::metrics(options, raft, &files.client)?),
+            client_port: Arc::new(HttpPort::client(options, raft, &files.client, client_sockets)?),
+            metrics_port: Arc::new(HttpPort::metrics(options, raft, &files.client, metrics_sockets)?),
             clients_use_tls: by_mode && options.serves_tls_to_clients(),
             peers_use_tls: by_mode && files.peer.identity().is_some(),
             peer_exposure: peer_port::exposure(options, &files, &peer_rule),

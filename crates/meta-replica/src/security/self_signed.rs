@@ -6,6 +6,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use meta_api::socket_url::SocketUrl;
 use process_kit::ConfigError;
 use process_kit::browser::host_of;
 use tls_kit::{Setting, TlsOptions, pki};
@@ -28,7 +29,8 @@ pub(super) fn provide(
             pki::Request::new(&options.node_name, None, YEAR.saturating_mul(options.tls.auto_years));
         let listening = if side == "peer" { options.peer_addresses() } else { options.client_addresses() };
         request.hosts = listening.iter().map(|address| address.ip().to_string()).collect();
-        request.hosts.extend(advertised.split(',').chain(["localhost"]).map(host_of));
+        let advertised = advertised.split(',').filter(|address| SocketUrl::of(address).is_none());
+        request.hosts.extend(advertised.chain(["localhost"]).map(host_of));
         request.hosts.sort();
         request.hosts.dedup();
         let issued = request.self_signed()?;

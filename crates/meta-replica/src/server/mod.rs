@@ -1,7 +1,9 @@
 //! Serves gRPC and HTTP/1 on one port: accepts and drains connections, and responds to unknown paths and to requests
 //! that arrive before the replica has joined its cluster.
 
+mod http2;
 pub(crate) mod ports;
+mod unix_socket;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -27,6 +29,8 @@ use tonic::body::Body;
 use tonic::codegen::BoxFuture;
 use tower::{Service, ServiceExt as _};
 
+use self::http2::Inspected;
+use crate::config::ConnectionOptions;
 use crate::grpc::{KV_PATH, KvService, serve_kv};
 use crate::http::extension::Mounted;
 use crate::metrics::traffic::{self, CountedRequest, CountedResponse, Traffic};
@@ -39,10 +43,10 @@ use crate::watch::with_frames;
 const REJECTION_DELAY: Duration = Duration::from_millis(200);
 /// Time that calls in flight have to finish during shutdown.
 const DRAIN: Duration = Duration::from_secs(2);
-/// Idle time before an HTTP/2 keep-alive ping. This is etcd's default.
-const KEEP_ALIVE: Duration = Duration::from_secs(2 * 3600);
-/// Time that a client has to acknowledge a ping.
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Shortest interval between HTTP/2 keep-alive pings, as in gRPC.
+const MIN_KEEP_ALIVE: Duration = Duration::from_secs(1);
+/// Longest keep-alive interval and timeout. hyper adds them to an `Instant`, which must not overflow.
+const MAX_KEEP_ALIVE: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Time from an HTTP/1 response to the end of the next request head.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time from an HTTP/1 request head to the response head. Every handler has a shorter deadline, so this only ends
@@ -105,19 +109,22 @@ pub(crate) async fn serve(
     kind: ListenerKind,
     listener: Box<dyn Listener>,
     port: Arc<HttpPort>,
+    options: ConnectionOptions,
     routes: Routes,
     traffic: Arc<Traffic>,
     shutdown: CancellationToken,
 ) {
-    let builder = builder();
+    let (builder, ping_min_time) = (builder(&options), options.keepalive_min_time);
     let connections = TaskTracker::new();
     let limiter = Limiter::new(kind);
     let begin = |(incoming, permit): (meta_raft::Incoming, Permit)| {
         let (port, routes, traffic, end) = (port.clone(), routes.clone(), traffic.clone(), shutdown.clone());
         let opened = async move {
             let address = port.address(incoming.address_index);
-            let (stream, peer) =
+            let (stream, mut peer) =
                 handshake(address.acceptor.clone(), incoming.stream, incoming.remote, end).await?;
+            peer.process = incoming.process;
+            let stream = Inspected::new(stream, ping_min_time, peer.process.is_some());
             let caller = Caller { listener: kind.name(), guard: address.guard(peer.is_tls), peer };
             Some((stream, counted(Arc::new(caller), routes, traffic)))
         };
@@ -130,18 +137,20 @@ pub(crate) async fn serve(
     connections.wait().await;
 }
 
-fn builder() -> auto::Builder<TokioExecutor> {
+fn builder(options: &ConnectionOptions) -> auto::Builder<TokioExecutor> {
+    let (interval, timeout) = (options.keepalive_interval, options.keepalive_timeout);
+    let sends_pings = !interval.is_zero() && !timeout.is_zero();
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
         .http2()
         .timer(TokioTimer::new())
-        .max_concurrent_streams(None)
+        .max_concurrent_streams(Some(options.max_streams).filter(|max| *max > 0))
         .max_pending_accept_reset_streams(RESET_STREAMS)
         .max_local_error_reset_streams(RESET_STREAMS)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .keep_alive_interval(KEEP_ALIVE)
-        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+        .keep_alive_interval(sends_pings.then(|| interval.clamp(MIN_KEEP_ALIVE, MAX_KEEP_ALIVE)))
+        .keep_alive_timeout(timeout.min(MAX_KEEP_ALIVE))
         // Like etcd and most gRPC servers, send no `Date` header.
         .auto_date_header(false);
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);

@@ -1,14 +1,16 @@
-//! Binds a replica's ports. One port may listen on several addresses, which differ only in their use of TLS.
+//! Binds a replica's ports. One port may listen on several TCP addresses and Unix sockets.
 
 use std::io;
 use std::net::SocketAddr;
 
 use futures_util::future::select_all;
 use meta_raft::{BoxFuture, Connection, Incoming, Listener};
-use process_kit::net::{BindError, Listen, bind_protected};
+use process_kit::net::{BindError, Listen, bind_reusing};
 use process_kit::security::TlsMode;
 
+use super::unix_socket::UnixSocket;
 use crate::config::{ReplicaOptions, listen_addresses};
+use crate::error::StartError;
 
 /// The bound listeners of a replica.
 pub struct Ports {
@@ -16,13 +18,13 @@ pub struct Ports {
     pub client: Box<dyn Listener>,
     /// Accepts the other replicas.
     pub peer: Box<dyn Listener>,
-    /// Serves only metrics and probes. `None` if `listen.metrics` is empty.
+    /// Serves only metrics and probes. `None` if `listen.metrics` and `listen.metrics-sockets` are empty.
     pub metrics: Option<Box<dyn Listener>>,
 }
 
 impl Ports {
-    /// Binds all configured listen addresses.
-    pub(crate) async fn bind(options: &ReplicaOptions) -> Result<Self, BindError> {
+    /// Binds all configured listen addresses. The sockets of a port come after its TCP addresses.
+    pub(crate) async fn bind(options: &ReplicaOptions) -> Result<Self, StartError> {
         let [client, peer, client_also, peer_also, metrics] = listen_addresses(options);
         let tls = &options.tls;
         let open_to_clients = [&tls.client_plaintext[..], &tls.client_mixed].concat();
@@ -32,6 +34,12 @@ impl Ports {
         let mut peer =
             bind_all(options, [peer, peer_also].concat(), has_peer_ca, &tls.peer_plaintext).await?;
         let mut metrics = bind_all(options, metrics, tls.require_client_cert, &tls.metrics_plaintext).await?;
+        for socket in options.connections.client()? {
+            client.push(Box::new(UnixSocket::bind(&socket).await?));
+        }
+        for socket in options.connections.metrics()? {
+            metrics.push(Box::new(UnixSocket::bind(&socket).await?));
+        }
         Ok(Self {
             client: joined(client.remove(0), client),
             peer: joined(peer.remove(0), peer),
@@ -51,7 +59,7 @@ async fn bind_all(
     let mut open: Vec<Box<dyn Listener>> = Vec::new();
     for listen in wanted {
         let is_protected = options.security.enable || is_mutual && !plaintext.contains(&listen.addr);
-        open.push(Box::new(bind_protected(listen, is_protected).await?));
+        open.push(Box::new(bind_reusing(listen, is_protected, options.connections.reuse_port).await?));
     }
     Ok(open)
 }

@@ -112,10 +112,15 @@ pub struct Three {
 
 impl Three {
     pub async fn start() -> Self {
+        Self::start_with(|_, _| ()).await
+    }
+
+    /// `change` gets each replica's index and options.
+    pub async fn start_with(change: impl Fn(usize, &mut ReplicaOptions)) -> Self {
         let dirs: Vec<_> = (0..3).map(|_| TempDir::new().unwrap()).collect();
         let ports = free_ports(6);
         let initial: Vec<_> = (0..3).map(|i| format!("r{}={}", i + 1, ports[i])).collect();
-        let options: Vec<_> = (0..3)
+        let mut options: Vec<_> = (0..3)
             .map(|i| ReplicaOptions {
                 listen_client: ports[3 + i],
                 listen_peer: ports[i],
@@ -124,6 +129,7 @@ impl Three {
                 ..options(&dirs[i])
             })
             .collect();
+        options.iter_mut().enumerate().for_each(|(index, options)| change(index, options));
         let mut three = Self { replicas: Vec::new(), options, _dirs: dirs };
         three.open().await;
         three

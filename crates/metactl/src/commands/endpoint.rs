@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use futures_util::future::join_all;
-use meta_api::{convert::range_request_to_wire, pb::etcdserverpb as pb};
+use meta_api::{convert::range_request_to_wire, pb::etcdserverpb as pb, socket_url::preferred_url};
 use meta_types::RangeRequest;
 use serde_json::{Value, json};
 
@@ -88,7 +88,7 @@ impl Replicas {
             Err(failure) => return Err(failure),
         };
         let address = |url: &String| globals.member_endpoint(url);
-        Ok(members.iter().filter_map(|member| member.client_ur_ls.first()).map(address).collect())
+        Ok(members.iter().filter_map(|member| preferred_url(&member.client_ur_ls)).map(address).collect())
     }
 }
 

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use meta_api::pb::etcdserverpb as pb;
+use meta_api::socket_url::preferred_url;
 use serde_json::json;
 
 use super::{member::Members, quorum::status_of};
@@ -26,7 +27,7 @@ impl MoveLeader {
         let to = members.find(&self.to)?;
         let status_response = status_of(globals, &members.store.endpoint).await?;
         let leader = members.all.iter().find(|member| member.id == status_response.leader);
-        let Some(address) = leader.and_then(|leader| leader.client_ur_ls.first()) else {
+        let Some(address) = leader.and_then(|leader| preferred_url(&leader.client_ur_ls)) else {
             return Err(Failure::unavailable(
                 "no leader is known; check the cluster with metactl endpoint health --cluster",
             ));

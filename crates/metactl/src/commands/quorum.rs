@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use meta_api::pb::etcdserverpb as pb;
+use meta_api::socket_url::{check_responder, preferred_url};
 use records::{
     health::{Quorum, Replica},
     record::SecurityStatus,
@@ -29,8 +30,15 @@ impl Census {
         let mut members = local_members(globals).await?;
         members.sort_by(|a, b| a.name.cmp(&b.name));
         let ask = async |member: pb::Member| {
-            let status = match member.client_ur_ls.first() {
-                Some(url) => request_status(globals, &globals.member_endpoint(url)).await,
+            let status = match preferred_url(&member.client_ur_ls) {
+                Some(url) => {
+                    request_status(globals, &globals.member_endpoint(url)).await.and_then(|status| {
+                        let responder = status.get_ref().header.map(|header| header.member_id);
+                        check_responder(url, member.id, responder)
+                            .map(|()| status)
+                            .map_err(Failure::unavailable)
+                    })
+                }
                 None => Err(Failure::unavailable("the member has not started yet")),
             };
             (member, status)

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use meta_api::socket_url::SocketUrl;
 use process_kit::{address, text};
 use reqwest::Url;
 
@@ -11,13 +12,16 @@ const HTTPS: &str = "https://";
 const REST_PORT: u16 = 8081;
 
 /// Validates an item of a list of store endpoints, and adds the default port. An empty item stays empty.
-pub fn store_endpoint(item: &str) -> Result<String, address::AddressError> {
+pub fn store_endpoint(item: &str) -> Result<String, String> {
     let item = list_item(item);
     if item.is_empty() {
         return Ok(String::new());
     }
+    if let Some(socket) = SocketUrl::parse(item).map_err(|error| error.to_string())? {
+        return Ok(socket.to_string());
+    }
     // Output names an endpoint as it was given.
-    let endpoint = address::store_url(item)?;
+    let endpoint = address::store_url(item).map_err(|error| error.to_string())?;
     Ok(if item.contains("://") && !is_tls(item) { format!("http://{endpoint}") } else { endpoint })
 }
 
@@ -26,9 +30,9 @@ pub fn list_item(item: &str) -> &str {
     text::trim(item).trim_matches(['"', '\''])
 }
 
-/// Whether an address starts with `https://`.
+/// Whether an address starts with `https://` or `unixs://`.
 pub fn is_tls(address: &str) -> bool {
-    address::strip_https(address).is_some()
+    address::strip_https(address).is_some() || SocketUrl::of(address).is_some_and(|socket| socket.is_tls())
 }
 
 /// Returns an address without its scheme.
@@ -36,9 +40,12 @@ pub fn without_scheme(address: &str) -> &str {
     address.split_once("://").map_or(address, |(_, rest)| rest).trim_end_matches('/')
 }
 
-/// Returns an address with the scheme `https`.
+/// Returns an address with the scheme `https`, or `unixs` if it is a socket.
 pub fn with_tls(address: &str) -> String {
-    format!("{HTTPS}{}", without_scheme(address))
+    match SocketUrl::of(address) {
+        Some(socket) => socket.with_tls().to_string(),
+        None => format!("{HTTPS}{}", without_scheme(address)),
+    }
 }
 
 /// Returns a dispatcher's URL without a trailing slash. `tls` selects the scheme if the item has none.

@@ -27,6 +27,7 @@ mod runs;
 mod screen;
 mod secured;
 mod site;
+mod sockets;
 mod submit;
 mod terminal;
 mod tokens;

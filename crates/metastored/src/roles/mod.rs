@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use ::jobmaster::HostConfig;
 use anyhow::bail;
+use meta_api::socket_url::SocketUrl;
 use meta_client::etcd::Login;
 use meta_client::{EtcdKv, EtcdOptions, Kv};
 use meta_replica::Replica;
@@ -31,7 +32,7 @@ process_kit::config! {
     /// The store's endpoints and the credentials for it.
     pub struct StoreConfig {
         /// Client addresses of the store's replicas, as HOST:PORT. A host alone means port 2379. An http:// or
-        /// https:// prefix overrides tls.mode.
+        /// https:// prefix overrides tls.mode. A Unix socket is `unix://PATH`, or `unixs://PATH` with TLS.
         "store.endpoints" => endpoints: Vec<String> = vec!["127.0.0.1:2379".to_owned()],
         /// User name for a store with authentication enabled. The user needs read and write access to every key.
         "store.user" => user: String = String::new(),
@@ -62,20 +63,23 @@ impl StoreConfig {
         Ok(Some(Login { user: self.user.clone(), password: password.to_owned() }))
     }
 
-    /// The endpoints as `HOST:PORT`, or as `https://HOST:PORT` where they use TLS.
+    /// The endpoints as `HOST:PORT`, as `https://HOST:PORT` where they use TLS, or as the URL of a socket.
     fn addresses(&self, security: &Security) -> Result<Vec<String>, ConfigError> {
         let address = |endpoint: &String| {
             // The part before an `@` may be a password.
             let shown = endpoint.rsplit('@').next().unwrap_or_default();
-            let url = address::store_url(endpoint)
-                .map_err(|error| ConfigError::invalid("store.endpoints", format!("{shown:?}: {error}")))?;
+            let invalid = |why: String| ConfigError::invalid("store.endpoints", format!("{shown:?}: {why}"));
+            if let Some(socket) = SocketUrl::parse(endpoint).map_err(|error| invalid(error.to_string()))? {
+                return match security.is_enabled() && !socket.is_tls() {
+                    true => Err(invalid("security.enable needs unixs".to_owned())),
+                    false => Ok(socket.to_string()),
+                };
+            }
+            let url = address::store_url(endpoint).map_err(|error| invalid(error.to_string()))?;
             match (endpoint.contains("://"), security.calls_use_tls()) {
                 (false, true) => Ok(format!("https://{url}")),
                 (true, _) if security.is_enabled() && address::strip_https(&url).is_none() => {
-                    Err(ConfigError::invalid(
-                        "store.endpoints",
-                        format!("{shown:?}: security.enable needs https"),
-                    ))
+                    Err(invalid("security.enable needs https".to_owned()))
                 }
                 _ => Ok(url),
             }

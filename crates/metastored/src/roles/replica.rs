@@ -26,7 +26,10 @@ pub async fn run(args: &BootArgs) -> anyhow::Result<()> {
         return Ok(());
     };
     let announce = |replica: &Replica| {
-        announce_ready("replica", &format!("client={} peer={}", replica.client_addr(), replica.peer_addr()));
+        announce_ready(
+            "replica",
+            &format!("client={} peer={}", replica.client_endpoint(), replica.peer_addr()),
+        );
     };
     serve(options, announce).await
 }

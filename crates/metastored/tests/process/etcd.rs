@@ -6,4 +6,5 @@ mod http;
 pub mod member;
 mod metrics;
 mod refused;
+mod sockets;
 mod tls;

@@ -66,6 +66,7 @@ fn the_first_key_of_a_yaml_file_follows_its_byte_order_mark() {
 #[test]
 fn errors_name_the_key_and_the_cause() {
     for (role, set, cause) in [
+        ("jobmaster", "store.endpoints=unix:///run/", "file name is missing"),
         ("jobmaster", "store.endpoints=ftp://localhost:1", "scheme is not supported"),
         ("jobmaster", "store.endpoints=localhost:1 localhost:2", "commas"),
         (

@@ -2,6 +2,7 @@
 
 mod identity;
 mod keys;
+mod sockets;
 mod table;
 mod tokens;
 

@@ -5,6 +5,7 @@ use std::io;
 use clap::Args;
 use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::alarm_request::AlarmAction;
+use meta_api::socket_url::preferred_url;
 use records::{
     View,
     frozen::refuse_if_frozen,
@@ -214,7 +215,7 @@ fn replicas(census: &Census) -> Vec<Value> {
 }
 
 fn replica(member: &pb::Member, status: &Result<pb::StatusResponse, Failure>) -> Value {
-    let address = member.client_ur_ls.first().map(|url| url.trim_start_matches("http://").to_owned());
+    let address = preferred_url(&member.client_ur_ls).map(|url| url.trim_start_matches("http://").to_owned());
     match status {
         Ok(status) => {
             let state = match status.leader {

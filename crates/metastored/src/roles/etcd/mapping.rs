@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use meta_replica::ReplicaOptions;
+use meta_replica::{ConnectionOptions, ReplicaOptions};
 use process_kit::ConfigError;
 use process_kit::address::strip_https;
 use process_kit::config::ByteSize;
@@ -44,6 +44,7 @@ pub fn options(settings: &Settings) -> Result<ReplicaOptions, ConfigError> {
         ..ReplicaOptions::default()
     };
     ports(settings, &mut options)?;
+    connections(settings, &mut options.connections)?;
     tls::apply(settings, &mut options)?;
     members(settings, &mut options)?;
     timing(settings, &mut options)?;
@@ -80,16 +81,44 @@ fn log(settings: &Settings) -> LogConfig {
 }
 
 fn ports(settings: &Settings, options: &mut ReplicaOptions) -> Result<(), ConfigError> {
-    let (client, peer) = ("--listen-client-urls", "--listen-peer-urls");
+    let (client, http, peer) = ("--listen-client-urls", "--listen-client-http-urls", "--listen-peer-urls");
     let missing = |flag| move || settings.invalid(flag, "at least one URL");
-    let mut clients = urls::listen(settings, client)?.into_iter();
-    options.listen_client = clients.next().ok_or_else(missing(client))?;
-    options.listen_client_also =
-        clients.chain(urls::listen(settings, "--listen-client-http-urls")?).collect();
+    let sockets = |flag| {
+        urls::sockets(settings, flag).map(|all| all.iter().map(ToString::to_string).collect::<Vec<_>>())
+    };
+    if urls::listen(settings, client)?.is_empty() && sockets(client)?.is_empty() {
+        return Err(missing(client)());
+    }
+    let mut clients = urls::listen(settings, client)?.into_iter().chain(urls::listen(settings, http)?);
+    match clients.next() {
+        Some(first) => options.listen_client = first,
+        None => options.connections.client_tcp = false,
+    }
+    options.listen_client_also = clients.collect();
+    options.connections.client_sockets = [sockets(client)?, sockets(http)?].concat();
+    options.connections.metrics_sockets = sockets("--listen-metrics-urls")?;
     let mut peers = urls::listen(settings, peer)?.into_iter();
     options.listen_peer = peers.next().ok_or_else(missing(peer))?;
     options.listen_peer_also = peers.collect();
     options.listen_metrics = urls::listen(settings, "--listen-metrics-urls")?;
+    Ok(())
+}
+
+fn connections(settings: &Settings, options: &mut ConnectionOptions) -> Result<(), ConfigError> {
+    let time = |flag| value::time(settings.text(flag)).unwrap_or_default();
+    let (streams, min_time) = ("--max-concurrent-streams", "--grpc-keepalive-min-time");
+    options.max_streams = match u32::try_from(settings.number::<u64>(streams)) {
+        Ok(u32::MAX) => 0,
+        Ok(max) => max,
+        Err(_) => return Err(settings.invalid(streams, "a whole number up to 4294967295")),
+    };
+    options.keepalive_interval = time("--grpc-keepalive-interval");
+    options.keepalive_timeout = time("--grpc-keepalive-timeout");
+    // Counting pings costs CPU time for every frame, so etcd's default applies only if it is given.
+    if settings.has(min_time) {
+        options.keepalive_min_time = time(min_time);
+    }
+    options.reuse_port = settings.switch("--socket-reuse-port");
     Ok(())
 }
 
@@ -248,6 +277,15 @@ mod tests {
             ),
             ("--listen-client-http-urls=http://127.0.0.1:3", "listen.client-also=[\"127.0.0.1:3\"]"),
             ("--listen-metrics-urls=http://127.0.0.1:4", "listen.metrics=[\"127.0.0.1:4\"]"),
+            ("--listen-client-urls=unix:/a", "listen.client-sockets=[\"unix:///a\"] listen.client-tcp=false"),
+            ("--listen-client-http-urls=unix://a:1", "listen.client-sockets=[\"unix://a:1\"]"),
+            ("--listen-metrics-urls=unix:///m", "listen.metrics-sockets=[\"unix:///m\"]"),
+            ("--advertise-client-urls=unixs://a:1,http://h:1", "advertise.client=unixs://a:1,h:1"),
+            ("--max-concurrent-streams=7", "grpc.max-concurrent-streams=7"),
+            ("--grpc-keepalive-min-time=5s", "grpc.keepalive-min-time=5s"),
+            ("--grpc-keepalive-interval=1m", "grpc.keepalive-interval=1m"),
+            ("--grpc-keepalive-timeout=3s", "grpc.keepalive-timeout=3s"),
+            ("--socket-reuse-port", "listen.reuse-port=true"),
             ("--quota-backend-bytes=1048576", "quota=1MiB"),
             ("--max-txn-ops=1000", "limits.txn-ops=1000"),
             ("--max-request-bytes=2097152", "limits.request-bytes=2MiB"),
@@ -332,6 +370,10 @@ mod tests {
             ("--heartbeat-interval=18446744073709551615", "--election-timeout"),
             ("--auto-compaction-retention=soon", "--auto-compaction-retention"),
             ("--auto-compaction-mode=revision --auto-compaction-retention=5m", "--auto-compaction-retention"),
+            ("--max-concurrent-streams=4294967296", "--max-concurrent-streams"),
+            ("--listen-metrics-urls=unix://", "--listen-metrics-urls"),
+            ("--listen-client-urls=unixs:///a", "--cert-file"),
+            ("--initial-advertise-peer-urls=unix:///a", "--initial-advertise-peer-urls"),
             ("--listen-client-urls=", "--listen-client-urls"),
             ("--listen-client-urls=http://0.0.0.0:2379", "--advertise-client-urls"),
             (

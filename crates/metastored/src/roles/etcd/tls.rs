@@ -66,14 +66,15 @@ impl Side {
         settings.switch(self.auto) && !is_set(settings, self.cert) && !is_set(settings, self.key)
     }
 
-    /// Fails if an https URL cannot be served as the flags ask.
+    /// Fails if an https or unixs URL cannot be served as the flags ask.
     fn check(&self, settings: &Settings) -> Result<(), ConfigError> {
         for flag in self.urls.concat() {
-            if urls::listen_with_scheme(settings, flag, true)?.is_empty() {
+            if !urls::has_scheme(settings, flag, true)? {
                 continue;
             }
             if !is_set(settings, self.cert) && !is_set(settings, self.key) && !settings.switch(self.auto) {
-                let why = format!("an https URL needs {} and {}, or {}", self.cert, self.key, self.auto);
+                let why =
+                    format!("an https or unixs URL needs {} and {}, or {}", self.cert, self.key, self.auto);
                 return Err(ConfigError::invalid(flag, why));
             }
             // etcd would accept every certificate of a public CA, or ignore the list.
@@ -107,10 +108,10 @@ pub fn drop_ignored(settings: &mut Settings) {
         }
         for flag in side.urls[0].iter().copied().filter(|_| side.is_configured(settings)).collect::<Vec<_>>()
         {
-            if urls::listen_with_scheme(settings, flag, false).is_ok_and(|plain| !plain.is_empty()) {
-                settings
-                    .notes
-                    .push(format!("{flag} has an http URL, which is served without TLS and certificates"));
+            if urls::has_scheme(settings, flag, false).unwrap_or(false) {
+                settings.notes.push(format!(
+                    "{flag} has an http or unix URL, which is served without TLS and certificates"
+                ));
             }
         }
     }

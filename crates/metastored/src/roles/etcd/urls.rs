@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
+use meta_api::socket_url::SocketUrl;
 use process_kit::ConfigError;
 
 use super::settings::Settings;
@@ -20,7 +21,7 @@ fn parse(url: &str) -> Result<Url<'_>, &'static str> {
     let (scheme, rest) = url.trim().split_once("://").ok_or(expected)?;
     match scheme {
         "http" | "https" => {}
-        "unix" | "unixs" => return Err("http://HOST:PORT; Unix sockets are not supported"),
+        "unix" | "unixs" => return Err("http://HOST:PORT; peers cannot use Unix sockets"),
         _ => return Err(expected),
     }
     let (host, port) = rest.rsplit_once(':').ok_or(expected)?;
@@ -31,7 +32,26 @@ fn parse(url: &str) -> Result<Url<'_>, &'static str> {
     Ok(Url { is_https: scheme == "https", host, port: port.parse().map_err(|_| expected)? })
 }
 
-/// The addresses to listen on that a flag names. Host names are not looked up, as in etcd.
+/// Parses a flag's URL if it names a Unix socket, which only the flags of the client and metrics ports may do.
+fn socket(flag: &'static str, url: &str) -> Result<Option<SocketUrl>, ConfigError> {
+    if flag.contains("-peer-") {
+        return Ok(None);
+    }
+    SocketUrl::parse(url).map_err(|error| ConfigError::invalid(flag, format!("{url:?}: {error}")))
+}
+
+/// The Unix sockets that a flag names.
+pub fn sockets(settings: &Settings, flag: &'static str) -> Result<Vec<SocketUrl>, ConfigError> {
+    settings.text(flag).split(',').filter_map(|url| socket(flag, url).transpose()).collect()
+}
+
+/// Whether a listen flag has a URL with TLS (https or unixs), or one without.
+pub fn has_scheme(settings: &Settings, flag: &'static str, tls: bool) -> Result<bool, ConfigError> {
+    let has_socket = sockets(settings, flag)?.iter().any(|socket| socket.is_tls() == tls);
+    Ok(has_socket || !listen_with_scheme(settings, flag, tls)?.is_empty())
+}
+
+/// The TCP addresses to listen on that a flag names. Host names are not looked up, as in etcd.
 pub fn listen(settings: &Settings, flag: &'static str) -> Result<Vec<SocketAddr>, ConfigError> {
     listen_if(settings, flag, |_| true)
 }
@@ -53,6 +73,9 @@ fn listen_if(
     let urls = settings.text(flag).split(',').filter(|url| !url.is_empty());
     let mut addresses = Vec::new();
     for url in urls {
+        if socket(flag, url)?.is_some() {
+            continue;
+        }
         let url = parse(url).map_err(|expected| settings.invalid(flag, expected))?;
         let ip = match url.host {
             "localhost" => Some(IpAddr::V4(Ipv4Addr::LOCALHOST)),
@@ -69,11 +92,15 @@ fn listen_if(
     Ok(addresses)
 }
 
-/// The advertised addresses: HOST:PORT of each URL, after the scheme if that is https.
+/// The advertised addresses: HOST:PORT of each URL, after the scheme if that is https, or the URL of a socket.
 pub fn advertised(settings: &Settings, flag: &'static str) -> Result<Vec<String>, ConfigError> {
     let given = settings.get(flag).map_or("", |given| given.value.as_str());
     let urls = given.split(',').filter(|url| !url.is_empty());
-    urls.map(|url| host_and_port(url).map_err(|expected| settings.invalid(flag, expected))).collect()
+    let address = |url| match socket(flag, url)? {
+        Some(socket) => Ok(socket.to_string()),
+        None => host_and_port(url).map_err(|expected| settings.invalid(flag, expected)),
+    };
+    urls.map(address).collect()
 }
 
 /// Returns the members of `--initial-cluster` in order, as name and address. Only a member's first URL is used.
@@ -130,7 +157,7 @@ mod tests {
 
     #[test]
     fn other_urls_are_refused_with_the_reason() {
-        let flag = "--listen-client-urls";
+        let flag = "--listen-peer-urls";
         for (url, why) in [
             ("unix:///run/etcd.sock", "Unix sockets"),
             ("unix://localhost:123", "Unix sockets"),

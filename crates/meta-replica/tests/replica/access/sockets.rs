@@ -1,0 +1,41 @@
+//! In a secured cluster, access to a Unix socket is no credential.
+
+use tempfile::TempDir;
+use tls_kit::Role;
+use tonic::Code;
+
+use super::{Store, client_options, write};
+
+#[tokio::test]
+async fn a_secured_socket_requires_tls_and_a_role() {
+    let dir = TempDir::new().unwrap();
+    let [tls, plain] =
+        ["unixs", "unix"].map(|scheme| format!("{scheme}://{}/localhost:0", dir.path().display()));
+    let mut secured = None;
+    let store = Store::start(|options| {
+        options.security.enable = true;
+        (options.connections.client_sockets, options.connections.client_tcp) = (vec![tls.clone()], false);
+        secured = Some(options.clone());
+    })
+    .await;
+    assert_eq!(store.replica.client_endpoint(), tls);
+    let put = async |url: &str, role: Option<Role>| {
+        let cert = role.map(|role| store.pki.issue(role.name(), Some(role)));
+        let channel = meta_client::etcd::channel(url, &client_options(), &store.pki.connector(cert.as_ref()));
+        write(&channel.unwrap(), "k", &[]).await
+    };
+    assert_eq!(put(&tls, Some(Role::Admin)).await, Code::Ok);
+    assert_eq!(put(&tls, Some(Role::Viewer)).await, Code::PermissionDenied);
+    assert_eq!(put(&tls, None).await, Code::Unauthenticated);
+    assert_ne!(put(&plain, None).await, Code::Ok);
+
+    let mut options = secured.unwrap();
+    for (sockets, expected) in [
+        (vec![tls.clone(), plain], "security.enable forbids"),
+        (vec![tls.replace("localhost:0", "other")], "not for \"other\""),
+    ] {
+        options.connections.client_sockets = sockets;
+        let error = options.check().unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}

@@ -1,0 +1,141 @@
+//! Unix sockets: who may replace or remove the file, what is served, and what the member list shows.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::os::unix::net::{UnixDatagram, UnixListener};
+use std::path::Path;
+
+use meta_api::pb::etcdserverpb::kv_client::KvClient;
+use meta_client::inspect::Inspect as _;
+use meta_client::{EtcdKv, EtcdOptions};
+use meta_replica::{Replica, ReplicaOptions};
+use process_kit::Shutdown;
+use tempfile::TempDir;
+use tls_kit::Connector;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::UnixStream;
+
+use crate::rig::{Lone, PATIENCE, Three, get, options, put, within};
+
+fn url(path: &Path) -> String {
+    format!("unix://{}", path.display())
+}
+
+fn client_options() -> EtcdOptions {
+    EtcdOptions { connect_timeout: PATIENCE, probe_interval: PATIENCE, ..EtcdOptions::default() }
+}
+
+/// Returns the status code of a GET with a made-up host name.
+async fn status_of(socket: &Path, path: &str, headers: &str) -> String {
+    let (mut stream, mut response) = (UnixStream::connect(socket).await.unwrap(), String::new());
+    let request = format!("GET {path} HTTP/1.1\r\nhost: store\r\nconnection: close\r\n{headers}\r\n");
+    stream.write_all(request.as_bytes()).await.unwrap();
+    within("a response", stream.read_to_string(&mut response)).await.unwrap();
+    response[9..12].to_owned()
+}
+
+#[tokio::test]
+async fn sockets_serve_beside_a_port_and_only_their_own_files_are_removed_at_shutdown() {
+    let dir = TempDir::new().unwrap();
+    let [client, metrics] = ["client", "metrics"].map(|name| dir.path().join(name));
+    // A listener that is dropped leaves a stale file, like a killed process.
+    drop(UnixListener::bind(&client).unwrap());
+    let mut lone = Lone::start_with(|options| {
+        options.connections.client_sockets = vec![url(&client)];
+        options.connections.metrics_sockets = vec![url(&metrics)];
+    })
+    .await;
+    let channel = meta_client::etcd::channel(&url(&client), &client_options(), &Connector::system());
+    put(&mut KvClient::new(channel.unwrap()), "k", "v").await;
+    assert_eq!(get(&mut lone.kv, "k").await.count, 1);
+    assert_eq!(status_of(&client, "/kv/k", "").await, "200");
+    assert_eq!(status_of(&client, "/kv/k", "origin: http://other.example\r\n").await, "403");
+    assert_eq!(status_of(&metrics, "/metrics", "").await, "200");
+    assert_eq!(status_of(&metrics, "/kv/k", "").await, "404");
+
+    fs::remove_file(&metrics).unwrap();
+    let _successor = UnixListener::bind(&metrics).unwrap();
+    lone.replica.shutdown().await;
+    assert_eq!((client.exists(), metrics.exists()), (false, true));
+}
+
+#[tokio::test]
+async fn a_percent_encoded_path_is_accepted_as_the_authority() {
+    let dir = TempDir::new().unwrap();
+    let socket = dir.path().join("socket");
+    let _lone = Lone::start_with(|options| options.connections.client_sockets = vec![url(&socket)]).await;
+    let mut stream = UnixStream::connect(&socket).await.unwrap();
+    // `GET /livez`, with the headers encoded as by gRPC's C library.
+    let block = b"@\x05:path\x06/livez@\x0a:authority\x07run%2Fa\x82\x86";
+    let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    let request = [&preface[..], &[0, 0, block.len() as u8, 1, 5, 0, 0, 0, 1], block].concat();
+    stream.write_all(&request).await.unwrap();
+    let mut header = [0; 9];
+    while header[8] != 1 {
+        within("a frame", stream.read_exact(&mut header)).await.unwrap();
+        stream.read_exact(&mut vec![0; header[2].into()]).await.unwrap();
+    }
+    assert_eq!(header[3], 1, "the response starts with HEADERS, not with RST_STREAM");
+}
+
+#[tokio::test]
+async fn a_start_fails_rather_than_remove_a_live_socket_or_another_file() {
+    let dir = TempDir::new().unwrap();
+    let path = |name: &str| dir.path().join(name);
+    let _live = (UnixListener::bind(path("live")).unwrap(), UnixDatagram::bind(path("datagram")).unwrap());
+    fs::write(path("file"), "data").unwrap();
+    fs::create_dir(path("directory")).unwrap();
+    drop(UnixListener::bind(path("stale")).unwrap());
+    symlink(path("stale"), path("link")).unwrap();
+    for (name, expected) in [
+        ("live", "the socket is in use"),
+        ("datagram", "may be in use"),
+        ("file", "is not a socket"),
+        ("directory", "is not a socket"),
+        ("link", "is not a socket"),
+        ("missing/socket", "the directory does not exist"),
+        (&"x".repeat(108), "the limit is 107"),
+    ] {
+        let mut options = options(&dir);
+        options.connections.client_sockets = vec![url(&path("first")), url(&path(name))];
+        let error = Replica::start(options, &Shutdown::new()).await.err().expect(name).to_string();
+        assert!(error.starts_with("listen.client-sockets: ") && error.contains(expected), "{error}");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 6, "{name}");
+    }
+}
+
+#[test]
+fn settings_that_cannot_be_served_are_rejected() {
+    let error = |change: fn(&mut ReplicaOptions)| {
+        let mut options = ReplicaOptions::default();
+        change(&mut options);
+        options.check().unwrap_err().to_string()
+    };
+    assert!(error(|it| it.connections.client_tcp = false).contains("listen.client-sockets is empty"));
+    assert!(error(|it| it.connections.client_sockets = vec!["/a".into()]).contains("expected unix://PATH"));
+    assert!(error(|it| it.connections.metrics_sockets = vec!["unixs://a".into()]).contains("tls.cert-file"));
+    assert!(error(|it| it.advertise_peer = "unix://a:1".into()).contains("peers cannot use Unix sockets"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_does_not_mistake_its_hosts_socket_for_that_of_another_member() {
+    let dir = TempDir::new().unwrap();
+    let socket = url(&dir.path().join("socket"));
+    // All advertise one path, as members on different hosts would. Only r1 listens on it, and r3 also advertises TCP.
+    let three = Three::start_with(|index, options| {
+        options.connections.client_sockets.extend((index == 0).then(|| socket.clone()));
+        options.advertise_client =
+            if index == 2 { format!("{socket},{}", options.listen_client) } else { socket.clone() };
+    })
+    .await;
+    let mut status = three.alive(0).status();
+    let is_complete = |status: &meta_raft::RaftStatus| {
+        status.members.iter().filter(|it| it.member.client_addr.starts_with(&socket)).count() == 3
+    };
+    within("the member list", status.wait_for(is_complete)).await.map(drop).unwrap();
+    let mut members = EtcdKv::connect([&socket], client_options()).unwrap().members(PATIENCE).await.unwrap();
+    members.sort_by(|a, b| a.name.cmp(&b.name));
+    assert_eq!(members[0].url.as_ref(), Some(&socket));
+    assert!(members[0].status.is_ok() && members[2].status.is_ok(), "{members:?}");
+    assert!(members[1].status.as_ref().unwrap_err().contains("belongs to member"), "{members:?}");
+}

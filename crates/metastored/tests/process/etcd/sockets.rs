@@ -1,0 +1,41 @@
+//! A member that serves clients only on Unix sockets.
+
+use std::io::{Read as _, Write as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::net::UnixStream;
+
+use crate::etcd::member::Member;
+use crate::support::PATIENCE;
+
+#[test]
+fn a_relative_socket_survives_a_kill_names_its_clients_and_is_removed_at_exit() {
+    let dir = tempfile::tempdir().unwrap();
+    let flags = [
+        "--listen-client-urls=unix://localhost:2379",
+        "--listen-peer-urls=http://127.0.0.1:0",
+        "--host-whitelist=store",
+    ];
+    let start = || {
+        let mut member = Member::start(&flags, |command| {
+            command.current_dir(dir.path());
+        });
+        assert_eq!(member.ready(), "unix://localhost:2379");
+        member
+    };
+    let socket = dir.path().join("localhost:2379");
+    start().kill();
+    assert!(socket.exists());
+    let mut member = start();
+
+    for (host, status) in [("store", "200"), ("other", "403")] {
+        let (mut stream, mut response) = (UnixStream::connect(&socket).unwrap(), String::new());
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        write!(stream, "GET /version HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n").unwrap();
+        stream.read_to_string(&mut response).unwrap();
+        assert_eq!(&response[9..12], status, "{response}");
+    }
+    let denial = member.wait_for("request denied");
+    assert_eq!(denial["peer_pid"], std::process::id(), "{denial}");
+    assert_eq!(denial["peer_uid"], dir.path().metadata().unwrap().uid(), "{denial}");
+    assert!(member.stop().success() && !socket.exists());
+}
