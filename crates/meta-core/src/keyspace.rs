@@ -99,6 +99,17 @@ impl Keyspace {
         ended?
     }
 
+    /// Appends a version or a tombstone that another store wrote, with its own revisions.
+    pub(crate) fn insert(&mut self, content: &Content<'_>) -> Change {
+        let Self { now, counters, .. } = self;
+        now.tree.alter(&TreeKey::from(content.key), |versions| {
+            let (now, before) = (Version::new(content), versions.current().cloned());
+            counters.count_version(content, before.as_ref().map(Version::content).as_ref());
+            versions.push(now.clone());
+            Change { now, before }
+        })
+    }
+
     /// Completes a write by making `revision` the current revision.
     pub(crate) fn commit(&mut self, revision: Revision, changes: Changes) {
         self.now.revision = revision;
@@ -146,7 +157,8 @@ impl Keyspace {
         true
     }
 
-    fn sweep_keys(&mut self, changes: &[Change]) {
+    /// Frees the compacted versions of the keys that `changes` wrote.
+    pub(crate) fn sweep_keys(&mut self, changes: &[Change]) {
         let Self { now, counters, .. } = self;
         for change in changes {
             let key = TreeKey::from(change.now.content().key);

@@ -17,10 +17,12 @@
 //! * `dedup`: the applied sequence numbers.
 //! * `hash`: the incremental hash that replicas compare.
 //! * `checkpoint`: export and import of the whole state as sorted records.
+//! * `builder`: a state from the versions, leases and users of another store.
 //! * `restore`: conversion of a saved state into the initial state of a new cluster.
 
 mod apply;
 mod auth;
+mod builder;
 mod checkpoint;
 mod core;
 mod dedup;
@@ -40,6 +42,7 @@ mod write;
 mod writes;
 
 pub use self::auth::{Auth, Rights, User};
+pub use self::builder::Builder;
 pub use self::checkpoint::{Frozen, ImportError, Record};
 pub use self::core::{Applied, ClusterInfo, Core, EntryPosition};
 pub use self::found::Found;

@@ -8,6 +8,7 @@ use meta_types::Revision;
 
 use crate::core::{ClusterInfo, Core, EntryPosition};
 use crate::dedup::Dedup;
+use crate::hash::{Digest, Kind};
 use crate::history::History;
 use crate::keyspace::{Counters, Keyspace};
 use crate::snapshot::Snapshot;
@@ -36,6 +37,18 @@ impl Core {
             auth: self.auth,
             applied: Some(at),
         }
+    }
+
+    /// Returns a state that no cluster has used yet as that of a new one at the entry `at`, with its revision and history.
+    pub fn adopted(self, cluster: ClusterInfo, at: EntryPosition) -> Self {
+        Self { cluster: Some(cluster), applied: Some(at), ..self }
+    }
+
+    /// Hashes what two restores of the same data have in common: the live keys, the lease ids and the revisions.
+    pub fn content_hash(&self) -> u64 {
+        let digest = Digest::new(Kind::Scalars).word(self.keys.hash().value()).int(self.revision());
+        let digest = digest.word(self.auth.revision()).word(self.auth.is_enabled().into());
+        self.leases().into_iter().fold(digest, Digest::int).end()
     }
 
     /// Replaces the cluster's identity and keeps all history. A sole surviving member uses this to form a new cluster.

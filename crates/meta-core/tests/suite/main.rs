@@ -2,6 +2,7 @@
 
 mod against_model;
 mod auth;
+mod builder;
 mod checkpoints;
 mod fixed_answers;
 mod leases;

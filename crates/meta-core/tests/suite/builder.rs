@@ -1,0 +1,118 @@
+//! Builds states from the versions of another store, and compares them with states that applied the same writes.
+
+use meta_core::{Builder, Core, EntryPosition};
+use meta_types::limits::MAX_LEASE_TTL_S;
+use meta_types::{
+    Batch, Command, DeleteRangeRequest, KeyRange, KeyValue, Op, Origin, RangeRequest, Revision, Sequenced,
+    Txn,
+};
+
+fn apply(core: &mut Core, command: Command) {
+    let index = core.applied().map_or(1, |at| at.index + 1);
+    let commands = vec![Sequenced { seq: index, command }];
+    let batch = Batch { origin: Origin { member: 1, boot: 1 }, low_water: 1, stamp: None, commands };
+    assert!(core.apply(EntryPosition { index, term: 1 }, batch).outcomes[0].1.result.is_ok());
+}
+
+/// Returns a state with overwritten, deleted and recreated keys.
+fn written() -> Core {
+    let mut core = Core::new();
+    apply(&mut core, Command::RegisterOrigin);
+    for round in 0..8 {
+        let success = vec![Op::put(format!("a{}", round % 3), "v".repeat(round)), Op::put("b", "w")];
+        apply(&mut core, Command::Txn(Txn { success, ..Txn::default() }));
+        if round % 4 == 2 {
+            let delete = DeleteRangeRequest { range: KeyRange::prefix("a"), prev_kv: false };
+            apply(&mut core, Command::DeleteRange(delete));
+        }
+    }
+    core
+}
+
+fn built(compact_revision: Revision, history_max_bytes: u64) -> Core {
+    let (source, mut builder) = (written(), Builder::new(compact_revision, history_max_bytes));
+    for revision in source.history(1, usize::MAX).unwrap() {
+        revision.events.iter().for_each(|event| builder.version((*event.kv).clone()).unwrap());
+    }
+    builder.finish(source.revision()).unwrap()
+}
+
+fn through_a_checkpoint(core: &Core) -> Core {
+    Core::import(core.freeze().step(usize::MAX).into_iter()).unwrap()
+}
+
+/// Checks `core` against the written state, compacted at the same revision.
+fn assert_same_history(core: &Core) {
+    let mut expected = written();
+    if core.compact_revision() > 0 {
+        apply(&mut expected, Command::Compact(core.compact_revision()));
+    }
+    for core in [core, &through_a_checkpoint(core)] {
+        assert_eq!(
+            (core.live_bytes(), core.history_bytes()),
+            (expected.live_bytes(), expected.history_bytes())
+        );
+        for revision in 1..=expected.revision() + 1 {
+            let all = RangeRequest { revision, ..RangeRequest::prefix("") };
+            assert_eq!(core.range(&all), expected.range(&all), "at {revision}");
+            assert_eq!(core.history(revision, usize::MAX), expected.history(revision, usize::MAX));
+        }
+    }
+}
+
+#[test]
+fn an_unfinished_compaction_is_completed_at_every_revision() {
+    for compact_revision in 0..=written().revision() {
+        let core = built(compact_revision, 0);
+        assert_eq!(core.compact_revision(), compact_revision);
+        assert_same_history(&core);
+    }
+}
+
+#[test]
+fn history_above_the_limit_is_compacted() {
+    for limit in [1, 1_000, 2_000] {
+        let core = built(0, limit);
+        assert!(core.compact_revision() > 2 && (limit == 1 || core.history_bytes() <= limit));
+        assert_same_history(&core);
+    }
+}
+
+fn put(key: &'static str, revision: Revision, lease: i64) -> KeyValue {
+    let key = key.into();
+    KeyValue {
+        key,
+        create_revision: revision,
+        mod_revision: revision,
+        version: 1,
+        lease,
+        ..KeyValue::default()
+    }
+}
+
+#[test]
+fn irregular_data_of_etcd_survives_a_checkpoint() {
+    let mut builder = Builder::new(0, 0);
+    let deleted = KeyValue { version: 0, create_revision: 0, ..put("twice", 2, 0) };
+    for kv in [put("twice", 2, 0), put("leased", 2, 7), deleted, put("lease is gone", 3, 8)] {
+        builder.version(kv).unwrap();
+    }
+    builder.lease(7, 60, 10);
+    builder.user("root".into(), None, vec!["root".into()]);
+    builder.auth(true, 1, [1; 32]);
+    let core = through_a_checkpoint(&builder.finish(3).unwrap());
+    assert_eq!(core.key_count(), 2);
+    let lease = core.lease(7).unwrap();
+    assert_eq!((lease.ttl_s, lease.remaining_ms, lease.keys.len()), (60, 10_000, 1));
+    assert_eq!(core.lease(8).unwrap().ttl_s, MAX_LEASE_TTL_S);
+    assert!(core.auth().is_enabled() && core.auth().users().len() == 1);
+}
+
+#[test]
+fn gaps_and_disorder_are_rejected() {
+    for (revisions, last) in [([2, 4], 4), ([3, 2], 3), ([2, 3], 4)] {
+        let mut builder = Builder::new(0, 0);
+        let added = revisions.into_iter().try_for_each(|revision| builder.version(put("k", revision, 0)));
+        assert!(added.and_then(|()| builder.finish(last).map(drop)).is_err(), "{revisions:?}");
+    }
+}
