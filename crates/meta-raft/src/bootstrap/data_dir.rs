@@ -15,6 +15,7 @@ use meta_store::{
     DirectoryLock, DiskGenerations, Generations, Identity, IdentityError, SledGenerations, Wal,
 };
 
+use super::candidacy::Candidacy;
 use super::discovery::Candidate;
 use super::fetch;
 use super::force_new_cluster::{self, SurvivingState};
@@ -33,6 +34,8 @@ pub(crate) const CHECKPOINT_DIR: &str = "checkpoints";
 pub(crate) struct DataDir {
     pub(crate) lock: Arc<DirectoryLock>,
     pub(crate) identity: Identity,
+    /// Set until the first start after a restore that may have run on other members too.
+    pub(crate) candidacy: Option<Candidacy>,
     pub(crate) wal: Arc<Wal>,
     pub(crate) generations: Arc<dyn Generations>,
     dir: String,
@@ -195,7 +198,8 @@ fn open(options: &RaftOptions, seams: &Seams) -> Result<DataDir, StartError> {
         }
     };
     Files { options, identity: &identity, wal: &wal, generations: &*generations }.check()?;
-    Ok(DataDir { lock, identity, wal: Arc::new(wal), generations, dir: name })
+    let candidacy = Candidacy::load(disk, dir).map_err(|e| failed(&e))?;
+    Ok(DataDir { lock, identity, candidacy, wal: Arc::new(wal), generations, dir: name })
 }
 
 /// Generates the identity of an empty directory, and persists it before any peer learns the member id.

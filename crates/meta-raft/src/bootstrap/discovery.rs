@@ -117,6 +117,8 @@ struct Known {
     cluster_id: u64,
     /// Empty until the membership has been read.
     members: BTreeMap<u64, Member>,
+    /// True while this replica may still give up its restored cluster. Probes then get no cluster id.
+    is_candidate: bool,
 }
 
 impl Known {
@@ -152,9 +154,14 @@ impl Discovery {
         self.set_cluster(cluster_id, BTreeMap::new());
     }
 
+    /// Records that this replica has a restored state, and has not decided whether it founds the cluster.
+    pub(crate) fn set_candidate(&self, cluster_id: u64) {
+        *self.cluster.write() = Known { cluster_id, members: BTreeMap::new(), is_candidate: true };
+    }
+
     /// Records the current members and notifies subscribers.
     pub(crate) fn set_cluster(&self, cluster_id: u64, members: BTreeMap<u64, Member>) {
-        *self.cluster.write() = Known { cluster_id, members };
+        *self.cluster.write() = Known { cluster_id, members, is_candidate: false };
         self.changed.send_replace(());
     }
 
@@ -209,7 +216,8 @@ impl Discovery {
         let by_majority = self.acceptor.state().await.by_majority;
         let known = self.cluster.read();
         let response = known.response(&self.me, caller);
-        PeerView { response, cluster_id: known.cluster_id, by_majority, level: FEATURE_LEVEL }
+        let cluster_id = if known.is_candidate { 0 } else { known.cluster_id };
+        PeerView { response, cluster_id, by_majority, level: FEATURE_LEVEL }
     }
 
     /// Logs once that the replica at a member's address belongs to another cluster.

@@ -36,9 +36,9 @@ use crate::transport::message::PROTOCOL;
 use crate::types::member_record::MemberV1;
 
 /// Interval between rounds of probes.
-const POLL: Duration = Duration::from_millis(100);
+pub(super) const POLL: Duration = Duration::from_millis(100);
 /// Interval between log lines that say what is missing.
-const LOG_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// Upper bound of the random delay after a failed proposal, in multiples of the connect timeout.
 const MAX_BACKOFF: u32 = 8;
 
@@ -72,9 +72,7 @@ pub(crate) async fn form_or_join(
         _ => {
             check_initial_members(options)?;
             let client = Client { options, seams, me: &discovery.me };
-            Forming { client, discovery, known, propose_at: None, failures: 0, round: 0, lost: false }
-                .decide()
-                .await?
+            Forming::new(client, discovery, known).decide().await?
         }
     };
     let formation = match decision {
@@ -102,6 +100,18 @@ pub(crate) async fn form_or_join(
     Ok(formation)
 }
 
+/// Claims this replica's slot through `peer`. Returns its member id and the cluster id, or what it waits for.
+pub(super) async fn claim(
+    client: Client<'_>,
+    discovery: &Discovery,
+    peer: &InitialMember,
+) -> Result<Result<(u64, u64), String>, StartError> {
+    Ok(Forming::new(client, discovery, 0).claim_slot(peer).await?.map(|decision| match decision {
+        Decision::Join { id, cluster_id } => (id, cluster_id),
+        Decision::Found(_) => unreachable!("a claim never founds a cluster"),
+    }))
+}
+
 /// The state that persists between rounds of probes.
 struct Forming<'a> {
     client: Client<'a>,
@@ -120,7 +130,11 @@ struct Forming<'a> {
 /// A decision, or what it waits for.
 type Progress = Result<Decision, String>;
 
-impl Forming<'_> {
+impl<'a> Forming<'a> {
+    fn new(client: Client<'a>, discovery: &'a Discovery, known: u64) -> Self {
+        Self { client, discovery, known, propose_at: None, failures: 0, round: 0, lost: false }
+    }
+
     async fn decide(mut self) -> Result<Decision, StartError> {
         let client = self.client;
         let mut log_at = Instant::now();

@@ -2,6 +2,7 @@
 //! the initial state. Also builds a new cluster from a snapshot or from one surviving member.
 
 pub(crate) mod acceptor;
+pub(crate) mod candidacy;
 pub(crate) mod data_dir;
 pub(crate) mod discovery;
 mod fetch;

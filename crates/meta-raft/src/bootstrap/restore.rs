@@ -17,6 +17,7 @@ use meta_types::limits::FEATURE_LEVEL;
 use meta_types::seams::Rng;
 use meta_types::{Batch, Command, Origin, Revision, Sequenced};
 
+use super::candidacy::{self, Candidacy};
 use super::data_dir::{CHECKPOINT_DIR, LOG_DIR};
 use super::ownership;
 use crate::checkpoint::store::encode_extra;
@@ -34,6 +35,7 @@ const STEP_BYTES: usize = 256 * 1024;
 const ROOT: u32 = 0;
 /// The log position of the restored state.
 const START: Position = Position { term: 1, index: 1 };
+const START_ENTRY: EntryPosition = EntryPosition { index: START.index, term: START.term };
 
 /// The target of a snapshot restore.
 #[derive(Debug, Clone)]
@@ -73,27 +75,89 @@ impl Restore {
         records: impl Iterator<Item = (Vec<u8>, Vec<u8>)>,
         first: impl FnOnce(&Core, u64) -> Vec<Command>,
     ) -> Result<Restored, StartError> {
+        self.check_empty()?;
+        let core = Core::import(records).map_err(|e| self.failed(&e))?;
+        let identity = self.identity(random_id(rng), rng);
+        let core = core.restored(cluster_info(&identity), START_ENTRY, self.revision_bump);
+        let first = first(&core, identity.cluster_id);
+        self.create(rng, core, &identity, first, None)
+    }
+
+    /// Like [`Restore::run`], for a state from [`meta_core::Builder`]. A `revision_bump` of 0 keeps its history.
+    ///
+    /// The other members may be empty, or be restored from the same data. At their first start, one restored member
+    /// founds the cluster and the others join it.
+    pub fn run_on_any_member(
+        &self,
+        rng: &dyn Rng,
+        core: Core,
+        first: impl FnOnce(&Core, u64) -> Vec<Command>,
+    ) -> Result<Restored, StartError> {
+        self.check()?;
+        let bump = u64::from(crc32c::crc32c(&self.revision_bump.to_le_bytes())) << 32;
+        let identity = self.identity(candidacy::cluster_id(core.content_hash() ^ bump, rng.next_u64()), rng);
+        let core = match self.revision_bump {
+            0 => core.adopted(cluster_info(&identity), START_ENTRY),
+            bump => core.restored(cluster_info(&identity), START_ENTRY, bump),
+        };
+        let first = first(&core, identity.cluster_id);
+        let candidacy = (!self.others.is_empty()).then(|| Candidacy::new(&self.others));
+        self.create(rng, core, &identity, first, candidacy.as_ref())
+    }
+
+    /// Fails if [`Restore::run_on_any_member`] would reject this target. Call it before a state is loaded.
+    pub fn check(&self) -> Result<(), StartError> {
+        // The founder is chosen by name, so all members must know the same names.
+        if let Some(unnamed) = self.others.iter().find(|other| other.name == other.peer_addr) {
+            let addr = &unnamed.peer_addr;
+            return Err(StartError::Config(format!("cluster.initial: a restore needs the name of {addr}")));
+        }
+        self.check_empty()
+    }
+
+    fn check_empty(&self) -> Result<(), StartError> {
         if std::fs::read_dir(&self.data_dir).is_ok_and(|mut entries| entries.next().is_some()) {
             return Err(
                 self.failed(&"the directory is not empty: restore to another directory, or delete this one")
             );
         }
-        let core = Core::import(records).map_err(|e| self.failed(&e))?;
-        let identity = Identity {
-            cluster_id: random_id(rng),
+        Ok(())
+    }
+
+    fn identity(&self, cluster_id: u64, rng: &dyn Rng) -> Identity {
+        Identity {
+            cluster_id,
             member_id: random_id(rng),
             cluster_name: self.cluster_name.clone(),
             node_name: self.me.name.clone(),
-        };
-        let start = EntryPosition { index: START.index, term: START.term };
-        let mut core = core.restored(cluster_info(&identity), start, self.revision_bump);
-        let origin = Origin { member: identity.member_id, boot: random_id(rng) };
-        let first = first(&core, identity.cluster_id);
+        }
+    }
+
+    /// Applies the first commands, and writes the directory beside its final path. A failure leaves nothing there.
+    fn create(
+        &self,
+        rng: &dyn Rng,
+        mut core: Core,
+        identity: &Identity,
+        first: Vec<Command>,
+        candidacy: Option<&Candidacy>,
+    ) -> Result<Restored, StartError> {
+        let Identity { cluster_id, member_id, .. } = *identity;
+        let origin = Origin { member: member_id, boot: random_id(rng) };
         let at = apply_first(&mut core, origin, first).map_err(|reason| self.failed(&reason))?;
-        let membership = self.membership(identity.member_id, rng, at);
-        self.write(&core, at, &membership, &identity).map_err(|reason| self.failed(&reason))?;
-        let Identity { cluster_id, member_id, .. } = identity;
+        let membership = self.membership(member_id, rng, at);
+        if let Err(reason) = self.write(&core, at, &membership, identity, candidacy) {
+            let _ = std::fs::remove_dir_all(self.building());
+            return Err(self.failed(&reason));
+        }
         Ok(Restored { cluster_id, member_id, revision: core.revision() })
+    }
+
+    /// The path at which the directory is built. A trailing slash must not put it inside the data directory.
+    fn building(&self) -> PathBuf {
+        let mut building = self.data_dir.components().collect::<PathBuf>().into_os_string();
+        building.push(".restoring");
+        building.into()
     }
 
     fn failed(&self, reason: &dyn Display) -> StartError {
@@ -119,11 +183,10 @@ impl Restore {
         at: Position,
         membership: &StoredMembership,
         identity: &Identity,
+        candidacy: Option<&Candidacy>,
     ) -> Result<(), Box<dyn std::error::Error>> {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-        let mut building = self.data_dir.clone().into_os_string();
-        building.push(".restoring");
-        let building = Path::new(&building);
+        let building = &self.building();
         match std::fs::remove_dir_all(building) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
             _ => {}
@@ -137,6 +200,9 @@ impl Restore {
         drop(wal);
         let generations = SledGenerations::open_dir(&building.join(CHECKPOINT_DIR))?;
         write_state(&generations, core, at, membership)?;
+        if let Some(candidacy) = candidacy {
+            candidacy.store(&*disk, building)?;
+        }
         identity.mark_level(&*disk, building, FEATURE_LEVEL)?;
         let parent = self.data_dir.parent().filter(|parent| !parent.as_os_str().is_empty());
         let parent = parent.unwrap_or(Path::new("."));

@@ -3,6 +3,7 @@
 //! ```text
 //!  open lock, identity, log, checkpoints      bootstrap::data_dir
 //!  respond to discovery requests              peer_server
+//!  choose the founder, after a restore        bootstrap::candidacy
 //!  create or join a cluster, if not a member  bootstrap::formation
 //!  load the initial state                     bootstrap::recover, or bootstrap::fetch
 //!  start openraft and the background tasks    launch
@@ -37,6 +38,7 @@ use crate::adapter::Raft;
 use crate::adapter::log_store::{Flusher, LogParts, LogStore};
 use crate::adapter::network::NetworkFactory;
 use crate::bootstrap::acceptor::Acceptor;
+use crate::bootstrap::candidacy;
 use crate::bootstrap::data_dir::DataDir;
 use crate::bootstrap::discovery::{Client, Discovery};
 use crate::bootstrap::formation;
@@ -183,6 +185,9 @@ async fn become_member(
     discovery: &Discovery,
     disk: &mut DataDir,
 ) -> Result<Option<Formation>, StartError> {
+    if candidacy::settle(options, seams, discovery, disk).await? {
+        return Ok(None);
+    }
     if !formation::is_complete(options, discovery, disk).await {
         return formation::form_or_join(options, seams, discovery, disk).await;
     }
