@@ -134,13 +134,20 @@ restore() {
     trap "rm -rf $(printf %q "$backup")" EXIT
     mkdir -m 700 "$backup"
     tar -xmf - --no-same-owner --no-overwrite-dir -C "$backup" || die "failed to receive the backup for $name"
+    # An archive with a single file holds a snapshot.
+    local files=("$backup"/*)
+    [ "${#files[@]}" != 1 ] || backup=${files[0]}
   fi
   if [ "$role" = replica ]; then
     secured_settings "$role" "$name"
     mapfile -t words < <(command_of "$role" "$name" "${@:4}")
     target=("${words[@]:2}")
   fi
-  "$home/bin/metactl" -o table backup restore "$backup" "${target[@]}"
+  if [ -f "$backup" ]; then
+    "$home/bin/metactl" snapshot restore "$backup" "${target[@]}"
+  else
+    "$home/bin/metactl" -o table backup restore "$backup" "${target[@]}"
+  fi
 }
 
 stop() {

@@ -25,6 +25,9 @@ restore_process() {
   settings_of "$name" "$address" "$3"
   if needs_no_ssh "$host"; then
     on_host "$host" process.sh restore "${name%%-*}" "$name" "$2" "${settings[@]}"
+  elif [ -f "$2" ]; then
+    tar -chf - -C "${2%/*}/" --transform 's,.*,snapshot,' -- "${2##*/}" |
+      ssh_input=yes on_host "$host" process.sh restore replica "$name" - "${settings[@]}"
   else
     tar -cf - -C "$2" . | ssh_input=yes on_host "$host" process.sh restore "${name%%-*}" "$name" - "${settings[@]}"
   fi
@@ -35,15 +38,23 @@ restore_cluster() {
   local backup printed name servers=("${dispatchers[@]}") first=("${replicas[0]}")
   [ "$2" != true ] || servers=("${jobmasters[@]}")
   check_restorable
-  printed=$("$home/bin/metactl" -o table backup verify "$(absolute_path "$1")") || die "nothing was restored"
-  printf '%s\n' "$printed"
-  backup=${printed% is intact: *}
-  [[ ${#servers[@]} != 0 || $printed = *' 0 packages, '* ]] || say "warning: no server node is listed; not restoring the packages"
+  backup=$(absolute_path "$1")
+  if [ -f "$backup" ]; then
+    "$home/bin/metactl" -o table snapshot status "$backup" || die "nothing was restored"
+    # A snapshot has no packages. Only the first replica by name starts from etcd's format without waiting for others.
+    servers=()
+    first=("$(printf '%s\n' "${replicas[@]}" | LC_ALL=C sort | sed -n 1p)")
+  else
+    printed=$("$home/bin/metactl" -o table backup verify "$backup") || die "nothing was restored"
+    printf '%s\n' "$printed"
+    backup=${printed% is intact: *}
+    [[ ${#servers[@]} != 0 || $printed = *' 0 packages, '* ]] || say "warning: no server node is listed; not restoring the packages"
+  fi
   # The store comes last, so that the command can be repeated after any failure.
   for name in "${servers[@]:0:1}" "${first[@]}"; do
     printed=$(restore_process "$name" "$backup" "$2" 2>&1) ||
       { say "$printed"; die "failed to restore $name on host ${host_of[$name]}"; }
-    sed -n "s/^restored /$name: &/p" <<< "$printed"
+    sed -En "s/^(restored |warning: )/$name: &/p" <<< "$printed"
   done
   if [[ $printed = *'metactl cluster unfreeze'* ]]; then
     # No process can register in a frozen cluster, so none becomes ready.

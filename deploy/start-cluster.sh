@@ -4,7 +4,7 @@
 #
 #   start-cluster.sh           in a secured cluster, first copy each process's TLS files to secrets/ on its host
 #   start-cluster.sh --push    only copy them; running processes reload them
-#   start-cluster.sh --restore BACKUP    first restore a backup of `metactl backup` from this machine into the stopped cluster
+#   start-cluster.sh --restore BACKUP    first restore a backup or a snapshot file (also etcd's) from this machine into the stopped cluster
 #
 # $METASTORE_HOME is the path of the unpacked archive on every host (default: the archive that contains this script).
 # localhost and 127.0.0.0/8 are started locally, other hosts through ssh $METASTORE_SSH_OPTS HOST. The script skips running

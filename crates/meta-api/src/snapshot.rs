@@ -62,7 +62,7 @@ pub struct Summary {
 #[derive(Debug, Error)]
 pub enum SnapshotError {
     /// The file is not a snapshot. The text is the start of the file.
-    #[error("not a Metastore snapshot: the file begins with {0:?}")]
+    #[error("not a Metastore snapshot or an etcd snapshot: the file begins with {0:?}")]
     Foreign(String),
     /// The file is truncated or corrupt.
     #[error("the snapshot is damaged: {0}")]
@@ -70,6 +70,33 @@ pub enum SnapshotError {
     /// Reading the file failed.
     #[error("failed to read the snapshot: {0}")]
     Io(#[from] io::Error),
+}
+
+/// A [`SnapshotError`] with its position in the file.
+#[derive(Debug, Error)]
+#[error("offset {offset}: {error}")]
+#[non_exhaustive]
+pub struct LocatedError {
+    /// The start of the header, record or checksum that is invalid, in bytes.
+    pub offset: u64,
+    /// What is wrong there.
+    pub error: SnapshotError,
+}
+
+/// Reads every record of a file of `length` bytes, verifies its checksum, and returns its summary.
+pub fn verify(file: impl Read, length: u64) -> Result<Summary, LocatedError> {
+    let mut reader = Reader::open(file, length).map_err(|error| {
+        let offset = if matches!(error, SnapshotError::Damaged(_)) { FIRST_LINE.len() as u64 } else { 0 };
+        LocatedError { offset, error }
+    })?;
+    loop {
+        let unread = reader.from.get_ref().from.limit() + reader.from.buffer().len() as u64;
+        let offset = length - CHECKSUM_BYTES as u64 - unread;
+        let locate = |error| LocatedError { offset, error };
+        if reader.record().map_err(locate)?.is_none() {
+            return reader.finish().map_err(locate);
+        }
+    }
 }
 
 /// Writes the two lines before the records.
@@ -254,6 +281,19 @@ mod tests {
             assert_eq!(file.len() % 512, 32, "value of {size} bytes");
             assert_eq!(read(&file).unwrap(), (summary.clone(), vec![(b"k".to_vec(), value)]));
         }
+    }
+
+    #[test]
+    fn verification_reports_the_offset_of_the_invalid_part() {
+        let mut file = file();
+        let error = |file: &[u8]| verify(file, file.len() as u64).unwrap_err().to_string();
+        let end = file.len() - CHECKSUM_BYTES;
+        assert_eq!(verify(&file[..], file.len() as u64).unwrap().revision, 7);
+        let truncated = format!("offset {}: the snapshot is damaged: the file is truncated", end - 9);
+        assert_eq!(error(&file[..file.len() - 1]), truncated);
+        assert!(error(&file[..60]).starts_with("offset 21: ") && error(&file[1..]).starts_with("offset 0: "));
+        file[end - 1] ^= 1;
+        assert_eq!(error(&file), format!("offset {end}: the snapshot is damaged: checksum mismatch"));
     }
 
     #[test]

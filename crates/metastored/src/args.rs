@@ -51,7 +51,7 @@ pub enum Role {
     /// Release the lease of a dead dispatcher or server node on this host, so that its work moves at once
     #[command(subcommand)]
     Release(Leased),
-    /// Create a replica's data directory from a snapshot
+    /// Create a replica's data directory from a snapshot, or from the data directory of a stopped etcd
     Restore(RestoreArgs),
     /// Print the annotated config file of a role
     #[command(hide = true)]

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use meta_api::pb::etcdserverpb as pb;
-use meta_api::snapshot::{Reader, Summary};
+use meta_api::snapshot::Summary;
 use serde_json::json;
 
 use crate::{
@@ -50,10 +50,19 @@ pub enum Snapshot {
 /// The flags of `snapshot restore`.
 #[derive(Debug, Args)]
 pub struct Restore {
-    /// Snapshot file.
+    /// Snapshot file in either format, or the data directory of a stopped etcd.
     file: PathBuf,
     #[command(flatten)]
     replica: ReplicaFlags,
+    /// Accept a copy of etcd's member/snap/db, which has no checksum and may lack the latest writes.
+    #[arg(long)]
+    skip_hash_check: bool,
+    /// The --wal-dir of the etcd whose data directory is restored.
+    #[arg(long, value_name = "DIR")]
+    etcd_wal_dir: Option<PathBuf>,
+    /// In etcd's data, the keys under /node/, /icp/, /run/ and /job/ are another application's: do not bump or freeze.
+    #[arg(long)]
+    plain_keys: bool,
 }
 
 /// The flags that are passed to `metastored restore`.
@@ -65,7 +74,8 @@ pub struct ReplicaFlags {
     /// Override a key of the replica's config. May be repeated.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     sets: Vec<String>,
-    /// Amount to add to the snapshot's revision, so that it exceeds any that clients have seen [default: 1000000000]
+    /// Amount to add to the snapshot's revision, so that it exceeds any that clients have seen
+    /// [default: 1000000000, or none for etcd's data without node, package, run or job records]
     #[arg(long, value_name = "REVISIONS")]
     bump_revision: Option<i64>,
 }
@@ -119,14 +129,27 @@ pub async fn receive(store: &Store, out: &mut File, path: &Path) -> Result<(), F
     Ok(())
 }
 
-/// Verifies a snapshot file, and returns its summary.
+/// Verifies a snapshot file of either format, and returns its summary. etcd's format names no cluster or member.
 pub fn read(file: &Path) -> Result<Summary, Failure> {
-    let read = || {
-        let opened = File::open(file)?;
-        let length = opened.metadata()?.len();
-        Reader::open(opened, length)?.finish()
-    };
-    read().map_err(|error| Failure::failed(format!("{}: {error}", file.display())))
+    let failed = |error: &dyn std::fmt::Display| Failure::failed(format!("{}: {error}", file.display()));
+    if !etcd_snapshot::is_etcd(file) {
+        let opened = File::open(file).map_err(|error| failed(&error))?;
+        let length = opened.metadata().map_err(|error| failed(&error))?.len();
+        return meta_api::snapshot::verify(opened, length).map_err(|error| failed(&error));
+    }
+    let status = etcd_snapshot::status(file).map_err(|error| failed(&error))?;
+    Ok(Summary {
+        revision: status.header.revision,
+        compact_revision: status.header.compact_revision,
+        keys: status.keys,
+        leases: status.leases,
+        live_bytes: status.live_bytes,
+        index: status.header.index,
+        version: status
+            .storage_version
+            .map_or_else(|| "etcd".to_owned(), |version| format!("etcd {version}")),
+        ..Summary::default()
+    })
 }
 
 fn print(globals: &Globals, file: &Path, summary: &Summary) -> CommandResult {
@@ -152,7 +175,14 @@ fn print(globals: &Globals, file: &Path, summary: &Summary) -> CommandResult {
 
 impl Restore {
     fn run(&self) -> CommandResult {
-        let status = self.replica.restore(&self.file, Command::status)?;
+        let status = self.replica.restore(&self.file, |command| {
+            command.args(self.skip_hash_check.then_some("--skip-hash-check"));
+            command.args(self.plain_keys.then_some("--plain-keys"));
+            if let Some(dir) = &self.etcd_wal_dir {
+                command.arg("--etcd-wal-dir").arg(dir);
+            }
+            command.status()
+        })?;
         // `metastored` has already printed any error.
         Ok(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(crate::exit::FAILED))
     }
@@ -165,7 +195,11 @@ impl ReplicaFlags {
     }
 
     /// Builds the `metastored restore` command for a snapshot file, and executes it with `run`.
-    pub fn restore<T>(&self, file: &Path, run: fn(&mut Command) -> std::io::Result<T>) -> Result<T, Failure> {
+    pub fn restore<T>(
+        &self,
+        file: &Path,
+        run: impl FnOnce(&mut Command) -> std::io::Result<T>,
+    ) -> Result<T, Failure> {
         let program = metastored();
         let mut command = Command::new(&program);
         command.arg("restore").arg(file);

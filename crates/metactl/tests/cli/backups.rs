@@ -71,3 +71,20 @@ async fn a_backup_becomes_another_cluster() {
     read.await.unwrap();
     replica.shutdown().await;
 }
+
+#[test]
+fn etcds_files_are_verified_and_restored() {
+    let testdata = concat!(env!("CARGO_MANIFEST_DIR"), "/../etcd-snapshot/testdata");
+    let (code, status, _) = metactl(&["snapshot", "status", &format!("{testdata}/v3.7.db"), "-o", "json"]);
+    let fields = ["\"keys\":53", "\"revision\":12", "\"compact_revision\":7", "\"version\":\"etcd 3.7.0\""];
+    assert!(code == 0 && fields.iter().all(|field| status.contains(field)), "{status}");
+
+    let dir = tempfile::tempdir().unwrap();
+    let (db, data_dir) =
+        (format!("{testdata}/stopped/member/snap/db"), format!("data-dir={}", dir.path().display()));
+    let (code, _, stderr) = metactl(&["snapshot", "status", &db]);
+    assert!(code == 1 && stderr.contains("offset 32768: the snapshot ends without a checksum"), "{stderr}");
+    let (code, stdout, stderr) =
+        metactl(&["snapshot", "restore", &db, "--skip-hash-check", "--set", &data_dir]);
+    assert!(code == 0 && stdout.ends_with("begins at revision 3\n"), "{stdout}{stderr}");
+}

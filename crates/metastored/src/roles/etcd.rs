@@ -9,14 +9,13 @@ mod auth;
 mod command_line;
 mod config_file;
 mod environment;
+mod etcd_data;
 mod first_start;
 mod flags;
 mod mapping;
 mod settings;
 mod tls;
 mod urls;
-
-use std::path::Path;
 
 use meta_replica::ETCD_VERSION;
 use process_kit::{ConfigError, service, telemetry};
@@ -41,7 +40,7 @@ pub async fn run(words: &[String]) -> anyhow::Result<()> {
     settings.check_support()?;
     tls::drop_ignored(&mut settings);
     let options = mapping::options(&settings)?;
-    reject_etcd_data(&options.data_dir)?;
+    etcd_data::reject(&settings, &options)?;
     telemetry::init(&options.log)?;
     settings.notes.iter().for_each(|note| tracing::warn!("{note}"));
     let ready = |_: &_| {
@@ -69,21 +68,6 @@ fn merge_sources(mut given: Settings) -> Result<Settings, ConfigError> {
         ignored.map(|name| format!("{name} is ignored: the config file replaces all flags and variables")),
     );
     Ok(settings)
-}
-
-/// Rejects a directory that holds etcd's data. A replica would start empty in it, and the keys would appear lost.
-fn reject_etcd_data(dir: &Path) -> Result<(), ConfigError> {
-    if !dir.join("member").join("wal").is_dir() {
-        return Ok(());
-    }
-    Err(ConfigError::invalid(
-        "--data-dir",
-        format!(
-            "{} contains etcd's data, which Metastore cannot read. Start with an empty directory, then copy the keys \
-             from the running etcd",
-            dir.display()
-        ),
-    ))
 }
 
 fn help() -> String {

@@ -6,5 +6,6 @@ mod http;
 pub mod member;
 mod metrics;
 mod refused;
+mod restore;
 mod sockets;
 mod tls;

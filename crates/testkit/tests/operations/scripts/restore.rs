@@ -100,3 +100,22 @@ fn a_cluster_that_lost_every_disk_runs_jobs_on_restored_packages() {
         copy.map(|text| assert_eq!(text, "content of lib\n")).map_err(|error| error.to_string())
     });
 }
+
+#[test]
+fn a_snapshot_of_etcd_is_sent_to_a_replica_and_restored() {
+    let remote = own_address();
+    let mut home = Home::new(false, &format!("[::ffff:{remote}]\n"), "", "");
+    home.put_before_path("ssh", SSH);
+    home.env.insert("METASTORE_HOME".into(), home.path("bin").parent().unwrap().display().to_string());
+    fs::create_dir(home.path("remote")).unwrap();
+    for part in ["bin", "conf"] {
+        symlink(home.path(part), home.path("remote").join(part)).unwrap();
+    }
+    fs::write(home.path("conf/replica.toml"), "security.insecure = true\n").unwrap();
+    let _remote = Remote(&home);
+    let file = binaries::root().join("crates/etcd-snapshot/testdata/v3.7.db");
+    let did = Did::of(home.command("start-cluster.sh --restore").arg(file).output().unwrap());
+    assert!(did.code == 0 && did.out.contains("replica-1: restored 53 keys of revision 12"), "{did:?}");
+    let get = ["--user", "app:word", "get", "k", "--print-value-only"];
+    assert_eq!(Ctl::new(&format!("{remote}:2379")).ok(&get).trim(), "4");
+}

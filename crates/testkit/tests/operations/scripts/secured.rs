@@ -27,8 +27,10 @@ pub struct Remote<'a>(pub &'a Home);
 
 impl Drop for Remote<'_> {
     fn drop(&mut self) {
-        let mut stop = self.0.command("process.sh stop-all jobmaster");
-        let _ = stop.env("METASTORE_HOME", self.0.path("remote")).output();
+        for role in ["jobmaster", "replica"] {
+            let mut stop = self.0.command(&format!("process.sh stop-all {role}"));
+            let _ = stop.env("METASTORE_HOME", self.0.path("remote")).output();
+        }
     }
 }
 

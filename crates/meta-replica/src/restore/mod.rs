@@ -1,4 +1,8 @@
 //! Restores a snapshot into a replica's data directory, as the initial state of a new cluster.
+//!
+//! [`restore`] reads the native format, and [`EtcdState`] reads etcd's.
+
+mod etcd;
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -11,6 +15,7 @@ use meta_types::{Command, LeaseId, RangeRequest, Revision};
 use process_kit::SystemRng;
 use thiserror::Error;
 
+pub use self::etcd::{EtcdSource, EtcdState, LoadError};
 use crate::config::ReplicaOptions;
 use crate::error::StartError;
 
@@ -45,6 +50,13 @@ pub struct Restored {
     pub others: Vec<String>,
 }
 
+impl Restored {
+    fn new(summary: Summary, created: &meta_raft::Restored, target: Restore) -> Self {
+        let others = target.others.into_iter().map(|other| other.name).collect();
+        Self { summary, cluster_id: created.cluster_id, revision: created.revision, others }
+    }
+}
+
 /// A read-only view of the restored state, before the new cluster's first write.
 pub struct Beginning<'a> {
     core: &'a Core,
@@ -59,6 +71,12 @@ impl Beginning<'_> {
     pub fn has(&self, prefix: &str) -> bool {
         let count = RangeRequest { count_only: true, ..RangeRequest::prefix(prefix.to_owned()) };
         self.core.range(&count).is_ok_and(|reply| reply.count > 0)
+    }
+
+    /// True if `test` accepts the value of a key with this prefix.
+    pub fn any_value(&self, prefix: &str, test: impl Fn(&[u8]) -> bool) -> bool {
+        let found = self.core.range(&RangeRequest::prefix(prefix.to_owned()));
+        found.is_ok_and(|reply| reply.kvs.iter().any(|kv| test(&kv.value)))
     }
 
     /// Returns the leases to which keys with this prefix are attached.
@@ -79,30 +97,29 @@ pub fn restore(
 ) -> Result<Restored, RestoreError> {
     // The whole file is checked before anything is written.
     let summary = open(file)?.finish()?;
-    let raft = options.raft(options.listen_client, options.listen_peer)?;
-    let (mine, others): (Vec<_>, _) =
-        raft.initial.into_iter().partition(|member| member.name == raft.node_name);
-    let me = mine.into_iter().next().ok_or(RestoreError::NotNamed(raft.node_name))?;
-    let restore = Restore {
-        data_dir: raft.data_dir,
-        cluster_name: raft.cluster_name,
-        client_addr: raft.client_addr,
-        me,
-        others,
-        revision_bump,
-    };
+    let restore = target(options, revision_bump)?;
     let mut reader = open(file)?;
     // The file was verified above, so an error here is an I/O error. It leaves the state incomplete.
     let records = std::iter::from_fn(move || reader.record().ok().flatten());
     let restored = restore.run(&SystemRng, records, |core, cluster_id| {
         first(&Beginning { core, cluster_id, snapshot_revision: summary.revision })
     });
-    let restored = restored.map_err(StartError::from)?;
-    Ok(Restored {
-        summary,
-        cluster_id: restored.cluster_id,
-        revision: restored.revision,
-        others: restore.others.into_iter().map(|other| other.name).collect(),
+    Ok(Restored::new(summary, &restored.map_err(StartError::from)?, restore))
+}
+
+/// Describes the data directory and the cluster that `options` ask for.
+fn target(options: &ReplicaOptions, revision_bump: Revision) -> Result<Restore, RestoreError> {
+    let raft = options.raft(options.listen_client, options.listen_peer)?;
+    let (mine, others): (Vec<_>, _) =
+        raft.initial.into_iter().partition(|member| member.name == raft.node_name);
+    let me = mine.into_iter().next().ok_or(RestoreError::NotNamed(raft.node_name))?;
+    Ok(Restore {
+        data_dir: raft.data_dir,
+        cluster_name: raft.cluster_name,
+        client_addr: raft.client_addr,
+        me,
+        others,
+        revision_bump,
     })
 }
 

@@ -1,0 +1,169 @@
+//! Loads etcd's snapshot or data directory into a state, and writes that as a replica's data directory.
+
+use std::path::Path;
+
+use etcd_snapshot::{Checksum, Item, ReadError, Reader};
+use meta_api::snapshot::Summary;
+use meta_core::{Builder, Core, ImportError};
+use meta_raft::Restore;
+use meta_types::seams::Rng as _;
+use meta_types::{Command, Revision};
+use process_kit::SystemRng;
+use thiserror::Error;
+
+use super::{Beginning, RestoreError, Restored, target};
+use crate::config::ReplicaOptions;
+use crate::error::StartError;
+
+/// Where etcd's data is.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub enum EtcdSource<'a> {
+    /// A snapshot, which ends with a checksum.
+    Snapshot(&'a Path),
+    /// A copy of etcd's database, which may lack the checksum.
+    Database(&'a Path),
+    /// The data directory of a stopped etcd, and its `--wal-dir` if it had one.
+    DataDir(&'a Path, Option<&'a Path>),
+}
+
+impl<'a> EtcdSource<'a> {
+    /// Returns the source that `path` is, or `None` if it is a file in another format.
+    pub fn of(path: &'a Path, wal_dir: Option<&'a Path>, skip_hash_check: bool) -> Option<Self> {
+        if path.is_dir() {
+            return Some(Self::DataDir(path, wal_dir));
+        }
+        let file = if skip_hash_check { Self::Database(path) } else { Self::Snapshot(path) };
+        etcd_snapshot::is_etcd(path).then_some(file)
+    }
+
+    fn open(self) -> Result<Reader, ReadError> {
+        match self {
+            Self::Snapshot(path) => Reader::open(path, Checksum::Required),
+            Self::Database(path) => Reader::open(path, Checksum::Optional),
+            Self::DataDir(dir, wal_dir) => Reader::open_data_dir(dir, wal_dir),
+        }
+    }
+}
+
+/// The reason why etcd's data could not be loaded.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum LoadError {
+    /// The source is unreadable, invalid or in use.
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    /// The source's records do not form a state.
+    #[error(transparent)]
+    State(#[from] ImportError),
+    /// The configuration is invalid, or the data directory is unusable.
+    #[error(transparent)]
+    Target(#[from] RestoreError),
+}
+
+/// etcd's data in memory, verified and ready to be written.
+pub struct EtcdState {
+    core: Core,
+    target: Restore,
+    summary: Summary,
+    warnings: Vec<String>,
+}
+
+impl EtcdState {
+    /// Reads the whole source for the replica of `options`, and writes nothing. Blocks the calling thread.
+    pub fn load(options: &ReplicaOptions, source: EtcdSource<'_>) -> Result<Self, LoadError> {
+        let target = target(options, 0)?;
+        target.check().map_err(|error| RestoreError::Start(error.into()))?;
+        let mut reader = source.open()?;
+        let mut builder = Builder::new(reader.compact_revision(), options.history_max_bytes.0);
+        let mut leases = 0;
+        while let Some(item) = reader.next_item()? {
+            match item {
+                Item::Lease(lease) => {
+                    leases += 1;
+                    builder.lease(lease.id, lease.ttl_s, lease.remaining_s);
+                }
+                Item::User(user) => builder.user(user.name, user.password, user.roles),
+                Item::Role(role) => builder.role(role.name, role.permissions),
+                Item::Version(version) => builder.version(version.kv)?,
+            }
+        }
+        let members = reader.members();
+        let header = reader.finish()?;
+        builder.auth(
+            header.auth_enabled,
+            header.auth_revision,
+            std::array::from_fn(|_| SystemRng.next_u64() as u8),
+        );
+        let core = builder.finish(header.revision)?;
+        let summary = Summary {
+            revision: header.revision,
+            compact_revision: header.compact_revision,
+            keys: core.key_count(),
+            leases,
+            live_bytes: core.live_bytes(),
+            index: header.index,
+            ..Summary::default()
+        };
+        let warnings = warnings(options, &core, &summary, (members, target.others.len() + 1));
+        Ok(Self { core, target, summary, warnings })
+    }
+
+    /// Returns a view of the state. It has no cluster id yet.
+    pub fn view(&self) -> Beginning<'_> {
+        Beginning { core: &self.core, cluster_id: 0, snapshot_revision: self.summary.revision }
+    }
+
+    /// Describes how the new cluster will differ from the source, or what will keep it from accepting writes.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
+    /// Creates the data directory. A `revision_bump` of 0 keeps the revision and the history. `first` returns the
+    /// commands to apply before the new cluster starts. Blocks the calling thread.
+    pub fn restore(
+        self,
+        revision_bump: Revision,
+        first: impl FnOnce(&Beginning<'_>) -> Vec<Command>,
+    ) -> Result<Restored, RestoreError> {
+        let Self { core, target, summary, .. } = self;
+        let target = Restore { revision_bump, ..target };
+        let restored = target.run_on_any_member(&SystemRng, core, |core, cluster_id| {
+            first(&Beginning { core, cluster_id, snapshot_revision: summary.revision })
+        });
+        Ok(Restored::new(summary, &restored.map_err(StartError::from)?, target))
+    }
+}
+
+fn warnings(options: &ReplicaOptions, core: &Core, source: &Summary, members: (usize, usize)) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if core.compact_revision() > source.compact_revision {
+        warnings.push(format!(
+            "the history exceeds history.max-bytes ({}), so it is compacted at revision {}; to keep more, raise that \
+             key for the restore and for every replica",
+            options.history_max_bytes,
+            core.compact_revision()
+        ));
+    }
+    let used = core.live_bytes() + if options.history_max_bytes.0 == 0 { core.history_bytes() } else { 0 };
+    if used > options.quota.0 {
+        warnings.push(format!(
+            "the data has {used} bytes, above the quota of {}: the cluster rejects puts until you raise quota \
+             (--quota-backend-bytes) or delete keys",
+            options.quota
+        ));
+    }
+    let missing = core.leases().len() as u64 - source.leases;
+    if missing > 0 {
+        warnings.push(format!(
+            "keys are attached to {missing} leases that the snapshot lacks; as in etcd, these keys do not expire"
+        ));
+    }
+    if let (before @ 2.., 1) = members {
+        warnings.push(format!(
+            "etcd had {before} members, but cluster.initial lists only this one: restoring another member in this way \
+             creates a separate cluster"
+        ));
+    }
+    warnings
+}

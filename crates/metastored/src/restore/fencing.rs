@@ -1,0 +1,42 @@
+//! Keeps a restored cluster from acting on stale records of nodes, packages, runs and jobs.
+//!
+//! Such a cluster starts frozen, and the leases of its node registrations are revoked. A process that outlived the old
+//! cluster must therefore register again, and cannot do so until the cluster is unfrozen.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use meta_client::{TypedKey as _, to_bytes};
+use meta_replica::restore::Beginning;
+use meta_types::{Command, PutRequest};
+use records::keys::{FrozenKey, JobKey, NodeKey, RunKey, UnitKey};
+use records::record::Frozen;
+use serde_json::Value;
+
+const PREFIXES: [&str; 4] = [NodeKey::PREFIX, UnitKey::PREFIX, RunKey::PREFIX, JobKey::PREFIX];
+
+/// Returns a prefix of records under which the state has keys.
+pub(super) fn used_prefix(state: &Beginning<'_>) -> Option<&'static str> {
+    PREFIXES.into_iter().find(|prefix| state.has(prefix))
+}
+
+/// Returns a prefix under which a value has the form of a record: a JSON object with a version.
+pub(super) fn prefix_with_record(state: &Beginning<'_>) -> Option<&'static str> {
+    let is_record =
+        |value: &[u8]| serde_json::from_slice::<Value>(value).is_ok_and(|json| json["v"].is_u64());
+    PREFIXES.into_iter().find(|prefix| state.any_value(prefix, is_record))
+}
+
+/// Returns the commands that freeze the new cluster.
+pub(super) fn freeze_commands(beginning: &Beginning<'_>) -> Vec<Command> {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let frozen = Frozen {
+        since_ms: since.as_millis() as u64,
+        snapshot_revision: beginning.snapshot_revision,
+        extra: Default::default(),
+    };
+    let key = FrozenKey::new(&format!("{:x}", beginning.cluster_id)).encode();
+    let marker = PutRequest { key: key.into(), value: to_bytes(&frozen), ..PutRequest::default() };
+    let registrations =
+        beginning.leases_of(NodeKey::PREFIX).into_iter().map(|id| Command::LeaseRevoke { id });
+    std::iter::once(Command::Put(marker)).chain(registrations).collect()
+}

@@ -1,0 +1,124 @@
+//! Implements `metastored restore`, which creates a replica's data directory from a snapshot or from etcd's directory.
+//!
+//! etcd's data keeps its revision and history. A native snapshot is always bumped, and so is any source with records
+//! of nodes, packages, runs or jobs, because fencing depends on revisions that never decrease.
+
+mod fencing;
+
+use std::fs::File;
+use std::path::PathBuf;
+
+use anyhow::{Context as _, bail};
+use clap::Args;
+use meta_replica::ReplicaOptions;
+use meta_replica::restore::{DEFAULT_BUMP, EtcdSource, EtcdState, RestoreError, Restored, restore};
+use process_kit::{BootArgs, ConfigError};
+
+const EXAMPLE: &str = "Examples:
+  metastored restore backup.snap --config conf/replica.toml      a native snapshot: on one host only
+  metastored restore etcd.db --config conf/replica.toml          etcd's snapshot: on one host, or on all
+  metastored restore /var/lib/etcd --config conf/replica.toml    the data directory of a stopped etcd
+
+Then start the restored replicas, and start any others with empty data directories.";
+
+/// Create a replica's data directory from a snapshot
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLE)]
+pub struct RestoreArgs {
+    /// Snapshot file from `metactl snapshot save` or `etcdctl snapshot save`, or the data directory of a stopped etcd
+    file: PathBuf,
+    /// Amount added to the snapshot's revision; the result must exceed every revision that clients have seen
+    /// [default: 1000000000, or none for etcd's data without node, package, run or job records]
+    #[arg(long, value_name = "REVISIONS", value_parser = clap::value_parser!(i64).range(1..))]
+    bump_revision: Option<i64>,
+    /// Accept a copy of etcd's member/snap/db, which has no checksum and may lack the latest writes
+    #[arg(long)]
+    skip_hash_check: bool,
+    /// The --wal-dir of the etcd whose data directory is restored
+    #[arg(long, value_name = "DIR")]
+    etcd_wal_dir: Option<PathBuf>,
+    /// In etcd's data, the keys under /node/, /icp/, /run/ and /job/ are another application's: do not bump or freeze
+    #[arg(long)]
+    plain_keys: bool,
+    /// The replica's configuration.
+    #[command(flatten)]
+    boot: BootArgs,
+}
+
+/// Restores the snapshot, and prints a summary and the next steps.
+pub fn run(args: &RestoreArgs) -> anyhow::Result<()> {
+    let Some(loaded) = args.boot.load::<ReplicaOptions>(|_| Ok(()))? else { return Ok(()) };
+    let options = loaded.config;
+    if args.etcd_wal_dir.is_some() && args.file.is_file() {
+        return Err(ConfigError::invalid("--etcd-wal-dir", "applies only to etcd's data directory").into());
+    }
+    let source = EtcdSource::of(&args.file, args.etcd_wal_dir.as_deref(), args.skip_hash_check);
+    let restored = match source {
+        Some(source) => restore_etcd(args, &options, source),
+        None => restore_native(args, &options),
+    };
+    let (restored, frozen) = restored.with_context(|| args.file.display().to_string())?;
+    println!(
+        "restored {} keys of revision {} to {}: cluster {:x} begins at revision {}",
+        restored.summary.keys,
+        restored.summary.revision,
+        options.data_dir.display(),
+        restored.cluster_id,
+        restored.revision
+    );
+    if !restored.others.is_empty() {
+        let or = if source.is_some() { " or after restoring the same data there" } else { "" };
+        eprintln!("start this replica, and {} with empty data directories{or}", restored.others.join(", "));
+    }
+    if frozen {
+        eprintln!(
+            "the cluster is frozen: no dispatcher or JobMaster process can register until metactl cluster unfreeze"
+        );
+    }
+    Ok(())
+}
+
+/// Returns the result, and whether the new cluster is frozen.
+fn restore_native(args: &RestoreArgs, options: &ReplicaOptions) -> anyhow::Result<(Restored, bool)> {
+    let mut frozen = false;
+    let restored = restore(options, &args.file, args.bump_revision.unwrap_or(DEFAULT_BUMP), |beginning| {
+        frozen = fencing::used_prefix(beginning).is_some();
+        if frozen { fencing::freeze_commands(beginning) } else { Vec::new() }
+    });
+    // `RestoreError` has no offset, so a second pass locates the damage.
+    if let (Err(RestoreError::Snapshot(_)), Ok(file)) = (&restored, File::open(&args.file)) {
+        meta_api::snapshot::verify(&file, file.metadata()?.len())?;
+    }
+    Ok((restored?, frozen))
+}
+
+/// Returns the result, and whether the new cluster is frozen.
+fn restore_etcd(
+    args: &RestoreArgs,
+    options: &ReplicaOptions,
+    source: EtcdSource<'_>,
+) -> anyhow::Result<(Restored, bool)> {
+    let state = EtcdState::load(options, source)?;
+    let mut warnings = state.warnings().to_vec();
+    let used_prefix = fencing::used_prefix(&state.view());
+    match (used_prefix, fencing::prefix_with_record(&state.view())) {
+        (_, Some(prefix)) if args.plain_keys => {
+            bail!("--plain-keys: the snapshot has Metastore's records under {prefix}; restore it without this flag")
+        }
+        (Some(prefix), None) if !args.plain_keys => warnings.push(format!(
+            "the keys under {prefix} are treated as Metastore's records, so the revision is bumped and the leases of \
+             keys under /node/ are revoked; if they belong to another application, restore again with --plain-keys"
+        )),
+        _ => {}
+    }
+    if matches!(source, EtcdSource::DataDir(..)) {
+        warnings
+            .push("a member's directory lacks the writes that its cluster accepted after it stopped".into());
+    }
+    let frozen = used_prefix.is_some() && !args.plain_keys;
+    let bump = args.bump_revision.unwrap_or(if frozen { DEFAULT_BUMP } else { 0 });
+    let restored = state
+        .restore(bump, |beginning| if frozen { fencing::freeze_commands(beginning) } else { Vec::new() })?;
+    warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    Ok((restored, frozen))
+}

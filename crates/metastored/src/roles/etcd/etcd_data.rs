@@ -1,0 +1,58 @@
+//! Rejects a data directory that holds etcd's data, and names the command that converts it.
+
+use std::path::PathBuf;
+
+use meta_replica::ReplicaOptions;
+use process_kit::ConfigError;
+
+use super::settings::Settings;
+
+/// Fails if the data directory is etcd's. A replica would start empty in it, and the keys would appear lost.
+pub fn reject(settings: &Settings, options: &ReplicaOptions) -> Result<(), ConfigError> {
+    let member = options.data_dir.join("member");
+    if !member.join("wal").is_dir() && !member.join("snap").is_dir() {
+        return Ok(());
+    }
+    let old = options.data_dir.components().collect::<PathBuf>().display().to_string();
+    let new = format!("{old}.metastore");
+    let mut words = vec![old.clone()];
+    let mut flags = quoted(&format!("--data-dir={new}"));
+    let wal_dir = settings.text("--wal-dir");
+    if !wal_dir.is_empty() {
+        words.extend(["--etcd-wal-dir".to_owned(), wal_dir.to_owned()]);
+        flags += " and an empty --wal-dir";
+    }
+    // Discovery finds addresses, but a restore needs the members' names too.
+    let is_discovered = !settings.text("--discovery-srv").is_empty();
+    let initial = if is_discovered { "NAME=HOST:PORT,...".to_owned() } else { options.initial.join(",") };
+    let has_quota = options.quota != ReplicaOptions::default().quota;
+    let keys = [
+        ("data-dir", new),
+        ("node.name", options.node_name.clone()),
+        ("cluster.name", options.cluster_name.clone()),
+        ("cluster.initial", initial),
+        (
+            "listen.peer",
+            if options.advertise_peer.is_empty() { options.listen_peer.to_string() } else { String::new() },
+        ),
+        ("advertise.peer", options.advertise_peer.clone()),
+        ("quota", if has_quota { options.quota.to_string() } else { String::new() }),
+    ];
+    let set = keys.into_iter().filter(|(_, value)| !value.is_empty());
+    words.extend(set.flat_map(|(key, value)| ["--set".to_owned(), format!("{key}={value}")]));
+    let words: Vec<_> = words.iter().map(|word| quoted(word)).collect();
+    Err(ConfigError::invalid(
+        "--data-dir",
+        format!(
+            "{old} contains etcd's data. Stop etcd on all members, convert the directory with `metastored restore {}`, \
+             and start again with {flags}",
+            words.join(" ")
+        ),
+    ))
+}
+
+/// Quotes a word for a POSIX shell, unless it has only characters that no shell interprets.
+fn quoted(word: &str) -> String {
+    let is_plain = word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/.,:=_-".contains(&byte));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }
+}

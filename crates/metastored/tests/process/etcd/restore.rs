@@ -1,0 +1,218 @@
+//! Restores files that etcd wrote, and starts members on the results.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use meta_api::pb::etcdserverpb::auth_client::AuthClient;
+use meta_api::pb::etcdserverpb::kv_client::KvClient;
+use meta_api::pb::etcdserverpb::{AuthenticateRequest, RangeRequest, RangeResponse};
+use tempfile::TempDir;
+use tonic::{Code, Request, Status};
+
+use crate::etcd::member::{ALONE, Member, free_address};
+use crate::support::run;
+
+const NAMES: [&str; 3] = ["a", "b", "c"];
+
+fn testdata(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../etcd-snapshot/testdata").join(name)
+}
+
+/// Runs `metastored restore`, and returns its exit code and all of its output.
+fn restore(source: &Path, data_dir: &Path, more: &[&str]) -> (i32, String) {
+    let data_dir = format!("data-dir={}", data_dir.display());
+    let output = run(&[&["restore", source.to_str().unwrap(), "--set", &data_dir], more].concat());
+    (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+/// Reads a key at a revision, after a login if there is a user and a password.
+#[tokio::main(flavor = "current_thread")]
+async fn get(
+    client: &str,
+    login: Option<[&str; 2]>,
+    key: &str,
+    revision: i64,
+) -> Result<RangeResponse, Box<Status>> {
+    let url = format!("http://{client}");
+    let mut request =
+        Request::new(RangeRequest { key: key.to_owned().into(), revision, ..Default::default() });
+    if let Some([name, password]) = login {
+        let login = AuthenticateRequest { name: name.into(), password: password.into() };
+        let response = AuthClient::connect(url.clone()).await.unwrap().authenticate(login).await?;
+        request.metadata_mut().insert("token", response.into_inner().token.parse().unwrap());
+    }
+    Ok(KvClient::connect(url).await.unwrap().range(request).await?.into_inner())
+}
+
+struct Cluster {
+    dir: TempDir,
+    peers: [SocketAddr; 3],
+}
+
+impl Cluster {
+    fn new() -> Self {
+        Self { dir: tempfile::tempdir().unwrap(), peers: NAMES.map(|_| free_address()) }
+    }
+
+    fn initial(&self) -> String {
+        [0, 1, 2].map(|index| format!("{}=http://{}", NAMES[index], self.peers[index])).join(",")
+    }
+
+    fn restore(&self, index: usize, file: &str) {
+        let (name, initial) =
+            (format!("node.name={}", NAMES[index]), format!("cluster.initial={}", self.initial()));
+        let sets = ["--set", &name, "--set", &initial, "--set", "cluster.name=etcd-cluster"];
+        let (code, output) = restore(&testdata(file), &self.dir.path().join(NAMES[index]), &sets);
+        assert_eq!(code, 0, "{output}");
+    }
+
+    fn flags(&self, index: usize) -> [String; 5] {
+        [
+            format!("--name={}", NAMES[index]),
+            format!("--data-dir={}", self.dir.path().join(NAMES[index]).display()),
+            format!("--listen-peer-urls=http://{}", self.peers[index]),
+            format!("--initial-cluster={}", self.initial()),
+            ALONE[0].to_owned(),
+        ]
+    }
+
+    fn start(&self, index: usize) -> Member {
+        Member::start(&self.flags(index).each_ref().map(String::as_str), |_| ())
+    }
+}
+
+/// Checks that the members form one cluster at revision 12, and returns a client address.
+fn assert_one_cluster(members: &mut [Member]) -> String {
+    let mut clients: Vec<_> = members.iter_mut().map(Member::ready).collect();
+    let header = |client: &String| get(client, Some(["app", "word"]), "k", 0).unwrap().header.unwrap();
+    let seen: BTreeSet<_> = clients.iter().map(header).map(|it| (it.cluster_id, it.revision)).collect();
+    assert!(seen.len() == 1 && seen.first().unwrap().1 == 12, "{seen:?}");
+    clients.remove(0)
+}
+
+#[test]
+fn a_snapshot_restored_on_every_member_forms_one_cluster_with_history_and_users() {
+    let cluster = Cluster::new();
+    (0..3).for_each(|index| cluster.restore(index, "v3.7.db"));
+    let mut members = vec![cluster.start(2), cluster.start(1)];
+    for member in &mut members {
+        member.wait_for("waiting for the members whose names sort before");
+    }
+    members.push(cluster.start(0));
+    let client = assert_one_cluster(&mut members);
+
+    let root = Some(["root", "secret"]);
+    let old = get(&client, root, "k", 7).unwrap().kvs.remove(0);
+    assert_eq!((&old.value[..], old.create_revision, old.mod_revision, old.version), (&b"3"[..], 2, 7, 3));
+    assert_eq!(get(&client, root, "k", 6).unwrap_err().code(), Code::OutOfRange);
+    assert_eq!([11, 12].map(|revision| get(&client, root, "many/60", revision).unwrap().count), [1, 0]);
+    assert_ne!(get(&client, root, "held", 0).unwrap().kvs[0].lease, 0);
+    assert_eq!(get(&client, Some(["app", "word"]), "held", 0).unwrap_err().code(), Code::PermissionDenied);
+    assert!(get(&client, None, "k", 0).is_err() && get(&client, Some(["root", "word"]), "k", 0).is_err());
+
+    members[0].kill();
+    members[0] = cluster.start(2);
+    assert_one_cluster(&mut members[..1]);
+}
+
+#[test]
+fn a_snapshot_restored_on_the_last_member_reaches_the_empty_ones() {
+    let cluster = Cluster::new();
+    cluster.restore(2, "v3.4.db");
+    let mut restored = cluster.start(2);
+    restored.wait_for("waiting for the members whose names sort before");
+    assert_one_cluster(&mut [restored, cluster.start(0), cluster.start(1)]);
+}
+
+#[test]
+fn a_member_restored_from_other_data_fails_and_keeps_its_directory() {
+    let cluster = Cluster::new();
+    cluster.restore(0, "stopped");
+    cluster.restore(1, "bumped.db");
+    let mut first = cluster.start(0);
+    first.ready();
+    let output = run(&[&["etcd"], &cluster.flags(1).each_ref().map(String::as_str)[..]].concat());
+    let error = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.code() == Some(1) && error.contains("a already runs a cluster"), "{error}");
+    assert!(cluster.dir.path().join("b/candidacy").exists());
+}
+
+#[test]
+fn the_command_in_the_error_converts_etcds_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let old = dir.path().join("etcd's data");
+    assert!(Command::new("cp").arg("-r").arg(testdata("stopped")).arg(&old).status().unwrap().success());
+    let flags = [ALONE[0], &format!("--listen-peer-urls=http://{}", free_address()), "--name=a"];
+    let output = run(&[&["etcd", &format!("--data-dir={}/", old.display())], &flags[..]].concat());
+    let error = String::from_utf8(output.stderr).unwrap();
+    let command = error.split('`').nth(1).and_then(|it| it.strip_prefix("metastored ")).expect(&error);
+    let script = format!("\"$0\" {command}");
+    let output = Command::new("sh").args(["-c", &script, env!("CARGO_BIN_EXE_metastored")]).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+
+    let new = format!("--data-dir={}.metastore", old.display());
+    let mut member = Member::start(&[&[new.as_str()], &flags[..]].concat(), |_| ());
+    assert_eq!(&get(&member.ready(), None, "k", 2).unwrap().kvs[0].value[..], b"1");
+}
+
+#[test]
+fn records_and_flags_decide_the_bump_and_limits_cause_warnings() {
+    let cases: [(&str, &[&str], &str, &str); 8] = [
+        ("bumped", &[], "begins at revision 1003\n", "after it stopped"),
+        ("stopped/member/snap/db", &["--skip-hash-check"], "begins at revision 3\n", ""),
+        ("v3.7.db", &["--bump-revision", "100"], "begins at revision 112\n", ""),
+        // The marker of the frozen cluster and the revocation of the node's lease take one revision each.
+        ("records.db", &[], "begins at revision 1000001008\n", "is frozen"),
+        ("bumped.db", &[], "begins at revision 1000001006\n", "again with --plain-keys"),
+        ("bumped.db", &["--plain-keys"], "begins at revision 1005\n", ""),
+        (
+            "v3.7.db",
+            &["--set", "history.max-bytes=1KiB"],
+            "begins at revision 12\n",
+            "compacted at revision 12",
+        ),
+        ("v3.7.db", &["--set", "quota=1KiB"], "begins at revision 12\n", "above the quota"),
+    ];
+    for (source, flags, revision, note) in cases {
+        let dir = tempfile::tempdir().unwrap();
+        let (code, output) = restore(&testdata(source), &dir.path().join("new/"), flags);
+        assert!(
+            code == 0 && output.contains(revision) && output.contains(note),
+            "{source} {flags:?}: {output}"
+        );
+        assert_eq!(output.contains("is frozen"), revision.contains("100000"), "{source} {flags:?}: {output}");
+    }
+}
+
+#[test]
+fn a_rejected_source_leaves_no_directory() {
+    let (inputs, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let rejected = |source: &Path, flags: &[&str], cause: &str| {
+        let (code, output) = restore(source, &target.path().join("parent/new"), flags);
+        assert!(code == 1 && output.contains(cause) && output.lines().count() == 1, "{cause}: {output}");
+        assert_eq!(fs::read_dir(target.path()).unwrap().count(), 0, "{cause}");
+    };
+    let etcd = fs::read(testdata("v3.7.db")).unwrap();
+    let (end, mut changed) = (etcd.len() - 32, etcd.clone());
+    changed[20_000] ^= 1;
+    let native = [&meta_api::snapshot::head(&Default::default())[..], &[9; 35]].concat();
+    for (bytes, cause) in [
+        (&etcd[..20_000], "offset 20000: the snapshot is damaged: the file is truncated".to_owned()),
+        (&etcd[..end], format!("offset {end}: the snapshot ends without a checksum")),
+        (&changed[..], format!("offset {end}: the snapshot is damaged: checksum mismatch")),
+        (
+            &native[..],
+            format!("offset {}: the snapshot is damaged: the file is truncated", native.len() - 35),
+        ),
+        (&[b'x'; 99][..], "offset 0: not a Metastore snapshot or an etcd snapshot".to_owned()),
+    ] {
+        let file = inputs.path().join("snapshot");
+        fs::write(&file, bytes).unwrap();
+        rejected(&file, &[], &cause);
+    }
+    rejected(&testdata("killed"), &[], "may lack acknowledged writes: start etcd again");
+    rejected(&testdata("records.db"), &["--plain-keys"], "has Metastore's records under /node/");
+}
