@@ -16,6 +16,9 @@ use crate::tree_key::TreeKey;
 use crate::version::{Content, Version};
 use crate::versions::KeyVersions;
 
+/// The feature level from which every member computes [`Snapshot::hash_kv`] without the history.
+const LIVE_HASH_LEVEL: u32 = 5;
+
 /// An immutable view of the keyspace, including the history that is not compacted.
 #[derive(Clone)]
 pub struct Snapshot {
@@ -74,6 +77,23 @@ impl Snapshot {
             let kept = versions.retained(self.compact_revision).iter();
             let until = kept.take_while(|version| version.mod_revision() <= last);
             until.for_each(|version| sum.add(of_version(&version.content())));
+        }
+        Ok(sum.value())
+    }
+
+    /// Computes the hash that `HashKV` returns in a cluster at `feature_level`. This walks the whole keyspace.
+    ///
+    /// It covers the keys that were live at `revision`, so no compaction changes it. While a member may run a version
+    /// that hashes the history too, it is [`Snapshot::hash_at`], so that all members still agree.
+    pub fn hash_kv(&self, revision: Revision, feature_level: u32) -> Result<u64, Rejection> {
+        if feature_level < LIVE_HASH_LEVEL {
+            return self.hash_at(revision);
+        }
+        self.check_readable(revision)?;
+        let revision = if revision > 0 { revision } else { self.revision };
+        let mut sum = Sum::default();
+        for version in self.tree.ascend(None).filter_map(|(_, versions)| versions.at(revision)) {
+            sum.add(of_version(&version.content()));
         }
         Ok(sum.value())
     }

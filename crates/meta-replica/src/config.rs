@@ -77,6 +77,9 @@ process_kit::config! {
         /// Maximum size of the current keys and values, which every replica holds in memory. Above it, puts and lease
         /// grants are rejected until deletes bring the size down to 90% of the quota.
         "quota" => quota: ByteSize = ByteSize(2 << 30),
+        /// Let `alarm disarm` succeed while the quota is exceeded, as in etcd. It clears the NOSPACE alarm of the replica
+        /// that serves it, until that replica rejects another write. Without it, the command fails and names the remedy.
+        "alarm.allow-disarm" => allow_disarm: bool = false,
         /// Maximum size of the history (older versions of keys). Above it, the leader compacts the oldest revisions. A
         /// larger history uses more memory, but lets watches resume from older revisions. 0 = no limit; the history
         /// then counts towards the quota.

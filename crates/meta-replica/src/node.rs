@@ -342,7 +342,8 @@ fn build(
         has_leader,
         headers,
         hub: Arc::new(Hub::new(head)),
-        quota: Quota::new(raft.core(), options.quota.0, options.history_max_bytes.0 == 0),
+        quota: Quota::new(raft.core(), options.quota.0, options.history_max_bytes.0 == 0)
+            .allowing_disarm(options.allow_disarm),
         space: SpaceGate::default(),
         limits,
         clock: seams.clock.clone(),

@@ -2,8 +2,8 @@
 //!
 //! * A snapshot is whole, says how long it is, and makes the very state that the log makes up to its entry; its keys are
 //!   those of the naive model.
-//! * A hash is that of the keys at its revision as compacted to its compact revision, and some entry of the log left the
-//!   store at both: so replicas that are asked for one revision agree.
+//! * A hash is that of the keys at its revision, and some entry of the log left the store at the response's revision and
+//!   compact revision: so replicas that are asked for one revision agree.
 //! * Alarms are those after an entry between the call and the answer.
 //! * Who is said to lead by request led in one of the terms meanwhile.
 //! * A member that only one operator adds and removes is listed exactly as long as it was added.
@@ -68,8 +68,8 @@ struct Moment {
 /// What the log made, entry by entry.
 struct Past {
     moments: Vec<Moment>,
-    /// Revisions and compact revisions that the store was at together.
-    stood: BTreeSet<(Revision, Revision)>,
+    /// Revisions and compact revisions that the store was at together, and its feature levels then.
+    stood: BTreeMap<(Revision, Revision), BTreeSet<u32>>,
     /// The last state of each compact revision.
     compacted: BTreeMap<Revision, Snapshot>,
 }
@@ -77,7 +77,7 @@ struct Past {
 impl Past {
     fn of(log: &[LogEntry]) -> Self {
         let mut core = Core::new();
-        let mut past = Self { moments: Vec::new(), stood: BTreeSet::new(), compacted: BTreeMap::new() };
+        let mut past = Self { moments: Vec::new(), stood: BTreeMap::new(), compacted: BTreeMap::new() };
         for entry in log {
             let position = EntryPosition { index: entry.index, term: entry.term };
             match &entry.batch {
@@ -87,7 +87,8 @@ impl Past {
             let on_wire = |kind| if kind == AlarmKind::Corrupt { CORRUPT } else { NO_SPACE };
             let alarms = core.alarms().iter().map(|alarm| (alarm.member, on_wire(alarm.kind))).collect();
             past.moments.push(Moment { at: entry.at, alarms });
-            past.stood.insert((core.revision(), core.compact_revision()));
+            let level = core.cluster().map_or(0, |cluster| cluster.feature_level);
+            past.stood.entry((core.revision(), core.compact_revision())).or_default().insert(level);
             past.compacted.insert(core.compact_revision(), core.snapshot());
         }
         past
@@ -100,11 +101,13 @@ impl Past {
         if *asked > 0 && asked != hash_revision {
             return Err(format!("asked for revision {asked}: {word:?}"));
         }
-        if !self.stood.contains(&(*revision, *compact_revision)) {
+        let Some(levels) = self.stood.get(&(*revision, *compact_revision)) else {
             return Err(format!("the log never left the store at both revisions: {word:?}"));
-        }
-        let made = self.compacted[compact_revision].hash_at(*hash_revision).map(fold);
-        if made.as_ref() == Ok(hash) { Ok(()) } else { Err(format!("the log makes {made:?}: {word:?}")) }
+        };
+        let state = &self.compacted[compact_revision];
+        let made: Vec<_> =
+            levels.iter().map(|level| state.hash_kv(*hash_revision, *level).map(fold)).collect();
+        if made.contains(&Ok(*hash)) { Ok(()) } else { Err(format!("the log makes {made:?}: {word:?}")) }
     }
 
     fn alarms(&self, told: &BTreeSet<(u64, i32)>, call: Duration, ret: Duration) -> Result<(), String> {

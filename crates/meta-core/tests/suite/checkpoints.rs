@@ -210,6 +210,21 @@ fn replicas_hash_the_same_history_alike_whatever_they_have_swept() {
 }
 
 #[test]
+fn hash_kv_includes_the_history_only_while_older_members_may_exist() {
+    let mut rig = sample();
+    for value in ["1", "2"] {
+        rig.ask(put(b"overwritten", value, 0)).unwrap();
+    }
+    let revision = rig.core.revision();
+    let before = rig.core.snapshot();
+    rig.ask(Command::Compact(revision)).unwrap();
+    let after = rig.core.snapshot();
+    assert_eq!(before.hash_kv(revision, 5).unwrap(), after.hash_kv(revision, 5).unwrap());
+    assert_ne!(before.hash_kv(revision, 4), after.hash_kv(revision, 4));
+    assert_eq!(before.hash_kv(revision, 4), before.hash_at(revision));
+}
+
+#[test]
 fn a_restored_state_goes_on_far_above_and_keeps_leases() {
     let rig = sample();
     let cluster = ClusterInfo { cluster_id: 43, name: "again".into(), feature_level: 2 };

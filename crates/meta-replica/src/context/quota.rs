@@ -14,11 +14,20 @@ pub(crate) struct Quota {
     limit: u64,
     counts_history: bool,
     exceeded: AtomicBool,
+    allows_disarm: bool,
+    /// Hides the alarm. It never admits a write.
+    disarmed: AtomicBool,
 }
 
 impl Quota {
     pub(crate) fn new(core: Arc<RwLock<Core>>, limit: u64, counts_history: bool) -> Self {
-        Self { core, limit, counts_history, exceeded: AtomicBool::new(false) }
+        let (exceeded, disarmed) = Default::default();
+        Self { core, limit, counts_history, exceeded, allows_disarm: false, disarmed }
+    }
+
+    /// Sets whether [`Quota::disarm`] has an effect.
+    pub(crate) fn allowing_disarm(self, allows_disarm: bool) -> Self {
+        Self { allows_disarm, ..self }
     }
 
     pub(crate) fn limit(&self) -> u64 {
@@ -27,6 +36,25 @@ impl Quota {
 
     pub(crate) fn is_exceeded(&self) -> bool {
         self.remaining().is_none()
+    }
+
+    /// Returns true if the replica reports a NOSPACE alarm for its quota.
+    pub(crate) fn is_alarmed(&self) -> bool {
+        self.is_exceeded() && !self.disarmed.load(Ordering::Relaxed)
+    }
+
+    /// Hides the alarm until the quota rejects another write. Returns false if that is not allowed or not needed.
+    pub(crate) fn disarm(&self) -> bool {
+        let disarms = self.allows_disarm && self.is_exceeded();
+        if disarms {
+            self.disarmed.store(true, Ordering::Relaxed);
+        }
+        disarms
+    }
+
+    /// Undoes [`Quota::disarm`].
+    pub(crate) fn rearm(&self) {
+        self.disarmed.store(false, Ordering::Relaxed);
     }
 
     /// Bytes that count towards the quota.
@@ -50,6 +78,7 @@ impl Quota {
         let exceeded = used > if before { self.limit / 10 * 9 } else { self.limit };
         if exceeded != before && self.exceeded.swap(exceeded, Ordering::Relaxed) == before {
             if exceeded {
+                self.rearm();
                 tracing::warn!(
                     used,
                     quota = self.limit,

@@ -96,7 +96,10 @@ impl Context {
         if self.check_alarms()? {
             return Err(no_space());
         }
-        let quota = self.quota.remaining().ok_or_else(no_space)?;
+        let Some(quota) = self.quota.remaining() else {
+            self.quota.rearm();
+            return Err(no_space());
+        };
         let disk = match accounts.disk {
             DiskBudget::Pending => return Ok(None),
             DiskBudget::Exhausted => return Err(no_space()),

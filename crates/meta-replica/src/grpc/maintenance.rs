@@ -31,11 +31,11 @@ pub(crate) struct MaintenanceService(pub(crate) Arc<Context>);
 type RpcResult<T> = Result<Response<T>, Status>;
 
 impl MaintenanceService {
-    /// Returns the replicated alarms, plus a NOSPACE alarm for this replica while its quota is exceeded.
+    /// Returns the replicated alarms, plus a NOSPACE alarm for this replica while its quota alarm is armed.
     fn alarms(&self) -> Vec<pb::AlarmMember> {
         let raised = self.0.core.read().alarms().iter().copied().map(to_wire).collect::<Vec<_>>();
         let quota = to_wire(Alarm { member: self.0.headers.member_id, kind: AlarmKind::NoSpace });
-        let own = (self.0.quota.is_exceeded() && !raised.contains(&quota)).then_some(quota);
+        let own = (self.0.quota.is_alarmed() && !raised.contains(&quota)).then_some(quota);
         raised.into_iter().chain(own).collect()
     }
 
@@ -59,7 +59,8 @@ impl MaintenanceService {
         context.read_index(deadline).await?;
         let known = context.core.read().alarms().contains(&alarm);
         let active = self.alarms();
-        if !raised && !known && !active.is_empty() {
+        let disarmed = !raised && self.disarm_quota_alarm(alarm);
+        if !raised && !known && !disarmed && !active.is_empty() {
             return Err(cannot_clear(&to_wire(alarm), &active));
         }
         if raised != known {
@@ -69,8 +70,19 @@ impl MaintenanceService {
             let changed = context.consensus.propose(&command, deadline.timeout).await;
             changed.map_err(|error| deadline.propose_error(&error))?;
         }
-        let alarms = (raised || known).then(|| to_wire(alarm)).into_iter().collect();
+        let alarms = (raised || known || disarmed).then(|| to_wire(alarm)).into_iter().collect();
         Ok(Response::new(pb::AlarmResponse { header: context.header(context.revision()), alarms }))
+    }
+
+    /// Disarms this replica's quota alarm, if that is allowed and `alarm` refers to it.
+    ///
+    /// Any member's id refers to it: all members exceed the quota together, and a client with several endpoints
+    /// lists the alarm on one and disarms it on the next.
+    fn disarm_quota_alarm(&self, alarm: Alarm) -> bool {
+        let is_member = self.0.status.borrow().member(alarm.member).is_some();
+        let disk_is_full =
+            self.0.core.read().alarms().contains(&Alarm { kind: AlarmKind::DiskFull, ..alarm });
+        alarm.kind == AlarmKind::NoSpace && is_member && !disk_is_full && self.0.quota.disarm()
     }
 
     /// Requires an administrator, and audits the call.
@@ -227,12 +239,15 @@ impl Maintenance for MaintenanceService {
             let requested = request.get_ref().revision;
             context.admit_local(&request)?;
             self.admit_audited(&request, "HashKV")?;
-            let snapshot = context.core.read().snapshot();
+            let (snapshot, level) = {
+                let core = context.core.read();
+                (core.snapshot(), core.cluster().map_or(0, |cluster| cluster.feature_level))
+            };
             let revision = snapshot.revision();
             let hash_revision = if requested > 0 { requested } else { revision };
             let compact_revision = snapshot.compact_revision();
             let of = if active(Control::HashKvOfNewest) { revision } else { hash_revision };
-            let hash = blocking(&*context.workers, move || snapshot.hash_at(of)).await;
+            let hash = blocking(&*context.workers, move || snapshot.hash_kv(of, level)).await;
             let hash = hash.map_err(|_| Status::internal("the hashing task failed"))?;
             let hash = fold(hash.map_err(|rejection| refusal_to_status(&rejection))?);
             let header = context.header(revision);

@@ -118,7 +118,7 @@ async fn unhealthy_reason(context: &Context, params: &[(String, String)]) -> Opt
     if alarms.is_err() && !has_param("exclude", "CORRUPT") {
         return Some("ALARM CORRUPT".to_owned());
     }
-    if (context.quota.is_exceeded() || alarms.unwrap_or(false)) && !has_param("exclude", "NOSPACE") {
+    if (context.quota.is_alarmed() || alarms.unwrap_or(false)) && !has_param("exclude", "NOSPACE") {
         return Some("ALARM NOSPACE".to_owned());
     }
     // Liveness probes use `serializable=true`, so it must not depend on a quorum.

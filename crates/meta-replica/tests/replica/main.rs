@@ -14,6 +14,7 @@ mod kv;
 mod large_responses;
 mod lease;
 mod lines;
+mod maintenance;
 mod out_of_range;
 mod passwords;
 mod protocol;

@@ -41,6 +41,8 @@ pub fn options(settings: &Settings) -> Result<ReplicaOptions, ConfigError> {
         update_peer: false,
         // As in etcd, a listen URL is enough to expose a port.
         insecure: true,
+        // Maintenance scripts for etcd run `alarm disarm` and expect it to succeed.
+        allow_disarm: true,
         ..ReplicaOptions::default()
     };
     ports(settings, &mut options)?;
@@ -249,6 +251,11 @@ mod tests {
         let plain: BTreeMap<_, _> = read("").unwrap().settings().into_iter().collect();
         let settings = read(words).unwrap().settings().into_iter();
         settings.filter(|(key, value)| plain[key] != *value).collect()
+    }
+
+    #[test]
+    fn only_the_etcd_command_line_allows_disarming_by_default() {
+        assert!(read("").unwrap().allow_disarm && !ReplicaOptions::default().allow_disarm);
     }
 
     #[test]
