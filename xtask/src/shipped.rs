@@ -13,6 +13,14 @@ pub fn build_release() -> anyhow::Result<PathBuf> {
     Ok(tools::target().join("release"))
 }
 
+/// Returns the directory that `METASTORE_BIN` names, or else builds them optimized.
+pub fn prebuilt_or_release() -> anyhow::Result<PathBuf> {
+    match std::env::var_os("METASTORE_BIN") {
+        Some(directory) => Ok(std::path::absolute(directory)?),
+        None => build_release(),
+    }
+}
+
 /// Builds them unoptimized and returns their directory.
 pub fn build_debug() -> anyhow::Result<PathBuf> {
     build(&[])?;

@@ -3,6 +3,7 @@
 //! of `cargo xtask check`.
 
 mod clients;
+mod common;
 mod console;
 mod deployment;
 mod differential;
@@ -13,6 +14,7 @@ mod monitoring;
 mod robustness;
 
 use std::{
+    num::NonZeroUsize,
     path::PathBuf,
     process::{Command, ExitCode},
 };
@@ -35,6 +37,12 @@ pub struct Conformance {
     /// How many calls are made (differential).
     #[arg(long, default_value_t = 100_000)]
     operations: u64,
+    /// Only the tests whose top-level name, or whose name as an exclusion, contains this text (common).
+    #[arg(long)]
+    filter: Option<String>,
+    /// How many tests run at a time (common).
+    #[arg(long, default_value = "6")]
+    jobs: NonZeroUsize,
     /// Only this fault (robustness).
     #[arg(long)]
     fault: Option<robustness::Fault>,
@@ -70,6 +78,8 @@ enum Part {
     Golden,
     /// The same tour with clients of six languages.
     Clients,
+    /// etcd's `common` test suite, against `metastored etcd`.
+    Common,
     /// etcd's own traffic and validators under faults.
     Robustness,
     /// Replicas of an older version are replaced one by one while a client writes.
@@ -105,6 +115,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::Differential => differential::run(args),
             Part::Golden => golden::run(),
             Part::Clients => clients::run(),
+            Part::Common => common::run(args),
             Part::Robustness => robustness::run(args),
             Part::Mixed => mixed::run(),
             Part::Monitoring => monitoring::run(),

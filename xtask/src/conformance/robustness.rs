@@ -38,10 +38,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<Ended> {
         let why = String::from_utf8_lossy(&build.stderr);
         return Ok(Ended::Lacks(format!("Go modules: {}", why.lines().last().unwrap_or_default())));
     }
-    let binaries = match std::env::var_os("METASTORE_BIN") {
-        Some(directory) => std::path::absolute(directory)?,
-        None => shipped::build_release()?,
-    };
+    let binaries = shipped::prebuilt_or_release()?;
     let faults = args.fault.map_or_else(|| Fault::value_variants().to_vec(), |fault| vec![fault]);
     let (mut failed, mut unclear, mut ran) = (0, 0, 0);
     for fault in faults {

@@ -1,0 +1,156 @@
+//! Runs etcd's `common` test suite against `metastored etcd`, with the real etcdctl.
+//!
+//! The suite uses fixed ports and mostly waits, so its tests run in parallel, each in a network namespace of its own.
+
+mod exclusions;
+mod shard;
+mod verdict;
+
+use std::fs::{self, File};
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+use std::time::Instant;
+
+use anyhow::{Context as _, ensure};
+
+use self::shard::Shard;
+use self::verdict::Verdict;
+use super::{Conformance, Ended, has, place, scripts};
+use crate::{shipped, tools};
+
+const PACKAGE: &str = "go.etcd.io/etcd/tests/v3/common";
+/// The longest time that one shard may take. The slowest takes about two minutes.
+const SHARD_TIMEOUT: &str = "15m";
+/// The suite starts its servers with an almost empty environment, so the script finds the binary beside itself.
+const ETCD_SCRIPT: &str = "#!/bin/sh\nexec \"${0%/*}/metastored\" etcd \"$@\"\n";
+
+/// Runs the tests whose name contains `--filter`.
+pub fn run(args: &Conformance) -> anyhow::Result<Ended> {
+    if let Some(program) = ["go", "ip", "unshare"].into_iter().find(|program| !has(program)) {
+        return Ok(Ended::Lacks(format!("no {program}")));
+    }
+    let can_isolate = |as_root: &bool| tools::output(isolated(*as_root).arg("true")).is_ok();
+    let Some(as_root) = [true, false].into_iter().find(can_isolate) else {
+        return Ok(Ended::Lacks("no permission to create namespaces".into()));
+    };
+    let sources = match tools::output(&mut go(&["list", "-f", "{{.Dir}}"])) {
+        Ok(directory) => PathBuf::from(directory.trim()),
+        Err(error) => return Ok(Ended::Lacks(format!("Go modules: {error:#}"))),
+    };
+    let etcd = match tools::etcd(tools::ETCD) {
+        Ok(directory) => directory,
+        Err(what) => return Ok(Ended::Lacks(what)),
+    };
+    let suite = Suite::build(sources, &etcd, as_root)?;
+    let filter = args.filter.as_deref().unwrap_or_default();
+    let mut shards = shard::plan(&suite.list()?, &exclusions::all());
+    shards.retain(|shard| shard.test.contains(filter));
+    ensure!(!shards.is_empty(), "no test's name contains {filter:?}");
+
+    let started = Instant::now();
+    let Verdict { passed, skipped, excluded, problems } = suite.run_all(&shards, args.jobs.get());
+    println!(
+        "{passed} passed, {excluded} excluded, {skipped} skipped by the suite itself, {} failed, in {:.0} s",
+        problems.len(),
+        started.elapsed().as_secs_f64()
+    );
+    problems.iter().for_each(|problem| println!("  {problem}"));
+    ensure!(problems.is_empty(), "repeat a test with `cargo xtask conformance common --filter NAME`");
+    Ok(Ended::Passed)
+}
+
+/// A Go command on the suite's package, with the dependencies of `raft-tests/conformance/go.mod`.
+fn go(args: &[&str]) -> Command {
+    let mut command = tools::program("go", args);
+    command.current_dir(scripts()).args(["-tags", "e2e", PACKAGE]);
+    command
+}
+
+/// A command that runs its arguments with a loopback interface of their own.
+///
+/// The PID namespace ends the servers of a test that crashed. A user namespace is needed only without root.
+fn isolated(as_root: bool) -> Command {
+    let mut command = tools::program("unshare", &["--net", "--pid", "--kill-child", "--mount-proc"]);
+    command.args((!as_root).then_some("--map-root-user"));
+    command.args(["sh", "-c", "ip link set lo up && exec \"$@\"", "sh"]);
+    command
+}
+
+/// The compiled suite and the programs that it starts.
+struct Suite {
+    /// The package's directory. The tests find their certificates relative to it.
+    sources: PathBuf,
+    program: PathBuf,
+    binaries: PathBuf,
+    logs: PathBuf,
+    as_root: bool,
+}
+
+impl Suite {
+    fn build(sources: PathBuf, etcd: &Path, as_root: bool) -> anyhow::Result<Self> {
+        let out = place().join("common");
+        let (program, binaries, logs) = (out.join("common.test"), out.join("bin"), out.join("logs"));
+        for directory in [&binaries, &logs] {
+            if directory.exists() {
+                fs::remove_dir_all(directory)?;
+            }
+            fs::create_dir_all(directory)?;
+        }
+        tools::run(&mut go(&["test", "-c", "-vet=off", "-o", &program.to_string_lossy()]))?;
+        let metastored = shipped::prebuilt_or_release()?.join("metastored");
+        ensure!(metastored.is_file(), "{} does not exist: check METASTORE_BIN", metastored.display());
+        symlink(metastored, binaries.join("metastored"))?;
+        for name in ["etcdctl", "etcdutl"] {
+            symlink(etcd.join(name), binaries.join(name))?;
+        }
+        fs::write(binaries.join("etcd"), ETCD_SCRIPT)?;
+        fs::set_permissions(binaries.join("etcd"), fs::Permissions::from_mode(0o755))?;
+        Ok(Self { sources, program, binaries, logs, as_root })
+    }
+
+    /// Returns the names of the top-level tests.
+    fn list(&self) -> anyhow::Result<Vec<String>> {
+        let listed = tools::output(Command::new(&self.program).args(["-test.list", "^Test"]))?;
+        Ok(listed.lines().filter(|line| line.starts_with("Test")).map(str::to_owned).collect())
+    }
+
+    /// Runs `jobs` shards at a time, and prints a line for each.
+    fn run_all(&self, shards: &[Shard], jobs: usize) -> Verdict {
+        let next = AtomicUsize::new(0);
+        let worker = || {
+            let taken = std::iter::from_fn(|| shards.get(next.fetch_add(1, Ordering::Relaxed)));
+            taken.map(|shard| self.run_and_report(shard)).sum::<Verdict>()
+        };
+        thread::scope(|scope| {
+            let workers: Vec<_> = (0..jobs.min(shards.len())).map(|_| scope.spawn(worker)).collect();
+            workers.into_iter().map(|worker| worker.join().expect("a worker panicked")).sum()
+        })
+    }
+
+    fn run_and_report(&self, shard: &Shard) -> Verdict {
+        let started = Instant::now();
+        let log = self.logs.join(shard.log_name());
+        let mut verdict = self
+            .run(shard, &log)
+            .unwrap_or_else(|error| Verdict::problem(format!("{} did not run: {error:#}", shard.test)));
+        println!("{:8} {:4.0} s  {}", verdict.word(), started.elapsed().as_secs_f64(), shard.test);
+        verdict.problems.iter_mut().for_each(|problem| *problem += &format!("\n    {}", log.display()));
+        verdict
+    }
+
+    fn run(&self, shard: &Shard, log: &Path) -> anyhow::Result<Verdict> {
+        let data = tempfile::tempdir()?;
+        let output = File::create(log).with_context(|| format!("creating {}", log.display()))?;
+        let mut command = isolated(self.as_root);
+        command.arg(&self.program).arg("-bin-dir").arg(&self.binaries);
+        command.args(["-test.v", "-test.timeout", SHARD_TIMEOUT]).args(shard.selection());
+        // The suite would pass on ETCD_ and ETCDCTL_ variables, and E2E_TEST_MINIMAL would drop tests.
+        command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+        command.env("TMPDIR", data.path()).current_dir(&self.sources);
+        let status = command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).status()?;
+        Ok(verdict::judge(shard, &String::from_utf8_lossy(&fs::read(log)?), status.success()))
+    }
+}

@@ -1,0 +1,85 @@
+//! Divides the suite into shards, each of which is one process.
+//!
+//! Every top-level test is a shard. So is every excluded test, because a failing test can crash its process.
+
+use super::exclusions::Exclusion;
+
+/// The tests that one process runs.
+#[derive(Debug)]
+pub struct Shard {
+    /// The full name of a test, which runs with its subtests.
+    pub test: String,
+    /// Subtests that are left to shards of their own.
+    pub without: Vec<String>,
+    /// For an excluded test, the texts that identify its expected failure.
+    pub expected_failure: Option<&'static [&'static str]>,
+}
+
+/// Returns the shards of the top-level `tests`.
+pub fn plan(tests: &[String], exclusions: &[Exclusion]) -> Vec<Shard> {
+    let excluded = || exclusions.iter().map(|exclusion| &exclusion.test);
+    let regular = tests.iter().filter(|test| excluded().all(|name| name != *test)).map(|test| Shard {
+        test: test.clone(),
+        without: excluded().filter(|name| is_subtest(name, test)).cloned().collect(),
+        expected_failure: None,
+    });
+    let failing = exclusions.iter().map(|exclusion| Shard {
+        test: exclusion.test.clone(),
+        without: Vec::new(),
+        expected_failure: Some(exclusion.evidence),
+    });
+    regular.chain(failing).collect()
+}
+
+/// Returns true if `name` is a subtest of `parent`, at any depth.
+pub fn is_subtest(name: &str, parent: &str) -> bool {
+    name.strip_prefix(parent).is_some_and(|rest| rest.starts_with('/'))
+}
+
+impl Shard {
+    /// The flags of a Go test binary that select exactly this shard.
+    pub fn selection(&self) -> [String; 2] {
+        let without: Vec<_> = self.without.iter().map(|name| pattern(name)).collect();
+        [format!("-test.run={}", pattern(&self.test)), format!("-test.skip={}", without.join("|"))]
+    }
+
+    /// The name of the file that keeps the shard's output.
+    pub fn log_name(&self) -> String {
+        self.test.replace(|c: char| !c.is_ascii_alphanumeric(), "_") + ".log"
+    }
+}
+
+/// Go matches each part between slashes against a regular expression of its own.
+fn pattern(name: &str) -> String {
+    let escape = |c: char| c.is_ascii_punctuation().then_some('\\').into_iter().chain([c]);
+    let parts =
+        name.split('/').map(|part| format!("^{}$", part.chars().flat_map(escape).collect::<String>()));
+    parts.collect::<Vec<_>>().join("/")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn every_test_is_in_exactly_one_shard() {
+        let exclusions = ["TestA", "TestB/x[1]"].map(|test| Exclusion { test: test.into(), evidence: &[] });
+        let shards = plan(&["TestA", "TestB", "TestBB"].map(String::from), &exclusions);
+        let selections: Vec<_> = shards.iter().map(|shard| shard.selection().join(" ")).collect();
+        let expected = [
+            r"-test.run=^TestB$ -test.skip=^TestB$/^x\[1\]$",
+            "-test.run=^TestBB$ -test.skip=",
+            "-test.run=^TestA$ -test.skip=",
+            r"-test.run=^TestB$/^x\[1\]$ -test.skip=",
+        ];
+        assert_eq!(selections, expected);
+    }
+
+    #[test]
+    fn excluded_tests_have_distinct_logs() {
+        let shards = plan(&[], &super::super::exclusions::all());
+        assert_eq!(shards.iter().map(Shard::log_name).collect::<BTreeSet<_>>().len(), shards.len());
+    }
+}

@@ -1,0 +1,168 @@
+//! Compares the verbose output of a Go test binary with what its shard expects.
+
+use std::collections::BTreeMap;
+use std::iter::Sum;
+
+use super::exclusions::is_always_skipped;
+use super::shard::{Shard, is_subtest};
+
+/// The results of one or more shards. A test that has subtests is counted only through them.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Verdict {
+    pub passed: usize,
+    pub skipped: usize,
+    pub excluded: usize,
+    /// Unexpected failures, tests that did not run, and stale exclusions.
+    pub problems: Vec<String>,
+}
+
+impl Verdict {
+    /// The verdict of a shard whose only result is this problem.
+    pub fn problem(text: String) -> Self {
+        Self { problems: vec![text], ..Self::default() }
+    }
+
+    /// Summarizes one shard for the progress output.
+    pub fn word(&self) -> &'static str {
+        match (self.problems.len(), self.excluded, self.passed) {
+            (1.., ..) => "FAILED",
+            (0, 1.., _) => "excluded",
+            (0, 0, 0) => "skipped",
+            (0, 0, 1..) => "ok",
+        }
+    }
+}
+
+impl Sum for Verdict {
+    fn sum<I: Iterator<Item = Self>>(verdicts: I) -> Self {
+        verdicts.fold(Self::default(), |mut total, verdict| {
+            total.passed += verdict.passed;
+            total.skipped += verdict.skipped;
+            total.excluded += verdict.excluded;
+            total.problems.extend(verdict.problems);
+            total
+        })
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    /// The test started, but the process ended before it reported a result.
+    Unfinished,
+    Passed,
+    Failed,
+    Skipped,
+}
+
+/// Judges a shard by its output and by whether its process exited with 0.
+pub fn judge(shard: &Shard, output: &str, succeeded: bool) -> Verdict {
+    let outcomes = outcomes(output);
+    let test = &shard.test;
+    match (shard.expected_failure, outcomes.get(test.as_str())) {
+        (None, None) => Verdict::problem(format!("{test} did not run")),
+        (None, Some(_)) => count(shard, &outcomes, succeeded),
+        (Some(_), None) => Verdict::problem(format!("{test} is excluded, but did not run")),
+        (Some(_), Some(Outcome::Passed | Outcome::Skipped)) => {
+            Verdict::problem(format!("{test} is excluded, but does not fail: remove the exclusion"))
+        }
+        // After a timeout, the test's goroutine can crash the process before the result is printed.
+        (Some(evidence), Some(Outcome::Failed | Outcome::Unfinished)) => {
+            if evidence.iter().any(|text| output.contains(text)) {
+                Verdict { excluded: 1, ..Verdict::default() }
+            } else {
+                Verdict::problem(format!("{test} is excluded, but failed without any of {evidence:?}"))
+            }
+        }
+    }
+}
+
+fn count(shard: &Shard, outcomes: &BTreeMap<&str, Outcome>, succeeded: bool) -> Verdict {
+    let mut verdict = Verdict::default();
+    for (test, outcome) in outcomes {
+        let subtests: Vec<_> = outcomes.iter().filter(|(name, _)| is_subtest(name, test)).collect();
+        let is_parent = !subtests.is_empty() || shard.without.iter().any(|name| is_subtest(name, test));
+        let inherited = subtests.iter().any(|(_, of_subtest)| *of_subtest == outcome);
+        match outcome {
+            Outcome::Passed => verdict.passed += usize::from(!is_parent),
+            Outcome::Skipped if is_always_skipped(test) => verdict.skipped += 1,
+            Outcome::Skipped => verdict.problems.push(format!("{test} was skipped")),
+            Outcome::Failed | Outcome::Unfinished if inherited => {}
+            Outcome::Failed => verdict.problems.push(format!("{test} failed")),
+            Outcome::Unfinished => verdict.problems.push(format!("{test} did not finish")),
+        }
+    }
+    if !succeeded && verdict.problems.is_empty() {
+        verdict.problems.push(format!("the process of {} failed after its tests", shard.test));
+    }
+    verdict
+}
+
+/// Returns the outcome of every test that started.
+fn outcomes(output: &str) -> BTreeMap<&str, Outcome> {
+    let markers = [
+        ("=== RUN ", Outcome::Unfinished),
+        ("--- PASS: ", Outcome::Passed),
+        ("--- FAIL: ", Outcome::Failed),
+        ("--- SKIP: ", Outcome::Skipped),
+    ];
+    let mut outcomes = BTreeMap::new();
+    for line in output.lines().map(str::trim_start) {
+        for (marker, outcome) in markers {
+            // Go replaces the spaces in a test's name.
+            if let Some(test) = line.strip_prefix(marker).and_then(|rest| rest.split_whitespace().next()) {
+                outcomes.insert(test, outcome);
+            }
+        }
+    }
+    outcomes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shard(test: &str, expected_failure: Option<&'static [&'static str]>) -> Shard {
+        Shard { test: test.into(), without: Vec::new(), expected_failure }
+    }
+
+    /// The output of `test` with one subtest.
+    fn output(test: &str, of_test: &str, subtest: &str, of_subtest: &str) -> String {
+        format!(
+            "=== RUN   {test}\n=== RUN   {test}/{subtest}\n    a_test.go:7: boom\n--- {of_test}: {test} (1.00s)\n    \
+             --- {of_subtest}: {test}/{subtest} (1.00s)\n"
+        )
+    }
+
+    #[test]
+    fn only_a_finished_test_passes() {
+        let passing = output("TestA", "PASS", "x", "PASS");
+        assert_eq!(judge(&shard("TestA", None), &passing, true), Verdict { passed: 1, ..Verdict::default() });
+        for (output, succeeded, problem) in [
+            (output("TestA", "FAIL", "x", "FAIL"), false, "TestA/x failed"),
+            (output("TestA", "FAIL", "x", "PASS"), false, "TestA failed"),
+            (output("TestA", "PASS", "x", "SKIP"), true, "TestA/x was skipped"),
+            ("=== RUN   TestA\npanic: boom\n".into(), false, "TestA did not finish"),
+            ("testing: warning: no tests to run\nPASS\n".into(), true, "TestA did not run"),
+            (passing, false, "the process of TestA failed after its tests"),
+        ] {
+            assert_eq!(judge(&shard("TestA", None), &output, succeeded).problems, [problem]);
+        }
+    }
+
+    #[test]
+    fn a_skip_for_a_missing_feature_is_a_problem() {
+        let test = "TestKVGetStream";
+        let word = |subtest| judge(&shard(test, None), &output(test, "PASS", subtest, "SKIP"), true).word();
+        assert_eq!((word("NoTLS/sorted"), word("NoTLS")), ("skipped", "FAILED"));
+    }
+
+    #[test]
+    fn an_excluded_test_must_fail_in_the_expected_way() {
+        let (failing, passing) = (output("TestA", "FAIL", "x", "FAIL"), output("TestA", "PASS", "x", "PASS"));
+        let word = |test, evidence, output| judge(&shard(test, Some(evidence)), output, false).word();
+        assert_eq!(word("TestA/x", &["boom"], &failing), "excluded");
+        assert_eq!(word("TestA/x", &["timeout"], &failing), "FAILED");
+        assert_eq!(word("TestA/x", &["boom"], &passing), "FAILED");
+        assert_eq!(word("TestA/renamed", &["boom"], &failing), "FAILED");
+    }
+}
