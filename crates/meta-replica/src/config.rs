@@ -46,8 +46,8 @@ process_kit::config! {
         "listen.metrics" => listen_metrics: Vec<SocketAddr> = vec![],
         /// Comma-separated HOST:PORT addresses that the member list shows to clients. Empty = listen.client, which must
         /// then not be a wildcard address. An `https://` prefix overrides tls.mode, also in advertise.peer and
-        /// cluster.initial. A `unix://` or `unixs://` URL names a socket; without listen.client-tcp, the first socket is
-        /// the default.
+        /// cluster.initial. A `unix://` or `unixs://` URL names a socket; without listen.client-tcp, the first socket
+        /// is the default.
         "advertise.client" => advertise_client: String = String::new(),
         /// The HOST:PORT at which other replicas connect to this one. Empty = listen.peer, which must then not be a
         /// wildcard address.

@@ -38,8 +38,8 @@ async fn status_of(socket: &Path, path: &str, headers: &str) -> String {
 async fn sockets_serve_beside_a_port_and_only_their_own_files_are_removed_at_shutdown() {
     let dir = TempDir::new().unwrap();
     let [client, metrics] = ["client", "metrics"].map(|name| dir.path().join(name));
-    // A listener that is dropped leaves a stale file, like a killed process.
-    drop(UnixListener::bind(&client).unwrap());
+    // Leaves a stale file. It never listens, because another test's child process could briefly inherit a listener.
+    tokio::net::UnixSocket::new_stream().unwrap().bind(&client).unwrap();
     let mut lone = Lone::start_with(|options| {
         options.connections.client_sockets = vec![url(&client)];
         options.connections.metrics_sockets = vec![url(&metrics)];
