@@ -1,6 +1,7 @@
 //! Compiles the proto text with a compiler written in Rust: no `protoc` is needed to build.
 
 use std::error::Error;
+use std::path::Path;
 
 fn main() -> Result<(), Box<dyn Error>> {
     let files = [
@@ -14,6 +15,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     for file in files {
         println!("cargo:rerun-if-changed={file}");
     }
+    let mut compiler = protox::Compiler::new(["proto"])?;
+    compiler.open_files(files)?;
+    // The binary holds these, so they omit the comments that the generated code needs.
+    std::fs::write(
+        Path::new(&std::env::var("OUT_DIR")?).join("descriptors.bin"),
+        compiler.encode_file_descriptor_set(),
+    )?;
     let descriptors = protox::compile(files, ["proto"])?;
     tonic_prost_build::configure().bytes(".").codec_path("crate::codec::Codec").compile_fds(descriptors)?;
     Ok(())

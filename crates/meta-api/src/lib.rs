@@ -12,6 +12,9 @@ pub mod snapshot;
 pub mod socket_url;
 pub mod status;
 
+/// The encoded `FileDescriptorSet` of [`pb`], for code that handles messages by reflection.
+pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
 /// Generated messages, clients and servers.
 #[allow(missing_docs, clippy::all, clippy::pedantic)]
 pub mod pb {

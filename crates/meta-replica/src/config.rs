@@ -44,6 +44,9 @@ process_kit::config! {
         /// Addresses that serve only `/metrics` and the health probes, for monitoring systems that must not access
         /// keys.
         "listen.metrics" => listen_metrics: Vec<SocketAddr> = vec![],
+        /// Serve etcd's JSON gateway below `/v3/` on the client port. Its callers need the same permissions as with
+        /// gRPC.
+        "http.json-gateway" => json_gateway: bool = true,
         /// Comma-separated HOST:PORT addresses that the member list shows to clients. Empty = listen.client, which must
         /// then not be a wildcard address. An `https://` prefix overrides tls.mode, also in advertise.peer and
         /// cluster.initial. A `unix://` or `unixs://` URL names a socket; without listen.client-tcp, the first socket

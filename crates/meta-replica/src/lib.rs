@@ -14,6 +14,7 @@
 //! |---|---|
 //! | `node`, [`restore`] | startup and shutdown; restoring a data directory from a snapshot |
 //! | `server` | ports and connections |
+//! | `gateway` | etcd's JSON gateway, on top of the gRPC services |
 //! | `grpc`, `http`, `tasks` | request handlers and background tasks |
 //! | `context` | the state and admission checks that handlers share |
 //! | `security` | TLS and browser protections of the ports; TLS to peers |
@@ -26,6 +27,7 @@ mod compat;
 mod config;
 mod context;
 mod error;
+mod gateway;
 mod grpc;
 mod http;
 mod metrics;

@@ -40,7 +40,7 @@ use crate::server::ports::Ports;
 use crate::tasks::compaction::CompactionRules;
 use crate::tasks::{compaction, disk_alarm, leader_probe, lease_expiry, open_peer_port, slow_calls};
 use crate::watch::{Dispatcher, Feed, FeedItem, Headers, Hub};
-use crate::{grpc, http, server};
+use crate::{gateway, grpc, http, server};
 
 /// Time that a stopping leader waits for each candidate to take over.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(750);
@@ -177,8 +177,9 @@ impl Replica {
         http::scrape::register(&metrics, &context, &feed);
         let router =
             grpc::routes(&context).into_axum_router().merge(http::routes(context.clone(), metrics.clone()));
+        let router = http::gated(router.fallback(server::not_found), &context);
         client.change(
-            http::gated(router.fallback(server::not_found), &context),
+            if options.json_gateway { gateway::mount(router, &context) } else { router },
             Some(KvService(context.clone())),
             extension.map(|extension| Mounted { extension, store: LocalStore::new(context.clone()) }),
         );

@@ -216,12 +216,17 @@ pub(crate) fn count_request<B>(request: Request<B>, call: Option<&Call>) -> Requ
 /// Maximum size of a frame that is passed to hyper. The rest of a large message waits until the client has read it.
 const CHUNK_BYTES: usize = 256 << 10;
 
+/// A response extension that keeps the body's frames from being split, because its client depends on their boundaries.
+#[derive(Clone)]
+pub(crate) struct WholeFrames;
+
 /// A response body that counts the bytes sent and holds the response's budget permit.
 pub(crate) struct CountedResponse {
     /// The first frame, if it was encoded in advance.
     first: Option<Frame<Bytes>>,
     body: Body,
     rest: Bytes,
+    max_chunk: usize,
     call: Option<Call>,
     _permit: Option<BudgetPermit>,
 }
@@ -236,7 +241,9 @@ pub(crate) fn count_response(
         call.end_by(response.headers());
     }
     let permit = response.extensions_mut().remove();
-    response.map(|body| CountedResponse { first, body, rest: Bytes::new(), call, _permit: permit })
+    let is_whole = call.is_none() && response.extensions().get::<WholeFrames>().is_some();
+    let max_chunk = if is_whole { usize::MAX } else { CHUNK_BYTES };
+    response.map(|body| CountedResponse { first, body, rest: Bytes::new(), max_chunk, call, _permit: permit })
 }
 
 impl<B: hyper::body::Body<Data = Bytes> + Unpin> hyper::body::Body for CountedRequest<B> {
@@ -267,7 +274,7 @@ impl<B: hyper::body::Body<Data = Bytes> + Unpin> hyper::body::Body for CountedRe
 impl CountedResponse {
     /// Takes and counts the next chunk of the current message.
     fn next_chunk(&mut self) -> Frame<Bytes> {
-        let chunk = self.rest.split_to(self.rest.len().min(CHUNK_BYTES));
+        let chunk = self.rest.split_to(self.rest.len().min(self.max_chunk));
         if let Some(call) = &self.call {
             call.traffic.sent.fetch_add(chunk.len() as u64, Ordering::Relaxed);
         }

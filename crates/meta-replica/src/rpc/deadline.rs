@@ -85,7 +85,7 @@ pub fn requires_leader(metadata: &MetadataMap) -> bool {
 }
 
 /// Parses a `grpc-timeout` value: at most eight digits and a unit.
-fn parse_timeout(text: &str) -> Option<Duration> {
+pub fn parse_timeout(text: &str) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     if digits.is_empty() || digits.len() > 8 {
         return None;

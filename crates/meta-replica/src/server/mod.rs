@@ -31,6 +31,7 @@ use tower::{Service, ServiceExt as _};
 
 use self::http2::Inspected;
 use crate::config::ConnectionOptions;
+use crate::gateway;
 use crate::grpc::{KV_PATH, KvService, serve_kv};
 use crate::http::extension::Mounted;
 use crate::metrics::traffic::{self, CountedRequest, CountedResponse, Traffic};
@@ -47,8 +48,9 @@ const DRAIN: Duration = Duration::from_secs(2);
 const MIN_KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// Longest keep-alive interval and timeout. hyper adds them to an `Instant`, which must not overflow.
 const MAX_KEEP_ALIVE: Duration = Duration::from_secs(365 * 24 * 3600);
-/// Time from an HTTP/1 response to the end of the next request head.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time from an HTTP/1 response to the end of the next request head. It is longer than the usual polling intervals, such
+/// as Patroni's 10 s, because a request fails if it is sent just as its connection is closed.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(7 * 60);
 /// Time from an HTTP/1 request head to the response head. Every handler has a shorter deadline, so this only ends
 /// requests whose body stalls.
 const HTTP1_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -180,6 +182,7 @@ impl Caller {
         if let Some(response) = verdict.response(&request, self.listener, forbidden) {
             return Box::pin(std::future::ready(Ok(response.map(Body::new))));
         }
+        request.extensions_mut().insert(verdict.clone());
         let response = routes.route(request);
         Box::pin(async move {
             let mut response = response.await?;
@@ -198,8 +201,9 @@ fn counted(
 {
     tower::service_fn(move |request: Request<Incoming>| {
         let call = traffic.begin(&request);
-        // An extension sets its own deadlines, because it may serve long polls.
+        // The gateway and an extension set their own deadlines, because they serve locks and long polls.
         let has_timeout = request.version() < Version::HTTP_2
+            && !gateway::serves(request.uri().path())
             && routes.0.read().extension_for(request.uri().path()).is_none();
         let response = caller.respond(&routes, traffic::count_request(request, call.as_ref()));
         let response = if has_timeout { with_request_timeout(response) } else { response };
@@ -248,6 +252,9 @@ async fn reject_until_joined(
         // Delay the rejection, because a client with no other endpoint retries immediately.
         let _ = tokio::time::timeout(REJECTION_DELAY, formed.cancelled()).await;
         return Status::unavailable(meta_api::status::NO_LEADER).into_http();
+    }
+    if gateway::serves(request.uri().path()) {
+        return gateway::unavailable();
     }
     (StatusCode::SERVICE_UNAVAILABLE, "the replica is waiting to join its cluster\n").into_response()
 }

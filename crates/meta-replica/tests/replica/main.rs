@@ -9,6 +9,7 @@ mod connection_options;
 mod connections;
 mod disk;
 mod faults;
+mod gateway;
 mod http;
 mod kv;
 mod large_responses;

@@ -1,5 +1,6 @@
 //! Access control on the client port: certificate roles, store users, tokens and login limits.
 
+mod gateway;
 mod identity;
 mod keys;
 mod sockets;

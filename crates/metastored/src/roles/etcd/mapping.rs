@@ -36,6 +36,7 @@ pub fn options(settings: &Settings) -> Result<ReplicaOptions, ConfigError> {
         bcrypt_cost: settings.number("--bcrypt-cost"),
         auth: super::auth::options(settings)?,
         force_new_cluster: settings.switch("--force-new-cluster"),
+        json_gateway: settings.switch("--enable-grpc-gateway"),
         form_by_majority: settings.text("--initial-cluster-state") == "new",
         // `--initial-advertise-peer-urls` applies only to the first start.
         update_peer: false,
@@ -294,6 +295,7 @@ mod tests {
             ("--grpc-keepalive-timeout=3s", "grpc.keepalive-timeout=3s"),
             ("--socket-reuse-port", "listen.reuse-port=true"),
             ("--quota-backend-bytes=1048576", "quota=1MiB"),
+            ("--enable-grpc-gateway=false", "http.json-gateway=false"),
             ("--max-txn-ops=1000", "limits.txn-ops=1000"),
             ("--max-request-bytes=2097152", "limits.request-bytes=2MiB"),
             ("--initial-advertise-peer-urls=http://h:1", "advertise.peer=h:1"),

@@ -10,7 +10,8 @@ const fn row(name: &'static str, kind: ValueKind, default: &'static str, class: 
     Flag { name, kind, default, class }
 }
 
-const NO_GATEWAY: Class = Accepted("only etcd's JSON gateway presents this certificate");
+const IN_PROCESS_GATEWAY: Class =
+    Accepted("the JSON gateway calls the services in-process and needs no certificate");
 const NO_DISCOVERY: Class = Refused("discovery is not supported; list all members in --initial-cluster");
 const NO_DISCOVERY_TO_TUNE: Class = Accepted("discovery is not supported");
 const NO_TRACING: Class = Accepted("tracing is not supported");
@@ -68,7 +69,7 @@ pub const FLAGS: &[Flag] = &[
     row("--grpc-keepalive-timeout", Time, "20s", Honoured("grpc.keepalive-timeout")),
     row("--socket-reuse-port", Switch, "false", Honoured("listen.reuse-port")),
     row("--socket-reuse-address", Switch, "false", Accepted("SO_REUSEADDR is always set")),
-    row("--enable-grpc-gateway", Switch, "true", Accepted("there is no JSON gateway")),
+    row("--enable-grpc-gateway", Switch, "true", Honoured("http.json-gateway")),
     row("--raft-read-timeout", Time, "5s", Accepted("peer connections have their own timeouts")),
     row("--raft-write-timeout", Time, "5s", Accepted("peer connections have their own timeouts")),
     row("--feature-gates", Text, "", Accepted("etcd's feature gates do not apply")),
@@ -120,8 +121,8 @@ pub const FLAGS: &[Flag] = &[
     row("--cert-file", Text, "", Honoured("tls.cert-file")),
     row("--key-file", Text, "", Honoured("tls.key-file")),
     row("--client-cert-auth", Switch, "false", Honoured("auth.client-cert-auth")),
-    row("--client-cert-file", Text, "", NO_GATEWAY),
-    row("--client-key-file", Text, "", NO_GATEWAY),
+    row("--client-cert-file", Text, "", IN_PROCESS_GATEWAY),
+    row("--client-key-file", Text, "", IN_PROCESS_GATEWAY),
     row("--client-crl-file", Text, "", Honoured("tls.crl-file")),
     // etcd has this one only in its config file.
     row("--client-cert-allowed-cn", Text, "", Honoured("tls.client.allowed-cns")),

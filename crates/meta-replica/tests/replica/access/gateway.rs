@@ -1,0 +1,77 @@
+//! Tokens and client certificates on the JSON gateway.
+
+use serde_json::Value;
+use testkit::pki::TestCert;
+use tls_kit::Role;
+
+use super::{Store, enable_auth};
+
+/// Writes `/job/a`.
+const PUT: &str = r#"{"key":"L2pvYi9h"}"#;
+/// Writes `k`, which only an administrator may.
+const PUT_ELSEWHERE: &str = r#"{"key":"aw=="}"#;
+
+impl Store {
+    async fn post(
+        &self,
+        cert: Option<&TestCert>,
+        route: &str,
+        headers: &[(&str, &str)],
+        body: &str,
+    ) -> (u16, String) {
+        let request =
+            self.pki.http_client(cert).post(format!("{}/v3/{route}", self.url())).body(body.to_owned());
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        let response = request.send().await.unwrap();
+        (response.status().as_u16(), response.text().await.unwrap())
+    }
+}
+
+#[tokio::test]
+async fn a_secured_cluster_gives_a_certificate_the_permissions_that_it_has_with_grpc() {
+    let store = Store::secured().await;
+    let [admin, node, viewer] =
+        [Role::Admin, Role::Node, Role::Viewer].map(|role| store.pki.issue(role.name(), Some(role)));
+    for (cert, route, body, expected) in [
+        (None, "kv/put", PUT, 401),
+        (None, "kv/put", "the body is not parsed", 401),
+        (None, "watch", "{}", 401),
+        (None, "maintenance/snapshot", "", 401),
+        (None, "nothing", "", 401),
+        (Some(&viewer), "kv/range", PUT, 403),
+        (Some(&node), "kv/put", PUT, 200),
+        (Some(&node), "kv/put", PUT_ELSEWHERE, 403),
+        (Some(&node), "auth/user/list", "", 403),
+        (Some(&admin), "kv/put", PUT_ELSEWHERE, 200),
+        (Some(&admin), "maintenance/snapshot", "", 200),
+        (Some(&admin), "nothing", "", 404),
+    ] {
+        let (status, text) = store.post(cert, route, &[], body).await;
+        assert_eq!(status, expected, "{route} {body}: {text}");
+    }
+    assert_eq!(store.post(Some(&admin), "kv/put", &[("grpcgateway-accept", "*/*")], PUT).await.0, 401);
+}
+
+#[tokio::test]
+async fn with_etcds_client_cert_auth_only_a_token_is_a_credential() {
+    let store = Store::start(|options| options.client_cert_auth = true).await;
+    let root = store.pki.issue("root", None);
+    assert_eq!(store.post(Some(&root), "kv/put", &[], PUT).await.0, 200);
+    enable_auth(store.channel(None)).await;
+    let (status, text) = store.post(Some(&root), "kv/put", &[], PUT).await;
+    assert!(status == 400 && text.starts_with("CommonName"), "{status} {text}");
+    let (_, login) =
+        store.post(None, "auth/authenticate", &[], r#"{"name":"alice","password":"alice"}"#).await;
+    let login: Value = serde_json::from_str(&login).unwrap();
+    let token = login["token"].as_str().unwrap();
+    for (header, value, body, expected) in [
+        ("authorization", token, PUT, 200),
+        ("grpc-metadata-token", token, PUT, 200),
+        ("authorization", token, PUT_ELSEWHERE, 403),
+        ("authorization", "wrong", PUT, 401),
+        ("cookie", &format!("token={token}"), PUT, 400),
+    ] {
+        let (status, text) = store.post(None, "kv/put", &[(header, value)], body).await;
+        assert_eq!(status, expected, "{header} {body}: {text}");
+    }
+}

@@ -1,0 +1,161 @@
+//! The JSON gateway's unary calls, errors and browser protections. `access::gateway` has its access control.
+
+mod client;
+mod streams;
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use meta_replica::{Replica, ReplicaOptions};
+use process_kit::Shutdown;
+use serde_json::json;
+use tempfile::TempDir;
+use tokio::net::TcpStream;
+
+use self::client::{Exchange, post};
+use crate::http::http;
+use crate::rig::{Lone, free_ports, get, options, within};
+
+const PUT: &str = r#"{"key":"aw==","value":"dg=="}"#;
+
+/// Waits until `/metrics` has a line with all of `parts`.
+async fn await_metric(addr: SocketAddr, parts: &[&str]) {
+    let has = |text: String| text.lines().any(|line| parts.iter().all(|part| line.contains(part)));
+    within(&parts.join(" "), async {
+        while !has(http(addr, "/metrics").await.1) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn unary_calls_have_etcds_json_and_count_as_grpc_calls() {
+    let lone = Lone::start().await;
+    let addr = lone.replica.client_addr();
+    let form = "content-type: application/x-www-form-urlencoded\r\n";
+    assert_eq!(Exchange::post(addr, "kv/put", form, PUT).await.json().await.1["header"]["revision"], "2");
+    let (_, range) = Exchange::post(addr, "kv/range", "", r#"{"key":"aw=="}"#).await.text().await;
+    let kv = r#"{"key":"aw==","create_revision":"2","mod_revision":"2","version":"1","value":"dg=="}"#;
+    assert!(range.ends_with(&format!(r#"}},"kvs":[{kv}],"count":"1"}}"#)), "{range}");
+    // Both spellings of a name, enums by name and number, integers with and without quotes, and unknown fields.
+    let txn = r#"{"compare":[{"key":"aw","target":"MOD","result":0,"modRevision":2}],"unknown":[{}],"failure":null,
+        "success":[{"request_range":{"key":"aw==","limit":"1","count_only":true}}]} ignored"#;
+    let (_, txn) = post(addr, "kv/txn", txn).await;
+    assert_eq!(
+        (&txn["succeeded"], &txn["responses"][0]["response_range"]["count"]),
+        (&json!(true), &json!("1"))
+    );
+    let mut beta = Exchange::open(addr, "POST /v3beta/maintenance/status", "").await;
+    beta.finish().await;
+    let (_, status) = beta.json().await;
+    assert_eq!((&status["version"], status.get("featureLevel")), (&json!("3.7.0"), None));
+    await_metric(addr, &["grpc_server_handled_total", "\"Txn\"", "\"OK\"", "} 1"]).await;
+}
+
+#[tokio::test]
+async fn errors_have_etcds_status_and_body_and_name_the_cause() {
+    let lone = Lone::start_with(|options| options.request_bytes.0 = 1024).await;
+    let addr = lone.replica.client_addr();
+    let put_of = |base64_bytes| format!(r#"{{"key":"aw==","value":"{}"}}"#, "A".repeat(base64_bytes));
+    let nested = r#"{"success":[{"request_txn":"#.repeat(5000) + "{}" + &"}]}".repeat(5000);
+    for (route, body, status, code, text) in [
+        ("kv/put", "", 400, 3, "etcdserver: key is not provided"),
+        ("kv/range", r#"{"key":"aw==","revision":9}"#, 400, 11, "is a future revision"),
+        ("kv/lease/revoke", r#"{"ID":"1"}"#, 404, 5, "requested lease not found"),
+        ("kv/put", r#"{"key":"!"}"#, 400, 3, "invalid PutRequest: invalid base64"),
+        ("kv/put", r#"{"key":"#, 400, 3, "ends inside a JSON object"),
+        ("kv/put", "key=aw", 400, 3, "must be a JSON object"),
+        ("kv/txn", &nested, 400, 3, "recursion limit exceeded"),
+        ("kv/put", &put_of(4096), 400, 3, "etcdserver: request is too large"),
+        ("kv/put", &put_of(800_000), 429, 8, "grpc: received message larger than max"),
+        ("kv/put", &put_of(1_050_624), 429, 8, "larger than 1050624 bytes"),
+        ("kv/nothing", "{}", 404, 5, "Not Found"),
+        ("", "", 404, 5, "Not Found"),
+    ] {
+        let (got, error) = post(addr, route, body).await;
+        assert_eq!((got, &error["code"]), (status, &json!(code)), "{error}");
+        assert!(error["message"].as_str().unwrap().contains(text), "{error}");
+    }
+    for (line, headers, status, text) in [
+        ("GET /v3/kv/range", "", 501, "Method Not Allowed"),
+        ("GET /v3/watch", "upgrade: websocket\r\n", 501, "WebSockets are not supported"),
+        ("POST /v3/kv/range", "grpc-timeout: soon\r\n", 400, "invalid grpc-timeout: soon"),
+        ("POST /v3/maintenance/status", "grpc-metadata-grpc-encoding: unknown\r\n", 200, "version"),
+    ] {
+        let mut exchange = Exchange::open(addr, line, headers).await;
+        exchange.finish().await;
+        let (got, body) = exchange.text().await;
+        assert!(got == status && body.contains(text), "{line}: {got} {body}");
+    }
+}
+
+#[tokio::test]
+async fn a_large_response_is_converted_as_it_is_sent() {
+    let mut lone = Lone::start().await;
+    let value = "v".repeat(400_000);
+    for key in ["a", "b", "c"] {
+        lone.put(key, &value).await;
+    }
+    let txn = r#"{"success":[{"request_range":{"key":"AA==","range_end":"AA=="}}]}"#;
+    let mut exchange = Exchange::post(lone.replica.client_addr(), "kv/txn", "", txn).await;
+    assert_eq!(exchange.status().await, 200);
+    assert!(exchange.head.contains("transfer-encoding: chunked"));
+    let (_, txn) = exchange.json().await;
+    let range = &txn["responses"][0]["response_range"];
+    assert!(range["count"] == "3" && range["kvs"][2]["value"] == BASE64.encode(value));
+}
+
+#[tokio::test]
+async fn only_a_page_of_a_listed_origin_can_read_or_write() {
+    let mut lone = Lone::start_with(|options| {
+        options.security.allowed_origins = vec!["https://ops.example".into()];
+        // Like an address that is not loopback, this name passes the `Host` check.
+        options.security.allowed_hosts = vec!["rebound.example".into()];
+    })
+    .await;
+    let addr = lone.replica.client_addr();
+    for headers in [
+        "origin: https://other.example\r\ncontent-type: text/plain\r\n",
+        "origin: null\r\n",
+        "sec-fetch-site: cross-site\r\n",
+        "host: other.example\r\n",
+        "host: rebound.example\r\norigin: http://rebound.example\r\n",
+    ] {
+        // A rejection may close the connection, so the request is sent with one write.
+        let request = format!("{headers}\r\n{:x}\r\n{PUT}\r\n0\r\n", PUT.len());
+        let mut exchange = Exchange::open(addr, "POST /v3/kv/put", &request).await;
+        assert_eq!(exchange.status().await, 403, "{headers}");
+        assert!(!exchange.head.contains("access-control-allow-origin"));
+    }
+    assert_eq!(get(&mut lone.kv, "k").await.count, 0);
+    let mut listed = Exchange::post(addr, "kv/put", "origin: https://ops.example\r\n", PUT).await;
+    assert_eq!(listed.status().await, 200);
+    assert!(listed.head.contains("access-control-allow-origin: https://ops.example"));
+}
+
+#[tokio::test]
+async fn the_gateway_can_be_disabled() {
+    let lone = Lone::start_with(|options| options.json_gateway = false).await;
+    let exchange = Exchange::open(lone.replica.client_addr(), "POST /v3/maintenance/status", "").await;
+    assert_eq!(exchange.text().await, (404, "404 page not found\n".to_owned()));
+}
+
+#[tokio::test]
+async fn a_replica_that_has_not_joined_is_unavailable() {
+    let (dir, ports, shutdown) = (TempDir::new().unwrap(), free_ports(3), Shutdown::new());
+    let initial = vec![format!("r1={}", ports[1]), format!("r2={}", ports[2])];
+    let options = ReplicaOptions { listen_client: ports[0], listen_peer: ports[1], initial, ..options(&dir) };
+    let call = async {
+        while TcpStream::connect(ports[0]).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        Exchange::open(ports[0], "POST /v3/kv/range", "").await.json().await
+    };
+    tokio::select! {
+        _ = Replica::start(options, &shutdown) => panic!("the start ended without the second member"),
+        (status, error) = within("a response", call) => assert_eq!((status, &error["code"]), (503, &json!(14))),
+    }
+}
