@@ -8,7 +8,7 @@ set -uo pipefail
 here=$(cd "$(dirname "$0")" && pwd) dir=$1
 PATH=$2:$PATH
 shift 2
-[ $# -gt 0 ] || set -- etcdctl go python rust java node
+[ $# -gt 0 ] || set -- etcdctl go python etcd3gw patroni rust java node
 local_cluster=$here/../../../deploy/local-cluster.sh
 
 # fetch_CLIENT gets its packages; what it prints on standard error says what is missing. run_CLIENT is the tour.
@@ -24,6 +24,13 @@ fetch_python() {
   "$dir/python/bin/pip" install --quiet etcd3==0.12.0 'protobuf<4' setuptools
 }
 run_python() { timeout 120 "$dir/python/bin/python" "$here/tour.py"; }
+
+# These two use only the JSON gateway.
+fetch_etcd3gw() { python3 -m pip install --quiet --upgrade --target "$dir/etcd3gw" etcd3gw==2.8.0; }
+run_etcd3gw() { PYTHONPATH=$dir/etcd3gw timeout 120 python3 "$here/tour_etcd3gw.py"; }
+
+fetch_patroni() { python3 -m pip install --quiet --upgrade --target "$dir/patroni" 'patroni[etcd3,psycopg2-binary]==4.1.5'; }
+run_patroni() { PYTHONPATH=$dir/patroni timeout 120 python3 "$here/tour_patroni.py"; }
 
 # Its build wants protoc: Python's does.
 fetch_rust() {

@@ -8,6 +8,7 @@ mod console;
 mod deployment;
 mod differential;
 mod flink;
+mod gateway;
 mod golden;
 mod mixed;
 mod monitoring;
@@ -76,6 +77,8 @@ enum Part {
     Differential,
     /// Edge cases, against the answers that etcd 3.7.3 gave.
     Golden,
+    /// The same requests to the JSON gateways of etcd and of a replica.
+    Gateway,
     /// The same tour with clients of six languages.
     Clients,
     /// etcd's `common` test suite, against `metastored etcd`.
@@ -114,6 +117,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::Archive => deployment::install::from_archive(),
             Part::Differential => differential::run(args),
             Part::Golden => golden::run(),
+            Part::Gateway => gateway::run(),
             Part::Clients => clients::run(),
             Part::Common => common::run(args),
             Part::Robustness => robustness::run(args),
