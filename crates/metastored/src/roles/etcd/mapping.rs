@@ -255,11 +255,6 @@ mod tests {
     }
 
     #[test]
-    fn only_the_etcd_command_line_allows_disarming_by_default() {
-        assert!(read("").unwrap().allow_disarm && !ReplicaOptions::default().allow_disarm);
-    }
-
-    #[test]
     fn heartbeats_get_no_rarer_with_a_longer_election_timeout() {
         assert!(!changed("--election-timeout=50000").contains_key("raft.heartbeat"));
     }
@@ -358,6 +353,7 @@ mod tests {
         // The log's form, the names, how members form and move, that a port may be open, and etcd's TLS rules.
         let known = [
             "advertise.update-peer",
+            "alarm.allow-disarm",
             "cluster.form-by-majority",
             "cluster.name",
             "data-dir",
