@@ -45,6 +45,7 @@ mod types;
 
 pub use bootstrap::data_dir::stored_identity;
 pub use bootstrap::restore::{REVISION_BUMP, Restore, Restored};
+pub use bootstrap::wal_dir::restore::RestoreWalDir;
 #[allow(deprecated)]
 pub use compat::DiskRoom;
 pub use config::{
@@ -55,7 +56,7 @@ pub use error::{NotSent, ProposeError, ReadError, StartError};
 pub use monitor::disk_space::DiskSpace;
 pub use node::handle::{FlushReport, RaftHandle};
 pub use node::inspect::{Inspection, LoggedEntry};
-pub use node::{start, start_with};
+pub use node::{start, start_with, start_with_wal_dir};
 pub use seams::net::{
     BoxFuture, Connection, Handshake, Incoming, Listener, MemberCertificate, Net, Secured, TcpNet,
 };

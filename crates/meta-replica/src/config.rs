@@ -3,7 +3,7 @@
 mod connections;
 mod tls;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use meta_api::socket_url::SocketUrl;
@@ -61,6 +61,9 @@ process_kit::config! {
         /// Directory for the write-ahead log, the store checkpoints and the member's identity. Only one replica can use
         /// it at a time. Every write waits for a sync of the log, so use a disk with low latency.
         "data-dir" => data_dir: PathBuf = "data/replica".into(),
+        /// Directory for the write-ahead log, for example on a faster disk. Empty = in data-dir. Each replica needs its
+        /// own. Once a replica has started, it does not start without this log, so move the log when you change the key.
+        "wal-dir" => wal_dir: PathBuf = PathBuf::new(),
         /// Name of the cluster. Use the same value on all replicas: a peer with another cluster name is rejected.
         "cluster.name" => cluster_name: String = "metastore".to_owned(),
         /// Name of this replica. It must be unique in the cluster.
@@ -68,6 +71,11 @@ process_kit::config! {
         /// The initial members, including this one, as NAME=HOST:PORT with each replica's peer address. Empty = a
         /// single-member cluster. Used only while the data directory is empty.
         "cluster.initial" => initial: Vec<String> = vec![],
+        /// Domain whose SRV records `_etcd-server-ssl._tcp` (TLS) and `_etcd-server._tcp` list the initial members, in
+        /// place of cluster.initial. One must resolve to advertise.peer. Needed only while the data directory is empty.
+        "cluster.discovery-srv" => discovery_srv: String = String::new(),
+        /// Suffix of the SRV service names, as in `_etcd-server-NAME._tcp`, for several clusters in one domain.
+        "cluster.discovery-srv-name" => discovery_srv_name: String = String::new(),
         /// Form the cluster once a majority of cluster.initial is present; the others join later. The risk: a wiped
         /// replica and one that never started can form a second cluster while the others are unreachable.
         "cluster.form-by-majority" => form_by_majority: bool = false,
@@ -177,6 +185,11 @@ impl ReplicaOptions {
     /// start has made this replica a member.
     pub fn stored_names(&self) -> Option<(String, String)> {
         meta_raft::stored_identity(&self.data_dir).map(|identity| (identity.cluster_name, identity.node_name))
+    }
+
+    /// The directory of the write-ahead log, unless that is in the data directory.
+    pub(crate) fn separate_wal_dir(&self) -> Option<&Path> {
+        Some(self.wal_dir.as_path()).filter(|dir| !dir.as_os_str().is_empty())
     }
 
     /// The TCP addresses of the client port, in the order in which they are bound.

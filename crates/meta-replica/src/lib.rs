@@ -18,6 +18,7 @@
 //! | `grpc`, `http`, `tasks` | request handlers and background tasks |
 //! | `context` | the state and admission checks that handlers share |
 //! | `security` | TLS and browser protections of the ports; TLS to peers |
+//! | `discovery` | finding the initial members in DNS |
 //! | `config` | config keys |
 //! | [`mod@watch`], `auth`, `metrics` | event delivery; callers, permissions and tokens; counters and histograms |
 //! | `rpc`, `error` | deadlines, message framing, the response memory budget; startup errors |
@@ -26,6 +27,7 @@ mod auth;
 mod compat;
 mod config;
 mod context;
+mod discovery;
 mod error;
 mod gateway;
 mod grpc;

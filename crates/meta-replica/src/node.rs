@@ -40,7 +40,7 @@ use crate::server::ports::Ports;
 use crate::tasks::compaction::CompactionRules;
 use crate::tasks::{compaction, disk_alarm, leader_probe, lease_expiry, open_peer_port, slow_calls};
 use crate::watch::{Dispatcher, Feed, FeedItem, Headers, Hub};
-use crate::{gateway, grpc, http, server};
+use crate::{discovery, gateway, grpc, http, server};
 
 /// Time that a stopping leader waits for each candidate to take over.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(750);
@@ -84,7 +84,12 @@ impl Replica {
     ) -> Result<Self, StartError> {
         let ports = Ports::bind(&options).await?;
         let address = |port: &dyn Listener| port.local_addr().map_err(StartError::Address);
-        let raft_options = options.raft(address(&*ports.client)?, address(&*ports.peer)?)?;
+        let mut raft_options = options.raft(address(&*ports.client)?, address(&*ports.peer)?)?;
+        tokio::select! {
+            biased;
+            discovered = Box::pin(discovery::apply(&options, &mut raft_options)) => discovered?,
+            () = shutdown.begun() => return Err(StartError::Stopped),
+        }
         let seams = Seams {
             clock: Arc::new(SystemClock::new()),
             rng: Arc::new(SystemRng),
@@ -145,8 +150,10 @@ impl Replica {
         };
         let client = open(ListenerKind::Client, client, &security.client_port);
         let metrics_port = metrics_port.map(|port| open(ListenerKind::Metrics, port, &security.metrics_port));
+        let (wal_dir, join) = (options.separate_wal_dir().map(Into::into), options.join());
         // Boxed, because the future holds the options and the disk by value and would enlarge every caller's future.
-        let raft = Box::pin(meta_raft::start_with(raft_options, options.join(), seams.clone(), peer, hook));
+        let raft =
+            Box::pin(meta_raft::start_with_wal_dir(raft_options, wal_dir, join, seams.clone(), peer, hook));
         let raft = tokio::select! {
             raft = raft => raft.map_err(StartError::from),
             () = shutdown.begun() => Err(StartError::Stopped),

@@ -167,7 +167,7 @@ fn decode(bytes: &[u8]) -> Result<(u16, Identity), CodecError> {
 
 /// An exclusive lock on a data directory, released on drop.
 pub struct DirectoryLock {
-    _lock: Box<dyn DiskLock>,
+    locks: Vec<Box<dyn DiskLock>>,
 }
 
 impl DirectoryLock {
@@ -176,9 +176,14 @@ impl DirectoryLock {
         let failed = |source| IdentityError::Io { path: dir.to_owned(), source };
         disk.create_dir_all(dir).map_err(failed)?;
         match disk.lock(&dir.join(LOCK_FILE)) {
-            Ok(lock) => Ok(Self { _lock: lock }),
+            Ok(lock) => Ok(Self { locks: vec![lock] }),
             Err(e) if e.kind() == io::ErrorKind::WouldBlock => Err(IdentityError::Locked(dir.to_owned())),
             Err(source) => Err(failed(source)),
         }
+    }
+
+    /// Holds `other` for as long as this lock.
+    pub fn hold(&mut self, other: Self) {
+        self.locks.extend(other.locks);
     }
 }

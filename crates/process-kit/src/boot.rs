@@ -84,7 +84,7 @@ pub fn start<C: Config + AsRef<crate::telemetry::LogConfig>>(
     args: &BootArgs,
     check: impl FnOnce(&C) -> anyhow::Result<()>,
 ) -> anyhow::Result<Option<C>> {
-    let check = |config: &C| config.as_ref().filter().and_then(|_| check(config));
+    let check = |config: &C| config.as_ref().check().and_then(|()| check(config));
     let Some(loaded) = args.load(check)? else { return Ok(None) };
     crate::telemetry::init(loaded.config.as_ref()).context("failed to set up logging")?;
     for note in &loaded.notes {

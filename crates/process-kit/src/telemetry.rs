@@ -4,12 +4,17 @@ mod filter;
 mod json;
 mod output;
 mod repeats;
+mod rotation;
 
 use tracing_subscriber::fmt::format::JsonFields;
 use tracing_subscriber::{EnvFilter, fmt};
 
 use self::repeats::WithoutRepeats;
-use crate::config::ConfigValue;
+pub use self::rotation::RotationConfig;
+use crate::config::{ByteSize, ConfigError, ConfigValue};
+
+/// With a smaller limit, the warning about a backup could itself cause the next rotation.
+const MIN_ROTATION_SIZE: ByteSize = ByteSize(4 << 10);
 
 /// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,6 +47,7 @@ impl ConfigValue for LogFormat {
 crate::config! {
     /// The level, format and destinations of the log.
     pub struct LogConfig {
+        include { rotation: RotationConfig }
         /// Log format: `text` for people, or `json` for log collectors (`level`, `ts`, `caller`, `msg`, then the
         /// event's fields). Each event is one line.
         "log.format" => format: LogFormat = LogFormat::Text,
@@ -49,12 +55,32 @@ crate::config! {
         /// plain level, other targets log at warn. openraft is verbose at info. Release binaries have no trace events.
         /// Audit lines are logged at every level except off, unless the list has audit=off.
         "log.level" => level: String = "info,openraft=warn".to_owned(),
-        /// Log destinations: any of `stderr`, `stdout` and file paths. Files are appended to, and are not rotated.
+        /// Log destinations: any of `stderr`, `stdout` and file paths. Files are appended to; see log.rotation.enable.
         "log.output" => output: Vec<String> = vec!["stderr".to_owned()],
     }
 }
 
 impl LogConfig {
+    /// The destinations that are files.
+    pub fn files(&self) -> impl Iterator<Item = &String> {
+        self.output.iter().filter(|name| output::stream(name).is_none())
+    }
+
+    /// Validates the level and the rotation, without opening a file.
+    pub(crate) fn check(&self) -> anyhow::Result<()> {
+        self.filter()?;
+        let (files, size) = (self.files().count(), self.rotation.max_size);
+        if self.rotation.enable && files != 1 {
+            let why = format!("needs exactly one file in log.output, which has {files}");
+            anyhow::bail!(ConfigError::invalid("log.rotation.enable", why));
+        }
+        if self.rotation.enable && size < MIN_ROTATION_SIZE {
+            let why = format!("must be at least {MIN_ROTATION_SIZE}, not {size}");
+            anyhow::bail!(ConfigError::invalid("log.rotation.max-size", why));
+        }
+        Ok(())
+    }
+
     /// Builds the filter from `log.level`. Fails if that is invalid.
     pub fn filter(&self) -> anyhow::Result<EnvFilter> {
         let filter = filter::directives(&self.level)
@@ -68,7 +94,9 @@ impl LogConfig {
 
 /// Starts logging for the process. Called once, right after the config is loaded.
 pub fn init(config: &LogConfig) -> anyhow::Result<()> {
-    let base = fmt().with_env_filter(config.filter()?).with_writer(output::Outputs::open(&config.output)?);
+    config.check()?;
+    let outputs = output::Outputs::open(&config.output, &config.rotation)?;
+    let base = fmt().with_env_filter(config.filter()?).with_writer(outputs);
     let done = match config.format {
         LogFormat::Text => {
             let lines = WithoutRepeats::new(fmt::format(), config.format);

@@ -4,11 +4,13 @@
 //!  lock  identity  log/  checkpoints/  formation (see `acceptor`)  forced (see `force_new_cluster`)
 //! ```
 //!
+//! The log may be in another directory, see `wal_dir`.
+//!
 //! The log directory is created before the identity names a cluster. An identity with a cluster id but no log
 //! therefore means that votes and acknowledged entries were lost, and the replica must not vote again.
 
 use std::fmt::Display;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use meta_store::{
@@ -22,6 +24,7 @@ use super::force_new_cluster::{self, SurvivingState};
 use super::ownership::{self, Files};
 use super::recover::{self, OnDisk, Start};
 use super::restore::random_id;
+use super::wal_dir::{self, Dirs};
 use crate::config::{CheckpointKind, RaftOptions, Seams};
 use crate::error::StartError;
 use crate::seams::workers::{self, Workers};
@@ -38,14 +41,20 @@ pub(crate) struct DataDir {
     pub(crate) candidacy: Option<Candidacy>,
     pub(crate) wal: Arc<Wal>,
     pub(crate) generations: Arc<dyn Generations>,
+    /// The `wal-dir`, if it is on another file system.
+    pub(crate) log_disk: Option<PathBuf>,
     dir: String,
 }
 
 impl DataDir {
     /// Opens the directory, and creates any missing parts.
-    pub(crate) async fn open(options: &RaftOptions, seams: &Seams) -> Result<Self, StartError> {
+    pub(crate) async fn open(
+        options: &RaftOptions,
+        wal_dir: Option<PathBuf>,
+        seams: &Seams,
+    ) -> Result<Self, StartError> {
         let (options, seams) = (options.clone(), seams.clone());
-        blocking(&*seams.workers.clone(), move || open(&options, &seams)).await
+        blocking(&*seams.workers.clone(), move || open(&options, wal_dir.as_deref(), &seams)).await
     }
 
     /// Returns true if the log has neither an entry nor a vote.
@@ -158,11 +167,11 @@ pub fn stored_identity(dir: &Path) -> Option<Identity> {
     Identity::load(&meta_store::RealDisk, dir).ok().flatten().filter(|identity| identity.cluster_id != 0)
 }
 
-fn open(options: &RaftOptions, seams: &Seams) -> Result<DataDir, StartError> {
+fn open(options: &RaftOptions, wal_dir: Option<&Path>, seams: &Seams) -> Result<DataDir, StartError> {
     let (disk, dir) = (&*seams.disk, options.data_dir.as_path());
     let name = dir.display().to_string();
     let failed = |reason: &dyn Display| disk_error(&name)(reason);
-    let lock = Arc::new(DirectoryLock::acquire(disk, dir).map_err(from_identity)?);
+    let mut lock = DirectoryLock::acquire(disk, dir).map_err(from_identity)?;
     let known = Identity::load(disk, dir).map_err(from_identity)?;
     if !options.force_new_cluster {
         force_new_cluster::set_done(disk, dir, false).map_err(|e| failed(&e))?;
@@ -170,13 +179,18 @@ fn open(options: &RaftOptions, seams: &Seams) -> Result<DataDir, StartError> {
     if let Some(identity) = &known {
         identity.check(dir, &options.cluster_name, &options.node_name).map_err(from_identity)?;
     }
-    let log_dir = dir.join(LOG_DIR);
-    // Checked before the log is opened, which creates it: the next start must fail too.
     let is_member = known.as_ref().is_some_and(|identity| identity.cluster_id != 0);
+    let separate = match wal_dir.map(|wal| Dirs { disk, data: dir, wal }) {
+        Some(dirs) => Some((dirs, dirs.lock(is_member, &*seams.rng)?)),
+        None => wal_dir::check_not_needed(disk, dir).map(|()| None)?,
+    };
+    let log_dir = wal_dir.unwrap_or(dir).join(LOG_DIR);
+    // Checked before the log is opened, which creates it: the next start must fail too.
     if is_member && !Wal::exists(disk, &log_dir).map_err(|e| failed(&e))? {
         return Err(StartError::Identity(format!(
             "data directory {name} belongs to a member, but its Raft log is missing, so its votes and acknowledged \
-             entries are lost: remove {} from the cluster and re-add it with an empty directory",
+             entries are lost: remove {} from the cluster and re-add it with an empty directory. If the log was \
+             moved, set wal-dir instead",
             options.node_name
         )));
     }
@@ -199,7 +213,20 @@ fn open(options: &RaftOptions, seams: &Seams) -> Result<DataDir, StartError> {
     };
     Files { options, identity: &identity, wal: &wal, generations: &*generations }.check()?;
     let candidacy = Candidacy::load(disk, dir).map_err(|e| failed(&e))?;
-    Ok(DataDir { lock, identity, candidacy, wal: Arc::new(wal), generations, dir: name })
+    let mut log_disk = None;
+    if let Some((dirs, locked)) = separate {
+        lock.hold(dirs.record_start(locked, &*seams.rng)?);
+        log_disk = dirs.separate_disk()?;
+    }
+    Ok(DataDir {
+        lock: Arc::new(lock),
+        identity,
+        candidacy,
+        wal: Arc::new(wal),
+        generations,
+        log_disk,
+        dir: name,
+    })
 }
 
 /// Generates the identity of an empty directory, and persists it before any peer learns the member id.

@@ -50,6 +50,24 @@ impl Candidate {
         initial.sort();
         Self { id, member, initial }
     }
+
+    /// True if both have the same initial members. An unnamed entry, whose name is its address, matches any name.
+    pub(crate) fn has_same_initial(&self, other: &Self) -> bool {
+        let lists_all = |one: &Self, other: &Self| {
+            one.initial.iter().all(|(name, addr)| {
+                let mut at_addr = other.initial.iter().filter(|(_, listed)| listed == addr);
+                at_addr.any(|(listed, _)| listed == name || listed == addr || name == addr)
+            })
+        };
+        self.initial.len() == other.initial.len() && lists_all(self, other) && lists_all(other, self)
+    }
+
+    /// True if the certificate names an initial member, or is valid for the host of an unnamed one.
+    fn lists(&self, certificate: &dyn MemberCertificate) -> bool {
+        self.initial
+            .iter()
+            .any(|(name, addr)| name == certificate.name() || (name == addr && certificate.covers(addr)))
+    }
 }
 
 /// What a peer knows about the cluster and about the replica that asks.
@@ -259,7 +277,7 @@ pub(crate) async fn respond(
             }
             FormationRequest::Vote { to, request } => {
                 if let Some(certificate) = certificate
-                    && !discovery.me.initial.iter().any(|(name, _)| name == certificate.name())
+                    && !discovery.me.lists(certificate)
                 {
                     return Err(reject(
                         certificate,
@@ -352,6 +370,14 @@ pub(super) mod tests {
             MemberV1 { name: name.into(), peer_addr: format!("{name}:1"), client_addr: String::new() };
         let initial = names.iter().map(|name| ((*name).to_owned(), format!("{name}:1"))).collect();
         Candidate { id, member, initial }
+    }
+
+    #[test]
+    fn a_certificate_must_cover_the_host_of_an_unnamed_member() {
+        let mut me = candidate(1, "a", &["a"]);
+        me.initial.extend([("b:1".into(), "b:1".into()), ("named".into(), "c:1".into())]);
+        let lists = |name| me.lists(&crate::seams::net::Named(name));
+        assert_eq!(["a", "b", "c", "d"].map(lists), [true, true, false, false]);
     }
 
     #[test]

@@ -12,3 +12,4 @@ mod ownership;
 pub(crate) mod paxos;
 pub(crate) mod recover;
 pub(crate) mod restore;
+pub(crate) mod wal_dir;

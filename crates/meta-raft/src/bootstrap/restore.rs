@@ -218,7 +218,7 @@ impl Restore {
 
 /// Changes the owner of a directory tree. A restore often runs as root, but the replica runs as the owner of the parent
 /// directory and could not open root's files.
-fn chown_tree(path: &Path, user: u32, group: u32) -> io::Result<()> {
+pub(super) fn chown_tree(path: &Path, user: u32, group: u32) -> io::Result<()> {
     if path.is_dir() {
         for entry in path.read_dir()? {
             chown_tree(&entry?.path(), user, group)?;

@@ -22,6 +22,13 @@ pub struct InitialMember {
     pub peer_addr: String,
 }
 
+impl InitialMember {
+    /// A member of which only the address is known, as from DNS. The address stands in for its name.
+    pub fn unnamed(peer_addr: String) -> Self {
+        Self { name: peer_addr.clone(), peer_addr }
+    }
+}
+
 /// The configuration of a replica's Raft layer.
 #[derive(Debug, Clone)]
 pub struct RaftOptions {

@@ -128,8 +128,8 @@ impl CheckpointScheduler {
     /// Removes the older checkpoint if the disk is full: the newest one and the log after it suffice for recovery.
     /// Returns true if it removed one.
     async fn free_disk_space(&self) -> bool {
-        let short =
-            self.disk_space.measure().await.is_some_and(|disk_space| disk_space.free < disk_space.needed);
+        let space = self.disk_space.usage().await.map(|usage| usage.data_space());
+        let short = space.is_some_and(|space| space.free < space.needed);
         if !short || !matches!(self.checkpoints.remove_older().await, Ok(removed) if removed > 0) {
             return false;
         }

@@ -11,6 +11,9 @@
 //! 3. The older checkpoint and the log up to the newest one, which is verified first.
 //!
 //! After every step the disk holds a verified checkpoint and the log after it, or the whole log.
+//!
+//! If the log is on another file system, its files free no space for a checkpoint, and the data directory has a reserve
+//! of its own. A shortage on the log's file system is relieved by any checkpoints, whatever their size.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +23,8 @@ use meta_types::{Alarm, AlarmKind};
 
 use crate::adapter::Raft;
 use crate::checkpoint::store::{CheckpointError, Checkpoints, KEEP};
-use crate::monitor::disk_space::{DiskSpaceMonitor, DiskUsage};
+use crate::monitor::checkpoint_reserve::CheckpointReserve;
+use crate::monitor::disk_space::{DiskSpace, DiskSpaceMonitor, DiskUsage};
 use crate::seams::workers::blocking;
 
 /// Interval between checks whether a purge has removed its segments.
@@ -53,9 +57,10 @@ impl Reclaimer {
     pub(super) async fn poll(&self) -> Pressure {
         let Some(usage) = self.disk_space.usage().await else { return Pressure::None };
         let space = usage.space();
-        if usage.log.spare_bytes > 0 && usage.unallocated < space.needed {
+        if usage.log.spare_bytes > 0 && usage.log_unallocated() < space.needed {
             self.with_log(Wal::release_spares).await;
         }
+        self.restore_checkpoint_reserve(&usage).await;
         let alarm = Alarm { member: self.member_id, kind: AlarmKind::DiskFull };
         let alarmed = self.disk_space.state.core.read().alarms().contains(&alarm);
         if !alarmed && space.free >= space.needed {
@@ -66,20 +71,21 @@ impl Reclaimer {
         if let Some(older) = stored.get(KEEP - 1).filter(|older| covered_log(&usage, older) > 0) {
             let _ = self.raft.trigger().purge_log(older.position.index).await;
         }
-        let min_gain = (usage.segment / 64).max(usage.checkpoint / 16);
-        if self.gain(&usage, &stored) > self.estimate_error + min_gain {
-            Pressure::Reclaimable
-        } else {
-            Pressure::Short
-        }
+        if self.would_free_space(&usage, &stored) { Pressure::Reclaimable } else { Pressure::Short }
     }
 
-    /// Bytes freed by replacing the stored checkpoints with new ones and purging the log up to them.
-    fn gain(&self, usage: &DiskUsage, stored: &[Generation]) -> u64 {
-        let Some(applied) = *self.disk_space.state.applied().borrow() else { return 0 };
+    /// True if replacing the stored checkpoints with new ones, and purging the log up to them, frees space where it
+    /// is short.
+    fn would_free_space(&self, usage: &DiskUsage, stored: &[Generation]) -> bool {
+        let Some(applied) = *self.disk_space.state.applied().borrow() else { return false };
         let scheduled = stored.get(KEEP - 1).map_or(0, |older| covered_log(usage, older));
         let log = usage.log.freed_by_purge(applied).saturating_sub(scheduled);
-        (log + bytes(stored)).saturating_sub(KEEP as u64 * usage.checkpoint)
+        let min_gain = self.estimate_error + (usage.segment / 64).max(usage.checkpoint / 16);
+        let gains = |replaced: u64| replaced.saturating_sub(KEEP as u64 * usage.checkpoint) > min_gain;
+        match usage.log_space().map(DiskSpace::is_low) {
+            None => gains(log + bytes(stored)),
+            Some(is_low) => (is_low && log > 0) || (usage.data_space().is_low() && gains(bytes(stored))),
+        }
     }
 
     /// Makes space for one checkpoint. Gives up nothing if all sources together are too small.
@@ -91,12 +97,16 @@ impl Reclaimer {
         if usage.unallocated >= needed {
             return Ok(());
         }
-        // A log that is about to start a segment needs its reserve.
-        let reserve = if usage.log.writable_bytes > usage.segment / 64 { usage.log.reserve_bytes } else { 0 };
+        let reserve = match usage.split {
+            Some(split) => split.reserve,
+            None if usage.log.writable_bytes > usage.segment / 64 => usage.log.reserve_bytes,
+            // A log that is about to start a segment needs its reserve.
+            None => 0,
+        };
         if usage.unallocated + reserve < needed {
             let stored = self.checkpoints.stored().await;
-            let redundant =
-                stored.split_first().map_or(0, |(newest, older)| covered_log(&usage, newest) + bytes(older));
+            let log = |newest| if usage.split.is_some() { 0 } else { covered_log(&usage, newest) };
+            let redundant = stored.split_first().map_or(0, |(newest, older)| log(newest) + bytes(older));
             let available = usage.unallocated + reserve + redundant;
             if available < needed {
                 return Err(CheckpointError::NoSpace { needed, available });
@@ -108,7 +118,10 @@ impl Reclaimer {
             }
         }
         if reserve > 0 && self.disk_space.usage().await.is_some_and(|usage| usage.unallocated < needed) {
-            self.with_log(Wal::release_reserve).await;
+            match usage.split {
+                Some(_) => self.with_checkpoint_reserve(CheckpointReserve::release).await,
+                None => self.with_log(Wal::release_reserve).await,
+            }
         }
         Ok(())
     }
@@ -126,18 +139,34 @@ impl Reclaimer {
         self.with_log(Wal::release_spares).await;
     }
 
-    /// Ends a run: restores the log's reserve and, if the run `succeeded`, logs the result.
+    /// Ends a run: restores the reserves and, if the run `succeeded`, logs the result.
     pub(super) async fn finish(&mut self, succeeded: bool) {
         let Some(usage) = self.disk_space.usage().await else { return };
-        if usage.unallocated >= usage.segment {
+        if usage.log_unallocated() >= usage.segment {
             self.with_log(Wal::restore_reserve).await;
         }
+        self.restore_checkpoint_reserve(&usage).await;
         if succeeded {
             let stored = self.checkpoints.stored().await;
             self.estimate_error = bytes(&stored).saturating_sub(KEEP as u64 * usage.checkpoint);
             let space = usage.space();
             tracing::info!(free = space.free, needed = space.needed, "reclaimed disk space");
         }
+    }
+
+    /// Allocates the data directory's own reserve, if it needs one and has space for it.
+    async fn restore_checkpoint_reserve(&self, usage: &DiskUsage) {
+        if usage.split.is_some_and(|split| split.reserve < usage.segment)
+            && usage.unallocated >= usage.segment
+        {
+            self.with_checkpoint_reserve(CheckpointReserve::allocate).await;
+        }
+    }
+
+    async fn with_checkpoint_reserve(&self, work: fn(&CheckpointReserve)) {
+        let reserve = self.disk_space.checkpoint_reserve();
+        // Fails only if the replica is stopping.
+        let _ = blocking(&*self.disk_space.workers, move || work(&reserve)).await;
     }
 
     /// Runs `work` off the runtime's threads: it waits for the log's current sync.

@@ -1,6 +1,7 @@
 //! Measures whether the disk has space for the next checkpoint and for the log's growth until then.
 //!
-//! The log cannot be purged without a checkpoint.
+//! The log cannot be purged without a checkpoint. If the log has a file system of its own, both are measured, and the
+//! one with less to spare is reported.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,6 +9,7 @@ use std::sync::Arc;
 use meta_store::wal::WalUsage;
 use meta_store::{Disk, Wal};
 
+use super::checkpoint_reserve::CheckpointReserve;
 use crate::seams::workers::{Workers, blocking};
 use crate::state::State;
 
@@ -23,27 +25,68 @@ pub struct DiskSpace {
     pub needed: u64,
 }
 
+impl DiskSpace {
+    /// True below the level at which a raised alarm is cleared.
+    pub(crate) fn is_low(self) -> bool {
+        self.free <= self.needed + self.needed / 10
+    }
+}
+
 /// The measurements behind a [`DiskSpace`], in bytes.
 #[derive(Debug, Clone)]
 pub(crate) struct DiskUsage {
-    /// Free space as the file system reports it.
+    /// Free space as the file system of the data directory reports it.
     pub(crate) unallocated: u64,
     /// Estimated size of a checkpoint of the current state.
     pub(crate) checkpoint: u64,
     /// Size of a log segment, and of the log's reserve.
     pub(crate) segment: u64,
     pub(crate) log: WalUsage,
+    /// Present if the log is on another file system.
+    pub(crate) split: Option<SplitUsage>,
+}
+
+/// The further measurements of a replica with two file systems, in bytes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SplitUsage {
+    /// Free space as the file system of the log reports it.
+    pub(crate) log_unallocated: u64,
+    /// Size of the [`CheckpointReserve`].
+    pub(crate) reserve: u64,
 }
 
 impl DiskUsage {
+    /// The space on the file system that has less to spare.
     pub(crate) fn space(&self) -> DiskSpace {
+        let spare = |space: &DiskSpace| i128::from(space.free) - i128::from(space.needed);
+        let data = self.data_space();
+        self.log_space().filter(|log| spare(log) < spare(&data)).unwrap_or(data)
+    }
+
+    /// The space on the file system of the data directory.
+    pub(crate) fn data_space(&self) -> DiskSpace {
+        let held = self.split.map_or(self.log.spare_bytes + self.log.reserve_bytes, |split| split.reserve);
+        DiskSpace { free: self.free(self.unallocated, held), needed: self.segment + self.checkpoint }
+    }
+
+    /// The space on the file system of the log, if that is another one.
+    pub(crate) fn log_space(&self) -> Option<DiskSpace> {
         let held = self.log.spare_bytes + self.log.reserve_bytes;
-        let free = self.unallocated.saturating_add(held).saturating_sub(self.segment);
-        DiskSpace { free, needed: self.segment + self.checkpoint }
+        self.split
+            .map(|split| DiskSpace { free: self.free(split.log_unallocated, held), needed: self.segment })
+    }
+
+    /// Free space as the file system of the log reports it.
+    pub(crate) fn log_unallocated(&self) -> u64 {
+        self.split.map_or(self.unallocated, |split| split.log_unallocated)
+    }
+
+    fn free(&self, unallocated: u64, held: u64) -> u64 {
+        unallocated.saturating_add(held).saturating_sub(self.segment)
     }
 }
 
-/// Measures the space on the disk of the data directory.
+/// Measures the space on the disks of the data directory and the log.
 pub(crate) struct DiskSpaceMonitor {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
@@ -51,6 +94,8 @@ pub(crate) struct DiskSpaceMonitor {
     pub(crate) state: Arc<State>,
     pub(crate) wal: Arc<Wal>,
     pub(crate) segment_bytes: u64,
+    /// The `wal-dir`, if it is on another file system.
+    pub(crate) log_disk: Option<PathBuf>,
 }
 
 impl DiskSpaceMonitor {
@@ -62,12 +107,25 @@ impl DiskSpaceMonitor {
     /// Returns the current usage, or `None` if the system does not report free space.
     pub(crate) async fn usage(&self) -> Option<DiskUsage> {
         let (disk, dir, wal) = (self.disk.clone(), self.dir.clone(), self.wal.clone());
-        let measure = move || (wal.usage(), disk.free_bytes(&dir));
-        let (log, unallocated) = blocking(&*self.workers, measure).await.ok()?;
+        let split = self.log_disk.clone().map(|log_dir| (log_dir, self.checkpoint_reserve()));
+        let measure = move || {
+            // A file system that does not report its space must not hide a shortage on the other one.
+            let split = split.map(|(log_dir, reserve)| SplitUsage {
+                log_unallocated: disk.free_bytes(&log_dir).unwrap_or(u64::MAX),
+                reserve: reserve.held_bytes(),
+            });
+            (wal.usage(), disk.free_bytes(&dir).ok().or(split.map(|_| u64::MAX)), split)
+        };
+        let (log, unallocated, split) = blocking(&*self.workers, measure).await.ok()?;
         let checkpoint = {
             let core = self.state.core.read();
             core.live_bytes() + core.history_bytes() + core.key_count() * KEY_OVERHEAD
         };
-        Some(DiskUsage { unallocated: unallocated.ok()?, checkpoint, segment: self.segment_bytes, log })
+        Some(DiskUsage { unallocated: unallocated?, checkpoint, segment: self.segment_bytes, log, split })
+    }
+
+    /// The reserve in the data directory. It is allocated only if the log is on another file system.
+    pub(crate) fn checkpoint_reserve(&self) -> CheckpointReserve {
+        CheckpointReserve::new(self.disk.clone(), &self.dir, self.segment_bytes)
     }
 }

@@ -12,6 +12,7 @@ use super::forwarding_tests::{SOON, alone_on};
 use crate::bootstrap::discovery::Candidate;
 use crate::bootstrap::paxos::{self, Ballot};
 use crate::membership::admission::{AdmissionRequest, AdmissionResponse, call};
+use crate::seams::net::Named;
 use crate::transport::frame::MAX_SHORT_BYTES;
 use crate::transport::link;
 use crate::transport::message::{Append, Hello, PROTOCOL, PROTOCOL_OF_FORMATION, Purpose, Request};
@@ -19,28 +20,8 @@ use crate::transport::peers::{LocalIdentity, Peers};
 use crate::types::Vote;
 use crate::types::member_record::MemberV1;
 use crate::{
-    BoxFuture, Connection, Handshake, Incoming, Listener, MemberCertificate, MemberChange, Net, RaftHandle,
-    Secured, TcpNet,
+    BoxFuture, Connection, Handshake, Incoming, Listener, MemberChange, Net, RaftHandle, Secured, TcpNet,
 };
-
-/// Valid for the host of its own name.
-struct Named(&'static str);
-
-impl MemberCertificate for Named {
-    fn name(&self) -> &str {
-        self.0
-    }
-
-    fn covers(&self, peer_addr: &str) -> bool {
-        peer_addr.split(':').next() == Some(self.0)
-    }
-
-    fn is_trusted(&self) -> bool {
-        false
-    }
-
-    fn log_rejection(&self, _: &str) {}
-}
 
 /// Gives the next callers a certificate of this name.
 struct NextCaller(Mutex<&'static str>);

@@ -255,6 +255,7 @@ impl Launch {
             state: self.parts.state.clone(),
             wal: self.disk.wal.clone(),
             segment_bytes: self.options.wal.segment_bytes,
+            log_disk: self.disk.log_disk.clone(),
         }
     }
 

@@ -22,6 +22,7 @@ mod install_tests;
 mod launch;
 mod peer_server;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use meta_store::DirectoryLock;
@@ -98,9 +99,21 @@ pub async fn start_with(
     listener: Box<dyn Listener>,
     hook: Arc<dyn ApplyHook>,
 ) -> Result<RaftHandle, StartError> {
+    start_with_wal_dir(options, None, join, seams, listener, hook).await
+}
+
+/// Like [`start_with`], with the log in `wal_dir` if that is given. Later starts need the same log: without it they fail.
+pub async fn start_with_wal_dir(
+    options: RaftOptions,
+    wal_dir: Option<PathBuf>,
+    join: JoinOptions,
+    seams: Seams,
+    listener: Box<dyn Listener>,
+    hook: Arc<dyn ApplyHook>,
+) -> Result<RaftHandle, StartError> {
     let mut tasks = JoinSet::new();
     // Boxed, because this large future would otherwise inflate the future of every caller.
-    match Box::pin(launch(options, join, seams, listener, hook, &mut tasks)).await {
+    match Box::pin(launch(options, wal_dir, join, seams, listener, hook, &mut tasks)).await {
         Ok((launch, raft, flusher, log)) => Ok(launch.run(raft, tasks, flusher, log)),
         Err(error) => {
             // Close the peer port, so that the caller can retry.
@@ -112,6 +125,7 @@ pub async fn start_with(
 
 async fn launch(
     options: RaftOptions,
+    wal_dir: Option<PathBuf>,
     join: JoinOptions,
     seams: Seams,
     listener: Box<dyn Listener>,
@@ -119,7 +133,7 @@ async fn launch(
     tasks: &mut JoinSet<()>,
 ) -> Result<(Launch, Raft, Flusher, LogStore), StartError> {
     let config = openraft_config(&options)?;
-    let mut disk = DataDir::open(&options, &seams).await?;
+    let mut disk = DataDir::open(&options, wal_dir, &seams).await?;
     if options.force_new_cluster {
         disk.force_new_cluster(&options, &seams).await?;
     }

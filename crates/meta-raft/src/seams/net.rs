@@ -137,3 +137,24 @@ pub trait MemberCertificate: Send + Sync + 'static {
     /// Reports that the caller was rejected.
     fn log_rejection(&self, reason: &str);
 }
+
+/// A certificate for tests, valid for the host of its own name.
+#[cfg(test)]
+pub(crate) struct Named(pub(crate) &'static str);
+
+#[cfg(test)]
+impl MemberCertificate for Named {
+    fn name(&self) -> &str {
+        self.0
+    }
+
+    fn covers(&self, peer_addr: &str) -> bool {
+        peer_addr.split(':').next() == Some(self.0)
+    }
+
+    fn is_trusted(&self) -> bool {
+        false
+    }
+
+    fn log_rejection(&self, _: &str) {}
+}

@@ -5,13 +5,13 @@ use std::path::Path;
 use etcd_snapshot::{Checksum, Item, ReadError, Reader};
 use meta_api::snapshot::Summary;
 use meta_core::{Builder, Core, ImportError};
-use meta_raft::Restore;
+use meta_raft::{Restore, RestoreWalDir};
 use meta_types::seams::Rng as _;
 use meta_types::{Command, Revision};
 use process_kit::SystemRng;
 use thiserror::Error;
 
-use super::{Beginning, RestoreError, Restored, target};
+use super::{Beginning, RestoreError, Restored, target, target_wal_dir};
 use crate::config::ReplicaOptions;
 use crate::error::StartError;
 
@@ -65,6 +65,7 @@ pub enum LoadError {
 pub struct EtcdState {
     core: Core,
     target: Restore,
+    wal_dir: RestoreWalDir,
     summary: Summary,
     warnings: Vec<String>,
 }
@@ -74,6 +75,7 @@ impl EtcdState {
     pub fn load(options: &ReplicaOptions, source: EtcdSource<'_>) -> Result<Self, LoadError> {
         let target = target(options, 0)?;
         target.check().map_err(|error| RestoreError::Start(error.into()))?;
+        let wal_dir = target_wal_dir(options)?;
         let mut reader = source.open()?;
         let mut builder = Builder::new(reader.compact_revision(), options.history_max_bytes.0);
         let mut leases = 0;
@@ -106,7 +108,7 @@ impl EtcdState {
             ..Summary::default()
         };
         let warnings = warnings(options, &core, &summary, (members, target.others.len() + 1));
-        Ok(Self { core, target, summary, warnings })
+        Ok(Self { core, target, wal_dir, summary, warnings })
     }
 
     /// Returns a view of the state. It has no cluster id yet.
@@ -126,11 +128,12 @@ impl EtcdState {
         revision_bump: Revision,
         first: impl FnOnce(&Beginning<'_>) -> Vec<Command>,
     ) -> Result<Restored, RestoreError> {
-        let Self { core, target, summary, .. } = self;
+        let Self { core, target, wal_dir, summary, .. } = self;
         let target = Restore { revision_bump, ..target };
         let restored = target.run_on_any_member(&SystemRng, core, |core, cluster_id| {
             first(&Beginning { core, cluster_id, snapshot_revision: summary.revision })
         });
+        let restored = restored.and_then(|restored| wal_dir.take_log(&SystemRng).map(|()| restored));
         Ok(Restored::new(summary, &restored.map_err(StartError::from)?, target))
     }
 }

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use meta_api::snapshot::{Reader, SnapshotError, Summary};
 use meta_core::Core;
-use meta_raft::{REVISION_BUMP, Restore};
+use meta_raft::{REVISION_BUMP, Restore, RestoreWalDir};
 use meta_types::{Command, LeaseId, RangeRequest, Revision};
 use process_kit::SystemRng;
 use thiserror::Error;
@@ -97,14 +97,20 @@ pub fn restore(
 ) -> Result<Restored, RestoreError> {
     // The whole file is checked before anything is written.
     let summary = open(file)?.finish()?;
-    let restore = target(options, revision_bump)?;
+    let (restore, wal_dir) = (target(options, revision_bump)?, target_wal_dir(options)?);
     let mut reader = open(file)?;
     // The file was verified above, so an error here is an I/O error. It leaves the state incomplete.
     let records = std::iter::from_fn(move || reader.record().ok().flatten());
     let restored = restore.run(&SystemRng, records, |core, cluster_id| {
         first(&Beginning { core, cluster_id, snapshot_revision: summary.revision })
     });
+    let restored = restored.and_then(|restored| wal_dir.take_log(&SystemRng).map(|()| restored));
     Ok(Restored::new(summary, &restored.map_err(StartError::from)?, restore))
+}
+
+/// Checks that the `wal-dir` of `options`, if there is one, can take a new log.
+fn target_wal_dir(options: &ReplicaOptions) -> Result<RestoreWalDir, RestoreError> {
+    Ok(RestoreWalDir::check(&options.data_dir, options.separate_wal_dir()).map_err(StartError::from)?)
 }
 
 /// Describes the data directory and the cluster that `options` ask for.

@@ -66,6 +66,7 @@ struct Report {
 impl ReplicaOptions {
     /// Rejects options and TLS files with which a replica cannot start.
     pub fn check(&self) -> Result<(), StartError> {
+        crate::discovery::check(self)?;
         ReplicaSecurity::load(self, &self.check_keys()?, Generate::No).map(drop)
     }
 }

@@ -1,5 +1,7 @@
 //! A disk that fills up.
 
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,7 +9,8 @@ use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::kv_client::KvClient;
 use meta_raft::{CheckpointKind, Listener, Net, Seams, TcpNet, Threads};
 use meta_replica::{Ports, Replica, ReplicaOptions};
-use meta_store::{MemDisk, MemDiskFaults, WalOptions};
+use meta_store::disk::{DiskFile, DiskLock, OpenMode};
+use meta_store::{Disk, MemDisk, MemDiskFaults, WalOptions};
 use process_kit::{Shutdown, SystemClock, SystemRng};
 use tempfile::TempDir;
 use tonic::Code;
@@ -30,7 +33,7 @@ async fn start(disk: &MemDisk) -> (Replica, KvClient<Channel>) {
 }
 
 async fn start_member(
-    disk: &MemDisk,
+    disk: &(impl Disk + Clone),
     options: ReplicaOptions,
     peer: Box<dyn Listener>,
 ) -> (Replica, KvClient<Channel>) {
@@ -194,5 +197,94 @@ async fn a_disk_that_filled_up_during_a_restart_rejects_the_first_put() {
     assert_eq!(rejected.code(), Code::ResourceExhausted);
     assert_eq!(gauge(&replica, r#"metastore_alarms{kind="nospace"}"#).await, 1);
     assert_eq!(gauge(&replica, r#"metastore_alarms{kind="corrupt"}"#).await, 0);
+    replica.shutdown().await;
+}
+
+/// One disk for the data directory, and another at `/wal`.
+#[derive(Clone, Default)]
+struct TwoDisks([MemDisk; 2]);
+
+impl TwoDisks {
+    fn of(&self, path: &Path) -> &MemDisk {
+        &self.0[usize::from(path.starts_with("/wal"))]
+    }
+
+    async fn start(&self) -> (Replica, KvClient<Channel>) {
+        let options = ReplicaOptions { wal_dir: "/wal".into(), ..options(&TempDir::new().unwrap()) };
+        start_member(self, options, bind().await).await
+    }
+}
+
+impl Disk for TwoDisks {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
+        self.of(path).open(path, mode)
+    }
+    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+        self.of(dir).list(dir)
+    }
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        self.of(dir).create_dir_all(dir)
+    }
+    fn remove_file(&self, path: &Path) -> io::Result<()> {
+        self.of(path).remove_file(path)
+    }
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.of(from).rename(from, to)
+    }
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.of(dir).sync_dir(dir)
+    }
+    fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
+        self.of(dir).free_bytes(dir)
+    }
+    fn device(&self, dir: &Path) -> io::Result<u64> {
+        Ok(dir.starts_with("/wal").into())
+    }
+    fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
+        self.of(path).lock(path)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_small_wal_disk_is_purged_and_holds_a_larger_state() {
+    let disks = TwoDisks::default();
+    limit(&disks.0[1], SMALL_DISK);
+    let (replica, mut kv) = disks.start().await;
+    let value = bytes::Bytes::from(vec![b'v'; SEGMENT as usize / 8]);
+    let mut written = 0;
+    let writes = async {
+        while written * SEGMENT / 8 < 2 * SMALL_DISK {
+            let key = format!("fill{written}").into();
+            match kv.put(pb::PutRequest { key, value: value.clone(), ..Default::default() }).await {
+                Ok(_) => written += 1,
+                Err(status) => {
+                    assert_eq!(status.code(), Code::ResourceExhausted, "{status:?}");
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                }
+            }
+        }
+    };
+    within("the writes", writes).await;
+    assert!(gauge(&replica, "metastore_disk_free_bytes").await < SMALL_DISK, "the fuller disk is reported");
+    replica.abandon().await;
+    let (replica, mut kv) = TwoDisks(disks.0.each_ref().map(|disk| disk.crash(1))).start().await;
+    assert_eq!(kv.range(range("fill", "film")).await.unwrap().into_inner().count as u64, written);
+    replica.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_data_disk_beside_a_wal_disk_accepts_puts_again_after_deletes() {
+    let disks = TwoDisks::default();
+    limit(&disks.0[0], SMALL_DISK);
+    let (replica, mut kv) = disks.start().await;
+    fill(&[&replica], &mut kv).await;
+    assert_eq!(disks.0[0].contents(Path::new("/data/reserve")).unwrap().len() as u64, SEGMENT);
+    limit(&disks.0[0], disks.0[0].used_bytes());
+    let full_at = replica.raft().inspect().committed;
+    delete_and_compact(&mut kv).await;
+    within("a checkpoint", replica.status().wait_for(|status| status.checkpoint > full_at)).await.unwrap();
+    limit(&disks.0[0], SMALL_DISK);
+    put_until(&mut kv, false).await;
+    assert_eq!(get(&mut kv, "kept").await.kvs.len(), 1);
     replica.shutdown().await;
 }

@@ -44,6 +44,10 @@ pub trait Disk: Send + Sync + 'static {
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
     /// Returns the available space of the file system that holds `dir`.
     fn free_bytes(&self, dir: &Path) -> io::Result<u64>;
+    /// Identifies the file system that holds `dir`. By default there is only one.
+    fn device(&self, _dir: &Path) -> io::Result<u64> {
+        Ok(0)
+    }
     /// Takes an exclusive lock on `path`, creating the file if needed. Fails with `WouldBlock` if it is already locked.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>>;
 }

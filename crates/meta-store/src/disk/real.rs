@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
 use std::path::Path;
 
 use rustix::fs::{FallocateFlags, FlockOperation};
@@ -78,6 +78,10 @@ impl Disk for RealDisk {
     fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
         let found = rustix::fs::statvfs(dir)?;
         Ok(found.f_bavail.saturating_mul(found.f_frsize))
+    }
+
+    fn device(&self, dir: &Path) -> io::Result<u64> {
+        Ok(dir.metadata()?.dev())
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {

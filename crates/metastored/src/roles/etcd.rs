@@ -12,6 +12,7 @@ mod environment;
 mod etcd_data;
 mod first_start;
 mod flags;
+mod log_rotation;
 mod mapping;
 mod settings;
 mod tls;

@@ -108,3 +108,21 @@ pub fn wait_until_ok(address: &str, path: &str) -> String {
         std::thread::sleep(Duration::from_millis(50));
     }
 }
+
+/// Runs the named test again in its own mount and network namespaces. True in that process, which runs the body of the
+/// test. Skips the test where the system allows no namespaces.
+pub fn in_own_namespaces(test: &str) -> bool {
+    let user = if rustix::process::geteuid().is_root() { "--mount" } else { "--map-root-user" };
+    let unshare = ["unshare", user, "--mount", "--net", "sh", "-c", "ip link set lo up && exec \"$@\"", "sh"];
+    if !Command::new(unshare[0]).args(&unshare[1..]).arg("true").status().is_ok_and(|status| status.success())
+    {
+        eprintln!("skipped: cannot create mount and network namespaces");
+        return false;
+    }
+    testkit::in_own_process(test, &unshare)
+}
+
+/// Runs `mount`. Only for tests in their own namespaces.
+pub fn mount(args: &[&str], at: &Path) {
+    assert!(Command::new("mount").args(args).arg(at).status().unwrap().success());
+}

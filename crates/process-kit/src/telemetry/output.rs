@@ -1,38 +1,61 @@
 //! Writes log lines to their destinations. A newline inside an event is escaped as `\n`, so each event is one line.
+//!
+//! A line that a destination does not take, as on a full disk, goes to stderr instead.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context as _;
+use parking_lot::Mutex;
 use tracing_subscriber::fmt::MakeWriter;
 
+use super::rotation::{RotatingFile, RotationConfig};
 use crate::config::expand_path;
 
 /// All outputs; every event goes to each.
 #[derive(Debug, Clone)]
-pub(super) struct Outputs(Arc<[Output]>);
+pub(super) struct Outputs {
+    outputs: Arc<[Output]>,
+    /// True if an output rejected the last line.
+    is_failing: Arc<AtomicBool>,
+}
 
 #[derive(Debug)]
-enum Output {
+pub(super) enum Output {
     Stderr,
     Stdout,
     File(File),
+    Rotating(Box<Mutex<RotatingFile>>),
+}
+
+/// The standard stream that a destination names; `None` for a file.
+pub(super) fn stream(name: &str) -> Option<Output> {
+    match name.trim().to_ascii_lowercase().as_str() {
+        "stderr" => Some(Output::Stderr),
+        "stdout" => Some(Output::Stdout),
+        _ => None,
+    }
 }
 
 impl Outputs {
     /// Opens the destinations in `log.output`, creating files as needed.
-    pub(super) fn open(names: &[String]) -> anyhow::Result<Self> {
-        let open = |name: &String| match name.trim().to_ascii_lowercase().as_str() {
-            "stderr" => Ok(Output::Stderr),
-            "stdout" => Ok(Output::Stdout),
-            _ => {
-                let path = expand_path(name).map_err(|why| anyhow::anyhow!("log.output: {name}: {why}"))?;
-                let file = OpenOptions::new().create(true).append(true).open(path);
-                file.map(Output::File).with_context(|| format!("log.output: cannot open {name} for writing"))
+    pub(super) fn open(names: &[String], rotation: &RotationConfig) -> anyhow::Result<Self> {
+        let open = |name: &String| {
+            if let Some(stream) = stream(name) {
+                return Ok(stream);
             }
+            let path = expand_path(name).map_err(|why| anyhow::anyhow!("log.output: {name}: {why}"))?;
+            let output = if rotation.enable {
+                RotatingFile::open(&path, rotation).map(|file| Output::Rotating(Box::new(Mutex::new(file))))
+            } else {
+                OpenOptions::new().create(true).append(true).open(path).map(Output::File)
+            };
+            output.with_context(|| format!("log.output: cannot open {name} for writing"))
         };
-        names.iter().map(open).collect::<anyhow::Result<_>>().map(Self)
+        let outputs = names.iter().map(open).collect::<anyhow::Result<_>>()?;
+        Ok(Self { outputs, is_failing: Arc::default() })
     }
 }
 
@@ -45,13 +68,30 @@ impl<'a> MakeWriter<'a> for Outputs {
 }
 
 impl Write for &Outputs {
+    /// Never fails: the subscriber would report the error with `eprintln!`, which panics if stderr is on the full disk.
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let line = one_line(event);
-        for output in self.0.iter() {
-            match output {
-                Output::Stderr => io::stderr().lock().write_all(&line)?,
-                Output::Stdout => io::stdout().lock().write_all(&line)?,
-                Output::File(file) => (&*file).write_all(&line)?,
+        let mut failure = None;
+        for output in self.outputs.iter() {
+            let written = match output {
+                Output::Stderr => io::stderr().lock().write_all(&line),
+                Output::Stdout => io::stdout().lock().write_all(&line),
+                Output::File(file) => (&*file).write_all(&line),
+                Output::Rotating(file) => file.lock().write_line(&line),
+            };
+            failure = failure.or(written.err());
+        }
+        let was_failing = self.is_failing.swap(failure.is_some(), Ordering::Relaxed);
+        if let Some(error) = failure {
+            let mut stderr = io::stderr().lock();
+            if !was_failing {
+                let _ = writeln!(
+                    stderr,
+                    "failed to write to a log destination; logging to stderr meanwhile: {error}"
+                );
+            }
+            if !self.outputs.iter().any(|output| matches!(output, Output::Stderr)) {
+                let _ = stderr.write_all(&line);
             }
         }
         Ok(event.len())
@@ -91,11 +131,12 @@ mod tests {
     fn a_file_is_appended_to_and_one_that_cannot_be_is_named() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log").display().to_string();
+        let open = |name| Outputs::open(&[name], &RotationConfig::default());
         for line in ["a\n", "b\n"] {
-            (&Outputs::open(std::slice::from_ref(&path)).unwrap()).write_all(line.as_bytes()).unwrap();
+            (&open(path.clone()).unwrap()).write_all(line.as_bytes()).unwrap();
         }
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "a\nb\n");
-        let error = Outputs::open(&[dir.path().display().to_string()]).unwrap_err().to_string();
+        let error = open(dir.path().display().to_string()).unwrap_err().to_string();
         assert!(error.starts_with("log.output: "), "{error}");
     }
 }

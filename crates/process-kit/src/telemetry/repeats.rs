@@ -148,7 +148,7 @@ mod tests {
     fn only_equal_warnings_are_suppressed() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let format = WithoutRepeats::new(tracing_subscriber::fmt::format(), LogFormat::Text);
-        let outputs = Outputs::open(&[file.path().display().to_string()]).unwrap();
+        let outputs = Outputs::open(&[file.path().display().to_string()], &Default::default()).unwrap();
         let subscriber = tracing_subscriber::fmt().with_writer(outputs).event_format(format).finish();
         tracing::subscriber::with_default(subscriber, || {
             for n in 0..10 {

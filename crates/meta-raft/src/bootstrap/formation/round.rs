@@ -95,7 +95,7 @@ fn form<'a>(me: &Candidate, local: &AcceptorState, views: &Views<'a>) -> Round<'
     for (peer, view) in views {
         let reason = match view {
             Ok(PeerView { response: DiscoveryResponse::Empty(other), by_majority, level, .. })
-                if other.initial == me.initial =>
+                if other.has_same_initial(me) =>
             {
                 if founders
                     .insert(other.id, Founder { member: other.member.clone(), level: *level })
@@ -105,6 +105,12 @@ fn form<'a>(me: &Candidate, local: &AcceptorState, views: &Views<'a>) -> Round<'
                         "two replicas in cluster.initial have the same member id: do not copy data directories"
                             .into(),
                     );
+                }
+                let name = &other.member.name;
+                if founders.values().filter(|founder| founder.member.name == *name).count() > 1 {
+                    return Round::Rejected(format!(
+                        "two initial members are named {name:?}: give each replica its own node.name"
+                    ));
                 }
                 if *by_majority {
                     acceptors.insert(other.id, *peer);
@@ -120,7 +126,7 @@ fn form<'a>(me: &Candidate, local: &AcceptorState, views: &Views<'a>) -> Round<'
     let (name, needed) = (&me.member.name, quorum(me.initial.len()));
     if local.by_majority {
         let votes = acceptors.len() + 1;
-        let rank = acceptors.values().filter(|peer| peer.name < *name).count() as u32;
+        let rank = acceptors.keys().filter(|id| founders[*id].member.name < *name).count() as u32;
         return if votes >= needed {
             Round::Propose(Majority { founders, acceptors, absent, rank, missing })
         } else if votes + absent.len() < needed {
@@ -129,11 +135,13 @@ fn form<'a>(me: &Candidate, local: &AcceptorState, views: &Views<'a>) -> Round<'
             Round::Wait(format!("waiting for {needed} of {} members{missing}", me.initial.len()))
         };
     }
-    match (acceptors.values().next(), me.initial.first()) {
+    // The names come from the responses, because the list may have only addresses.
+    let first = founders.values().map(|founder| founder.member.name.clone()).min();
+    match (acceptors.values().next(), first) {
         _ if !absent.is_empty() => Round::Wait(format!("waiting for all members{missing}")),
         // That peer may form a cluster with others at any moment.
         (Some(peer), _) => Round::Wait(format!("waiting for {}, which forms by majority", peer.name)),
-        (None, Some((first, _))) if first != name => {
+        (None, Some(first)) if first != *name => {
             Round::Wait(format!("waiting for {first} to initialize the cluster"))
         }
         (None, _) => Round::FoundWithAll(founders),

@@ -10,17 +10,22 @@ use super::settings::Settings;
 /// Fails if the data directory is etcd's. A replica would start empty in it, and the keys would appear lost.
 pub fn reject(settings: &Settings, options: &ReplicaOptions) -> Result<(), ConfigError> {
     let member = options.data_dir.join("member");
-    if !member.join("wal").is_dir() && !member.join("snap").is_dir() {
+    // As the wal-dir, `member/wal` may hold this replica's own log. The replica rejects etcd's files in it.
+    let has_wal = member.join("wal").is_dir() && member.join("wal") != options.wal_dir;
+    if !has_wal && !member.join("snap").is_dir() {
         return Ok(());
     }
     let old = options.data_dir.components().collect::<PathBuf>().display().to_string();
     let new = format!("{old}.metastore");
     let mut words = vec![old.clone()];
     let mut flags = quoted(&format!("--data-dir={new}"));
-    let wal_dir = settings.text("--wal-dir");
+    let wal_dir = options.wal_dir.components().collect::<PathBuf>().display().to_string();
+    // The new log must not be inside the old directory, which the operator will delete.
+    let is_separate = !wal_dir.is_empty() && !options.wal_dir.starts_with(&old);
+    let new_wal_dir = if is_separate { format!("{wal_dir}.metastore") } else { String::new() };
     if !wal_dir.is_empty() {
-        words.extend(["--etcd-wal-dir".to_owned(), wal_dir.to_owned()]);
-        flags += " and an empty --wal-dir";
+        words.extend(["--etcd-wal-dir".to_owned(), wal_dir]);
+        flags += &format!(" {}", quoted(&format!("--wal-dir={new_wal_dir}")));
     }
     // Discovery finds addresses, but a restore needs the members' names too.
     let is_discovered = !settings.text("--discovery-srv").is_empty();
@@ -28,6 +33,7 @@ pub fn reject(settings: &Settings, options: &ReplicaOptions) -> Result<(), Confi
     let has_quota = options.quota != ReplicaOptions::default().quota;
     let keys = [
         ("data-dir", new),
+        ("wal-dir", new_wal_dir),
         ("node.name", options.node_name.clone()),
         ("cluster.name", options.cluster_name.clone()),
         ("cluster.initial", initial),

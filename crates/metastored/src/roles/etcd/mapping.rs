@@ -12,7 +12,7 @@ use process_kit::telemetry::{LogConfig, LogFormat};
 
 use super::flags::{Class, FLAGS, value};
 use super::settings::Settings;
-use super::{tls, urls};
+use super::{log_rotation, tls, urls};
 
 /// etcd's bounds on `--election-timeout`: at most this many milliseconds, and at least `HEARTBEATS` heartbeats.
 const MAX_ELECTION_MS: u64 = 50_000;
@@ -27,6 +27,7 @@ pub fn options(settings: &Settings) -> Result<ReplicaOptions, ConfigError> {
         log: log(settings),
         node_name: settings.text("--name").to_owned(),
         data_dir: data_dir(settings),
+        wal_dir: settings.text("--wal-dir").into(),
         cluster_name: settings.text("--initial-cluster-token").to_owned(),
         progress_interval: time("--watch-progress-notify-interval"),
         slow_calls: time("--warning-unary-request-duration"),
@@ -46,6 +47,7 @@ pub fn options(settings: &Settings) -> Result<ReplicaOptions, ConfigError> {
         allow_disarm: true,
         ..ReplicaOptions::default()
     };
+    log_rotation::apply(settings, &mut options.log)?;
     ports(settings, &mut options)?;
     connections(settings, &mut options.connections)?;
     tls::apply(settings, &mut options)?;
@@ -80,6 +82,7 @@ fn log(settings: &Settings) -> LogConfig {
         level: level.to_owned(),
         format: if settings.text("--log-format") == "json" { LogFormat::Json } else { LogFormat::Text },
         output: settings.text("--log-outputs").split(',').map(output).collect(),
+        ..LogConfig::default()
     }
 }
 
@@ -132,7 +135,17 @@ fn members(settings: &Settings, options: &mut ReplicaOptions) -> Result<(), Conf
     if options.advertise_client.is_empty() && options.listen_client.ip().is_unspecified() {
         return Err(ConfigError::invalid(client, "must be set when the member listens on all addresses"));
     }
-    let members = urls::initial_cluster(settings)?;
+    options.discovery_srv = settings.text("--discovery-srv").to_owned();
+    options.discovery_srv_name = settings.text("--discovery-srv-name").to_owned();
+    let mut members = urls::initial_cluster(settings)?;
+    if !options.discovery_srv.is_empty() && !members.is_empty() {
+        // Config files often spell out the default.
+        if settings.text("--initial-cluster") != Settings::default().text("--initial-cluster") {
+            let why = "cannot be combined with --initial-cluster; remove one of them";
+            return Err(ConfigError::invalid("--discovery-srv", why));
+        }
+        members.clear();
+    }
     let me = members.iter().find(|(name, _)| *name == options.node_name).map(|(_, address)| address.clone());
     let advertised = urls::advertised(settings, "--initial-advertise-peer-urls")?;
     options.advertise_peer = match (advertised.into_iter().next(), me) {
@@ -264,6 +277,22 @@ mod tests {
         let examples = [
             ("--name=a", "node.name=a data-dir=a.etcd"),
             ("--data-dir=/d", "data-dir=/d"),
+            ("--wal-dir=/w", "wal-dir=/w"),
+            (
+                "--discovery-srv=d --discovery-srv-name=n --initial-cluster=default=http://localhost:2380",
+                "cluster.discovery-srv=d cluster.discovery-srv-name=n",
+            ),
+            ("--log-rotation-config-json=unread", ""),
+            (
+                "--enable-log-rotation --log-outputs=/l --log-rotation-config-json={\"maxsize\":0,\"maxage\":-1,\"x\":1}",
+                "log.output=[\"/l\"] log.rotation.enable=true",
+            ),
+            (
+                "--enable-log-rotation --log-outputs=/l --log-rotation-config-json=\
+                 {\"MaxSize\":2,\"maxage\":3,\"maxbackups\":4,\"localtime\":true,\"compress\":true}",
+                "log.output=[\"/l\"] log.rotation.enable=true log.rotation.max-size=2MiB log.rotation.max-age=3d \
+                 log.rotation.max-backups=4 log.rotation.local-time=true log.rotation.compress=true",
+            ),
             ("--heartbeat-interval=150", "raft.heartbeat=150ms"),
             (
                 "--election-timeout=500",
@@ -323,7 +352,7 @@ mod tests {
                 .into_iter()
                 .map(|(key, value)| format!("{key}={value}").replace("\", \"", "\",\""))
                 .collect();
-            let wanted: BTreeSet<_> = wanted.split(' ').map(str::to_owned).collect();
+            let wanted: BTreeSet<_> = wanted.split_whitespace().map(str::to_owned).collect();
             assert_eq!(got.into_iter().collect::<BTreeSet<_>>(), wanted, "{words}");
             for word in words.split(' ') {
                 set.entry(word.split('=').next().unwrap()).or_default().extend(changed(words).keys());
@@ -369,6 +398,21 @@ mod tests {
     #[test]
     fn values_that_cannot_work_name_their_flag() {
         for (words, flag) in [
+            ("--discovery-srv=d --initial-cluster=a=http://h:1", "--discovery-srv"),
+            ("--enable-log-rotation", "--log-outputs"),
+            ("--enable-log-rotation --log-outputs=/a,/b", "--log-outputs"),
+            (
+                "--enable-log-rotation --log-outputs=/a --log-rotation-config-json={",
+                "--log-rotation-config-json",
+            ),
+            (
+                "--enable-log-rotation --log-outputs=/a --log-rotation-config-json={\"maxsize\":-1}",
+                "maxsize is",
+            ),
+            (
+                "--enable-log-rotation --log-outputs=/a --log-rotation-config-json={\"compress\":1}",
+                "compress is",
+            ),
             ("--heartbeat-interval=0", "--heartbeat-interval"),
             ("--election-timeout=400", "--election-timeout"),
             ("--election-timeout=60000", "--election-timeout"),

@@ -141,7 +141,7 @@ impl Settings {
 }
 
 fn is_path(flag: &Flag) -> bool {
-    flag.name == "--data-dir" || flag.name.ends_with("-file")
+    flag.name.ends_with("-dir") || flag.name.ends_with("-file")
 }
 
 /// Reads a path like one in a TOML config.

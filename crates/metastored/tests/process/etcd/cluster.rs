@@ -204,7 +204,7 @@ pub fn now<T>(work: impl Future<Output = T>) -> T {
 }
 
 /// Puts a key through one member.
-fn put(key: &'static str, client: SocketAddr) {
+pub fn put(key: &'static str, client: SocketAddr) {
     let request =
         PutRequest { key: key.into(), value: format!("value of {key}").into(), ..PutRequest::default() };
     now(async {

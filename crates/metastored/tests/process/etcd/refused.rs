@@ -4,7 +4,7 @@ use std::net::TcpListener;
 
 use crate::support::run;
 
-fn refused(flags: &[&str], code: i32) -> String {
+pub fn refused(flags: &[&str], code: i32) -> String {
     let output = run(&[&["etcd"], flags].concat());
     let text = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(code), "{flags:?}: {text}");
@@ -19,8 +19,8 @@ fn each_by_name_with_what_to_do_instead() {
         ("--listen-client-urls", "https://127.0.0.1:2379", "needs --cert-file"),
         ("--listen-peer-urls", "unix:///run/etcd.sock", "http://HOST:PORT"),
         ("--auth-token", "jwt,pub-key=a,priv-key=b", "sign-method=METHOD"),
-        ("--discovery-srv", "example.org", "--initial-cluster"),
-        ("--wal-dir", "/fast", "--data-dir"),
+        ("--discovery-token", "token", "--initial-cluster"),
+        ("--enable-log-rotation", "true", "--log-outputs"),
         ("--max-request-bytes", "many", "whole number"),
         ("--initial-cluster-state", "old", "new, existing"),
         ("--listen-client-urls", "http://0.0.0.0:0", "--advertise-client-urls"),

@@ -81,3 +81,37 @@ fn a_founder_completes_the_formation_that_a_peer_has_started() {
     local.ledger.accepted = Some((Ballot::default(), Formation { cluster_id: 8, ..formation }));
     assert!(matches!(decide_with(0, &local, others()), Round::Wait(_)), "another formation was chosen");
 }
+
+/// The decision of the first of `names`, if each member knows only the addresses of the others.
+fn decide_unnamed(names: [&str; 3], order: [usize; 3]) -> String {
+    let addr = |index: usize| format!("host{}:1", order[index]);
+    let discovered = |index: usize| {
+        let mut me = candidate(index as u64 + 1, names[index], &[]);
+        me.initial =
+            (0..3).map(|it| (if it == index { names[it].into() } else { addr(it) }, addr(it))).collect();
+        me
+    };
+    let peers = [1, 2].map(|index| (InitialMember::unnamed(addr(index)), discovered(index)));
+    let views =
+        peers.each_ref().map(|(peer, it)| (peer, Ok(PeerView::from(DiscoveryResponse::Empty(it.clone())))));
+    format!("{:?}", conclude(&discovered(0), &AcceptorState::default(), &views))
+}
+
+#[test]
+fn members_that_know_only_addresses_agree_on_one_founder() {
+    assert!(decide_unnamed(["x", "y", "z"], [2, 1, 0]).starts_with("FoundWithAll"));
+    assert!(decide_unnamed(["b", "a", "c"], [0, 1, 2]).contains("waiting for a to initialize"));
+    assert!(decide_unnamed(["a", "b", "b"], [0, 1, 2]).contains("two initial members are named"));
+}
+
+#[test]
+fn lists_with_other_addresses_or_names_differ() {
+    let with = |initial: [(&str, &str); 2]| Candidate {
+        initial: initial.map(|(name, addr)| (name.into(), addr.into())).into(),
+        ..member(0)
+    };
+    let named = with([("a", "a:1"), ("b", "b:1")]);
+    assert!(named.has_same_initial(&with([("a:1", "a:1"), ("b", "b:1")])));
+    assert!(!named.has_same_initial(&with([("c:1", "c:1"), ("b", "b:1")])));
+    assert!(!named.has_same_initial(&with([("c", "a:1"), ("b", "b:1")])));
+}

@@ -12,8 +12,9 @@ const fn row(name: &'static str, kind: ValueKind, default: &'static str, class: 
 
 const IN_PROCESS_GATEWAY: Class =
     Accepted("the JSON gateway calls the services in-process and needs no certificate");
-const NO_DISCOVERY: Class = Refused("discovery is not supported; list all members in --initial-cluster");
-const NO_DISCOVERY_TO_TUNE: Class = Accepted("discovery is not supported");
+const NO_DISCOVERY: Class =
+    Refused("the discovery service is not supported; use --initial-cluster or --discovery-srv");
+const NO_DISCOVERY_TO_TUNE: Class = Accepted("the discovery service is not supported");
 const NO_TRACING: Class = Accepted("tracing is not supported");
 const NO_DATABASE_FILE: Class =
     Accepted("there is no database file: the state is in memory, and the log is on disk");
@@ -26,12 +27,7 @@ const OBSOLETE: Class = Accepted("etcd ignores it too");
 pub const FLAGS: &[Flag] = &[
     row("--name", Text, "default", Honoured("node.name")),
     row("--data-dir", Text, "${name}.etcd", Honoured("data-dir")),
-    row(
-        "--wal-dir",
-        Text,
-        "",
-        Refused("the write-ahead log is always in the data directory; put --data-dir on the fast disk"),
-    ),
+    row("--wal-dir", Text, "", Honoured("wal-dir")),
     row("--snapshot-count", Number, "10000", CHECKPOINTS_BY_SIZE),
     row("--heartbeat-interval", Number, "100", Honoured("raft.heartbeat")),
     row(
@@ -95,8 +91,8 @@ pub const FLAGS: &[Flag] = &[
     row("--discovery-password", Text, "", NO_DISCOVERY_TO_TUNE),
     row("--discovery-fallback", Text, "exit", NO_DISCOVERY_TO_TUNE),
     row("--discovery-proxy", Text, "", NO_DISCOVERY_TO_TUNE),
-    row("--discovery-srv", Text, "", NO_DISCOVERY),
-    row("--discovery-srv-name", Text, "", NO_DISCOVERY_TO_TUNE),
+    row("--discovery-srv", Text, "", Honoured("cluster.discovery-srv")),
+    row("--discovery-srv-name", Text, "", Honoured("cluster.discovery-srv-name")),
     row(
         "--strict-reconfig-check",
         Switch,
@@ -178,19 +174,15 @@ pub const FLAGS: &[Flag] = &[
         Honoured("log.level"),
     ),
     row("--log-format", OneOf(&["json", "console"]), "json", Honoured("log.format")),
-    row(
-        "--enable-log-rotation",
-        Switch,
-        "false",
-        Refused(
-            "log rotation is not supported; log to stderr under systemd, or use logrotate with copytruncate",
-        ),
-    ),
+    row("--enable-log-rotation", Switch, "false", Honoured("log.rotation.enable")),
     row(
         "--log-rotation-config-json",
         Text,
         r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#,
-        Accepted("log rotation is not supported"),
+        Honoured(
+            "log.rotation.max-size, log.rotation.max-age, log.rotation.max-backups, log.rotation.local-time, \
+             log.rotation.compress",
+        ),
     ),
     row("--warning-unary-request-duration", Time, "300ms", Honoured("log.slow-calls")),
     // Tracing.

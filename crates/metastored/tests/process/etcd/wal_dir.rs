@@ -1,0 +1,144 @@
+//! `--wal-dir`: a member starts only with its own, current log, wherever that is.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use meta_api::pb::etcdserverpb::SnapshotRequest;
+use meta_api::pb::etcdserverpb::maintenance_client::MaintenanceClient;
+use tempfile::TempDir;
+
+use crate::etcd::cluster::{now, put};
+use crate::etcd::member::{ALONE, Member};
+use crate::etcd::refused::refused;
+use crate::support::{get, run};
+
+/// A directory with data directories and wal-dirs, which are given by name. An empty name leaves `--wal-dir` unset.
+struct Host(TempDir);
+
+impl Host {
+    fn new() -> Self {
+        Self(TempDir::new().unwrap())
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn flags(&self, data: &str, wal: &str) -> [String; 2] {
+        let wal = if wal.is_empty() { PathBuf::new() } else { self.path(wal) };
+        [format!("--data-dir={}", self.path(data).display()), format!("--wal-dir={}", wal.display())]
+    }
+
+    fn start(&self, data: &str, wal: &str, more: &[&str]) -> (Member, String) {
+        let [data, wal] = self.flags(data, wal);
+        let mut member = Member::start(&[ALONE, &[&data, &wal], more].concat(), |_| ());
+        let client = member.ready();
+        (member, client)
+    }
+
+    fn create(&self, data: &str, wal: &str) -> (Member, String) {
+        let (member, client) = self.start(data, wal, &[]);
+        put("kept", client.parse().unwrap());
+        (member, client)
+    }
+
+    fn assert_has_key(&self, data: &str, wal: &str, more: &[&str]) {
+        let (_member, client) = self.start(data, wal, more);
+        assert!(get(&client, "/kv/kept").1.contains("value of kept"));
+    }
+
+    /// Tries twice, because a failed start must not prepare the next one.
+    fn assert_fails(&self, data: &str, wal: &str, cause: &str) {
+        let [data, wal] = self.flags(data, wal);
+        for _ in 0..2 {
+            let error = refused(&[ALONE, &[&data, &wal]].concat(), 1);
+            assert!(error.contains(cause), "{data} {wal}: {error}");
+        }
+    }
+
+    fn rename(&self, from: &str, to: &str) {
+        fs::rename(self.path(from), self.path(to)).unwrap();
+    }
+}
+
+#[test]
+fn a_member_does_not_start_without_its_own_log() {
+    let host = Host::new();
+    let running = host.create("data", "wal");
+    host.assert_fails("second", "wal", "it is in use");
+    drop((running, host.create("other", "other-wal")));
+    assert!(host.path("data/log").is_file(), "a released binary must fail to create an empty log");
+
+    host.assert_fails("data", "", "wal-dir is not set");
+    host.assert_fails("data", "absent", "does not contain the Raft log");
+    fs::create_dir(host.path("empty")).unwrap();
+    host.assert_fails("data", "empty", "does not contain the Raft log");
+    assert!(!host.path("absent").exists() && host.path("empty").read_dir().unwrap().next().is_none());
+    host.assert_fails("data", "other-wal", "belongs to another data directory");
+    host.assert_fails("data", "other", "is a replica's data directory");
+    host.assert_fails("data", "data", "the data directory uses this path");
+    host.assert_fails("wiped", "wal", "is empty. Mount or correct data-dir");
+    fs::write(host.path("empty/0000000000000000-0000000000000000.wal"), "").unwrap();
+    host.assert_fails("new", "empty", "contains etcd's WAL");
+    host.rename("wal/log", "aside");
+    host.assert_fails("data", "wal", "does not contain the Raft log");
+    host.assert_fails("data", "aside", "belong in its subdirectory log");
+    host.rename("aside", "wal/log");
+    host.assert_has_key("data", "wal", &["--force-new-cluster"]);
+}
+
+#[test]
+fn a_log_can_be_moved_out_on_and_back() {
+    let host = Host::new();
+    drop(host.create("data", ""));
+    host.assert_fails("data", "wal", "the Raft log is in the data directory");
+    fs::create_dir(host.path("wal")).unwrap();
+    host.rename("data/log", "wal/log");
+    host.assert_fails("data", "", "its Raft log is missing");
+    host.assert_has_key("data", "wal", &[]);
+
+    let copy =
+        Command::new("cp").args(["-a", "--sparse=always", "wal", "copy"]).current_dir(&host.0).status();
+    assert!(copy.unwrap().success());
+    host.assert_has_key("data", "copy", &[]);
+    host.assert_fails("data", "wal", "an outdated copy");
+
+    fs::remove_file(host.path("data/log")).unwrap();
+    host.rename("copy/log", "data/log");
+    host.assert_has_key("data", "", &[]);
+}
+
+fn save_snapshot(client: &str, file: &Path) {
+    let bytes = now(async {
+        let mut maintenance = MaintenanceClient::connect(format!("http://{client}")).await.unwrap();
+        let mut stream = maintenance.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
+        let mut bytes = Vec::new();
+        while let Some(chunk) = stream.message().await.unwrap() {
+            bytes.extend_from_slice(&chunk.blob);
+        }
+        bytes
+    });
+    fs::write(file, bytes).unwrap();
+}
+
+#[test]
+fn a_restore_puts_the_log_into_an_unused_wal_dir() {
+    let host = Host::new();
+    // The place of etcd's own log, which must not be mistaken for etcd's data.
+    let (member, client) = host.create("data", "data/member/wal");
+    let file = host.path("snapshot");
+    save_snapshot(&client, &file);
+    drop(member);
+    let restore = |wal| {
+        let [data, wal] = host.flags("restored", wal);
+        run(&["restore", file.to_str().unwrap(), "--set", &data[2..], "--set", &wal[2..]])
+    };
+    let error = String::from_utf8(restore("data/member/wal").stderr).unwrap();
+    assert!(error.contains("it contains a Raft log") && !host.path("restored").exists(), "{error}");
+    let restored = restore("wal");
+    assert!(restored.status.success(), "{restored:?}");
+    host.assert_fails("restored", "", "wal-dir is not set");
+    host.assert_has_key("restored", "wal", &[]);
+    host.assert_has_key("data", "data/member/wal", &[]);
+}
