@@ -18,6 +18,7 @@
 //! * `hash`: the incremental hash that replicas compare.
 //! * `checkpoint`: export and import of the whole state as sorted records.
 //! * `builder`: a state from the versions, leases and users of another store.
+//! * `pinned`: the keys, leases and users at one log entry, with the versions in revision order.
 //! * `restore`: conversion of a saved state into the initial state of a new cluster.
 
 mod apply;
@@ -31,6 +32,7 @@ mod hash;
 mod history;
 mod keyspace;
 mod lease;
+mod pinned;
 mod restore;
 mod snapshot;
 mod tree;
@@ -48,5 +50,6 @@ pub use self::core::{Applied, ClusterInfo, Core, EntryPosition};
 pub use self::found::Found;
 pub use self::history::Written;
 pub use self::lease::LeaseInfo;
+pub use self::pinned::Pinned;
 pub use self::snapshot::Snapshot;
 pub use self::version::Content;

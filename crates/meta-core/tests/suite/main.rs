@@ -8,6 +8,7 @@ mod fixed_answers;
 mod leases;
 mod model;
 mod model_writes;
+mod pinned;
 mod rig;
 mod settled_once;
 mod strategies;

@@ -1,0 +1,64 @@
+//! A pinned state yields its versions in revision order, whatever the window and whatever is written meanwhile.
+
+use meta_core::{ClusterInfo, EntryPosition};
+use meta_types::{Command, KeyValue, Op, Txn};
+use proptest::prelude::*;
+
+use crate::rig::Rig;
+use crate::strategies::command;
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn versions_are_the_compacted_state_and_then_the_history(
+        before in prop::collection::vec(command(), 0..80),
+        after in prop::collection::vec(command(), 0..20),
+        window in 1..20usize,
+    ) {
+        let mut rig = Rig::new();
+        before.into_iter().for_each(|command| drop(rig.outcome(command)));
+        let compacted = rig.core.compact_revision();
+        let at_compaction = meta_types::RangeRequest {
+            range: meta_types::KeyRange { key: "\0".into(), end: "\0".into() },
+            revision: compacted.max(1),
+            ..Default::default()
+        };
+        let old = rig.core.range(&at_compaction).unwrap().kvs;
+        let mut old: Vec<KeyValue> =
+            old.iter().filter(|kv| kv.mod_revision < compacted).map(|kv| KeyValue::clone(kv)).collect();
+        let history = rig.core.history(compacted, usize::MAX).unwrap();
+        let events = history.iter().flat_map(|revision| revision.events.iter().zip(0..));
+        let events: Vec<(KeyValue, u64)> = events.map(|(event, sub)| (KeyValue::clone(&event.kv), sub)).collect();
+
+        let pinned = rig.core.pin();
+        after.into_iter().for_each(|command| drop(rig.outcome(command)));
+        let versions: Vec<_> = pinned.versions_in_windows(window).collect();
+        prop_assert!(pinned.is_sound());
+        prop_assert!(versions.is_sorted_by(|a, b| (a.0.mod_revision, a.1) < (b.0.mod_revision, b.1)));
+        prop_assert_eq!(&versions[old.len()..], &events[..]);
+        let mut found: Vec<_> = versions[..old.len()].iter().map(|(kv, _)| kv.clone()).collect();
+        [&mut old, &mut found].into_iter().for_each(|kvs| kvs.sort_by(|a, b| a.key.cmp(&b.key)));
+        prop_assert_eq!(found, old);
+    }
+}
+
+#[test]
+fn restored_versions_of_one_revision_get_distinct_indexes() {
+    let mut rig = Rig::new();
+    let success = ["c", "a", "b"].map(|key| Op::put(key, "v")).to_vec();
+    rig.ask(Command::Txn(Txn { success, ..Txn::default() })).unwrap();
+    let cluster = ClusterInfo { cluster_id: 1, name: "new".into(), feature_level: 1 };
+    let restored = rig.core.restored(cluster, EntryPosition::default(), 1_000);
+    let found: Vec<_> = restored.pin().versions_in_windows(1).map(|(kv, sub)| (kv.key, sub)).collect();
+    assert_eq!(found, [("a".into(), 0), ("b".into(), 1), ("c".into(), 2)]);
+}
+
+#[test]
+fn leases_are_in_unsigned_order() {
+    let mut rig = Rig::new();
+    for id in [-1, i64::MAX, 7, i64::MIN] {
+        rig.ask(Command::LeaseGrant { id, ttl: 60 }).unwrap();
+    }
+    assert_eq!(rig.core.pin().leases().collect::<Vec<_>>(), [7, i64::MAX, i64::MIN, -1].map(|id| (id, 60)));
+}
