@@ -20,6 +20,9 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use thiserror::Error;
 
+/// The request header with which a client of `Maintenance.Snapshot` asks for a format: `native` for this one, or `etcd`.
+pub const FORMAT_HEADER: &str = "metastore-snapshot-format";
+
 /// The first line, with the version.
 const FIRST_LINE: &str = "metastore snapshot 1\n";
 /// Bytes of the checksum at the end.

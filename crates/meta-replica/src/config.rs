@@ -1,6 +1,7 @@
 //! Defines and validates a replica's config keys.
 
 mod connections;
+mod snapshot;
 mod tls;
 
 use std::path::{Path, PathBuf};
@@ -18,6 +19,7 @@ use std::net::SocketAddr;
 
 pub use self::connections::ConnectionOptions;
 pub(crate) use self::connections::Socket;
+pub use self::snapshot::SnapshotFormat;
 pub use self::tls::PortTlsOptions;
 use crate::auth::options::AuthOptions;
 use crate::auth::passwords::COSTS;
@@ -128,6 +130,9 @@ process_kit::config! {
         /// Log growth that triggers a store checkpoint. If the last checkpoint is larger, its size applies instead. A
         /// higher value means fewer checkpoints, but more disk space and a longer log replay at startup.
         "checkpoint.min-log-bytes" => checkpoint_min_log: ByteSize = ByteSize(64 << 20),
+        /// Format of a snapshot whose client does not ask for one, such as `etcdctl snapshot save`: `native`, or `etcd`,
+        /// which `etcdutl` can restore. `metactl` always gets the format that it needs. `metastored etcd` uses `etcd`.
+        "snapshot.format" => snapshot_format: SnapshotFormat = SnapshotFormat::Native,
         /// Interval between progress notifications to idle watches that set `progress_notify`.
         "watch.progress-interval" => progress_interval: Duration = Duration::from_secs(600),
         /// bcrypt cost factor for new password hashes, from 4 to 31. 10 takes about 50 ms of CPU per hash. Each step

@@ -46,7 +46,7 @@ pub use self::http::local_store::{Admission, LocalStore};
 pub use auth::options::AuthOptions;
 #[allow(deprecated)]
 pub use compat::{answer_room, consensus, options, replica};
-pub use config::{ConnectionOptions, PortTlsOptions, ReplicaOptions};
+pub use config::{ConnectionOptions, PortTlsOptions, ReplicaOptions, SnapshotFormat};
 pub use error::StartError;
 pub use node::Replica;
 pub use server::ports::Ports;

@@ -367,6 +367,7 @@ fn build(
         login_limit: Arc::new(LoginLimit::new(options.auth.failed_logins, seams.clock.clone())),
         leader_grace: options.election_max,
         progress_interval: options.progress_interval,
+        snapshot_format: options.snapshot_format,
         shutdown,
     });
     let rules = CompactionRules {

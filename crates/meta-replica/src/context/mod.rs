@@ -35,6 +35,7 @@ use crate::auth::login_limit::LoginLimit;
 use crate::auth::need::Need;
 use crate::auth::passwords::Passwords;
 use crate::auth::policy::Policy;
+use crate::config::SnapshotFormat;
 use crate::metrics::counters::{Counters, count};
 use crate::metrics::traffic::Traffic;
 use crate::metrics::{CallTimer, ReplicaMetrics, Rpc};
@@ -71,6 +72,7 @@ pub(crate) struct Context {
     pub(crate) login_limit: Arc<LoginLimit>,
     pub(crate) leader_grace: Duration,
     pub(crate) progress_interval: Duration,
+    pub(crate) snapshot_format: SnapshotFormat,
     pub(crate) shutdown: CancellationToken,
 }
 

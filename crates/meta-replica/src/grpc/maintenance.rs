@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::{Stream, StreamExt};
+use futures_util::Stream;
 use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::alarm_request::AlarmAction;
 use meta_api::pb::etcdserverpb::downgrade_request::DowngradeAction;
@@ -264,7 +264,7 @@ impl Maintenance for MaintenanceService {
             let deadline = context.admit_local(&request)?;
             context.serving(&deadline).await?;
             self.admit_audited(&request, "Snapshot")?;
-            let chunks = super::snapshot::stream(context).boxed();
+            let chunks = super::snapshot::stream(context, request.metadata())?;
             Ok(Response::new(context.while_leader_is_known(requires_leader(request.metadata()), chunks)))
         }
         .await;

@@ -22,6 +22,7 @@ mod protocol;
 mod quota;
 mod request_fields;
 mod rig;
+mod snapshots;
 mod sockets;
 mod status;
 mod suite;

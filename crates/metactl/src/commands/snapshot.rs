@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use meta_api::pb::etcdserverpb as pb;
-use meta_api::snapshot::Summary;
+use meta_api::snapshot::{FORMAT_HEADER, Summary};
 use serde_json::json;
+use tonic::metadata::MetadataValue;
 
 use crate::{
     cli::Globals,
@@ -20,6 +21,7 @@ use crate::{
 
 const EXAMPLES: &str = "Examples:
   metactl snapshot save backup.snap
+  metactl snapshot save --format etcd etcd.db
   metactl snapshot status backup.snap
   metactl snapshot restore backup.snap --config conf/replica.toml
 
@@ -37,6 +39,9 @@ pub enum Snapshot {
     Save {
         /// File to write. It appears only once the snapshot is complete and verified.
         file: PathBuf,
+        /// File format [default: native, or etcd if the server is etcd]
+        #[arg(long)]
+        format: Option<Format>,
     },
     /// Verify a snapshot file, and show its revision, key count and origin.
     Status {
@@ -45,6 +50,36 @@ pub enum Snapshot {
     },
     /// Restore a snapshot into a replica's data directory, as a new cluster. Runs `metastored restore`.
     Restore(Restore),
+}
+
+/// The format of a snapshot file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Format {
+    /// Metastore's own format
+    Native,
+    /// etcd's format, which etcdutl can also restore
+    Etcd,
+}
+
+impl Format {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Native => "native",
+            Self::Etcd => "etcd",
+        }
+    }
+
+    /// Checks the first chunk of a snapshot, because etcd and older replicas ignore the requested format.
+    fn check(self, endpoint: &str, first_chunk: &[u8]) -> Result<(), Failure> {
+        let why = match (self, first_chunk.starts_with(b"metastore snapshot")) {
+            (Self::Native, true) | (Self::Etcd, false) => return Ok(()),
+            (Self::Native, false) => {
+                "did not send a native snapshot: if it is etcd, use snapshot save --format etcd"
+            }
+            (Self::Etcd, true) => "cannot write snapshots in etcd's format: upgrade this replica",
+        };
+        Err(Failure::failed(format!("{endpoint} {why}")))
+    }
 }
 
 /// The flags of `snapshot restore`.
@@ -83,21 +118,21 @@ pub struct ReplicaFlags {
 impl Snapshot {
     pub async fn run(self, globals: &Globals) -> CommandResult {
         match self {
-            Self::Save { file } => save(globals, &file).await,
+            Self::Save { file, format } => save(globals, &file, format).await,
             Self::Status { file } => print(globals, &file, &read(&file)?),
             Self::Restore(restore) => restore.run(),
         }
     }
 }
 
-async fn save(globals: &Globals, file: &Path) -> CommandResult {
+async fn save(globals: &Globals, file: &Path, format: Option<Format>) -> CommandResult {
     let store = Store::connect(globals).await?;
     let mut unfinished = file.as_os_str().to_owned();
     unfinished.push(".part");
     let unfinished = PathBuf::from(unfinished);
     let failed = |error: std::io::Error| Failure::failed(format!("{}: {error}", unfinished.display()));
     let mut out = File::create(&unfinished).map_err(failed)?;
-    let received = receive(&store, &mut out, &unfinished).await;
+    let received = receive(&store, format, &mut out, &unfinished).await;
     if let Err(failure) = received.and_then(|()| out.sync_all().map_err(failed)) {
         // Remove the partial file. A failure to do so matters less than the original error.
         let _ = std::fs::remove_file(&unfinished);
@@ -108,10 +143,19 @@ async fn save(globals: &Globals, file: &Path) -> CommandResult {
     print(globals, file, &summary)
 }
 
-/// Streams the snapshot into `out`, which is the file `path`, and shows the progress on a terminal.
-pub async fn receive(store: &Store, out: &mut File, path: &Path) -> Result<(), Failure> {
+/// Streams the snapshot into `out`, which is the file `path`, and shows the progress on a terminal. Without a
+/// `format`, it asks for the native one and accepts either.
+pub async fn receive(
+    store: &Store,
+    format: Option<Format>,
+    out: &mut File,
+    path: &Path,
+) -> Result<(), Failure> {
     let failure = |status: tonic::Status| store.failure(&status, "");
-    let mut stream = store.snapshots().snapshot(pb::SnapshotRequest {}).await.map_err(failure)?.into_inner();
+    let mut request = tonic::Request::new(pb::SnapshotRequest {});
+    let asked = MetadataValue::from_static(format.unwrap_or(Format::Native).name());
+    request.metadata_mut().insert(FORMAT_HEADER, asked);
+    let mut stream = store.snapshots().snapshot(request).await.map_err(failure)?.into_inner();
     let (mut received, mut progress) = (0, show::Progress::new());
     loop {
         let next = tokio::time::timeout(STALL_TIMEOUT, stream.message()).await;
@@ -122,6 +166,9 @@ pub async fn receive(store: &Store, out: &mut File, path: &Path) -> Result<(), F
             ))
         };
         let Some(part) = next.map_err(stalled)?.map_err(failure)? else { break };
+        if let Some(format) = format.filter(|_| received == 0) {
+            format.check(&store.endpoint, &part.blob)?;
+        }
         out.write_all(&part.blob).map_err(|error| Failure::of_file(path, error))?;
         received += part.blob.len() as u64;
         progress.bytes("saving", received, received + part.remaining_bytes);

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use meta_replica::{Replica, ReplicaOptions};
+use meta_replica::{Replica, ReplicaOptions, SnapshotFormat};
 use process_kit::Shutdown;
 
 use crate::lone;
@@ -87,4 +87,33 @@ fn etcds_files_are_verified_and_restored() {
     let (code, stdout, stderr) =
         metactl(&["snapshot", "restore", &db, "--skip-hash-check", "--set", &data_dir]);
     assert!(code == 0 && stdout.ends_with("begins at revision 3\n"), "{stdout}{stderr}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_format_does_not_depend_on_the_replicas_default() {
+    let (dir, replica) = lone::replica_with(|options| options.snapshot_format = SnapshotFormat::Etcd).await;
+    let endpoint = replica.client_addr().to_string();
+    let session = tokio::task::spawn_blocking(move || {
+        let ok = |args: &[&str]| {
+            let (code, stdout, stderr) = metactl(&[&["--endpoints", &endpoint], args].concat());
+            assert_eq!(code, 0, "{args:?}: {stderr}");
+            stdout
+        };
+        let path = |name| dir.path().join(name).display().to_string();
+        let is_native = |file: &str| std::fs::read(file).unwrap().starts_with(b"metastore snapshot 1\n");
+        let file = path("file");
+        ok(&["put", "k", "v"]);
+        for (flags, native) in
+            [(&[][..], true), (&["--format", "native"], true), (&["--format", "etcd"], false)]
+        {
+            let saved = ok(&[&["snapshot", "save", &file, "-o", "json"], flags].concat());
+            assert!(saved.contains("\"keys\":1") && saved.contains("\"revision\":2"), "{saved}");
+            assert_eq!(is_native(&file), native, "{flags:?}");
+        }
+        // A backup rejects any other format.
+        ok(&["backup", "save", &path("backups")]);
+        dir
+    });
+    let _dir = session.await.unwrap();
+    replica.shutdown().await;
 }

@@ -125,7 +125,7 @@ impl Attempt<'_> {
         view::load_from(&self.store, Scope::default().and_all::<FrozenKey>()).await?;
         let path = self.staged.join(SNAPSHOT);
         let mut file = create_file(&path)?;
-        snapshot::receive(&self.store, &mut file, &path).await?;
+        snapshot::receive(&self.store, Some(snapshot::Format::Native), &mut file, &path).await?;
         file.sync_all().map_err(at(&path))?;
         let snapshot_bytes = file.metadata().map_err(at(&path))?.len();
         let store = snapshot::read(&path)?;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use meta_replica::{ConnectionOptions, ReplicaOptions};
+use meta_replica::{ConnectionOptions, ReplicaOptions, SnapshotFormat};
 use process_kit::ConfigError;
 use process_kit::address::strip_https;
 use process_kit::config::ByteSize;
@@ -45,6 +45,7 @@ pub fn options(settings: &Settings) -> Result<ReplicaOptions, ConfigError> {
         insecure: true,
         // Maintenance scripts for etcd run `alarm disarm` and expect it to succeed.
         allow_disarm: true,
+        snapshot_format: SnapshotFormat::Etcd,
         ..ReplicaOptions::default()
     };
     log_rotation::apply(settings, &mut options.log)?;
@@ -389,6 +390,7 @@ mod tests {
             "log.format",
             "node.name",
             "security.insecure",
+            "snapshot.format",
             "tls.etcd-compatible",
             "tls.peer.verify-address",
         ];

@@ -1,4 +1,4 @@
-//! Streams a point-in-time snapshot of the state while writes continue.
+//! Encodes a snapshot in the native format.
 //!
 //! The state is pinned twice: once to compute the size, which every message reports, and once to send it. Encoding
 //! follows the client's pace, so a slow client costs one pin and one chunk.
@@ -6,29 +6,28 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::{Stream, TryStreamExt, stream};
-use meta_api::pb::etcdserverpb as pb;
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use meta_api::snapshot::{CHECKSUM_BYTES, Checksum, Summary, padded_head, push_record};
 use meta_core::{Core, Frozen};
 use meta_raft::{Workers, blocking};
+use meta_types::Revision;
 use meta_types::controls::{Control, active};
 use tonic::Status;
 
-use crate::ETCD_VERSION;
+use super::{Chunks, unsound};
 use crate::context::Context;
 
 /// Approximate size of the data in one response.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// Pins the current state and streams it in chunks. Computing the size is slow for a large state, so it happens when
-/// the stream is first polled.
-pub(crate) fn stream(context: &Context) -> impl Stream<Item = Result<pb::SnapshotResponse, Status>> + use<> {
+/// Pins the current state, and returns its revision and its chunks.
+pub(super) fn chunks(context: &Context) -> (Revision, Chunks) {
     let member = format!("{:x}", context.headers.member_id);
     let (summary, measured, frozen) = {
         let core = context.core.read();
         (summary(&core, member), core.freeze(), core.freeze())
     };
-    let header = context.header(summary.revision);
+    let revision = summary.revision;
     let (workers, core) = (context.workers.clone(), context.core.clone());
     let begin = async move {
         let records = blocking(&*workers, move || length(measured)).await;
@@ -38,13 +37,7 @@ pub(crate) fn stream(context: &Context) -> impl Stream<Item = Result<pb::Snapsho
         let remaining = (first.len() + CHECKSUM_BYTES) as u64 + records;
         Ok::<_, Status>(Sending { workers, frozen, checksum: Checksum::default(), remaining, next: first })
     };
-    let message = move |(blob, remaining_bytes): (Bytes, u64)| pb::SnapshotResponse {
-        header,
-        remaining_bytes,
-        blob,
-        version: ETCD_VERSION.to_owned(),
-    };
-    stream::once(begin).map_ok(Sending::chunks).try_flatten().map_ok(message)
+    (revision, stream::once(begin).map_ok(Sending::chunks).try_flatten().boxed())
 }
 
 fn summary(core: &Core, member: String) -> Summary {
@@ -118,9 +111,7 @@ impl Sending {
         .await
         .map_err(|_| Status::internal("failed to encode the snapshot"))?;
         if next.is_none() && frozen.is_sound() == Some(false) {
-            return Err(Status::data_loss(
-                "metastore: this replica's state does not match its hash: take the snapshot from another replica",
-            ));
+            return Err(unsound());
         }
         let next = next.unwrap_or_else(|| checksum.clone().end().to_vec());
         Ok(Self { workers, frozen, checksum, remaining, next })

@@ -1,0 +1,32 @@
+//! Defines the values of the `snapshot.format` key.
+
+use process_kit::config::ConfigValue;
+
+/// A file format of `Maintenance.Snapshot`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SnapshotFormat {
+    /// Metastore's own format, which also records the cluster's identity and the remaining time of leases.
+    Native,
+    /// A bbolt database, which `etcdutl` reads and etcd serves.
+    Etcd,
+}
+
+impl ConfigValue for SnapshotFormat {
+    const WANTS: &'static str = "\"native\" or \"etcd\"";
+
+    fn from_text(text: &str) -> Option<Self> {
+        match text.to_ascii_lowercase().as_str() {
+            "native" => Some(Self::Native),
+            "etcd" => Some(Self::Etcd),
+            _ => None,
+        }
+    }
+
+    fn show(&self) -> String {
+        match self {
+            Self::Native => "\"native\"".into(),
+            Self::Etcd => "\"etcd\"".into(),
+        }
+    }
+}

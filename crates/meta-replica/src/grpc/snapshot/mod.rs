@@ -1,0 +1,65 @@
+//! Streams a point-in-time snapshot while writes continue, in the format that the client can read (decision 0027).
+
+mod etcd;
+mod native;
+
+use bytes::Bytes;
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt, TryStreamExt};
+use meta_api::pb::etcdserverpb as pb;
+use meta_api::snapshot::FORMAT_HEADER;
+use process_kit::config::ConfigValue;
+use tonic::Status;
+use tonic::metadata::MetadataMap;
+
+use crate::ETCD_VERSION;
+use crate::config::SnapshotFormat;
+use crate::context::Context;
+
+/// The user agent of the `metactl` that predates [`FORMAT_HEADER`], without the patch version, which depends on its build.
+const OLD_METACTL_AGENT: &str = "tonic/0.14.";
+/// Headers that this `metactl` never sends with the call, but etcd's Rust clients may.
+const NOT_FROM_OLD_METACTL: [&str; 2] = ["authorization", "hasleader"];
+
+/// The chunks of a file, each with the number of bytes that follow it.
+type Chunks = BoxStream<'static, Result<(Bytes, u64), Status>>;
+
+/// Pins the current state and streams it. Computing the size is slow for a large state, so it happens when the stream
+/// is first polled.
+pub(crate) fn stream(
+    context: &Context,
+    request: &MetadataMap,
+) -> Result<BoxStream<'static, Result<pb::SnapshotResponse, Status>>, Status> {
+    let (revision, chunks) = match format(request, context.snapshot_format)? {
+        SnapshotFormat::Native => native::chunks(context),
+        SnapshotFormat::Etcd => etcd::chunks(context),
+    };
+    let header = context.header(revision);
+    let message = move |(blob, remaining_bytes)| pb::SnapshotResponse {
+        header,
+        remaining_bytes,
+        blob,
+        version: ETCD_VERSION.to_owned(),
+    };
+    Ok(chunks.map_ok(message).boxed())
+}
+
+fn format(request: &MetadataMap, default: SnapshotFormat) -> Result<SnapshotFormat, Status> {
+    if let Some(asked) = request.get(FORMAT_HEADER) {
+        return asked.to_str().ok().and_then(SnapshotFormat::from_text).ok_or_else(|| {
+            let wanted = SnapshotFormat::WANTS;
+            Status::invalid_argument(format!("metastore: {FORMAT_HEADER} must be {wanted}, not {asked:?}"))
+        });
+    }
+    let agent = request.get("user-agent").and_then(|agent| agent.to_str().ok()).unwrap_or_default();
+    let is_old_metactl = agent.starts_with(OLD_METACTL_AGENT)
+        && !NOT_FROM_OLD_METACTL.iter().any(|header| request.contains_key(*header));
+    Ok(if is_old_metactl { SnapshotFormat::Native } else { default })
+}
+
+/// The error of a replica whose memory is corrupt.
+fn unsound() -> Status {
+    Status::data_loss(
+        "metastore: this replica's state does not match its hash: take the snapshot from another replica",
+    )
+}
