@@ -100,6 +100,11 @@ impl Servers {
         Self::spawn(vec![command], addresses, dir, |address| TcpStream::connect(address).is_ok())
     }
 
+    /// Starts one member whose flags are complete, and waits until it is healthy at `address`. `dir` gets its log.
+    pub fn start_at(command: Command, address: &str, dir: &Path) -> anyhow::Result<Self> {
+        Self::spawn(vec![command], vec![address.to_owned()], dir, is_healthy)
+    }
+
     /// Process ids, in the order of the addresses.
     pub fn pids(&self) -> Vec<String> {
         self.processes.iter().map(|process| process.id().to_string()).collect()
@@ -190,7 +195,7 @@ pub fn issue_certificates(dir: &Path) -> anyhow::Result<()> {
 }
 
 /// All of them are held until all are chosen.
-fn free_addresses(count: usize) -> std::io::Result<Vec<String>> {
+pub fn free_addresses(count: usize) -> std::io::Result<Vec<String>> {
     let listeners: Vec<TcpListener> =
         (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
     listeners.iter().map(|listener| Ok(listener.local_addr()?.to_string())).collect()

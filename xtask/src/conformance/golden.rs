@@ -9,7 +9,7 @@ use crate::{servers::Servers, shipped, tools};
 
 /// Cases that are meant to differ: how their names begin, and why.
 const INTENDED: &[(&str, &str)] = &[
-    ("snapshot", "a snapshot is a file of our own form, not a database of etcd"),
+    ("snapshot", "a snapshot has other pages and chunks than etcd's"),
     (
         "watch: progress right after create at old revision",
         "progress is told once the history is delivered; etcd drops the request",

@@ -13,6 +13,7 @@ mod golden;
 mod mixed;
 mod monitoring;
 mod robustness;
+mod round_trip;
 
 use std::{
     num::NonZeroUsize,
@@ -44,6 +45,9 @@ pub struct Conformance {
     /// How many tests run at a time (common).
     #[arg(long, default_value = "6")]
     jobs: NonZeroUsize,
+    /// MiB of live values in the largest case (round-trip).
+    #[arg(long, default_value_t = 16)]
+    mib: u64,
     /// Only this fault (robustness).
     #[arg(long)]
     fault: Option<robustness::Fault>,
@@ -85,6 +89,8 @@ enum Part {
     Common,
     /// etcd's own traffic and validators under faults.
     Robustness,
+    /// A real etcd's data moves here and back through snapshots.
+    RoundTrip,
     /// Replicas of an older version are replaced one by one while a client writes.
     Mixed,
     /// The alert rules and the dashboard, with promtool and a Prometheus that scrapes real clusters.
@@ -121,6 +127,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::Clients => clients::run(),
             Part::Common => common::run(args),
             Part::Robustness => robustness::run(args),
+            Part::RoundTrip => round_trip::run(args.mib),
             Part::Mixed => mixed::run(),
             Part::Monitoring => monitoring::run(),
             Part::Console => console::run(),

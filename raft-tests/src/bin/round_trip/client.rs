@@ -1,0 +1,62 @@
+//! Connects to a store, and logs in as root if authentication is enabled.
+
+use anyhow::{Context as _, Result};
+use meta_api::pb::etcdserverpb::{
+    self as pb, auth_client::AuthClient, kv_client::KvClient, lease_client::LeaseClient,
+    watch_client::WatchClient,
+};
+use meta_client::etcd::{Line, Login, Token};
+use tonic::transport::Endpoint;
+
+/// The password of every user that has one.
+pub const PASSWORD: &str = "round trip";
+/// As a key and as a range end, it selects all keys.
+pub const ALL: &str = "\0";
+
+const LOGIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
+
+pub struct Client {
+    pub kv: KvClient<Line>,
+    pub lease: LeaseClient<Line>,
+    pub watch: WatchClient<Line>,
+    pub auth: AuthClient<Line>,
+}
+
+impl Client {
+    pub async fn connect(address: &str) -> Result<Self> {
+        let channel = Endpoint::from_shared(format!("http://{address}"))?.connect().await?;
+        let token = Token::default();
+        let root = Login { user: "root".into(), password: PASSWORD.into() };
+        token.renew(&root, channel.clone(), LOGIN_TIMEOUT).await.context("logging in as root")?;
+        let line = token.on(channel);
+        Ok(Self {
+            kv: KvClient::new(line.clone()).max_decoding_message_size(usize::MAX),
+            lease: LeaseClient::new(line.clone()),
+            watch: WatchClient::new(line.clone()).max_decoding_message_size(usize::MAX),
+            auth: AuthClient::new(line),
+        })
+    }
+
+    /// Counts the keys at `revision`, or at the newest for 0.
+    pub async fn count(&mut self, revision: i64) -> Result<pb::RangeResponse, tonic::Status> {
+        let (key, range_end) = (ALL.into(), ALL.into());
+        let request = pb::RangeRequest { key, range_end, revision, count_only: true, ..Default::default() };
+        Ok(self.kv.range(request).await?.into_inner())
+    }
+
+    pub async fn revision(&mut self) -> Result<i64> {
+        Ok(self.count(0).await?.header.context("no header")?.revision)
+    }
+
+    /// Returns the ids of the leases, sorted.
+    pub async fn leases(&mut self) -> Result<Vec<i64>> {
+        let leases = self.lease.lease_leases(pb::LeaseLeasesRequest {}).await?.into_inner().leases;
+        let mut ids: Vec<i64> = leases.iter().map(|lease| lease.id).collect();
+        ids.sort_unstable();
+        Ok(ids)
+    }
+
+    pub async fn users(&mut self) -> Result<Vec<String>> {
+        Ok(self.auth.user_list(pb::AuthUserListRequest {}).await?.into_inner().users)
+    }
+}

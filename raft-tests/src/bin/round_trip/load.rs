@@ -1,0 +1,143 @@
+//! Fills a store with the data of a case, and clears it again. The data is the same in every run.
+
+use std::ops::Range;
+
+use anyhow::{Result, bail};
+use bytes::Bytes;
+use meta_api::pb::authpb::{Permission, UserAddOptions};
+use meta_api::pb::etcdserverpb::{self as pb, request_op::Request};
+use rand::{RngCore as _, SeedableRng as _, rngs::StdRng};
+
+use crate::client::{Client, PASSWORD};
+
+/// Keys per transaction, below etcd's limit of 128.
+const TXN_KEYS: usize = 100;
+/// Keeps the history well below the default of `history.max-bytes`, above which Metastore compacts.
+const MAX_HISTORY_KEYS: usize = 50_000;
+/// Keys per deletion, so that none exceeds etcd's request timeout.
+const DELETE_KEYS: usize = 20_000;
+const LEASES: [i64; 4] = [7, 1 << 40, i64::MAX, -7];
+
+pub async fn load(client: &mut Client, case: &str, mib: usize) -> Result<()> {
+    match case {
+        "empty" => Ok(()),
+        "large-values" => {
+            let sizes = [0, 4000, 4096, 8192, 300_000, 1_500_000, 1, 1_500_000];
+            for (n, bytes) in sizes.into_iter().enumerate() {
+                put(client, n..n + 1, |_| bytes, 0).await?;
+            }
+            Ok(())
+        }
+        // Leaves with few keys make a tree of three levels, and long names one of at least five.
+        "many-levels" => {
+            put(client, 0..3_000, |_| 1_800, 0).await?;
+            users(client, 60, 1_900).await
+        }
+        "many-users" => users(client, 500, 0).await,
+        "restored" => mixed(client, 1_000).await,
+        "mixed" => {
+            mixed(client, mib * 1024).await?;
+            users(client, 10, 0).await
+        }
+        _ => bail!("unknown case {case:?}"),
+    }
+}
+
+/// Writes `keys` live keys of 1 KiB on average, with overwrites, deletes and leases before and after a compaction.
+async fn mixed(client: &mut Client, keys: usize) -> Result<()> {
+    let size = |n: usize| n.wrapping_mul(7919) % 2048;
+    let part = (keys / 10).min(MAX_HISTORY_KEYS);
+    put(client, 0..keys + part, size, 0).await?;
+    put(client, 0..part, |n| size(n + 1), 0).await?;
+    for (n, id) in LEASES.into_iter().enumerate() {
+        client.lease.lease_grant(pb::LeaseGrantRequest { id, ttl: 86_400 + n as i64 }).await?;
+        put(client, n * 10..n * 10 + 10, size, id).await?;
+    }
+    delete(client, keys..keys + part / 2).await?;
+    // The compact revision is a deletion, whose tombstones a watch must still see.
+    delete(client, keys + part / 2..keys + part / 2 + 5).await?;
+    compact(client).await?;
+    put(client, part / 2..part, |n| size(n + 2), 0).await?;
+    put(client, keys..keys + 20, size, LEASES[3]).await?;
+    client.lease.lease_revoke(pb::LeaseRevokeRequest { id: LEASES[1] }).await?;
+    put(client, part / 2..part, size, 0).await?;
+    delete(client, keys + part / 2..keys + part).await
+}
+
+/// Adds users with a role each, whose names are padded to `name_bytes`, and enables authentication.
+async fn users(client: &mut Client, count: usize, name_bytes: usize) -> Result<()> {
+    let names = (0..count).map(|n| format!("{:x<name_bytes$}", format!("user{n:04}")));
+    for (n, name) in ["root".to_owned()].into_iter().chain(names).enumerate() {
+        let no_password = n % 3 == 2;
+        let password = if no_password { String::new() } else { PASSWORD.to_owned() };
+        let options = Some(UserAddOptions { no_password });
+        let auth = &mut client.auth;
+        auth.user_add(pb::AuthUserAddRequest { name: name.clone(), password, options, ..Default::default() })
+            .await?;
+        auth.role_add(pb::AuthRoleAddRequest { name: name.clone() }).await?;
+        for (first, range_end) in [(n + 1, key(n + 9)), (n, Bytes::new())] {
+            let perm = Some(Permission { perm_type: first as i32 % 3, key: key(first), range_end });
+            auth.role_grant_permission(pb::AuthRoleGrantPermissionRequest { name: name.clone(), perm })
+                .await?;
+        }
+        auth.user_grant_role(pb::AuthUserGrantRoleRequest { user: name.clone(), role: name }).await?;
+    }
+    client.auth.auth_enable(pb::AuthEnableRequest {}).await?;
+    Ok(())
+}
+
+/// Deletes the newest records first: they are in the last nodes of each tree, which the writer filled least.
+pub async fn clear(client: &mut Client) -> Result<()> {
+    for name in client.users().await?.into_iter().rev().filter(|name| name != "root") {
+        client.auth.user_delete(pb::AuthUserDeleteRequest { name }).await?;
+    }
+    for id in client.leases().await? {
+        client.lease.lease_revoke(pb::LeaseRevokeRequest { id }).await?;
+    }
+    let keys = client.count(0).await?.count as usize;
+    for first in [keys.saturating_sub(3), keys / 2, 0] {
+        for from in (first..keys + 1_000).step_by(DELETE_KEYS) {
+            delete(client, from..from + DELETE_KEYS).await?;
+        }
+        put(client, 0..1, |_| 1, 0).await?;
+        compact(client).await?;
+    }
+    Ok(())
+}
+
+fn key(n: usize) -> Bytes {
+    format!("/registry/{n:010}").into()
+}
+
+async fn put(
+    client: &mut Client,
+    keys: Range<usize>,
+    size: impl Fn(usize) -> usize,
+    lease: i64,
+) -> Result<()> {
+    let mut random = vec![0; keys.clone().map(&size).max().unwrap_or(0) + TXN_KEYS];
+    for first in keys.clone().step_by(TXN_KEYS) {
+        StdRng::seed_from_u64(first as u64).fill_bytes(&mut random);
+        let put = |n: usize| {
+            let value = Bytes::copy_from_slice(&random[n - first..][..size(n)]);
+            let put = pb::PutRequest { key: key(n), value, lease, ..Default::default() };
+            pb::RequestOp { request: Some(Request::RequestPut(put)) }
+        };
+        // In reverse, so that the order within a revision is not that of the keys.
+        let success = (first..keys.end.min(first + TXN_KEYS)).rev().map(put).collect();
+        client.kv.txn(pb::TxnRequest { success, ..Default::default() }).await?;
+    }
+    Ok(())
+}
+
+async fn delete(client: &mut Client, keys: Range<usize>) -> Result<()> {
+    let request = pb::DeleteRangeRequest { key: key(keys.start), range_end: key(keys.end), prev_kv: false };
+    client.kv.delete_range(request).await?;
+    Ok(())
+}
+
+async fn compact(client: &mut Client) -> Result<()> {
+    let revision = client.revision().await?;
+    client.kv.compact(pb::CompactionRequest { revision, physical: true }).await?;
+    Ok(())
+}
