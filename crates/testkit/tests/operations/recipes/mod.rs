@@ -123,17 +123,33 @@ fn users_and_roles() {
     site.soon(&format!("{root} metactl job list | grep -c RUNNING | grep 2"));
 }
 
-/// The old store stands in for an etcd: the same API, and no download. `cargo xtask conformance` compares the two.
 #[test]
 fn moving_from_etcd() {
+    let site = beside_an_etcd();
+    site.follow("moving-from-etcd.md");
+    assert_eq!(site.ok("metactl get app/17 --print-value-only"), "v17");
+    // The eighth put had revision 9.
+    assert_eq!(site.ok("metactl get app/ --prefix --rev 9 --count-only"), "8");
+    let magic = site.ok_on("r1", "od -An -tx1 -j16 -N4 /var/backups/metastore.db");
+    assert_eq!(magic.trim(), "ed da 0c ed", "not a bbolt file");
+}
+
+#[test]
+fn mirroring_from_etcd() {
+    let site = beside_an_etcd();
+    site.follow("mirroring-from-etcd.md");
+    assert_eq!(site.ok("metactl get app/17 --print-value-only"), "v17");
+}
+
+/// The old store stands in for an etcd: the same API, and no download. `cargo xtask conformance` compares the two.
+fn beside_an_etcd() -> Site {
     let site = Site::start(&THREE);
     site.write("r4", "/etc/metastore/replica.toml", OLD);
     site.ok_on("r4", "systemctl start metastore-replica");
     let old = "metactl --endpoints 10.0.0.4:2379";
     site.soon(&format!("{old} endpoint health"));
     site.ok(&format!("for i in $(seq 10 29); do {old} put app/$i v$i; done"));
-    site.follow("moving-from-etcd.md");
-    assert_eq!(site.ok("metactl get app/17 --print-value-only"), "v17");
+    site
 }
 
 const OLD: &str = r#"
