@@ -15,7 +15,7 @@
 //! |---|---|
 //! | `node` | startup, shutdown, [`RaftHandle`], the peer server |
 //! | `maintenance` | checkpoint scheduling, zero-filling, feature level, learner promotion |
-//! | `monitor` | status, leader failure, integrity, disk health, removal |
+//! | `monitor` | status, leader failure, round-trip times, integrity, disk health, removal |
 //! | `bootstrap` | data directory, discovery, recovery, restore |
 //! | `membership` | adding, promoting and removing members |
 //! | `leader` | routing writes and reads to the leader, and handling them there |
@@ -65,6 +65,7 @@ pub use state::hook::{AppliedBatch, ApplyHook, NoHook};
 pub use types::member::{
     ChangeError, ChangeRejection, HTTPS, MAX_MEMBERS, Member, MemberChange, without_scheme,
 };
+pub use types::metrics::{LatencyReport, PeerReport};
 pub use types::status::{MemberStatus, RaftStatus};
 
 #[doc(hidden)]

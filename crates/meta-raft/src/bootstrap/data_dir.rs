@@ -29,6 +29,7 @@ use crate::config::{CheckpointKind, RaftOptions, Seams};
 use crate::error::StartError;
 use crate::seams::workers::{self, Workers};
 use crate::transport::peers::Peers;
+use crate::types::metrics::Latencies;
 
 pub(crate) const LOG_DIR: &str = "log";
 pub(crate) const CHECKPOINT_DIR: &str = "checkpoints";
@@ -43,6 +44,8 @@ pub(crate) struct DataDir {
     pub(crate) generations: Arc<dyn Generations>,
     /// The `wal-dir`, if it is on another file system.
     pub(crate) log_disk: Option<PathBuf>,
+    /// The latencies of the commits to `generations`.
+    pub(crate) commit_times: Arc<Latencies>,
     dir: String,
 }
 
@@ -205,8 +208,13 @@ fn open(options: &RaftOptions, wal_dir: Option<&Path>, seams: &Seams) -> Result<
         None => create_identity(options, seams)?,
     };
     let checkpoint_dir = dir.join(CHECKPOINT_DIR);
+    let commit_times = Arc::new(Latencies::of_disk());
     let generations: Arc<dyn Generations> = match options.checkpoints.kind {
-        CheckpointKind::Sled => Arc::new(SledGenerations::open_dir(&checkpoint_dir).map_err(|e| failed(&e))?),
+        CheckpointKind::Sled => {
+            let times = commit_times.clone();
+            let opened = SledGenerations::open_dir_with(&checkpoint_dir, move |took| times.record(took));
+            Arc::new(opened.map_err(|e| failed(&e))?)
+        }
         CheckpointKind::Disk => {
             Arc::new(DiskGenerations::open_dir(seams.disk.clone(), &checkpoint_dir).map_err(|e| failed(&e))?)
         }
@@ -225,6 +233,7 @@ fn open(options: &RaftOptions, wal_dir: Option<&Path>, seams: &Seams) -> Result<
         wal: Arc::new(wal),
         generations,
         log_disk,
+        commit_times,
         dir: name,
     })
 }

@@ -173,11 +173,11 @@ pub(crate) async fn connect(
 ) -> io::Result<(link::Stream, bool)> {
     let legacy = peers.me.hello(purpose, to);
     let hello = Hello { protocol: PROTOCOL_OF_RESUME, ..legacy.clone() };
-    match link::open(peers.net.as_ref(), &hello, addr, peers.connect_timeout).await {
+    match peers.open(&hello, addr).await {
         // Only the text identifies the reason. Falling back on every rejection would disable resuming with a peer that
         // was still starting.
         Err(error) if error.to_string().starts_with(UNKNOWN_PROTOCOL) => {
-            Ok((link::open(peers.net.as_ref(), &legacy, addr, peers.connect_timeout).await?, false))
+            Ok((peers.open(&legacy, addr).await?, false))
         }
         opened => Ok((opened?, true)),
     }

@@ -23,7 +23,6 @@ use super::suspicion::Suspicion;
 use crate::adapter::Raft;
 use crate::retry;
 use crate::state::State;
-use crate::transport::link;
 use crate::transport::message::{Purpose, Reply, Request};
 use crate::transport::peers::Peers;
 use crate::types::status::{MemberStatus, RaftStatus};
@@ -67,13 +66,13 @@ impl LeaderSilenceMonitor {
 
     /// Keeps a beacon connection to the leader open, and the suspicion up to date.
     async fn listen(&self, leader: u64, term: u64) -> Infallible {
-        let Peers { net, me, connect_timeout, .. } = &*self.peers;
+        let me = &self.peers.me;
         let hello = me.hello(Purpose::Beacons, leader);
         let mut backoff = retry::BEACONS.start_seeded(me.member_id);
         loop {
             let address = self.status.borrow().member(leader).map(|it| it.member.peer_addr.clone());
             if let Some(address) = address.filter(|_| self.state.feature_level() >= BEACON_LEVEL) {
-                match link::open(net.as_ref(), &hello, &address, *connect_timeout).await {
+                match self.peers.open(&hello, &address).await {
                     Ok(beacons) => self.suspicion.listen(beacons, term, self.timeout).await,
                     Err(error) => {
                         tracing::debug!(%error, leader, "failed to subscribe to the leader's beacons")

@@ -23,6 +23,7 @@ use crate::propose::proposer::Proposer;
 use crate::state::State;
 use crate::state::lease_clock::LeaseClock;
 use crate::types::member::{ChangeError, MemberChange};
+use crate::types::metrics::{Latencies, LatencyReport, PeerReport};
 use crate::types::status::{MemberStatus, RaftStatus};
 
 /// A handle to a running replica's Raft layer. [`RaftHandle::shutdown`] stops it gracefully; dropping the last clone
@@ -39,6 +40,7 @@ pub(crate) struct Inner {
     pub(crate) status: watch::Receiver<RaftStatus>,
     pub(crate) lease_clock: Arc<LeaseClock>,
     pub(crate) flush_times: Arc<FlushTimes>,
+    pub(crate) commit_times: Arc<Latencies>,
     pub(crate) wal: Arc<Wal>,
     pub(crate) checkpoints: Arc<Checkpoints>,
     pub(crate) members: ChangeForwarder,
@@ -142,6 +144,17 @@ impl RaftHandle {
             max: Duration::from_micros(times.max_us.load(Ordering::Relaxed)),
             by_time: std::array::from_fn(|bucket| times.by_time[bucket].load(Ordering::Relaxed)),
         }
+    }
+
+    /// Returns the latencies of checkpoint commits: the durable renames that publish finished checkpoints. It has no
+    /// samples with [`CheckpointKind::Disk`](crate::CheckpointKind::Disk).
+    pub fn commit_report(&self) -> LatencyReport {
+        self.inner.commit_times.report()
+    }
+
+    /// Returns the traffic with each other member. A removed member is not listed.
+    pub fn peer_reports(&self) -> Vec<PeerReport> {
+        self.inner.members.peers.reports()
     }
 
     /// Returns the bytes written to the log since startup.

@@ -34,6 +34,7 @@ use crate::monitor::leader_failure::LeaderFailureMonitor;
 use crate::monitor::leader_silence::LeaderSilenceMonitor;
 use crate::monitor::peer_health::PeerHealthMonitor;
 use crate::monitor::removal::RemovalMonitor;
+use crate::monitor::round_trip::RoundTripMonitor;
 use crate::monitor::slow_disk::SlowDiskMonitor;
 use crate::monitor::status::StatusPublisher;
 use crate::monitor::suspicion::Suspicion;
@@ -42,7 +43,7 @@ use crate::state::State;
 use crate::state::hook::ApplyHook;
 use crate::state::lease_clock::LeaseClock;
 use crate::transport::beacon::Beacons;
-use crate::transport::peers::Peers;
+use crate::transport::peers::{LocalIdentity, Peers};
 use crate::types::member_record::MemberV1;
 use crate::types::status::RaftStatus;
 
@@ -112,8 +113,7 @@ impl Launch {
             lease_clock: self.parts.lease_clock.clone(),
             read_timeout: self.options.timing.append_floor,
         };
-        let cluster_id = self.disk.identity.cluster_id;
-        let member_id = self.disk.identity.member_id;
+        let LocalIdentity { cluster_id, member_id, .. } = self.peers.me;
         let (to, status) = watch::channel(RaftStatus { member_id, cluster_id, ..RaftStatus::default() });
         let members = self.members(&raft, &status);
         let disk_space = Arc::new(self.disk_space_monitor());
@@ -148,6 +148,7 @@ impl Launch {
         let identity = feature_level_marker.writing.clone();
         tasks.spawn(feature_level_marker.run());
         tasks.spawn(self.integrity_monitor(&status).run());
+        tasks.spawn(self.round_trip_monitor(&status).run());
         let Self { disk, peers, parts, .. } = self;
         let Parts { state, checkpoints, proposer, reads, lease_clock, flush_times } = parts;
         let lock = disk.lock;
@@ -160,6 +161,7 @@ impl Launch {
             status,
             lease_clock,
             flush_times,
+            commit_times: disk.commit_times,
             wal,
             checkpoints,
             members,
@@ -287,6 +289,14 @@ impl Launch {
             state: self.parts.state.clone(),
             checkpoints: self.parts.checkpoints.clone(),
             proposer: self.parts.proposer.clone(),
+            peers: self.peers.clone(),
+            status: status.clone(),
+        }
+    }
+
+    fn round_trip_monitor(&self, status: &watch::Receiver<RaftStatus>) -> RoundTripMonitor {
+        RoundTripMonitor {
+            state: self.parts.state.clone(),
             peers: self.peers.clone(),
             status: status.clone(),
         }

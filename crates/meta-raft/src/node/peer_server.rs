@@ -14,7 +14,7 @@ use bytes::BytesMut;
 use connection_limits::{Activity, HANDSHAKE_TIMEOUT, Limiter, ListenerKind};
 use openraft::raft::{AppendEntriesRequest, VoteResponse};
 use parking_lot::RwLock;
-use tokio::io::{AsyncWriteExt, BufReader};
+use tokio::io::AsyncWriteExt;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 
@@ -32,7 +32,7 @@ use crate::transport::beacon::Beacons;
 use crate::transport::certificate::{reject, require_name};
 use crate::transport::frame::{self, Frame, Outgoing};
 use crate::transport::idle;
-use crate::transport::link::{BUFFER_BYTES, Call, Stream, progress_report, write_frames};
+use crate::transport::link::{Call, Stream, buffered, progress_report, write_frames};
 use crate::transport::message::{
     Forwarded, Hello, HelloReply, MAGIC, MembershipResponse, NotLeader, PROTOCOL, PROTOCOL_OF_ADMISSION,
     PROTOCOL_OF_FORMATION, PROTOCOL_OF_RESUME, Purpose, Reply, Request,
@@ -96,7 +96,7 @@ impl PeerServer {
             None => Secured::new(incoming.stream, None),
         };
         let certificate = certificate.as_deref();
-        let mut stream = BufReader::with_capacity(BUFFER_BYTES, stream);
+        let mut stream = buffered(stream);
         let Some(frame) = frame::read_short(&mut stream).await? else { return Ok(()) };
         let hello = frame.head::<Hello>()?;
         let running = self.running.read().clone();
@@ -118,6 +118,9 @@ impl PeerServer {
         // Discovery is one short exchange that its caller retries, so the handshake deadline covers all of it.
         if hello.purpose != Purpose::Discovery {
             activity.establish();
+            if let Some(running) = &running {
+                running.members.peers.count_traffic(&mut stream, hello.from);
+            }
         }
         let served = self.serve_purpose(stream, &hello, running.clone(), certificate);
         let Some((running, certificate)) = member else { return served.await };

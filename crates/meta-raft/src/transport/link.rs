@@ -25,13 +25,14 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::frame::{self, Frame, Outgoing};
 use super::message::{Hello, HelloReply, Reply, Request};
+use super::meter::{Metered, PeerMeter};
 use crate::retry;
 use crate::seams::net::{Connection, Net};
 
 /// Capacity of the writer's queue, in frames. When it is full, callers wait in order.
 const WRITE_QUEUE: usize = 64;
 /// Size of the read buffer and of the write buffer.
-pub(crate) const BUFFER_BYTES: usize = 64 * 1024;
+const BUFFER_BYTES: usize = 64 * 1024;
 
 /// How long a connection with pending calls may go without a response. It exceeds the latency of any healthy call.
 const SILENT: Duration = Duration::from_secs(6);
@@ -132,6 +133,7 @@ pub(crate) struct Link {
     hello: Hello,
     addr: String,
     connect_timeout: Duration,
+    pub(crate) meter: Arc<PeerMeter>,
     state: tokio::sync::Mutex<LinkState>,
 }
 
@@ -167,10 +169,16 @@ impl Pending {
 }
 
 impl Link {
-    pub(crate) fn new(net: Arc<dyn Net>, hello: Hello, addr: String, connect_timeout: Duration) -> Self {
+    pub(crate) fn new(
+        net: Arc<dyn Net>,
+        hello: Hello,
+        addr: String,
+        connect_timeout: Duration,
+        meter: Arc<PeerMeter>,
+    ) -> Self {
         let backoff = retry::RECONNECT.start_seeded(hello.from ^ hello.to);
         let state = tokio::sync::Mutex::new(LinkState { open: None, retry_at: None, backoff });
-        Self { net, hello, addr, connect_timeout, state }
+        Self { net, hello, addr, connect_timeout, meter, state }
     }
 
     /// Sends a request without waiting for its response, so that calls can be pipelined.
@@ -226,7 +234,8 @@ impl Link {
             return Err(self.unreachable(reason));
         }
         match open(self.net.as_ref(), &self.hello, &self.addr, self.connect_timeout).await {
-            Ok(stream) => {
+            Ok(mut stream) => {
+                stream.get_mut().attach(self.meter.clone());
                 let (conn, task) = Conn::spawn(stream);
                 state.open = Some((conn.clone(), task));
                 state.retry_at = None;
@@ -240,19 +249,26 @@ impl Link {
         }
     }
 
+    /// Counts a request that was not sent, and returns its error. A missing response is not counted, because it may
+    /// only mean that the peer waits for its disk.
     fn unreachable(&self, reason: impl ToString) -> LinkError {
+        self.meter.count_failure();
         LinkError::Unreachable { addr: self.addr.clone(), reason: reason.to_string() }
     }
 }
 
 /// A buffered connection that has completed the hello exchange.
-pub(crate) type Stream = BufReader<Box<dyn Connection>>;
+pub(crate) type Stream = BufReader<Metered>;
+
+/// Prepares a connection for the hello exchange.
+pub(crate) fn buffered(connection: Box<dyn Connection>) -> Stream {
+    BufReader::with_capacity(BUFFER_BYTES, Metered::new(connection))
+}
 
 /// Connects and performs the hello exchange. A rejection is returned as `PermissionDenied`.
 pub(crate) async fn open(net: &dyn Net, hello: &Hello, addr: &str, timeout: Duration) -> io::Result<Stream> {
     let opened = tokio::time::timeout(timeout, async {
-        let stream = net.connect(addr).await?;
-        let mut stream = BufReader::with_capacity(BUFFER_BYTES, stream);
+        let mut stream = buffered(net.connect(addr).await?);
         frame::write(&mut stream, &Outgoing::new(hello, vec![])?).await?;
         stream.flush().await?;
         match frame::read(&mut stream).await? {

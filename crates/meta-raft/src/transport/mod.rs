@@ -10,5 +10,6 @@ pub(crate) mod frame;
 pub(crate) mod idle;
 pub(crate) mod link;
 pub(crate) mod message;
+pub(crate) mod meter;
 pub(crate) mod peers;
 pub(crate) mod wire;

@@ -3,17 +3,20 @@
 //! Callers ask for a peer's connections at each use and keep no address of their own. While an address change is
 //! uncommitted, the member may listen on either address, so a failure switches to the other one.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::link::Link;
+use super::link::{self, Link, Stream};
 use super::message::{Hello, MAGIC, PROTOCOL, Purpose};
+use super::meter::PeerMeter;
 use crate::seams::net::Net;
 use crate::types::Membership;
+use crate::types::metrics::PeerReport;
 use crate::types::status::RaftStatus;
 
 /// The ids and cluster name with which this replica identifies itself to peers.
@@ -49,6 +52,8 @@ pub(crate) struct PeerLinks {
     pub(crate) heartbeats: Arc<Link>,
     /// Carries votes, leadership transfers, forwarded batches and read index requests.
     pub(crate) control: Arc<Link>,
+    /// Carries only the probes that measure the round-trip time.
+    pub(crate) probes: Arc<Link>,
 }
 
 impl PeerLinks {
@@ -79,6 +84,17 @@ struct Known {
     /// Each member's address in the newest membership, then its committed address if that differs.
     addresses: HashMap<u64, Vec<String>>,
     links: HashMap<u64, Arc<PeerLinks>>,
+    /// The meters of members, and of other peers while they are connected: a replica that joins receives data from
+    /// the leader before it knows the membership.
+    meters: BTreeMap<u64, Arc<PeerMeter>>,
+}
+
+impl Known {
+    fn meter(&mut self, id: u64) -> Arc<PeerMeter> {
+        let Self { addresses, meters, .. } = self;
+        meters.retain(|id, meter| addresses.contains_key(id) || Arc::strong_count(meter) > 1);
+        meters.entry(id).or_default().clone()
+    }
 }
 
 impl Peers {
@@ -99,9 +115,9 @@ impl Peers {
 
     /// Returns the connections to member `id`. `fallback` is its address until [`Self::set_members`] has listed it.
     pub(crate) fn links(&self, id: u64, fallback: &str) -> Arc<PeerLinks> {
-        let Known { addresses, links } = &mut *self.known.lock();
-        let open = links.get(&id);
-        let addr = match (addresses.get(&id).map(Vec::as_slice), open) {
+        let mut known = self.known.lock();
+        let open = known.links.get(&id);
+        let addr = match (known.addresses.get(&id).map(Vec::as_slice), open) {
             (Some([newest, committed]), Some(open)) => {
                 let uses_newest = open.addr == *newest;
                 if uses_newest != open.failed.load(Ordering::Relaxed) { newest } else { committed }
@@ -112,15 +128,42 @@ impl Peers {
         if let Some(open) = open.filter(|open| open.addr == addr) {
             return open.clone();
         }
+        let addr = addr.to_owned();
+        let meter = known.meter(id);
+        let link = || {
+            let hello = self.me.hello(Purpose::Calls, id);
+            Arc::new(Link::new(self.net.clone(), hello, addr.clone(), self.connect_timeout, meter.clone()))
+        };
         let made = Arc::new(PeerLinks {
-            addr: addr.to_owned(),
             failed: AtomicBool::new(false),
-            appends: self.link(id, addr),
-            heartbeats: self.link(id, addr),
-            control: self.link(id, addr),
+            appends: link(),
+            heartbeats: link(),
+            control: link(),
+            probes: link(),
+            addr,
         });
-        links.insert(id, made.clone());
+        known.links.insert(id, made.clone());
         made
+    }
+
+    /// Opens a connection outside the pool, and counts its bytes as traffic with the receiver of `hello`.
+    pub(crate) async fn open(&self, hello: &Hello, addr: &str) -> io::Result<Stream> {
+        let mut stream = link::open(self.net.as_ref(), hello, addr, self.connect_timeout).await?;
+        self.count_traffic(&mut stream, hello.to);
+        Ok(stream)
+    }
+
+    /// Counts the further bytes of `stream` as traffic with member `id`.
+    pub(crate) fn count_traffic(&self, stream: &mut Stream, id: u64) {
+        stream.get_mut().attach(self.known.lock().meter(id));
+    }
+
+    /// Reports the traffic with each other member, in the order of their ids.
+    pub(crate) fn reports(&self) -> Vec<PeerReport> {
+        let mut known = self.known.lock();
+        let mut ids: Vec<_> = known.addresses.keys().copied().filter(|id| *id != self.me.member_id).collect();
+        ids.sort_unstable();
+        ids.into_iter().map(|id| known.meter(id).report(id)).collect()
     }
 
     /// Returns how to reach member `id`, or `None` if there is no such member.
@@ -133,11 +176,6 @@ impl Peers {
     /// Closes every connection.
     pub(crate) fn close(&self) {
         self.known.lock().links.clear();
-    }
-
-    fn link(&self, id: u64, addr: &str) -> Arc<Link> {
-        let hello = self.me.hello(Purpose::Calls, id);
-        Arc::new(Link::new(self.net.clone(), hello, addr.to_owned(), self.connect_timeout))
     }
 }
 
@@ -175,5 +213,9 @@ mod tests {
         let open = Arc::downgrade(&links());
         peers.set_members(&membership(&[(1, "me")]), &after);
         assert!(open.upgrade().is_none(), "a removed member's connections are closed");
+
+        assert_eq!(peers.reports(), []);
+        peers.links(3, "other");
+        assert!(peers.known.lock().meters.keys().eq(&[3]), "a removed member's meter is freed");
     }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod member;
 pub(crate) mod member_record;
+pub(crate) mod metrics;
 pub(crate) mod payload;
 pub(crate) mod status;
 

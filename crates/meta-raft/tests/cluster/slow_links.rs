@@ -180,3 +180,28 @@ async fn a_follower_slower_than_the_writes_does_not_block_the_purge() {
     same_state(&cluster).await;
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn round_trips_are_measured_while_a_large_entry_is_in_transit() {
+    let (mut cluster, leader, follower) =
+        with_stopped_follower(|options| options.timing.election_max = Duration::from_secs(2)).await;
+    // The entry needs more than `SOON` at this rate.
+    cluster.nodes[follower].behind(SlowNet::new(Shape { rate: Some(20 * KB), ..Shape::default() })).await;
+    write(cluster.at(leader), "large", &"x".repeat(1000 * KB)).await;
+    cluster.nodes[follower].start().await;
+    let receiver = cluster.at(follower).status();
+    let id = wait_for(cluster.at(follower), |status| status.leader.is_some()).await.member_id;
+    let probes = || {
+        let reports = [leader, (leader + 2) % 3].map(|other| cluster.at(other).peer_reports());
+        reports.map(|peers| peers.iter().find(|peer| peer.id == id).unwrap().round_trips.count)
+    };
+    let before = probes();
+    let measured = async {
+        while probes().iter().zip(&before).any(|(now, before)| now == before) {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(SOON, measured).await.expect("both other members complete a probe");
+    assert!(!receiver.borrow().serving, "the entry is still in transit");
+    cluster.stop().await;
+}

@@ -27,6 +27,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
@@ -65,11 +66,21 @@ pub struct SledGenerations {
 struct Directory {
     path: PathBuf,
     readers: AtomicU64,
+    on_commit: Box<dyn Fn(Duration) + Send + Sync>,
 }
 
 impl SledGenerations {
     /// Opens a directory, creating it if needed, and removes the files of interrupted builds and loads.
     pub fn open_dir(dir: &Path) -> Result<Self, GenerationError> {
+        Self::open_dir_with(dir, drop)
+    }
+
+    /// Like [`Self::open_dir`], and passes the duration of each commit to `on_commit`. A commit is the rename and the
+    /// directory sync that publish a generation. Its data is already synced then, so its size does not matter.
+    pub fn open_dir_with(
+        dir: &Path,
+        on_commit: impl Fn(Duration) + Send + Sync + 'static,
+    ) -> Result<Self, GenerationError> {
         let failed = GenerationError::io(dir);
         tree::create_dir_all(dir).map_err(failed)?;
         for name in tree::names(dir).map_err(failed)? {
@@ -78,7 +89,11 @@ impl SledGenerations {
             }
         }
         tree::sync_dir(dir).map_err(failed)?;
-        let dir = Arc::new(Directory { path: dir.to_owned(), readers: AtomicU64::new(0) });
+        let dir = Arc::new(Directory {
+            path: dir.to_owned(),
+            readers: AtomicU64::new(0),
+            on_commit: Box::new(on_commit),
+        });
         Ok(Self { dir, writing: Arc::default() })
     }
 }
@@ -169,9 +184,11 @@ impl GenerationWriter for SledWriter {
         tree::sync_all(path).map_err(failed)?;
         check_description(&describe(path, number)?, &description, path)?;
         let built = Generation::from(description.meta);
+        let commit_start = Instant::now();
         std::fs::rename(path, dir.path.join(&built.name)).map_err(failed)?;
         // After the rename, dropping `scratch` deletes nothing.
         tree::sync_dir(&dir.path).map_err(failed)?;
+        (dir.on_commit)(commit_start.elapsed());
         Ok(built)
     }
 }

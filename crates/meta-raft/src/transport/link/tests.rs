@@ -13,8 +13,9 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 async fn connected() -> (Link, DuplexStream) {
     let (ours, theirs) = tokio::io::duplex(1024);
     let me = LocalIdentity { cluster_id: 1, cluster_name: "test".into(), member_id: 1 };
-    let link = Link::new(Arc::new(TcpNet), me.hello(Purpose::Calls, 2), String::new(), TIMEOUT);
-    link.state.lock().await.open = Some(Conn::spawn(BufReader::new(Box::new(ours))));
+    let link =
+        Link::new(Arc::new(TcpNet), me.hello(Purpose::Calls, 2), String::new(), TIMEOUT, Arc::default());
+    link.state.lock().await.open = Some(Conn::spawn(buffered(Box::new(ours))));
     (link, theirs)
 }
 
@@ -34,6 +35,7 @@ async fn time_to_fail(link: &Link) -> Duration {
 async fn a_frozen_peer_is_noticed_after_one_timeout() {
     let (link, _peer) = connected().await;
     assert_eq!(time_to_fail(&link).await, TIMEOUT);
+    assert_eq!(link.meter.report(2).send_failures, 0, "a late response is not a failure to send");
 }
 
 #[tokio::test(start_paused = true)]
