@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use meta_core::Core;
 use meta_raft::{
-    ChangeError, DiskSpace, FlushReport, MemberChange, MemberStatus, ProposeError, RaftHandle, RaftStatus,
-    ReadError,
+    ChangeError, DiskSpace, FlushReport, LatencyReport, MemberChange, MemberStatus, PeerReport, ProposeError,
+    RaftHandle, RaftStatus, ReadError,
 };
 use meta_types::{Command, Outcome};
 use parking_lot::RwLock;
@@ -43,6 +43,14 @@ pub trait Consensus: Send + Sync + 'static {
     fn status(&self) -> watch::Receiver<RaftStatus>;
     /// Returns the latency histogram of the log's syncs.
     fn flush_report(&self) -> FlushReport;
+    /// Returns the latency histogram of the commits to checkpoint storage.
+    fn commit_report(&self) -> LatencyReport {
+        LatencyReport::default()
+    }
+    /// Returns the traffic with each other member.
+    fn peer_reports(&self) -> Vec<PeerReport> {
+        Vec::new()
+    }
 }
 
 impl Consensus for RaftHandle {
@@ -92,5 +100,13 @@ impl Consensus for RaftHandle {
 
     fn flush_report(&self) -> FlushReport {
         Self::flush_report(self)
+    }
+
+    fn commit_report(&self) -> LatencyReport {
+        Self::commit_report(self)
+    }
+
+    fn peer_reports(&self) -> Vec<PeerReport> {
+        Self::peer_reports(self)
     }
 }

@@ -20,6 +20,10 @@ use tonic::Status;
 
 use self::slow_calls::SlowCalls;
 
+/// The threshold of etcd's alert on slow requests. Without a bucket that ends here, Prometheus would interpolate a
+/// 99th percentile of 80 ms to 190 ms.
+const SLOW_ALERT_SECONDS: f64 = 0.15;
+
 /// A method of the client protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Rpc {
@@ -104,8 +108,13 @@ struct Call {
 impl ReplicaMetrics {
     /// Registers the metrics. Calls that take longer than `slow` are logged.
     pub(crate) fn new(metrics: &Metrics, slow: Duration) -> Self {
-        // Buckets from 50 us to 3 s, each 2.5 times the previous one.
-        let family = || Histogram::new(exponential_buckets(0.000_05, 2.5, 13));
+        // Buckets from 50 us to 3 s, each 2.5 times the previous one, and one that ends at the alert's threshold.
+        let family = || {
+            let mut bounds: Vec<_> =
+                exponential_buckets(0.000_05, 2.5, 13).chain([SLOW_ALERT_SECONDS]).collect();
+            bounds.sort_by(f64::total_cmp);
+            Histogram::new(bounds)
+        };
         let seconds = Family::<Method, Histogram, fn() -> Histogram>::new_with_constructor(family);
         let failed = Family::<Method, Counter>::default();
         let method = |rpc: &Rpc| Method { method: MethodName(*rpc) };

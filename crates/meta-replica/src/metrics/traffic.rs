@@ -16,6 +16,16 @@ use crate::rpc::response_budget::BudgetPermit;
 
 /// The number of gRPC status codes.
 const CODES: usize = 17;
+/// The status codes that etcd's alerts and dashboard count as failures.
+const FAILURES: [Code; 7] = [
+    Code::Unknown,
+    Code::DeadlineExceeded,
+    Code::ResourceExhausted,
+    Code::FailedPrecondition,
+    Code::Internal,
+    Code::Unavailable,
+    Code::DataLoss,
+];
 /// The number of methods that are counted.
 const METHODS: usize = METHOD_NAMES.len();
 const UNARY: &str = "unary";
@@ -103,7 +113,8 @@ pub(crate) struct Calls {
     /// Type, service and method, under the label names of etcd's metrics.
     pub(crate) labels: [(&'static str, &'static str); 3],
     pub(crate) started: u64,
-    /// Completed calls by status code. Codes other than OK are omitted while their count is 0.
+    /// Completed calls by status code. A count of 0 is omitted, except for OK, and for the [`FAILURES`] of a method
+    /// that has been called: Prometheus does not see the increase that creates a series.
     pub(crate) ended: Vec<(&'static str, u64)>,
 }
 
@@ -129,12 +140,16 @@ impl Traffic {
     /// Returns the current counts of every method.
     pub(crate) fn calls(&self) -> impl Iterator<Item = Calls> {
         METHOD_NAMES.iter().zip(&self.methods).map(|(names, method)| {
+            let started = method.started.load(Ordering::Relaxed);
             let ended = method.ended.iter().map(|count| count.load(Ordering::Relaxed)).enumerate();
-            let ended = ended.filter(|(code, count)| *code == 0 || *count > 0);
+            let ended = ended.map(|(code, count)| (Code::from(code as i32), count));
+            let ended = ended.filter(|(code, count)| {
+                *count > 0 || *code == Code::Ok || (started > 0 && FAILURES.contains(code))
+            });
             Calls {
                 labels: labels(names),
-                started: method.started.load(Ordering::Relaxed),
-                ended: ended.map(|(code, count)| (name_of(Code::from(code as i32)), count)).collect(),
+                started,
+                ended: ended.map(|(code, count)| (name_of(code), count)).collect(),
             }
         })
     }
@@ -389,7 +404,10 @@ mod tests {
         let refused = tonic::Status::not_found("x").into_http();
         drop(count_response(refused, None, begin("/etcdserverpb.KV/Put")));
         drop(begin("/etcdserverpb.KV/Put"));
-        assert_eq!(ends(&traffic, "Put"), (3, vec![("OK", 1), ("Canceled", 1), ("NotFound", 1)]));
+        let (started, ended) = ends(&traffic, "Put");
+        let (unseen, seen): (Vec<_>, Vec<_>) = ended.into_iter().partition(|(_, count)| *count == 0);
+        assert_eq!((started, seen), (3, vec![("OK", 1), ("Canceled", 1), ("NotFound", 1)]));
+        assert_eq!(unseen, FAILURES.map(|code| (name_of(code), 0)));
         assert_eq!(ends(&traffic, "Range"), (0, vec![("OK", 0)]));
 
         let call = begin("/etcdserverpb.KV/Range");

@@ -8,6 +8,7 @@ mod cluster;
 mod connection_options;
 mod connections;
 mod disk;
+mod etcd_metrics;
 mod faults;
 mod gateway;
 mod http;

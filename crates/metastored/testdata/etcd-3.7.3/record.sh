@@ -38,9 +38,13 @@ three=a=http://127.0.0.1:12380,b=http://127.0.0.1:12381,c=http://127.0.0.1:12382
 start a 0 "$three"; start b 1 "$three"; start c 2 "$three"
 ready 0; ready 1; ready 2
 curl -sS -d '{"key":"YQ=="}' http://127.0.0.1:12370/v3/kv/put > /dev/null
-curl -sS http://127.0.0.1:12370/metrics | sed -n 's/^# TYPE //p' | LC_ALL=C sort > "$here/metrics.txt"
+curl -sS http://127.0.0.1:12370/metrics > "$work/metrics"
 kill "${pids[1]}" "${pids[2]}"
 until [ "$(curl -s http://127.0.0.1:12370/health)" = '{"health":"false","reason":"RAFT NO LEADER"}' ]; do sleep 0.1; done
+until curl -sS http://127.0.0.1:12370/metrics > "$work/later" && grep -q _peer_round_trip "$work/later" &&
+  grep -q _peer_sent_failures "$work/later"; do sleep 0.1; done
+grep -E '_peer_(round_trip|sent_failures)' "$work/later" | cat - "$work/metrics" | sed -n 's/^# TYPE //p' |
+  LC_ALL=C sort -u > "$here/metrics.txt"
 # The first to read hears that the leader changed.
 curl -s http://127.0.0.1:12370/readyz > /dev/null
 for path in /health '/health?serializable=true' '/livez?verbose' /readyz \

@@ -10,6 +10,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
+use super::peers::{self, encode_latencies};
 use crate::context::Context;
 use crate::{CLUSTER_VERSION, ETCD_VERSION};
 
@@ -28,6 +29,7 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, context: &Context) -> 
     }
     labels(encoder, context)?;
     syncs(encoder, context)?;
+    peers::encode(encoder, &context.consensus.peer_reports())?;
     calls(encoder, context)
 }
 
@@ -35,11 +37,14 @@ fn gauges(context: &Context) -> Vec<Metric> {
     let status = context.status.borrow().clone();
     let watches = context.hub.counts();
     let all = RangeRequest { range: KeyRange::prefix(""), count_only: true, ..RangeRequest::default() };
-    let (revision, compacted, live, history, keys) = {
+    let (revision, compacted, keys) = {
         let core = context.core.read();
         let keys = core.range(&all).map_or(0, |reply| reply.count);
-        (core.revision(), core.compact_revision(), core.live_bytes(), core.history_bytes(), keys)
+        (core.revision(), core.compact_revision(), keys)
     };
+    // etcd's alerts compare the total size with the quota, and report the part that is not in use as fragmentation.
+    // A bounded history neither fills the quota nor is freed by `defrag`, so it is in neither size.
+    let size = context.quota.used();
     let pending = context.counters.pending.load(Ordering::Relaxed);
     vec![
         ("etcd_server_has_leader", "1 if a leader with a quorum is reachable", has_leader(context)),
@@ -53,12 +58,12 @@ fn gauges(context: &Context) -> Vec<Metric> {
             "Storage quota, above which puts are rejected",
             context.quota.limit(),
         ),
+        ("etcd_mvcc_db_total_size_in_bytes", "Size that counts towards the quota", size),
         (
-            "etcd_mvcc_db_total_size_in_bytes",
-            "Size of the current keys and values and the history",
-            live + history,
+            "etcd_mvcc_db_total_size_in_use_in_bytes",
+            "Equal to the total size: there is no fragmentation",
+            size,
         ),
-        ("etcd_mvcc_db_total_size_in_use_in_bytes", "Size of the current keys and values", live),
         ("etcd_debugging_mvcc_current_revision", "Latest revision applied by this member", revision as u64),
         ("etcd_debugging_mvcc_compact_revision", "Revision of the last compaction", compacted as u64),
         ("etcd_debugging_mvcc_keys_total", "Number of keys", keys as u64),
@@ -139,6 +144,10 @@ fn labels(encoder: &mut DescriptorEncoder<'_>, context: &Context) -> fmt::Result
 }
 
 fn syncs(encoder: &mut DescriptorEncoder<'_>, context: &Context) -> fmt::Result {
+    let (name, help) =
+        ("etcd_disk_backend_commit_duration_seconds", "Latency of publishing a store checkpoint");
+    let histogram = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
+    encode_latencies(histogram, &context.consensus.commit_report())?;
     let report = context.consensus.flush_report();
     let (name, help) = ("etcd_disk_wal_fsync_duration_seconds", "Latency of write-ahead log syncs");
     let mut histogram = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;

@@ -1,6 +1,7 @@
 //! Reads gauges and totals from the replica's state when `/metrics` is scraped.
 
 mod etcd;
+mod peers;
 
 use std::fmt;
 use std::sync::{Arc, Weak};
