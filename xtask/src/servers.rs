@@ -116,6 +116,11 @@ impl Servers {
         entries.any(|entry| entry.path().extension().is_some_and(|ending| ending == "building"))
     }
 
+    /// Kills the member at this index of the addresses.
+    pub fn kill(&mut self, member: usize) -> std::io::Result<()> {
+        self.processes[member].kill()
+    }
+
     /// Kills all of them, starts them again, and says how long it took until each served.
     pub fn kill_and_start(&mut self) -> anyhow::Result<Duration> {
         for process in &mut self.processes {

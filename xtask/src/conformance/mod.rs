@@ -95,6 +95,8 @@ enum Part {
     Mixed,
     /// The alert rules and the dashboard, with promtool and a Prometheus that scrapes real clusters.
     Monitoring,
+    /// etcd's own alert rules and dashboards, with a Prometheus that scrapes three members.
+    Mixin,
     /// Jobs on a real Flink, through deaths of either.
     Flink,
     /// The web console in headless Chromium.
@@ -130,6 +132,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::RoundTrip => round_trip::run(args.mib),
             Part::Mixed => mixed::run(),
             Part::Monitoring => monitoring::run(),
+            Part::Mixin => monitoring::mixin::run(),
             Part::Console => console::run(),
             Part::Flink => flink::run(args.short),
         };

@@ -5,11 +5,12 @@
 
 mod cluster;
 mod files;
+pub mod mixin;
 mod prometheus;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
@@ -34,10 +35,7 @@ pub fn run() -> anyhow::Result<Ended> {
     if let Some(lacking) = ["prometheus", "promtool"].into_iter().find(|program| !has(program)) {
         return Ok(Ended::Lacks(format!("no {lacking}")));
     }
-    let binaries = match std::env::var_os("METASTORE_BIN") {
-        Some(directory) => std::path::absolute(directory)?,
-        None => shipped::build_debug()?,
-    };
+    let binaries = binaries()?;
     let dir = place().join("monitoring");
     remove(&dir)?;
     // Much of the live check is waiting, so promtool runs beside it.
@@ -48,6 +46,13 @@ pub fn run() -> anyhow::Result<Ended> {
     })?;
     remove(&dir)?;
     Ok(Ended::Passed)
+}
+
+fn binaries() -> anyhow::Result<PathBuf> {
+    match std::env::var_os("METASTORE_BIN") {
+        Some(directory) => Ok(std::path::absolute(directory)?),
+        None => shipped::build_debug(),
+    }
 }
 
 fn remove(dir: &Path) -> anyhow::Result<()> {

@@ -1,4 +1,4 @@
-//! Runs a Prometheus on the shipped example configurations and rules, and queries it.
+//! Runs a Prometheus on the shipped example configurations and rules, or on others, and queries it.
 
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
@@ -27,15 +27,19 @@ impl Prometheus {
     ///
     /// The rules lose their `for` clauses, so that an alert fires as soon as its condition holds.
     pub fn start(dir: &Path, examples: [(&str, &Cluster); 2]) -> anyhow::Result<Self> {
-        let mut config = format!("{GLOBAL}scrape_configs:\n");
+        let mut jobs = String::new();
         for (example, cluster) in examples {
-            config += &retarget(&files::read(example)?, cluster)?;
+            jobs += &retarget(&files::read(example)?, cluster)?;
         }
-        fs::write(dir.join("prometheus.yml"), config)?;
         let rules = files::read("alerts.yml")?;
         let rules: Vec<_> = rules.lines().filter(|line| !line.trim_start().starts_with("for: ")).collect();
-        fs::write(dir.join("alerts.yml"), rules.join("\n"))?;
+        Self::start_with(dir, &jobs, &rules.join("\n"))
+    }
 
+    /// Starts in `dir`, with a YAML list of scrape jobs and the text of a rule file.
+    pub fn start_with(dir: &Path, jobs: &str, rules: &str) -> anyhow::Result<Self> {
+        fs::write(dir.join("prometheus.yml"), format!("{GLOBAL}scrape_configs:\n{jobs}"))?;
+        fs::write(dir.join("alerts.yml"), rules)?;
         let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
         let mut command = Command::new("prometheus");
         command.args([
