@@ -116,6 +116,9 @@ impl Client {
         let (body, head) = output.rsplit_once('\n').context("curl printed no status")?;
         // Some builds of etcd put a space after each comma.
         let body = body.replace(", \"", ",\"").replace("}, {", "},{");
+        // etcd's text for an expired stream depends on whether its gateway or its gRPC server notices first.
+        let body = body
+            .replace("stream terminated by RST_STREAM with error code: CANCEL", "context deadline exceeded");
         for name in CAPTURED {
             self.captured.extend(field(&body, name).map(|value| (name, value.trim_matches('"').to_owned())));
         }
