@@ -112,7 +112,11 @@ impl Servers {
 
     /// True while the first of them writes a checkpoint, if it is a store of ours.
     pub fn writes_checkpoint(&self) -> bool {
-        let mut entries = fs::read_dir(self.dir.join("n1/checkpoints")).into_iter().flatten().flatten();
+        let mut entries = ["n1/checkpoints", "n1/tables"]
+            .into_iter()
+            .flat_map(|dir| fs::read_dir(self.dir.join(dir)))
+            .flatten()
+            .flatten();
         entries.any(|entry| entry.path().extension().is_some_and(|ending| ending == "building"))
     }
 

@@ -13,12 +13,14 @@ use crate::core::Core;
 use crate::history::Changes;
 use crate::keyspace::Keyspace;
 use crate::lease::{Lease, Leases};
-use crate::version::Content;
+use crate::values::Store;
+use crate::version::{Content, Version};
 
 const GAP: ImportError = ImportError::Broken("an event is missing in the history");
 
 /// A state under construction. It frees obsolete versions as it goes, so it needs no more memory than its result.
-pub struct Builder {
+pub struct Builder<'a> {
+    store: Box<Store<'a>>,
     keys: Keyspace,
     history_max_bytes: u64,
     /// The changes of the revision that is being added.
@@ -31,7 +33,7 @@ pub struct Builder {
     auth: Option<Settings>,
 }
 
-impl Builder {
+impl<'a> Builder<'a> {
     /// Starts a state that is compacted at `compact_revision`, or 0 for never. If its history exceeds
     /// `history_max_bytes`, it is compacted further; 0 means no limit.
     pub fn new(compact_revision: Revision, history_max_bytes: u64) -> Self {
@@ -41,7 +43,23 @@ impl Builder {
             keys.now.compact_revision = compact_revision;
         }
         let (changes, leases, users, roles) = Default::default();
-        Self { keys, history_max_bytes, changes, last: 1, leases, users, roles, auth: None }
+        Self {
+            store: Box::new(|version| version),
+            keys,
+            history_max_bytes,
+            changes,
+            last: 1,
+            leases,
+            users,
+            roles,
+            auth: None,
+        }
+    }
+
+    /// Passes each version through `store`: see [`Store`].
+    #[must_use]
+    pub fn storing(self, store: impl FnMut(Version) -> Version + 'a) -> Self {
+        Self { store: Box::new(store), ..self }
     }
 
     /// Adds a version, or a tombstone if its `version` is 0. Versions must arrive in the order in which they were
@@ -73,15 +91,9 @@ impl Builder {
         let mut changes = Changes::new();
         for (sub, kv) in (0..).zip(self.changes.drain(..)) {
             let KeyValue { ref key, ref value, create_revision, mod_revision, version, lease } = kv;
-            changes.push(self.keys.insert(&Content {
-                key,
-                value,
-                create_revision,
-                mod_revision,
-                version,
-                lease,
-                sub,
-            }));
+            let content =
+                Content { key, value, create_revision, mod_revision, version, lease, sub, stored: None };
+            changes.push(self.keys.insert(&content, &mut *self.store));
         }
         let compact_revision = self.keys.now.compact_revision;
         if revision <= compact_revision {

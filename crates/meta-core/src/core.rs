@@ -15,10 +15,11 @@ use crate::auth::Auth;
 use crate::dedup::{Admission, Dedup};
 use crate::found::Found;
 use crate::hash::{Digest, Kind, Sum, of_version};
-use crate::history::Written;
+use crate::history::{Written, completed};
 use crate::keyspace::Keyspace;
 use crate::lease::{LeaseInfo, Leases};
 use crate::snapshot::Snapshot;
+use crate::values::{DeferredReply, Loaded, Lookup, Needs, Unloaded, or_panic};
 
 /// Minimum number of compacted events that each applied entry frees. An entry frees twice as many as it wrote if that
 /// is more. Sweeping adds to the latency of the entry's clients.
@@ -92,14 +93,42 @@ impl Core {
     }
 
     /// Applies one entry. An entry at or below the applied index changes nothing. The batch is passed by value so that
-    /// the state can keep its buffers.
+    /// the state can keep its buffers. Blocks on [stored values](crate#stored-values).
     ///
     /// # Panics
     /// If an entry was skipped, because continuing would make this replica diverge from the others.
     pub fn apply(&mut self, at: EntryPosition, batch: Batch) -> Applied {
-        let mut applied = Applied::default();
+        let mut loaded = Loaded::default();
+        self.needs(&batch, &mut loaded).into_iter().for_each(|needs| or_panic(needs.load(&mut loaded)));
+        let (mut applied, deferred) = self.apply_loaded(at, batch, &loaded);
+        for (seq, deferred) in deferred {
+            let outcome = applied.outcomes.iter_mut().find(|(other, _)| *other == seq);
+            if let Some((_, Outcome { result: Ok(response), .. })) = outcome {
+                or_panic(deferred.load(response));
+            }
+        }
+        applied
+    }
+
+    /// Returns the values that `batch` depends on and that are neither in memory nor in `loaded`. Ask again after
+    /// loading them, unless the state cannot have changed.
+    pub fn needs(&self, batch: &Batch, loaded: &mut Loaded) -> Option<Needs> {
+        self.keys.now.needs_of_commands(batch.commands.iter().map(|sequenced| &sequenced.command), loaded)
+    }
+
+    /// Like [`Core::apply`], without I/O. Also returns what the responses lack, by sequence number.
+    ///
+    /// # Panics
+    /// If an entry was skipped, or if [`Core::needs`] would return something.
+    pub fn apply_loaded(
+        &mut self,
+        at: EntryPosition,
+        batch: Batch,
+        loaded: &Loaded,
+    ) -> (Applied, Vec<(u64, DeferredReply)>) {
+        let (mut applied, mut deferred) = (Applied::default(), Vec::new());
         if !self.advance(at) {
-            return applied;
+            return (applied, deferred);
         }
         let Batch { origin, low_water, stamp, commands } = batch;
         if let Some(stamp) = stamp.filter(|stamp| stamp.term == at.term) {
@@ -110,17 +139,20 @@ impl Core {
             let result = match apply::admit(self, origin, low_water, seq, &command) {
                 Admission::Duplicate => continue,
                 Admission::Rejected(rejection) => Err(rejection),
-                Admission::Fresh => apply::execute(self, at, command),
+                Admission::Fresh => apply::execute(self, at, command, loaded),
             };
             let result = result.map(|effect| {
                 applied.written.extend(effect.written);
+                if !effect.deferred.is_empty() {
+                    deferred.push((seq, effect.deferred));
+                }
                 effect.response
             });
             applied.outcomes.push((seq, Outcome { revision: self.revision(), result }));
         }
         let written: usize = applied.written.iter().map(|revision| revision.changes().len()).sum();
         self.keys.sweep(SWEEP_PER_ENTRY.max(2 * written));
-        applied
+        (applied, deferred)
     }
 
     /// Advances past an entry that has no commands, such as a blank or membership entry.
@@ -162,7 +194,7 @@ impl Core {
         self.keys.now.compact_revision()
     }
 
-    /// Reads a range at its revision, or at the newest.
+    /// Reads a range at its revision, or at the newest. Blocks on [stored values](crate#stored-values).
     pub fn range(&self, request: &RangeRequest) -> Result<RangeReply, Rejection> {
         self.keys.now.range(request)
     }
@@ -170,6 +202,11 @@ impl Core {
     /// Like [`Core::range`], but returns references to the versions instead of building a response.
     pub fn find(&self, request: &RangeRequest) -> Result<Found, Rejection> {
         self.keys.now.find(request)
+    }
+
+    /// Like [`Core::find`], but leaves it to the caller to load stored values.
+    pub fn lookup(&self, request: &RangeRequest) -> Result<Lookup, Rejection> {
+        self.keys.now.lookup(request)
     }
 
     /// Returns a view of the current keyspace that can be read without locking the state. It is cheap to take. While it
@@ -184,9 +221,21 @@ impl Core {
     }
 
     /// Returns the events of whole revisions, starting at `from`. It stops at about `max` events, but returns at least
-    /// one revision if any exists.
+    /// one revision if any exists. Blocks on [stored values](crate#stored-values).
     pub fn history(&self, from: Revision, max: usize) -> Result<Vec<RevisionEvents>, Rejection> {
-        self.keys.history(from, max)
+        let mut unloaded = Unloaded::default();
+        let revisions = self.history_in_memory(from, max, &mut unloaded)?;
+        Ok(revisions.into_iter().map(|revision| completed(revision, &unloaded)).collect())
+    }
+
+    /// Like [`Core::history`], without I/O. Adds the values that the events lack to `unloaded`.
+    pub fn history_in_memory(
+        &self,
+        from: Revision,
+        max: usize,
+        unloaded: &mut Unloaded,
+    ) -> Result<Vec<RevisionEvents>, Rejection> {
+        self.keys.history(from, max, unloaded)
     }
 
     /// Returns a lease's TTL, remaining time and keys.
@@ -234,7 +283,7 @@ impl Core {
         self.keys.live_bytes()
     }
 
-    /// Estimates the memory used by old versions, tombstones and retained events. It falls incrementally after a
+    /// Estimates the space used by old versions, tombstones and retained events. It falls incrementally after a
     /// compaction. It is not part of the replicated state, so use it only for local decisions.
     pub fn history_bytes(&self) -> u64 {
         self.keys.history_bytes()

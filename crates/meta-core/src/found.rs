@@ -20,7 +20,8 @@ pub struct Found {
 impl Found {
     /// Iterates over borrowed views of the versions, without copying them.
     pub fn contents(&self) -> impl ExactSizeIterator<Item = Content<'_>> {
-        let shown = |content| if self.keys_only { Content { value: &[], ..content } } else { content };
+        let shown =
+            |content| if self.keys_only { Content { value: &[], stored: None, ..content } } else { content };
         self.versions.iter().map(Version::content).map(shown)
     }
 

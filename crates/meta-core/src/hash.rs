@@ -60,11 +60,20 @@ impl Digest {
     }
 }
 
+/// Hashes a key alone.
+pub(crate) fn of_key(key: &[u8]) -> u64 {
+    Digest::new(Kind::KeyValue).bytes(key).end()
+}
+
+/// Returns the state of [`of_version`] after the key and the value. A stored version keeps it in place of its value.
+pub(crate) fn of_key_and_value(content: &Content<'_>) -> u64 {
+    let computed = || Digest::new(Kind::KeyValue).bytes(content.key).bytes(content.value).0;
+    content.stored.map_or_else(computed, |stored| stored.digest)
+}
+
 /// Hashes one version of a key.
 pub(crate) fn of_version(content: &Content<'_>) -> u64 {
-    Digest::new(Kind::KeyValue)
-        .bytes(content.key)
-        .bytes(content.value)
+    Digest(of_key_and_value(content))
         .int(content.create_revision)
         .int(content.mod_revision)
         .int(content.version)

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use meta_types::{Event, EventKind, Revision, RevisionEvents};
 use smallvec::SmallVec;
 
+use crate::values::{Source, Unloaded, or_panic};
 use crate::version::Version;
 
 /// One change of one key.
@@ -22,9 +23,9 @@ impl Change {
     }
 
     /// Builds the watch event for this change.
-    pub(crate) fn event(&self) -> Event {
-        let prev = self.before.as_ref().map(|before| before.to_key_value().into());
-        Event { kind: self.kind(), kv: self.now.to_key_value().into(), prev }
+    fn event(&self, source: &Source, unloaded: &mut Unloaded) -> Event {
+        let prev = self.before.as_ref().map(|before| unloaded.key_value(before, source));
+        Event { kind: self.kind(), kv: unloaded.key_value(&self.now, source), prev }
     }
 }
 
@@ -64,6 +65,11 @@ impl History {
         self.revisions.pop_front()
     }
 
+    /// Returns change number `sub` of a revision.
+    pub(crate) fn change_mut(&mut self, revision: Revision, sub: u32) -> Option<&mut Change> {
+        self.revisions.get_mut(usize::try_from(revision - self.first).ok()?)?.get_mut(sub as usize)
+    }
+
     /// Releases spare capacity if less than a quarter is in use.
     pub(crate) fn shrink(&mut self) {
         if self.revisions.len() < self.revisions.capacity() / 4 {
@@ -79,8 +85,20 @@ impl History {
 }
 
 /// Builds the watch events of one revision.
-pub(crate) fn events(revision: Revision, changes: &[Change]) -> RevisionEvents {
-    RevisionEvents { revision, events: changes.iter().map(Change::event).collect() }
+pub(crate) fn events(
+    revision: Revision,
+    changes: &[Change],
+    source: &Source,
+    unloaded: &mut Unloaded,
+) -> RevisionEvents {
+    RevisionEvents { revision, events: changes.iter().map(|change| change.event(source, unloaded)).collect() }
+}
+
+/// Loads the values that a revision's events lack. Blocks, and panics if one is unreadable.
+pub(crate) fn completed(revision: RevisionEvents, unloaded: &Unloaded) -> RevisionEvents {
+    let mut events = revision.events.to_vec();
+    or_panic(unloaded.load(&mut events));
+    RevisionEvents { revision: revision.revision, events: events.into() }
 }
 
 /// A revision that an entry wrote. Its events are built on demand, because most writes are not watched and building
@@ -89,11 +107,15 @@ pub(crate) fn events(revision: Revision, changes: &[Change]) -> RevisionEvents {
 pub struct Written {
     revision: Revision,
     changes: Changes,
+    /// `None` unless a previous version is stored.
+    source: Source,
 }
 
 impl Written {
-    pub(crate) fn new(revision: Revision, changes: Changes) -> Self {
-        Self { revision, changes }
+    pub(crate) fn new(revision: Revision, changes: Changes, source: &Source) -> Self {
+        let is_stored = |change: &Change| change.before.as_ref().is_some_and(Version::is_stored);
+        let source = source.as_ref().filter(|_| changes.iter().any(is_stored)).cloned();
+        Self { revision, changes, source }
     }
 
     /// Returns the revision number.
@@ -106,14 +128,20 @@ impl Written {
         self.changes.iter().map(|change| (change.kind(), change.now.content().size()))
     }
 
-    /// Builds the revision's watch events.
+    /// Builds the revision's watch events. Blocks on [stored values](crate#stored-values).
     pub fn events(&self) -> RevisionEvents {
-        events(self.revision, &self.changes)
+        let mut unloaded = Unloaded::default();
+        completed(self.events_in_memory(&mut unloaded), &unloaded)
+    }
+
+    /// Builds the revision's watch events without I/O, and adds the values that they lack to `unloaded`.
+    pub fn events_in_memory(&self, unloaded: &mut Unloaded) -> RevisionEvents {
+        events(self.revision, &self.changes, &self.source, unloaded)
     }
 }
 
 impl std::fmt::Debug for Written {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.events().fmt(f)
+        self.events_in_memory(&mut Unloaded::default()).fmt(f)
     }
 }

@@ -5,9 +5,11 @@ use meta_types::{LeaseId, Rejection, Revision, RevisionEvents};
 
 use crate::hash::{Sum, of_version};
 use crate::history::{Change, Changes, History, events};
+use crate::journal::{Journal, KeyChanges, Unsaved};
 use crate::snapshot::Snapshot;
 use crate::tree::Tree;
 use crate::tree_key::TreeKey;
+use crate::values::{Loaded, Source, Store, Unloaded};
 use crate::version::{Content, Version};
 
 /// Estimated memory overhead of an old version or a tombstone, in addition to its key and value.
@@ -24,17 +26,19 @@ pub(crate) struct Keyspace {
     /// True if all compacted versions have been freed.
     swept: bool,
     counters: Counters,
+    /// `None` until the first incremental checkpoint begins.
+    pub(crate) journal: Option<Journal>,
 }
 
 impl Keyspace {
     pub(crate) fn new() -> Self {
-        let now = Snapshot { tree: Tree::new(), revision: 1, compact_revision: -1 };
+        let now = Snapshot { tree: Tree::new(), revision: 1, compact_revision: -1, source: None };
         Self::restore(now, History::default(), Counters::default())
     }
 
     /// Builds a keyspace from the contents of a checkpoint.
     pub(crate) fn restore(now: Snapshot, history: History, counters: Counters) -> Self {
-        Self { now, history, swept: true, counters }
+        Self { now, history, swept: true, counters, journal: None }
     }
 
     pub(crate) fn live_bytes(&self) -> u64 {
@@ -57,23 +61,31 @@ impl Keyspace {
         value: Option<&[u8]>,
         lease: Option<LeaseId>,
         (revision, sub): (Revision, u32),
+        loaded: &Loaded,
     ) -> (Change, [LeaseId; 2]) {
-        let Self { now, counters, .. } = self;
+        let Self { now, counters, journal, .. } = self;
         now.tree.alter(&TreeKey::from(key), |versions| {
             let before = versions.current().cloned();
             let previous = before.as_ref().map(Version::content);
+            let kept = || {
+                before
+                    .as_ref()
+                    .map(|old| if old.is_stored() { loaded.kept(old) } else { old.content().value })
+            };
             let next = Content {
                 key,
-                value: value.or(previous.map(|previous| previous.value)).unwrap_or_default(),
+                value: value.or_else(kept).unwrap_or_default(),
                 create_revision: previous.map_or(revision, |previous| previous.create_revision),
                 mod_revision: revision,
                 version: previous.map_or(1, |previous| previous.version + 1),
                 lease: lease.or(previous.map(|previous| previous.lease)).unwrap_or_default(),
                 sub,
+                stored: None,
             };
-            counters.count_version(&next, previous.as_ref());
+            let hash = counters.count_version(&next, previous.as_ref());
             let leases = [previous.map_or(0, |previous| previous.lease), next.lease];
             let now = Version::new(&next);
+            journal.iter_mut().for_each(|journal| journal.add(&now, hash, next.size()));
             versions.push(now.clone());
             (Change { now, before }, leases)
         })
@@ -86,13 +98,14 @@ impl Keyspace {
         key: &Bytes,
         (revision, sub): (Revision, u32),
     ) -> Option<(Change, LeaseId)> {
-        let Self { now, counters, .. } = self;
+        let Self { now, counters, journal, .. } = self;
         let ended = now.tree.modify(&key.into(), |versions| {
             let before = versions.current()?.clone();
             let previous = before.content();
             let end = Content { key, mod_revision: revision, sub, ..Content::default() };
-            counters.count_version(&end, Some(&previous));
+            let hash = counters.count_version(&end, Some(&previous));
             let (now, lease) = (Version::new(&end), previous.lease);
+            journal.iter_mut().for_each(|journal| journal.add(&now, hash, end.size()));
             versions.push(now.clone());
             Some((Change { now, before: Some(before) }, lease))
         });
@@ -100,10 +113,10 @@ impl Keyspace {
     }
 
     /// Appends a version or a tombstone that another store wrote, with its own revisions.
-    pub(crate) fn insert(&mut self, content: &Content<'_>) -> Change {
+    pub(crate) fn insert(&mut self, content: &Content<'_>, store: &mut Store<'_>) -> Change {
         let Self { now, counters, .. } = self;
         now.tree.alter(&TreeKey::from(content.key), |versions| {
-            let (now, before) = (Version::new(content), versions.current().cloned());
+            let (now, before) = (store(Version::new(content)), versions.current().cloned());
             counters.count_version(content, before.as_ref().map(Version::content).as_ref());
             versions.push(now.clone());
             Change { now, before }
@@ -159,13 +172,15 @@ impl Keyspace {
 
     /// Frees the compacted versions of the keys that `changes` wrote.
     pub(crate) fn sweep_keys(&mut self, changes: &[Change]) {
-        let Self { now, counters, .. } = self;
+        let Self { now, counters, journal, .. } = self;
         for change in changes {
             let key = TreeKey::from(change.now.content().key);
             let compact_revision = now.compact_revision;
             let is_empty = now.tree.modify(&key, |versions| {
-                let dropped =
-                    |old: &Version| counters.history_bytes -= old.content().size() + VERSION_OVERHEAD;
+                let dropped = |old: &Version| {
+                    counters.history_bytes -= old.content().size() + VERSION_OVERHEAD;
+                    journal.iter_mut().for_each(|journal| journal.drop_version(old));
+                };
                 versions.compact(compact_revision, dropped)
             });
             if is_empty == Some(true) {
@@ -174,8 +189,49 @@ impl Keyspace {
         }
     }
 
+    /// Returns the changes that the next incremental checkpoint has to write.
+    pub(crate) fn seal(&mut self) -> KeyChanges {
+        self.journal.get_or_insert_default().seal(&self.now, self.counters.hash)
+    }
+
+    pub(crate) fn mark_saved(&mut self, source: Source) {
+        self.journal.iter_mut().for_each(Journal::mark_saved);
+        self.now.source = source;
+    }
+
+    pub(crate) fn mark_unsaved(&mut self) {
+        self.journal = None;
+    }
+
+    pub(crate) fn unsaved(&self) -> Unsaved {
+        self.journal.as_ref().map(Journal::unsaved).unwrap_or_default()
+    }
+
+    /// Replaces a version in the tree, in the change that wrote it and in the change that superseded it.
+    pub(crate) fn evict(&mut self, stored: &Version) {
+        let Content { key, mod_revision, sub, .. } = stored.content();
+        let next = self.now.tree.modify(&key.into(), |versions| {
+            let next = versions.replace(stored)?;
+            let sub = versions.written_at(next)?.content().sub;
+            Some((next, sub))
+        });
+        if let Some(change) = self.history.change_mut(mod_revision, sub) {
+            change.now = stored.clone();
+        }
+        if let Some(change) =
+            next.flatten().and_then(|(revision, sub)| self.history.change_mut(revision, sub))
+        {
+            change.before = change.before.as_ref().map(|_| stored.clone());
+        }
+    }
+
     /// Returns the events of whole revisions from `from` on: about `max` events, but at least one revision.
-    pub(crate) fn history(&self, from: Revision, max: usize) -> Result<Vec<RevisionEvents>, Rejection> {
+    pub(crate) fn history(
+        &self,
+        from: Revision,
+        max: usize,
+        unloaded: &mut Unloaded,
+    ) -> Result<Vec<RevisionEvents>, Rejection> {
         if from < self.now.compact_revision {
             return Err(Rejection::Compacted { compact_revision: self.now.compact_revision() });
         }
@@ -189,9 +245,14 @@ impl Keyspace {
             found.push(if revision == self.now.compact_revision {
                 // The previous versions have been compacted.
                 let without_before = |change: &Change| Change { before: None, ..change.clone() };
-                events(revision, &changes.iter().map(without_before).collect::<Changes>())
+                events(
+                    revision,
+                    &changes.iter().map(without_before).collect::<Changes>(),
+                    &self.now.source,
+                    unloaded,
+                )
             } else {
-                events(revision, changes)
+                events(revision, changes, &self.now.source, unloaded)
             });
         }
         Ok(found)
@@ -228,10 +289,12 @@ pub(crate) struct Counters {
 
 impl Counters {
     /// Accounts for a key's new version, and moves the previous one from the live bytes to the history bytes.
-    pub(crate) fn count_version(&mut self, now: &Content<'_>, before: Option<&Content<'_>>) {
+    /// Returns the new version's hash.
+    pub(crate) fn count_version(&mut self, now: &Content<'_>, before: Option<&Content<'_>>) -> u64 {
+        let hash = of_version(now);
         if now.is_live() {
             self.live_bytes += now.size();
-            self.hash.add(of_version(now));
+            self.hash.add(hash);
         } else {
             self.history_bytes += now.size() + VERSION_OVERHEAD;
         }
@@ -240,5 +303,6 @@ impl Counters {
             self.history_bytes += before.size() + VERSION_OVERHEAD;
             self.hash.remove(of_version(before));
         }
+        hash
     }
 }

@@ -20,6 +20,15 @@
 //! * `builder`: a state from the versions, leases and users of another store.
 //! * `pinned`: the keys, leases and users at one log entry, with the versions in revision order.
 //! * `restore`: conversion of a saved state into the initial state of a new cluster.
+//! * `journal`: the changes since the last incremental checkpoint.
+//! * `values`: the reading of values that are on disk.
+//!
+//! # Stored values
+//!
+//! Once the caller has saved a large value, [`Core::evict`] frees its memory. [`Core::apply_loaded`], [`Core::lookup`]
+//! and [`Core::history_in_memory`] never read such a *stored* value; they tell the caller what to load. [`Core::apply`],
+//! [`Core::range`], [`Core::history`] and their like are shortcuts that load through the caller's [`ValueSource`]
+//! at once. They block, and they panic on a [`LoadError`], so a server must not use them.
 
 mod apply;
 mod auth;
@@ -30,6 +39,7 @@ mod dedup;
 mod found;
 mod hash;
 mod history;
+mod journal;
 mod keyspace;
 mod lease;
 mod pinned;
@@ -38,6 +48,7 @@ mod snapshot;
 mod tree;
 mod tree_key;
 mod validate;
+mod values;
 mod version;
 mod versions;
 mod write;
@@ -49,7 +60,11 @@ pub use self::checkpoint::{Frozen, ImportError, Record};
 pub use self::core::{Applied, ClusterInfo, Core, EntryPosition};
 pub use self::found::Found;
 pub use self::history::Written;
+pub use self::journal::{Delta, KeyChanges, Unsaved};
 pub use self::lease::LeaseInfo;
 pub use self::pinned::Pinned;
 pub use self::snapshot::Snapshot;
-pub use self::version::Content;
+pub use self::values::{
+    Access, DeferredReply, LoadError, Loaded, Lookup, MAX_LOAD_BYTES, Needs, Store, Unloaded, ValueSource,
+};
+pub use self::version::{Content, Version, VersionId};

@@ -13,6 +13,7 @@ use crate::hash::{Sum, of_lease, of_version};
 use crate::lease::Lease;
 use crate::snapshot::Snapshot;
 use crate::tree::Tree;
+use crate::values::{self, Access, LoadError};
 use crate::version::Version;
 
 /// Minimum number of versions that one walk selects. A window takes 80 bytes per version, so this takes 20 MiB.
@@ -60,14 +61,32 @@ impl Pinned {
     }
 
     /// Yields every version and tombstone that is not compacted, with its index among the changes of its revision, in
-    /// strictly ascending order of both. A tombstone has `version` 0. A call of `next` may walk the whole keyspace.
-    pub fn versions(&self) -> impl Iterator<Item = (KeyValue, u64)> + Send + use<> {
-        self.versions_in_windows(MIN_WINDOW.max((self.keys.tree.weight() / WINDOWS) as usize))
+    /// strictly ascending order of both. A tombstone has `version` 0. A call of `next` may walk the whole keyspace,
+    /// and blocks on stored values.
+    pub fn versions(&self) -> impl Iterator<Item = Result<(KeyValue, u64), LoadError>> + Send + use<> {
+        self.walk(self.window())
+    }
+
+    /// Like [`Pinned::versions`], with zeros in place of stored values. It gives their sizes without I/O.
+    pub fn versions_for_measuring(&self) -> impl Iterator<Item = (KeyValue, u64)> + Send + use<> {
+        Versions { reads_values: false, ..self.walk(self.window()) }.flatten()
     }
 
     /// Like [`Pinned::versions`], but sorts between `window` and twice as many versions at a time.
-    pub fn versions_in_windows(&self, window: usize) -> impl Iterator<Item = (KeyValue, u64)> + Send + use<> {
+    pub fn versions_in_windows(
+        &self,
+        window: usize,
+    ) -> impl Iterator<Item = Result<(KeyValue, u64), LoadError>> + Send + use<> {
+        self.walk(window)
+    }
+
+    fn window(&self) -> usize {
+        MIN_WINDOW.max((self.keys.tree.weight() / WINDOWS) as usize)
+    }
+
+    fn walk(&self, window: usize) -> Versions {
         Versions {
+            reads_values: true,
             keys: self.keys.clone(),
             window: window.max(1),
             sorted: Vec::new().into_iter(),
@@ -101,12 +120,13 @@ impl Pinned {
     }
 }
 
-/// A version's revision, its index in that revision, and its index in the walk. The last breaks ties: a restore gives
-/// all versions the index 0.
+/// A version's revision, its index in that revision, and its index in the walk. The last breaks ties: an earlier
+/// release's restore gave all versions the index 0.
 type Position = (Revision, u32, u64);
 
 struct Versions {
     keys: Snapshot,
+    reads_values: bool,
     window: usize,
     /// What remains of the current window.
     sorted: std::vec::IntoIter<Version>,
@@ -141,7 +161,7 @@ impl Versions {
 }
 
 impl Iterator for Versions {
-    type Item = (KeyValue, u64);
+    type Item = Result<(KeyValue, u64), LoadError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.sorted.as_slice().is_empty() {
@@ -149,10 +169,17 @@ impl Iterator for Versions {
             self.select(from);
         }
         let version = self.sorted.next()?;
-        let kv = version.to_key_value();
+        let kv = if version.is_stored() && !self.reads_values {
+            KeyValue { value: vec![0; version.content().value_len()].into(), ..version.to_key_value() }
+        } else {
+            match values::load(&self.keys.source, &version, Access::Scan) {
+                Ok(version) => version.to_key_value(),
+                Err(error) => return Some(Err(error)),
+            }
+        };
         let same_revision = self.last.filter(|(revision, _)| *revision == kv.mod_revision);
         let sub = u64::from(version.content().sub).max(same_revision.map_or(0, |(_, sub)| sub + 1));
         self.last = Some((kv.mod_revision, sub));
-        Some((kv, sub))
+        Some(Ok((kv, sub)))
     }
 }

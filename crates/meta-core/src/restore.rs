@@ -13,7 +13,6 @@ use crate::history::History;
 use crate::keyspace::{Counters, Keyspace};
 use crate::snapshot::Snapshot;
 use crate::tree::Tree;
-use crate::version::{Content, Version};
 use crate::versions::KeyVersions;
 
 impl Core {
@@ -21,13 +20,14 @@ impl Core {
     pub fn restored(self, cluster: ClusterInfo, at: EntryPosition, bump: Revision) -> Self {
         let mut counters = Counters::default();
         let live = self.keys.now.tree.ascend(None).weighted().filter_map(|(key, versions)| {
-            let content = Content { sub: 0, ..versions.current()?.content() };
-            counters.count_version(&content, None);
-            Some((key.clone(), KeyVersions::new(Version::new(&content))))
+            let version = versions.current()?;
+            counters.count_version(&version.content(), None);
+            Some((key.clone(), KeyVersions::new(version.clone())))
         });
         let tree = Tree::from_sorted(live.collect::<Vec<_>>().into_iter());
         let revision = self.keys.now.revision.saturating_add(bump);
-        let now = Snapshot { tree, revision, compact_revision: revision };
+        let now =
+            Snapshot { tree, revision, compact_revision: revision, source: self.keys.now.source.clone() };
         Self {
             keys: Keyspace::restore(now, History::default(), counters),
             leases: self.leases,

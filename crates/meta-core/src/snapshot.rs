@@ -13,6 +13,7 @@ use crate::found::Found;
 use crate::hash::{Sum, of_version};
 use crate::tree::Tree;
 use crate::tree_key::TreeKey;
+use crate::values::{Loaded, Lookup, Source, or_panic};
 use crate::version::{Content, Version};
 use crate::versions::KeyVersions;
 
@@ -25,6 +26,7 @@ pub struct Snapshot {
     pub(crate) tree: Tree<TreeKey, KeyVersions>,
     pub(crate) revision: Revision,
     pub(crate) compact_revision: Revision,
+    pub(crate) source: Source,
 }
 
 impl Snapshot {
@@ -38,13 +40,19 @@ impl Snapshot {
         self.compact_revision.max(0)
     }
 
-    /// Reads a range at the requested revision, or at the snapshot's revision if none is given.
+    /// Reads a range at the requested revision, or at the snapshot's revision if none is given. Blocks on
+    /// [stored values](crate#stored-values).
     pub fn range(&self, request: &RangeRequest) -> Result<RangeReply, Rejection> {
         self.find(request).map(Found::reply)
     }
 
     /// Like [`Snapshot::range`], but returns references to the versions instead of building a response.
     pub fn find(&self, request: &RangeRequest) -> Result<Found, Rejection> {
+        Ok(or_panic(self.lookup(request)?.load()))
+    }
+
+    /// Like [`Snapshot::find`], but leaves it to the caller to load stored values.
+    pub fn lookup(&self, request: &RangeRequest) -> Result<Lookup, Rejection> {
         if request.range.key.is_empty() {
             return Err(Rejection::EmptyKey);
         }
@@ -117,7 +125,7 @@ impl Snapshot {
         self.check_readable(revision)
     }
 
-    /// Runs a read-only transaction.
+    /// Runs a read-only transaction. Blocks on [stored values](crate#stored-values).
     pub fn read_txn(&self, txn: &Txn, limits: &RequestLimits) -> Result<TxnReply, Rejection> {
         let (succeeded, found) = self.find_txn(txn, limits)?;
         Ok(TxnReply { succeeded, replies: found.into_iter().map(Found::reply).map(OpReply::Range).collect() })
@@ -125,11 +133,27 @@ impl Snapshot {
 
     /// Like [`Snapshot::read_txn`], but returns whether the compares held and each range's result as a [`Found`].
     pub fn find_txn(&self, txn: &Txn, limits: &RequestLimits) -> Result<(bool, Vec<Found>), Rejection> {
-        apply::find_txn(self, txn, limits)
+        let mut loaded = Loaded::default();
+        self.needs(txn, &mut loaded).into_iter().for_each(|needs| or_panic(needs.load(&mut loaded)));
+        let (succeeded, lookups) = self.lookup_txn(txn, limits, &loaded)?;
+        Ok((succeeded, lookups.into_iter().map(|lookup| or_panic(lookup.load())).collect()))
+    }
+
+    /// Like [`Snapshot::find_txn`], but leaves it to the caller to load stored values.
+    ///
+    /// # Panics
+    /// If `loaded` lacks what [`Snapshot::needs`] returns.
+    pub fn lookup_txn(
+        &self,
+        txn: &Txn,
+        limits: &RequestLimits,
+        loaded: &Loaded,
+    ) -> Result<(bool, Vec<Lookup>), Rejection> {
+        apply::lookup_txn(self, txn, limits, loaded)
     }
 
     /// Evaluates a range request that is already validated.
-    pub(crate) fn collect_range(&self, request: &RangeRequest) -> Found {
+    pub(crate) fn collect_range(&self, request: &RangeRequest) -> Lookup {
         let limit = limit_of(request);
         let wanted = wanted(request, limit);
         let (mut found, count) = if request.revision > 0 {
@@ -137,10 +161,14 @@ impl Snapshot {
         } else {
             (self.collect_now(request, wanted), self.count(&request.range))
         };
-        sort(&mut found, request);
         let more = found.len() > limit;
-        found.truncate(limit);
-        Found { versions: found.into(), keys_only: request.keys_only, more, count }
+        let by_value = (request.sort_target == SortTarget::Value).then_some((request.sort_order, limit));
+        if by_value.is_none() {
+            sort(&mut found, request);
+            found.truncate(limit);
+        }
+        let found = Found { versions: found.into(), keys_only: request.keys_only, more, count };
+        Lookup::new(found, by_value, &self.source)
     }
 
     /// Number of live keys in the range.
@@ -214,15 +242,15 @@ impl Snapshot {
     }
 
     /// True if the compare holds at the snapshot's revision.
-    pub(crate) fn holds(&self, compare: &Compare) -> bool {
+    pub(crate) fn holds(&self, compare: &Compare, loaded: &Loaded) -> bool {
         if compare.range.is_single() {
-            return holds_for(self.current(&compare.range.key), compare);
+            return holds_for(self.current(&compare.range.key), compare, loaded);
         }
         let mut keys = self.live(&compare.range).peekable();
         if keys.peek().is_none() {
-            return holds_for(None, compare);
+            return holds_for(None, compare, loaded);
         }
-        keys.all(|version| holds_for(Some(version), compare))
+        keys.all(|version| holds_for(Some(version), compare, loaded))
     }
 }
 
@@ -276,14 +304,13 @@ fn passes_filters(version: &Version, request: &RangeRequest) -> bool {
         && max(request.max_create_revision, fields.create_revision)
 }
 
-/// Sorts by the target; a target without an order ascends. Ties stay in key order.
+/// Sorts by the target; a target without an order ascends. Ties stay in key order. `Lookup` sorts by value.
 fn sort(found: &mut [Version], request: &RangeRequest) {
     let by = |(a, b): (Content<'_>, Content<'_>)| match request.sort_target {
-        SortTarget::Key => a.key.cmp(b.key),
+        SortTarget::Key | SortTarget::Value => a.key.cmp(b.key),
         SortTarget::Version => a.version.cmp(&b.version),
         SortTarget::Create => a.create_revision.cmp(&b.create_revision),
         SortTarget::Mod => a.mod_revision.cmp(&b.mod_revision),
-        SortTarget::Value => a.value.cmp(b.value),
     };
     match (request.sort_target, request.sort_order) {
         (SortTarget::Key, _) => {} // The walk already produced this order.
@@ -293,7 +320,7 @@ fn sort(found: &mut [Version], request: &RangeRequest) {
 }
 
 /// Evaluates a compare for one key. For a missing key, all numeric fields are 0 and every value compare fails.
-fn holds_for(version: Option<&Version>, compare: &Compare) -> bool {
+fn holds_for(version: Option<&Version>, compare: &Compare, loaded: &Loaded) -> bool {
     let content = version.map(Version::content);
     let number = |of: fn(Content<'_>) -> i64| content.map_or(0, of);
     let order = match &compare.target {
@@ -301,8 +328,8 @@ fn holds_for(version: Option<&Version>, compare: &Compare) -> bool {
         CompareTarget::CreateRevision(given) => number(|fields| fields.create_revision).cmp(given),
         CompareTarget::ModRevision(given) => number(|fields| fields.mod_revision).cmp(given),
         CompareTarget::Lease(given) => number(|fields| fields.lease).cmp(given),
-        CompareTarget::Value(given) => match content {
-            Some(fields) => fields.value.cmp(given),
+        CompareTarget::Value(given) => match version {
+            Some(version) => loaded.compare(version, given),
             None => return false,
         },
     };

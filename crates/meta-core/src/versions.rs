@@ -27,9 +27,21 @@ impl KeyVersions {
         self.0[..next].last().filter(|version| version.is_live())
     }
 
+    /// The version or tombstone that `revision` wrote.
+    pub(crate) fn written_at(&self, revision: Revision) -> Option<&Version> {
+        self.0.get(self.0.binary_search_by_key(&revision, Version::mod_revision).ok()?)
+    }
+
     pub(crate) fn push(&mut self, version: Version) {
         debug_assert!(self.0.last().is_none_or(|last| last.mod_revision() < version.mod_revision()));
         self.0.push(version);
+    }
+
+    /// Replaces the version of the same revision, if there is one. Returns the revision of the version after it.
+    pub(crate) fn replace(&mut self, version: &Version) -> Option<Revision> {
+        let index = self.0.binary_search_by_key(&version.mod_revision(), Version::mod_revision).ok()?;
+        self.0[index] = version.clone();
+        self.0.get(index + 1).map(Version::mod_revision)
     }
 
     /// Returns the versions that a compaction at `compact` keeps: all later ones, and the one that was current at it.

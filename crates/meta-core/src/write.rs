@@ -1,24 +1,33 @@
 //! Writes one revision. All changes of a command go through [`Write`] and get the same revision.
 
-use bytes::Bytes;
-use meta_types::{DeleteRangeReply, DeleteRangeRequest, PutReply, PutRequest, Rejection, Revision};
+use std::sync::Arc;
 
+use bytes::Bytes;
+use meta_types::{
+    DeleteRangeReply, DeleteRangeRequest, KeyValue, PutReply, PutRequest, RangeReply, RangeRequest,
+    Rejection, Revision,
+};
+
+use crate::found::Found;
 use crate::history::{Changes, Written};
 use crate::keyspace::Keyspace;
 use crate::lease::Leases;
+use crate::values::{DeferredReply, Loaded, Lookup};
 
 /// A revision that is being written. There is no rollback, so all checks must run before the first change.
 pub(crate) struct Write<'a> {
-    pub(crate) keys: &'a mut Keyspace,
+    keys: &'a mut Keyspace,
     leases: &'a mut Leases,
     revision: Revision,
     changes: Changes,
+    /// The parts of the response that wait for stored values.
+    pub(crate) deferred: DeferredReply,
 }
 
 impl<'a> Write<'a> {
     pub(crate) fn begin(keys: &'a mut Keyspace, leases: &'a mut Leases) -> Self {
         let revision = keys.now.revision + 1;
-        Self { keys, leases, revision, changes: Changes::new() }
+        Self { keys, leases, revision, changes: Changes::new(), deferred: DeferredReply::default() }
     }
 
     fn position(&self) -> (Revision, u32) {
@@ -26,15 +35,33 @@ impl<'a> Write<'a> {
     }
 
     /// Applies a put that is already validated.
-    pub(crate) fn put(&mut self, request: PutRequest) -> PutReply {
+    pub(crate) fn put(&mut self, request: PutRequest, loaded: &Loaded) -> PutReply {
         let position = self.position();
         let PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease } = request;
         let (value, lease) = ((!ignore_value).then_some(&value[..]), (!ignore_lease).then_some(lease));
-        let (change, [old_lease, new_lease]) = self.keys.put(&key, value, lease, position);
+        let (change, [old_lease, new_lease]) = self.keys.put(&key, value, lease, position, loaded);
         self.leases.attach(&key, old_lease, new_lease);
-        let prev_kv = change.before.as_ref().filter(|_| prev_kv).map(|before| before.to_key_value().into());
         self.changes.push(change);
-        PutReply { prev_kv }
+        PutReply { prev_kv: self.previous(self.changes.len() - 1, prev_kv).pop() }
+    }
+
+    /// Reads a range that is already validated. It sees the changes so far.
+    pub(crate) fn range(&mut self, request: &RangeRequest) -> RangeReply {
+        let lookup = self.keys.now.collect_range(request);
+        RangeReply { more: lookup.more(), count: lookup.count(), kvs: self.deferred.list(Some(lookup)) }
+    }
+
+    /// Returns the versions that the changes from number `from` on replaced, if the request `wants` them.
+    fn previous(&mut self, from: usize, wants: bool) -> Vec<Arc<KeyValue>> {
+        let lookup = wants.then(|| {
+            let versions = self.changes[from..].iter().filter_map(|change| change.before.clone()).collect();
+            Lookup::new(
+                Found { versions, keys_only: false, more: false, count: 0 },
+                None,
+                &self.keys.now.source,
+            )
+        });
+        self.deferred.list(lookup)
     }
 
     /// Deletes the live keys of a range, in key order.
@@ -47,13 +74,10 @@ impl<'a> Write<'a> {
         };
         let from = self.changes.len();
         self.delete_keys(&keys);
-        let deleted = &self.changes[from..];
-        let prev_kvs = if request.prev_kv {
-            deleted.iter().filter_map(|change| Some(change.before.as_ref()?.to_key_value().into())).collect()
-        } else {
-            Vec::new()
-        };
-        DeleteRangeReply { deleted: deleted.len() as i64, prev_kvs }
+        DeleteRangeReply {
+            deleted: (self.changes.len() - from) as i64,
+            prev_kvs: self.previous(from, request.prev_kv),
+        }
     }
 
     /// Deletes the given keys, skipping those that do not exist.
@@ -72,7 +96,7 @@ impl<'a> Write<'a> {
             return None;
         }
         self.keys.commit(self.revision, self.changes.clone());
-        Some(Written::new(self.revision, self.changes))
+        Some(Written::new(self.revision, self.changes, &self.keys.now.source))
     }
 }
 

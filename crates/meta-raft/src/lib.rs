@@ -45,7 +45,9 @@ mod types;
 
 pub use bootstrap::data_dir::stored_identity;
 pub use bootstrap::restore::{REVISION_BUMP, Restore, Restored};
+pub use bootstrap::staging::Staging;
 pub use bootstrap::wal_dir::restore::RestoreWalDir;
+pub use checkpoint::storage::TableUsage;
 #[allow(deprecated)]
 pub use compat::DiskRoom;
 pub use config::{

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use meta_api::socket_url::SocketUrl;
-use meta_raft::{CheckpointKind, CheckpointOptions, HTTPS, InitialMember, JoinOptions, RaftOptions, Timing};
+use meta_raft::{CheckpointOptions, HTTPS, InitialMember, JoinOptions, RaftOptions, Timing};
 use meta_types::limits::{MAX_REQUEST_BYTES, MAX_TXN_OPS, MOST_REQUEST_BYTES, RequestLimits};
 use process_kit::address::{self, AddressError};
 use process_kit::config::ByteSize;
@@ -87,14 +87,14 @@ process_kit::config! {
         /// Maximum number of members that were added as learners and wait for `member promote`. A new voter is a
         /// learner until it has caught up, but does not count towards this limit.
         "cluster.max-learners" => max_learners: usize = 1,
-        /// Maximum size of the current keys and values, which every replica holds in memory. Above it, puts and lease
+        /// Maximum size of the current keys and values. Above it, puts and lease
         /// grants are rejected until deletes bring the size down to 90% of the quota.
         "quota" => quota: ByteSize = ByteSize(2 << 30),
         /// Let `alarm disarm` succeed while the quota is exceeded, as in etcd. It clears the NOSPACE alarm of the replica
         /// that serves it, until that replica rejects another write. Without it, the command fails and names the remedy.
         "alarm.allow-disarm" => allow_disarm: bool = false,
         /// Maximum size of the history (older versions of keys). Above it, the leader compacts the oldest revisions. A
-        /// larger history uses more memory, but lets watches resume from older revisions. 0 = no limit; the history
+        /// larger history uses more memory or disk, but lets watches resume from older revisions. 0 = no limit; the history
         /// then counts towards the quota.
         "history.max-bytes" => history_max_bytes: ByteSize = ByteSize(256 << 20),
         /// Retention time of the history: the leader compacts older revisions, at intervals of a tenth of this time.
@@ -127,9 +127,14 @@ process_kit::config! {
         /// replaces it without waiting for the election timeout. A busy leader is not silent. At least 300ms; 0s turns
         /// this off. If unset, it is 450ms, or off if `raft.heartbeat` or a `raft.election` key is above its default.
         "raft.failure-timeout" => failure_timeout: Option<Duration> = None,
-        /// Log growth that triggers a store checkpoint. If the last checkpoint is larger, its size applies instead. A
-        /// higher value means fewer checkpoints, but more disk space and a longer log replay at startup.
+        /// Log growth by which a store checkpoint is due. A higher value means fewer checkpoints, but more disk space,
+        /// more memory for new values, and a longer log replay at startup.
         "checkpoint.min-log-bytes" => checkpoint_min_log: ByteSize = ByteSize(64 << 20),
+        /// Values up to this size stay in memory. Larger ones move to disk with the next store checkpoint, and are read
+        /// on demand. A change applies to new values.
+        "values.inline-bytes" => values_inline: ByteSize = ByteSize(1 << 10),
+        /// Memory for the most recently written or read values among those on disk. 0 = no cache.
+        "values.cache-bytes" => values_cache: ByteSize = ByteSize(128 << 20),
         /// Format of a snapshot whose client does not ask for one, such as `etcdctl snapshot save`: `native`, or `etcd`,
         /// which `etcdutl` can restore. `metactl` always gets the format that it needs. `metastored etcd` uses `etcd`.
         "snapshot.format" => snapshot_format: SnapshotFormat = SnapshotFormat::Native,
@@ -271,13 +276,19 @@ impl ReplicaOptions {
                 failure_timeout: self.failure_timeout,
                 ..Timing::default()
             },
-            checkpoints: CheckpointOptions {
-                min_log_bytes: self.checkpoint_min_log.0,
-                kind: CheckpointKind::default(),
-            },
+            checkpoints: self.checkpoints(),
             proposer: Default::default(),
             wal: Default::default(),
         })
+    }
+
+    pub(crate) fn checkpoints(&self) -> CheckpointOptions {
+        CheckpointOptions {
+            min_log_bytes: self.checkpoint_min_log.0,
+            inline_bytes: self.values_inline.0,
+            cache_bytes: self.values_cache.0,
+            ..CheckpointOptions::default()
+        }
     }
 }
 

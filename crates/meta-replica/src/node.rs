@@ -178,7 +178,7 @@ impl Replica {
             Instruments { metrics: &metrics, counters, traffic },
             stop_servers.disarm(),
         );
-        let history = Arc::new(CoreHistory(context.core.clone()));
+        let history = Arc::new(CoreHistory(context.core.clone(), context.workers.clone()));
         let dispatcher = Dispatcher::new(context.hub.clone(), history, feed.clone(), items);
         tasks.push(tokio::spawn(dispatcher.run(context.shutdown.clone())));
         http::scrape::register(&metrics, &context, &feed);

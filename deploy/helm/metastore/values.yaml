@@ -41,11 +41,11 @@ replica:
   # Keys of conf/replica.toml, such as {quota: 4GiB}.
   config: {}
   storage:
-    # Five times the state, plus 320 MiB. Every write waits for a sync, so choose a class with low latency.
+    # Twice the state, plus 1 GiB. Every write waits for a sync, so choose a class with low latency.
     size: 16Gi
     # Empty = the cluster's default class.
     className: ""
-  # A replica holds all data in memory: about 6Gi if you fill the default quota.
+  # A replica holds keys and small values in memory: up to 6Gi if those fill the default quota.
   resources:
     requests: {cpu: 500m, memory: 1Gi}
   # required: a pod stays pending until it finds a host without another pod of its kind. preferred: it shares one.

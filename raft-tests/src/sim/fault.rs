@@ -57,6 +57,8 @@ pub enum Kind {
     LeaderMove,
     /// Power goes, and a checkpoint is damaged or lost.
     DamagedCheckpoint,
+    /// A file of values or versions is damaged or lost, while its replica runs or during a power cut.
+    DamagedTable,
     /// A replica is removed, and an empty one takes its place.
     Replace,
     /// A replica moves to another peer address.
@@ -160,6 +162,17 @@ pub enum Fault {
         /// Gone altogether.
         lost: bool,
     },
+    /// A table of a checkpoint is damaged.
+    DamagedTable {
+        /// The replica.
+        replica: usize,
+        /// A table of values, or else one of versions.
+        values: bool,
+        /// The file is missing.
+        lost: bool,
+        /// It happens during a power cut.
+        power_cut: bool,
+    },
 }
 
 /// Which links carry nothing.
@@ -211,6 +224,7 @@ impl Kind {
         Self::Clock,
         Self::LeaderMove,
         Self::DamagedCheckpoint,
+        Self::DamagedTable,
     ];
 
     /// One of this kind; none if it does not fit. `unlucky` is the only one whose checkpoints may be damaged.
@@ -260,6 +274,12 @@ impl Kind {
                 Fault::DamagedCheckpoint { replica: victim, newest: chance.one_in(2), lost: chance.one_in(3) }
             }
             Self::DamagedCheckpoint => return None,
+            Self::DamagedTable => Fault::DamagedTable {
+                replica: unlucky,
+                values: !chance.one_in(4),
+                lost: chance.one_in(3),
+                power_cut: chance.one_in(3),
+            },
             Self::Replace => Fault::Replace { replica: victim },
             Self::Relocate => Fault::Relocate { replica: victim },
         })

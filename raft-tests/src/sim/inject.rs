@@ -105,9 +105,10 @@ impl Faults {
     fn inject(&mut self, world: &mut World, planned: &Planned) -> Option<Done> {
         let until = |lift| Some(Done::Until(lift));
         match planned.fault {
-            Fault::Crash { .. } | Fault::PowerCutAll | Fault::DamagedCheckpoint { .. } => {
-                crash(world, &planned.fault, planned.lasts).then_some(Done::Over)
-            }
+            Fault::Crash { .. }
+            | Fault::PowerCutAll
+            | Fault::DamagedCheckpoint { .. }
+            | Fault::DamagedTable { .. } => crash(world, &planned.fault, planned.lasts).then_some(Done::Over),
             Fault::LeaderMove { to } => {
                 let leader = world.leader()?;
                 let to = if to == leader { (to + 1) % world.nodes.len() } else { to };
@@ -257,6 +258,15 @@ fn crash(world: &mut World, fault: &Fault, down: Duration) -> bool {
             }
             world.crash(replica, true, down);
             world.nodes[replica].damage_checkpoint(newest, lost)
+        }
+        Fault::DamagedTable { replica, values, lost, power_cut } => {
+            if !is_up(world, replica) || world.nodes[replica].tables(values).is_empty() {
+                return false;
+            }
+            if power_cut {
+                world.crash(replica, true, down);
+            }
+            world.nodes[replica].damage_table(values, lost)
         }
         _ => false,
     }

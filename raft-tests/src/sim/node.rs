@@ -22,6 +22,7 @@ use super::workers::{DiskSpeed, SimWorkers};
 /// Where a replica's files are, on its own disk.
 const DATA_DIR: &str = "/data";
 const CHECKPOINT_DIR: &str = "/data/checkpoints";
+const TABLE_DIR: &str = "/data/tables";
 
 /// What became of a replica's process.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -190,8 +191,14 @@ impl Node {
 
     /// Files as small as the runs are short.
     fn tune(&self, raft: &mut RaftOptions) {
-        raft.checkpoints =
-            CheckpointOptions { min_log_bytes: self.setting.checkpoint_bytes, kind: CheckpointKind::Disk };
+        raft.checkpoints = CheckpointOptions {
+            min_log_bytes: self.setting.checkpoint_bytes,
+            kind: CheckpointKind::Disk,
+            // Replicas need not agree on these.
+            inline_bytes: *self.chance.pick(&[16, 16, 1 << 10]),
+            cache_bytes: *self.chance.pick(&[0, 8 << 10]),
+            incremental: self.boots() > self.setting.boots_with_full_checkpoints,
+        };
         raft.wal = WalOptions {
             segment_bytes: self.setting.segment_bytes,
             prewrite_bytes: 0,
@@ -297,18 +304,37 @@ impl Node {
         files.retain(|name| name.starts_with("generation-"));
         let at = files.len().saturating_sub(if newest { 1 } else { 2 });
         let Some(name) = files.get(at) else { return false };
-        let path = Path::new(CHECKPOINT_DIR).join(name);
-        if lost {
-            disk.lose(&path);
-            return true;
+        self.damage(&Path::new(CHECKPOINT_DIR).join(name), lost);
+        true
+    }
+
+    /// Returns the names of the finished tables of values, or of versions.
+    pub fn tables(&self, values: bool) -> Vec<String> {
+        let mut files = self.disk().list(Path::new(TABLE_DIR)).unwrap_or_default();
+        files.retain(|name| name.starts_with("values-") == values && !name.contains('.'));
+        files
+    }
+
+    /// Damages or loses a random table of values, or of versions. False if there is none.
+    pub fn damage_table(&self, values: bool, lost: bool) -> bool {
+        let files = self.tables(values);
+        if !files.is_empty() {
+            self.damage(&Path::new(TABLE_DIR).join(self.chance.pick(&files)), lost);
         }
-        let mut bytes = disk.contents(&path).unwrap_or_default();
+        !files.is_empty()
+    }
+
+    fn damage(&self, path: &Path, lost: bool) {
+        let disk = self.disk();
+        if lost {
+            return disk.lose(path);
+        }
+        let mut bytes = disk.contents(path).unwrap_or_default();
         let at = self.chance.below(bytes.len().max(1) as u64) as usize;
         if let Some(byte) = bytes.get_mut(at) {
             *byte ^= 1 << self.chance.below(8);
         }
-        disk.put(&path, bytes);
-        true
+        disk.put(path, bytes);
     }
 
     /// True if it has a checkpoint.

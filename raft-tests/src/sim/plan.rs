@@ -26,6 +26,8 @@ pub struct Setting {
     pub disk: (Duration, Duration),
     /// Log after which a checkpoint is due.
     pub checkpoint_bytes: u64,
+    /// For how many starts each replica writes full checkpoints, as before an upgrade.
+    pub boots_with_full_checkpoints: u64,
     /// Size of a segment.
     pub segment_bytes: u64,
     /// The step of the simulation.
@@ -78,6 +80,7 @@ impl Plan {
             latency: (ms(0), ms(latency_max)),
             disk: (Duration::from_micros(100), ms(disk_max)),
             checkpoint_bytes: *chance.pick(&[2 << 10, 4 << 10, 16 << 10]),
+            boots_with_full_checkpoints: u64::from(chance.fork("format").one_in(8)),
             segment_bytes: *chance.pick(&[8 << 10, 32 << 10]),
             tick: ms(2),
         };

@@ -7,6 +7,7 @@
 mod beside;
 mod client;
 mod fill;
+mod idle_watches;
 mod leases;
 mod measured;
 mod options;
@@ -42,6 +43,7 @@ async fn main() -> Result<()> {
             told(&options, &Done::default(), &before, &Look::now(&options.pids))
         }
         Work::Watch => watch::run(&options, &clients).await?,
+        Work::IdleWatches => idle_watches::run(&options).await?,
         Work::Get | Work::SerializableGet | Work::Range => {
             if !options.filled {
                 fill::run(&options, &clients).await?;

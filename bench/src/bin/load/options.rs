@@ -74,6 +74,8 @@ pub enum Work {
     Range,
     /// Watches all keys while they are written.
     Watch,
+    /// Opens one watch for each key, and keeps them open without writing.
+    IdleWatches,
     /// Writes every key, many in a transaction, then ends.
     Fill,
     /// Grants leases of a day, each with a key, then ends.

@@ -19,7 +19,7 @@ pub(super) struct Bucket {
 }
 
 /// Returns all of etcd's buckets in the order of their names.
-pub(super) fn of(source: &dyn Source) -> [Bucket; 10] {
+pub(super) fn of(source: &dyn Source, keys: Records<KeyVersion>) -> [Bucket; 10] {
     let header = source.header();
     let bucket = |name, entries| Bucket { name, entries };
     let empty = |name| Bucket { name, entries: Box::new(std::iter::empty()) };
@@ -29,7 +29,7 @@ pub(super) fn of(source: &dyn Source) -> [Bucket; 10] {
         bucket(schema::ROLES_BUCKET, Box::new(source.roles().map(role))),
         bucket(schema::USERS_BUCKET, Box::new(source.users().map(user))),
         empty(b"cluster"),
-        bucket(schema::KEY_BUCKET, versions(source.versions(), header.revision)),
+        bucket(schema::KEY_BUCKET, versions(keys, header.revision)),
         bucket(schema::LEASE_BUCKET, Box::new(source.leases().map(lease))),
         empty(b"members"),
         empty(b"members_removed"),

@@ -34,6 +34,10 @@ pub trait Source {
     fn header(&self) -> Header;
     /// Yields the versions that are not compacted, by revision and index.
     fn versions(&self) -> Records<KeyVersion>;
+    /// Replaces the first call of [`Source::versions`]. Only the lengths of the values matter.
+    fn versions_for_measuring(&self) -> Records<KeyVersion> {
+        self.versions()
+    }
     /// Yields the leases, by id as an unsigned number.
     fn leases(&self) -> Records<Lease>;
     /// Yields the users, by name.
@@ -76,11 +80,16 @@ pub struct Writer {
 impl Writer {
     /// Measures the snapshot, which reads the whole source once.
     pub fn new(source: &dyn Source) -> Result<Self, WriteError> {
-        let mut measured = Database::new(source);
+        let mut measured = Database::new(source, source.versions_for_measuring());
         while !measured.step()?.is_empty() {}
         let page_count = measured.pages.count();
         let pending = pages::head(page_count).into();
-        Ok(Self { database: Database::new(source), page_count, pending, checksum: Some(Sha256::new()) })
+        Ok(Self {
+            database: Database::new(source, source.versions()),
+            page_count,
+            pending,
+            checksum: Some(Sha256::new()),
+        })
     }
 
     /// The size of the whole file in bytes, including the checksum.
@@ -126,9 +135,9 @@ struct Database {
 }
 
 impl Database {
-    fn new(source: &dyn Source) -> Self {
+    fn new(source: &dyn Source, versions: Records<KeyVersion>) -> Self {
         Self {
-            buckets: buckets::of(source).into_iter().rev().collect(),
+            buckets: buckets::of(source, versions).into_iter().rev().collect(),
             tree: Tree::new(0),
             last_key: Vec::new(),
             root: Tree::new(BUCKET_ELEMENT),

@@ -9,5 +9,5 @@ use crate::write::Write;
 pub(super) fn apply(core: &mut Core, request: &DeleteRangeRequest) -> Effect {
     let mut write = Write::begin(&mut core.keys, &mut core.leases);
     let reply = write.delete_range(request);
-    Effect::new(Response::DeleteRange(reply), write.finish())
+    Effect::of(Response::DeleteRange(reply), write)
 }

@@ -17,11 +17,13 @@ mod txn;
 use meta_types::{AuthRejection, Command, Origin, Rejection, Response};
 use smallvec::SmallVec;
 
-pub(crate) use self::txn::find_txn;
+pub(crate) use self::txn::lookup_txn;
 use crate::core::{Core, EntryPosition};
 use crate::dedup::Admission;
 use crate::history::Written;
 use crate::validate;
+use crate::values::{DeferredReply, Loaded};
+use crate::write::Write;
 
 /// The result of a successful command.
 pub(crate) struct Effect {
@@ -29,11 +31,18 @@ pub(crate) struct Effect {
     pub(crate) response: Response,
     /// The revisions it wrote: none, one, or one per expired lease.
     pub(crate) written: SmallVec<[Written; 1]>,
+    /// The parts of the response that wait for stored values.
+    pub(crate) deferred: DeferredReply,
 }
 
 impl Effect {
     fn new(response: Response, written: impl IntoIterator<Item = Written>) -> Self {
-        Self { response, written: written.into_iter().collect() }
+        Self { response, written: written.into_iter().collect(), deferred: DeferredReply::default() }
+    }
+
+    /// Commits a write.
+    fn of(response: Response, mut write: Write<'_>) -> Self {
+        Self { deferred: std::mem::take(&mut write.deferred), ..Self::new(response, write.finish()) }
     }
 
     fn silent(response: Response) -> Self {
@@ -58,26 +67,31 @@ pub(crate) fn admit(
 }
 
 /// Executes a command of the entry `at`. A rejected command changes nothing.
-pub(crate) fn execute(core: &mut Core, at: EntryPosition, command: Command) -> Result<Effect, Rejection> {
+pub(crate) fn execute(
+    core: &mut Core,
+    at: EntryPosition,
+    command: Command,
+    loaded: &Loaded,
+) -> Result<Effect, Rejection> {
     validate::check(&command)?;
     match command {
         Command::AsUser { who, command } => {
             authorize::check(core, Some(&who), &command)?;
-            run(core, at, *command)
+            run(core, at, *command, loaded)
         }
         command => {
             authorize::check(core, None, &command)?;
-            run(core, at, command)
+            run(core, at, command, loaded)
         }
     }
 }
 
-fn run(core: &mut Core, at: EntryPosition, command: Command) -> Result<Effect, Rejection> {
+fn run(core: &mut Core, at: EntryPosition, command: Command, loaded: &Loaded) -> Result<Effect, Rejection> {
     match command {
         Command::RegisterOrigin | Command::LeaseTick => Ok(Effect::silent(Response::Done)),
-        Command::Put(request) => put::apply(core, request),
+        Command::Put(request) => put::apply(core, request, loaded),
         Command::DeleteRange(request) => Ok(delete_range::apply(core, &request)),
-        Command::Txn(txn) => txn::apply(core, txn),
+        Command::Txn(txn) => txn::apply(core, txn, loaded),
         Command::Compact(revision) => compact::apply(core, revision),
         Command::LeaseGrant { id, ttl } => lease_grant::apply(core, id, ttl),
         Command::LeaseRevoke { id } => lease_revoke::apply(core, id),

@@ -9,17 +9,17 @@ use meta_types::{Op, OpReply, Rejection, Response, Txn, TxnReply};
 
 use super::Effect;
 use crate::core::Core;
-use crate::found::Found;
 use crate::snapshot::Snapshot;
 use crate::validate::{check_op_count, check_txn};
+use crate::values::{Loaded, Lookup};
 use crate::write::{Write, check_ignored, check_lease};
 
-pub(super) fn apply(core: &mut Core, txn: Txn) -> Result<Effect, Rejection> {
-    let choice = BranchChoice::evaluate(&core.keys.now, &txn);
+pub(super) fn apply(core: &mut Core, txn: Txn, loaded: &Loaded) -> Result<Effect, Rejection> {
+    let choice = BranchChoice::evaluate(&core.keys.now, &txn, loaded);
     choice.check(core, &txn)?;
     let mut write = Write::begin(&mut core.keys, &mut core.leases);
-    let reply = choice.run(txn, &mut write);
-    Ok(Effect::new(Response::Txn(reply), write.finish()))
+    let reply = choice.run(txn, &mut write, loaded);
+    Ok(Effect::of(Response::Txn(reply), write))
 }
 
 /// The branches chosen for a transaction and its nested transactions, before anything is written.
@@ -30,10 +30,10 @@ struct BranchChoice {
 }
 
 impl BranchChoice {
-    fn evaluate(now: &Snapshot, txn: &Txn) -> Self {
-        let succeeded = txn.compare.iter().all(|compare| now.holds(compare));
+    fn evaluate(now: &Snapshot, txn: &Txn, loaded: &Loaded) -> Self {
+        let succeeded = txn.compare.iter().all(|compare| now.holds(compare, loaded));
         let inner = |op: &Op| match op {
-            Op::Txn(txn) => Some(Self::evaluate(now, txn)),
+            Op::Txn(txn) => Some(Self::evaluate(now, txn, loaded)),
             Op::Range(_) | Op::Put(_) | Op::DeleteRange(_) => None,
         };
         Self { succeeded, nested: txn.branch(succeeded).iter().filter_map(inner).collect() }
@@ -47,17 +47,17 @@ impl BranchChoice {
         })
     }
 
-    fn run(self, txn: Txn, write: &mut Write<'_>) -> TxnReply {
+    fn run(self, txn: Txn, write: &mut Write<'_>, loaded: &Loaded) -> TxnReply {
         let mut nested = self.nested.into_iter();
         let branch = if self.succeeded { txn.success } else { txn.failure };
         let mut replies = Vec::with_capacity(branch.len());
         for op in branch {
             replies.push(match op {
-                Op::Range(request) => OpReply::Range(write.keys.now.collect_range(&request).reply()),
-                Op::Put(request) => OpReply::Put(write.put(request)),
+                Op::Range(request) => OpReply::Range(write.range(&request)),
+                Op::Put(request) => OpReply::Put(write.put(request, loaded)),
                 Op::DeleteRange(request) => OpReply::DeleteRange(write.delete_range(&request)),
                 Op::Txn(txn) => {
-                    OpReply::Txn(nested.next().map(|inner| inner.run(txn, write)).unwrap_or_default())
+                    OpReply::Txn(nested.next().map(|inner| inner.run(txn, write, loaded)).unwrap_or_default())
                 }
             });
         }
@@ -77,23 +77,24 @@ fn check(core: &Core, op: &Op) -> Result<(), Rejection> {
 }
 
 /// Evaluates a read-only transaction against a snapshot. Rejects a transaction that may write.
-pub(crate) fn find_txn(
+pub(crate) fn lookup_txn(
     now: &Snapshot,
     txn: &Txn,
     limits: &RequestLimits,
-) -> Result<(bool, Vec<Found>), Rejection> {
+    loaded: &Loaded,
+) -> Result<(bool, Vec<Lookup>), Rejection> {
     if !txn.is_read_only() {
         return Err(Rejection::NotReadOnly);
     }
     check_op_count(txn, limits)?;
     check_txn(txn)?;
-    let succeeded = BranchChoice::evaluate(now, txn).succeeded;
+    let succeeded = BranchChoice::evaluate(now, txn, loaded).succeeded;
     let branch = txn.branch(succeeded);
     let mut found = Vec::with_capacity(branch.len());
     for op in branch {
         if let Op::Range(request) = op {
             now.check_readable_in_txn(request.revision)?;
-            found.push(now.find(request)?);
+            found.push(now.lookup(request)?);
         }
     }
     Ok((succeeded, found))

@@ -8,8 +8,8 @@ use serde::Serialize;
 
 use super::Record;
 use super::layout::{
-    AUTH, HEADER, HeaderV1, LAYOUT_VERSION, LeaseV1, OriginV1, ROLE, TRAILER, TrailerV1, USER, VersionV1,
-    alarm_key, lease_key, name_key, origin_key, version_key,
+    AUTH, HEADER, HeaderV1, INCREMENTAL_LAYOUT_VERSION, LAYOUT_VERSION, LeaseV1, OriginV1, ROLE, TRAILER,
+    TrailerV1, USER, VersionV1, alarm_key, lease_key, name_key, origin_key, version_key,
 };
 use crate::core::{Core, EntryPosition, Scalars, combine_hashes};
 use crate::dedup::{Dedup, Registered};
@@ -18,6 +18,7 @@ use crate::lease::Lease;
 use crate::snapshot::Snapshot;
 use crate::tree::Tree;
 use crate::tree_key::TreeKey;
+use crate::values::{self, Access, LoadError, or_panic};
 use crate::version::Content;
 
 /// The state pinned at one log entry, and the progress of its export.
@@ -34,6 +35,9 @@ pub struct Frozen {
     key_sum: Sum,
     lease_sum: Sum,
     is_sound: Option<bool>,
+    layout: u16,
+    /// False if stored values are replaced with zeros.
+    reads_values: bool,
 }
 
 /// The section at which the export continues.
@@ -81,7 +85,24 @@ impl Frozen {
             key_sum: Sum::default(),
             lease_sum: Sum::default(),
             is_sound: None,
+            layout: LAYOUT_VERSION,
+            reads_values: true,
         }
+    }
+
+    /// Pins everything but the versions, which are verified separately.
+    pub(super) fn without_versions(core: &Core) -> Self {
+        let mut frozen =
+            Self { layout: INCREMENTAL_LAYOUT_VERSION, key_sum: core.keys.hash(), ..Self::of(core) };
+        frozen.keys.tree = Tree::new();
+        frozen.keys.source = None;
+        frozen
+    }
+
+    /// Exports zeros in place of stored values, which gives the size of an export without I/O.
+    #[must_use]
+    pub fn for_measuring(self) -> Self {
+        Self { reads_values: false, ..self }
     }
 
     /// The entry the state is pinned at.
@@ -106,20 +127,26 @@ impl Frozen {
         self.is_sound
     }
 
-    /// Exports the next records, as [`Core::export_step`] does. It needs no lock.
+    /// Exports the next records, as [`Core::export_step`] does. It needs no lock. Blocks on
+    /// [stored values](crate#stored-values).
     pub fn step(&mut self, max_bytes: usize) -> Vec<Record> {
+        or_panic(self.try_step(max_bytes))
+    }
+
+    /// Like [`Frozen::step`], but fails if a value is unreadable. The export cannot continue after that.
+    pub fn try_step(&mut self, max_bytes: usize) -> Result<Vec<Record>, LoadError> {
         let mut out = Chunk { records: Vec::new(), left: max_bytes.max(1) };
         while !out.is_full() {
             self.next = match std::mem::replace(&mut self.next, Cursor::Done) {
                 Cursor::Header => self.header(&mut out),
                 Cursor::Origins(after) => self.origins(after, &mut out),
                 Cursor::Leases(after) => self.leases(after, &mut out),
-                Cursor::Keys(from, skip) => self.keys(from, skip, &mut out),
+                Cursor::Keys(from, skip) => self.keys(from, skip, &mut out)?,
                 Cursor::Trailer => self.trailer(&mut out),
                 Cursor::Done => break,
             };
         }
-        out.records
+        Ok(out.records)
     }
 
     fn header(&self, out: &mut Chunk) -> Cursor {
@@ -131,7 +158,7 @@ impl Frozen {
             lease_time_ms: scalars.lease_time_ms,
             cluster: scalars.cluster.as_ref().map(|c| (c.cluster_id, c.name.clone(), c.feature_level)),
         };
-        let header = codec::encode(LAYOUT_VERSION, &header).expect("a header is far below the codec's limit");
+        let header = codec::encode(self.layout, &header).expect("a header is far below the codec's limit");
         out.push(vec![HEADER], header);
         Cursor::Origins(Bound::Unbounded)
     }
@@ -166,16 +193,21 @@ impl Frozen {
         Cursor::Keys(None, 0)
     }
 
-    fn keys(&mut self, from: Option<TreeKey>, skip: usize, out: &mut Chunk) -> Cursor {
+    fn keys(&mut self, from: Option<TreeKey>, skip: usize, out: &mut Chunk) -> Result<Cursor, LoadError> {
         let mut skip = skip;
         for (key, versions) in self.keys.tree.ascend(from.as_ref()) {
             let retained = versions.retained(self.keys.compact_revision);
             for (n, version) in retained.iter().enumerate().skip(skip) {
                 if out.is_full() {
-                    return Cursor::Keys(Some(key.clone()), n);
+                    return Ok(Cursor::Keys(Some(key.clone()), n));
                 }
-                let content = version.content();
-                out.push(version_key(key, content.mod_revision), body(&record_of(&content)));
+                let record = if version.is_stored() && !self.reads_values {
+                    let content = version.content();
+                    body(&record_of(&Content { value: &vec![0; content.value_len()], ..content }))
+                } else {
+                    body(&record_of(&values::load(&self.keys.source, version, Access::Scan)?.content()))
+                };
+                out.push(version_key(key, version.mod_revision()), record);
                 self.trailer.versions += 1;
             }
             // Only a key's current version contributes to the hash, and it has now been exported.
@@ -186,7 +218,7 @@ impl Frozen {
         // There are few alarms, so they are exported in one step.
         self.scalars.alarms.iter().for_each(|alarm| out.push(alarm_key(*alarm), Vec::new()));
         self.auth(out);
-        Cursor::Trailer
+        Ok(Cursor::Trailer)
     }
 
     /// Exports all users and roles in one step, because they are few compared with keys.

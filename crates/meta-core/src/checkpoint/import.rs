@@ -10,19 +10,23 @@ use meta_types::{Alarm, LeaseId, Permission, Revision};
 use serde::Deserialize;
 use thiserror::Error;
 
+use super::Record;
 use super::layout::{
-    ALARM, AUTH, HEADER, HeaderV1, LAYOUT_VERSION, LEASE, LeaseV1, ORIGIN, OriginV1, ROLE, TRAILER,
-    TrailerV1, USER, VERSION, VersionV1, parse_alarm, parse_lease, parse_name, parse_number, parse_version,
+    ALARM, AUTH, HEADER, HeaderV1, INCREMENTAL_LAYOUT_VERSION, LAYOUT_VERSION, LEASE, LeaseV1, ORIGIN,
+    OriginV1, ROLE, TRAILER, TrailerV1, USER, VERSION, VersionV1, parse_alarm, parse_lease, parse_name,
+    parse_number, parse_version,
 };
 use crate::auth::{Auth, Settings, User};
 use crate::core::{ClusterInfo, Core, EntryPosition};
 use crate::dedup::{Dedup, Registered};
 use crate::history::{Change, Changes, History};
+use crate::journal::Journal;
 use crate::keyspace::{Counters, EVENT_OVERHEAD, Keyspace};
 use crate::lease::{Lease, Leases};
 use crate::snapshot::Snapshot;
 use crate::tree::TreeBuilder;
 use crate::tree_key::TreeKey;
+use crate::values::{Source, Store};
 use crate::version::{Content, Version};
 use crate::versions::KeyVersions;
 
@@ -45,14 +49,63 @@ pub enum ImportError {
     },
 }
 
-pub(super) fn import<K, V>(records: impl Iterator<Item = (K, V)>) -> Result<Core, ImportError>
+pub(super) fn import<K, V>(
+    records: impl Iterator<Item = (K, V)>,
+    store: &mut Store<'_>,
+) -> Result<Core, ImportError>
 where
     K: AsRef<[u8]>,
     V: AsRef<[u8]>,
 {
-    let mut records = records;
+    read(records, LAYOUT_VERSION, store)?.finish()
+}
+
+pub(super) fn import_incremental(
+    records: &[Record],
+    versions: Vec<Version>,
+    source: Source,
+) -> Result<Core, ImportError> {
+    let mut import =
+        read(records.iter().map(|(key, value)| (key, value)), INCREMENTAL_LAYOUT_VERSION, &mut |version| {
+            version
+        })?;
+    let mut journal = Journal::after(import.header.revision);
+    if source.is_none() && versions.iter().any(Version::is_stored) {
+        return Err(ImportError::Broken("the values are missing"));
+    }
+    let mut versions: Vec<_> =
+        versions.into_iter().map(|version| (TreeKey::from(version.content().key), version)).collect();
+    versions.sort_unstable_by(|(a_key, a), (b_key, b)| {
+        a_key.cmp(b_key).then_with(|| a.mod_revision().cmp(&b.mod_revision()))
+    });
+    for of_key in versions.chunk_by(|(a, _), (b, _)| a == b) {
+        if of_key.windows(2).any(|pair| pair[0].1.mod_revision() == pair[1].1.mod_revision()) {
+            return Err(ImportError::Broken("a version appears twice"));
+        }
+        let mut all = KeyVersions::default();
+        of_key.iter().for_each(|(_, version)| all.push(version.clone()));
+        // The checkpoint also holds the compacted versions that had not been swept yet.
+        let compact_revision = import.header.compact_revision;
+        all.compact(compact_revision, |dropped| journal.drop_version(dropped));
+        all.retained(compact_revision).iter().try_for_each(|version| import.add(version.clone()))?;
+    }
+    let mut core = import.finish()?;
+    core.keys.now.source = source;
+    core.keys.journal = Some(journal);
+    Ok(core)
+}
+
+fn read<K, V>(
+    mut records: impl Iterator<Item = (K, V)>,
+    layout: u16,
+    store: &mut Store<'_>,
+) -> Result<Import, ImportError>
+where
+    K: AsRef<[u8]>,
+    V: AsRef<[u8]>,
+{
     let header = match records.next() {
-        Some((key, value)) if key.as_ref() == [HEADER] => codec::decode(LAYOUT_VERSION, value.as_ref())?,
+        Some((key, value)) if key.as_ref() == [HEADER] => codec::decode(layout, value.as_ref())?,
         _ => return Err(ImportError::Broken("the header is missing")),
     };
     let mut import = Import::new(header);
@@ -62,11 +115,11 @@ where
         if key <= last.as_slice() {
             return Err(ImportError::Broken("records out of order"));
         }
-        import.take(key, value)?;
+        import.take(key, value, store)?;
         last.clear();
         last.extend_from_slice(key);
     }
-    import.finish()
+    Ok(import)
 }
 
 /// The state of an import in progress.
@@ -115,7 +168,7 @@ impl Import {
         }
     }
 
-    fn take(&mut self, key: &[u8], value: &[u8]) -> Result<(), ImportError> {
+    fn take(&mut self, key: &[u8], value: &[u8], store: &mut Store<'_>) -> Result<(), ImportError> {
         const BAD_KEY: ImportError = ImportError::Broken("a record has an unknown key");
         let (section, rest) = key.split_first().ok_or(BAD_KEY)?;
         match *section {
@@ -123,7 +176,7 @@ impl Import {
             LEASE => self.lease(parse_lease(rest).ok_or(BAD_KEY)?, decode(value)?),
             VERSION => {
                 let (key, revision) = parse_version(rest).ok_or(BAD_KEY)?;
-                self.version(&key, revision, decode(value)?)
+                self.version(&key, revision, decode(value)?, store)
             }
             ALARM => {
                 self.alarms.insert(parse_alarm(rest).ok_or(BAD_KEY)?);
@@ -167,19 +220,40 @@ impl Import {
         Ok(())
     }
 
-    fn version(&mut self, key: &[u8], revision: Revision, record: VersionV1<'_>) -> Result<(), ImportError> {
+    fn version(
+        &mut self,
+        key: &[u8],
+        revision: Revision,
+        record: VersionV1<'_>,
+        store: &mut Store<'_>,
+    ) -> Result<(), ImportError> {
+        let VersionV1 { value, create_revision, version, lease, sub } = record;
+        let content = Content {
+            key,
+            value,
+            create_revision,
+            mod_revision: revision,
+            version,
+            lease,
+            sub,
+            stored: None,
+        };
+        self.versions += 1;
+        self.add(store(Version::new(&content)))
+    }
+
+    /// Adds the next version, in the order of keys and then revisions.
+    fn add(&mut self, version: Version) -> Result<(), ImportError> {
+        let now = version.content();
+        let (key, revision) = (now.key, now.mod_revision);
         if revision > self.header.revision {
             return Err(ImportError::Broken("a key's revision is newer than the checkpoint"));
         }
-        let VersionV1 { value, create_revision, version, lease, sub } = record;
-        let now = Content { key, value, create_revision, mod_revision: revision, version, lease, sub };
-        let version = Version::new(&now);
         if self.key.as_ref().is_some_and(|(last, _)| **last != *key) {
             self.end_key();
         }
         let before = self.key.as_ref().and_then(|(_, versions)| versions.current()).cloned();
         self.counters.count_version(&now, before.as_ref().map(Version::content).as_ref());
-        self.versions += 1;
         match &mut self.key {
             Some((_, versions)) => versions.push(version.clone()),
             None => self.key = Some((key.into(), KeyVersions::new(version.clone()))),
@@ -241,7 +315,7 @@ impl Import {
             }
             leases.attach(key, 0, *lease);
         }
-        let now = Snapshot { tree: self.keys.finish(), revision, compact_revision };
+        let now = Snapshot { tree: self.keys.finish(), revision, compact_revision, source: None };
         let core = Core {
             keys: Keyspace::restore(now, history, self.counters),
             leases,

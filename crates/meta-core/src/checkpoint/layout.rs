@@ -11,14 +11,18 @@
 //! 17 name                          a role
 //! 1f                               trailer: counts and the hash
 //! ```
+//!
+//! Layout version 2 (feature level 6) is that of incremental checkpoints. It has no section 13, and counts no versions.
 
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use meta_types::codec::{self, CodecError};
 use meta_types::{Alarm, AlarmKind, LeaseId, Revision};
 use serde::{Deserialize, Serialize, Serializer};
 
 pub(super) const LAYOUT_VERSION: u16 = 1;
+pub(super) const INCREMENTAL_LAYOUT_VERSION: u16 = 2;
 
 pub(super) const HEADER: u8 = 0x10;
 pub(super) const ORIGIN: u8 = 0x11;
@@ -66,6 +70,12 @@ pub(super) struct VersionV1<'a> {
     pub(super) lease: LeaseId,
     /// The index among the events of the revision.
     pub(super) sub: u32,
+}
+
+/// Decodes the header of either layout, and returns the layout's version with it.
+pub(super) fn decode_header(bytes: &[u8]) -> Result<(u16, HeaderV1), CodecError> {
+    let decode = |layout| codec::decode(layout, bytes).map(|header| (layout, header));
+    decode(INCREMENTAL_LAYOUT_VERSION).or_else(|_| decode(LAYOUT_VERSION))
 }
 
 /// Serializes a slice with one copy. By default, serde writes it byte by byte.

@@ -5,15 +5,15 @@
 
 mod export;
 mod import;
+mod incremental;
 mod layout;
 
 pub use self::export::Frozen;
 pub use self::import::ImportError;
 
-use meta_types::codec;
-
-use self::layout::{HEADER, HeaderV1, LAYOUT_VERSION};
+use self::layout::{HEADER, decode_header};
 use crate::core::Core;
+use crate::values::Store;
 
 /// A key and a value of a checkpoint. This crate owns the keys whose first byte is 0x10 to 0x1f. The caller may add its
 /// own records before and after them.
@@ -43,7 +43,7 @@ impl Core {
         if *key != [HEADER] {
             return None;
         }
-        let header: HeaderV1 = codec::decode(LAYOUT_VERSION, value).ok()?;
+        let (_, header) = decode_header(value).ok()?;
         header.cluster.map(|(cluster_id, ..)| cluster_id)
     }
 
@@ -54,6 +54,18 @@ impl Core {
         K: AsRef<[u8]>,
         V: AsRef<[u8]>,
     {
-        import::import(records)
+        Self::import_storing(records, &mut |version| version)
+    }
+
+    /// Like [`Core::import`], but passes each version through `store`.
+    pub fn import_storing<K, V>(
+        records: impl Iterator<Item = (K, V)>,
+        store: &mut Store<'_>,
+    ) -> Result<Self, ImportError>
+    where
+        K: AsRef<[u8]>,
+        V: AsRef<[u8]>,
+    {
+        import::import(records, store)
     }
 }

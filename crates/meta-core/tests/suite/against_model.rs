@@ -2,12 +2,13 @@
 //! read back, fed the rest of the log, and must have become the same state.
 
 use bytes::Bytes;
-use meta_core::{Core, Frozen, Record};
+use meta_core::{Core, Frozen, KeyChanges, Record};
 use meta_types::{
     Batch, Command, KeyRange, LeaseStamp, Op, Origin, RangeRequest, Rejection, Sequenced, Txn, codec,
 };
 use proptest::prelude::*;
 
+use crate::increments::Saved;
 use crate::model::Model;
 use crate::rig::{Rig, replay};
 use crate::strategies::{command, lease, range_request, reading_txn};
@@ -36,6 +37,12 @@ enum Step {
     Freeze,
     Export(usize),
     Sweep(usize),
+    /// Begins an incremental checkpoint, and abandons one that is in progress.
+    BeginIncrement,
+    FinishIncrement,
+    /// Restarts from the last incremental checkpoint.
+    LoadIncrement,
+    MarkUnsaved,
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -57,6 +64,10 @@ fn step() -> impl Strategy<Value = Step> {
         2 => Just(Step::Freeze),
         4 => (1..900usize).prop_map(Step::Export),
         1 => (0..4usize).prop_map(Step::Sweep),
+        7 => Just(Step::BeginIncrement),
+        9 => Just(Step::FinishIncrement),
+        2 => Just(Step::LoadIncrement),
+        1 => Just(Step::MarkUnsaved),
     ]
 }
 
@@ -73,6 +84,8 @@ struct Pair {
     time_ms: u64,
     boots: u64,
     pinned: Option<Pinned>,
+    increment: Option<(Frozen, KeyChanges)>,
+    saved: Saved,
 }
 
 impl Pair {
@@ -82,7 +95,7 @@ impl Pair {
         if let (at, Some(batch)) = &rig.log[0] {
             model.apply(*at, batch);
         }
-        Self { rig, model, time_ms: 0, boots: 100, pinned: None }
+        Self { rig, model, time_ms: 0, boots: 100, pinned: None, increment: None, saved: Saved::default() }
     }
 
     /// Revisions come counted back from the head.
@@ -171,6 +184,18 @@ impl Pair {
             Step::Sweep(budget) => {
                 self.rig.core.sweep(budget);
             }
+            Step::BeginIncrement => self.increment = Some(self.rig.core.freeze_increment()),
+            Step::FinishIncrement => {
+                self.increment
+                    .take()
+                    .into_iter()
+                    .for_each(|begun| self.saved.save(&mut self.rig.core, begun));
+            }
+            Step::LoadIncrement => self.saved.load().into_iter().for_each(|core| self.continue_with(core)),
+            Step::MarkUnsaved => {
+                self.increment = None;
+                self.rig.core.mark_unsaved();
+            }
             read => self.read(read),
         }
     }
@@ -247,12 +272,16 @@ impl Pair {
             return;
         }
         assert_eq!(pinned.frozen.is_sound(), Some(true));
-        let mut restored = Core::import(pinned.records.iter().cloned()).unwrap();
+        let restored = Core::import(pinned.records.iter().cloned()).unwrap();
         same(&restored, &pinned.model);
         assert_eq!(restored.state_hash(), pinned.frozen.state_hash());
+        self.continue_with(restored);
+    }
+
+    /// Applies the rest of the log to a state from a checkpoint, which is tested from here on.
+    fn continue_with(&mut self, mut restored: Core) {
         replay(&mut restored, &self.rig.log);
-        // From here on the restored one is tested.
-        self.rig.core = restored;
+        (self.rig.core, self.increment) = (restored, None);
     }
 }
 
@@ -306,6 +335,13 @@ proptest! {
         while !pair.rig.core.sweep(3) {}
         same(&pair.rig.core, &pair.model);
         prop_assert_eq!(pair.rig.core.history_bytes(), history_bytes(&pair.model));
+
+        // Incremental checkpoints leave no compacted version behind.
+        pair.step(Step::BeginIncrement);
+        pair.step(Step::FinishIncrement);
+        same(&pair.saved.load().unwrap(), &pair.model);
+        let retained = pair.rig.core.freeze().step(usize::MAX).iter().filter(|(key, _)| key[0] == 0x13).count();
+        prop_assert_eq!(pair.saved.versions(), retained);
 
         // Another replica that is fed the whole log is the same.
         let mut other = Core::new();

@@ -22,7 +22,7 @@ fn delete(key: &'static str) -> Command {
 }
 
 /// A bit of everything.
-fn sample() -> Rig {
+pub fn sample() -> Rig {
     let mut rig = Rig::new();
     rig.skip();
     rig.stamp(1_500);
@@ -64,11 +64,11 @@ fn golden_file() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("testdata/checkpoint-v1.hex")
 }
 
-fn hex(bytes: &[u8]) -> String {
+pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn unhex(text: &str) -> Vec<u8> {
+pub fn unhex(text: &str) -> Vec<u8> {
     (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
 }
 

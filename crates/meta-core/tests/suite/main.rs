@@ -5,6 +5,7 @@ mod auth;
 mod builder;
 mod checkpoints;
 mod fixed_answers;
+mod increments;
 mod leases;
 mod model;
 mod model_writes;

@@ -33,7 +33,7 @@ proptest! {
 
         let pinned = rig.core.pin();
         after.into_iter().for_each(|command| drop(rig.outcome(command)));
-        let versions: Vec<_> = pinned.versions_in_windows(window).collect();
+        let versions: Vec<_> = pinned.versions_in_windows(window).map(Result::unwrap).collect();
         prop_assert!(pinned.is_sound());
         prop_assert!(versions.is_sorted_by(|a, b| (a.0.mod_revision, a.1) < (b.0.mod_revision, b.1)));
         prop_assert_eq!(&versions[old.len()..], &events[..]);
@@ -50,7 +50,8 @@ fn restored_versions_of_one_revision_get_distinct_indexes() {
     rig.ask(Command::Txn(Txn { success, ..Txn::default() })).unwrap();
     let cluster = ClusterInfo { cluster_id: 1, name: "new".into(), feature_level: 1 };
     let restored = rig.core.restored(cluster, EntryPosition::default(), 1_000);
-    let found: Vec<_> = restored.pin().versions_in_windows(1).map(|(kv, sub)| (kv.key, sub)).collect();
+    let found: Vec<_> =
+        restored.pin().versions_in_windows(1).map(Result::unwrap).map(|(kv, sub)| (kv.key, sub)).collect();
     assert_eq!(found, [("a".into(), 0), ("b".into(), 1), ("c".into(), 2)]);
 }
 

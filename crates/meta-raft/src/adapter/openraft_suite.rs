@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::{Stream, StreamExt};
 use meta_core::{Core, EntryPosition};
-use meta_store::{DiskGenerations, MemDisk, Wal, WalOptions};
+use meta_store::{MemDisk, Wal, WalOptions};
 use meta_types::Origin;
 use meta_types::seams::Clock;
 use openraft::StorageError;
@@ -17,6 +17,7 @@ use openraft::type_config::alias::SnapshotOf;
 
 use super::log_store::{Flusher, LogParts, LogStore};
 use super::state_machine::StateMachine;
+use crate::checkpoint::storage::Storage;
 use crate::checkpoint::store::{CheckpointBuilder, CheckpointData, Checkpoints};
 use crate::config::ProposerOptions;
 use crate::propose::proposer::Proposer;
@@ -94,10 +95,10 @@ impl StoreBuilder<TypeConfig, LogStore, Filled, FlusherGuard> for Builder {
             _lock: None,
         })
         .unwrap();
-        let generations = Arc::new(DiskGenerations::open_dir(disk, Path::new("/checkpoints")).unwrap());
+        let storage = Storage::on(disk);
         let state = Arc::new(State::new(Core::new(), StoredMembership::default()));
         let machine = StateMachine {
-            checkpoints: Arc::new(Checkpoints::new(Arc::new(Threads), generations, state.clone(), None)),
+            checkpoints: Arc::new(Checkpoints::new(Arc::new(Threads), storage, state.clone(), None, None)),
             state,
             hook: Arc::new(NoHook),
             proposer: Arc::new(Proposer::new(Origin { member: 1, boot: 1 }, ProposerOptions::default())),

@@ -1,21 +1,28 @@
 //! Implements openraft's state machine: applies entries in steps, and installs received checkpoints.
 //!
-//! The state is in memory and checkpoints are on disk, so after a restart openraft replays the log from the last
+//! Only checkpoints make the state durable, so after a restart openraft replays the log from the last
 //! checkpoint. Outcomes bypass openraft. Once a step is visible in the state, its outcomes go to this replica's
 //! proposer and its events go to the apply hook, in log order.
+//!
+//! No value is read from disk under the state's lock. An entry that depends on one waits until it is loaded. The values
+//! that a response returns are loaded afterwards, for the waiting caller alone.
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt};
-use meta_core::EntryPosition;
-use meta_types::Batch;
+use meta_core::{DeferredReply, EntryPosition, Loaded, Needs};
+use meta_types::{Batch, Outcome};
 use openraft::entry::RaftEntry;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::SnapshotOf;
+use retry_policy::Policy;
 
 use crate::checkpoint::store::{CheckpointBuilder, CheckpointData, Checkpoints};
+use crate::propose::in_flight::Completion;
 use crate::propose::proposer::Proposer;
+use crate::seams::workers::blocking;
 use crate::state::State;
 use crate::state::hook::{AppliedBatch, ApplyHook};
 use crate::state::lease_clock::LeaseClock;
@@ -65,19 +72,53 @@ impl Step {
 }
 
 impl StateMachine {
-    /// Applies several entries under one lock, then notifies the hook, readers, the proposer and openraft.
-    fn apply_step(&self, steps: Vec<Step>) {
-        let Some(last) = steps.last().map(|step| step.at) else { return };
+    /// Applies entries in order, and loads the values that they depend on.
+    async fn apply_all(&self, mut steps: VecDeque<Step>) -> io::Result<()> {
+        let (mut loaded, mut backoff) = (Loaded::default(), None);
+        while let Some(needs) = self.apply_step(&mut steps, &mut loaded) {
+            let result;
+            (result, loaded) =
+                blocking(&*self.checkpoints.workers, move || (needs.load(&mut loaded), loaded)).await?;
+            if let Err(error) = result {
+                if let Some(reason) = self.checkpoints.fail_on_damaged_values().await {
+                    return Err(io::Error::other(reason));
+                }
+                self.checkpoints.check_running().map_err(io::Error::other)?;
+                tracing::warn!(%error, "cannot apply the next log entry; retrying");
+                let backoff = backoff.get_or_insert_with(|| Policy::MAINTENANCE.start_seeded(0));
+                tokio::time::sleep(backoff.next_delay()).await;
+            }
+        }
+        let unsaved = self.state.core.read().unsaved();
+        if unsaved.is_increment {
+            self.checkpoints.throttle(unsaved.recent).await;
+        }
+        Ok(())
+    }
+
+    /// Applies entries under one lock, then notifies the hook, readers, the proposer and openraft. Stops at an entry that
+    /// needs more values than `loaded`, which belongs to the first entry.
+    fn apply_step(&self, steps: &mut VecDeque<Step>, loaded: &mut Loaded) -> Option<Needs> {
+        let (mut last, mut needs) = (None, None);
         let mut applied = Vec::new();
         let mut outcomes = Vec::new();
         let mut responders = Vec::new();
         let mut core = self.state.core.write();
-        for Step { at, work, responder } in steps {
+        while let Some(step) = steps.pop_front() {
+            if let Work::Batch(batch) = &step.work {
+                needs = core.needs(batch, loaded);
+            }
+            if needs.is_some() {
+                steps.push_front(step);
+                break;
+            }
+            let Step { at, work, responder } = step;
+            last = Some(at);
             match work {
                 Work::Batch(batch) => {
                     let origin = batch.origin;
-                    let done = core.apply(at, batch);
-                    outcomes.push((origin, done.outcomes));
+                    let (done, deferred) = core.apply_loaded(at, batch, &std::mem::take(loaded));
+                    outcomes.push((origin, done.outcomes, deferred));
                     applied.push(AppliedBatch {
                         at,
                         revision: core.revision(),
@@ -96,15 +137,32 @@ impl StateMachine {
         }
         let lease_time_ms = core.lease_time_ms();
         drop(core);
+        let Some(last) = last else { return needs };
         self.lease_clock.on_applied(last.term, lease_time_ms);
         if !applied.is_empty() {
             self.hook.applied(applied);
         }
         self.state.announce(last.index);
-        for (origin, outcomes) in outcomes {
-            self.proposer.settle(origin, outcomes.into_iter());
+        for (origin, outcomes, deferred) in outcomes {
+            let completions = deferred.into_iter().map(|(seq, deferred)| (seq, self.completion(deferred)));
+            self.proposer.settle(origin, outcomes.into_iter(), completions);
         }
         responders.into_iter().for_each(|responder| responder.send(()));
+        needs
+    }
+
+    fn completion(&self, deferred: DeferredReply) -> Completion {
+        let workers = self.checkpoints.workers.clone();
+        let load = move |mut outcome: Outcome| {
+            let loaded = outcome.result.as_mut().map_or(Ok(()), |response| deferred.load(response));
+            loaded
+                .inspect_err(|error| tracing::warn!(%error, "failed to build the response to a write"))
+                .ok()?;
+            Some(outcome)
+        };
+        Box::new(move |outcome| {
+            Box::pin(async move { blocking(&*workers, move || load(outcome)).await.ok()? })
+        })
     }
 }
 
@@ -129,14 +187,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let mut steps = entries.ready_chunks(STEP_ENTRIES);
         while let Some(entries) = steps.next().await {
             let decoded = entries.into_iter().map(|entry| entry.and_then(Step::new));
-            let steps = decoded.collect::<io::Result<Vec<_>>>()?;
+            let steps = decoded.collect::<io::Result<VecDeque<_>>>()?;
             // Injected bug: the index is recorded before the data, so a checkpoint in between is inconsistent.
             #[cfg(feature = "positive-controls")]
             if meta_types::controls::active(meta_types::controls::Control::IndexApartFromData) {
-                *self.state.recorded.lock() = steps.last().map(|step| step.at);
+                *self.state.recorded.lock() = steps.back().map(|step| step.at);
                 tokio::time::sleep(std::time::Duration::from_millis(2)).await;
             }
-            self.apply_step(steps);
+            self.apply_all(steps).await?;
             // Yield periodically, so that a long catch-up does not starve other tasks.
             tokio::task::consume_budget().await;
         }
@@ -152,12 +210,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: CheckpointData) -> Result<(), io::Error> {
-        let (core, revision, compact_revision) = {
-            let core = self.checkpoints.adopt(data).await?;
-            let revisions = (core.revision(), core.compact_revision());
-            (core, revisions.0, revisions.1)
-        };
+        let (core, no_checkpoint) = self.checkpoints.adopt(data).await?;
+        let (revision, compact_revision) = (core.revision(), core.compact_revision());
         let old = self.state.replace(core, meta.last_membership.clone());
+        drop(no_checkpoint);
         // Freeing a large state is slow, so do it off the runtime's threads.
         self.checkpoints.workers.blocking(Box::new(move || drop(old)));
         self.hook.jumped(revision, compact_revision);

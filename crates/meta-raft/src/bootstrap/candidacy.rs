@@ -176,9 +176,11 @@ pub(crate) async fn settle(
     discovery.set_starting(joined.map_or(data.identity.cluster_id, |(_, cluster_id)| cluster_id));
     if let Some((id, cluster_id)) = joined {
         tracing::info!("another member has started the cluster from the same snapshot; joining it");
-        let generations = data.generations.clone();
+        let (generations, tables) = (data.storage.generations.clone(), data.storage.tables.clone());
         let withdraw = move |disk: &dyn Disk, dir: &Path| {
             Candidacy { is_withdrawn: true, ..candidacy }.store(disk, dir)?;
+            // The founder's restore may have kept other versions.
+            tables.remove_all().map_err(io::Error::other)?;
             let listed = generations.list().map_err(io::Error::other)?;
             let mut names =
                 listed.into_iter().map(|found| found.map_or_else(|bad| bad.name, |good| good.name));

@@ -1,7 +1,7 @@
 //! Opens a replica's data directory and loads the initial state from it.
 //!
 //! ```text
-//!  lock  identity  log/  checkpoints/  formation (see `acceptor`)  forced (see `force_new_cluster`)
+//!  lock  identity  log/  checkpoints/  tables/  formation (see `acceptor`)  forced (see `force_new_cluster`)
 //! ```
 //!
 //! The log may be in another directory, see `wal_dir`.
@@ -13,8 +13,9 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use meta_store::table::Tables;
 use meta_store::{
-    DirectoryLock, DiskGenerations, Generations, Identity, IdentityError, SledGenerations, Wal,
+    DirectoryLock, Disk, DiskGenerations, Generations, Identity, IdentityError, SledGenerations, Wal,
 };
 
 use super::candidacy::Candidacy;
@@ -25,14 +26,17 @@ use super::ownership::{self, Files};
 use super::recover::{self, OnDisk, Start};
 use super::restore::random_id;
 use super::wal_dir::{self, Dirs};
-use crate::config::{CheckpointKind, RaftOptions, Seams};
+use crate::checkpoint::error::CheckpointError;
+use crate::checkpoint::storage::Storage;
+use crate::config::{CheckpointKind, CheckpointOptions, RaftOptions, Seams};
 use crate::error::StartError;
 use crate::seams::workers::{self, Workers};
 use crate::transport::peers::Peers;
 use crate::types::metrics::Latencies;
 
 pub(crate) const LOG_DIR: &str = "log";
-pub(crate) const CHECKPOINT_DIR: &str = "checkpoints";
+const CHECKPOINT_DIR: &str = "checkpoints";
+const TABLE_DIR: &str = "tables";
 
 /// An open and locked data directory.
 pub(crate) struct DataDir {
@@ -41,10 +45,10 @@ pub(crate) struct DataDir {
     /// Set until the first start after a restore that may have run on other members too.
     pub(crate) candidacy: Option<Candidacy>,
     pub(crate) wal: Arc<Wal>,
-    pub(crate) generations: Arc<dyn Generations>,
+    pub(crate) storage: Storage,
     /// The `wal-dir`, if it is on another file system.
     pub(crate) log_disk: Option<PathBuf>,
-    /// The latencies of the commits to `generations`.
+    /// The latencies of the commits to `storage`.
     pub(crate) commit_times: Arc<Latencies>,
     dir: String,
 }
@@ -93,17 +97,14 @@ impl DataDir {
             );
             return Ok(());
         }
-        let (wal, generations) = (self.wal.clone(), self.generations.clone());
-        let surviving = blocking(&*seams.workers, move || SurvivingState::read(&wal, &generations)).await?;
+        let (wal, storage) = (self.wal.clone(), self.storage.clone());
+        let surviving = blocking(&*seams.workers, move || SurvivingState::read(&wal, &storage)).await?;
         if let Some(surviving) = surviving {
             self.set_cluster(seams, random_id(&*seams.rng)).await?;
-            let (wal, generations, identity) =
-                (self.wal.clone(), self.generations.clone(), self.identity.clone());
+            let (wal, storage, identity) = (self.wal.clone(), self.storage.clone(), self.identity.clone());
             let me = Candidate::new(identity.member_id, options).member.into();
-            blocking(&*seams.workers, move || {
-                surviving.force_new_cluster(&identity, me, &wal, &*generations)
-            })
-            .await?;
+            blocking(&*seams.workers, move || surviving.force_new_cluster(&identity, me, &wal, &storage))
+                .await?;
         }
         let (disk, dir) = (seams.disk.clone(), self.dir.clone());
         let done =
@@ -135,27 +136,32 @@ impl DataDir {
         workers: &Arc<dyn Workers>,
         peers: &Arc<Peers>,
     ) -> Result<Start, StartError> {
-        let (wal, generations, dir) = (self.wal.clone(), self.generations.clone(), self.dir.clone());
-        let recover = move || recover::from_disk(&wal, &generations).map_err(disk_error(&dir));
+        let (wal, storage, dir) = (self.wal.clone(), self.storage.clone(), self.dir.clone());
+        let recover = move || recover::from_disk(&wal, &storage).map_err(disk_error(&dir));
         let found = blocking(&**workers, recover).await?;
-        let fetched = matches!(found, OnDisk::NeedsCheckpoint(_));
-        let start = match found {
-            OnDisk::Start(start) => *start,
-            OnDisk::NeedsCheckpoint(purged) => {
+        let fetched = matches!(found, OnDisk::NeedsCheckpoint(..));
+        let (start, damaged) = match found {
+            OnDisk::Start(start) => (*start, Vec::new()),
+            OnDisk::NeedsCheckpoint(purged, damaged) => {
                 let addrs = fetch::addresses(options, &self.wal);
-                fetch::checkpoint(options, peers, workers, &addrs, purged, &self.generations).await?
+                (fetch::checkpoint(options, peers, workers, &addrs, purged, &self.storage).await?, damaged)
             }
         };
-        let (wal, generations, dir) = (self.wal.clone(), self.generations.clone(), self.dir.clone());
+        let (wal, storage, dir) = (self.wal.clone(), self.storage.clone(), self.dir.clone());
         let (options, identity) = (options.clone(), self.identity.clone());
         let fit = move || {
-            let files =
-                Files { options: &options, identity: &identity, wal: &wal, generations: &*generations };
+            let files = Files {
+                options: &options,
+                identity: &identity,
+                wal: &wal,
+                generations: &*storage.generations,
+            };
             if fetched {
                 // Until now there may have been no checkpoint to compare the log with.
                 files.check()?;
             }
             files.check_start(&start)?;
+            recover::remove_damaged(&storage, &damaged).map_err(disk_error(&dir))?;
             if let Some((generation, _)) = &start.newest {
                 recover::fit_log(&wal, generation.position).map_err(disk_error(&dir))?;
             }
@@ -207,19 +213,10 @@ fn open(options: &RaftOptions, wal_dir: Option<&Path>, seams: &Seams) -> Result<
         Some(identity) => identity,
         None => create_identity(options, seams)?,
     };
-    let checkpoint_dir = dir.join(CHECKPOINT_DIR);
     let commit_times = Arc::new(Latencies::of_disk());
-    let generations: Arc<dyn Generations> = match options.checkpoints.kind {
-        CheckpointKind::Sled => {
-            let times = commit_times.clone();
-            let opened = SledGenerations::open_dir_with(&checkpoint_dir, move |took| times.record(took));
-            Arc::new(opened.map_err(|e| failed(&e))?)
-        }
-        CheckpointKind::Disk => {
-            Arc::new(DiskGenerations::open_dir(seams.disk.clone(), &checkpoint_dir).map_err(|e| failed(&e))?)
-        }
-    };
-    Files { options, identity: &identity, wal: &wal, generations: &*generations }.check()?;
+    let storage = open_storage(seams.disk.clone(), dir, options.checkpoints, commit_times.clone())
+        .map_err(|e| failed(&e))?;
+    Files { options, identity: &identity, wal: &wal, generations: &*storage.generations }.check()?;
     let candidacy = Candidacy::load(disk, dir).map_err(|e| failed(&e))?;
     let mut log_disk = None;
     if let Some((dirs, locked)) = separate {
@@ -231,11 +228,28 @@ fn open(options: &RaftOptions, wal_dir: Option<&Path>, seams: &Seams) -> Result<
         identity,
         candidacy,
         wal: Arc::new(wal),
-        generations,
+        storage,
         log_disk,
         commit_times,
         dir: name,
     })
+}
+
+/// Opens the checkpoint files of the data directory `dir`. Blocks.
+pub(crate) fn open_storage(
+    disk: Arc<dyn Disk>,
+    dir: &Path,
+    options: CheckpointOptions,
+    commit_times: Arc<Latencies>,
+) -> Result<Storage, CheckpointError> {
+    let checkpoint_dir = dir.join(CHECKPOINT_DIR);
+    let generations: Arc<dyn Generations> = match options.kind {
+        CheckpointKind::Sled => {
+            Arc::new(SledGenerations::open_dir_with(&checkpoint_dir, move |took| commit_times.record(took))?)
+        }
+        CheckpointKind::Disk => Arc::new(DiskGenerations::open_dir(disk.clone(), &checkpoint_dir)?),
+    };
+    Ok(Storage::new(generations, Tables::open_dir(disk, &dir.join(TABLE_DIR))?, options))
 }
 
 /// Generates the identity of an empty directory, and persists it before any peer learns the member id.

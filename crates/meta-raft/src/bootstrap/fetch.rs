@@ -5,12 +5,13 @@
 use std::io;
 use std::sync::Arc;
 
-use meta_store::{Generations, Position, Wal};
+use meta_store::{Position, Wal};
 use retry_policy::Policy;
 use tokio::time::Instant;
 
 use super::recover::Start;
 use crate::checkpoint::receive::{self, Receiver};
+use crate::checkpoint::storage::Storage;
 use crate::checkpoint::store::Checkpoints;
 use crate::checkpoint::transfer::{self, Fetch};
 use crate::config::RaftOptions;
@@ -50,7 +51,7 @@ pub(crate) async fn checkpoint(
     workers: &Arc<dyn Workers>,
     addrs: &[String],
     purged: Position,
-    generations: &Arc<dyn Generations>,
+    storage: &Storage,
 ) -> Result<Start, StartError> {
     let reason = "this replica has no usable checkpoint, and its log has been purged";
     if addrs.is_empty() {
@@ -61,7 +62,7 @@ pub(crate) async fn checkpoint(
     tracing::warn!(?purged, "{reason}; fetching a checkpoint from a peer");
     // Nothing is running yet, so the checkpoint store needs no state.
     let empty = Arc::new(State::new(meta_core::Core::new(), StoredMembership::default()));
-    let checkpoints = Arc::new(Checkpoints::new(workers.clone(), generations.clone(), empty, None));
+    let checkpoints = Arc::new(Checkpoints::new(workers.clone(), storage.clone(), empty, None, None));
     let receiver = Receiver { checkpoints, silence: options.timing.install };
     let mut backoff = Policy::SESSION.start_seeded(peers.me.member_id);
     for round in 0u32.. {
@@ -118,16 +119,14 @@ async fn attempt(peers: &Peers, receiver: &Receiver, addr: &str, purged: Positio
         return Err(io::Error::other("the peer's checkpoint is older than the start of this replica's log"));
     }
     let never = std::future::pending();
-    let (data, meta) = if resumable {
+    let (data, _) = if resumable {
         receiver.receive(&mut reader, &mut writer, offer, never).await?
     } else {
         // A sender of protocol 1 reads no keep-alives, and would reset the connection if it closed with some unread.
         receiver.receive(&mut reader, &mut tokio::io::sink(), offer, never).await?
     };
-    let (generation, core) = data.into_parts();
-    let (Some(generation), Some(core)) = (generation, core) else {
+    let (Some(generation), Some(loaded)) = data.into_parts() else {
         return Err(io::Error::other("the received checkpoint is empty"));
     };
-    let membership = meta.last_membership;
-    Ok(Start { core, membership: membership.clone(), newest: Some((generation, membership)) })
+    Ok(Start::of(generation, loaded))
 }

@@ -11,14 +11,16 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 
-use meta_core::{Core, EntryPosition};
+use meta_core::{Core, EntryPosition, Loaded};
 use meta_store::disk::OpenMode;
-use meta_store::{Disk, Generations, Identity, Position, Vote, Wal};
+use meta_store::{Disk, Identity, Position, Vote, Wal};
 
 use super::recover::{OnDisk, from_disk};
-use super::restore::{cluster_info, single_voter, write_state};
+use super::restore::{cluster_info, single_voter};
+use crate::checkpoint::increment::write_at_once;
+use crate::checkpoint::storage::{Storage, TableSets};
+use crate::checkpoint::store::usable;
 use crate::error::StartError;
 use crate::types::EntryPayload;
 use crate::types::member::Member;
@@ -53,14 +55,15 @@ pub(crate) fn set_done(disk: &dyn Disk, dir: &Path, done: bool) -> io::Result<()
 pub(crate) struct SurvivingState {
     core: Core,
     at: Position,
+    tables: TableSets,
 }
 
 impl SurvivingState {
     /// Loads the checkpoint and applies the whole log. Returns `None` if this is already the only member. Blocks.
-    pub(crate) fn read(wal: &Wal, generations: &Arc<dyn Generations>) -> Result<Option<Self>, StartError> {
-        let start = match from_disk(wal, generations).map_err(|e| failed(&e))? {
+    pub(crate) fn read(wal: &Wal, storage: &Storage) -> Result<Option<Self>, StartError> {
+        let start = match from_disk(wal, storage).map_err(|e| failed(&e))? {
             OnDisk::Start(start) => start,
-            OnDisk::NeedsCheckpoint(_) => {
+            OnDisk::NeedsCheckpoint(..) => {
                 return Err(failed(
                     &"this replica has no usable checkpoint: use another member, or restore a backup",
                 ));
@@ -74,7 +77,8 @@ impl SurvivingState {
             ));
         };
         let at = Position { term: at.term, index: at.index };
-        Ok((members > 1).then_some(Self { core, at }))
+        let tables = start.tables.as_deref().cloned().unwrap_or_default();
+        Ok((members > 1).then_some(Self { core, at, tables }))
     }
 
     /// Writes this state as that of a single-member cluster. `identity` must already be durable. Blocks.
@@ -83,9 +87,9 @@ impl SurvivingState {
         identity: &Identity,
         me: Member,
         wal: &Wal,
-        generations: &dyn Generations,
+        storage: &Storage,
     ) -> Result<(), StartError> {
-        let Self { mut core, at } = self;
+        let Self { mut core, at, tables } = self;
         let committed = wal.committed().map_or(0, |committed| committed.index);
         tracing::warn!(
             last_entry = at.index,
@@ -101,7 +105,11 @@ impl SurvivingState {
         }
         core.separate(cluster_info(identity));
         let membership = single_voter(identity.member_id, BTreeMap::from([(identity.member_id, me)]), at);
-        write_state(generations, &core, at, &membership).map_err(|e| failed(&e))?;
+        write_at_once(storage, &mut core, &membership, tables).map_err(|e| failed(&e))?;
+        // An interrupted transfer may have left revisions that the new cluster will write anew.
+        drop(core);
+        let generations = usable(&*storage.generations).map_err(|e| failed(&e))?;
+        storage.remove_unused_tables(&generations).map_err(|e| failed(&e))?;
         // The log up to here refers to the old members and the old cluster id, so it must never be replayed.
         wal.purge(at).and_then(|()| wal.sync()).map_err(|e| failed(&e))?;
         Ok(())
@@ -124,7 +132,12 @@ fn apply_log(core: &mut Core, wal: &Wal) -> Result<Option<usize>, String> {
             let at = EntryPosition { index, term };
             match decode_entry(term, index, entry.payload).map_err(|e| e.to_string())?.payload {
                 EntryPayload::Normal(proposal) => {
-                    core.apply(at, decode_batch(&proposal.0).map_err(|e| e.to_string())?);
+                    let (batch, mut loaded) =
+                        (decode_batch(&proposal.0).map_err(|e| e.to_string())?, Loaded::default());
+                    if let Some(needs) = core.needs(&batch, &mut loaded) {
+                        needs.load(&mut loaded).map_err(|e| e.to_string())?;
+                    }
+                    core.apply_loaded(at, batch, &loaded);
                 }
                 EntryPayload::Blank => core.skip(at),
                 EntryPayload::Membership(membership) => {

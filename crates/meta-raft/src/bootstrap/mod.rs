@@ -12,4 +12,5 @@ mod ownership;
 pub(crate) mod paxos;
 pub(crate) mod recover;
 pub(crate) mod restore;
+pub(crate) mod staging;
 pub(crate) mod wal_dir;

@@ -24,7 +24,8 @@ use meta_store::{Generation, Generations, Identity, Position, Wal, WalOptions};
 use meta_types::Command;
 
 use super::recover::Start;
-use crate::checkpoint::store::{decode_extra, usable};
+use crate::checkpoint::extra::decode_extra;
+use crate::checkpoint::store::usable;
 use crate::config::RaftOptions;
 use crate::error::StartError;
 use crate::types::payload::{decode_batch, decode_entry};

@@ -15,31 +15,42 @@
 use std::sync::Arc;
 
 use meta_core::Core;
-use meta_store::{Generation, Generations, Position, Wal, WalError};
+use meta_store::{Generation, Position, Wal, WalError};
 
-use crate::checkpoint::store::{self, CheckpointError};
+use crate::checkpoint::error::CheckpointError;
+use crate::checkpoint::storage::{Loaded, Storage, TableSets};
+use crate::checkpoint::store;
 use crate::types::StoredMembership;
 
 /// The state with which a replica starts.
+#[derive(Default)]
 pub(crate) struct Start {
     pub(crate) core: Core,
     pub(crate) membership: StoredMembership,
     pub(crate) newest: Option<(Generation, StoredMembership)>,
+    /// The tables of `newest`, if it is incremental.
+    pub(crate) tables: Option<Arc<TableSets>>,
+}
+
+impl Start {
+    pub(crate) fn of(generation: Generation, Loaded { core, membership, tables }: Loaded) -> Self {
+        Self { core, newest: Some((generation, membership.clone())), membership, tables }
+    }
 }
 
 /// The result of recovery from the local disk.
 pub(crate) enum OnDisk {
     /// The disk has a usable state.
     Start(Box<Start>),
-    /// A peer's checkpoint at or above this position is needed.
-    NeedsCheckpoint(Position),
+    /// A peer's checkpoint at or above this position is needed. It replaces these damaged ones.
+    NeedsCheckpoint(Position, Vec<Generation>),
 }
 
 /// Loads the newest usable state from the local disk. Blocks.
-pub(crate) fn from_disk(wal: &Wal, generations: &Arc<dyn Generations>) -> Result<OnDisk, CheckpointError> {
+pub(crate) fn from_disk(wal: &Wal, storage: &Storage) -> Result<OnDisk, CheckpointError> {
     let purged = wal.purged();
-    let mut damaged: Vec<String> = Vec::new();
-    for generation in store::usable(&**generations)? {
+    let mut damaged = Vec::new();
+    for generation in store::usable(&*storage.generations)? {
         if purged.is_some_and(|purged| purged.index > generation.position.index) {
             tracing::warn!(
                 name = generation.name,
@@ -48,27 +59,28 @@ pub(crate) fn from_disk(wal: &Wal, generations: &Arc<dyn Generations>) -> Result
             );
             continue;
         }
-        match store::load(&**generations, &generation) {
-            Ok((core, membership)) => {
-                // A damaged generation must not count as one of the two that log purging relies on.
-                damaged.iter().try_for_each(|name| generations.remove(name))?;
-                let newest = Some((generation, membership.clone()));
-                return Ok(OnDisk::Start(Box::new(Start { core, membership, newest })));
+        match storage.load(&generation) {
+            Ok(loaded) => {
+                remove_damaged(storage, &damaged)?;
+                return Ok(OnDisk::Start(Box::new(Start::of(generation, loaded))));
             }
+            Err(error) if error.is_transient() => return Err(error),
             Err(error) => {
                 tracing::error!(%error, name = generation.name, "failed to load a checkpoint; trying the previous one");
-                damaged.push(generation.name);
+                damaged.push(generation);
             }
         }
     }
-    Ok(match purged {
-        Some(purged) => OnDisk::NeedsCheckpoint(purged),
-        None => OnDisk::Start(Box::new(Start {
-            core: Core::new(),
-            membership: StoredMembership::default(),
-            newest: None,
-        })),
-    })
+    match purged {
+        Some(purged) => Ok(OnDisk::NeedsCheckpoint(purged, damaged)),
+        None => remove_damaged(storage, &damaged).map(|()| OnDisk::Start(Box::default())),
+    }
+}
+
+/// Removes damaged generations once there is a state without them. They must not count among the two that log purging
+/// relies on.
+pub(crate) fn remove_damaged(storage: &Storage, damaged: &[Generation]) -> Result<(), CheckpointError> {
+    Ok(damaged.iter().try_for_each(|generation| storage.generations.remove(&generation.name))?)
 }
 
 /// Ensures that the log contains the initial checkpoint's position or starts right after it. Blocks.

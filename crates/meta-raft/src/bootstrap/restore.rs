@@ -12,16 +12,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use meta_core::{ClusterInfo, Core, EntryPosition};
-use meta_store::{Disk, Generations, Identity, Position, RealDisk, SledGenerations, Vote, Wal, WalOptions};
+use meta_store::{Disk, Identity, Position, RealDisk, Vote, Wal, WalOptions};
 use meta_types::limits::FEATURE_LEVEL;
 use meta_types::seams::Rng;
 use meta_types::{Batch, Command, Origin, Revision, Sequenced};
 
 use super::candidacy::{self, Candidacy};
-use super::data_dir::{CHECKPOINT_DIR, LOG_DIR};
+use super::data_dir::LOG_DIR;
 use super::ownership;
-use crate::checkpoint::store::encode_extra;
-use crate::config::InitialMember;
+use super::staging::Staging;
+use crate::checkpoint::increment::write_at_once;
+use crate::config::{CheckpointOptions, InitialMember};
 use crate::error::StartError;
 use crate::types::member::Member;
 use crate::types::{Membership, StoredMembership, log_id};
@@ -29,8 +30,6 @@ use crate::types::{Membership, StoredMembership, log_id};
 /// The default gap between a snapshot's last revision and the restored cluster's first. It exceeds any revision that
 /// clients can have seen since the snapshot was taken.
 pub const REVISION_BUMP: Revision = 1_000_000_000;
-/// Bytes of records read from the state at a time.
-const STEP_BYTES: usize = 256 * 1024;
 /// The uid of root, the only user that can change a file's owner.
 const ROOT: u32 = 0;
 /// The log position of the restored state.
@@ -75,22 +74,36 @@ impl Restore {
         records: impl Iterator<Item = (Vec<u8>, Vec<u8>)>,
         first: impl FnOnce(&Core, u64) -> Vec<Command>,
     ) -> Result<Restored, StartError> {
+        self.run_in(Staging::new(&self.data_dir, CheckpointOptions::default()), rng, records, first)
+    }
+
+    /// Like [`Restore::run`], with the checkpoint options of `staging`, which must be for the same data directory.
+    pub fn run_in(
+        &self,
+        mut staging: Staging,
+        rng: &dyn Rng,
+        records: impl Iterator<Item = (Vec<u8>, Vec<u8>)>,
+        first: impl FnOnce(&Core, u64) -> Vec<Command>,
+    ) -> Result<Restored, StartError> {
         self.check_empty()?;
-        let core = Core::import(records).map_err(|e| self.failed(&e))?;
+        let core = Core::import_storing(records, &mut |version| staging.store(version));
+        let mut core = core.map_err(|e| self.failed(&e))?;
+        staging.attach(&mut core)?;
         let identity = self.identity(random_id(rng), rng);
         let core = core.restored(cluster_info(&identity), START_ENTRY, self.revision_bump);
         let first = first(&core, identity.cluster_id);
-        self.create(rng, core, &identity, first, None)
+        self.create(rng, (core, staging), &identity, first, None)
     }
 
-    /// Like [`Restore::run`], for a state from [`meta_core::Builder`]. A `revision_bump` of 0 keeps its history.
+    /// Like [`Restore::run`], for a state from [`meta_core::Builder`] that is attached to its staging
+    /// directory. A `revision_bump` of 0 keeps its history.
     ///
     /// The other members may be empty, or be restored from the same data. At their first start, one restored member
     /// founds the cluster and the others join it.
     pub fn run_on_any_member(
         &self,
         rng: &dyn Rng,
-        core: Core,
+        (core, staging): (Core, Staging),
         first: impl FnOnce(&Core, u64) -> Vec<Command>,
     ) -> Result<Restored, StartError> {
         self.check()?;
@@ -102,7 +115,7 @@ impl Restore {
         };
         let first = first(&core, identity.cluster_id);
         let candidacy = (!self.others.is_empty()).then(|| Candidacy::new(&self.others));
-        self.create(rng, core, &identity, first, candidacy.as_ref())
+        self.create(rng, (core, staging), &identity, first, candidacy.as_ref())
     }
 
     /// Fails if [`Restore::run_on_any_member`] would reject this target. Call it before a state is loaded.
@@ -137,7 +150,7 @@ impl Restore {
     fn create(
         &self,
         rng: &dyn Rng,
-        mut core: Core,
+        (mut core, mut staging): (Core, Staging),
         identity: &Identity,
         first: Vec<Command>,
         candidacy: Option<&Candidacy>,
@@ -146,18 +159,9 @@ impl Restore {
         let origin = Origin { member: member_id, boot: random_id(rng) };
         let at = apply_first(&mut core, origin, first).map_err(|reason| self.failed(&reason))?;
         let membership = self.membership(member_id, rng, at);
-        if let Err(reason) = self.write(&core, at, &membership, identity, candidacy) {
-            let _ = std::fs::remove_dir_all(self.building());
-            return Err(self.failed(&reason));
-        }
+        self.write(&mut staging, &mut core, at, &membership, identity, candidacy)
+            .map_err(|reason| self.failed(&reason))?;
         Ok(Restored { cluster_id, member_id, revision: core.revision() })
-    }
-
-    /// The path at which the directory is built. A trailing slash must not put it inside the data directory.
-    fn building(&self) -> PathBuf {
-        let mut building = self.data_dir.components().collect::<PathBuf>().into_os_string();
-        building.push(".restoring");
-        building.into()
     }
 
     fn failed(&self, reason: &dyn Display) -> StartError {
@@ -179,27 +183,22 @@ impl Restore {
 
     fn write(
         &self,
-        core: &Core,
+        staging: &mut Staging,
+        core: &mut Core,
         at: Position,
         membership: &StoredMembership,
         identity: &Identity,
         candidacy: Option<&Candidacy>,
     ) -> Result<(), Box<dyn std::error::Error>> {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-        let building = &self.building();
-        match std::fs::remove_dir_all(building) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
-            _ => {}
-        }
-        disk.create_dir_all(building)?;
+        let (storage, building) = (staging.storage()?, staging.dir());
         // Without a vote, the replica would take itself for an interrupted founder and form the cluster again.
         let options = ownership::marked(WalOptions::default(), &identity.node_name);
         let (wal, _) = Wal::open(disk.clone(), &building.join(LOG_DIR), options)?;
         wal.save_vote(Vote { term: at.term, node_id: identity.member_id, committed: false })?;
         wal.sync()?;
         drop(wal);
-        let generations = SledGenerations::open_dir(&building.join(CHECKPOINT_DIR))?;
-        write_state(&generations, core, at, membership)?;
+        write_at_once(&storage, core, membership, staging.sets())?;
         if let Some(candidacy) = candidacy {
             candidacy.store(&*disk, building)?;
         }
@@ -246,18 +245,6 @@ pub(crate) fn single_voter(voter: u64, nodes: BTreeMap<u64, Member>, at: Positio
     let voters = vec![BTreeSet::from([voter])];
     let membership = Membership::new(voters, nodes).expect("the voter is one of the members");
     StoredMembership::new(Some(log_id(at.term, at.index)), membership)
-}
-
-/// Writes a state as a checkpoint.
-pub(crate) fn write_state(
-    generations: &dyn Generations,
-    core: &Core,
-    at: Position,
-    membership: &StoredMembership,
-) -> Result<(), meta_store::GenerationError> {
-    let mut frozen = core.freeze();
-    let steps = std::iter::from_fn(|| Some(frozen.step(STEP_BYTES)).filter(|step| !step.is_empty()));
-    generations.build(at, &encode_extra(membership), &mut steps.flatten().map(Ok)).map(drop)
 }
 
 /// Applies the cluster's first commands as one entry after the restored state, and returns that entry's position.

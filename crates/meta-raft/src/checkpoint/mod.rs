@@ -1,8 +1,15 @@
 //! Stores checkpoints of the replicated state and transfers them between replicas.
 //!
-//! `maintenance::checkpoints` decides when one is built.
+//! `maintenance::checkpoints` decides when one is built. Decision 0028 explains the design.
 
+pub(crate) mod error;
+pub(crate) mod extra;
+pub(crate) mod increment;
 pub(crate) mod receive;
+mod receive_tables;
 pub(crate) mod send;
+mod send_tables;
+pub(crate) mod storage;
 pub(crate) mod store;
 pub(crate) mod transfer;
+mod values;

@@ -5,14 +5,13 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
-use meta_store::generation::Record;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use super::receive_tables;
 use super::store::{CheckpointData, Checkpoints, IncomingCheckpoint};
 use super::transfer::{
-    Fingerprint, Offer, Progress, RECORD_PREFIX_BYTES, ReceiverMessage, SILENCE, SenderMessage, invalid,
-    read_frame, with_keep_alives, write_message,
+    Fingerprint, Offer, Progress, ReceiverMessage, SILENCE, SenderMessage, decode_records, invalid,
+    read_frame, read_frame_unless, with_keep_alives, write_message,
 };
 use crate::types::SnapshotMeta;
 
@@ -20,9 +19,14 @@ use crate::types::SnapshotMeta;
 pub(crate) async fn read_offer<R: AsyncRead + Unpin>(from: &mut R) -> io::Result<Option<Offer>> {
     loop {
         match read_frame(from, SILENCE).await?.head::<SenderMessage>()? {
-            SenderMessage::Start(start) => return Ok(Some(Offer { start, fingerprint: None })),
+            SenderMessage::Start(start) => {
+                return Ok(Some(Offer { start, fingerprint: None, is_incremental: false }));
+            }
             SenderMessage::Offer(start, fingerprint) => {
-                return Ok(Some(Offer { start, fingerprint: Some(fingerprint) }));
+                return Ok(Some(Offer { start, fingerprint: Some(fingerprint), is_incremental: false }));
+            }
+            SenderMessage::OfferTables(start, fingerprint) => {
+                return Ok(Some(Offer { start, fingerprint: Some(fingerprint), is_incremental: true }));
             }
             SenderMessage::None => return Ok(None),
             SenderMessage::Working => {}
@@ -54,7 +58,11 @@ impl Receiver {
         R: AsyncRead + Unpin,
         W: AsyncWrite + Unpin,
     {
-        let Offer { start, fingerprint } = offer;
+        let Offer { start, fingerprint, is_incremental } = offer;
+        if let Some(fingerprint) = fingerprint.filter(|_| is_incremental) {
+            let offer = (start, fingerprint);
+            return Box::pin(receive_tables::receive(&self.checkpoints, (from, to), offer, superseded)).await;
+        }
         let index = start.position().index;
         let begun = self.checkpoints.receive(start.position(), start.extra, fingerprint);
         let (incoming, progress) =
@@ -81,12 +89,7 @@ impl Receiver {
         // The sender of a resumable transfer sends keep-alives, and reconnecting loses at most one block.
         let silence = if fingerprint.is_some() { self.silence.min(SILENCE) } else { self.silence };
         loop {
-            let frame = tokio::select! {
-                biased;
-                () = &mut superseded => Err(io::Error::other("a newer transfer superseded this one")),
-                frame = read_frame(from, silence) => frame,
-            };
-            let frame = match frame {
+            let frame = match read_frame_unless(from, silence, &mut superseded).await {
                 Ok(frame) => frame,
                 Err(error) => {
                     if let Some(fingerprint) = fingerprint.filter(|_| progress.records > 0) {
@@ -97,7 +100,7 @@ impl Receiver {
             };
             match frame.head::<SenderMessage>()? {
                 SenderMessage::Records => {
-                    let records = records(frame.tail.clone())?;
+                    let records = decode_records(frame.tail.clone())?;
                     progress.add(records.len() as u64, &frame.tail);
                     if fingerprint.is_some_and(|offered| progress.bytes > offered.stream_bytes()) {
                         return Err(invalid("the checkpoint is larger than its sender announced"));
@@ -119,23 +122,6 @@ impl Receiver {
             }
         }
     }
-}
-
-/// Decodes the records of a block.
-fn records(mut block: Bytes) -> io::Result<Vec<Record>> {
-    let truncated = || invalid("a checkpoint block ends inside a record");
-    let mut records = Vec::new();
-    while !block.is_empty() {
-        if block.len() < RECORD_PREFIX_BYTES {
-            return Err(truncated());
-        }
-        let (key, value) = (block.get_u32_le() as usize, block.get_u32_le() as usize);
-        if block.len() < key.saturating_add(value) {
-            return Err(truncated());
-        }
-        records.push((block.split_to(key).to_vec(), block.split_to(value).to_vec()));
-    }
-    Ok(records)
 }
 
 #[cfg(test)]

@@ -2,20 +2,21 @@
 
 use std::io;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use meta_store::Generation;
 use meta_store::generation::RecordStream;
 use retry_policy::Policy;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use super::send_tables::Plan;
 use super::store::CheckpointData;
 use super::transfer::{
-    self, Fingerprint, Progress, RESUME_WINDOW, ReceiverMessage, SILENCE, SenderMessage, Start, invalid,
-    read_frame, with_keep_alives, write_message,
+    self, Failure, Fingerprint, Progress, RESUME_WINDOW, ReceiverMessage, SILENCE, SenderMessage, Start,
+    invalid, put_record, read_frame, with_keep_alives, write_frame, write_message,
 };
 use crate::seams::workers::{Workers, blocking};
-use crate::transport::frame::{self, Outgoing};
 use crate::transport::link::Stream;
 use crate::transport::message::Purpose;
 use crate::transport::peers::Peers;
@@ -26,27 +27,6 @@ const MIN_BLOCK_BYTES: u64 = 1024;
 const MAX_BLOCK_BYTES: u64 = 256 * 1024;
 /// Within those bounds, a checkpoint is split into this many frames.
 const BLOCKS: u64 = 8;
-
-/// Why an attempt failed.
-#[derive(Debug)]
-enum Failure {
-    /// Another attempt may continue where this one stopped.
-    Interrupted(io::Error),
-    /// The transfer cannot resume: the checkpoint is removed or damaged, or the receiver kept none of it.
-    Final(io::Error),
-}
-
-impl From<io::Error> for Failure {
-    fn from(error: io::Error) -> Self {
-        Self::Interrupted(error)
-    }
-}
-
-impl From<Failure> for io::Error {
-    fn from((Failure::Interrupted(error) | Failure::Final(error)): Failure) -> Self {
-        error
-    }
-}
 
 /// A leader's transfer of one checkpoint to one member.
 pub(crate) struct Push<'a> {
@@ -64,13 +44,15 @@ impl Push<'_> {
     ///
     /// An interrupted transfer is retried here, because openraft would retry with its newest checkpoint.
     pub(crate) async fn run(self) -> io::Result<Vote> {
+        let plan = plan(self.workers, &self.data).await?;
         let mut backoff = Policy::CONNECTION.start_seeded(self.peers.me.member_id ^ self.to);
         // What the receiver had when it last accepted an offer, and the end of that attempt.
         let mut interrupted: Option<(u64, Instant)> = None;
         loop {
             let mut accepted = None;
             let links = self.peers.links(self.to, self.first_addr);
-            let attempt = self.attempt(&links.addr, interrupted.is_some(), &mut accepted).await;
+            let attempt =
+                self.attempt(&links.addr, plan.as_ref(), interrupted.is_some(), &mut accepted).await;
             let error = match attempt.inspect_err(|_| links.mark_failed()) {
                 Ok(vote) => return Ok(vote),
                 Err(Failure::Final(error)) => return Err(error),
@@ -91,16 +73,22 @@ impl Push<'_> {
         }
     }
 
-    async fn attempt(&self, addr: &str, resuming: bool, accepted: &mut Option<u64>) -> Result<Vote, Failure> {
+    async fn attempt(
+        &self,
+        addr: &str,
+        plan: Option<&Plan>,
+        resuming: bool,
+        accepted: &mut Option<u64>,
+    ) -> Result<Vote, Failure> {
         let (stream, resumable) = transfer::connect(self.peers, Purpose::Checkpoint, self.to, addr).await?;
         let (mut reader, mut writer) = tokio::io::split(stream);
         if !resumable {
             let written = write_whole(&mut writer, self.workers, Some(self.vote), &self.data);
-            return until_installed(&mut reader, written).await.map_err(Failure::Final);
+            return until_installed(&mut reader, written, None).await.map_err(Failure::Final);
         }
-        let skip = match offer(&mut reader, &mut writer, Some(self.vote), &self.data).await? {
+        let skip = match offer(&mut reader, &mut writer, Some(self.vote), &self.data, plan).await? {
             Response::Installed(vote) => return Ok(vote),
-            Response::Resume(0) if resuming => {
+            Response::Resume(0) if resuming && plan.is_none() => {
                 return Err(Failure::Final(io::Error::other(
                     "cannot resume: the member discarded the partial checkpoint",
                 )));
@@ -108,8 +96,33 @@ impl Push<'_> {
             Response::Resume(skip) => skip,
         };
         *accepted = Some(skip);
-        until_installed(&mut reader, write_records(&mut writer, self.workers, &self.data, Some(skip))).await
+        resume(&mut reader, &mut writer, self.workers, (&self.data, plan), skip).await
     }
+}
+
+/// Returns the steps of an incremental checkpoint, or `None` for a full one.
+async fn plan(workers: &dyn Workers, data: &CheckpointData) -> io::Result<Option<Plan>> {
+    let (storage, generation) = (data.storage.clone(), generation_of(data)?.clone());
+    blocking(workers, move || Plan::of(&storage, &generation)).await?
+}
+
+/// Sends what follows the first `skip` records or steps, and returns the receiver's vote.
+async fn resume<R, W>(
+    from: &mut R,
+    to: &mut W,
+    workers: &dyn Workers,
+    (data, plan): (&CheckpointData, Option<&Plan>),
+    skip: u64,
+) -> Result<Vote, Failure>
+where
+    R: AsyncRead + Unpin,
+    W: AsyncWrite + Unpin,
+{
+    let Some(plan) = plan else {
+        return until_installed(from, write_records(to, workers, data, Some(skip)), None).await;
+    };
+    let (wants, wanted) = mpsc::channel(1);
+    until_installed(from, plan.write(to, workers, skip, wanted), Some(wants)).await
 }
 
 /// Sends a checkpoint to a replica that fetches with the resumable protocol.
@@ -119,10 +132,13 @@ pub(crate) async fn respond_to_fetch(
     data: &CheckpointData,
 ) -> io::Result<()> {
     let (mut reader, mut writer) = tokio::io::split(stream);
-    let Response::Resume(skip) = offer(&mut reader, &mut writer, None, data).await? else { return Ok(()) };
+    let plan = with_keep_alives(&mut writer, &SenderMessage::Working, plan(workers, data)).await?;
+    let Response::Resume(skip) = offer(&mut reader, &mut writer, None, data, plan.as_ref()).await? else {
+        return Ok(());
+    };
     // Reads until the receiver closes. Closing first, with keep-alives unread, would reset the connection and
     // discard the records that are still buffered.
-    match until_installed(&mut reader, write_records(&mut writer, workers, data, Some(skip))).await {
+    match resume(&mut reader, &mut writer, workers, (data, plan.as_ref()), skip).await {
         Err(Failure::Interrupted(error)) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
         ended => Ok(ended.map(drop)?),
     }
@@ -150,21 +166,30 @@ async fn offer<R, W>(
     to: &mut W,
     vote: Option<Vote>,
     data: &CheckpointData,
+    plan: Option<&Plan>,
 ) -> io::Result<Response>
 where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
     let generation = generation_of(data)?;
-    write_message(to, &SenderMessage::Offer(Start::new(vote, generation), Fingerprint::of(generation)))
-        .await?;
-    read_response(from).await
+    let message = if plan.is_some() { SenderMessage::OfferTables } else { SenderMessage::Offer };
+    write_message(to, &message(Start::new(vote, generation), Fingerprint::of(generation))).await?;
+    read_response(from, None).await
 }
 
-/// Reads the receiver's next message other than a keep-alive.
-async fn read_response<R: AsyncRead + Unpin>(from: &mut R) -> io::Result<Response> {
+/// Reads the receiver's next message other than a keep-alive or a response to a list, which goes to `wants`.
+async fn read_response<R: AsyncRead + Unpin>(
+    from: &mut R,
+    wants: Option<mpsc::Sender<Bytes>>,
+) -> io::Result<Response> {
     loop {
-        match read_frame(from, SILENCE).await?.head::<ReceiverMessage>()? {
+        let frame = read_frame(from, SILENCE).await?;
+        match frame.head::<ReceiverMessage>()? {
+            ReceiverMessage::Want => {
+                let passed = wants.as_ref().and_then(|wants| wants.try_send(frame.tail).ok());
+                passed.ok_or_else(|| invalid("the receiver responded to a list that was not sent"))?;
+            }
             ReceiverMessage::Installed(vote) => return Ok(Response::Installed(vote.into())),
             ReceiverMessage::Resume(records) => return Ok(Response::Resume(records)),
             ReceiverMessage::Failed(reason) => return Err(io::Error::other(reason)),
@@ -174,12 +199,16 @@ async fn read_response<R: AsyncRead + Unpin>(from: &mut R) -> io::Result<Respons
 }
 
 /// Drives `written` while the receiver's keep-alives arrive, and returns the receiver's vote.
-async fn until_installed<R, E>(from: &mut R, written: impl Future<Output = Result<(), E>>) -> Result<Vote, E>
+async fn until_installed<R, E>(
+    from: &mut R,
+    written: impl Future<Output = Result<(), E>>,
+    wants: Option<mpsc::Sender<Bytes>>,
+) -> Result<Vote, E>
 where
     R: AsyncRead + Unpin,
     E: From<io::Error>,
 {
-    let response = read_response(from);
+    let response = read_response(from, wants);
     tokio::pin!(response, written);
     let early = tokio::select! {
         biased;
@@ -206,7 +235,7 @@ async fn write_records<W: AsyncWrite + Unpin>(
     resume_at: Option<u64>,
 ) -> Result<(), Failure> {
     let (skip, keep_alives) = (resume_at.unwrap_or(0), resume_at.is_some());
-    let (source, generation) = (data.source.clone(), generation_of(data)?.clone());
+    let (source, generation) = (data.storage.generations.clone(), generation_of(data)?.clone());
     let block_bytes = (generation.bytes / BLOCKS).clamp(MIN_BLOCK_BYTES, MAX_BLOCK_BYTES) as usize;
     let opened = blocking(workers, move || {
         let records = source.open(&generation).map_err(io::Error::other)?;
@@ -221,12 +250,10 @@ async fn write_records<W: AsyncWrite + Unpin>(
         (block, blocks) = wait_for_disk(to, keep_alives, read).await?;
         // A damaged generation fails here, before the end, so the receiver never installs it.
         let Some(block) = block.map_err(Failure::Final)? else { break };
-        frame::write(to, &Outgoing::new(&SenderMessage::Records, vec![block])?).await?;
-        to.flush().await?;
+        write_frame(to, &SenderMessage::Records, vec![block]).await?;
     }
     let Progress { records, checksum, .. } = blocks.progress;
-    frame::write(to, &Outgoing::new(&SenderMessage::End { records, checksum }, vec![])?).await?;
-    Ok(to.flush().await?)
+    Ok(write_frame(to, &SenderMessage::End { records, checksum }, Vec::new()).await?)
 }
 
 /// Waits for `read`. A receiver of protocol 1 rejects keep-alives between records.
@@ -257,11 +284,7 @@ impl Blocks {
             && self.progress.records + count < limit
             && let Some(record) = self.records.next()
         {
-            let (key, value) = record.map_err(io::Error::other)?;
-            block.put_u32_le(key.len() as u32);
-            block.put_u32_le(value.len() as u32);
-            block.put_slice(&key);
-            block.put_slice(&value);
+            put_record(&mut block, &record.map_err(io::Error::other)?);
             count += 1;
         }
         self.progress.add(count, &block);
@@ -279,7 +302,10 @@ mod tests {
         write_message(&mut theirs, &ReceiverMessage::Working).await.unwrap();
         let started = Instant::now();
         let blocked = std::future::pending::<io::Result<()>>();
-        assert_eq!(until_installed(&mut ours, blocked).await.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        assert_eq!(
+            until_installed(&mut ours, blocked, None).await.unwrap_err().kind(),
+            io::ErrorKind::TimedOut
+        );
         assert_eq!(started.elapsed(), SILENCE);
     }
 
@@ -291,7 +317,7 @@ mod tests {
             with_keep_alives(&mut theirs, &ReceiverMessage::Working, tokio::time::sleep(SILENCE * 100)).await;
             write_message(&mut theirs, &ReceiverMessage::Installed(vote.into())).await.unwrap();
         };
-        let (response, ()) = tokio::join!(read_response(&mut ours), receiver);
+        let (response, ()) = tokio::join!(read_response(&mut ours, None), receiver);
         assert_eq!(response.unwrap(), Response::Installed(vote));
     }
 }

@@ -1,5 +1,5 @@
 //! Builds, receives and prunes checkpoints. A checkpoint is the state at one log position, stored as a write-once
-//! generation.
+//! generation and, if it is incremental, the tables that the generation refers to.
 //!
 //! A generation is built from a frozen state without holding a lock, and is verified before openraft sees it. One
 //! from a peer is stored, verified and decoded first, so installing it is only a swap. A failure changes nothing:
@@ -8,124 +8,76 @@
 //! The newest generation is the one with the highest position, not the one written last. A peer's checkpoint that
 //! openraft did not need is removed.
 
+mod assembly;
 mod incoming;
+mod incremental;
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
-use meta_core::Core;
-use meta_store::generation::{BadGeneration, Record, until_error};
+use meta_core::{Core, Frozen};
+use meta_store::generation::BadGeneration;
 use meta_store::{Generation, GenerationError, Generations, Position};
-use meta_types::codec;
 use openraft::storage::{RaftSnapshotBuilder, Snapshot};
 use openraft::type_config::alias::SnapshotOf;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
-use thiserror::Error;
+use tokio::sync::OwnedMutexGuard;
 
+pub(crate) use self::assembly::Assembly;
+use self::assembly::Suspended;
 pub(crate) use self::incoming::IncomingCheckpoint;
 use self::incoming::Partial;
-use crate::seams::workers::{LowPriority, Workers, blocking};
+use super::error::CheckpointError;
+use super::extra::encode_extra;
+use super::increment::Merging;
+use super::storage::{Loaded, Storage, TableSets};
+use crate::seams::workers::{Priority, WorkerThread, Workers, blocking};
 use crate::state::State;
-use crate::types::member_record::Record as Members;
-use crate::types::{SnapshotMeta, StoredMembership, TypeConfig, log_id, term_of};
+use crate::types::{SnapshotMeta, StoredMembership, TypeConfig, log_id};
 
 /// Bytes of records read from a frozen state at a time.
 const STEP_BYTES: usize = 256 * 1024;
 /// Number of generations kept on disk.
 pub(crate) const KEEP: usize = 2;
 
-/// The reason why a checkpoint could not be built or loaded.
-#[derive(Debug, Error)]
-pub(crate) enum CheckpointError {
-    /// No entry has been applied yet.
-    #[error("no state to checkpoint: no entry has been applied")]
-    Empty,
-    /// Reading the state revealed that it is corrupt in memory.
-    #[error("the state does not match its hash, which indicates faulty memory or a bug")]
-    CorruptState,
-    /// The disk cannot hold another checkpoint.
-    #[error("a checkpoint needs about {needed} bytes, but only {available} can be freed on the disk")]
-    NoSpace {
-        /// Estimated size of the checkpoint.
-        needed: u64,
-        /// Free space, including what the replica could release.
-        available: u64,
-    },
-    /// The thread that writes checkpoints panicked or failed to start.
-    #[error("checkpoint thread failed: {0}")]
-    Thread(#[source] io::Error),
-    /// Reading or writing the checkpoint's files failed.
-    #[error(transparent)]
-    Generation(#[from] GenerationError),
-    /// The files are readable, but their content is invalid.
-    #[error("invalid checkpoint at {position:?}: {reason}")]
-    Content {
-        /// The checkpoint's log position.
-        position: Position,
-        /// The defect that was found.
-        reason: String,
-    },
-}
-
-/// The metadata that a generation stores with its records. It has the version of the membership's record.
-#[derive(Debug, Serialize, Deserialize)]
-struct Extra<M> {
-    /// Term and index of the entry the membership comes from.
-    membership_at: Option<(u64, u64)>,
-    membership: M,
-}
-
-/// Encodes a membership for a generation or a transfer.
-pub(crate) fn encode_extra(membership: &StoredMembership) -> Vec<u8> {
-    let membership_at = membership.log_id().as_ref().map(|id| (term_of(id), id.index));
-    let encoded = match Members::from(membership.membership()) {
-        Members::V1(membership) => codec::encode(1, &Extra { membership_at, membership }),
-        Members::V2(membership) => codec::encode(2, &Extra { membership_at, membership }),
-    };
-    encoded.expect("a membership is far below the codec's limit")
-}
-
-/// Decodes the output of [`encode_extra`], in either version.
-pub(crate) fn decode_extra(bytes: &[u8]) -> Result<StoredMembership, codec::CodecError> {
-    let (at, record) = match codec::decode(1, bytes) {
-        Ok(Extra { membership_at, membership }) => (membership_at, Members::V1(membership)),
-        Err(codec::CodecError::Version { .. }) => {
-            let Extra { membership_at, membership } = codec::decode(2, bytes)?;
-            (membership_at, Members::V2(membership))
-        }
-        Err(error) => return Err(error),
-    };
-    Ok(StoredMembership::new(at.map(|(term, index)| log_id(term, index)), record.try_into()?))
-}
-
 /// A handle to a generation, which openraft treats as opaque snapshot data.
 pub struct CheckpointData {
-    pub(crate) source: Arc<dyn Generations>,
+    pub(crate) storage: Storage,
     /// `None` for the empty state.
     pub(crate) generation: Option<Generation>,
     /// The generation's content, if it is already decoded.
-    core: Option<Core>,
+    loaded: Option<Loaded>,
 }
 
 impl CheckpointData {
     /// Returns the generation, and its content if it is already decoded.
-    pub(crate) fn into_parts(self) -> (Option<Generation>, Option<Core>) {
-        (self.generation, self.core)
+    pub(crate) fn into_parts(self) -> (Option<Generation>, Option<Loaded>) {
+        (self.generation, self.loaded)
     }
 }
 
 /// The checkpoints of this replica.
 pub(crate) struct Checkpoints {
     pub(crate) workers: Arc<dyn Workers>,
-    generations: Arc<dyn Generations>,
+    pub(crate) storage: Storage,
     state: Arc<State>,
     newest: Mutex<Option<(Generation, StoredMembership)>>,
-    /// Held by each writer, so that only one checkpoint is built or received at a time.
+    /// The tables of the incremental checkpoint that the state continues. Changed only under `writing`.
+    base: Mutex<Option<Arc<TableSets>>>,
+    /// Held by each writer, so that only one checkpoint is built, received or installed at a time.
     writing: Arc<tokio::sync::Mutex<()>>,
-    /// The thread that builds this replica's own checkpoints.
-    writer: LowPriority,
+    /// The thread of all writes except full checkpoints. It takes the state's lock, so it has the normal priority.
+    worker: WorkerThread,
+    /// The thread that builds full checkpoints.
+    full_writer: WorkerThread,
+    allows_increments: AtomicBool,
+    /// The number of checkpoints that must be written to replace damaged ones.
+    owed: AtomicUsize,
+    /// Bytes that only the older checkpoint needs.
+    stale: AtomicU64,
+    /// Set if there may be tables that no checkpoint refers to.
+    has_unused: AtomicBool,
     /// Set while there is only one usable generation and no log before it.
     no_fallback: AtomicBool,
     /// Set when the replica stops. It aborts all writes.
@@ -136,6 +88,8 @@ pub(crate) struct Checkpoints {
     installed: Mutex<Option<String>>,
     /// The remainder of an interrupted transfer. Changed only under `writing`.
     partial: Mutex<Option<Partial>>,
+    /// The same for an incremental checkpoint.
+    suspended: Mutex<Option<Suspended>>,
     /// Followers must stop reading the log up to this index: its purge was postponed for a whole checkpoint interval.
     pub(crate) purge_overdue: AtomicU64,
 }
@@ -143,15 +97,24 @@ pub(crate) struct Checkpoints {
 impl Checkpoints {
     pub(crate) fn new(
         workers: Arc<dyn Workers>,
-        generations: Arc<dyn Generations>,
+        storage: Storage,
         state: Arc<State>,
         newest: Option<(Generation, StoredMembership)>,
+        tables: Option<Arc<TableSets>>,
     ) -> Self {
-        let no_fallback = newest.is_some() && usable(&*generations).is_ok_and(|good| good.len() < KEEP);
+        let no_fallback =
+            newest.is_some() && usable(&*storage.generations).is_ok_and(|good| good.len() < KEEP);
         Self {
-            writer: LowPriority::new(workers.clone(), "checkpoint"),
+            worker: WorkerThread::new(workers.clone(), "checkpoint", Priority::Normal),
+            full_writer: WorkerThread::new(workers.clone(), "checkpoint-full", Priority::Low),
+            allows_increments: AtomicBool::new(false),
+            owed: AtomicUsize::new(0),
+            stale: AtomicU64::new(0),
+            has_unused: AtomicBool::new(true),
+            base: Mutex::new(tables),
+            suspended: Mutex::new(None),
             workers,
-            generations,
+            storage,
             state,
             newest: Mutex::new(newest),
             writing: Arc::default(),
@@ -169,21 +132,47 @@ impl Checkpoints {
         self.newest.lock().as_ref().map(|(generation, _)| generation.clone())
     }
 
-    /// Writes a checkpoint of the current state.
+    /// Writes a checkpoint of the current state, without merging tables.
     pub(crate) async fn build(self: &Arc<Self>) -> Result<Generation, CheckpointError> {
-        self.write(Self::build_blocking).await
+        self.build_merging(Merging::NONE).await
     }
 
-    /// Runs `work` on the low-priority thread while holding `writing`. The work continues if the caller is cancelled,
+    /// Writes a checkpoint of the current state.
+    pub(crate) async fn build_merging(
+        self: &Arc<Self>,
+        merging: Merging,
+    ) -> Result<Generation, CheckpointError> {
+        // The format is chosen under the lock, because installing a peer's checkpoint can change it.
+        let one = self.writing.clone().lock_owned().await;
+        if self.is_incremental() {
+            self.build_increment(merging, one).await
+        } else {
+            self.write_on(&self.full_writer, one, Self::build_full).await
+        }
+    }
+
+    /// Runs `work` on the checkpoint thread while holding `writing`. The work continues if the caller is cancelled,
     /// and [`Checkpoints::stop`] waits for it.
     async fn write<T, F>(self: &Arc<Self>, work: F) -> Result<T, CheckpointError>
     where
         T: Send + 'static,
         F: FnOnce(&Self) -> Result<T, CheckpointError> + Send + 'static,
     {
-        let one = self.writing.clone().lock_owned().await;
+        self.write_on(&self.worker, self.writing.clone().lock_owned().await, work).await
+    }
+
+    async fn write_on<T, F>(
+        self: &Arc<Self>,
+        thread: &WorkerThread,
+        one: OwnedMutexGuard<()>,
+        work: F,
+    ) -> Result<T, CheckpointError>
+    where
+        T: Send + 'static,
+        F: FnOnce(&Self) -> Result<T, CheckpointError> + Send + 'static,
+    {
         let this = self.clone();
-        let written = self.writer.run(move || {
+        let written = thread.run(move || {
             this.remove_partial();
             let written = work(&this);
             drop(one);
@@ -192,11 +181,34 @@ impl Checkpoints {
         written.await.map_err(CheckpointError::Thread)?
     }
 
-    fn build_blocking(&self) -> Result<Generation, CheckpointError> {
-        let (mut frozen, membership, installs) = {
+    /// Writes a generation with the whole state, as binaries up to feature level 5 read it.
+    fn build_full(&self) -> Result<Generation, CheckpointError> {
+        let (mut frozen, membership) = {
             let core = self.state.core.read();
-            (core.freeze(), self.state.membership.lock().clone(), self.state.installs())
+            (core.freeze(), self.state.membership.lock().clone())
         };
+        self.inject_wrong_index(&mut frozen);
+        let at = frozen.applied().ok_or(CheckpointError::Empty)?;
+        let position = Position { term: at.term, index: at.index };
+        let steps = std::iter::from_fn(|| Some(frozen.step(STEP_BYTES)).filter(|step| !step.is_empty()));
+        let mut records =
+            steps.flatten().map(|record| self.check_running().map(|()| record).map_err(io::Error::other));
+        let generation =
+            self.storage.generations.build(position, &encode_extra(&membership), &mut records)?;
+        drop(records);
+        if frozen.is_sound() == Some(false) {
+            self.remove(&generation);
+            return Err(CheckpointError::CorruptState);
+        }
+        self.storage.remember(&generation, None);
+        self.record_newest(generation.clone(), membership);
+        self.no_fallback.store(false, Ordering::Relaxed);
+        Ok(generation)
+    }
+
+    /// Injected bug: labels the checkpoint with an index that was recorded separately from the data.
+    #[cfg_attr(not(feature = "positive-controls"), expect(unused_variables))]
+    fn inject_wrong_index(&self, frozen: &mut Frozen) {
         #[cfg(feature = "positive-controls")]
         if meta_types::controls::active(meta_types::controls::Control::IndexApartFromData)
             && let Some(recorded) = *self.state.recorded.lock()
@@ -204,27 +216,6 @@ impl Checkpoints {
         {
             frozen.pretend_at(recorded);
         }
-        let at = frozen.applied().ok_or(CheckpointError::Empty)?;
-        let position = Position { term: at.term, index: at.index };
-        let mut step = Vec::new().into_iter();
-        let mut records = std::iter::from_fn(|| {
-            step.next().or_else(|| {
-                step = frozen.step(STEP_BYTES).into_iter();
-                step.next()
-            })
-        })
-        .map(|record| self.unless_stopped(record));
-        let generation = self.generations.build(position, &encode_extra(&membership), &mut records)?;
-        drop(records);
-        if frozen.is_sound() == Some(false) {
-            self.remove(&generation);
-            return Err(CheckpointError::CorruptState);
-        }
-        if self.state.installs() == installs {
-            self.record_newest(generation.clone(), membership);
-            self.no_fallback.store(false, Ordering::Relaxed);
-        }
-        Ok(generation)
     }
 
     /// Returns the newest usable generation on disk that satisfies `wanted`.
@@ -232,10 +223,10 @@ impl Checkpoints {
     where
         F: FnMut(&Generation) -> bool + Send + 'static,
     {
-        let source = self.generations.clone();
+        let storage = self.storage.clone();
         let find = move || {
-            let generation = usable(&*source).ok()?.into_iter().find(wanted)?;
-            Some(CheckpointData { source, generation: Some(generation), core: None })
+            let generation = usable(&*storage.generations).ok()?.into_iter().find(wanted)?;
+            Some(CheckpointData { storage, generation: Some(generation), loaded: None })
         };
         blocking(&*self.workers, find).await.ok()?
     }
@@ -247,34 +238,36 @@ impl Checkpoints {
         self.remove_partial();
     }
 
-    fn unless_stopped(&self, record: Record) -> io::Result<Record> {
-        if self.stopped.load(Ordering::Relaxed) {
-            Err(io::Error::other("this replica is stopping"))
-        } else {
-            Ok(record)
-        }
+    /// Fails once the replica is stopping.
+    pub(crate) fn check_running(&self) -> Result<(), CheckpointError> {
+        if self.stopped.load(Ordering::Relaxed) { Err(CheckpointError::Stopping) } else { Ok(()) }
     }
 
-    /// Makes a checkpoint that openraft is installing the newest one, and returns its decoded content.
-    pub(crate) async fn adopt(self: &Arc<Self>, data: CheckpointData) -> io::Result<Core> {
-        let this = self.clone();
+    /// Makes a checkpoint that openraft is installing the newest one, and returns its decoded content. The guard must be
+    /// held until that has replaced the state.
+    pub(crate) async fn adopt(
+        self: &Arc<Self>,
+        data: CheckpointData,
+    ) -> io::Result<(Core, OwnedMutexGuard<()>)> {
+        let (this, one) = (self.clone(), self.writing.clone().lock_owned().await);
         let taken = blocking(&*self.workers, move || this.adopt_blocking(data)).await;
-        taken?.map_err(io::Error::other)
+        Ok((taken?.map_err(io::Error::other)?, one))
     }
 
     fn adopt_blocking(&self, data: CheckpointData) -> Result<Core, CheckpointError> {
-        let CheckpointData { source, generation, core } = data;
+        let CheckpointData { storage, generation, loaded } = data;
         let mut generation = generation.ok_or(CheckpointError::Empty)?;
-        if !Arc::ptr_eq(&source, &self.generations) {
-            let mut records = source.open(&generation)?.map(|record| record.map_err(io::Error::other));
-            generation = self.generations.build(generation.position, &generation.extra, &mut records)?;
+        // Only openraft's test suite passes another store's checkpoint.
+        if !Arc::ptr_eq(&storage.generations, &self.storage.generations) {
+            let mut records =
+                storage.generations.open(&generation)?.map(|record| record.map_err(io::Error::other));
+            generation =
+                self.storage.generations.build(generation.position, &generation.extra, &mut records)?;
         }
-        let membership = decode_extra(&generation.extra).map_err(|e| content(&generation, e))?;
-        let core = match core {
-            Some(core) => core,
-            None => load(&*self.generations, &generation)?.0,
-        };
+        let Loaded { core, membership, tables } =
+            loaded.map_or_else(|| self.storage.load(&generation), Ok)?;
         *self.installed.lock() = Some(generation.name.clone());
+        *self.base.lock() = tables;
         self.record_newest(generation, membership);
         self.no_fallback.store(true, Ordering::Relaxed);
         Ok(core)
@@ -306,7 +299,8 @@ impl Checkpoints {
 
     fn prune_blocking(&self) -> Result<Option<Position>, CheckpointError> {
         self.remove_beyond(KEEP)?;
-        let good = usable(&*self.generations)?;
+        self.remove_unused_tables()?;
+        let good = usable(&*self.storage.generations)?;
         Ok(good.get(KEEP - 1).map(|oldest| oldest.position))
     }
 
@@ -314,11 +308,12 @@ impl Checkpoints {
     pub(crate) async fn remove_older(self: &Arc<Self>) -> Result<usize, CheckpointError> {
         self.write(|this| {
             let Some(newest) = this.newest() else { return Ok(0) };
-            this.generations.verify(&newest)?;
+            this.storage.generations.verify(&newest)?;
             this.no_fallback.store(true, Ordering::Relaxed);
-            let mut older = usable(&*this.generations)?;
+            let mut older = usable(&*this.storage.generations)?;
             older.retain(|generation| rank(generation) < rank(&newest));
-            older.iter().try_for_each(|old| this.generations.remove(&old.name))?;
+            older.iter().try_for_each(|old| this.storage.generations.remove(&old.name))?;
+            this.remove_unused_tables()?;
             Ok(older.len())
         })
         .await
@@ -326,7 +321,7 @@ impl Checkpoints {
 
     /// Lists the generations on disk up to the newest, newest first. It logs nothing, so it can be polled.
     pub(crate) async fn stored(&self) -> Vec<Generation> {
-        let (generations, newest) = (self.generations.clone(), self.newest().as_ref().map(rank));
+        let (generations, newest) = (self.storage.generations.clone(), self.newest().as_ref().map(rank));
         let listed = blocking(&*self.workers, move || generations.list().unwrap_or_default()).await;
         let mut stored: Vec<_> = listed.unwrap_or_default().into_iter().flatten().collect();
         stored.retain(|generation| Some(rank(generation)) <= newest);
@@ -335,8 +330,8 @@ impl Checkpoints {
     }
 
     fn remove_beyond(&self, keep: usize) -> Result<usize, CheckpointError> {
-        let old: Vec<_> = usable(&*self.generations)?.into_iter().skip(keep).collect();
-        old.iter().try_for_each(|old| self.generations.remove(&old.name))?;
+        let old: Vec<_> = usable(&*self.storage.generations)?.into_iter().skip(keep).collect();
+        old.iter().try_for_each(|old| self.storage.generations.remove(&old.name))?;
         Ok(old.len())
     }
 
@@ -345,11 +340,12 @@ impl Checkpoints {
     pub(crate) async fn discard_all(self: &Arc<Self>) -> Result<(), CheckpointError> {
         self.stopped.store(true, Ordering::Relaxed);
         self.write(|this| {
-            let found = this.generations.list()?;
+            this.storage.tables.remove_all()?;
+            let found = this.storage.generations.list()?;
             let name = |found: Result<Generation, BadGeneration>| {
                 found.map_or_else(|bad| bad.name, |good| good.name)
             };
-            Ok(found.into_iter().map(name).try_for_each(|name| this.generations.remove(&name))?)
+            Ok(found.into_iter().map(name).try_for_each(|name| this.storage.generations.remove(&name))?)
         })
         .await
     }
@@ -366,16 +362,16 @@ impl Checkpoints {
         Some(Snapshot {
             meta,
             snapshot: CheckpointData {
-                source: self.generations.clone(),
+                storage: self.storage.clone(),
                 generation: Some(generation),
-                core: None,
+                loaded: None,
             },
         })
     }
 
     /// Returns a checkpoint of the empty state. It has no log id, so it is never sent or opened.
     fn empty_snapshot(&self) -> SnapshotOf<TypeConfig, CheckpointData> {
-        let snapshot = CheckpointData { source: self.generations.clone(), generation: None, core: None };
+        let snapshot = CheckpointData { storage: self.storage.clone(), generation: None, loaded: None };
         Snapshot { meta: SnapshotMeta::default(), snapshot }
     }
 
@@ -387,7 +383,8 @@ impl Checkpoints {
     }
 
     fn remove(&self, generation: &Generation) {
-        if let Err(error) = self.generations.remove(&generation.name) {
+        self.has_unused.store(true, Ordering::Relaxed);
+        if let Err(error) = self.storage.generations.remove(&generation.name) {
             tracing::warn!(%error, name = generation.name, "failed to remove an unused checkpoint");
         }
     }
@@ -411,29 +408,6 @@ pub(crate) fn usable(generations: &dyn Generations) -> Result<Vec<Generation>, G
     }
     good.sort_by_key(|generation| std::cmp::Reverse(rank(generation)));
     Ok(good)
-}
-
-/// Decodes and verifies a whole generation.
-pub(crate) fn load(
-    generations: &dyn Generations,
-    generation: &Generation,
-) -> Result<(Core, StoredMembership), CheckpointError> {
-    let membership = decode_extra(&generation.extra).map_err(|e| content(generation, e))?;
-    let mut broken = None;
-    let core = Core::import(until_error(generations.open(generation)?, &mut broken));
-    if let Some(error) = broken {
-        return Err(error.into());
-    }
-    let core = core.map_err(|e| content(generation, e))?;
-    let at = core.applied().map(|at| Position { term: at.term, index: at.index });
-    if at != Some(generation.position) {
-        return Err(content(generation, format!("it contains the state at {at:?}")));
-    }
-    Ok((core, membership))
-}
-
-fn content(generation: &Generation, reason: impl ToString) -> CheckpointError {
-    CheckpointError::Content { position: generation.position, reason: reason.to_string() }
 }
 
 fn meta(generation: &Generation, last_membership: StoredMembership) -> SnapshotMeta {

@@ -11,6 +11,19 @@
 //!                                        <--    Installed{vote} or Failed, only if a leader pushes
 //! ```
 //!
+//! An incremental checkpoint (feature level 6) is sent in *steps*, and `Resume` counts those. Each `Records` and each
+//! `List` with its payloads is one step:
+//!
+//! ```text
+//!  OfferTables{vote?, position, fingerprint}  -->
+//!                                             <--    Resume{steps it has}
+//!  Records (tail: the state, without keys)    -->
+//!  List{kind} (tail: ids of live records)     -->    looks for them in all its tables
+//!                                             <--    Want (tail: a bit for each)
+//!  Payloads (tail: the wanted records)  ...   -->    writes them to new tables
+//!  EndOfTables{steps}                         -->    writes the generation, and loads it
+//! ```
+//!
 //! A transfer has no deadline. Each side has an idle timeout instead, because a machine that loses power does not
 //! close its connections.
 //!
@@ -27,6 +40,8 @@
 use std::io;
 use std::time::Duration;
 
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use meta_store::generation::Record;
 use meta_store::{Generation, Position};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -48,6 +63,8 @@ pub(crate) const RESUME_WINDOW: Duration = Duration::from_secs(600);
 const UNKNOWN_PROTOCOL: &str = "peer protocol ";
 /// Bytes of the two lengths before each record.
 pub(crate) const RECORD_PREFIX_BYTES: usize = 8;
+/// Bytes of one record in a list.
+pub(crate) const LISTED_BYTES: usize = 20;
 
 /// The sender's messages.
 #[derive(Debug, Serialize, Deserialize)]
@@ -69,6 +86,20 @@ pub(crate) enum SenderMessage {
     Working,
     /// Starts a resumable transfer.
     Offer(Start, Fingerprint),
+    /// Starts the transfer of an incremental checkpoint.
+    OfferTables(Start, Fingerprint),
+    /// Live records of one table, in the tail: `id (i64, u64) | payload length u32`, by ascending id.
+    List {
+        /// True for a table of values, and false for one of versions.
+        are_values: bool,
+    },
+    /// The concatenated payloads of the next wanted records, in the tail.
+    Payloads,
+    /// Ends the transfer of an incremental checkpoint.
+    EndOfTables {
+        /// The number of steps, including those that a resumed transfer skipped.
+        steps: u64,
+    },
 }
 
 /// Describes the checkpoint that follows.
@@ -124,6 +155,7 @@ pub(crate) struct Offer {
     pub(crate) start: Start,
     /// `None` in protocol 1.
     pub(crate) fingerprint: Option<Fingerprint>,
+    pub(crate) is_incremental: bool,
 }
 
 /// How much of a checkpoint has been transferred, over all connections.
@@ -162,6 +194,54 @@ pub(crate) enum ReceiverMessage {
     Working,
     /// Responds to an offer: the sender skips this many records.
     Resume(u64),
+    /// Responds to a list. The tail has a bit for each record, least significant first, which is set if it is wanted.
+    Want,
+}
+
+/// Why an attempt to send failed.
+#[derive(Debug)]
+pub(super) enum Failure {
+    /// Another attempt may continue where this one stopped.
+    Interrupted(io::Error),
+    /// The transfer cannot resume: the checkpoint is removed or damaged, or the receiver kept none of it.
+    Final(io::Error),
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        Self::Interrupted(error)
+    }
+}
+
+impl From<Failure> for io::Error {
+    fn from((Failure::Interrupted(error) | Failure::Final(error)): Failure) -> Self {
+        error
+    }
+}
+
+/// Appends a record to the tail of a `Records` message.
+pub(super) fn put_record(block: &mut BytesMut, (key, value): &Record) {
+    block.put_u32_le(key.len() as u32);
+    block.put_u32_le(value.len() as u32);
+    block.put_slice(key);
+    block.put_slice(value);
+}
+
+/// Decodes the records of a block.
+pub(super) fn decode_records(mut block: Bytes) -> io::Result<Vec<Record>> {
+    let truncated = || invalid("a checkpoint block ends inside a record");
+    let mut records = Vec::new();
+    while !block.is_empty() {
+        if block.len() < RECORD_PREFIX_BYTES {
+            return Err(truncated());
+        }
+        let (key, value) = (block.get_u32_le() as usize, block.get_u32_le() as usize);
+        if block.len() < key.saturating_add(value) {
+            return Err(truncated());
+        }
+        records.push((block.split_to(key).to_vec(), block.split_to(value).to_vec()));
+    }
+    Ok(records)
 }
 
 /// Opens a checkpoint connection. The flag is false if the peer only knows protocol 1.
@@ -188,17 +268,35 @@ pub(crate) async fn read_frame<R: AsyncRead + Unpin>(from: &mut R, silence: Dura
     idle::read(from, silence).await?.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
 }
 
+/// Like [`read_frame`], but fails once `superseded` completes.
+pub(super) async fn read_frame_unless<R: AsyncRead + Unpin>(
+    from: &mut R,
+    silence: Duration,
+    superseded: impl Future<Output = ()>,
+) -> io::Result<Frame> {
+    tokio::select! {
+        biased;
+        () = superseded => Err(io::Error::other("a newer transfer superseded this one")),
+        frame = read_frame(from, silence) => frame,
+    }
+}
+
+/// Writes and flushes a message, however long that takes.
+pub(super) async fn write_frame<W: AsyncWrite + Unpin, M: Serialize>(
+    to: &mut W,
+    message: &M,
+    tail: Vec<Bytes>,
+) -> io::Result<()> {
+    frame::write(to, &Outgoing::new(message, tail)?).await?;
+    to.flush().await
+}
+
 /// Writes and flushes a message without a tail. Times out after [`SILENCE`], so use it only on an idle stream.
 pub(crate) async fn write_message<W: AsyncWrite + Unpin, M: Serialize>(
     to: &mut W,
     message: &M,
 ) -> io::Result<()> {
-    let frame = Outgoing::new(message, vec![])?;
-    let written = async {
-        frame::write(to, &frame).await?;
-        to.flush().await
-    };
-    tokio::time::timeout(SILENCE, written).await?
+    tokio::time::timeout(SILENCE, write_frame(to, message, Vec::new())).await?
 }
 
 /// Waits for `work` and sends `keep_alive` meanwhile. The work completes even if the peer is gone.
@@ -247,7 +345,12 @@ mod tests {
         check("end", &SenderMessage::End { records: 5, checksum: 9 });
         check("none", &SenderMessage::None);
         check("sender-working", &SenderMessage::Working);
-        check("offer", &SenderMessage::Offer(start, fingerprint));
+        check("offer", &SenderMessage::Offer(start.clone(), fingerprint));
+        check("offer-tables", &SenderMessage::OfferTables(start, fingerprint));
+        check("list", &SenderMessage::List { are_values: true });
+        check("payloads", &SenderMessage::Payloads);
+        check("end-of-tables", &SenderMessage::EndOfTables { steps: 5 });
+        check("want", &ReceiverMessage::Want);
         check("fetch", &Fetch { at_least: 4, partial: Some(fingerprint) });
         check("installed", &ReceiverMessage::Installed(vote));
         check("failed", &ReceiverMessage::Failed("x".to_owned()));

@@ -180,18 +180,46 @@ pub enum CheckpointKind {
     Disk,
 }
 
-/// Checkpoint settings. One is due once the log since the last one reaches `max(min_log_bytes, size of the last)`.
+/// Checkpoint settings. Build it from its default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CheckpointOptions {
-    /// Minimum log growth between two checkpoints, in bytes.
+    /// The log growth, in bytes, by which a checkpoint is due. If the last generation is larger, its size applies.
     pub min_log_bytes: u64,
     /// The storage format.
     pub kind: CheckpointKind,
+    /// Values up to this size stay in memory. An incremental checkpoint moves larger ones to disk.
+    pub inline_bytes: u64,
+    /// Memory for values that are on disk, in bytes.
+    pub cache_bytes: u64,
+    /// False to write full checkpoints, as before feature level 6, until a peer's incremental one is installed. For tests.
+    pub incremental: bool,
 }
 
 impl Default for CheckpointOptions {
     fn default() -> Self {
-        Self { min_log_bytes: 64 * 1024 * 1024, kind: CheckpointKind::Sled }
+        Self {
+            min_log_bytes: 64 << 20,
+            kind: CheckpointKind::Sled,
+            inline_bytes: 1 << 10,
+            cache_bytes: 128 << 20,
+            incremental: true,
+        }
+    }
+}
+
+/// Values up to this size are never stored separately. The reference to one would be about as large, and a transfer
+/// tells the two forms of a version apart by their lengths.
+const MIN_INLINE_BYTES: u64 = 16;
+
+impl CheckpointOptions {
+    /// True if the version has a value in memory that belongs on disk.
+    pub(crate) fn is_large(&self, version: &meta_core::Version) -> bool {
+        version.content().value.len() as u64 > self.inline_bytes.max(MIN_INLINE_BYTES)
+    }
+
+    /// The size at which a table is complete, and the most that one checkpoint merges of each kind.
+    pub(crate) fn table_bytes(&self) -> u64 {
+        2 * self.min_log_bytes.clamp(4 << 10, 64 << 20)
     }
 }
 

@@ -235,7 +235,11 @@ mod tests {
     fn apply(proposer: &Proposer, batch: &[u8]) -> usize {
         let batch = payload::decode_batch(batch).unwrap();
         let done = Outcome { revision: 2, result: Ok(Response::Done) };
-        proposer.settle(batch.origin, batch.commands.iter().map(|command| (command.seq, done.clone())));
+        proposer.settle(
+            batch.origin,
+            batch.commands.iter().map(|command| (command.seq, done.clone())),
+            std::iter::empty(),
+        );
         batch.commands.len()
     }
 

@@ -1,12 +1,14 @@
 //! Schedules checkpoints and purges the log.
 //!
-//! A checkpoint is due when the log since the last one reaches `max(min_log_bytes, size of the last)`, so
-//! checkpoints cost at most as much I/O as the log. It is built on a lowest-priority thread. Once it is verified,
-//! openraft is notified, all but two generations are removed, and the log is purged up to the *older* of the two.
+//! A checkpoint is due when the log since the last one reaches `max(min_log_bytes, size of the last generation)`, so
+//! generations cost at most as much I/O as the log. Each replica shortens each interval by a different amount, so that
+//! they do not all write at once. Once a checkpoint is verified, openraft is notified, all but two generations are
+//! removed, and the log is purged up to the *older* of the two.
 //! If the newest is later found damaged, the previous one still has every entry it needs.
 //!
 //! Installing a peer's checkpoint leaves one usable generation and no log before it, so a second is built at once.
-//! Disk pressure also triggers checkpoints, see `reclaim`.
+//! Checkpoints also free the space of compacted versions, so enough of those trigger one in an idle store. For disk
+//! pressure, see `reclaim`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,7 +23,9 @@ use tokio::time::Instant;
 
 use super::reclaim::{Pressure, Reclaimer};
 use crate::adapter::Raft;
-use crate::checkpoint::store::{CheckpointError, Checkpoints, KEEP};
+use crate::checkpoint::error::CheckpointError;
+use crate::checkpoint::increment::Merging;
+use crate::checkpoint::store::{Checkpoints, KEEP};
 use crate::config::CheckpointOptions;
 use crate::monitor::disk_space::DiskSpaceMonitor;
 use crate::state::State;
@@ -30,6 +34,8 @@ use crate::state::State;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval between measurements of a disk that is short of space.
 const PRESSURE_POLL: Duration = Duration::from_millis(500);
+/// Interval between checks in an idle store, and the pause between checkpoints that only free space.
+const IDLE_POLL: Duration = Duration::from_secs(2);
 /// How long to wait for openraft to register a new checkpoint.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -58,18 +64,32 @@ impl CheckpointScheduler {
             disk_space: self.disk_space.clone(),
             raft: self.raft.clone(),
             estimate_error: 0,
+            garbage_left: 0,
         };
         // Separate, so that the backoff after a large checkpoint failed does not delay the small one after a delete.
         let (mut checkpoint_at, mut reclaim_at) = (Instant::now(), Instant::now());
+        // When the last checkpoint ended, and the garbage before it. If that is unchanged, another one would not help.
+        let (mut ended, mut garbage_before) = (Instant::now(), 0);
+        let started_at = *self.applied.borrow();
         loop {
             let pressure = reclaimer.poll().await;
+            // Until the replica has caught up, tables that no checkpoint refers to may shorten a transfer.
+            if (pressure != Pressure::None || *self.applied.borrow() != started_at)
+                && let Err(error) = self.checkpoints.remove_leftovers().await
+            {
+                tracing::warn!(%error, "failed to remove unused checkpoint files");
+            }
+            let garbage = self.checkpoints.garbage(Merging::NORMAL);
+            let is_worthwhile = garbage >= self.options.min_log_bytes / 4 && garbage != garbage_before;
+            let is_due = self.is_due() || (is_worthwhile && ended.elapsed() >= IDLE_POLL);
             let reclaims = pressure == Pressure::Reclaimable && Instant::now() >= reclaim_at;
-            if reclaims || (self.is_due() && Instant::now() >= checkpoint_at) {
+            if reclaims || (is_due && Instant::now() >= checkpoint_at) {
                 let result = if reclaims {
                     self.reclaim(&mut reclaimer).await
                 } else {
-                    self.checkpoint().await.map(drop)
+                    self.checkpoint(Merging::NORMAL).await.map(drop)
                 };
+                (ended, garbage_before) = (Instant::now(), garbage);
                 match result {
                     Ok(()) if reclaims => backoff.reset(),
                     Ok(()) => {
@@ -101,7 +121,7 @@ impl CheckpointScheduler {
             tokio::select! {
                 () = self.grown.notified() => {}
                 // Poll: a compaction frees memory after its entry is applied, and other files change at any time.
-                () = tokio::time::sleep(PRESSURE_POLL), if pressure != Pressure::None => {}
+                () = tokio::time::sleep(if pressure == Pressure::None { IDLE_POLL } else { PRESSURE_POLL }) => {}
                 changed = self.applied.changed() => if changed.is_err() { return },
             }
             // Every write wakes this task, so limit the rate: checkpoints are not urgent.
@@ -114,7 +134,7 @@ impl CheckpointScheduler {
         let result = async {
             for _ in 0..KEEP {
                 reclaimer.make_space().await?;
-                if let Some(oldest) = self.checkpoint().await? {
+                if let Some(oldest) = self.checkpoint(Merging::EAGER).await? {
                     reclaimer.purge(oldest).await;
                 }
             }
@@ -141,18 +161,42 @@ impl CheckpointScheduler {
         let newest = self.checkpoints.newest();
         let applied = *self.applied.borrow();
         let Some(newest) = newest else {
-            return applied.is_some() && self.wal.bytes_after(0) >= self.options.min_log_bytes;
+            return applied.is_some() && self.wal.bytes_after(0) >= self.interval(0);
         };
+        if self.checkpoints.is_owed() {
+            return true;
+        }
         if applied <= Some(newest.position.index) {
             return false;
         }
-        let since = self.wal.bytes_after(newest.position.index);
-        let threshold = self.options.min_log_bytes.max(newest.bytes);
+        // Deletes, and puts that keep a value, write more than they log.
+        let since =
+            self.wal.bytes_after(newest.position.index).max(self.state.core.read().unsaved().added / 2);
+        let threshold = self.interval(newest.number).max(newest.bytes);
         since >= threshold || (self.wal.purged().is_some() && self.checkpoints.has_no_fallback())
     }
 
-    /// Writes a checkpoint. Returns the index up to which the log is being purged.
-    async fn checkpoint(&self) -> Result<Option<u64>, CheckpointError> {
+    /// Returns the log growth after generation `number` that makes the next one due: 75 to 100% of the option.
+    fn interval(&self, number: u64) -> u64 {
+        let mixed = (self.member_id ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56;
+        self.options.min_log_bytes - self.options.min_log_bytes / 1024 * mixed
+    }
+
+    /// Returns the highest index up to `index` after which the log has half an interval. Checkpoints that only free
+    /// space follow each other closely, and must not leave a follower that lags a little without its entries.
+    fn purge_point(&self, index: u64) -> Option<u64> {
+        let keeps_enough = |index| self.wal.bytes_after(index) >= self.options.min_log_bytes / 2;
+        let (mut low, mut high) = (self.wal.first_index().filter(|first| keeps_enough(*first))?, index);
+        while low < high {
+            let middle = (low + high).div_ceil(2);
+            (low, high) = if keeps_enough(middle) { (middle, high) } else { (low, middle - 1) };
+        }
+        Some(high)
+    }
+
+    /// Writes a checkpoint, which merges tables of which one part in `one_in` is dead. Returns the index up to which the
+    /// log can be purged.
+    async fn checkpoint(&self, one_in: u64) -> Result<Option<u64>, CheckpointError> {
         // Injected bug: purge the log before the checkpoint that replaces it is written.
         let applied = *self.applied.borrow();
         if active(Control::PurgeBeforeVerified)
@@ -161,7 +205,10 @@ impl CheckpointScheduler {
             // A log failure stops the replica elsewhere.
             let _ = self.wal.purge(applied);
         }
-        let built = self.checkpoints.build().await?;
+        let usage = self.disk_space.usage().await;
+        let max_bytes =
+            usage.map_or(u64::MAX, |usage| usage.unallocated.saturating_sub(usage.needed_to_write()));
+        let built = self.checkpoints.build_merging(Merging { one_in, max_bytes }).await?;
         self.register(&built).await;
         let oldest = self.checkpoints.prune().await?;
         tracing::info!(
@@ -170,14 +217,14 @@ impl CheckpointScheduler {
             bytes = built.bytes,
             "wrote a checkpoint"
         );
-        if let Some(oldest) = oldest {
+        if let Some(index) = oldest.and_then(|oldest| self.purge_point(oldest.index)) {
             // openraft purges no further than the checkpoint it knows of.
             let registered =
                 self.raft.metrics().borrow_watched().snapshot.map_or(0, |registered| registered.index);
-            let previous = self.purge_requested.swap(oldest.index.min(registered), Ordering::Relaxed);
+            let previous = self.purge_requested.swap(index.min(registered), Ordering::Relaxed);
             self.checkpoints.purge_overdue.store(previous, Ordering::Relaxed);
             // Fails only if the replica has stopped.
-            let _ = self.raft.trigger().purge_log(oldest.index).await;
+            let _ = self.raft.trigger().purge_log(index).await;
         }
         Ok(oldest.map(|oldest| oldest.index))
     }

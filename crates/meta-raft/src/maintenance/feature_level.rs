@@ -11,11 +11,14 @@ use meta_types::limits::FEATURE_LEVEL;
 use retry_policy::Policy;
 use tokio::sync::Mutex;
 
+use crate::checkpoint::store::Checkpoints;
 use crate::seams::workers::{Workers, blocking};
 use crate::state::State;
 
 /// The feature level from which log segment files are reused. Older binaries cannot read a reused file.
 const REUSES_SEGMENTS: u32 = 4;
+/// The feature level from which checkpoints are incremental.
+const INCREMENTAL_CHECKPOINTS: u32 = 6;
 
 /// The task that writes the cluster's feature level to the identity file.
 pub(crate) struct FeatureLevelMarker {
@@ -25,6 +28,7 @@ pub(crate) struct FeatureLevelMarker {
     pub(crate) workers: Arc<dyn Workers>,
     pub(crate) state: Arc<State>,
     pub(crate) wal: Arc<Wal>,
+    pub(crate) checkpoints: Arc<Checkpoints>,
     /// Held while the identity file is written, so that shutdown can wait for the write.
     pub(crate) writing: Arc<Mutex<()>>,
 }
@@ -60,6 +64,9 @@ impl FeatureLevelMarker {
                     backoff.reset();
                     if level >= REUSES_SEGMENTS {
                         self.wal.reuse_segments();
+                    }
+                    if level >= INCREMENTAL_CHECKPOINTS {
+                        self.checkpoints.allow_increments();
                     }
                 }
                 Err(error) => {

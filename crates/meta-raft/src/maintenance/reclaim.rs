@@ -2,7 +2,8 @@
 //!
 //! Checkpoints are normally triggered by log growth, and a full disk rejects the puts that make the log grow. So
 //! under disk pressure the scheduler writes two checkpoints of the current state, provided that they are smaller than
-//! the checkpoints and log segments that they replace. It takes two because the log is purged up to the older one.
+//! the files and log segments that they replace. It takes two because the log is purged up to the older one, which
+//! also keeps its tables. These checkpoints merge tables with less dead space than others do.
 //!
 //! If a checkpoint does not fit, space comes from these sources, in this order:
 //!
@@ -22,7 +23,9 @@ use meta_store::{Generation, Wal};
 use meta_types::{Alarm, AlarmKind};
 
 use crate::adapter::Raft;
-use crate::checkpoint::store::{CheckpointError, Checkpoints, KEEP};
+use crate::checkpoint::error::CheckpointError;
+use crate::checkpoint::increment::Merging;
+use crate::checkpoint::store::{Checkpoints, KEEP};
 use crate::monitor::checkpoint_reserve::CheckpointReserve;
 use crate::monitor::disk_space::{DiskSpace, DiskSpaceMonitor, DiskUsage};
 use crate::seams::workers::blocking;
@@ -50,6 +53,8 @@ pub(super) struct Reclaimer {
     pub(super) raft: Raft,
     /// The gain that was still predicted after the last run. It is the estimate's error and must not trigger another.
     pub(super) estimate_error: u64,
+    /// The dead space in tables after the last run.
+    pub(super) garbage_left: u64,
 }
 
 impl Reclaimer {
@@ -81,10 +86,14 @@ impl Reclaimer {
         let scheduled = stored.get(KEEP - 1).map_or(0, |older| covered_log(usage, older));
         let log = usage.log.freed_by_purge(applied).saturating_sub(scheduled);
         let min_gain = self.estimate_error + (usage.segment / 64).max(usage.checkpoint / 16);
-        let gains = |replaced: u64| replaced.saturating_sub(KEEP as u64 * usage.checkpoint) > min_gain;
+        let (replaced, copies) = match self.checkpoints.tables() {
+            Some(_) => (self.checkpoints.garbage(Merging::EAGER), 1),
+            None => (bytes(stored), if self.checkpoints.is_incremental() { 1 } else { KEEP as u64 }),
+        };
+        let gains = |freed: u64| freed.saturating_sub(copies * usage.checkpoint) > min_gain;
         match usage.log_space().map(DiskSpace::is_low) {
-            None => gains(log + bytes(stored)),
-            Some(is_low) => (is_low && log > 0) || (usage.data_space().is_low() && gains(bytes(stored))),
+            None => gains(log + replaced),
+            Some(is_low) => (is_low && log > 0) || (usage.data_space().is_low() && gains(replaced)),
         }
     }
 
@@ -92,8 +101,7 @@ impl Reclaimer {
     pub(super) async fn make_space(&self) -> Result<(), CheckpointError> {
         self.with_log(Wal::release_spares).await;
         let Some(usage) = self.disk_space.usage().await else { return Ok(()) };
-        // sled's files are somewhat larger than the records in them.
-        let needed = usage.checkpoint + usage.checkpoint / 8 + usage.segment / 16;
+        let needed = usage.needed_to_write();
         if usage.unallocated >= needed {
             return Ok(());
         }
@@ -106,7 +114,9 @@ impl Reclaimer {
         if usage.unallocated + reserve < needed {
             let stored = self.checkpoints.stored().await;
             let log = |newest| if usage.split.is_some() { 0 } else { covered_log(&usage, newest) };
-            let redundant = stored.split_first().map_or(0, |(newest, older)| log(newest) + bytes(older));
+            let redundant = stored
+                .split_first()
+                .map_or(0, |(newest, older)| log(newest) + bytes(older).max(self.checkpoints.stale_bytes()));
             let available = usage.unallocated + reserve + redundant;
             if available < needed {
                 return Err(CheckpointError::NoSpace { needed, available });
@@ -148,7 +158,14 @@ impl Reclaimer {
         self.restore_checkpoint_reserve(&usage).await;
         if succeeded {
             let stored = self.checkpoints.stored().await;
-            self.estimate_error = bytes(&stored).saturating_sub(KEEP as u64 * usage.checkpoint);
+            let garbage = self.checkpoints.garbage(Merging::EAGER);
+            self.estimate_error = match self.checkpoints.tables() {
+                // A run merges only so much. Runs continue until one finds no space to merge anything.
+                Some(_) if garbage == self.garbage_left => garbage,
+                Some(_) => 0,
+                None => bytes(&stored).saturating_sub(KEEP as u64 * usage.checkpoint),
+            };
+            self.garbage_left = garbage;
             let space = usage.space();
             tracing::info!(free = space.free, needed = space.needed, "reclaimed disk space");
         }

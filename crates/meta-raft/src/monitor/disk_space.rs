@@ -10,6 +10,7 @@ use meta_store::wal::WalUsage;
 use meta_store::{Disk, Wal};
 
 use super::checkpoint_reserve::CheckpointReserve;
+use crate::checkpoint::store::Checkpoints;
 use crate::seams::workers::{Workers, blocking};
 use crate::state::State;
 
@@ -37,7 +38,7 @@ impl DiskSpace {
 pub(crate) struct DiskUsage {
     /// Free space as the file system of the data directory reports it.
     pub(crate) unallocated: u64,
-    /// Estimated size of a checkpoint of the current state.
+    /// Estimated space that the next checkpoint takes, without merges.
     pub(crate) checkpoint: u64,
     /// Size of a log segment, and of the log's reserve.
     pub(crate) segment: u64,
@@ -56,6 +57,11 @@ pub(crate) struct SplitUsage {
 }
 
 impl DiskUsage {
+    /// The free space without which the next checkpoint is not attempted. Its files are larger than the records in them.
+    pub(crate) fn needed_to_write(&self) -> u64 {
+        self.checkpoint + self.checkpoint / 8 + self.segment / 16
+    }
+
     /// The space on the file system that has less to spare.
     pub(crate) fn space(&self) -> DiskSpace {
         let spare = |space: &DiskSpace| i128::from(space.free) - i128::from(space.needed);
@@ -93,6 +99,7 @@ pub(crate) struct DiskSpaceMonitor {
     pub(crate) workers: Arc<dyn Workers>,
     pub(crate) state: Arc<State>,
     pub(crate) wal: Arc<Wal>,
+    pub(crate) checkpoints: Arc<Checkpoints>,
     pub(crate) segment_bytes: u64,
     /// The `wal-dir`, if it is on another file system.
     pub(crate) log_disk: Option<PathBuf>,
@@ -117,10 +124,12 @@ impl DiskSpaceMonitor {
             (wal.usage(), disk.free_bytes(&dir).ok().or(split.map(|_| u64::MAX)), split)
         };
         let (log, unallocated, split) = blocking(&*self.workers, measure).await.ok()?;
-        let checkpoint = {
+        let (whole, unsaved) = {
             let core = self.state.core.read();
-            core.live_bytes() + core.history_bytes() + core.key_count() * KEY_OVERHEAD
+            (core.live_bytes() + core.history_bytes() + core.key_count() * KEY_OVERHEAD, core.unsaved())
         };
+        let generation = self.checkpoints.newest().map_or(0, |newest| newest.bytes);
+        let checkpoint = if unsaved.is_increment { unsaved.added.min(whole) + generation } else { whole };
         Some(DiskUsage { unallocated: unallocated?, checkpoint, segment: self.segment_bytes, log, split })
     }
 

@@ -12,3 +12,4 @@ pub(crate) mod round_trip;
 pub(crate) mod slow_disk;
 pub(crate) mod status;
 pub(crate) mod suspicion;
+pub(crate) mod tables;

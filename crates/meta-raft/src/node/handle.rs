@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use super::Tasks;
 use crate::adapter::Raft;
 use crate::adapter::log_store::{FlushTimes, SHORTEST_SYNC, SYNC_TIMES};
+use crate::checkpoint::storage::TableUsage;
 use crate::checkpoint::store::Checkpoints;
 use crate::error::{ProposeError, ReadError};
 use crate::leader::handler::successor;
@@ -160,6 +161,11 @@ impl RaftHandle {
     /// Returns the bytes written to the log since startup.
     pub fn log_bytes(&self) -> u64 {
         self.inner.flush_times.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the size of the checkpoint's tables and of the value cache.
+    pub fn table_usage(&self) -> TableUsage {
+        self.inner.checkpoints.table_usage()
     }
 
     /// Returns free and required space on this replica's disk, or `None` if the system does not report it.

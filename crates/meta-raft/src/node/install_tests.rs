@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meta_core::Core;
-use meta_store::{DiskGenerations, MemDisk, Wal, WalOptions};
+use meta_store::{MemDisk, Wal, WalOptions};
 use meta_types::Origin;
 use meta_types::seams::Clock;
 use openraft::raft::AppendEntriesRequest;
@@ -17,6 +17,7 @@ use crate::adapter::install::install_checkpoint;
 use crate::adapter::log_store::{LogParts, LogStore};
 use crate::adapter::network::NetworkFactory;
 use crate::adapter::state_machine::StateMachine;
+use crate::checkpoint::storage::Storage;
 use crate::checkpoint::store::Checkpoints;
 use crate::propose::proposer::Proposer;
 use crate::state::State;
@@ -66,9 +67,9 @@ async fn a_skipped_checkpoint_is_acknowledged_only_after_the_log_sync() {
         _lock: None,
     })
     .unwrap();
-    let generations = Arc::new(DiskGenerations::open_dir(disk, Path::new("/checkpoints")).unwrap());
+    let storage = Storage::on(disk);
     let state = Arc::new(State::new(Core::new(), StoredMembership::default()));
-    let checkpoints = Arc::new(Checkpoints::new(Arc::new(Threads), generations, state.clone(), None));
+    let checkpoints = Arc::new(Checkpoints::new(Arc::new(Threads), storage, state.clone(), None, None));
     let machine = StateMachine {
         checkpoints: checkpoints.clone(),
         state: state.clone(),

@@ -38,6 +38,7 @@ use crate::monitor::round_trip::RoundTripMonitor;
 use crate::monitor::slow_disk::SlowDiskMonitor;
 use crate::monitor::status::StatusPublisher;
 use crate::monitor::suspicion::Suspicion;
+use crate::monitor::tables::TableMonitor;
 use crate::propose::proposer::Proposer;
 use crate::state::State;
 use crate::state::hook::ApplyHook;
@@ -64,9 +65,10 @@ impl Parts {
         Self {
             checkpoints: Arc::new(Checkpoints::new(
                 seams.workers.clone(),
-                disk.generations.clone(),
+                disk.storage.clone(),
                 state.clone(),
                 start.newest,
+                start.tables,
             )),
             state,
             proposer: Arc::new(Proposer::new(origin, options.proposer)),
@@ -149,6 +151,7 @@ impl Launch {
         tasks.spawn(feature_level_marker.run());
         tasks.spawn(self.integrity_monitor(&status).run());
         tasks.spawn(self.round_trip_monitor(&status).run());
+        tasks.spawn(TableMonitor { checkpoints: self.parts.checkpoints.clone() }.run());
         let Self { disk, peers, parts, .. } = self;
         let Parts { state, checkpoints, proposer, reads, lease_clock, flush_times } = parts;
         let lock = disk.lock;
@@ -256,6 +259,7 @@ impl Launch {
             workers: self.seams.workers.clone(),
             state: self.parts.state.clone(),
             wal: self.disk.wal.clone(),
+            checkpoints: self.parts.checkpoints.clone(),
             segment_bytes: self.options.wal.segment_bytes,
             log_disk: self.disk.log_disk.clone(),
         }
@@ -269,6 +273,7 @@ impl Launch {
             workers: self.seams.workers.clone(),
             state: self.parts.state.clone(),
             wal: self.disk.wal.clone(),
+            checkpoints: self.parts.checkpoints.clone(),
             writing: Arc::default(),
         }
     }

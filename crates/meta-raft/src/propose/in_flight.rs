@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 
 use crate::config::ProposerOptions;
 use crate::error::NotSent;
+use crate::seams::net::BoxFuture;
 
 /// The sequence number of the registration, which is an origin's first command.
 pub(crate) const REGISTRATION: u64 = 1;
@@ -27,6 +28,9 @@ const STRAGGLER_RATIO: usize = 16;
 
 /// The result that a caller receives: `None` if a checkpoint skipped the command's entry.
 pub(crate) type CommandResult = Option<Outcome>;
+
+/// Loads the stored values that an outcome lacks. It returns `None` if that fails.
+pub(crate) type Completion = Box<dyn FnOnce(Outcome) -> BoxFuture<'static, Option<Outcome>> + Send>;
 
 struct Pending {
     command: Bytes,
@@ -63,6 +67,8 @@ pub(crate) struct InFlight {
     next_batch: u64,
     pending: BTreeMap<u64, Pending>,
     queued: BTreeSet<u64>,
+    /// For settled commands whose callers have not woken up yet.
+    completions: BTreeMap<u64, Completion>,
     /// Number of unsettled commands in each batch in flight.
     batches: HashMap<u64, usize>,
     bytes: usize,
@@ -86,6 +92,7 @@ impl InFlight {
             next_batch: 1,
             pending: BTreeMap::from([(REGISTRATION, first)]),
             queued: BTreeSet::from([REGISTRATION]),
+            completions: BTreeMap::new(),
             batches: HashMap::new(),
             bytes: 0,
             last_taken: 0,
@@ -187,8 +194,20 @@ impl InFlight {
         }
     }
 
+    /// Keeps the completion of a command that is about to be settled, if its caller still waits.
+    pub(crate) fn defer(&mut self, seq: u64, completion: Completion) {
+        if self.pending.contains_key(&seq) {
+            self.completions.insert(seq, completion);
+        }
+    }
+
+    pub(crate) fn take_completion(&mut self, seq: u64) -> Option<Completion> {
+        self.completions.remove(&seq)
+    }
+
     /// Removes a command whose caller stopped waiting. Returns true if it may have been applied, or still may be.
     pub(crate) fn abandon(&mut self, seq: u64) -> bool {
+        self.completions.remove(&seq);
         self.remove(seq).is_some_and(|pending| pending.maybe_appended || pending.batch.is_some())
     }
 

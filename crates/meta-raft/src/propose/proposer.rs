@@ -17,6 +17,7 @@
 //! * If a checkpoint replaces the state, commands already sent are "unknown": their entries are never applied here.
 //! * If this replica crashes, its next boot registers, and the state rejects commands not in the log by then.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -25,7 +26,7 @@ use meta_types::{Command, Origin, Outcome};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use super::in_flight::{CommandResult, InFlight, Taken};
+use super::in_flight::{CommandResult, Completion, InFlight, Taken};
 use crate::config::ProposerOptions;
 use crate::error::{NotSent, ProposeError};
 use crate::types::payload;
@@ -62,8 +63,21 @@ impl Proposer {
             let fits = |command: &Vec<u8>| command.len() + COMMAND_OVERHEAD <= payload::MAX_BATCH_ENTRY_BYTES;
             let command = command.filter(fits).ok_or(ProposeError::NotSent(NotSent::TooLarge))?;
             let (waiting, response) = self.enter(command.into())?;
-            match tokio::time::timeout(timeout, response).await {
-                Ok(Ok(Some(outcome))) => Ok(outcome),
+            let mut expiry = pin!(tokio::time::sleep(timeout));
+            let response = tokio::select! {
+                biased;
+                response = response => Ok(response),
+                () = &mut expiry => Err(()),
+            };
+            match response {
+                Ok(Ok(Some(outcome))) => match waiting.into_completion() {
+                    None => Ok(outcome),
+                    Some(complete) => tokio::select! {
+                        biased;
+                        outcome = complete(outcome) => outcome.ok_or(ProposeError::Unknown),
+                        () = expiry => Err(ProposeError::Unknown),
+                    },
+                },
                 Ok(Ok(None)) => Err(ProposeError::Unknown),
                 Ok(Err(_)) => Err(ProposeError::Stopped),
                 Err(_) if waiting.abandon() => Err(ProposeError::Unknown),
@@ -84,11 +98,17 @@ impl Proposer {
     }
 
     /// Delivers the outcomes of an applied batch to their callers, if the batch is from this origin.
-    pub(crate) fn settle(&self, origin: Origin, outcomes: impl Iterator<Item = (u64, Outcome)>) {
+    pub(crate) fn settle(
+        &self,
+        origin: Origin,
+        outcomes: impl Iterator<Item = (u64, Outcome)>,
+        completions: impl Iterator<Item = (u64, Completion)>,
+    ) {
         if origin != self.origin {
             return;
         }
         let mut in_flight = self.in_flight.lock();
+        completions.for_each(|(seq, completion)| in_flight.defer(seq, completion));
         outcomes.for_each(|(seq, outcome)| in_flight.settle(seq, outcome));
         drop(in_flight);
         self.wake.notify_one();
@@ -119,6 +139,12 @@ struct Waiting<'a> {
 }
 
 impl Waiting<'_> {
+    /// Ends the wait for a command that was settled.
+    fn into_completion(self) -> Option<Completion> {
+        let waiting = std::mem::ManuallyDrop::new(self);
+        waiting.proposer.in_flight.lock().take_completion(waiting.seq)
+    }
+
     fn abandon(&self) -> bool {
         self.proposer.in_flight.lock().abandon(self.seq)
     }

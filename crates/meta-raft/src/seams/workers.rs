@@ -67,17 +67,18 @@ where
     done.await.map_err(|_| io::Error::other("a blocking task panicked or was cancelled"))
 }
 
-/// A low-priority thread for long background work. It starts on first use and is then kept, because each thread that
+/// A thread for long background work. It starts on first use and is then kept, because each thread that
 /// exits leaves partly used pages in the allocator, which would make the replica's memory grow.
-pub(crate) struct LowPriority {
+pub(crate) struct WorkerThread {
     workers: Arc<dyn Workers>,
     name: &'static str,
+    priority: Priority,
     queue: Mutex<Option<UnboundedSender<BoxFuture<'static, ()>>>>,
 }
 
-impl LowPriority {
-    pub(crate) fn new(workers: Arc<dyn Workers>, name: &'static str) -> Self {
-        Self { workers, name, queue: Mutex::new(None) }
+impl WorkerThread {
+    pub(crate) fn new(workers: Arc<dyn Workers>, name: &'static str, priority: Priority) -> Self {
+        Self { workers, name, priority, queue: Mutex::new(None) }
     }
 
     /// Runs `work` after all work submitted earlier. Fails only if `work` panicked or the thread failed to start.
@@ -112,7 +113,7 @@ impl LowPriority {
                 work.await;
             }
         };
-        self.workers.dedicated(self.name, Priority::Low, Box::pin(thread))?;
+        self.workers.dedicated(self.name, self.priority, Box::pin(thread))?;
         // The thread that was just started holds the receiver.
         let _ = open.send(work);
         *queue = Some(open);
@@ -202,7 +203,7 @@ mod tests {
     #[tokio::test]
     async fn work_that_can_wait_stays_on_one_thread_even_if_some_panics() {
         let thread = || std::thread::current().id();
-        let low = LowPriority::new(Arc::new(Threads), "low");
+        let low = WorkerThread::new(Arc::new(Threads), "low", Priority::Low);
         let first = low.run(thread).await.unwrap();
         assert_eq!(low.run(thread).await.unwrap(), first);
         assert!(low.run(|| panic!("on purpose")).await.is_err());

@@ -13,13 +13,11 @@ use tokio::sync::watch;
 use self::hashes::HashHistory;
 use crate::types::StoredMembership;
 
-/// The replicated state. `membership` and `installs` change only while `core` is write-locked, so a holder of that
-/// lock sees all three at the same log position.
+/// The replicated state. `membership` changes only while `core` is write-locked, so a holder of that lock sees both
+/// at the same log position.
 pub(crate) struct State {
     pub(crate) core: Arc<RwLock<Core>>,
     pub(crate) membership: Mutex<StoredMembership>,
-    /// How many times a checkpoint has replaced the state. A long scan uses it to detect a replacement.
-    installs: Mutex<u64>,
     /// Hashes of the state, to compare with other replicas.
     pub(crate) hashes: HashHistory,
     /// The reason why this replica must stop serving, once there is one.
@@ -36,7 +34,6 @@ impl State {
         Self {
             core: Arc::new(RwLock::new(core)),
             membership: Mutex::new(membership),
-            installs: Mutex::new(0),
             hashes: HashHistory::default(),
             failure: watch::Sender::new(None),
             applied,
@@ -51,7 +48,6 @@ impl State {
         let index = core.applied().map(|at| at.index);
         let old = std::mem::replace(&mut *current, core);
         *self.membership.lock() = membership;
-        *self.installs.lock() += 1;
         self.hashes.clear();
         drop(current);
         self.applied.send_replace(index);
@@ -78,11 +74,6 @@ impl State {
     /// Returns the cluster's feature level, or 0 until the first `SetCluster` command is applied.
     pub(crate) fn feature_level(&self) -> u32 {
         self.core.read().cluster().map_or(0, |cluster| cluster.feature_level)
-    }
-
-    /// Returns how many times the state has been replaced.
-    pub(crate) fn installs(&self) -> u64 {
-        *self.installs.lock()
     }
 
     /// Notifies readers that the entry at `index` is visible in the state.

@@ -84,7 +84,8 @@ pub fn on_mem_disk(node: &mut Node, disk: MemDisk) {
 
 /// A log that is purged and checkpointed after a few entries.
 pub fn tiny(options: &mut RaftOptions) {
-    options.checkpoints = CheckpointOptions { min_log_bytes: 8 * 1024, kind: CheckpointKind::Sled };
+    options.checkpoints =
+        CheckpointOptions { min_log_bytes: 8 * 1024, kind: CheckpointKind::Sled, ..Default::default() };
     options.wal = WalOptions {
         segment_bytes: 16 * 1024,
         prewrite_bytes: 0,

@@ -21,7 +21,8 @@ const VALUE: usize = 2 * 1024;
 const PURGE: Duration = Duration::from_millis(50);
 
 fn small(options: &mut RaftOptions) {
-    options.checkpoints = CheckpointOptions { min_log_bytes: TRIGGER, kind: CheckpointKind::Disk };
+    options.checkpoints =
+        CheckpointOptions { min_log_bytes: TRIGGER, kind: CheckpointKind::Disk, ..Default::default() };
     options.wal = WalOptions { segment_bytes: SEGMENT, prewrite_bytes: 0, ..WalOptions::default() };
 }
 

@@ -19,3 +19,4 @@ mod reads;
 mod silent_leader;
 mod slow_links;
 mod slow_net;
+mod stored_values;

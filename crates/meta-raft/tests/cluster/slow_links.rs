@@ -56,8 +56,12 @@ async fn write_checkpoints(cluster: &Cluster, through: usize, sizes: &[usize]) -
 }
 
 /// A cluster whose stopped follower needs a checkpoint of about 330 KB.
-async fn with_follower_behind_the_log() -> (Cluster, usize, usize) {
-    let (cluster, leader, follower) = with_stopped_follower(short_timeouts).await;
+async fn with_follower_behind_the_log(incremental: bool) -> (Cluster, usize, usize) {
+    let adjust = |options: &mut RaftOptions| {
+        short_timeouts(options);
+        options.checkpoints.incremental = incremental;
+    };
+    let (cluster, leader, follower) = with_stopped_follower(adjust).await;
     let indexes = write_checkpoints(&cluster, leader, &[20, 60, 240]).await;
     for handle in cluster.nodes.iter().filter_map(|node| node.handle.as_ref()) {
         wait_for(handle, |status| status.purged >= Some(indexes[1])).await;
@@ -72,6 +76,7 @@ async fn lose_checkpoints(cluster: &mut Cluster, follower: usize) {
     write(cluster.at(follower), "k", "v").await;
     cluster.nodes[follower].stop().await;
     cluster.nodes[follower].lose("checkpoints");
+    cluster.nodes[follower].lose("tables");
 }
 
 /// The revisions of the installed checkpoints.
@@ -88,7 +93,11 @@ impl ApplyHook for Installs {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_push_resumes_although_a_newer_checkpoint_exists() {
-    let (mut cluster, leader, follower) = with_follower_behind_the_log().await;
+    tokio::join!(resume_a_push(false), resume_a_push(true));
+}
+
+async fn resume_a_push(incremental: bool) {
+    let (mut cluster, leader, follower) = with_follower_behind_the_log(incremental).await;
     let revision = cluster.at(leader).core().read().revision();
     let shape = Shape { cut_after: Some(200 * KB), stays_cut: true, ..Shape::default() };
     let net = cluster.nodes[follower].behind(SlowNet::new(shape)).await;
@@ -96,9 +105,11 @@ async fn a_push_resumes_although_a_newer_checkpoint_exists() {
     cluster.nodes[follower].start_with(installs.clone()).await;
     tokio::time::timeout(SOON, net.0.subscribe().wait_for(|shape| shape.cuts > 0)).await.unwrap().unwrap();
 
-    // Only both entries together make a checkpoint due. A single large one can cause two: before and after it applies.
+    // Only both entries together make a full checkpoint due. A single large one can cause two: before and after it applies.
     let newer = write_entry(&cluster, leader, 280).await;
-    write_entry(&cluster, leader, 100).await;
+    if !incremental {
+        write_entry(&cluster, leader, 100).await;
+    }
     wait_for(cluster.at(leader), |status| status.checkpoint >= Some(newer)).await;
     net.0.send_modify(|shape| shape.stays_cut = false);
     same_state(&cluster).await;
@@ -109,7 +120,11 @@ async fn a_push_resumes_although_a_newer_checkpoint_exists() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_push_completes_and_a_fetch_resumes() {
-    let (mut cluster, _, follower) = with_follower_behind_the_log().await;
+    tokio::join!(push_slowly_and_resume_a_fetch(false), push_slowly_and_resume_a_fetch(true));
+}
+
+async fn push_slowly_and_resume_a_fetch(incremental: bool) {
+    let (mut cluster, _, follower) = with_follower_behind_the_log(incremental).await;
     cluster.nodes[follower].behind(SlowNet::new(Shape { rate: Some(250 * KB), ..Shape::default() })).await;
     cluster.nodes[follower].start().await;
     same_state(&cluster).await;
@@ -125,7 +140,7 @@ async fn a_slow_push_completes_and_a_fetch_resumes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn push_and_fetch_fall_back_to_protocol_1() {
-    let (mut cluster, _, follower) = with_follower_behind_the_log().await;
+    let (mut cluster, _, follower) = with_follower_behind_the_log(false).await;
     let net = SlowNet::new(Shape { legacy: true, ..Shape::default() });
     cluster.nodes[follower].behind(net.clone()).await;
     cluster.nodes[follower].start().await;

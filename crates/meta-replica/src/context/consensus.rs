@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use meta_core::Core;
 use meta_raft::{
     ChangeError, DiskSpace, FlushReport, LatencyReport, MemberChange, MemberStatus, PeerReport, ProposeError,
-    RaftHandle, RaftStatus, ReadError,
+    RaftHandle, RaftStatus, ReadError, TableUsage,
 };
 use meta_types::{Command, Outcome};
 use parking_lot::RwLock;
@@ -50,6 +50,10 @@ pub trait Consensus: Send + Sync + 'static {
     /// Returns the traffic with each other member.
     fn peer_reports(&self) -> Vec<PeerReport> {
         Vec::new()
+    }
+    /// Returns the size of the checkpoint's tables and of the value cache.
+    fn table_usage(&self) -> TableUsage {
+        TableUsage::default()
     }
 }
 
@@ -108,5 +112,9 @@ impl Consensus for RaftHandle {
 
     fn peer_reports(&self) -> Vec<PeerReport> {
         Self::peer_reports(self)
+    }
+
+    fn table_usage(&self) -> TableUsage {
+        Self::table_usage(self)
     }
 }

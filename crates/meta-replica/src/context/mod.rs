@@ -6,6 +6,7 @@ pub(crate) mod gate;
 mod login;
 pub(crate) mod quota;
 pub(crate) mod space;
+pub(crate) mod values;
 
 use std::future::ready;
 use std::sync::Arc;
@@ -15,11 +16,11 @@ use futures_util::Stream;
 use futures_util::future::BoxFuture;
 use meta_api::pb::etcdserverpb::{ResponseHeader, WatchRequest};
 use meta_api::status::{CORRUPT, NO_LEADER, NOT_FOR_LEARNER, NOT_SERVING, refusal_to_status};
-use meta_core::Core;
+use meta_core::{Core, Unloaded};
 use meta_raft::{ProposeError, RaftStatus, Workers};
 use meta_types::limits::RequestLimits;
 use meta_types::seams::{Clock, Rng};
-use meta_types::{AlarmKind, Command, KeyRange, Rejection, Response, Revision, RevisionEvents};
+use meta_types::{AlarmKind, Command, Event, KeyRange, Rejection, Response, Revision, RevisionEvents};
 use parking_lot::RwLock;
 use prost::Message;
 use tokio::sync::watch;
@@ -30,6 +31,7 @@ use tonic::{Request, Status};
 use self::consensus::Consensus;
 use self::quota::Quota;
 use self::space::{SpaceGate, growth};
+use self::values::read_disk;
 use crate::auth::caller::Caller;
 use crate::auth::login_limit::LoginLimit;
 use crate::auth::need::Need;
@@ -252,7 +254,7 @@ impl Context {
         StreamEnv {
             may_watch,
             hub: self.hub.clone(),
-            history: Arc::new(CoreHistory(self.core.clone())),
+            history: Arc::new(CoreHistory(self.core.clone(), self.workers.clone())),
             headers: self.headers.clone(),
             has_leader: self.has_leader.clone(),
             leader_patience: self.leader_grace,
@@ -263,7 +265,7 @@ impl Context {
 }
 
 /// Lets lagging watches read missed events from the state machine's history.
-pub(crate) struct CoreHistory(pub(crate) Arc<RwLock<Core>>);
+pub(crate) struct CoreHistory(pub(crate) Arc<RwLock<Core>>, pub(crate) Arc<dyn Workers>);
 
 impl History for CoreHistory {
     fn revision(&self) -> Revision {
@@ -272,5 +274,18 @@ impl History for CoreHistory {
 
     fn history(&self, from: Revision, max: usize) -> Result<Vec<RevisionEvents>, Rejection> {
         self.0.read().history(from, max)
+    }
+
+    fn history_in_memory(
+        &self,
+        from: Revision,
+        max: usize,
+        unloaded: &mut Unloaded,
+    ) -> Result<Vec<RevisionEvents>, Rejection> {
+        self.0.read().history_in_memory(from, max, unloaded)
+    }
+
+    fn load(&self, mut events: Vec<Event>, unloaded: Unloaded) -> BoxFuture<'_, Result<Vec<Event>, Status>> {
+        Box::pin(read_disk(&*self.1, &Deadline::SERVER, move || unloaded.load(&mut events).map(|()| events)))
     }
 }

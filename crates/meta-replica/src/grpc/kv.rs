@@ -21,9 +21,11 @@ use tonic::{Request, Response, Status};
 use super::fast_path::body_slot::BodySlot;
 use super::fast_path::chunked::{self, Chunking, Encoded};
 use super::fast_path::range::LazyRangeResponse;
+use super::stored_range::StoredRange;
 use crate::auth::caller::Caller;
 use crate::auth::need::Need;
 use crate::context::Context;
+use crate::context::values::txn_in_memory;
 use crate::metrics::Rpc;
 use crate::rpc::deadline::{Deadline, outcome_unknown, requires_leader};
 use crate::rpc::response_budget::{LARGE_RESPONSE_BYTES, with_permit};
@@ -56,7 +58,7 @@ impl Kv for KvService {
 
     async fn range(&self, request: Request<pb::RangeRequest>) -> RpcResult<pb::RangeResponse> {
         let (slot, chunking) = BodySlot::of(&request);
-        let response = self.range_response(request).await?;
+        let response = self.range_response(request, chunking).await?;
         if chunking == Chunking::IfLarge && response.get_ref().bytes() >= LARGE_RESPONSE_BYTES {
             return Ok(response.map(|chunks| slot.put(chunks)));
         }
@@ -123,10 +125,11 @@ impl KvService {
     pub(super) async fn range_response(
         &self,
         request: Request<pb::RangeRequest>,
+        chunking: Chunking,
     ) -> RpcResult<LazyRangeResponse> {
         let call = self.0.begin(Rpc::Range);
         let response = match self.admit_read(request) {
-            Ok(admitted) => self.read(admitted).await,
+            Ok(admitted) => self.read(admitted, chunking).await,
             Err(status) => Err(status),
         };
         call.ended(response)
@@ -244,19 +247,23 @@ impl KvService {
         Ok(AdmittedRead { range: range_request_from_wire(request.into_inner())?, caller, deadline, is_local })
     }
 
-    async fn read(&self, admitted: AdmittedRead) -> RpcResult<LazyRangeResponse> {
+    async fn read(&self, admitted: AdmittedRead, chunking: Chunking) -> RpcResult<LazyRangeResponse> {
         self.confirm(&admitted).await?;
         let AdmittedRead { range: request, caller, deadline, .. } = admitted;
         let response = if request.range.is_single() {
-            let (revision, found) = {
+            let (revision, lookup) = {
                 let core = self.0.authorize(&caller, "Range", Need::Read(&request.range))?;
-                (core.revision(), core.find(&request).map_err(|rejection| refusal_to_status(&rejection))?)
+                (core.revision(), core.lookup(&request).map_err(|rejection| refusal_to_status(&rejection))?)
             };
-            LazyRangeResponse::new(self.0.header(revision), found)
+            StoredRange::unless_in_memory(self.0.header(revision), lookup)
         } else {
             Box::pin(self.read_many(&caller, request)).await?
         };
-        // A request that waits for the budget holds only pointers into the state, not a copy.
+        let response = match response {
+            Ok(response) => response,
+            Err(stored) => Box::pin(stored.response(&self.0, chunking, &deadline)).await?,
+        };
+        // A request that waits for the budget holds no copy of the values that are in memory.
         let permit = self.0.response_budget.take(response.bytes(), &deadline).await?;
         Ok(with_permit(response, permit))
     }
@@ -272,10 +279,15 @@ impl KvService {
     }
 
     /// Reads a range from a snapshot, so that the read does not block writes.
-    async fn read_many(&self, caller: &Caller, request: RangeRequest) -> Result<LazyRangeResponse, Status> {
+    async fn read_many(
+        &self,
+        caller: &Caller,
+        request: RangeRequest,
+    ) -> Result<Result<LazyRangeResponse, Box<StoredRange>>, Status> {
         let snapshot = self.0.authorize(caller, "Range", Need::Read(&request.range))?.snapshot();
         let (header, keys) = (self.0.header(snapshot.revision()), snapshot.keys_to_visit(&request));
-        let read = move || snapshot.find(&request).map(|found| LazyRangeResponse::new(header, found));
+        let read =
+            move || snapshot.lookup(&request).map(|lookup| StoredRange::unless_in_memory(header, lookup));
         self.visit(keys, read).await?.map_err(|rejection| refusal_to_status(&rejection))
     }
 
@@ -301,8 +313,13 @@ impl KvService {
         }
         let admitted = self.admit_read(request)?;
         self.confirm(&admitted).await?;
-        let (last, found) = self.read_many(&admitted.caller, admitted.range).await?.into_parts();
-        Ok(Response::new(chunks(found, last).boxed()))
+        Ok(Response::new(match self.read_many(&admitted.caller, admitted.range).await? {
+            Ok(response) => {
+                let (last, found) = response.into_parts();
+                chunks(found, last).boxed()
+            }
+            Err(stored) => stored.stream(&self.0).boxed(),
+        }))
     }
 
     async fn read_txn(
@@ -322,12 +339,19 @@ impl KvService {
         let keys = |op: &Op| if let Op::Range(range) = op { snapshot.keys_to_visit(range) } else { 0 };
         let (revision, keys, limits) = (snapshot.revision(), txn.ops().map(keys).sum(), self.0.limits);
         let header = self.0.header(revision);
-        let read = move || {
-            let (succeeded, found) =
-                snapshot.find_txn(&txn, &limits).map_err(|error| refusal_to_status(&error))?;
-            Ok(chunked::read_txn_response(succeeded, found, revision, header, chunking))
+        let respond = move |(succeeded, found)| {
+            chunked::read_txn_response(succeeded, found, revision, header, chunking)
         };
-        self.visit(keys, read).await?
+        let read = move || {
+            Ok::<_, Status>(txn_in_memory(&snapshot, &txn, &limits)?.map(respond).ok_or((snapshot, txn)))
+        };
+        match self.visit(keys, read).await?? {
+            Ok(response) => Ok(response),
+            Err((snapshot, txn)) => {
+                let found = Box::pin(self.0.txn_from_disk(snapshot, txn, deadline)).await?;
+                self.visit(keys, move || respond(found)).await
+            }
+        }
     }
 }
 

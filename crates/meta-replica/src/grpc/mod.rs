@@ -9,6 +9,7 @@ mod kv;
 mod lease;
 mod maintenance;
 mod snapshot;
+mod stored_range;
 mod watch;
 
 use std::convert::Infallible;
@@ -68,9 +69,9 @@ pub(crate) fn serve_kv<B: RequestBody>(
     }
     match request.uri().path().strip_prefix(KV_PATH) {
         Some("Put") => serve_unary(service, request, |service, request| service.put(request)),
-        Some("Range") => {
-            serve_unary(service, request, |service, request| Box::pin(service.range_response(request)))
-        }
+        Some("Range") => serve_unary(service, request, |service, request| {
+            Box::pin(service.range_response(request, fast_path::chunked::Chunking::IfLarge))
+        }),
         Some("Txn") => serve_unary(service, request, |service, request| {
             Box::pin(service.txn_response(request, Chunking::IfLarge))
         }),

@@ -69,8 +69,8 @@ pub(super) async fn read(
         Ok(core) => core.snapshot(),
         Err(status) => return denied(&status),
     };
-    let found = match snapshot.find(&request) {
-        Ok(found) => found,
+    let lookup = match snapshot.lookup(&request) {
+        Ok(lookup) => lookup,
         Err(rejection @ Rejection::EmptyKey) => {
             return problem(StatusCode::BAD_REQUEST, &rejection.to_string());
         }
@@ -78,6 +78,13 @@ pub(super) async fn read(
     };
     let revision = snapshot.revision();
     drop(snapshot);
+    let found = match context.load(lookup, &Deadline::SERVER).await {
+        Ok(found) => found,
+        Err(status) if status.code() == Code::ResourceExhausted => {
+            return problem(StatusCode::TOO_MANY_REQUESTS, status.message());
+        }
+        Err(status) => return problem(StatusCode::SERVICE_UNAVAILABLE, status.message()),
+    };
     let bytes = found.contents().map(|content| content.key.len() + content.value.len()).sum();
     let permit = match context.response_budget.take(bytes, &Deadline::SERVER).await {
         Ok(permit) => permit,

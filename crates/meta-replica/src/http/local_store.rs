@@ -13,7 +13,7 @@ use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::watch_request::RequestUnion;
 use meta_api::status::{SERVER_STOPPED, refusal_to_status};
 use meta_core::Snapshot;
-use meta_types::{Event, KeyRange, Op, RangeReply, RangeRequest, Revision, Txn, TxnReply};
+use meta_types::{Event, KeyRange, Op, OpReply, RangeReply, RangeRequest, Revision, Txn, TxnReply};
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
@@ -22,6 +22,7 @@ use super::kv;
 use crate::auth::caller::Caller;
 use crate::auth::need::Need;
 use crate::context::Context;
+use crate::context::values::txn_in_memory;
 use crate::rpc::deadline::Deadline;
 use crate::watch;
 
@@ -56,8 +57,8 @@ impl LocalStore {
     /// Reads a range, linearizably unless it is `serializable`. Also returns the store's revision.
     pub async fn range(&self, request: &RangeRequest) -> Result<(Revision, RangeReply), Status> {
         let snapshot = self.snapshot(request.serializable).await?;
-        let reply = snapshot.range(request).map_err(|rejection| refusal_to_status(&rejection))?;
-        Ok((snapshot.revision(), reply))
+        let lookup = snapshot.lookup(request).map_err(|rejection| refusal_to_status(&rejection))?;
+        Ok((snapshot.revision(), self.context.load(lookup, &Deadline::SERVER).await?.reply()))
     }
 
     /// Runs a read-only transaction, linearizably unless all of its ranges are `serializable`.
@@ -68,8 +69,13 @@ impl LocalStore {
         let is_serializable = |op: &Op| matches!(op, Op::Range(range) if range.serializable);
         let is_local = txn.ops().next().is_some() && txn.ops().all(is_serializable);
         let snapshot = self.snapshot(is_local).await?;
-        let reply = snapshot.read_txn(txn, &self.context.limits);
-        Ok((snapshot.revision(), reply.map_err(|rejection| refusal_to_status(&rejection))?))
+        let revision = snapshot.revision();
+        let (succeeded, found) = match txn_in_memory(&snapshot, txn, &self.context.limits)? {
+            Some(found) => found,
+            None => self.context.txn_from_disk(snapshot, txn.clone(), &Deadline::SERVER).await?,
+        };
+        let replies = found.into_iter().map(|found| OpReply::Range(found.reply())).collect();
+        Ok((revision, TxnReply { succeeded, replies }))
     }
 
     /// Streams the events of a range from `start_revision` on, in batches of whole revisions. The stream ends if that

@@ -5,7 +5,7 @@ use std::path::Path;
 use etcd_snapshot::{Checksum, Item, ReadError, Reader};
 use meta_api::snapshot::Summary;
 use meta_core::{Builder, Core, ImportError};
-use meta_raft::{Restore, RestoreWalDir};
+use meta_raft::{Restore, RestoreWalDir, Staging};
 use meta_types::seams::Rng as _;
 use meta_types::{Command, Revision};
 use process_kit::SystemRng;
@@ -61,9 +61,10 @@ pub enum LoadError {
     Target(#[from] RestoreError),
 }
 
-/// etcd's data in memory, verified and ready to be written.
+/// etcd's data, verified and ready to become a data directory.
 pub struct EtcdState {
     core: Core,
+    staging: Staging,
     target: Restore,
     wal_dir: RestoreWalDir,
     summary: Summary,
@@ -71,13 +72,15 @@ pub struct EtcdState {
 }
 
 impl EtcdState {
-    /// Reads the whole source for the replica of `options`, and writes nothing. Blocks the calling thread.
+    /// Reads the whole source for the replica of `options`. Dropping the result leaves no files. Blocks the calling thread.
     pub fn load(options: &ReplicaOptions, source: EtcdSource<'_>) -> Result<Self, LoadError> {
         let target = target(options, 0)?;
         target.check().map_err(|error| RestoreError::Start(error.into()))?;
         let wal_dir = target_wal_dir(options)?;
         let mut reader = source.open()?;
-        let mut builder = Builder::new(reader.compact_revision(), options.history_max_bytes.0);
+        let mut staging = Staging::new(&options.data_dir, options.checkpoints());
+        let mut builder = Builder::new(reader.compact_revision(), options.history_max_bytes.0)
+            .storing(|version| staging.store(version));
         let mut leases = 0;
         while let Some(item) = reader.next_item()? {
             match item {
@@ -97,7 +100,8 @@ impl EtcdState {
             header.auth_revision,
             std::array::from_fn(|_| SystemRng.next_u64() as u8),
         );
-        let core = builder.finish(header.revision)?;
+        let mut core = builder.finish(header.revision)?;
+        staging.attach(&mut core).map_err(|error| RestoreError::Start(error.into()))?;
         let summary = Summary {
             revision: header.revision,
             compact_revision: header.compact_revision,
@@ -108,7 +112,7 @@ impl EtcdState {
             ..Summary::default()
         };
         let warnings = warnings(options, &core, &summary, (members, target.others.len() + 1));
-        Ok(Self { core, target, wal_dir, summary, warnings })
+        Ok(Self { core, staging, target, wal_dir, summary, warnings })
     }
 
     /// Returns a view of the state. It has no cluster id yet.
@@ -128,9 +132,9 @@ impl EtcdState {
         revision_bump: Revision,
         first: impl FnOnce(&Beginning<'_>) -> Vec<Command>,
     ) -> Result<Restored, RestoreError> {
-        let Self { core, target, wal_dir, summary, .. } = self;
+        let Self { core, staging, target, wal_dir, summary, .. } = self;
         let target = Restore { revision_bump, ..target };
-        let restored = target.run_on_any_member(&SystemRng, core, |core, cluster_id| {
+        let restored = target.run_on_any_member(&SystemRng, (core, staging), |core, cluster_id| {
             first(&Beginning { core, cluster_id, snapshot_revision: summary.revision })
         });
         let restored = restored.and_then(|restored| wal_dir.take_log(&SystemRng).map(|()| restored));

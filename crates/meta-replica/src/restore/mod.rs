@@ -10,7 +10,7 @@ use std::path::Path;
 
 use meta_api::snapshot::{Reader, SnapshotError, Summary};
 use meta_core::Core;
-use meta_raft::{REVISION_BUMP, Restore, RestoreWalDir};
+use meta_raft::{REVISION_BUMP, Restore, RestoreWalDir, Staging};
 use meta_types::{Command, LeaseId, RangeRequest, Revision};
 use process_kit::SystemRng;
 use thiserror::Error;
@@ -73,10 +73,18 @@ impl Beginning<'_> {
         self.core.range(&count).is_ok_and(|reply| reply.count > 0)
     }
 
-    /// True if `test` accepts the value of a key with this prefix.
+    /// True if `test` accepts the value of a key with this prefix, or if such a value cannot be read.
     pub fn any_value(&self, prefix: &str, test: impl Fn(&[u8]) -> bool) -> bool {
-        let found = self.core.range(&RangeRequest::prefix(prefix.to_owned()));
-        found.is_ok_and(|reply| reply.kvs.iter().any(|kv| test(&kv.value)))
+        let Ok(mut lookup) = self.core.lookup(&RangeRequest::prefix(prefix.to_owned())) else { return false };
+        while !lookup.is_empty() {
+            if lookup
+                .load_part(1 << 20)
+                .map_or(true, |part| part.contents().any(|content| test(content.value)))
+            {
+                return true;
+            }
+        }
+        false
     }
 
     /// Returns the leases to which keys with this prefix are attached.
@@ -101,7 +109,8 @@ pub fn restore(
     let mut reader = open(file)?;
     // The file was verified above, so an error here is an I/O error. It leaves the state incomplete.
     let records = std::iter::from_fn(move || reader.record().ok().flatten());
-    let restored = restore.run(&SystemRng, records, |core, cluster_id| {
+    let staging = Staging::new(&options.data_dir, options.checkpoints());
+    let restored = restore.run_in(staging, &SystemRng, records, |core, cluster_id| {
         first(&Beginning { core, cluster_id, snapshot_revision: summary.revision })
     });
     let restored = restored.and_then(|restored| wal_dir.take_log(&SystemRng).map(|()| restored));

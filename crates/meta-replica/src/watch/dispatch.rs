@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-use meta_core::Written;
+use meta_core::{Unloaded, Written};
 use meta_types::controls::{Control, active};
 use meta_types::{Rejection, Revision, RevisionEvents};
 use tokio::sync::mpsc;
@@ -97,6 +97,7 @@ impl Dispatcher {
 
     fn dispatch(&self, items: impl Iterator<Item = FeedItem>) {
         let mut run: Vec<RevisionEvents> = Vec::new();
+        let mut unloaded = Unloaded::default();
         for item in items {
             match item {
                 FeedItem::Applied(written) => {
@@ -105,11 +106,12 @@ impl Dispatcher {
                         continue;
                     }
                     for revision in written {
-                        self.add(&mut run, revision.events());
+                        let events = revision.events_in_memory(&mut unloaded);
+                        self.add(&mut run, events, &unloaded);
                     }
                 }
                 FeedItem::Jumped => {
-                    self.hub.offer(&run);
+                    self.hub.offer(&run, &unloaded);
                     run.clear();
                     // Injected bug: watches continue from the new state and miss the revisions in between.
                     if active(Control::WatchSkipsAtJump) {
@@ -120,13 +122,13 @@ impl Dispatcher {
                 }
             }
         }
-        self.hub.offer(&run);
+        self.hub.offer(&run, &unloaded);
     }
 
-    fn add(&self, run: &mut Vec<RevisionEvents>, revision: RevisionEvents) {
+    fn add(&self, run: &mut Vec<RevisionEvents>, revision: RevisionEvents, unloaded: &Unloaded) {
         let next = run.last().map_or_else(|| self.hub.head(), |last| last.revision) + 1;
         if revision.revision > next {
-            self.hub.offer(run);
+            self.hub.offer(run, unloaded);
             run.clear();
             self.fill(revision.revision);
         }
@@ -147,9 +149,10 @@ impl Dispatcher {
             if from >= before {
                 return;
             }
-            match self.history.history(from, HISTORY_STEP) {
+            let mut unloaded = Unloaded::default();
+            match self.history.history_in_memory(from, HISTORY_STEP, &mut unloaded) {
                 Ok(revisions) if revisions.is_empty() => return,
-                Ok(revisions) => self.hub.offer(&revisions),
+                Ok(revisions) => self.hub.offer(&revisions, &unloaded),
                 Err(Rejection::Compacted { compact_revision }) if compact_revision > from => {
                     tracing::warn!(
                         from,

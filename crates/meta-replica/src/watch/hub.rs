@@ -3,9 +3,12 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
+use meta_core::Unloaded;
 use meta_types::{Event, Rejection, Revision, RevisionEvents};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
+use tonic::Status;
 
 use super::index::{GroupId, Index};
 use super::outbox::{Delivery, Matched, Out, Outbox, Slot, WatchSpec};
@@ -21,6 +24,21 @@ pub trait History: Send + Sync + 'static {
     fn revision(&self) -> Revision;
     /// Returns the events of up to `max` complete revisions, starting at `from`. Fails if `from` is compacted.
     fn history(&self, from: Revision, max: usize) -> Result<Vec<RevisionEvents>, Rejection>;
+
+    /// Like [`History::history`], but leaves out the values that are on disk and adds them to `unloaded`.
+    fn history_in_memory(
+        &self,
+        from: Revision,
+        max: usize,
+        _unloaded: &mut Unloaded,
+    ) -> Result<Vec<RevisionEvents>, Rejection> {
+        self.history(from, max)
+    }
+
+    /// Loads the values that [`History::history_in_memory`] left out of `events`.
+    fn load(&self, events: Vec<Event>, _unloaded: Unloaded) -> BoxFuture<'_, Result<Vec<Event>, Status>> {
+        Box::pin(std::future::ready(Ok(events)))
+    }
 }
 
 /// The current numbers of streams and watches.
@@ -222,11 +240,12 @@ impl Hub {
         self.state.lock().delivered += events as u64;
     }
 
-    /// Offers revisions to the synced watches. The revisions must follow the head without a gap.
-    pub(crate) fn offer(&self, revisions: &[RevisionEvents]) {
+    /// Offers revisions to the synced watches. The revisions must follow the head without a gap. A watch that needs
+    /// one of the `unloaded` values falls behind, so that only its own stream waits for the disk.
+    pub(crate) fn offer(&self, revisions: &[RevisionEvents], unloaded: &Unloaded) {
         let Some(last) = revisions.last().map(|r| r.revision) else { return };
         let mut state = self.state.lock();
-        let matched = state.matches(revisions);
+        let matched = state.matches(revisions, unloaded);
         for (group, events) in matched {
             let events = Arc::new(events);
             for key in state.index.group(group).to_vec() {
@@ -302,10 +321,15 @@ impl State {
         Some(watch)
     }
 
-    fn matches(&self, revisions: &[RevisionEvents]) -> HashMap<GroupId, Matched> {
+    fn matches(&self, revisions: &[RevisionEvents], unloaded: &Unloaded) -> HashMap<GroupId, Matched> {
         let mut matched: HashMap<GroupId, Matched> = HashMap::new();
         for event in revisions.iter().flat_map(|r| r.events.iter()) {
-            self.index.matching(&event.kv.key, |group| matched.entry(group).or_default().push(event));
+            self.index.matching(&event.kv.key, |group| {
+                let matched = matched.entry(group).or_default();
+                matched.push(event);
+                matched.lacks_value |= unloaded.lacks(&event.kv).is_some();
+                matched.lacks_prev |= event.prev.as_ref().is_some_and(|prev| unloaded.lacks(prev).is_some());
+            });
         }
         matched
     }
@@ -321,7 +345,8 @@ impl State {
             return;
         }
         let Some(entry) = self.streams.get(&watch.stream) else { return };
-        if entry.outbox.try_put(Out::Events(delivery)) {
+        let needs_disk = events.lacks_value || (events.lacks_prev && watch.spec.prev_kv);
+        if !needs_disk && entry.outbox.try_put(Out::Events(delivery)) {
             watch.next = revision + 1;
             watch.quiet = false;
             self.delivered += count as u64;
@@ -373,6 +398,7 @@ mod tests {
             &(6..=9)
                 .map(|revision| RevisionEvents { revision, events: Vec::new().into() })
                 .collect::<Vec<_>>(),
+            &Unloaded::default(),
         );
         hub.notify_progress(stream);
         let progress = responses.next().now_or_never().unwrap().unwrap().unwrap();

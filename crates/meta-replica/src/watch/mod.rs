@@ -14,6 +14,7 @@
 //! * A watch whose event does not fit into its stream's queue *lags* and leaves the index. The stream's control task
 //!   replays history at the client's pace, then rejoins the watch under the hub's lock. If that history has been
 //!   compacted, the watch is canceled with `compact_revision`. No revision is ever skipped.
+//! * A watch also lags if an event needs a value that is on disk. Its control task reads the value.
 //! * All of a stream's responses pass through its one queue. So `created` precedes events, a progress notification
 //!   follows every event that it covers, and `canceled` comes last.
 //! * Installing a peer's checkpoint is handled as one more gap.

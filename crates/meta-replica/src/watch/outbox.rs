@@ -126,6 +126,9 @@ impl Delivery {
 pub(crate) struct Matched {
     pub(crate) events: Vec<Event>,
     pub(crate) bytes: usize,
+    /// True if an event's value, or an event's previous value, is on disk and therefore empty.
+    pub(crate) lacks_value: bool,
+    pub(crate) lacks_prev: bool,
     /// The encoded response of the first watch that received all of these events.
     sent: OnceLock<(EncodingKey, Bytes)>,
 }

@@ -11,7 +11,8 @@ use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::watch_create_request::FilterType;
 use meta_api::pb::etcdserverpb::watch_request::RequestUnion;
 use meta_api::status::{NO_LEADER, SERVER_STOPPED};
-use meta_types::{KeyRange, Rejection, Revision};
+use meta_core::Unloaded;
+use meta_types::{Event, KeyRange, Rejection, Revision, RevisionEvents};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -23,6 +24,8 @@ use crate::rpc::leader_loss::leader_lost;
 
 /// Keeps the time of the first notification from overflowing.
 const MAX_PROGRESS_INTERVAL: Duration = Duration::from_secs(365 * 24 * 3600);
+/// One step of history ends with the revision at which its values from disk reach this size.
+const LOAD_STEP_BYTES: usize = 2 << 20;
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 const NEGATIVE_START: &str = "etcdserver: mvcc: required revision has been compacted";
@@ -172,7 +175,12 @@ impl Control {
                     self.behind.extend(lagging);
                 }
                 _ = progress.tick() => self.env.hub.notify_progress(self.stream),
-                slot = outbox.reserve(), if !self.behind.is_empty() => self.catch_up(slot.ok_or(Disconnected)?),
+                slot = outbox.reserve(), if !self.behind.is_empty() => {
+                    if let Err(status) = self.catch_up(slot.ok_or(Disconnected)?).await {
+                        outbox.end_with(status);
+                        return Err(Disconnected);
+                    }
+                }
             }
         }
     }
@@ -243,11 +251,12 @@ impl Control {
     }
 
     /// Delivers one step of history to the lagging watch that has waited longest.
-    fn catch_up(&mut self, slot: Slot<'_>) {
-        let Some((key, next, spec)) = self.behind.pop_front() else { return };
+    async fn catch_up(&mut self, slot: Slot<'_>) -> Result<(), Status> {
+        let Some((key, next, spec)) = self.behind.pop_front() else { return Ok(()) };
         // Read this first, so that the history is complete up to it. An empty store is at revision 1 without events.
         let reached = self.env.history.revision();
-        let revisions = match self.env.history.history(next, HISTORY_STEP) {
+        let mut unloaded = Unloaded::default();
+        let revisions = match self.env.history.history_in_memory(next, HISTORY_STEP, &mut unloaded) {
             Ok(revisions) => revisions,
             Err(rejection) => {
                 let compact_revision = match rejection {
@@ -258,16 +267,17 @@ impl Control {
                 };
                 self.ids.remove(&spec.id);
                 self.env.hub.cancel(key, Some(compact_revision), slot);
-                return;
+                return Ok(());
             }
         };
-        let end = revisions.last().map_or(next.max(reached + 1), |last| last.revision + 1);
-        let mut events = Matched::default();
-        for event in revisions.iter().flat_map(|r| r.events.iter()) {
-            if spec.range.contains(&event.kv.key) && spec.wants(event) {
-                events.push(event);
-            }
+        let (mut wanted, last, stored_bytes) = select(&revisions, &spec, &unloaded);
+        if stored_bytes > 0 {
+            let history = self.env.history.clone();
+            wanted = history.load(wanted, unloaded).await?;
         }
+        let end = last.map_or(next.max(reached + 1), |last| last + 1);
+        let mut events = Matched::default();
+        wanted.iter().for_each(|event| events.push(event));
         if !events.events.is_empty() {
             self.env.hub.count_delivered(events.events.len());
             let events = Arc::new(events);
@@ -276,7 +286,35 @@ impl Control {
         if !self.env.hub.rejoin(key, end) {
             self.behind.push_back((key, end, spec));
         }
+        Ok(())
     }
+}
+
+/// Returns the events that a watch wants from the first revisions, the last of those revisions, and the size of the
+/// values that the events lack.
+fn select(
+    revisions: &[RevisionEvents],
+    spec: &WatchSpec,
+    unloaded: &Unloaded,
+) -> (Vec<Event>, Option<Revision>, usize) {
+    let (mut events, mut last, mut bytes) = (Vec::new(), None, 0);
+    for revision in revisions {
+        if bytes >= LOAD_STEP_BYTES {
+            break;
+        }
+        last = Some(revision.revision);
+        for event in
+            revision.events.iter().filter(|event| spec.range.contains(&event.kv.key) && spec.wants(event))
+        {
+            let event = Event { prev: event.prev.clone().filter(|_| spec.prev_kv), ..event.clone() };
+            bytes += std::iter::once(&event.kv)
+                .chain(&event.prev)
+                .filter_map(|kv| unloaded.lacks(kv))
+                .sum::<usize>();
+            events.push(event);
+        }
+    }
+    (events, last, bytes)
 }
 
 fn spec(request: pb::WatchCreateRequest, filter: Option<KeyFilter>) -> WatchSpec {

@@ -26,6 +26,7 @@ mod rig;
 mod snapshots;
 mod sockets;
 mod status;
+mod stored_values;
 mod suite;
 mod tls;
 mod transport;

@@ -51,7 +51,7 @@ impl Lone {
         Self::open(options(&self.dir), self.dir).await
     }
 
-    async fn open(options: ReplicaOptions, dir: TempDir) -> Self {
+    pub async fn open(options: ReplicaOptions, dir: TempDir) -> Self {
         let replica = within("a start", Replica::start(options, &Shutdown::new())).await.unwrap();
         within("a leader", replica.ready()).await;
         let channel = channel(replica.client_addr()).await;

@@ -1,5 +1,5 @@
-//! Stores checkpoint generations. A generation is the whole state at one log position. It is written once and never
-//! modified.
+//! Stores checkpoint generations. A generation is the state at one log position, or the part of it that is not in
+//! [tables](crate::table). It is written once and never modified.
 //!
 //! Its (key, value) records are in ascending key order and are split into 7 KiB blocks (see `stream`).
 //! [`SledGenerations`] stores the blocks as the values of a sled tree, and [`DiskGenerations`] in a single file.
@@ -91,6 +91,12 @@ pub enum GenerationError {
 }
 
 impl GenerationError {
+    /// True if the disk or its quota is full, which says nothing about the generation.
+    pub fn is_out_of_space(&self) -> bool {
+        let is_full = |kind| matches!(kind, io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+        matches!(self, Self::Io { source, .. } if is_full(source.kind()))
+    }
+
     fn io(path: &Path) -> impl Fn(io::Error) -> Self + Copy {
         move |source| Self::Io { path: path.to_owned(), source }
     }

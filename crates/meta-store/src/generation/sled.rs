@@ -6,7 +6,7 @@
 //! generation-0000000000000001/
 //!     DESCRIPTION      position, counts, checksum, extra; length and crc32c of every file of the database
 //!     sled/            block number u64 big-endian -> block (see `database`)
-//!     PLACES           offsets of the blocks in sled's file (see `block_index`)
+//!     PLACES           only up to feature level 5: offsets of the blocks in sled's file (see `block_index`)
 //! ```
 //!
 //! This works around the following behavior of sled 0.34:
@@ -17,13 +17,14 @@
 //! * Corrupt files make sled panic, allocate without bound, or silently drop data. Files are verified before sled opens
 //!   them, panics are caught, and the stream's counts are checked.
 //! * Opening a database modifies it. A new generation is read back before its files are checksummed. Later readers
-//!   bypass sled or open a private copy, so a power failure during a load cannot damage a generation.
+//!   open a private copy, so a power failure during a load cannot damage a generation.
 
 mod block_index;
 mod database;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -120,20 +121,32 @@ impl Directory {
         Ok(SledWriter { dir, number, position, extra, encoder, blocks, scratch, _guard: guard })
     }
 
-    /// Copies the database, verifying each file as it is copied, and opens the copy.
+    /// Opens a private copy of a database. On a full disk the copy goes to the system's temporary directory, so that the
+    /// replica can still start and free space.
     fn blocks(&self, path: &Path, description: &DescriptionV1) -> Result<SledBlocks, GenerationError> {
-        let failed = GenerationError::io(path);
         let reader = self.readers.fetch_add(1, Ordering::Relaxed);
-        let copy = self.path.join(format!("{}-{reader}{READING}", name_of(description.meta.number)));
-        std::fs::create_dir(&copy).map_err(failed)?;
-        let scratch = Scratch(copy.clone());
-        let wrong = tree::copy_verified(&path.join(SLED_DIR), &copy, &description.files).map_err(failed)?;
-        if let Some(name) = wrong {
-            let what = format!("{SLED_DIR}/{name} is missing or has the wrong size or checksum");
-            return Err(GenerationError::damaged(path, what));
+        let name = format!("{}-{reader}{READING}", name_of(description.meta.number));
+        match open_copy(path, description, self.path.join(&name)) {
+            Err(full) if full.is_out_of_space() => {
+                let unique = format!("metastore-{}-{:p}-{name}", std::process::id(), self);
+                open_copy(path, description, std::env::temp_dir().join(unique)).map_err(|_| full)
+            }
+            opened => opened,
         }
-        SledBlocks::open(&copy, Some(scratch))
     }
+}
+
+/// Copies the database to the new directory `copy`, verifying each file as it is copied, and opens it there.
+fn open_copy(path: &Path, description: &DescriptionV1, copy: PathBuf) -> Result<SledBlocks, GenerationError> {
+    let failed = GenerationError::io(path);
+    std::fs::DirBuilder::new().mode(0o700).create(&copy).map_err(failed)?;
+    let scratch = Scratch(copy.clone());
+    let wrong = tree::copy_verified(&path.join(SLED_DIR), &copy, &description.files).map_err(failed)?;
+    if let Some(name) = wrong {
+        let what = format!("{SLED_DIR}/{name} is missing or has the wrong size or checksum");
+        return Err(GenerationError::damaged(path, what));
+    }
+    SledBlocks::open(&copy, Some(scratch))
 }
 
 struct SledWriter {
@@ -160,21 +173,12 @@ impl GenerationWriter for SledWriter {
         let failed = GenerationError::io(path);
         let totals = encoder.finish(&mut |number, block| blocks.block(number, block))?;
         blocks.close()?;
-        let checksums = std::mem::take(&mut blocks.checksums);
         let sled_dir = path.join(SLED_DIR);
         let blocks = SledBlocks::open(&sled_dir, None)?;
         read_all(RecordDecoder::new(blocks, path.to_owned(), totals.clone()))?;
         wait_until_closed(&sled_dir)?;
         if !tree::names(&sled_dir.join(BLOBS_DIR)).map_err(failed)?.is_empty() {
             return Err(failed(io::Error::other("sled created blob files, which it never syncs")));
-        }
-        let block_index = BlockIndex::find(&sled_dir, &checksums, &totals).map_err(failed)?;
-        match block_index.and_then(|block_index| block_index.encode()) {
-            Some(block_index) => std::fs::write(path.join(BLOCK_INDEX), block_index).map_err(failed)?,
-            None => tracing::warn!(
-                number,
-                "failed to index the checkpoint's blocks; startup from this checkpoint will be slower"
-            ),
         }
         let meta = MetaV1::new(number, position, &extra, totals);
         let files = tree::sum_files(&sled_dir).map_err(failed)?;

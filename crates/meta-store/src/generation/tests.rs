@@ -163,6 +163,21 @@ fn any_damaged_bit_of_a_disk_generation_is_reported() {
     check_damaged(&generations, &older, &content, "renamed");
 }
 
+/// Writes the index of the blocks' positions that releases up to feature level 4 wrote.
+fn write_block_index(dir: &Path, content: &[Record]) {
+    let (file, mut gaps, mut at) = (fs::read(dir.join("sled/db")).unwrap(), Vec::new(), 0);
+    let mut locate = |_, block: Vec<u8>| {
+        let gap = file[at..].windows(block.len()).position(|found| found == block).unwrap();
+        gaps.push(gap as u32);
+        at += gap + block.len();
+        Ok(())
+    };
+    let mut encoder = stream::RecordEncoder::default();
+    content.iter().for_each(|record| encoder.push(record.clone(), &mut locate).unwrap());
+    encoder.finish(&mut locate).unwrap();
+    fs::write(dir.join("PLACES"), codec::encode(1, &gaps).unwrap()).unwrap();
+}
+
 /// Without sled, damage that is none to a block does no harm.
 #[test]
 fn what_is_read_of_a_damaged_generation_is_right_or_reported() {
@@ -171,6 +186,7 @@ fn what_is_read_of_a_damaged_generation_is_right_or_reported() {
     let content = records(300);
     let built = build(&generations, POSITION, &content);
     let dir = home.path().join(&built.name);
+    write_block_index(&dir, &content);
     let mut reported = 0;
     for name in ["PLACES", "sled/db"] {
         let path = dir.join(name);
@@ -196,7 +212,6 @@ fn what_is_read_of_a_damaged_generation_is_right_or_reported() {
     assert!(read(&generations, &built).unwrap() == content, "the blocks are read where they lie");
 }
 
-/// As older versions wrote them: without the places of the blocks.
 #[test]
 fn any_damaged_file_of_a_generation_that_sled_reads_is_reported() {
     let home = tempfile::tempdir().unwrap();
@@ -205,7 +220,6 @@ fn any_damaged_file_of_a_generation_that_sled_reads_is_reported() {
     let older = build(&generations, POSITION, &content);
     let newer = build(&generations, POSITION, &content);
     let dir = home.path().join(&newer.name);
-    fs::remove_file(dir.join("PLACES")).unwrap();
     let noted = tree::names(&dir.join("sled")).unwrap().into_iter().find(|name| name.starts_with("snap."));
     for name in ["DESCRIPTION", "sled/db", "sled/conf", &format!("sled/{}", noted.unwrap())] {
         let path = dir.join(name);
@@ -236,8 +250,6 @@ fn reading_leaves_a_sled_generation_as_it_was() {
         let built = build(&generations, POSITION, &records(count));
         let sled_dir = home.path().join(&built.name).join("sled");
         let before = tree::sum_files(&sled_dir).unwrap();
-        generations.verify(&built).unwrap();
-        fs::remove_file(home.path().join(&built.name).join("PLACES")).unwrap();
         for _ in 0..3 {
             generations.verify(&built).unwrap();
         }
@@ -256,7 +268,6 @@ fn sled_writes_each_block_once() {
     let file = fs::metadata(home.path().join(&built.name).join("sled/db")).unwrap().len();
     // sled takes space in segments of half a MiB.
     assert!(file < built.bytes * 11 / 10 + (1 << 20), "{file} bytes for {} of records", built.bytes);
-    assert!(home.path().join(&built.name).join("PLACES").exists(), "and keeps them in order");
 }
 
 #[test]

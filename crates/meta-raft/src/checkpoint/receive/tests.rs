@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use meta_store::generation::DiskGenerations;
 use meta_store::{Disk, Generation, MemDisk, Position};
 
 use super::*;
+use crate::checkpoint::storage::Storage;
 use crate::checkpoint::transfer::{RESUME_WINDOW, Start};
 use crate::seams::net::BoxFuture;
 use crate::seams::workers::{Priority, Workers};
@@ -42,7 +42,11 @@ fn offer(index: u64) -> Offer {
         extra: Vec::new(),
     };
 
-    Offer { start: Start::new(None, &generation), fingerprint: Some(Fingerprint::of(&generation)) }
+    Offer {
+        start: Start::new(None, &generation),
+        fingerprint: Some(Fingerprint::of(&generation)),
+        is_incremental: false,
+    }
 }
 
 struct Fixture {
@@ -53,10 +57,9 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         let disk = MemDisk::new();
-        let generations =
-            Arc::new(DiskGenerations::open_dir(Arc::new(disk.clone()), Path::new(DIR)).unwrap());
+        let storage = Storage::on(Arc::new(disk.clone()));
         let state = Arc::new(State::new(meta_core::Core::new(), StoredMembership::default()));
-        let checkpoints = Arc::new(Checkpoints::new(Arc::new(Inline), generations, state, None));
+        let checkpoints = Arc::new(Checkpoints::new(Arc::new(Inline), storage, state, None, None));
         Self { disk, receiver: Receiver { checkpoints, silence: 6 * SILENCE } }
     }
 

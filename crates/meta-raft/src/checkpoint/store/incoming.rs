@@ -1,12 +1,12 @@
-//! Writes a peer's checkpoint to disk, and keeps an interrupted one so that its transfer can resume.
+//! Writes a peer's full checkpoint to disk, and keeps an interrupted one so that its transfer can resume.
 
 use std::sync::Arc;
 
 use meta_store::generation::Record;
-use meta_store::{Generation, GenerationError, GenerationWriter, Position};
+use meta_store::{Generation, GenerationWriter, Position};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{CheckpointData, CheckpointError, Checkpoints, load, meta};
+use super::{CheckpointData, CheckpointError, Checkpoints, Suspended, meta};
 use crate::checkpoint::transfer::{Fingerprint, Progress, RESUME_WINDOW};
 use crate::seams::workers::blocking;
 use crate::types::SnapshotMeta;
@@ -48,7 +48,7 @@ impl IncomingCheckpoint {
         let workers = checkpoints.workers.clone();
         let work = move || {
             for record in records {
-                let record = checkpoints.unless_stopped(record).map_err(GenerationError::Source)?;
+                checkpoints.check_running()?;
                 writer.push(record)?;
             }
             Ok(Self { checkpoints, writer, one })
@@ -85,7 +85,7 @@ impl Checkpoints {
         let checkpoints = self.clone();
         let begin = move || {
             checkpoints.remove_partial();
-            let writer = checkpoints.generations.begin(position, &extra)?;
+            let writer = checkpoints.storage.generations.begin(position, &extra)?;
             Ok((IncomingCheckpoint { checkpoints, writer, one }, Progress::default()))
         };
         blocking(&*self.workers, begin).await.map_err(CheckpointError::Thread)?
@@ -93,7 +93,8 @@ impl Checkpoints {
 
     /// Returns the fingerprint and progress of the interrupted transfer, if there is one.
     pub(crate) fn partial(&self) -> Option<(Fingerprint, Progress)> {
-        self.partial.lock().as_ref().map(|partial| (partial.fingerprint, partial.progress))
+        let full = self.partial.lock().as_ref().map(|partial| (partial.fingerprint, partial.progress));
+        self.suspended.lock().as_ref().map(Suspended::progress).or(full)
     }
 
     pub(super) fn remove_partial(&self) {
@@ -102,13 +103,14 @@ impl Checkpoints {
     }
 
     /// Decodes a received generation, and removes it if that fails.
-    fn received(&self, generation: Generation) -> Result<(CheckpointData, SnapshotMeta), CheckpointError> {
-        match load(&*self.generations, &generation) {
-            Ok((core, membership)) => {
-                let meta = meta(&generation, membership);
-                let source = self.generations.clone();
-                let data = CheckpointData { source, generation: Some(generation), core: Some(core) };
-                Ok((data, meta))
+    pub(super) fn received(
+        &self,
+        generation: Generation,
+    ) -> Result<(CheckpointData, SnapshotMeta), CheckpointError> {
+        match self.storage.load(&generation) {
+            Ok(loaded) => {
+                let (meta, storage) = (meta(&generation, loaded.membership.clone()), self.storage.clone());
+                Ok((CheckpointData { storage, generation: Some(generation), loaded: Some(loaded) }, meta))
             }
             Err(error) => {
                 self.remove(&generation);

@@ -3,7 +3,10 @@
 //! Building a large response first would allocate a message for each key, megabytes in total. Protobuf allows
 //! chunks because fields are concatenated; only the total length must be known in advance.
 
+use std::task::{Context, Poll, ready};
+
 use bytes::{BufMut as _, Bytes};
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use meta_api::convert::key_value_into_wire;
 use meta_api::pb::etcdserverpb::{RangeResponse, ResponseHeader};
 use meta_core::{Content, Found};
@@ -12,6 +15,7 @@ use prost::{Message as _, length_delimiter_len};
 use tonic::Status;
 
 use super::unary::Chunks;
+use crate::context::values::Parts;
 use crate::rpc::framing::begin_message;
 
 /// Maximum size of a chunk, unless a single key is larger. Encoding one takes tens of microseconds.
@@ -32,6 +36,8 @@ pub(in crate::grpc) struct LazyRangeResponse {
     header: Option<ResponseHeader>,
     /// The keys that are not sent yet.
     found: Found,
+    /// The keys after those, whose values are still on disk.
+    later: Option<Parts>,
     bytes: usize,
     has_begun: bool,
 }
@@ -40,7 +46,18 @@ impl LazyRangeResponse {
     /// Computes the encoded size, which visits every key.
     pub(in crate::grpc) fn new(header: Option<ResponseHeader>, found: Found) -> Self {
         let bytes = keys_len(&found) + RangeResponse { header, ..trailing_fields(&found) }.encoded_len();
-        Self { header, found, bytes, has_begun: false }
+        Self { header, found, later: None, bytes, has_begun: false }
+    }
+
+    /// Waits for the first of `parts`, whose keys together take `keys_len` bytes. The response can only be sent in chunks.
+    pub(in crate::grpc) async fn in_parts(
+        header: Option<ResponseHeader>,
+        keys_len: usize,
+        mut parts: Parts,
+    ) -> Result<Self, Status> {
+        let (found, is_last) = parts.try_next().await?.ok_or_else(ended_early)?;
+        let bytes = keys_len + RangeResponse { header, ..trailing_fields(&found) }.encoded_len();
+        Ok(Self { header, found, later: (!is_last).then_some(parts), bytes, has_begun: false })
     }
 
     /// Returns the encoded size of the whole message.
@@ -75,17 +92,37 @@ impl Chunks for LazyRangeResponse {
             message::encode(HEADER, &header, &mut chunk);
         }
         encode_keys(&mut self.found, &mut chunk);
-        if self.keys() > 0 {
+        if self.keys() > 0 || self.later.is_some() {
             return Ok((chunk.into(), Some(self)));
         }
         trailing_fields(&self.found).encode_raw(&mut chunk);
         Ok((chunk.into(), None))
     }
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        if self.keys() == 0
+            && let Some(later) = &mut self.later
+        {
+            let is_last;
+            (self.found, is_last) = ready!(later.poll_next_unpin(context)).ok_or_else(ended_early)??;
+            self.later.take_if(|_| is_last);
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+fn ended_early() -> Status {
+    Status::internal("the range ended before its last part")
+}
+
+/// Encoded size of one key, as an element of the `kvs` of a range response.
+pub(in crate::grpc) fn encoded_key_len(content: &Content<'_>) -> usize {
+    field_len(KVS, key_value_len(content))
 }
 
 /// Encoded size of the keys, as the `kvs` of a range response.
 pub(super) fn keys_len(found: &Found) -> usize {
-    found.contents().map(|content| field_len(KVS, key_value_len(&content))).sum()
+    found.contents().map(|content| encoded_key_len(&content)).sum()
 }
 
 /// Moves as many keys into `chunk` as fit, and at least one.
@@ -121,13 +158,13 @@ pub(super) fn begin_field(field: u32, len: usize, to: &mut Vec<u8>) {
 
 /// Returns the number of bytes that [`put_key_value`] writes.
 fn key_value_len(content: &Content<'_>) -> usize {
-    let bytes = |field, bytes: &[u8]| if bytes.is_empty() { 0 } else { field_len(field, bytes.len()) };
+    let bytes = |field, len| if len == 0 { 0 } else { field_len(field, len) };
     let number = |field, number: i64| if number == 0 { 0 } else { int64::encoded_len(field, &number) };
-    bytes(KEY, content.key)
+    bytes(KEY, content.key.len())
         + number(CREATE_REVISION, content.create_revision)
         + number(MOD_REVISION, content.mod_revision)
         + number(VERSION, content.version)
-        + bytes(VALUE, content.value)
+        + bytes(VALUE, content.value_len())
         + number(LEASE, content.lease)
 }
 

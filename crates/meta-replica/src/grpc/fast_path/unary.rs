@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use axum::body::Bytes;
 use bytes::Buf;
@@ -38,6 +38,11 @@ impl<B: HttpBody<Data = Bytes, Error: Into<BoxError> + Unpin + Send> + Unpin + S
 pub(crate) trait Chunks: Sized + Unpin + Send + 'static {
     /// Returns the next bytes to send, and the remainder of the response if there is one.
     fn next_chunk(self) -> Result<(Bytes, Option<Self>), Status>;
+
+    /// Waits until the next chunk can be encoded without I/O.
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        Poll::Ready(Ok(()))
+    }
 }
 
 impl<M: Message + Unpin + 'static> Chunks for M {
@@ -154,8 +159,16 @@ impl<A: Chunks> HttpBody for UnaryBody<A> {
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
+        context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if let Self::Message(message) = &mut *self
+            && let Err(status) = ready!(message.poll_ready(context))
+        {
+            // As trailers, so that the client gets the status and not only a reset stream.
+            *self = Self::End;
+            let mut trailers = HeaderMap::new();
+            return Poll::Ready(Some(status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))));
+        }
         let frame = match std::mem::replace(&mut *self, Self::End) {
             Self::Message(message) => {
                 let (chunk, rest) = message.next_chunk()?;

@@ -1,19 +1,23 @@
 //! Encodes a snapshot in etcd's format. All work runs on blocking threads, without the state's lock and at the client's
 //! pace.
 
+use std::sync::{Arc, OnceLock};
+
 use etcd_snapshot::{Header, KeyVersion, Lease, Records, Role, Source, User, WriteError, Writer};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use meta_core::Pinned;
+use meta_core::{LoadError, Pinned};
 use meta_raft::blocking;
 use meta_types::Revision;
 use tonic::Status;
 
 use super::{Chunks, unsound};
 use crate::context::Context;
+use crate::context::values::load_error;
 
 /// Pins the current state, and returns its revision and its chunks.
 pub(super) fn chunks(context: &Context) -> (Revision, Chunks) {
-    let state = State(context.core.read().pin());
+    let unreadable = Arc::new(OnceLock::new());
+    let state = State(context.core.read().pin(), unreadable.clone());
     let (revision, workers) = (state.0.keys().revision(), context.workers.clone());
     let begin = async move {
         let measure =
@@ -21,10 +25,11 @@ pub(super) fn chunks(context: &Context) -> (Revision, Chunks) {
         let writer = blocking(&*workers, measure).await;
         let writer = writer.map_err(|_| Status::internal("failed to measure the snapshot"))??;
         let chunks = stream::try_unfold((writer.file_bytes(), writer), move |(remaining, mut writer)| {
-            let workers = workers.clone();
+            let (workers, unreadable) = (workers.clone(), unreadable.clone());
             async move {
                 let next = blocking(&*workers, move || writer.next().map(|chunk| (chunk, writer))).await;
                 let next = next.map_err(|_| Status::internal("failed to encode the snapshot"))?;
+                unreadable.get().map_or(Ok(()), |error| Err(load_error(error)))?;
                 let Some((chunk, writer)) = next else { return Ok(None) };
                 let chunk = chunk.map_err(status)?;
                 let remaining = remaining.saturating_sub(chunk.len() as u64);
@@ -42,7 +47,8 @@ fn status(error: WriteError) -> Status {
     ))
 }
 
-struct State(Pinned);
+/// The pinned state, and the error that ended its versions early, which must fail the stream.
+struct State(Pinned, Arc<OnceLock<LoadError>>);
 
 impl Source for State {
     fn header(&self) -> Header {
@@ -57,7 +63,14 @@ impl Source for State {
     }
 
     fn versions(&self) -> Records<KeyVersion> {
-        Box::new(self.0.versions().map(|(kv, sub)| KeyVersion { kv, sub }))
+        let unreadable = self.1.clone();
+        let versions =
+            self.0.versions().map_while(move |version| version.map_err(|error| unreadable.set(error)).ok());
+        Box::new(versions.map(|(kv, sub)| KeyVersion { kv, sub }))
+    }
+
+    fn versions_for_measuring(&self) -> Records<KeyVersion> {
+        Box::new(self.0.versions_for_measuring().map(|(kv, sub)| KeyVersion { kv, sub }))
     }
 
     /// Omits the remaining time. Unless its LeaseCheckpoint feature is on, etcd never clears that field, and would

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use meta_api::snapshot::{CHECKSUM_BYTES, Checksum, Summary, padded_head, push_record};
-use meta_core::{Core, Frozen};
+use meta_core::{Core, Frozen, LoadError};
 use meta_raft::{Workers, blocking};
 use meta_types::Revision;
 use meta_types::controls::{Control, active};
@@ -16,6 +16,7 @@ use tonic::Status;
 
 use super::{Chunks, unsound};
 use crate::context::Context;
+use crate::context::values::load_error;
 
 /// Approximate size of the data in one response.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -25,7 +26,7 @@ pub(super) fn chunks(context: &Context) -> (Revision, Chunks) {
     let member = format!("{:x}", context.headers.member_id);
     let (summary, measured, frozen) = {
         let core = context.core.read();
-        (summary(&core, member), core.freeze(), core.freeze())
+        (summary(&core, member), core.freeze().for_measuring(), core.freeze())
     };
     let revision = summary.revision;
     let (workers, core) = (context.workers.clone(), context.core.clone());
@@ -62,18 +63,18 @@ fn summary(core: &Core, member: String) -> Summary {
 /// Returns the encoded size of all records.
 fn length(mut frozen: Frozen) -> u64 {
     let mut length = 0;
-    while let Some(chunk) = records(&mut frozen) {
+    while let Ok(Some(chunk)) = records(&mut frozen) {
         length += chunk.len() as u64;
     }
     length
 }
 
 /// Encodes the next chunk of records, or returns `None` at the end.
-fn records(frozen: &mut Frozen) -> Option<Vec<u8>> {
-    let records = frozen.step(CHUNK_BYTES);
+fn records(frozen: &mut Frozen) -> Result<Option<Vec<u8>>, LoadError> {
+    let records = frozen.try_step(CHUNK_BYTES)?;
     let mut chunk = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 4);
     records.iter().for_each(|(key, value)| push_record(&mut chunk, key, value));
-    (!chunk.is_empty()).then_some(chunk)
+    Ok((!chunk.is_empty()).then_some(chunk))
 }
 
 /// A snapshot that is being sent.
@@ -110,6 +111,7 @@ impl Sending {
         })
         .await
         .map_err(|_| Status::internal("failed to encode the snapshot"))?;
+        let next = next.map_err(|error| load_error(&error))?;
         if next.is_none() && frozen.is_sound() == Some(false) {
             return Err(unsound());
         }

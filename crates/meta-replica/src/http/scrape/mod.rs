@@ -87,7 +87,7 @@ fn gauges(context: &Context) -> Vec<(&'static str, &'static str, i64)> {
     let status = context.status.borrow().clone();
     let voters = status.members.iter().filter(|member| member.voter).count();
     let (free, needed) = context.space.measured.lock().map_or((0, 0), |disk| (disk.free, disk.needed));
-    let flag = i64::from;
+    let (flag, tables) = (i64::from, context.consensus.table_usage());
     vec![
         ("metastore_revision", "Latest revision applied by this replica", revision),
         ("metastore_compact_revision", "Revision of the last compaction", compacted),
@@ -110,6 +110,17 @@ fn gauges(context: &Context) -> Vec<(&'static str, &'static str, i64)> {
             i64::try_from(free).unwrap_or(i64::MAX),
         ),
         ("metastore_disk_needed_bytes", "Free disk space below which puts are rejected", needed as i64),
+        (
+            "metastore_checkpoint_live_bytes",
+            "Disk space of the keys and values in the newest checkpoint",
+            tables.live as i64,
+        ),
+        (
+            "metastore_checkpoint_dead_bytes",
+            "Disk space of compacted keys and values that is not freed yet",
+            tables.dead as i64,
+        ),
+        ("metastore_value_cache_bytes", "Memory that caches values that are on disk", tables.cached as i64),
         ("metastore_leases", "Number of leases", leases as i64),
         ("metastore_watch_streams", "Open watch streams", watches.streams as i64),
         ("metastore_watches", "Active watches", watches.watches as i64),

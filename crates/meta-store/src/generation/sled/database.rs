@@ -44,8 +44,8 @@ fn guarded<T>(path: &Path, f: impl FnOnce() -> sled::Result<T>) -> Result<T, Gen
 pub(super) struct BlockWriter {
     path: PathBuf,
     db: Option<sled::Db>,
-    /// The checksums of the blocks written.
-    pub checksums: Vec<u32>,
+    /// The number of blocks written.
+    blocks: u64,
     /// The number of keys inserted so far, including the empty ones ahead of the blocks.
     keys: u64,
 }
@@ -53,12 +53,12 @@ pub(super) struct BlockWriter {
 impl BlockWriter {
     pub fn create(path: &Path) -> Result<Self, GenerationError> {
         let db = guarded(path, || config(path).create_new(true).open())?;
-        Ok(Self { path: path.to_owned(), db: Some(db), checksums: Vec::new(), keys: 0 })
+        Ok(Self { path: path.to_owned(), db: Some(db), blocks: 0, keys: 0 })
     }
 
     pub fn block(&mut self, number: u64, block: Vec<u8>) -> Result<(), GenerationError> {
         let Some(db) = &self.db else { return Ok(()) };
-        self.checksums.extend(block.first_chunk().map(|checksum| u32::from_le_bytes(*checksum)));
+        self.blocks = number + 1;
         let keys = self.keys..number + 1 + LEAF_KEYS;
         guarded(&self.path, || {
             for key in keys.clone() {
@@ -73,7 +73,7 @@ impl BlockWriter {
     /// Removes the keys that received no block, and closes the database.
     pub fn close(&mut self) -> Result<(), GenerationError> {
         let Some(db) = self.db.take() else { return Ok(()) };
-        let unused = self.checksums.len() as u64..self.keys;
+        let unused = self.blocks..self.keys;
         guarded(&self.path, || {
             for key in unused.rev() {
                 db.remove(key.to_be_bytes())?;

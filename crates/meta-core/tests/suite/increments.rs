@@ -1,0 +1,146 @@
+//! Keeps incremental checkpoints in memory, as a replica keeps them on disk, and tests their format.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use meta_core::{Access, Core, Frozen, KeyChanges, LoadError, Record, ValueSource, Version, VersionId};
+use meta_types::{Command, Op, PutRequest, RangeRequest, Txn};
+
+use crate::checkpoints::{hex, sample, unhex};
+use crate::rig::Rig;
+
+/// The stored values of one checkpoint. Those of every third revision count as cached.
+#[derive(Clone, Default)]
+struct Values(BTreeMap<VersionId, Vec<u8>>);
+
+impl ValueSource for Values {
+    fn cached(&self, stored: &Version) -> Option<Version> {
+        self.load(stored, Access::Random).ok().filter(|_| stored.id().0 % 3 == 0)
+    }
+
+    fn load(&self, stored: &Version, _: Access) -> Result<Version, LoadError> {
+        let version = self.0.get(&stored.id()).and_then(|value| stored.with_value(value));
+        version.ok_or_else(|| LoadError::Unreadable("no such value".into()))
+    }
+}
+
+/// An incremental checkpoint in which every value that is not empty is stored separately.
+#[derive(Default)]
+pub struct Saved {
+    records: Vec<Record>,
+    versions: BTreeMap<VersionId, Vec<u8>>,
+    values: Values,
+}
+
+impl Saved {
+    /// Completes the checkpoint that `core` began earlier, and evicts its values.
+    pub fn save(&mut self, core: &mut Core, (mut frozen, changes): (Frozen, KeyChanges)) {
+        let delta = changes.delta().unwrap();
+        if delta.is_complete {
+            self.versions.clear();
+            self.values.0.retain(|id, _| delta.added.iter().any(|kept| kept.is_stored() && kept.id() == *id));
+        }
+        for id in &delta.dropped {
+            self.versions.remove(id);
+            self.values.0.remove(id);
+        }
+        let mut evicted = Vec::new();
+        for mut version in delta.added {
+            if !version.content().value.is_empty() {
+                self.values.0.insert(version.id(), version.content().value.to_vec());
+                version = version.to_stored();
+                evicted.push(version.clone());
+            }
+            assert!(self.versions.insert(version.id(), version.as_ref().to_vec()).is_none(), "written twice");
+        }
+        self.records = frozen.step(usize::MAX);
+        assert_eq!(frozen.is_sound(), Some(true));
+        core.mark_saved(Some(Arc::new(self.values.clone())));
+        evicted.iter().for_each(|stored| core.evict(stored));
+    }
+
+    pub fn load(&self) -> Option<Core> {
+        self.records.first()?;
+        let versions: Vec<_> = self.versions.values().map(|bytes| Version::decode(bytes).unwrap()).collect();
+        assert_eq!(versions.iter().filter(|version| version.is_stored()).count(), self.values.0.len());
+        Some(Core::import_incremental(&self.records, versions, Some(Arc::new(self.values.clone()))).unwrap())
+    }
+
+    pub fn versions(&self) -> usize {
+        self.versions.len()
+    }
+}
+
+fn save(core: &mut Core) -> Saved {
+    let (mut saved, frozen) = (Saved::default(), core.freeze_increment());
+    saved.save(core, frozen);
+    saved
+}
+
+#[test]
+fn version_2_is_written_byte_for_byte_and_loads() {
+    let mut rig = sample();
+    let saved = save(&mut rig.core);
+    let records = saved.records.iter().map(|(key, value)| format!("{} {}\n", hex(key), hex(value)));
+    let versions = saved.versions.iter().map(|(id, bytes)| format!("{}.{:x} {}\n", id.0, id.1, hex(bytes)));
+    let written: String = records.chain(versions).collect();
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/checkpoint-v2.hex");
+    if std::env::var_os("WRITE_GOLDEN").is_some() {
+        std::fs::write(path, &written).unwrap();
+    }
+    let golden = std::fs::read_to_string(path).unwrap();
+    assert_eq!(written, golden, "layout version 2 is frozen: add a new version instead");
+
+    let (versions, records): (Vec<_>, Vec<_>) =
+        golden.lines().filter_map(|line| line.split_once(' ')).partition(|(key, _)| key.contains('.'));
+    let records: Vec<_> = records.into_iter().map(|(key, value)| (unhex(key), unhex(value))).collect();
+    let versions = versions.into_iter().map(|(_, bytes)| Version::decode(&unhex(bytes)).unwrap()).collect();
+    let loaded = Core::import_incremental(&records, versions, Some(Arc::new(saved.values))).unwrap();
+    assert_eq!(loaded.state_hash(), sample().core.state_hash());
+    assert!(Core::import(records.into_iter()).is_err(), "it must not pass for a store without keys");
+}
+
+#[test]
+fn an_unreadable_value_is_an_error_and_never_empty() {
+    let mut rig = Rig::new();
+    rig.ask(Command::Put(PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() }))
+        .unwrap();
+    save(&mut rig.core);
+    rig.core.mark_saved(Some(Arc::new(Values::default())));
+
+    assert!(rig.core.lookup(&RangeRequest::get("k")).unwrap().load().is_err());
+    assert!(rig.core.freeze().try_step(usize::MAX).is_err());
+    let keys_only = RangeRequest { keys_only: true, ..RangeRequest::get("k") };
+    assert!(rig.core.lookup(&keys_only).unwrap().in_memory().is_ok());
+
+    let keep = PutRequest { key: "k".into(), ignore_value: true, ..PutRequest::default() };
+    let (batch, mut loaded) = (rig.batch(vec![Command::Put(keep)], None), Default::default());
+    assert!(rig.core.needs(&batch, &mut loaded).unwrap().load(&mut loaded).is_err());
+
+    // A value that is only returned does not hold up the entry.
+    let batch = rig.batch(
+        vec![Command::Txn(Txn { success: vec![Op::get("k"), Op::delete("k")], ..Txn::default() })],
+        None,
+    );
+    assert!(rig.core.needs(&batch, &mut loaded).is_none());
+    let (mut applied, mut deferred) = rig.core.apply_loaded(rig.next_position(), batch, &loaded);
+    assert!(deferred.remove(0).1.load(applied.outcomes[0].1.result.as_mut().unwrap()).is_err());
+}
+
+/// Earlier releases set the index within the revision to 0 in every version that they restored.
+#[test]
+fn versions_that_an_earlier_release_restored_have_distinct_ids() {
+    let mut rig = Rig::new();
+    rig.ask(Command::Txn(Txn { success: vec![Op::put("a", "1"), Op::put("b", "2")], ..Txn::default() }))
+        .unwrap();
+    let cluster = meta_core::ClusterInfo { cluster_id: 1, name: "c".into(), feature_level: 4 };
+    let at = rig.next_position();
+    let mut records = rig.core.restored(cluster, at, 10).freeze().step(usize::MAX);
+    for (_, version) in records.iter_mut().filter(|(key, _)| key[0] == 0x13) {
+        let index = version.len() - 4;
+        version[index..].fill(0);
+    }
+    let mut core = Core::import(records.into_iter()).unwrap();
+    let kvs = save(&mut core).load().unwrap().range(&RangeRequest::prefix("")).unwrap().kvs;
+    assert_eq!(kvs.iter().map(|kv| &kv.value[..]).collect::<Vec<_>>(), [b"1", b"2"]);
+}

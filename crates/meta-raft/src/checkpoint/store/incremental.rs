@@ -1,0 +1,211 @@
+//! Paces incremental checkpoints, publishes them to the state, and deletes the tables that nothing needs any more.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use meta_store::Generation;
+use meta_store::table::{Selection, TableName};
+use parking_lot::RwLockWriteGuard;
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::Instant;
+
+use super::{CheckpointError, Checkpoints, KEEP, rank, usable};
+use crate::checkpoint::increment::{Increment, Merging, Written};
+use crate::checkpoint::storage::{TableSets, TableUsage, selections};
+use crate::types::StoredMembership;
+
+/// Bytes written and synced at a time. A sync of the log may wait for one such step.
+const PACED_STEP_BYTES: u64 = 256 << 10;
+/// The same for a checkpoint that has to keep up with a high write rate.
+const FAST_STEP_BYTES: u64 = 4 << 20;
+/// Values that are evicted under one lock of the state.
+const EVICTIONS_PER_LOCK: usize = 64;
+/// Applying entries never waits for a checkpoint below this many new bytes.
+const MIN_THROTTLE_BYTES: u64 = 64 << 20;
+
+/// A checkpoint in progress. The guard is last, so that unfinished files are deleted before another writer starts.
+struct Job {
+    increment: Increment,
+    membership: StoredMembership,
+    _one: OwnedMutexGuard<()>,
+}
+
+impl Checkpoints {
+    /// Permits incremental checkpoints, once every member's binary can read them.
+    pub(crate) fn allow_increments(&self) {
+        self.allows_increments.store(self.storage.options.incremental, Ordering::Relaxed);
+    }
+
+    /// True if the next checkpoint is incremental. A state that was loaded from one may have stored values already.
+    pub(crate) fn is_incremental(&self) -> bool {
+        self.allows_increments.load(Ordering::Relaxed) || self.base.lock().is_some()
+    }
+
+    /// Returns the tables of the checkpoint that the state continues.
+    pub(crate) fn tables(&self) -> Option<Arc<TableSets>> {
+        self.base.lock().clone()
+    }
+
+    /// True if a checkpoint is due although the log has not grown: to convert a full one, or to replace damaged ones.
+    pub(crate) fn is_owed(&self) -> bool {
+        let converts = self.is_incremental() && self.tables().is_none() && self.newest().is_some();
+        converts || self.owed.load(Ordering::Relaxed) > 0
+    }
+
+    /// Has all versions written again from memory, and then the checkpoint replaced that still has the damaged table.
+    pub(crate) async fn replace_versions(self: &Arc<Self>, damaged: TableName) {
+        self.storage.tables.distrust(damaged);
+        let _one = self.writing.lock().await;
+        if self.has_table(damaged) {
+            self.state.core.write().mark_unsaved();
+            self.owed.store(KEEP, Ordering::Relaxed);
+        }
+    }
+
+    /// True if the state's checkpoint has this table.
+    pub(crate) fn has_table(&self, name: TableName) -> bool {
+        self.tables().is_some_and(|sets| selections(&sets).any(|selection| selection.table().name() == name))
+    }
+
+    /// Waits for the checkpoint in progress if `recent` new bytes show that it cannot keep up. This bounds the memory
+    /// that large values take before they are on disk.
+    pub(crate) async fn throttle(&self, recent: u64) {
+        if recent > self.storage.options.min_log_bytes.saturating_mul(2).max(MIN_THROTTLE_BYTES) {
+            drop(self.writing.lock().await);
+        }
+    }
+
+    /// Estimates the disk space that further checkpoints would free, if they merge tables of which one part in `one_in`
+    /// is dead.
+    pub(crate) fn garbage(&self, one_in: u64) -> u64 {
+        let dead = self.tables().map_or(0, |sets| sets.iter().map(|set| set.reclaimable_bytes(one_in)).sum());
+        dead + self.stale_bytes() + self.state.core.read().unsaved().dropped
+    }
+
+    pub(crate) fn table_usage(&self) -> TableUsage {
+        let sets = self.tables().unwrap_or_default();
+        TableUsage {
+            live: selections(&sets).map(Selection::live_bytes).sum(),
+            dead: selections(&sets).map(Selection::dead_bytes).sum::<u64>() + self.stale_bytes(),
+            cached: self.storage.cache.bytes(),
+        }
+    }
+
+    /// Returns the size of the files that only the older checkpoint needs.
+    pub(crate) fn stale_bytes(&self) -> u64 {
+        self.stale.load(Ordering::Relaxed)
+    }
+
+    pub(super) async fn build_increment(
+        self: &Arc<Self>,
+        merging: Merging,
+        one: OwnedMutexGuard<()>,
+    ) -> Result<Generation, CheckpointError> {
+        let this = self.clone();
+        // A checkpoint that fails leaves tables behind.
+        self.has_unused.store(true, Ordering::Relaxed);
+        let mut started = Instant::now();
+        let mut step =
+            self.worker.run(move || this.advance(this.begin(merging, one)?, PACED_STEP_BYTES)).await;
+        loop {
+            let job = match step.map_err(CheckpointError::Thread)?? {
+                ControlFlow::Break(generation) => return Ok(generation),
+                ControlFlow::Continue(job) => job,
+            };
+            let is_behind = self.state.core.read().unsaved().recent > self.storage.options.min_log_bytes / 4;
+            if !is_behind {
+                // Leaves the disk to the log for half of the time.
+                tokio::time::sleep(started.elapsed()).await;
+            }
+            let (this, bytes) = (self.clone(), if is_behind { FAST_STEP_BYTES } else { PACED_STEP_BYTES });
+            started = Instant::now();
+            step = self.worker.run(move || this.advance(job, bytes)).await;
+        }
+    }
+
+    fn begin(&self, merging: Merging, _one: OwnedMutexGuard<()>) -> Result<Job, CheckpointError> {
+        self.remove_partial();
+        let (mut frozen, membership) = {
+            let mut core = self.state.core.write();
+            (core.freeze_increment(), self.state.membership.lock().clone())
+        };
+        self.inject_wrong_index(&mut frozen.0);
+        let sets = self.tables().as_deref().cloned().unwrap_or_default();
+        Ok(Job {
+            increment: Increment::begin(&self.storage, frozen, &membership, sets, merging)?,
+            membership,
+            _one,
+        })
+    }
+
+    fn advance(&self, mut job: Job, bytes: u64) -> Result<ControlFlow<Generation, Job>, CheckpointError> {
+        self.check_running()?;
+        if !job.increment.step(bytes)? {
+            return Ok(ControlFlow::Continue(job));
+        }
+        let Written { generation, sets, changes, large } = job.increment.finish()?;
+        let source = self.storage.source(&sets);
+        self.state.core.write().mark_saved(source);
+        drop(changes);
+        *self.base.lock() = Some(Arc::new(sets));
+        self.record_newest(generation.clone(), job.membership);
+        self.no_fallback.store(false, Ordering::Relaxed);
+        self.owed.store(self.owed.load(Ordering::Relaxed).saturating_sub(1), Ordering::Relaxed);
+        for batch in large.chunks(EVICTIONS_PER_LOCK) {
+            batch.iter().for_each(|(version, _)| self.storage.cache.insert(version.clone()));
+            let mut core = self.state.core.write();
+            batch.iter().for_each(|(_, stored)| core.evict(stored));
+            RwLockWriteGuard::unlock_fair(core);
+        }
+        Ok(ControlFlow::Break(generation))
+    }
+
+    /// Deletes the tables that a failed write left, or whose last reader has finished since the last pruning.
+    pub(crate) async fn remove_leftovers(self: &Arc<Self>) -> Result<(), CheckpointError> {
+        // An interrupted transfer must be left as it is.
+        if !self.has_unused.load(Ordering::Relaxed) || self.partial().is_some() {
+            return Ok(());
+        }
+        self.write(Self::remove_unused_tables).await
+    }
+
+    pub(super) fn remove_unused_tables(&self) -> Result<(), CheckpointError> {
+        let generations = usable(&*self.storage.generations)?;
+        self.has_unused.store(self.storage.remove_unused_tables(&generations)?, Ordering::Relaxed);
+        let newest = self.newest().as_ref().map(rank);
+        let older = generations.iter().filter(|generation| Some(rank(generation)) < newest);
+        let stale = older.map(|generation| match self.storage.tables_of(generation) {
+            Ok(Some(names)) => {
+                let own = names.into_iter().filter(|name| !self.has_table(*name));
+                own.filter_map(|name| self.storage.tables.open(name).ok()).map(|table| table.bytes()).sum()
+            }
+            _ => generation.bytes,
+        });
+        self.stale.store(if self.tables().is_some() { stale.sum() } else { 0 }, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Takes the replica out of service if a stored value is unreadable, and returns the reason.
+    ///
+    /// With peers, the table is renamed first. The next start then finds no usable checkpoint, and fetches from a peer
+    /// what the other tables lack. A sole member keeps the file, because its other records have no second copy.
+    pub(crate) async fn fail_on_damaged_values(self: &Arc<Self>) -> Option<String> {
+        // A replica that has discarded its tables is failing for another reason.
+        let (name, error) = self.storage.damage.of_values().filter(|_| self.check_running().is_ok())?;
+        let reason = if self.state.membership.lock().membership().nodes().count() > 1 {
+            if let Err(error) = self.write(move |this| Ok(this.storage.tables.quarantine(name)?)).await {
+                tracing::warn!(%error, "failed to rename a damaged file");
+            }
+            format!(
+                "{error}: this replica has stopped serving; restart it to fetch the file's values from a peer"
+            )
+        } else {
+            format!(
+                "{error}: this replica has stopped serving, and has no peer to repair it from: restore a backup"
+            )
+        };
+        self.state.mark_failed(reason.clone());
+        Some(reason)
+    }
+}

@@ -1,0 +1,92 @@
+//! Reads stored values from their tables, through a cache, and reports tables that turn out to be damaged.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use hashlink::LruCache;
+use meta_core::{Access, LoadError, ValueSource, Version, VersionId};
+use meta_store::table::{Kind, TableError, TableName, TableSet};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+/// Approximate memory that a cached version takes beside its bytes.
+const ENTRY_OVERHEAD: u64 = 96;
+
+/// Keeps the most recently written or read values in memory.
+pub(crate) struct Cache {
+    max_bytes: u64,
+    /// The versions, and the memory that they take.
+    entries: Mutex<(LruCache<VersionId, Version>, u64)>,
+}
+
+impl Cache {
+    pub(crate) fn new(max_bytes: u64) -> Self {
+        Self { max_bytes, entries: Mutex::new((LruCache::new_unbounded(), 0)) }
+    }
+
+    pub(crate) fn insert(&self, version: Version) {
+        let size = |version: &Version| version.as_ref().len() as u64 + ENTRY_OVERHEAD;
+        let (versions, bytes) = &mut *self.entries.lock();
+        *bytes += size(&version);
+        *bytes -= versions.insert(version.id(), version).as_ref().map_or(0, size);
+        while *bytes > self.max_bytes
+            && let Some((_, oldest)) = versions.remove_lru()
+        {
+            *bytes -= size(&oldest);
+        }
+    }
+
+    /// Returns the memory in use.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.entries.lock().1
+    }
+}
+
+/// The damaged tables that were found while the replica ran, each with the error. See `monitor::tables`.
+#[derive(Default)]
+pub(crate) struct Damage(pub(crate) watch::Sender<BTreeMap<TableName, String>>);
+
+impl Damage {
+    /// Records the error if it is one of damage.
+    pub(crate) fn report(&self, error: &TableError) {
+        if let TableError::Damaged { name, .. } = error {
+            self.0.send_if_modified(|found| found.insert(*name, error.to_string()).is_none());
+        }
+    }
+
+    /// Returns a damaged table of values, if there is one.
+    pub(crate) fn of_values(&self) -> Option<(TableName, String)> {
+        let found = self.0.borrow();
+        found.iter().find(|(name, _)| name.kind == Kind::Values).map(|(name, error)| (*name, error.clone()))
+    }
+}
+
+/// The values of one checkpoint.
+pub(crate) struct StoredValues {
+    pub(crate) set: TableSet,
+    pub(crate) cache: Arc<Cache>,
+    pub(crate) damage: Arc<Damage>,
+}
+
+impl ValueSource for StoredValues {
+    fn cached(&self, stored: &Version) -> Option<Version> {
+        let id = stored.id();
+        self.cache.entries.lock().0.get(&id).cloned()
+    }
+
+    fn load(&self, stored: &Version, access: Access) -> Result<Version, LoadError> {
+        let id @ (revision, _) = stored.id();
+        let no_table = || LoadError::Unreadable(format!("no file has the value of revision {revision}"));
+        let (table, index) = self.set.find(id).ok_or_else(no_table)?;
+        let foreign = || table.damaged(format!("it has another value for revision {revision}"));
+        let read = table.read(&[index]).and_then(|value| stored.with_value(&value[0]).ok_or_else(foreign));
+        let version = read.map_err(|error| {
+            self.damage.report(&error);
+            LoadError::Unreadable(error.to_string())
+        })?;
+        if access == Access::Random {
+            self.cache.insert(version.clone());
+        }
+        Ok(version)
+    }
+}

@@ -1,0 +1,127 @@
+//! Tests tables on a disk in memory.
+
+use super::*;
+use crate::disk::{MemDisk, MemDiskFaults};
+
+const DIR: &str = "/tables";
+
+fn open(disk: &MemDisk) -> Arc<Tables> {
+    Arc::new(Tables::open_dir(Arc::new(disk.clone()), Path::new(DIR)).unwrap())
+}
+
+fn payload(revision: i64) -> Vec<u8> {
+    vec![revision as u8; 10 + revision as usize % 7]
+}
+
+fn write(
+    tables: &Arc<Tables>,
+    revisions: impl IntoIterator<Item = i64>,
+    table_bytes: u64,
+) -> Result<TableSet, TableError> {
+    let mut writer = TableWriter::new(tables.clone(), Kind::Values, table_bytes);
+    for revision in revisions {
+        writer.push((revision, 1), &payload(revision))?;
+        if revision % 3 == 0 {
+            writer.flush()?;
+        }
+    }
+    Ok(writer.finish()?.into_iter().map(Selection::all).collect())
+}
+
+fn read_all(table: &Table) -> Result<Vec<bytes::Bytes>, TableError> {
+    table.read(&(0..table.ids().len()).collect::<Vec<_>>())
+}
+
+fn names(set: &TableSet) -> BTreeSet<TableName> {
+    set.selections().iter().map(|selection| selection.table().name()).collect()
+}
+
+#[test]
+fn records_are_found_in_overlapping_tables_until_they_are_removed() {
+    let tables = open(&MemDisk::new());
+    let mut set = write(&tables, (0..100).step_by(2).chain((1..100).step_by(2)), 500).unwrap();
+    assert!(set.selections().len() > 4);
+    set.remove(&(0..50).map(|revision| (revision, 1)).collect::<Vec<_>>());
+    set.retain(&(0..90).map(|revision| (revision, 1)).collect::<Vec<_>>());
+    for revision in 0..101 {
+        let found = set.find((revision, 1)).map(|(table, index)| table.read(&[index]).unwrap().concat());
+        assert_eq!(found, (50..90).contains(&revision).then(|| payload(revision)), "{revision}");
+    }
+}
+
+#[test]
+fn the_format_is_frozen() {
+    let disk = MemDisk::new();
+    let set = write(&open(&disk), 1..4, 1000).unwrap();
+    let written = disk.contents(&Path::new(DIR).join("values-0000000000000001")).unwrap();
+    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let found = format!("table {}\nselection {}\n", hex(&written), hex(&set.selections()[0].encode()));
+    assert_eq!(found, include_str!("../../testdata/table-v1.hex"));
+}
+
+#[test]
+fn every_flipped_bit_and_every_truncation_is_reported() {
+    let disk = MemDisk::new();
+    let set = write(&open(&disk), 1..4, 1000).unwrap();
+    let (name, encoded) = (set.selections()[0].table().name(), set.selections()[0].encode());
+    let path = Path::new(DIR).join(name.to_string());
+    let good = disk.contents(&path).unwrap();
+    let flipped = (0..good.len() * 8).map(|bit| {
+        let mut bad = good.clone();
+        bad[bit / 8] ^= 1 << (bit % 8);
+        bad
+    });
+    for bad in flipped.chain((0..good.len()).map(|len| good[..len].to_vec())) {
+        disk.put(&path, bad);
+        let read = Selection::open(&open(&disk), name, &encoded).and_then(|found| read_all(found.table()));
+        assert!(matches!(read, Err(TableError::Damaged { .. })), "{read:?}");
+    }
+}
+
+#[test]
+fn a_power_failure_leaves_only_complete_tables() {
+    for operation in 0..60 {
+        let disk = MemDisk::new();
+        let tables = open(&disk);
+        disk.set_faults(MemDiskFaults {
+            power_off_at: Some(disk.operations() + operation),
+            ..Default::default()
+        });
+        let written = write(&tables, 1..20, 200);
+        let disk = disk.crash(operation);
+        let found = open(&disk).reusable(Kind::Values);
+        assert_eq!(found.len(), disk.list(Path::new(DIR)).unwrap().len());
+        let records: usize = found.iter().map(|table| read_all(table).unwrap().len()).sum();
+        assert!(written.is_err() || records == 19, "operation {operation}");
+    }
+}
+
+#[test]
+fn a_table_is_deleted_only_after_its_last_reader() {
+    let disk = MemDisk::new();
+    let tables = open(&disk);
+    let kept = names(&write(&tables, 1..4, 1000).unwrap());
+    let reader = write(&tables, 4..8, 1000).unwrap();
+    assert!(tables.remove_unused(&kept).unwrap());
+    read_all(reader.selections()[0].table()).unwrap();
+    drop(reader);
+    assert!(!tables.remove_unused(&kept).unwrap());
+    assert_eq!(disk.list(Path::new(DIR)).unwrap(), ["values-0000000000000001"]);
+}
+
+#[test]
+fn merges_take_the_emptiest_tables_within_their_budget() {
+    let tables = open(&MemDisk::new());
+    let mut set = TableSet::default();
+    for (first, dead) in [(0, 0), (70, 40), (140, 60), (210, 20)] {
+        set.extend(write(&tables, first..first + 70, 1 << 20).unwrap().selections().to_vec());
+        set.remove(&(first..first + dead).map(|revision| (revision, 1)).collect::<Vec<_>>());
+    }
+    let merged = |one_in, max_bytes| {
+        let taken = set.clone().take_for_merge(one_in, 0, max_bytes);
+        taken.iter().map(|selection| selection.live().count()).collect::<Vec<_>>()
+    };
+    assert_eq!(merged(2, u64::MAX), [10, 30]);
+    assert_eq!(merged(16, u64::MAX), [10, 30, 50]);
+    assert_eq!(merged(2, 1000), [10]);
+}
