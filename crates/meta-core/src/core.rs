@@ -113,7 +113,12 @@ impl Core {
     /// Returns the values that `batch` depends on and that are neither in memory nor in `loaded`. Ask again after
     /// loading them, unless the state cannot have changed.
     pub fn needs(&self, batch: &Batch, loaded: &mut Loaded) -> Option<Needs> {
-        self.keys.now.needs_of_commands(batch.commands.iter().map(|sequenced| &sequenced.command), loaded)
+        self.keys.now.source.as_ref()?;
+        let commands = || batch.commands.iter().map(|sequenced| &sequenced.command);
+        // A user must not be able to stall every replica with a compare over keys that it may not read.
+        let keeps_rights = self.auth.is_enabled() && !commands().any(apply::changes_rights);
+        let may_run = |command: &&_| !(keeps_rights && apply::is_denied_txn(self, command));
+        self.keys.now.needs_of_commands(commands().filter(may_run), loaded)
     }
 
     /// Like [`Core::apply`], without I/O. Also returns what the responses lack, by sequence number.

@@ -39,6 +39,23 @@ pub(super) fn check(core: &Core, who: Option<&Identity>, command: &Command) -> R
     }
 }
 
+/// True for a command that may change what a later one is allowed to do.
+pub(crate) fn changes_rights(command: &Command) -> bool {
+    match command {
+        Command::AsUser { command, .. } => changes_rights(command),
+        command => matches!(command, Command::Auth(_)),
+    }
+}
+
+/// True for a transaction that the current users and roles reject. Authentication must be enabled.
+pub(crate) fn is_denied_txn(core: &Core, command: &Command) -> bool {
+    let (who, command) = match command {
+        Command::AsUser { who, command } => (Some(who), &**command),
+        command => (None, command),
+    };
+    matches!(command, Command::Txn(txn) if core.auth.rights(who).and_then(|rights| rights.txn(txn)).is_err())
+}
+
 /// Revoking a lease deletes its keys, so it requires write access to all of them.
 fn may_revoke(core: &Core, rights: Rights<'_>, id: LeaseId) -> Result<(), AuthRejection> {
     if rights.are_all() { Ok(()) } else { rights.keys(&core.leases.keys(id), Access::Write) }

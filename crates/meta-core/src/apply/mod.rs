@@ -17,6 +17,7 @@ mod txn;
 use meta_types::{AuthRejection, Command, Origin, Rejection, Response};
 use smallvec::SmallVec;
 
+pub(crate) use self::authorize::{changes_rights, is_denied_txn};
 pub(crate) use self::txn::lookup_txn;
 use crate::core::{Core, EntryPosition};
 use crate::dedup::Admission;

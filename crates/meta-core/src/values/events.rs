@@ -10,7 +10,7 @@ use super::{LoadError, Source, access_for, in_memory, load};
 use crate::version::Version;
 
 /// The versions whose values are empty in events that were built without I/O.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Unloaded(BTreeMap<(Revision, Bytes), (Version, Source)>);
 
 impl Unloaded {
@@ -27,6 +27,13 @@ impl Unloaded {
     /// Returns the length of the value that `kv` lacks, or `None` if it is complete.
     pub fn lacks(&self, kv: &KeyValue) -> Option<usize> {
         self.get(kv).map(|(version, _)| version.content().value_len())
+    }
+
+    /// Returns true if `kv` lacks its value, and then lets `other` load it too.
+    pub fn share(&self, kv: &KeyValue, other: &mut Self) -> bool {
+        let Some(found) = self.get(kv) else { return false };
+        other.0.insert((kv.mod_revision, kv.key.clone()), found.clone());
+        true
     }
 
     fn get(&self, kv: &KeyValue) -> Option<&(Version, Source)> {
@@ -46,5 +53,11 @@ impl Unloaded {
             }
         }
         Ok(())
+    }
+}
+
+impl std::fmt::Debug for Unloaded {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_set().entries(self.0.keys()).finish()
     }
 }

@@ -159,7 +159,6 @@ impl Snapshot {
         commands: impl Iterator<Item = &'a Command>,
         loaded: &mut Loaded,
     ) -> Option<Needs> {
-        self.source.as_ref()?;
         let mut uses = Uses::default();
         commands.for_each(|command| uses.command(command));
         uses.needs(self, loaded)

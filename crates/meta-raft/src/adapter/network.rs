@@ -206,6 +206,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let push = Push {
             peers,
             workers,
+            receivers: &self.checkpoints.receivers,
             to: self.target,
             first_addr: &self.first_addr,
             vote,

@@ -58,7 +58,7 @@ impl Staging {
         if self.failed.is_none() {
             self.buffer.push((version.id(), version));
             self.buffered += bytes;
-            if self.buffered >= self.options.table_bytes() / 2 {
+            if self.buffered >= self.options.table_bytes() {
                 self.failed = self.flush().err();
             }
         }

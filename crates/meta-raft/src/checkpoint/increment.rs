@@ -8,6 +8,7 @@ use std::vec;
 use meta_core::{Core, Frozen, KeyChanges, Version};
 use meta_store::table::{Kind, RecordId, Selection, TableError, TableWriter};
 use meta_store::{Generation, Position};
+use meta_types::limits::MOST_REQUEST_BYTES;
 
 use super::error::CheckpointError;
 use super::extra::encode_extra;
@@ -109,9 +110,11 @@ impl Increment {
             sets[Kind::Versions as usize] = Default::default();
         }
         let table_bytes = storage.options.table_bytes();
+        // The last term lets a table fit that one large value has taken far beyond its size.
+        let merge_bytes = 2 * table_bytes + MOST_REQUEST_BYTES as u64;
         let merges = sets.each_mut().map(|set| {
             set.remove(&delta.dropped);
-            let merged = set.take_for_merge(one_in, table_bytes / 16, max_bytes.min(table_bytes));
+            let merged = set.take_for_merge(one_in, table_bytes / 8, max_bytes.min(merge_bytes));
             max_bytes -= merged.iter().map(Selection::live_bytes).sum::<u64>();
             Merge::of(merged)
         });

@@ -1,10 +1,12 @@
 //! Sends a checkpoint: a leader's push, which reconnects and resumes, and the response to a fetch.
 
+use std::collections::BTreeMap;
 use std::io;
 
 use bytes::{Bytes, BytesMut};
 use meta_store::Generation;
 use meta_store::generation::RecordStream;
+use parking_lot::Mutex;
 use retry_policy::Policy;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
@@ -32,6 +34,8 @@ const BLOCKS: u64 = 8;
 pub(crate) struct Push<'a> {
     pub(crate) peers: &'a Peers,
     pub(crate) workers: &'a dyn Workers,
+    /// See [`Checkpoints::receivers`](super::store::Checkpoints::receivers).
+    pub(crate) receivers: &'a Mutex<BTreeMap<u64, u64>>,
     pub(crate) to: u64,
     /// Used until the membership lists the member's address.
     pub(crate) first_addr: &'a str,
@@ -44,15 +48,15 @@ impl Push<'_> {
     ///
     /// An interrupted transfer is retried here, because openraft would retry with its newest checkpoint.
     pub(crate) async fn run(self) -> io::Result<Vote> {
-        let plan = plan(self.workers, &self.data).await?;
+        // Opened once the member is reachable. It keeps the tables on disk between attempts.
+        let mut opened = None;
         let mut backoff = Policy::CONNECTION.start_seeded(self.peers.me.member_id ^ self.to);
         // What the receiver had when it last accepted an offer, and the end of that attempt.
         let mut interrupted: Option<(u64, Instant)> = None;
         loop {
             let mut accepted = None;
             let links = self.peers.links(self.to, self.first_addr);
-            let attempt =
-                self.attempt(&links.addr, plan.as_ref(), interrupted.is_some(), &mut accepted).await;
+            let attempt = self.attempt(&links.addr, &mut opened, interrupted.is_some(), &mut accepted).await;
             let error = match attempt.inspect_err(|_| links.mark_failed()) {
                 Ok(vote) => return Ok(vote),
                 Err(Failure::Final(error)) => return Err(error),
@@ -76,7 +80,7 @@ impl Push<'_> {
     async fn attempt(
         &self,
         addr: &str,
-        plan: Option<&Plan>,
+        opened: &mut Option<Option<Plan>>,
         resuming: bool,
         accepted: &mut Option<u64>,
     ) -> Result<Vote, Failure> {
@@ -86,6 +90,12 @@ impl Push<'_> {
             let written = write_whole(&mut writer, self.workers, Some(self.vote), &self.data);
             return until_installed(&mut reader, written, None).await.map_err(Failure::Final);
         }
+        if opened.is_none() {
+            let plan =
+                with_keep_alives(&mut writer, &SenderMessage::Working, plan(self.workers, &self.data)).await;
+            *opened = Some(plan.map_err(Failure::Final)?);
+        }
+        let plan = opened.as_ref().and_then(Option::as_ref);
         let skip = match offer(&mut reader, &mut writer, Some(self.vote), &self.data, plan).await? {
             Response::Installed(vote) => return Ok(vote),
             Response::Resume(0) if resuming && plan.is_none() => {
@@ -96,6 +106,7 @@ impl Push<'_> {
             Response::Resume(skip) => skip,
         };
         *accepted = Some(skip);
+        self.receivers.lock().insert(self.to, generation_of(&self.data)?.position.index);
         resume(&mut reader, &mut writer, self.workers, (&self.data, plan), skip).await
     }
 }

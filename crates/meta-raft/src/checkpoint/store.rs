@@ -9,9 +9,11 @@
 //! openraft did not need is removed.
 
 mod assembly;
+mod damage;
 mod incoming;
 mod incremental;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -92,6 +94,8 @@ pub(crate) struct Checkpoints {
     suspended: Mutex<Option<Suspended>>,
     /// Followers must stop reading the log up to this index: its purge was postponed for a whole checkpoint interval.
     pub(crate) purge_overdue: AtomicU64,
+    /// The members that were sent a checkpoint and have not caught up yet, each with its index.
+    pub(crate) receivers: Mutex<BTreeMap<u64, u64>>,
 }
 
 impl Checkpoints {
@@ -123,6 +127,7 @@ impl Checkpoints {
             offered: Mutex::default(),
             installed: Mutex::new(None),
             partial: Mutex::new(None),
+            receivers: Mutex::default(),
             purge_overdue: AtomicU64::new(0),
         }
     }
@@ -309,6 +314,7 @@ impl Checkpoints {
         self.write(|this| {
             let Some(newest) = this.newest() else { return Ok(0) };
             this.storage.generations.verify(&newest)?;
+            this.verify_own_tables()?;
             this.no_fallback.store(true, Ordering::Relaxed);
             let mut older = usable(&*this.storage.generations)?;
             older.retain(|generation| rank(generation) < rank(&newest));

@@ -27,9 +27,9 @@
 //! A transfer has no deadline. Each side has an idle timeout instead, because a machine that loses power does not
 //! close its connections.
 //!
-//! A receiver keeps one interrupted transfer for [`RESUME_WINDOW`], or until it stops or writes another checkpoint.
-//! The transfer continues with the same checkpoint for as long as the sender has it on disk, even if a newer one
-//! exists. The sender purges the log after a checkpoint only when it removes that checkpoint.
+//! A receiver keeps one interrupted transfer for [`RESUME_WINDOW`], or until it stops. One of a full checkpoint also ends
+//! when it writes another checkpoint. The transfer continues with the same checkpoint even if a newer one exists, and
+//! the leader keeps the log after it: see `maintenance::checkpoints`.
 //!
 //! A peer that rejects [`PROTOCOL_OF_RESUME`] is served with protocol 1: `Start` replaces `Offer`, there is no
 //! `Resume`, a fetch request is only the index, and a replica that fetches sends no keep-alives.

@@ -78,9 +78,15 @@ impl ValueSource for StoredValues {
         let id @ (revision, _) = stored.id();
         let no_table = || LoadError::Unreadable(format!("no file has the value of revision {revision}"));
         let (table, index) = self.set.find(id).ok_or_else(no_table)?;
-        let foreign = || table.damaged(format!("it has another value for revision {revision}"));
+        let foreign = || table.damaged("it has another value");
         let read = table.read(&[index]).and_then(|value| stored.with_value(&value[0]).ok_or_else(foreign));
-        let version = read.map_err(|error| {
+        let version = read.map_err(|mut error| {
+            if let TableError::Damaged { what, .. } = &mut error {
+                *what += &format!(
+                    " (key {:?}, revision {revision})",
+                    String::from_utf8_lossy(stored.content().key)
+                );
+            }
             self.damage.report(&error);
             LoadError::Unreadable(error.to_string())
         })?;

@@ -217,9 +217,9 @@ impl CheckpointOptions {
         version.content().value.len() as u64 > self.inline_bytes.max(MIN_INLINE_BYTES)
     }
 
-    /// The size at which a table is complete, and the most that one checkpoint merges of each kind.
+    /// The size at which a table is complete. Merging one must fit into the space that the NOSPACE alarm leaves.
     pub(crate) fn table_bytes(&self) -> u64 {
-        2 * self.min_log_bytes.clamp(4 << 10, 64 << 20)
+        self.min_log_bytes.clamp(4 << 10, 64 << 20)
     }
 }
 

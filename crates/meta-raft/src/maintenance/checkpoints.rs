@@ -36,6 +36,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const PRESSURE_POLL: Duration = Duration::from_millis(500);
 /// Interval between checks in an idle store, and the pause between checkpoints that only free space.
 const IDLE_POLL: Duration = Duration::from_secs(2);
+/// How many intervals of log are kept at most for a member that was sent a checkpoint.
+const INTERVALS_FOR_RECEIVERS: u64 = 16;
 /// How long to wait for openraft to register a new checkpoint.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -169,9 +171,9 @@ impl CheckpointScheduler {
         if applied <= Some(newest.position.index) {
             return false;
         }
-        // Deletes, and puts that keep a value, write more than they log.
-        let since =
-            self.wal.bytes_after(newest.position.index).max(self.state.core.read().unsaved().added / 2);
+        // Deletes, and puts that keep a value, write more than they log. They take memory until a checkpoint.
+        let unsaved = self.state.core.read().unsaved();
+        let since = self.wal.bytes_after(newest.position.index).max(unsaved.added.max(unsaved.recent) / 2);
         let threshold = self.interval(newest.number).max(newest.bytes);
         since >= threshold || (self.wal.purged().is_some() && self.checkpoints.has_no_fallback())
     }
@@ -180,6 +182,24 @@ impl CheckpointScheduler {
     fn interval(&self, number: u64) -> u64 {
         let mixed = (self.member_id ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56;
         self.options.min_log_bytes - self.options.min_log_bytes / 1024 * mixed
+    }
+
+    /// Lowers `index` so that the members that were sent a checkpoint can continue from the log. Under a steady load,
+    /// one whose transfer takes longer than an interval would otherwise need the next checkpoint, and the next.
+    fn keep_for_receivers(&self, index: u64) -> u64 {
+        let replication = self.raft.metrics().borrow_watched().replication.clone().unwrap_or_default();
+        let mut receivers = self.checkpoints.receivers.lock();
+        receivers.retain(|member, needed| {
+            let Some(matched) = replication.get(member).map(|matched| matched.map_or(0, |id| id.index))
+            else {
+                return false;
+            };
+            *needed = matched.max(*needed);
+            let has_caught_up = matched >= index.max(*needed);
+            !has_caught_up
+                && self.wal.bytes_after(*needed) / INTERVALS_FOR_RECEIVERS <= self.options.min_log_bytes
+        });
+        receivers.values().copied().fold(index, u64::min)
     }
 
     /// Returns the highest index up to `index` after which the log has half an interval. Checkpoints that only free
@@ -217,7 +237,8 @@ impl CheckpointScheduler {
             bytes = built.bytes,
             "wrote a checkpoint"
         );
-        if let Some(index) = oldest.and_then(|oldest| self.purge_point(oldest.index)) {
+        if let Some(index) = oldest.and_then(|oldest| self.purge_point(self.keep_for_receivers(oldest.index)))
+        {
             // openraft purges no further than the checkpoint it knows of.
             let registered =
                 self.raft.metrics().borrow_watched().snapshot.map_or(0, |registered| registered.index);

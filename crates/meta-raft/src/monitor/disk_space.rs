@@ -129,7 +129,11 @@ impl DiskSpaceMonitor {
             (core.live_bytes() + core.history_bytes() + core.key_count() * KEY_OVERHEAD, core.unsaved())
         };
         let generation = self.checkpoints.newest().map_or(0, |newest| newest.bytes);
-        let checkpoint = if unsaved.is_increment { unsaved.added.min(whole) + generation } else { whole };
+        let checkpoint = if unsaved.is_increment {
+            unsaved.added.min(whole) + generation
+        } else {
+            whole.saturating_sub(self.checkpoints.stored_value_bytes())
+        };
         Some(DiskUsage { unallocated: unallocated?, checkpoint, segment: self.segment_bytes, log, split })
     }
 

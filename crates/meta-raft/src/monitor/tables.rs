@@ -78,8 +78,12 @@ impl TableMonitor {
             if let Ok(Err(error)) =
                 blocking(&*self.checkpoints.workers, move || table.read(&indexes).map(drop)).await
             {
-                tracing::warn!(%error, "failed to verify a checkpoint's file");
-                return self.checkpoints.storage.damage.report(&error);
+                tracing::error!(%error, "failed to verify a checkpoint's file");
+                // Without another copy, stopping would repair nothing and lose the rest of the service.
+                if name.kind == Kind::Versions || self.checkpoints.can_recover(name).await {
+                    self.checkpoints.storage.damage.report(&error);
+                }
+                return;
             }
             tokio::time::sleep(STEP_PAUSE).await;
         }

@@ -1,10 +1,10 @@
 //! Values on disk: what checkpoints write and free, what a transfer sends, and what happens when a file is damaged.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use meta_raft::{CheckpointKind, RaftHandle, RaftOptions, StartError};
-use meta_types::{Command, DeleteRangeRequest, KeyRange, RangeRequest};
+use meta_types::{Command, DeleteRangeRequest, KeyRange, PutRequest, RangeRequest};
 
 use crate::catch_up::write_until_purged;
 use crate::common::*;
@@ -62,7 +62,7 @@ fn value_bytes(cluster: &Cluster, replica: usize) -> usize {
         .sum()
 }
 
-fn flip_a_value(file: &PathBuf) {
+fn flip_a_value(file: &Path) {
     let mut bytes = std::fs::read(file).unwrap();
     bytes[100] ^= 1;
     std::fs::write(file, bytes).unwrap();
@@ -102,6 +102,26 @@ async fn checkpoints_share_value_files_and_an_idle_store_frees_them() {
     assert!(reader.load().unwrap().reply().kvs[0].value == value(1), "a read outlasts a compaction");
     until("free space", || value_bytes(&cluster, 0) < KEYS * VALUE / 3).await;
     assert_eq!(read(cluster.at(0), "big99").await, Some(value(99)));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn puts_that_keep_a_value_cause_checkpoints_although_the_log_hardly_grows() {
+    let mut cluster = Cluster::start(1, |options| {
+        on_disk(options);
+        options.checkpoints.min_log_bytes = 100_000;
+    })
+    .await;
+    let handle = cluster.at(0);
+    described(handle).await;
+    write(handle, "k", &"v".repeat(100_000)).await;
+    until("a first checkpoint", || handle.core().read().unsaved().is_increment).await;
+    let keep = Command::Put(PutRequest { key: "k".into(), ignore_value: true, ..PutRequest::default() });
+    for _ in 0..10 {
+        let revision = handle.propose(&keep, SOON).await.unwrap().revision;
+        handle.propose(&Command::Compact(revision), SOON).await.unwrap();
+    }
+    until("a checkpoint", || handle.core().read().unsaved().recent < 300_000).await;
     cluster.stop().await;
 }
 
@@ -149,25 +169,36 @@ async fn a_damaged_or_missing_value_file_is_fetched_from_a_peer() {
     assert!(load_all(cluster.at(broken)).is_err());
     let reason = wait_for(cluster.at(broken), |status| status.failed.is_some()).await.failed.unwrap();
     assert!(reason.contains("checksum mismatch at offset 10") && reason.contains("restart it"), "{reason}");
-    for _ in 0..2 {
+    for is_missing in [false, true] {
         cluster.nodes[broken].stop().await;
-        std::fs::remove_file(value_files(&cluster, broken).pop().unwrap()).unwrap();
+        if is_missing {
+            std::fs::remove_file(value_files(&cluster, broken).pop().unwrap()).unwrap();
+        }
         cluster.nodes[broken].start().await;
         same_state(&cluster).await;
         assert_values(cluster.at(broken));
     }
+
+    // The scrub finds damage that no request does.
+    cluster.nodes[broken].stop().await;
+    flip_a_value(&value_files(&cluster, broken)[0]);
+    cluster.nodes[broken].start().await;
+    wait_for(cluster.at(broken), |status| status.failed.is_some()).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_sole_member_finds_damage_by_itself_and_keeps_its_files() {
+async fn a_sole_member_stops_at_a_damaged_value_and_keeps_its_files() {
     let mut cluster = filled(1, on_disk).await;
     cluster.nodes[0].stop().await;
     let files = value_files(&cluster, 0);
     flip_a_value(&files[0]);
     cluster.nodes[0].start().await;
+    cluster.serving().await;
+    assert_eq!(read(cluster.at(0), "big99").await, Some(value(99)));
+    assert!(load_all(cluster.at(0)).is_err());
     let reason = wait_for(cluster.at(0), |status| status.failed.is_some()).await.failed.unwrap();
-    assert!(reason.contains("restore a backup"), "{reason}");
+    assert!(reason.contains("(key \"big0\"") && reason.contains("restore a backup"), "{reason}");
     cluster.nodes[0].stop().await;
     assert_eq!(value_files(&cluster, 0), files);
 

@@ -77,7 +77,17 @@ struct StreamEntry {
     wake: Arc<Notify>,
     watches: Vec<WatchKey>,
     /// Watches that fell behind and that the stream's control task has not picked up yet.
-    lagging: Vec<WatchKey>,
+    lagging: Vec<(WatchKey, Option<Delivery>)>,
+}
+
+/// A watch that its stream's control task serves from history.
+pub(crate) struct Lagging {
+    pub(crate) key: WatchKey,
+    /// The revision to resume from.
+    pub(crate) next: Revision,
+    pub(crate) spec: Arc<WatchSpec>,
+    /// The events at which it fell behind because they lack values. Unlike the history, these outlast a compaction.
+    pub(crate) incomplete: Option<Delivery>,
 }
 
 #[derive(Debug, Default)]
@@ -165,7 +175,7 @@ impl Hub {
         if let Some(entry) = state.streams.get_mut(&stream) {
             entry.watches.push(key);
             if !synced {
-                entry.lagging.push(key);
+                entry.lagging.push((key, None));
                 entry.wake.notify_one();
             }
         }
@@ -212,12 +222,15 @@ impl Hub {
         }
     }
 
-    /// Returns the stream's watches that fell behind since the last call, each with the revision to resume from.
-    pub(crate) fn take_lagging(&self, stream: StreamKey) -> Vec<(WatchKey, Revision, Arc<WatchSpec>)> {
+    /// Returns the stream's watches that fell behind since the last call.
+    pub(crate) fn take_lagging(&self, stream: StreamKey) -> Vec<Lagging> {
         let state = &mut *self.state.lock();
         let Some(entry) = state.streams.get_mut(&stream) else { return Vec::new() };
         let lagging = std::mem::take(&mut entry.lagging);
-        let found = |key| state.watches.get(&key).map(|watch| (key, watch.next, watch.spec.clone()));
+        let found = |(key, incomplete)| {
+            let watch = state.watches.get(&key)?;
+            Some(Lagging { key, next: watch.next, spec: watch.spec.clone(), incomplete })
+        };
         lagging.into_iter().filter_map(found).collect()
     }
 
@@ -289,7 +302,7 @@ impl Hub {
         let ending: Vec<_> = state.watches.iter_mut().filter_map(wanted).collect();
         for key in ending {
             // The stream's queue may be full now. Its control task cancels the watch when it fails to read the history.
-            state.fall_behind(key);
+            state.fall_behind(key, None);
         }
         state.head = state.head.max(compact_revision - 1);
         let head = state.head;
@@ -327,8 +340,9 @@ impl State {
             self.index.matching(&event.kv.key, |group| {
                 let matched = matched.entry(group).or_default();
                 matched.push(event);
-                matched.lacks_value |= unloaded.lacks(&event.kv).is_some();
-                matched.lacks_prev |= event.prev.as_ref().is_some_and(|prev| unloaded.lacks(prev).is_some());
+                matched.lacks_value |= unloaded.share(&event.kv, &mut matched.unloaded);
+                matched.lacks_prev |=
+                    event.prev.as_ref().is_some_and(|prev| unloaded.share(prev, &mut matched.unloaded));
             });
         }
         matched
@@ -354,16 +368,22 @@ impl State {
             // All earlier rounds were offered, so the watch resumes at the first event that it wants in this round.
             let first = events.events.iter().find(wanted).map_or(from, |event| event.kv.mod_revision);
             watch.next = first;
-            self.fall_behind(key);
+            let incomplete = needs_disk.then(|| Delivery {
+                spec: watch.spec.clone(),
+                from,
+                revision,
+                events: events.clone(),
+            });
+            self.fall_behind(key, incomplete);
         }
     }
 
-    fn fall_behind(&mut self, key: WatchKey) {
+    fn fall_behind(&mut self, key: WatchKey, incomplete: Option<Delivery>) {
         let Some(watch) = self.watches.get_mut(&key) else { return };
         watch.synced = false;
         self.index.remove(&watch.spec.range, key);
         if let Some(entry) = self.streams.get_mut(&watch.stream) {
-            entry.lagging.push(key);
+            entry.lagging.push((key, incomplete));
             entry.wake.notify_one();
         }
     }

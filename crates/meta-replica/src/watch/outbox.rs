@@ -11,6 +11,7 @@ use axum::body::Bytes;
 use futures_util::Stream;
 use meta_api::convert::event_to_wire;
 use meta_api::pb::etcdserverpb::WatchResponse;
+use meta_core::Unloaded;
 use meta_types::limits::MAX_GRPC_MESSAGE_BYTES;
 use meta_types::{Event, EventKind, KeyRange, Revision};
 use parking_lot::Mutex;
@@ -129,6 +130,7 @@ pub(crate) struct Matched {
     /// True if an event's value, or an event's previous value, is on disk and therefore empty.
     pub(crate) lacks_value: bool,
     pub(crate) lacks_prev: bool,
+    pub(crate) unloaded: Unloaded,
     /// The encoded response of the first watch that received all of these events.
     sent: OnceLock<(EncodingKey, Bytes)>,
 }

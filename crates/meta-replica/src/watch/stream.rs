@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::dispatch::HISTORY_STEP;
-use super::hub::{History, Hub, StreamKey, WatchKey};
+use super::hub::{History, Hub, Lagging, StreamKey, WatchKey};
 use super::outbox::{Delivery, KeyFilter, Matched, Out, Outbox, Responses, Slot, WatchSpec};
 use crate::rpc::leader_loss::leader_lost;
 
@@ -122,8 +122,7 @@ struct Control {
     ids: HashMap<i64, WatchKey>,
     /// The last watch id that the server assigned.
     last_id: i64,
-    /// Lagging watches, each with the next revision to read from history.
-    behind: VecDeque<(WatchKey, Revision, Arc<WatchSpec>)>,
+    behind: VecDeque<Lagging>,
     require_leader: bool,
 }
 
@@ -190,7 +189,7 @@ impl Control {
             Some(RequestUnion::CreateRequest(create)) => self.create(create).await,
             Some(RequestUnion::CancelRequest(cancel)) => {
                 if let Some(key) = self.ids.remove(&cancel.watch_id) {
-                    self.behind.retain(|(other, ..)| *other != key);
+                    self.behind.retain(|lagging| lagging.key != key);
                     let outbox = self.outbox.clone();
                     self.env.hub.cancel(key, None, outbox.reserve().await.ok_or(Disconnected)?);
                 }
@@ -252,11 +251,17 @@ impl Control {
 
     /// Delivers one step of history to the lagging watch that has waited longest.
     async fn catch_up(&mut self, slot: Slot<'_>) -> Result<(), Status> {
-        let Some((key, next, spec)) = self.behind.pop_front() else { return Ok(()) };
+        let Some(Lagging { key, next, spec, incomplete }) = self.behind.pop_front() else { return Ok(()) };
         // Read this first, so that the history is complete up to it. An empty store is at revision 1 without events.
         let reached = self.env.history.revision();
         let mut unloaded = Unloaded::default();
-        let revisions = match self.env.history.history_in_memory(next, HISTORY_STEP, &mut unloaded) {
+        let incomplete = incomplete.filter(|delivery| next <= delivery.revision);
+        let revisions = match &incomplete {
+            Some(delivery) => Ok(revisions_of(delivery, next)),
+            None => self.env.history.history_in_memory(next, HISTORY_STEP, &mut unloaded),
+        };
+        let unloaded = incomplete.as_ref().map_or(unloaded, |delivery| delivery.events.unloaded.clone());
+        let revisions = match revisions {
             Ok(revisions) => revisions,
             Err(rejection) => {
                 let compact_revision = match rejection {
@@ -284,10 +289,19 @@ impl Control {
             slot.put(Out::Events(Delivery { spec: spec.clone(), from: next, revision: end - 1, events }));
         }
         if !self.env.hub.rejoin(key, end) {
-            self.behind.push_back((key, end, spec));
+            self.behind.push_back(Lagging { key, next: end, spec, incomplete });
         }
         Ok(())
     }
+}
+
+/// Groups a delivery's events from revision `from` on. The last group is empty, and marks the delivery's end.
+fn revisions_of(delivery: &Delivery, from: Revision) -> Vec<RevisionEvents> {
+    let groups = delivery.events.events.chunk_by(|a, b| a.kv.mod_revision == b.kv.mod_revision);
+    let revisions =
+        groups.map(|events| RevisionEvents { revision: events[0].kv.mod_revision, events: events.into() });
+    let end = RevisionEvents { revision: delivery.revision, events: Vec::new().into() };
+    revisions.filter(|revision| revision.revision >= from).chain([end]).collect()
 }
 
 /// Returns the events that a watch wants from the first revisions, the last of those revisions, and the size of the

@@ -121,15 +121,16 @@ impl Directory {
         Ok(SledWriter { dir, number, position, extra, encoder, blocks, scratch, _guard: guard })
     }
 
-    /// Opens a private copy of a database. On a full disk the copy goes to the system's temporary directory, so that the
-    /// replica can still start and free space.
+    /// Opens a private copy of a database. On a full disk the copy goes to the system's temporary directory or to
+    /// shared memory, so that the replica can still start and free space.
     fn blocks(&self, path: &Path, description: &DescriptionV1) -> Result<SledBlocks, GenerationError> {
         let reader = self.readers.fetch_add(1, Ordering::Relaxed);
         let name = format!("{}-{reader}{READING}", name_of(description.meta.number));
         match open_copy(path, description, self.path.join(&name)) {
             Err(full) if full.is_out_of_space() => {
                 let unique = format!("metastore-{}-{:p}-{name}", std::process::id(), self);
-                open_copy(path, description, std::env::temp_dir().join(unique)).map_err(|_| full)
+                let mut elsewhere = [std::env::temp_dir(), "/dev/shm".into()].into_iter();
+                elsewhere.find_map(|dir| open_copy(path, description, dir.join(&unique)).ok()).ok_or(full)
             }
             opened => opened,
         }

@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::{Buf as _, Bytes};
 use meta_store::Position;
@@ -168,6 +169,8 @@ impl Checkpoints {
         step: impl FnOnce(&mut Assembly) -> Result<T, CheckpointError> + Send + 'static,
     ) -> Result<(Assembly, T), CheckpointError> {
         self.write(move |this| {
+            // An assembly that fails leaves its tables behind.
+            this.has_unused.store(true, Ordering::Relaxed);
             this.check_running().and_then(|()| step(&mut assembly)).map(|done| (assembly, done))
         })
         .await
@@ -185,7 +188,7 @@ impl Checkpoints {
         let _expiry = AbortOnDropHandle::new(tokio::spawn(async move {
             tokio::time::sleep(RESUME_WINDOW).await;
             if let Some(checkpoints) = checkpoints.upgrade() {
-                checkpoints.has_unused.store(true, std::sync::atomic::Ordering::Relaxed);
+                checkpoints.has_unused.store(true, Ordering::Relaxed);
                 checkpoints.suspended.lock().take();
             }
         }));
@@ -201,6 +204,7 @@ impl Checkpoints {
         extra: Vec<u8>,
     ) -> Result<(CheckpointData, SnapshotMeta), CheckpointError> {
         self.write(move |this| {
+            this.has_unused.store(true, Ordering::Relaxed);
             this.check_running()?;
             if assembly.progress.records != steps {
                 return Err(assembly.invalid("it is incomplete"));

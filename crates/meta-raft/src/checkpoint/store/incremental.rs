@@ -1,16 +1,17 @@
 //! Paces incremental checkpoints, publishes them to the state, and deletes the tables that nothing needs any more.
 
+use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use meta_store::Generation;
-use meta_store::table::{Selection, TableName};
+use meta_store::table::{Kind, Selection, TableName};
+use meta_store::{Generation, GenerationError};
 use parking_lot::RwLockWriteGuard;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
-use super::{CheckpointError, Checkpoints, KEEP, rank, usable};
+use super::{CheckpointError, Checkpoints, rank};
 use crate::checkpoint::increment::{Increment, Merging, Written};
 use crate::checkpoint::storage::{TableSets, TableUsage, selections};
 use crate::types::StoredMembership;
@@ -53,16 +54,6 @@ impl Checkpoints {
         converts || self.owed.load(Ordering::Relaxed) > 0
     }
 
-    /// Has all versions written again from memory, and then the checkpoint replaced that still has the damaged table.
-    pub(crate) async fn replace_versions(self: &Arc<Self>, damaged: TableName) {
-        self.storage.tables.distrust(damaged);
-        let _one = self.writing.lock().await;
-        if self.has_table(damaged) {
-            self.state.core.write().mark_unsaved();
-            self.owed.store(KEEP, Ordering::Relaxed);
-        }
-    }
-
     /// True if the state's checkpoint has this table.
     pub(crate) fn has_table(&self, name: TableName) -> bool {
         self.tables().is_some_and(|sets| selections(&sets).any(|selection| selection.table().name() == name))
@@ -90,6 +81,13 @@ impl Checkpoints {
             dead: selections(&sets).map(Selection::dead_bytes).sum::<u64>() + self.stale_bytes(),
             cached: self.storage.cache.bytes(),
         }
+    }
+
+    /// Returns the size of the values on disk, which not even a checkpoint of all versions writes again.
+    pub(crate) fn stored_value_bytes(&self) -> u64 {
+        self.tables().map_or(0, |sets| {
+            sets[Kind::Values as usize].selections().iter().map(Selection::live_bytes).sum()
+        })
     }
 
     /// Returns the size of the files that only the older checkpoint needs.
@@ -171,7 +169,16 @@ impl Checkpoints {
     }
 
     pub(super) fn remove_unused_tables(&self) -> Result<(), CheckpointError> {
-        let generations = usable(&*self.storage.generations)?;
+        let mut generations = Vec::new();
+        for found in self.storage.generations.list()? {
+            match found.map_err(|bad| bad.error) {
+                Ok(generation) => generations.push(generation),
+                Err(GenerationError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {}
+                // It may be intact, and then its tables must stay.
+                Err(GenerationError::Io { .. }) => return Ok(()),
+                Err(_) => {}
+            }
+        }
         self.has_unused.store(self.storage.remove_unused_tables(&generations)?, Ordering::Relaxed);
         let newest = self.newest().as_ref().map(rank);
         let older = generations.iter().filter(|generation| Some(rank(generation)) < newest);
@@ -184,28 +191,5 @@ impl Checkpoints {
         });
         self.stale.store(if self.tables().is_some() { stale.sum() } else { 0 }, Ordering::Relaxed);
         Ok(())
-    }
-
-    /// Takes the replica out of service if a stored value is unreadable, and returns the reason.
-    ///
-    /// With peers, the table is renamed first. The next start then finds no usable checkpoint, and fetches from a peer
-    /// what the other tables lack. A sole member keeps the file, because its other records have no second copy.
-    pub(crate) async fn fail_on_damaged_values(self: &Arc<Self>) -> Option<String> {
-        // A replica that has discarded its tables is failing for another reason.
-        let (name, error) = self.storage.damage.of_values().filter(|_| self.check_running().is_ok())?;
-        let reason = if self.state.membership.lock().membership().nodes().count() > 1 {
-            if let Err(error) = self.write(move |this| Ok(this.storage.tables.quarantine(name)?)).await {
-                tracing::warn!(%error, "failed to rename a damaged file");
-            }
-            format!(
-                "{error}: this replica has stopped serving; restart it to fetch the file's values from a peer"
-            )
-        } else {
-            format!(
-                "{error}: this replica has stopped serving, and has no peer to repair it from: restore a backup"
-            )
-        };
-        self.state.mark_failed(reason.clone());
-        Some(reason)
     }
 }
