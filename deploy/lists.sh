@@ -208,10 +208,11 @@ settings_of() {
 
 # The route that shows that a dispatcher or a JobMaster process has started.
 node_probe=readyz
+replica_probe=readyz
 
 # start_process NAME SINGLE_ENABLE [start|run]: starts it on its host and waits until it serves.
 start_process() {
-  local name=$1 verb=${3:-start} address settings=() url=() route=readyz
+  local name=$1 verb=${3:-start} address settings=() url=() route=$replica_probe
   [[ $name = replica-* ]] || route=$node_probe
   may_start "$name" || return 1
   address=$(address_of "${host_of[$name]}") || return 1

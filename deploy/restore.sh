@@ -41,9 +41,8 @@ restore_cluster() {
   backup=$(absolute_path "$1")
   if [ -f "$backup" ]; then
     "$home/bin/metactl" -o table snapshot status "$backup" || die "nothing was restored"
-    # A snapshot has no packages. Only the first replica by name starts from etcd's format without waiting for others.
+    # A snapshot has no packages.
     servers=()
-    first=("$(printf '%s\n' "${replicas[@]}" | LC_ALL=C sort | sed -n 1p)")
   else
     printed=$("$home/bin/metactl" -o table backup verify "$backup") || die "nothing was restored"
     printf '%s\n' "$printed"
@@ -62,6 +61,9 @@ restore_cluster() {
     remaining_step="the cluster is restored and frozen; to let it run jobs, run: metactl cluster unfreeze"
   fi
   # Empty replicas that do not find the restored one could form another cluster.
+  # One that was restored from etcd's format is not ready before a majority runs.
+  [[ $printed != *'restoring the same data there'* ]] || replica_probe=livez
   each first start_process "$2"
+  replica_probe=readyz
   [ "${#failed[@]}" = 0 ] || die "the backup is restored, but ${first[0]} did not start: fix that, and run start-cluster.sh"
 }

@@ -7,9 +7,10 @@
 //! |---|---|
 //! | one runs a cluster that was restored from the same data | claim a slot, discard the own state, and join |
 //! | one runs any other cluster | fail, and change nothing |
-//! | every peer whose name sorts earlier is empty, and none is loading a cluster | delete the file, and found |
+//! | every peer whose name sorts earlier is empty, a majority has no cluster, and none is loading one | delete the file, and found |
 //!
-//! An unreachable peer is not known to be empty, so a partition cannot produce two founders. A candidate responds to
+//! An unreachable peer is not known to be empty, so a partition cannot produce two founders, and a member that
+//! is restored again cannot found a cluster beside a running majority. A candidate responds to
 //! probes as a starting member, which keeps empty peers from forming a cluster without the data. Before it discards
 //! its state, it records that in the file, so that after a crash it can only join.
 
@@ -83,6 +84,7 @@ impl Candidacy {
     /// `attempt` rotates through the running peers, because one of them may be partitioned from the leader.
     fn step(&self, name: &str, cluster_id: u64, views: &[io::Result<PeerView>], attempt: usize) -> Step {
         let (mut running, mut missing) = (Vec::new(), String::new());
+        let mut without_cluster = 1;
         for (index, ((peer, addr), view)) in self.peers.iter().zip(views).enumerate() {
             let is_earlier = peer.as_str() < name;
             let view = match view {
@@ -95,9 +97,9 @@ impl Candidacy {
             };
             let has_same_data = (view.cluster_id ^ cluster_id) & ORIGIN_BITS == 0;
             match view.response {
-                DiscoveryResponse::Empty(_) => {}
+                DiscoveryResponse::Empty(_) => without_cluster += 1,
                 // Another candidate reports no cluster id.
-                DiscoveryResponse::Starting if view.cluster_id == 0 && !is_earlier => {}
+                DiscoveryResponse::Starting if view.cluster_id == 0 && !is_earlier => without_cluster += 1,
                 DiscoveryResponse::Starting => missing += &format!("; {peer} is starting"),
                 DiscoveryResponse::Member { cluster_id } if has_same_data => return Step::Join(cluster_id),
                 DiscoveryResponse::Unknown if has_same_data => running.push(index),
@@ -112,7 +114,8 @@ impl Candidacy {
             0 if self.is_withdrawn => {
                 Step::Wait(format!("waiting for the cluster that this member joined{missing}"))
             }
-            0 if missing.is_empty() => Step::Found,
+            0 if missing.is_empty() && 2 * without_cluster > self.peers.len() + 1 => Step::Found,
+            0 if missing.is_empty() => Step::Wait("waiting for a majority of the members to start".into()),
             0 => Step::Wait(format!("waiting for the members whose names sort before {name}{missing}")),
             count => Step::Claim(running[attempt % count]),
         }
@@ -237,6 +240,9 @@ mod tests {
         for (a, c) in [(down(), empty()), (starting(0), empty()), (empty(), starting(SAME_DATA))] {
             assert!(matches!(step(a, c), Step::Wait(_)));
         }
+        let first = |b, c| of_b(false).step("A", OWN, &[b, c], 0);
+        assert_eq!(first(starting(0), down()), Step::Found);
+        assert!(matches!(first(down(), down()), Step::Wait(_)), "the others may be serving");
         assert!(matches!(of_b(true).step("b", OWN, &[empty(), empty()], 0), Step::Wait(_)));
         assert_eq!(step(down(), view(DiscoveryResponse::Unknown, SAME_DATA)), Step::Claim(1));
         let member = DiscoveryResponse::Member { cluster_id: SAME_DATA };

@@ -18,7 +18,7 @@ use crate::config::ReplicaOptions;
 use crate::error::StartError;
 
 const KEY: &str = "cluster.discovery-srv";
-/// Attempts in which both services must get a response. Some name servers fail a query for a name that they lack.
+/// Consecutive attempts in which a failed lookup is an error. Some name servers fail a query for a name that they lack.
 const STRICT_ATTEMPTS: u32 = 3;
 /// Timeout of the one lookup of a secured member that has data.
 const HINT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -51,19 +51,19 @@ pub(crate) async fn apply(options: &ReplicaOptions, raft: &mut RaftOptions) -> R
         // A secured member that stopped before it received the membership needs peers to confirm its leader.
         if options.security.enable
             && options.initial.is_empty()
-            && let Ok(Ok(members)) = tokio::time::timeout(HINT_TIMEOUT, members(options, raft, false)).await
+            && let Ok(Ok(members)) =
+                tokio::time::timeout(HINT_TIMEOUT, members(options, raft, &mut { STRICT_ATTEMPTS })).await
         {
             raft.initial = members;
         }
         return Ok(());
     }
-    let (mut backoff, mut attempts) = (Policy::BACKGROUND.start(), 0u32);
+    let (mut backoff, mut failures) = (Policy::BACKGROUND.start(), 0u32);
     raft.initial = loop {
-        match members(options, raft, attempts < STRICT_ATTEMPTS).await {
+        match members(options, raft, &mut failures).await {
             Ok(members) => break members,
             Err(cause) => tracing::warn!(cause, "failed to discover the initial members in DNS; retrying"),
         }
-        attempts = attempts.saturating_add(1);
         tokio::time::sleep(backoff.next_delay()).await;
     };
     let peers: Vec<_> = raft.initial.iter().map(|member| member.peer_addr.as_str()).collect();
@@ -78,11 +78,12 @@ fn service(options: &ReplicaOptions, is_tls: bool) -> String {
     format!("_etcd-server{ssl}{dash}{name}._tcp.{domain}")
 }
 
-/// Makes one attempt. Unless it `is_strict`, a service whose lookup fails counts as having no records.
+/// Makes one attempt. `failures` counts the consecutive attempts with a failed lookup. After [`STRICT_ATTEMPTS`], such a
+/// service counts as having no records.
 async fn members(
     options: &ReplicaOptions,
     raft: &RaftOptions,
-    is_strict: bool,
+    failures: &mut u32,
 ) -> Result<Vec<InitialMember>, String> {
     let resolver = Resolver::load().await;
     let advertises_tls = raft.peer_addr.starts_with(HTTPS);
@@ -94,6 +95,8 @@ async fn members(
             Err(error) => failure = Some(error),
         }
     }
+    let is_strict = *failures < STRICT_ATTEMPTS;
+    *failures = if failure.is_some() { failures.saturating_add(1) } else { 0 };
     match failure {
         Some(error) if is_strict || records.is_empty() => return Err(error),
         Some(error) => tracing::warn!(error, "ignoring a DNS service whose lookup fails"),

@@ -94,6 +94,15 @@ impl EtcdState {
             }
         }
         let members = reader.members();
+        let listed = target.others.len() + 1;
+        // etcd ignores --initial-cluster after the first start, so each member's may be another outdated list.
+        if matches!(source, EtcdSource::DataDir(..)) && members >= 2 && members != listed {
+            let why = format!(
+                "lists {listed} of etcd's {members} members: list the current ones on every member, or restore a snapshot \
+                 to change the cluster's size"
+            );
+            return Err(RestoreError::Start(StartError::Config { key: "cluster.initial", why }).into());
+        }
         let header = reader.finish()?;
         builder.auth(
             header.auth_enabled,
@@ -111,7 +120,7 @@ impl EtcdState {
             index: header.index,
             ..Summary::default()
         };
-        let warnings = warnings(options, &core, &summary, (members, target.others.len() + 1));
+        let warnings = warnings(options, &core, &summary, (members, listed));
         Ok(Self { core, staging, target, wal_dir, summary, warnings })
     }
 
@@ -166,9 +175,11 @@ fn warnings(options: &ReplicaOptions, core: &Core, source: &Summary, members: (u
             "keys are attached to {missing} leases that the snapshot lacks; as in etcd, these keys do not expire"
         ));
     }
-    if let (before @ 2.., 1) = members {
+    if let (before @ 2.., listed) = members
+        && before != listed
+    {
         warnings.push(format!(
-            "etcd had {before} members, but cluster.initial lists only this one: restoring another member in this way \
+            "etcd had {before} members, but cluster.initial lists {listed}: restoring another member with another list \
              creates a separate cluster"
         ));
     }

@@ -124,6 +124,13 @@ fn target_wal_dir(options: &ReplicaOptions) -> Result<RestoreWalDir, RestoreErro
 
 /// Describes the data directory and the cluster that `options` ask for.
 fn target(options: &ReplicaOptions, revision_bump: Revision) -> Result<Restore, RestoreError> {
+    // The member would take itself for the only one.
+    if !options.discovery_srv.is_empty() && options.initial.is_empty() {
+        let why =
+            "a restore does not query DNS: list all members with --set cluster.initial=NAME=HOST:PORT,..."
+                .into();
+        return Err(StartError::Config { key: "cluster.discovery-srv", why }.into());
+    }
     let raft = options.raft(options.listen_client, options.listen_peer)?;
     let (mine, others): (Vec<_>, _) =
         raft.initial.into_iter().partition(|member| member.name == raft.node_name);

@@ -117,6 +117,13 @@ fn restore_etcd(
     }
     let frozen = used_prefix.is_some() && !args.plain_keys;
     let bump = args.bump_revision.unwrap_or(if frozen { DEFAULT_BUMP } else { 0 });
+    if bump == 0 && !matches!(source, EtcdSource::DataDir(..)) {
+        warnings.push(
+            "the revision is not bumped: if the old cluster accepted writes after this snapshot, restore again with \
+             --bump-revision 1000000000, so that their revisions are not used twice"
+                .into(),
+        );
+    }
     let restored = state
         .restore(bump, |beginning| if frozen { fencing::freeze_commands(beginning) } else { Vec::new() })?;
     warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));

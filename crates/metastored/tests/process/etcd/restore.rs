@@ -133,6 +133,8 @@ fn a_member_restored_from_other_data_fails_and_keeps_its_directory() {
     cluster.restore(0, "stopped");
     cluster.restore(1, "bumped.db");
     let mut first = cluster.start(0);
+    first.wait_for("waiting for a majority");
+    let _empty = cluster.start(2);
     first.ready();
     let output = run(&[&["etcd"], &cluster.flags(1).each_ref().map(String::as_str)[..]].concat());
     let error = String::from_utf8(output.stderr).unwrap();
@@ -162,7 +164,7 @@ fn the_command_in_the_error_converts_etcds_directory() {
 fn records_and_flags_decide_the_bump_and_limits_cause_warnings() {
     let cases: [(&str, &[&str], &str, &str); 8] = [
         ("bumped", &[], "begins at revision 1003\n", "after it stopped"),
-        ("stopped/member/snap/db", &["--skip-hash-check"], "begins at revision 3\n", ""),
+        ("stopped/member/snap/db", &["--skip-hash-check"], "begins at revision 3\n", "is not bumped"),
         ("v3.7.db", &["--bump-revision", "100"], "begins at revision 112\n", ""),
         // The marker of the frozen cluster and the revocation of the node's lease take one revision each.
         ("records.db", &[], "begins at revision 1000001008\n", "is frozen"),
@@ -213,6 +215,7 @@ fn a_rejected_source_leaves_no_directory() {
         fs::write(&file, bytes).unwrap();
         rejected(&file, &[], &cause);
     }
+    rejected(&testdata("v3.7.db"), &["--set", "cluster.discovery-srv=example.com"], "does not query DNS");
     rejected(&testdata("killed"), &[], "may lack acknowledged writes: start etcd again");
     rejected(&testdata("records.db"), &["--plain-keys"], "has Metastore's records under /node/");
 }

@@ -16,8 +16,7 @@ const NO_DISCOVERY: Class =
     Refused("the discovery service is not supported; use --initial-cluster or --discovery-srv");
 const NO_DISCOVERY_TO_TUNE: Class = Accepted("the discovery service is not supported");
 const NO_TRACING: Class = Accepted("tracing is not supported");
-const NO_DATABASE_FILE: Class =
-    Accepted("there is no database file: the state is in memory, and the log is on disk");
+const NO_DATABASE_FILE: Class = Accepted("there is no bbolt database");
 const CHECKPOINTS_BY_SIZE: Class =
     Accepted("store checkpoints are triggered by the size of the log, and two are kept");
 const AUTOMATIC_RECLAIM: Class = Accepted("compacted space is reclaimed automatically and incrementally");
