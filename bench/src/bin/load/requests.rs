@@ -129,7 +129,9 @@ impl Worker {
             Work::Range => self.range(Some(self.options.limit), false).await,
             Work::Txn => self.compare_and_put().await,
             Work::Lease => self.leased().await,
-            Work::Watch | Work::Fill | Work::Grant => Err(Status::internal("no work of requests")),
+            Work::Watch | Work::IdleWatches | Work::Fill | Work::Grant => {
+                Err(Status::internal("no work of requests"))
+            }
         }
     }
 

@@ -35,8 +35,8 @@ use crate::transport::peers::Peers;
 use crate::types::metrics::Latencies;
 
 pub(crate) const LOG_DIR: &str = "log";
-const CHECKPOINT_DIR: &str = "checkpoints";
-const TABLE_DIR: &str = "tables";
+pub(crate) const CHECKPOINT_DIR: &str = "checkpoints";
+pub(crate) const TABLE_DIR: &str = "tables";
 
 /// An open and locked data directory.
 pub(crate) struct DataDir {

@@ -26,7 +26,7 @@ use meta_types::codec;
 use meta_types::seams::Rng;
 use serde::{Deserialize, Serialize};
 
-use super::data_dir::{CHECKPOINT_DIR, LOG_DIR};
+use super::data_dir::{CHECKPOINT_DIR, LOG_DIR, TABLE_DIR};
 use crate::error::StartError;
 
 const OWNER_FILE: &str = "owner";
@@ -145,7 +145,9 @@ impl Dirs<'_> {
     /// Rejects a `wal-dir` that overlaps with the files of a data directory or of etcd.
     fn check_usable(self) -> Result<(), StartError> {
         let (data, wal) = (absolute(self.data), absolute(self.wal));
-        if wal == data || [LOG_DIR, CHECKPOINT_DIR].iter().any(|own| wal.starts_with(data.join(own))) {
+        if wal == data
+            || [LOG_DIR, CHECKPOINT_DIR, TABLE_DIR].iter().any(|own| wal.starts_with(data.join(own)))
+        {
             return Err(self.rejected("the data directory uses this path; choose another directory"));
         }
         let names = self.names()?;

@@ -49,13 +49,13 @@ pub struct CheckpointData {
     /// `None` for the empty state.
     pub(crate) generation: Option<Generation>,
     /// The generation's content, if it is already decoded.
-    loaded: Option<Loaded>,
+    loaded: Option<Box<Loaded>>,
 }
 
 impl CheckpointData {
     /// Returns the generation, and its content if it is already decoded.
     pub(crate) fn into_parts(self) -> (Option<Generation>, Option<Loaded>) {
-        (self.generation, self.loaded)
+        (self.generation, self.loaded.map(|loaded| *loaded))
     }
 }
 
@@ -270,7 +270,7 @@ impl Checkpoints {
                 self.storage.generations.build(generation.position, &generation.extra, &mut records)?;
         }
         let Loaded { core, membership, tables } =
-            loaded.map_or_else(|| self.storage.load(&generation), Ok)?;
+            loaded.map_or_else(|| self.storage.load(&generation), |loaded| Ok(*loaded))?;
         *self.installed.lock() = Some(generation.name.clone());
         *self.base.lock() = tables;
         self.record_newest(generation, membership);

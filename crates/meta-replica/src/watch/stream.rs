@@ -298,8 +298,8 @@ impl Control {
 /// Groups a delivery's events from revision `from` on. The last group is empty, and marks the delivery's end.
 fn revisions_of(delivery: &Delivery, from: Revision) -> Vec<RevisionEvents> {
     let groups = delivery.events.events.chunk_by(|a, b| a.kv.mod_revision == b.kv.mod_revision);
-    let revisions =
-        groups.map(|events| RevisionEvents { revision: events[0].kv.mod_revision, events: events.into() });
+    let revisions = groups
+        .map(|events| RevisionEvents { revision: events[0].kv.mod_revision, events: events.to_vec().into() });
     let end = RevisionEvents { revision: delivery.revision, events: Vec::new().into() };
     revisions.filter(|revision| revision.revision >= from).chain([end]).collect()
 }

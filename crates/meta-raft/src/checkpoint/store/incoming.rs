@@ -110,7 +110,10 @@ impl Checkpoints {
         match self.storage.load(&generation) {
             Ok(loaded) => {
                 let (meta, storage) = (meta(&generation, loaded.membership.clone()), self.storage.clone());
-                Ok((CheckpointData { storage, generation: Some(generation), loaded: Some(loaded) }, meta))
+                Ok((
+                    CheckpointData { storage, generation: Some(generation), loaded: Some(Box::new(loaded)) },
+                    meta,
+                ))
             }
             Err(error) => {
                 self.remove(&generation);
