@@ -127,12 +127,11 @@ fn an_unreadable_value_is_an_error_and_never_empty() {
     assert!(deferred.remove(0).1.load(applied.outcomes[0].1.result.as_mut().unwrap()).is_err());
 }
 
-/// Earlier releases set the index within the revision to 0 in every version that they restored.
-#[test]
-fn versions_that_an_earlier_release_restored_have_distinct_ids() {
+/// Returns a state as earlier releases restored it, with the index 0 in every version. One revision wrote `keys`.
+pub fn restored_by_an_earlier_release(keys: &[&'static str]) -> Core {
     let mut rig = Rig::new();
-    rig.ask(Command::Txn(Txn { success: vec![Op::put("a", "1"), Op::put("b", "2")], ..Txn::default() }))
-        .unwrap();
+    let success = keys.iter().map(|key| Op::put(*key, *key)).collect();
+    rig.ask(Command::Txn(Txn { success, ..Txn::default() })).unwrap();
     let cluster = meta_core::ClusterInfo { cluster_id: 1, name: "c".into(), feature_level: 4 };
     let at = rig.next_position();
     let mut records = rig.core.restored(cluster, at, 10).freeze().step(usize::MAX);
@@ -140,7 +139,12 @@ fn versions_that_an_earlier_release_restored_have_distinct_ids() {
         let index = version.len() - 4;
         version[index..].fill(0);
     }
-    let mut core = Core::import(records.into_iter()).unwrap();
+    Core::import(records.into_iter()).unwrap()
+}
+
+#[test]
+fn versions_that_an_earlier_release_restored_have_distinct_ids() {
+    let mut core = restored_by_an_earlier_release(&["1", "2"]);
     let kvs = save(&mut core).load().unwrap().range(&RangeRequest::prefix("")).unwrap().kvs;
     assert_eq!(kvs.iter().map(|kv| &kv.value[..]).collect::<Vec<_>>(), [b"1", b"2"]);
 }

@@ -45,11 +45,7 @@ proptest! {
 
 #[test]
 fn restored_versions_of_one_revision_get_distinct_indexes() {
-    let mut rig = Rig::new();
-    let success = ["c", "a", "b"].map(|key| Op::put(key, "v")).to_vec();
-    rig.ask(Command::Txn(Txn { success, ..Txn::default() })).unwrap();
-    let cluster = ClusterInfo { cluster_id: 1, name: "new".into(), feature_level: 1 };
-    let restored = rig.core.restored(cluster, EntryPosition::default(), 1_000);
+    let restored = crate::increments::restored_by_an_earlier_release(&["c", "a", "b"]);
     let found: Vec<_> =
         restored.pin().versions_in_windows(1).map(Result::unwrap).map(|(kv, sub)| (kv.key, sub)).collect();
     assert_eq!(found, [("a".into(), 0), ("b".into(), 1), ("c".into(), 2)]);

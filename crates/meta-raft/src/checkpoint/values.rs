@@ -56,8 +56,7 @@ impl Damage {
 
     /// Returns a damaged table of values, if there is one.
     pub(crate) fn of_values(&self) -> Option<(TableName, String)> {
-        let found = self.0.borrow();
-        found.iter().find(|(name, _)| name.kind == Kind::Values).map(|(name, error)| (*name, error.clone()))
+        self.0.borrow().clone().into_iter().find(|(name, _)| name.kind == Kind::Values)
     }
 }
 

@@ -49,7 +49,9 @@ async fn filled(replicas: usize, adjust: impl Fn(&mut RaftOptions)) -> Cluster {
 fn value_files(cluster: &Cluster, replica: usize) -> Vec<PathBuf> {
     let files =
         std::fs::read_dir(cluster.nodes[replica].path("tables")).unwrap().map(|file| file.unwrap().path());
-    let mut files: Vec<_> = files.filter(|file| file.to_string_lossy().contains("/values-")).collect();
+    let mut files: Vec<_> = files
+        .filter(|file| file.to_string_lossy().contains("/values-") && file.extension().is_none())
+        .collect();
     files.sort();
     files
 }
@@ -181,7 +183,7 @@ async fn a_damaged_or_missing_value_file_is_fetched_from_a_peer() {
 
     // The scrub finds damage that no request does.
     cluster.nodes[broken].stop().await;
-    flip_a_value(&value_files(&cluster, broken)[0]);
+    value_files(&cluster, broken).iter().for_each(|file| flip_a_value(file));
     cluster.nodes[broken].start().await;
     wait_for(cluster.at(broken), |status| status.failed.is_some()).await;
     cluster.stop().await;

@@ -18,7 +18,7 @@ process_kit::config! {
         "listen.metrics-sockets" => metrics_sockets: Vec<String> = vec![],
         /// Set SO_REUSEPORT on all TCP ports, so that another process of the same user can bind them too. The kernel
         /// then divides new connections between the processes.
-        "listen.reuse-port" => reuse_port: bool = false,
+        "listen.reuseport" => reuse_port: bool = false,
         /// Maximum number of concurrent calls on one connection, including watch and keep-alive streams. A client
         /// queues further calls until one ends. 0 = no limit.
         "grpc.max-concurrent-streams" => max_streams: u32 = 0,

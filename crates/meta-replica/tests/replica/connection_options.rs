@@ -1,4 +1,4 @@
-//! The stream limit and the keep-alive keys, as an HTTP/2 client sees them, and `listen.reuse-port`.
+//! The stream limit and the keep-alive keys, as an HTTP/2 client sees them, and `listen.reuseport`.
 
 use std::time::Duration;
 

@@ -318,7 +318,7 @@ mod tests {
             ("--grpc-keepalive-min-time=5s", "grpc.keepalive-min-time=5s"),
             ("--grpc-keepalive-interval=1m", "grpc.keepalive-interval=1m"),
             ("--grpc-keepalive-timeout=3s", "grpc.keepalive-timeout=3s"),
-            ("--socket-reuse-port", "listen.reuse-port=true"),
+            ("--socket-reuse-port", "listen.reuseport=true"),
             ("--quota-backend-bytes=1048576", "quota=1MiB"),
             ("--enable-grpc-gateway=false", "http.json-gateway=false"),
             ("--max-txn-ops=1000", "limits.txn-ops=1000"),

@@ -62,7 +62,7 @@ pub const FLAGS: &[Flag] = &[
     row("--grpc-keepalive-min-time", Time, "5s", Honoured("grpc.keepalive-min-time")),
     row("--grpc-keepalive-interval", Time, "2h", Honoured("grpc.keepalive-interval")),
     row("--grpc-keepalive-timeout", Time, "20s", Honoured("grpc.keepalive-timeout")),
-    row("--socket-reuse-port", Switch, "false", Honoured("listen.reuse-port")),
+    row("--socket-reuse-port", Switch, "false", Honoured("listen.reuseport")),
     row("--socket-reuse-address", Switch, "false", Accepted("SO_REUSEADDR is always set")),
     row("--enable-grpc-gateway", Switch, "true", Honoured("http.json-gateway")),
     row("--raft-read-timeout", Time, "5s", Accepted("peer connections have their own timeouts")),
