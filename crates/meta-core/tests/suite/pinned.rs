@@ -1,7 +1,6 @@
 //! A pinned state yields its versions in revision order, whatever the window and whatever is written meanwhile.
 
-use meta_core::{ClusterInfo, EntryPosition};
-use meta_types::{Command, KeyValue, Op, Txn};
+use meta_types::{Command, KeyValue};
 use proptest::prelude::*;
 
 use crate::rig::Rig;
