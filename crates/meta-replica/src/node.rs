@@ -138,12 +138,12 @@ impl Replica {
         let (feed, items) = Feed::new();
         let (counters, traffic) = (Arc::new(Counters::default()), Arc::new(Traffic::default()));
         let hook = Arc::new(FeedHook { feed: feed.clone(), counters: counters.clone() });
-        let (formed, end) = (CancellationToken::new(), CancellationToken::new());
+        let (started, end) = (CancellationToken::new(), CancellationToken::new());
         // Stops the servers on every early return.
         let stop_servers = end.clone().drop_guard();
         let mut servers = JoinSet::new();
         let mut open = |kind, listener, port: &Arc<HttpPort>| {
-            let routes = Routes::new(server::waiting_routes(&formed));
+            let routes = Routes::until(started.clone());
             let (port, options, traffic) = (port.clone(), options.connections.clone(), traffic.clone());
             servers.spawn(server::serve(kind, listener, port, options, routes.clone(), traffic, end.clone()));
             routes
@@ -159,10 +159,10 @@ impl Replica {
             () = shutdown.begun() => Err(StartError::Stopped),
         };
         raft.iter().for_each(joined);
-        formed.cancel();
         let raft = match raft {
             Ok(raft) => raft,
             Err(error) => {
+                started.cancel();
                 // Close the ports before returning, so that the caller can bind them again.
                 drop(stop_servers);
                 servers.join_all().await;
@@ -194,6 +194,7 @@ impl Replica {
             let router = http::ops_routes(context.clone(), metrics.clone());
             port.change(router.fallback(server::not_found), None, None);
         }
+        started.cancel();
         let member = context.headers.member_id;
         let socket = options.connections.instead_of_tcp();
         let client_endpoint = socket.map_or_else(|| client_addr.to_string(), |url| url.to_string());

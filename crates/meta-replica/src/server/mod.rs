@@ -40,8 +40,10 @@ use crate::rpc::size_limit::too_large_as_etcd;
 use crate::security::http_port::HttpPort;
 use crate::watch::with_frames;
 
-/// Time that a replica which has not joined its cluster delays a rejection, to slow down a client's retries.
-const REJECTION_DELAY: Duration = Duration::from_millis(200);
+/// Time that a call waits for the replica to join its cluster. It is short, so that the client can try another replica.
+const JOIN_WAIT: Duration = Duration::from_millis(200);
+/// The same on a Unix socket, whose client has no other replica to try.
+const SOCKET_JOIN_WAIT: Duration = Duration::from_secs(5);
 /// Time that calls in flight have to finish during shutdown.
 const DRAIN: Duration = Duration::from_secs(2);
 /// Shortest interval between HTTP/2 keep-alive pings, as in gRPC.
@@ -71,38 +73,58 @@ struct Served {
     /// Bypasses the router: most calls are KV calls, and routing would cost a tenth of a small read.
     kv: Option<KvService>,
     extension: Option<Mounted>,
+    /// Present until the routes are replaced. It is cancelled when the start has succeeded or failed.
+    started: Option<CancellationToken>,
 }
 
 impl Served {
     fn extension_for(&self, path: &str) -> Option<&Mounted> {
         self.extension.as_ref().filter(|mounted| mounted.extension.serves(path))
     }
-}
-
-impl Routes {
-    /// Starts with `router` alone, without the KV fast path.
-    pub(crate) fn new(router: Router) -> Self {
-        Self(Arc::new(RwLock::new(Served { router, kv: None, extension: None })))
-    }
-
-    /// Replaces the routes for all later requests.
-    pub(crate) fn change(&self, router: Router, kv: Option<KvService>, extension: Option<Mounted>) {
-        *self.0.write() = Served { router, kv, extension };
-    }
 
     fn route(&self, request: Request<CountedRequest<Incoming>>) -> BoxFuture<Response<Body>, Infallible> {
-        let served = self.0.read();
-        if let Some(kv) = &served.kv
+        if let Some(kv) = &self.kv
             && request.uri().path().starts_with(KV_PATH)
         {
             return serve_kv(kv.clone(), request);
         }
         let request = request.map(axum::body::Body::new);
-        if let Some(extension) = served.extension_for(request.uri().path()) {
+        if let Some(extension) = self.extension_for(request.uri().path()) {
             return Box::pin(extension.respond(request).map(|response| Ok(response.map(Body::new))));
         }
-        let router = served.router.clone();
+        let router = self.router.clone();
         Box::pin(async move { Ok(router.oneshot(request).await?.map(Body::new)) })
+    }
+}
+
+impl Routes {
+    /// Returns the routes of a replica that has not joined its cluster yet: live, but not ready. Calls wait briefly for
+    /// `started`, which the caller cancels after [`Self::change`].
+    pub(crate) fn until(started: CancellationToken) -> Self {
+        let router = Router::new().route("/livez", get(|| async { "ok\n" })).fallback(reject_until_joined);
+        Self(Arc::new(RwLock::new(Served { router, kv: None, extension: None, started: Some(started) })))
+    }
+
+    /// Replaces the routes for all later requests.
+    pub(crate) fn change(&self, router: Router, kv: Option<KvService>, extension: Option<Mounted>) {
+        *self.0.write() = Served { router, kv, extension, started: None };
+    }
+
+    fn route(&self, request: Request<CountedRequest<Incoming>>) -> BoxFuture<Response<Body>, Infallible> {
+        let served = self.0.read();
+        let is_call = || is_grpc(request.headers()) || gateway::serves(request.uri().path());
+        let Some(started) = served.started.as_ref().filter(|_| is_call()).cloned() else {
+            return served.route(request);
+        };
+        // etcd's clients do not retry a write, so a rejection at the end of a start would fail their command.
+        let on_socket = request.extensions().get::<Peer>().is_some_and(|peer| peer.process.is_some());
+        let wait = if on_socket { SOCKET_JOIN_WAIT } else { JOIN_WAIT };
+        let routes = self.clone();
+        Box::pin(async move {
+            let _ = tokio::time::timeout(wait, started.cancelled()).await;
+            let response = routes.0.read().route(request);
+            response.await
+        })
     }
 }
 
@@ -236,21 +258,9 @@ pub(crate) async fn not_found(request: Request<axum::body::Body>) -> Response<ax
     (StatusCode::NOT_FOUND, "404 page not found\n").into_response()
 }
 
-/// The routes of a replica that has not joined its cluster yet: live, but not ready.
-pub(crate) fn waiting_routes(formed: &CancellationToken) -> Router {
-    let formed = formed.clone();
-    let fallback = move |request: Request<axum::body::Body>| reject_until_joined(formed.clone(), request);
-    Router::new().route("/livez", get(|| async { "ok\n" })).fallback(fallback)
-}
-
 /// Rejects a request that arrives before the replica has joined its cluster.
-async fn reject_until_joined(
-    formed: CancellationToken,
-    request: Request<axum::body::Body>,
-) -> Response<axum::body::Body> {
+async fn reject_until_joined(request: Request<axum::body::Body>) -> Response<axum::body::Body> {
     if is_grpc(request.headers()) {
-        // Delay the rejection, because a client with no other endpoint retries immediately.
-        let _ = tokio::time::timeout(REJECTION_DELAY, formed.cancelled()).await;
         return Status::unavailable(meta_api::status::NO_LEADER).into_http();
     }
     if gateway::serves(request.uri().path()) {

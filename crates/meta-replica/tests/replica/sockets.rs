@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::os::unix::net::{UnixDatagram, UnixListener};
 use std::path::Path;
+use std::time::Duration;
 
 use meta_api::pb::etcdserverpb::kv_client::KvClient;
 use meta_client::inspect::Inspect as _;
@@ -15,7 +16,7 @@ use tls_kit::Connector;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
-use crate::rig::{Lone, PATIENCE, Three, get, options, put, within};
+use crate::rig::{Lone, PATIENCE, Three, free_ports, get, options, put, within};
 
 fn url(path: &Path) -> String {
     format!("unix://{}", path.display())
@@ -57,6 +58,36 @@ async fn sockets_serve_beside_a_port_and_only_their_own_files_are_removed_at_shu
     let _successor = UnixListener::bind(&metrics).unwrap();
     lone.replica.shutdown().await;
     assert_eq!((client.exists(), metrics.exists()), (false, true));
+}
+
+#[tokio::test]
+async fn a_write_that_arrives_before_the_cluster_has_formed_is_served() {
+    let dirs = [(); 2].map(|()| TempDir::new().unwrap());
+    let (socket, peers, shutdown) = (dirs[0].path().join("socket"), free_ports(2), Shutdown::new());
+    let [mut first, second] = [0, 1].map(|i| ReplicaOptions {
+        listen_peer: peers[i],
+        node_name: format!("r{i}"),
+        initial: vec![format!("r0={}", peers[0]), format!("r1={}", peers[1])],
+        ..options(&dirs[i])
+    });
+    first.connections.client_sockets = vec![url(&socket)];
+    let client = async {
+        while UnixStream::connect(&socket).await.is_err() {
+            tokio::task::yield_now().await;
+        }
+        let channel = meta_client::etcd::channel(&url(&socket), &client_options(), &Connector::system());
+        let mut kv = KvClient::new(channel.unwrap());
+        let late_founder = async {
+            // Longer than a call waits on TCP.
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            Replica::start(second, &shutdown).await
+        };
+        tokio::join!(put(&mut kv, "k", "v"), late_founder).1
+    };
+    let both = Box::pin(async { tokio::join!(Replica::start(first, &shutdown), client) });
+    let (first, second) = within("the cluster", both).await;
+    first.unwrap().abandon().await;
+    second.unwrap().abandon().await;
 }
 
 #[tokio::test]
