@@ -72,7 +72,7 @@ impl Plan {
         let (heartbeat, election_min, election_max) = *chance.pick(&TIMINGS);
         let latency_max = *chance.pick(&[2, 5, 20]);
         let disk_max = *chance.pick(&[1, 3, 10]);
-        let setting = Setting {
+        let mut setting = Setting {
             names: (1..=replicas).map(|number| format!("r{number}")).collect(),
             late_founders: chance.fork("first start").one_in(4),
             heartbeat: ms(heartbeat),
@@ -89,6 +89,10 @@ impl Plan {
         faults.extend(slow_transfer(&chance.fork("slow transfer"), replicas, safety));
         faults.extend(member_change(&chance.fork("replacement"), Kind::Replace, replicas, safety));
         faults.extend(member_change(&chance.fork("relocation"), Kind::Relocate, replicas, safety));
+        // A replica that writes full checkpoints and never restarts would have no table to damage.
+        if faults.iter().any(|planned| planned.kind == Kind::DamagedTable) {
+            setting.boots_with_full_checkpoints = 0;
+        }
         Self { setting, faults, domain: chance.one_in(2), safety }
     }
 }
