@@ -106,7 +106,7 @@ impl SurvivingState {
         core.separate(cluster_info(identity));
         let membership = single_voter(identity.member_id, BTreeMap::from([(identity.member_id, me)]), at);
         write_at_once(storage, &mut core, &membership, tables).map_err(|e| failed(&e))?;
-        // An interrupted transfer may have left revisions that the new cluster will write anew.
+        // An interrupted transfer may have left revisions that the new cluster will write again.
         drop(core);
         let generations = usable(&*storage.generations).map_err(|e| failed(&e))?;
         storage.remove_unused_tables(&generations).map_err(|e| failed(&e))?;

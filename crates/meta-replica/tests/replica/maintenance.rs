@@ -92,5 +92,5 @@ async fn a_disarmed_quota_alarm_admits_no_write_and_returns() {
 
     delete(&mut lone, "large").await;
     lone.put("large", &large).await;
-    assert!(is_alarmed(&lone).await, "exceeding the quota anew raises the alarm again");
+    assert!(is_alarmed(&lone).await, "the alarm returns when the quota is exceeded again");
 }
