@@ -142,7 +142,9 @@ async fn delete_and_compact(kv: &mut KvClient<Channel>) {
 async fn a_small_disk_accepts_puts_again_after_deletes() {
     for (restart, no_byte_free) in [(false, false), (true, false), (false, true)] {
         let disk = MemDisk::new();
-        limit(&disk, SMALL_DISK);
+        // A disk that shrinks to its usage must still hold an empty store, which needs more than three segments. On the
+        // small disk, usage falls below that if the log is purged first.
+        limit(&disk, if no_byte_free { 2 * SMALL_DISK } else { SMALL_DISK });
         let (mut replica, mut kv) = start(&disk).await;
         fill(&[&replica], &mut kv).await;
         if no_byte_free {
