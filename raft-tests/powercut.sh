@@ -38,7 +38,8 @@ listen.client = "127.0.0.1:${client[$1]}"
 listen.peer = "127.0.0.1:${peer[$1]}"
 node.name = "r$1"
 cluster.initial = $initial
-checkpoint.min-log-bytes = 8388608
+checkpoint.min-log-bytes = 1048576
+history.max-bytes = 4194304
 TOML
 }
 config 1 "@DATA@" > "$work/r1.toml"

@@ -92,7 +92,8 @@ async fn write_for_ever(kv: Arc<EtcdKv>, ack: &str, acknowledged: BTreeMap<Strin
         let (kv, file) = (kv.clone(), file.clone());
         clients.spawn(async move {
             for counter in base.. {
-                let slot = format!("pc/{client}-{}", counter as usize % SLOTS);
+                // Each slot is written half as often as the one before, so that some values outlive many checkpoints.
+                let slot = format!("pc/{client}-{}", counter.trailing_zeros() as usize % SLOTS);
                 let size = LARGEST.powf(rand::rng().random_range(0.0..=1.0)) as usize;
                 let put = PutRequest {
                     key: slot.clone().into(),
