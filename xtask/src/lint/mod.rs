@@ -2,7 +2,12 @@
 
 mod scripts;
 
+use std::path::Path;
+use std::process::Command;
+
 use crate::{npm, shipped, tidy, tools};
+
+const DENY_WARNINGS: &str = "-Dwarnings";
 
 /// Runs every check and stops at the first that fails.
 pub fn run() -> anyhow::Result<()> {
@@ -19,12 +24,17 @@ fn clippy() -> anyhow::Result<()> {
     // What ships must also compile without the features that tests turn on.
     let shipped: Vec<_> = shipped::packages().collect();
     for selection in [&everything[..], &shipped] {
-        tools::run(tools::cargo(&["clippy", "--quiet"]).args(selection).args(["--", "--deny", "warnings"]))?;
+        tools::run(tools::cargo(&["clippy", "--quiet"]).args(selection).args(["--", DENY_WARNINGS]))?;
     }
     Ok(())
 }
 
 fn docs() -> anyhow::Result<()> {
     let args = ["doc", "--quiet", "--workspace", "--all-features", "--no-deps", "--document-private-items"];
-    tools::run(tools::cargo(&args).env("RUSTDOCFLAGS", "--deny warnings"))
+    let mut doc = tools::cargo(&args);
+    // rustdoc needs every library checked. With the environment of `cargo clippy`, cargo reuses that step's results.
+    let sysroot = tools::output(Command::new("rustc").args(["--print", "sysroot"]))?;
+    doc.env("RUSTC_WORKSPACE_WRAPPER", Path::new(sysroot.trim()).join("bin/clippy-driver"));
+    doc.env("CLIPPY_ARGS", format!("{DENY_WARNINGS}__CLIPPY_HACKERY__"));
+    tools::run(doc.env("RUSTDOCFLAGS", DENY_WARNINGS))
 }

@@ -11,6 +11,10 @@ use meta_types::controls::{BUILT_IN, Control};
 use raft_tests::controls::{JUDGED, Judged};
 use raft_tests::sim::{self, Options};
 
+/// A seed makes millions of small allocations, which take less time with jemalloc than with glibc.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 /// Panics seen; the one of a task ends only that task.
 static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
