@@ -20,7 +20,7 @@ cargo build --quiet "${flags[@]}" -p raft-tests --features tools --bin powercut_
 bin=$(realpath "${CARGO_TARGET_DIR:-target}")/$profile
 work=$(mktemp -d)
 others=()
-cleanup() { for pid in "${others[@]}"; do kill "$pid" 2>/dev/null || true; done; rm -rf "$work"; }
+cleanup() { for pid in "${others[@]}"; do kill "$pid" 2>/dev/null || true; done; wait; rm -rf "$work"; }
 trap cleanup EXIT
 free_port() { python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])'; }
 client=() peer=()
