@@ -75,10 +75,11 @@ impl ClusterMaintenance {
         leaders || (status.serving && status.leader.is_some() && !announced)
     }
 
+    /// Compares with the applied membership, because an announcement that is only in the log can still be lost.
     fn has_moved(&self, status: &RaftStatus) -> bool {
-        status
-            .member(status.member_id)
-            .is_some_and(|listed| MemberV1::from(&listed.member) != self.announced(status))
+        let applied = self.members.handler.state.membership.lock();
+        let listed = applied.membership().get_node(&status.member_id);
+        listed.is_some_and(|listed| MemberV1::from(listed) != self.announced(status))
     }
 
     /// The name and addresses that the membership should have for this replica.

@@ -43,13 +43,7 @@ type MaybeApplied = bool;
 impl ChangeForwarder {
     /// Applies a membership change through the leader.
     pub(crate) async fn change(&self, change: &MemberChange, timeout: Duration) -> Result<(), ChangeError> {
-        match self.forward(&MembershipRequest::Change(change.clone()), timeout).await {
-            ChangeOutcome::Done(_) => Ok(()),
-            ChangeOutcome::Rejected(rejection, true) if already_applied(change, &rejection) => Ok(()),
-            ChangeOutcome::Rejected(rejection, _) => Err(rejection.into()),
-            ChangeOutcome::NoResponse(true) => Err(ChangeError::Unknown),
-            ChangeOutcome::NoResponse(false) => Err(ChangeError::NoLeader),
-        }
+        result_of(change, self.forward(&MembershipRequest::Change(change.clone()), timeout).await)
     }
 
     /// Claims the member slot of a replica with an empty data directory, through the leader.
@@ -102,11 +96,39 @@ impl ChangeForwarder {
     }
 }
 
+fn result_of(change: &MemberChange, outcome: ChangeOutcome) -> Result<(), ChangeError> {
+    match outcome {
+        ChangeOutcome::Done(_) => Ok(()),
+        ChangeOutcome::Rejected(rejection, true) if already_applied(change, &rejection) => Ok(()),
+        ChangeOutcome::Rejected(rejection, false) => Err(rejection.into()),
+        // The earlier attempt may still commit.
+        ChangeOutcome::Rejected(_, true) | ChangeOutcome::NoResponse(true) => Err(ChangeError::Unknown),
+        ChangeOutcome::NoResponse(false) => Err(ChangeError::NoLeader),
+    }
+}
+
 /// Returns true if the rejection implies that an earlier attempt succeeded.
 fn already_applied(change: &MemberChange, rejection: &ChangeRejection) -> bool {
     match change {
         MemberChange::Remove { .. } => *rejection == ChangeRejection::NotFound,
         MemberChange::Promote { .. } => *rejection == ChangeRejection::NotLearner,
         MemberChange::Add { .. } | MemberChange::Update { .. } => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rejected_retry_is_no_failure_while_an_earlier_attempt_may_apply() {
+        let remove = |rejection, maybe_applied| {
+            result_of(&MemberChange::Remove { id: 1 }, ChangeOutcome::Rejected(rejection, maybe_applied))
+        };
+        assert_eq!(remove(ChangeRejection::LosesMajority, true), Err(ChangeError::Unknown));
+        assert_eq!(remove(ChangeRejection::NotFound, true), Ok(()));
+        for rejection in [ChangeRejection::LosesMajority, ChangeRejection::NotFound] {
+            assert_eq!(remove(rejection.clone(), false), Err(rejection.into()));
+        }
     }
 }

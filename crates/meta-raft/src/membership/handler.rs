@@ -2,6 +2,9 @@
 //!
 //! A change is planned on the current membership and appended only if that is still current. Otherwise it is
 //! planned again.
+//!
+//! The plan uses the newest membership in the leader's log, which may be uncommitted or, on a deposed leader, outdated.
+//! A response that appends nothing is therefore confirmed like a linearizable read.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,10 +15,11 @@ use openraft::raft::Precondition;
 use openraft::type_config::TypeConfigExt;
 use openraft::{ChangeMembers, RaftMetrics};
 use retry_policy::Policy;
+use tokio::time::timeout_at;
 
 use super::plan::{self, Claim, ReplicationStatus, Step};
 use crate::adapter::Raft;
-use crate::leader::handler::successor;
+use crate::leader::handler::{LeaderHandler, successor};
 use crate::state::State;
 use crate::transport::message::{Admission, MembershipRequest, MembershipResponse, NotLeader};
 use crate::types::member::{ChangeRejection, HTTPS, MemberChange};
@@ -35,6 +39,7 @@ const TLS_LEVEL: u32 = 5;
 pub(crate) struct MembershipHandler {
     pub(crate) member_id: u64,
     pub(crate) raft: Raft,
+    pub(crate) leader: LeaderHandler,
     pub(crate) state: Arc<State>,
     /// A member that has not responded for this long counts as unreachable.
     pub(crate) unreachable_after: Duration,
@@ -96,43 +101,59 @@ impl MembershipHandler {
         mut plan: impl FnMut(&Membership, &ReplicationStatus) -> Result<Step, ChangeRejection>,
     ) -> MembershipResponse {
         let started = tokio::time::Instant::now();
+        let deadline = started + REPLAN_TIMEOUT;
         let mut backoff = Policy::LEADER_CHANGE.start_seeded(self.member_id);
-        while started.elapsed() < REPLAN_TIMEOUT {
+        while tokio::time::Instant::now() < deadline {
             let metrics = self.raft.metrics().borrow_watched().clone();
             if !metrics.state.is_leader() {
                 return MembershipResponse::NotLeader(NotLeader { leader: metrics.current_leader });
             }
             let now = metrics.membership_config.membership();
-            let planned_on = Precondition::LastMembershipLogId {
-                last_membership_log_id: *metrics.membership_config.log_id(),
-            };
-            let written = match plan(now, &self.replication(&metrics)) {
+            let planned_on = *metrics.membership_config.log_id();
+            let unchanged = [Precondition::LastMembershipLogId { last_membership_log_id: planned_on }];
+            let response = match plan(now, &self.replication(&metrics)) {
                 // A new leader has not heard from the other members yet.
-                Err(ChangeRejection::LosesMajority) if started.elapsed() < self.unreachable_after => {
-                    tokio::time::sleep(backoff.next_delay()).await;
-                    continue;
+                Err(ChangeRejection::LosesMajority) if started.elapsed() < self.unreachable_after => None,
+                // Not confirmed, because there may be no quorum to confirm it.
+                Err(rejection @ ChangeRejection::LosesMajority) => {
+                    Some(MembershipResponse::Rejected(rejection))
                 }
-                Err(rejection) => return MembershipResponse::Rejected(rejection),
-                Ok(Step::Nothing) => return MembershipResponse::Done,
-                Ok(Step::HandOver) => return self.hand_over().await,
+                Err(rejection) => {
+                    self.confirm(MembershipResponse::Rejected(rejection), planned_on, deadline).await
+                }
+                Ok(Step::Nothing) => self.confirm(MembershipResponse::Done, planned_on, deadline).await,
+                Ok(Step::HandOver) => Some(self.hand_over().await),
                 Ok(Step::Members(next)) => {
-                    self.raft.append_membership(next, EntryPayload::Blank, [planned_on]).await
+                    outcome(self.raft.append_membership(next, EntryPayload::Blank, unchanged).await)
                 }
                 Ok(Step::Details(id, member)) => {
                     let nodes = ChangeMembers::SetNodes([(id, member)].into());
-                    self.raft.change_membership_if(nodes, true, [planned_on]).await
+                    outcome(self.raft.change_membership_if(nodes, true, unchanged).await)
                 }
             };
-            match written {
-                Ok(_) => return MembershipResponse::Done,
-                Err(RaftError::Fatal(_)) => return MembershipResponse::OutcomeUnknown,
-                Err(RaftError::APIError(error)) => match outcome(error) {
-                    Some(changed) => return changed,
-                    None => tokio::time::sleep(backoff.next_delay()).await,
-                },
+            match response {
+                Some(response) => return response,
+                None => tokio::time::sleep(backoff.next_delay()).await,
             }
         }
         MembershipResponse::NotLeader(NotLeader { leader: None })
+    }
+
+    /// Returns `response` if the membership at `planned_on` is the cluster's newest committed one. Returns `None` if the
+    /// change should be replanned.
+    async fn confirm(
+        &self,
+        response: MembershipResponse,
+        planned_on: Option<LogId>,
+        deadline: tokio::time::Instant,
+    ) -> Option<MembershipResponse> {
+        let index = match self.leader.read_index().await.unwrap_or(Err(NotLeader { leader: None })) {
+            Ok(index) => index,
+            Err(not_leader) => return Some(MembershipResponse::NotLeader(not_leader)),
+        };
+        let mut applied = self.state.applied();
+        timeout_at(deadline, applied.wait_for(|applied| *applied >= Some(index))).await.ok()?.ok()?;
+        (*self.state.membership.lock().log_id() == planned_on).then_some(response)
     }
 
     /// Transfers leadership because the leader itself is being removed. The caller then retries at the new leader.
@@ -172,8 +193,15 @@ fn adds_tls_address(change: &MemberChange) -> bool {
     matches!(change, MemberChange::Add { peer_addr, .. } | MemberChange::Update { peer_addr, .. } if peer_addr.starts_with(HTTPS))
 }
 
-/// Maps an openraft error to a response. Returns `None` if the change should be replanned.
-fn outcome(error: ClientWriteError<TypeConfig>) -> Option<MembershipResponse> {
+/// Maps the result of an append to a response. Returns `None` if the change should be replanned.
+fn outcome<T>(
+    written: Result<T, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>,
+) -> Option<MembershipResponse> {
+    let error = match written {
+        Ok(_) => return Some(MembershipResponse::Done),
+        Err(RaftError::Fatal(_)) => return Some(MembershipResponse::OutcomeUnknown),
+        Err(RaftError::APIError(error)) => error,
+    };
     match error {
         ClientWriteError::ForwardToLeader(forward) => {
             Some(MembershipResponse::NotLeader(NotLeader { leader: forward.leader_id }))

@@ -117,7 +117,7 @@ impl Launch {
         };
         let LocalIdentity { cluster_id, member_id, .. } = self.peers.me;
         let (to, status) = watch::channel(RaftStatus { member_id, cluster_id, ..RaftStatus::default() });
-        let members = self.members(&raft, &status);
+        let members = self.members(&handler, &status);
         let disk_space = Arc::new(self.disk_space_monitor());
         let (leader_left, suspicion) = self.monitor_leader(&raft, &status, &mut tasks);
         *self.server.running.write() = Some(Arc::new(Running {
@@ -175,10 +175,11 @@ impl Launch {
         RaftHandle { inner: Arc::new(inner) }
     }
 
-    fn members(&self, raft: &Raft, status: &watch::Receiver<RaftStatus>) -> ChangeForwarder {
+    fn members(&self, leader: &LeaderHandler, status: &watch::Receiver<RaftStatus>) -> ChangeForwarder {
         let handler = MembershipHandler {
             member_id: self.disk.identity.member_id,
-            raft: raft.clone(),
+            raft: leader.raft.clone(),
+            leader: leader.clone(),
             state: self.parts.state.clone(),
             unreachable_after: 3 * self.options.timing.election_max,
             max_learners: self.options.max_learners,

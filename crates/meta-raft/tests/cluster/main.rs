@@ -12,6 +12,7 @@ mod leader_loss;
 mod log_bytes;
 mod majority;
 mod members;
+mod members_without_quorum;
 mod moves;
 mod new_clusters;
 mod partitions;

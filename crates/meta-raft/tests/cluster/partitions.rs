@@ -9,7 +9,7 @@ use crate::common::*;
 use crate::cut_net::CutNet;
 
 /// Three replicas, each behind a network of its own that can be cut.
-async fn start_cut(adjust: impl Fn(&mut RaftOptions)) -> (Cluster, Vec<CutNet>) {
+pub async fn start_cut(adjust: impl Fn(&mut RaftOptions)) -> (Cluster, Vec<CutNet>) {
     let mut cluster = Cluster::prepare(3, adjust).await;
     let mut nets = Vec::new();
     for node in &mut cluster.nodes {
@@ -21,7 +21,7 @@ async fn start_cut(adjust: impl Fn(&mut RaftOptions)) -> (Cluster, Vec<CutNet>) 
 }
 
 /// Waits until the two others have a leader among them.
-async fn new_leader(cluster: &Cluster, cut: usize) -> usize {
+pub async fn new_leader(cluster: &Cluster, cut: usize) -> usize {
     let old = cluster.at(cut).status().borrow().member_id;
     let other = (cut + 1) % 3;
     let status =

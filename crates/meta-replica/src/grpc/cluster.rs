@@ -9,7 +9,7 @@ use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::cluster_server::Cluster;
 use meta_api::socket_url::SocketUrl;
 use meta_api::status::NO_LEADER;
-use meta_raft::{ChangeError, ChangeRejection, HTTPS, MemberChange, MemberStatus};
+use meta_raft::{ChangeError, ChangeRejection, HTTPS, Member, MemberChange, MemberStatus};
 use meta_types::controls::{Control, active};
 use tonic::{Request, Response, Status};
 
@@ -37,17 +37,44 @@ impl ClusterService {
     ) -> Result<Vec<pb::Member>, Status> {
         let (action, target) = describe(&change);
         let audit = self.0.audit(caller, action, target);
-        let result = self.0.consensus.change_members(change, deadline.timeout).await;
+        let result = self.0.consensus.change_members(change.clone(), deadline.timeout).await;
         let result = result.map_err(|error| change_error(&error));
         audit.finish(&result);
         result?;
-        // The read index fails on a replica that has just removed itself. Its local member list is good enough.
-        let _ = self.0.read_index(deadline).await;
-        Ok(self.members())
+        // The read index fails on a replica that has just removed itself or lost contact with the leader.
+        let is_current = self.0.read_index(deadline).await.is_ok();
+        let mut members = self.0.consensus.members();
+        if !is_current {
+            include_change(&mut members, change);
+        }
+        Ok(self.to_wire(members))
     }
 
-    fn members(&self) -> Vec<pb::Member> {
-        self.0.consensus.members().into_iter().map(|member| to_wire(member, &self.0.security)).collect()
+    fn to_wire(&self, members: Vec<MemberStatus>) -> Vec<pb::Member> {
+        members.into_iter().map(|member| to_wire(member, &self.0.security)).collect()
+    }
+}
+
+/// Makes a member list that may be stale show a committed change.
+fn include_change(members: &mut Vec<MemberStatus>, change: MemberChange) {
+    match change {
+        MemberChange::Add { id, peer_addr, learner } => {
+            if members.iter().all(|listed| listed.id != id) {
+                let member = Member { peer_addr, stays_learner: learner, ..Member::default() };
+                members.push(MemberStatus { id, member, voter: false });
+            }
+        }
+        MemberChange::Remove { id } => members.retain(|listed| listed.id != id),
+        MemberChange::Update { id, peer_addr } => {
+            if let Some(listed) = members.iter_mut().find(|listed| listed.id == id) {
+                listed.member.peer_addr = peer_addr;
+            }
+        }
+        MemberChange::Promote { id } => {
+            if let Some(listed) = members.iter_mut().find(|listed| listed.id == id) {
+                listed.voter = true;
+            }
+        }
     }
 }
 
@@ -144,8 +171,9 @@ impl Cluster for ClusterService {
             if request.get_ref().linearizable && !active(Control::MembersWithoutReadIndex) {
                 context.read_index(&deadline).await?;
             }
+            let members = self.to_wire(context.consensus.members());
             // As in etcd, the header's revision is 0: members are not part of the keyspace.
-            Ok(Response::new(pb::MemberListResponse { header: context.header(0), members: self.members() }))
+            Ok(Response::new(pb::MemberListResponse { header: context.header(0), members }))
         }
         .await;
         call.ended(result)
@@ -183,8 +211,7 @@ impl Cluster for ClusterService {
             let deadline = context.admit(&request)?;
             let caller = context.admit_admin_when_serving(&request, "MemberRemove", &deadline).await?;
             let id = request.into_inner().id;
-            let mut members = self.change(&caller, MemberChange::Remove { id }, &deadline).await?;
-            members.retain(|member| member.id != id);
+            let members = self.change(&caller, MemberChange::Remove { id }, &deadline).await?;
             Ok(Response::new(pb::MemberRemoveResponse { header: context.header(0), members }))
         }
         .await;
@@ -229,5 +256,27 @@ impl Cluster for ClusterService {
         }
         .await;
         call.ended(result)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stale_member_list_shows_the_change_once() {
+        let mut members = Vec::new();
+        let mut listed_after = |change: MemberChange| {
+            include_change(&mut members, change.clone());
+            include_change(&mut members, change);
+            members.iter().map(|it| (it.id, it.member.peer_addr.clone(), it.voter)).collect::<Vec<_>>()
+        };
+        let add = MemberChange::Add { id: 7, peer_addr: "a:1".into(), learner: true };
+        assert_eq!(listed_after(add), [(7, "a:1".into(), false)]);
+        let update = MemberChange::Update { id: 7, peer_addr: "b:1".into() };
+        assert_eq!(listed_after(update), [(7, "b:1".into(), false)]);
+        assert_eq!(listed_after(MemberChange::Promote { id: 7 }), [(7, "b:1".into(), true)]);
+        assert_eq!(listed_after(MemberChange::Remove { id: 8 }).len(), 1);
+        assert_eq!(listed_after(MemberChange::Remove { id: 7 }), []);
     }
 }
