@@ -35,7 +35,9 @@ bin_dir() {
   local target=${CARGO_TARGET_DIR:-$root_dir/target} release=()
   [[ $target = /* ]] || target=$PWD/$target
   [ "$1" = debug ] || release=(--release)
-  cargo build --quiet --manifest-path "$root_dir/Cargo.toml" --target-dir "$target" "${release[@]}" \
+  # Cargo finds its config only from the working directory, and that sets the allocator's page size.
+  cargo build --quiet --manifest-path "$root_dir/Cargo.toml" --config "$root_dir/.cargo/config.toml" \
+    --target-dir "$target" "${release[@]}" \
     -p metastored -p metactl >&2 || die "the build failed"
   printf '%s\n' "$target/$1"
 }
