@@ -186,7 +186,11 @@ impl Replica {
             grpc::routes(&context).into_axum_router().merge(http::routes(context.clone(), metrics.clone()));
         let router = http::gated(router.fallback(server::not_found), &context);
         client.change(
-            if options.json_gateway { gateway::mount(router, &context) } else { router },
+            server::etcd_paths::before(if options.json_gateway {
+                gateway::mount(router, &context)
+            } else {
+                router
+            }),
             Some(KvService(context.clone())),
             extension.map(|extension| Mounted { extension, store: LocalStore::new(context.clone()) }),
         );

@@ -126,6 +126,7 @@ impl Operator {
             // The next one may answer.
             let Ok(answer) = within(MaintenanceClient::new(channel).hash_kv(request)).await else { continue };
             let pb::HashKvResponse { header, hash, compact_revision, hash_revision } = answer.into_inner();
+            let compact_revision = compact_revision.max(0);
             let revision = header.unwrap_or_default().revision;
             self.told(
                 &replica,

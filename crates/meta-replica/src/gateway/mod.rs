@@ -7,13 +7,14 @@
 //! |---|---|
 //! | `routes` | the method of each path |
 //! | `metadata` | HTTP headers to gRPC metadata |
-//! | `requests` | the request body to gRPC messages |
+//! | `requests`, `parse` | the request body to gRPC messages |
 //! | `responses`, `json` | gRPC messages to the response body |
 //! | `errors` | gRPC statuses to HTTP responses |
 
 mod errors;
 mod json;
 mod metadata;
+mod parse;
 mod requests;
 mod responses;
 mod routes;
@@ -26,10 +27,10 @@ use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
 use http::{Method, StatusCode, header};
-use meta_api::status::NO_LEADER;
+use meta_api::status::{DEADLINE_EXCEEDED, NO_LEADER};
 use process_kit::browser::Verdict;
 use tokio::time::Instant;
-use tonic::Status;
+use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
 use self::requests::{Decoder, Requests};
@@ -109,9 +110,13 @@ impl Gateway {
             let response = async { responses.await?.into_lines(deadline).await };
             before(deadline, response).await.unwrap_or_else(|status| errors::streaming(&status))
         } else {
-            // The handler applies the deadline, because only it knows whether a write may have taken effect.
+            // The handler applies the deadline. Its code for an expired write only serves to stop gRPC clients' retries.
             let response = async { responses.await?.into_document().await };
-            response.await.unwrap_or_else(|status| errors::unary(&status))
+            response.await.unwrap_or_else(|status| {
+                let is_expired =
+                    status.code() == Code::Unavailable && deadline.is_some_and(|at| at <= Instant::now());
+                errors::unary(&if is_expired { Status::deadline_exceeded(DEADLINE_EXCEEDED) } else { status })
+            })
         }
     }
 
@@ -130,7 +135,6 @@ impl Gateway {
         };
         match *request.method() {
             Method::POST => {}
-            Method::OPTIONS => return Err(Box::new(StatusCode::OK.into_response())),
             _ if request.headers().get(header::UPGRADE).is_some_and(|protocol| protocol == "websocket") => {
                 let message =
                     "metastore: WebSockets are not supported; use POST, which streams in both directions";

@@ -8,11 +8,12 @@ use axum::response::Response;
 use bytes::{Buf as _, Bytes};
 use futures_util::{StreamExt as _, stream};
 use meta_raft::{Workers, blocking};
-use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor};
+use prost_reflect::MessageDescriptor;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::Status;
 
+use super::parse;
 use crate::rpc::framing::encode;
 
 /// Time in which a unary call's body, or one message of a stream from its first byte on, must arrive.
@@ -56,11 +57,9 @@ impl Decoder {
     }
 }
 
-/// Converts one JSON object to a gRPC message with its prefix. As in etcd, unknown fields and enum names are ignored.
+/// Converts one JSON object to a gRPC message with its prefix.
 fn to_grpc(json: &[u8], kind: MessageDescriptor) -> Result<Bytes, Status> {
-    let options = DeserializeOptions::new().deny_unknown_fields(false);
-    let mut parser = serde_json::Deserializer::from_slice(json);
-    match DynamicMessage::deserialize_with_options(kind.clone(), &mut parser, &options) {
+    match parse::message(json, &kind) {
         Ok(message) => encode(&message),
         Err(error) => {
             let cause: String = error.to_string().chars().take(ERROR_CHARS).collect();

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use http::Uri;
+use percent_encoding::percent_decode_str;
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 
 /// Every route is served below each of these. `/v3beta/` is the prefix of etcd 3.3.
@@ -87,7 +88,7 @@ pub(super) fn without_prefix(path: &str) -> Option<&str> {
 }
 
 pub(super) fn find(path: &str) -> Option<&'static Route> {
-    ROUTES.get(without_prefix(path)?)
+    ROUTES.get(&*percent_decode_str(without_prefix(path)?).decode_utf8().ok()?)
 }
 
 #[cfg(test)]

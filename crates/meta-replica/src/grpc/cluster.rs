@@ -193,8 +193,12 @@ impl Cluster for ClusterService {
                 peer_addr: peer_addr(&peer_ur_ls, &context.security)?,
                 learner: is_learner,
             };
-            let members = self.change(&caller, change, &deadline).await?;
-            let member = members.iter().find(|member| member.id == id).cloned();
+            let mut members = self.change(&caller, change, &deadline).await?;
+            // The response has the requested role, which etcdctl prints: "added as learner" would ask for a promotion.
+            let member = members.iter_mut().find(|member| member.id == id).map(|member| {
+                member.is_learner = is_learner;
+                member.clone()
+            });
             Ok(Response::new(pb::MemberAddResponse { header: context.header(0), member, members }))
         }
         .await;

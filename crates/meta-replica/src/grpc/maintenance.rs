@@ -222,7 +222,7 @@ impl Maintenance for MaintenanceService {
     async fn defragment(&self, request: Request<pb::DefragmentRequest>) -> RpcResult<pb::DefragmentResponse> {
         self.0.admit_local(&request)?;
         self.admit_audited(&request, "Defragment")?;
-        Ok(Response::new(pb::DefragmentResponse { header: self.0.header(self.0.revision()) }))
+        Ok(Response::new(pb::DefragmentResponse { header: None }))
     }
 
     async fn hash(&self, request: Request<pb::HashRequest>) -> RpcResult<pb::HashResponse> {
@@ -245,7 +245,8 @@ impl Maintenance for MaintenanceService {
             };
             let revision = snapshot.revision();
             let hash_revision = if requested > 0 { requested } else { revision };
-            let compact_revision = snapshot.compact_revision();
+            // As in etcd, -1 stands for no compaction. JSON would omit a 0.
+            let compact_revision = Some(snapshot.compact_revision()).filter(|at| *at > 0).unwrap_or(-1);
             let of = if active(Control::HashKvOfNewest) { revision } else { hash_revision };
             let hash = blocking(&*context.workers, move || snapshot.hash_kv(of, level)).await;
             let hash = hash.map_err(|_| Status::internal("the hashing task failed"))?;

@@ -1,6 +1,7 @@
 //! Serves gRPC and HTTP/1 on one port: accepts and drains connections, and responds to unknown paths and to requests
 //! that arrive before the replica has joined its cluster.
 
+pub(crate) mod etcd_paths;
 mod http2;
 pub(crate) mod ports;
 mod unix_socket;

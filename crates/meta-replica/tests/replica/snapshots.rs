@@ -61,7 +61,9 @@ async fn an_etcd_snapshot_holds_one_revision_while_writes_and_compactions_contin
 
     let (mut file, mut remaining) = (first.blob.to_vec(), first.remaining_bytes);
     while let Some(message) = within("a message", stream.message()).await.unwrap() {
-        assert_eq!(message.remaining_bytes + message.blob.len() as u64, remaining);
+        // As in etcd, the checksum is not counted.
+        let expected = if remaining == 0 { 32 } else { remaining };
+        assert_eq!((message.remaining_bytes + message.blob.len() as u64, message.header), (expected, None));
         remaining = message.remaining_bytes;
         file.extend_from_slice(&message.blob);
     }

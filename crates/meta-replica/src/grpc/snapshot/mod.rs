@@ -21,6 +21,9 @@ const OLD_METACTL_AGENT: &str = "tonic/0.14.";
 /// Headers that this `metactl` never sends with the call, but etcd's Rust clients may.
 const NOT_FROM_OLD_METACTL: [&str; 2] = ["authorization", "hasleader"];
 
+/// The size of the SHA-256 that ends a file.
+const CHECKSUM_BYTES: u64 = 32;
+
 /// The chunks of a file, each with the number of bytes that follow it.
 type Chunks = BoxStream<'static, Result<(Bytes, u64), Status>>;
 
@@ -30,14 +33,19 @@ pub(crate) fn stream(
     context: &Context,
     request: &MetadataMap,
 ) -> Result<BoxStream<'static, Result<pb::SnapshotResponse, Status>>, Status> {
-    let (revision, chunks) = match format(request, context.snapshot_format)? {
+    let format = format(request, context.snapshot_format)?;
+    let (revision, chunks) = match format {
         SnapshotFormat::Native => native::chunks(context),
         SnapshotFormat::Etcd => etcd::chunks(context),
     };
-    let header = context.header(revision);
-    let message = move |(blob, remaining_bytes)| pb::SnapshotResponse {
+    // etcd's messages have no header, and count only the database: the checksum follows the first 0.
+    let (header, uncounted) = match format {
+        SnapshotFormat::Native => (context.header(revision), 0),
+        SnapshotFormat::Etcd => (None, CHECKSUM_BYTES),
+    };
+    let message = move |(blob, remaining): (Bytes, u64)| pb::SnapshotResponse {
         header,
-        remaining_bytes,
+        remaining_bytes: remaining.saturating_sub(uncounted),
         blob,
         version: ETCD_VERSION.to_owned(),
     };

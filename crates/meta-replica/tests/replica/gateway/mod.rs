@@ -66,6 +66,9 @@ async fn errors_have_etcds_status_and_body_and_name_the_cause() {
         ("kv/range", r#"{"key":"aw==","revision":9}"#, 400, 11, "is a future revision"),
         ("kv/lease/revoke", r#"{"ID":"1"}"#, 404, 5, "requested lease not found"),
         ("kv/put", r#"{"key":"!"}"#, 400, 3, "invalid PutRequest: invalid base64"),
+        ("kv/put", r#"{"key":"aw==","prev_kv":true,"prevKv":null}"#, 400, 3, "duplicate field"),
+        ("lease/revoke", r#"{"ID":-9223372036854775809}"#, 400, 3, "expected an integer"),
+        ("kv/txn", r#"{"compare":[{"version":0,"value":""}]}"#, 400, 3, "more than one field"),
         ("kv/put", r#"{"key":"#, 400, 3, "ends inside a JSON object"),
         ("kv/put", "key=aw", 400, 3, "must be a JSON object"),
         ("kv/txn", &nested, 400, 3, "recursion limit exceeded"),
@@ -81,6 +84,9 @@ async fn errors_have_etcds_status_and_body_and_name_the_cause() {
     }
     for (line, headers, status, text) in [
         ("GET /v3/kv/range", "", 501, "Method Not Allowed"),
+        ("OPTIONS /v3/kv/range", "", 200, ""),
+        ("OPTIONS /health", "", 200, ""),
+        ("POST /v3/maintenance/%73tatus", "", 200, "version"),
         ("GET /v3/watch", "upgrade: websocket\r\n", 501, "WebSockets are not supported"),
         ("POST /v3/kv/range", "grpc-timeout: soon\r\n", 400, "invalid grpc-timeout: soon"),
         ("POST /v3/maintenance/status", "grpc-metadata-grpc-encoding: unknown\r\n", 200, "version"),
@@ -90,6 +96,36 @@ async fn errors_have_etcds_status_and_body_and_name_the_cause() {
         let (got, body) = exchange.text().await;
         assert!(got == status && body.contains(text), "{line}: {got} {body}");
     }
+}
+
+#[tokio::test]
+async fn numbers_base64_paths_and_deadlines_are_read_as_in_etcd() {
+    let lone = Lone::start().await;
+    let addr = lone.replica.client_addr();
+    let (_, lease) = post(addr, "lease/grant", r#"{"TTL":"3.0e1","ID":9007199254740993.0}"#).await;
+    assert_eq!((&lease["TTL"], &lease["ID"]), (&json!("30"), &json!("9007199254740993")));
+    assert_eq!(post(addr, "kv/put", r#"{"key":"Ly9r","value":"dnZ2\r\ndg==\n"}"#).await.0, 200);
+    assert_eq!(post(addr, "kv/range", r#"{"key":"Ly9r"}"#).await.1["kvs"][0]["value"], "dnZ2dg==");
+    assert_eq!(http(addr, "/kv///k").await.0, 200, "a key may have any slashes");
+    for path in ["//v3/kv/range?a", "/v3//kv/range?a", "/v3/lease/../kv/./range?a"] {
+        let mut exchange = Exchange::open(addr, &format!("POST {path}"), "").await;
+        assert!(
+            exchange.status().await == 307 && exchange.head.contains("location: /v3/kv/range?a\r"),
+            "{path}"
+        );
+    }
+    for _ in 0..20 {
+        let (status, body) = Exchange::post(addr, "kv/put", "grpc-timeout: 1n\r\n", PUT).await.json().await;
+        assert!(status == 200 || (status, &body["code"]) == (504, &json!(4)), "{status} {body}");
+    }
+}
+
+#[tokio::test]
+async fn maintenance_responses_have_etcds_fields() {
+    let lone = Lone::start().await;
+    let addr = lone.replica.client_addr();
+    assert_eq!(post(addr, "maintenance/defragment", "{}").await, (200, json!({})));
+    assert_eq!(post(addr, "maintenance/hashkv", "{}").await.1["compact_revision"], "-1");
 }
 
 #[tokio::test]
