@@ -55,3 +55,9 @@ start "$new" bumped; ctl put k 3; ctl put /job/nightly 'not a record'; ctl snaps
 ctl put /node/n1 '{"v":1}' --lease "$("$new/etcdctl" --endpoints "$client" lease grant 3600 | cut -d ' ' -f 2)"
 ctl snapshot save records.db; stop TERM
 start "$new" killed --backend-batch-interval 1h; ctl put k 1; ctl put k 2; stop KILL; keep killed
+
+start "$old" stopped-3.4; ctl put k 1; ctl put k 2; ctl user add root:secret; ctl user grant-role root root
+ctl lease grant 3600; ctl lease revoke "$("$new/etcdctl" --endpoints "$client" lease grant 3600 | cut -d ' ' -f 2)"
+ctl del none; printf 'value("k") = "1"\n\nput k 3\n\n\n' | ctl txn; ctl compact --physical 3; ctl auth enable
+stop TERM; keep stopped-3.4
+start "$old" killed-3.4 --backend-batch-interval 1h; ctl lease grant 3600; stop KILL; keep killed-3.4

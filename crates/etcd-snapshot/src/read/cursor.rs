@@ -1,7 +1,6 @@
 //! Walks the B+tree of one bucket in key order, and validates each page that it reads.
 
 use bytes::{Buf as _, Bytes};
-use meta_types::limits::MOST_REQUEST_BYTES;
 
 use super::error::ReadError;
 use super::file::Database;
@@ -11,8 +10,8 @@ use crate::bolt::{
 
 /// Maximum height of a tree. A database of a terabyte needs fewer than 10 levels.
 const MAX_DEPTH: usize = 32;
-/// Maximum size of an entry: the largest request that a replica can accept, and the fields that etcd adds to it.
-const MAX_ENTRY_BYTES: u64 = MOST_REQUEST_BYTES as u64 + 1024;
+/// Maximum size of an entry, as in bbolt.
+const MAX_ENTRY_BYTES: u64 = 1 << 31;
 
 /// A key and a value of a bucket.
 pub(super) struct Entry {

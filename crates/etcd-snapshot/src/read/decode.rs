@@ -1,6 +1,7 @@
 //! Converts the entries of etcd's buckets into records, and rejects values that etcd never writes.
 
 use bytes::{Buf as _, Bytes};
+use meta_types::limits::MOST_REQUEST_BYTES;
 use meta_types::{Access, KeyRange, KeyValue, Permission, Revision};
 use prost::Message;
 
@@ -13,6 +14,8 @@ use crate::schema::{self, TOMBSTONE};
 const MAX_NUMBER: i64 = 1 << 62;
 /// Maximum number of a user's roles or a role's permissions. It keeps each within one record of a checkpoint.
 const MAX_GRANTS: usize = 250_000;
+/// Maximum size of a user or a role, for the same reason.
+const MAX_GRANT_BYTES: usize = MOST_REQUEST_BYTES + 1024;
 /// The newest minor version of etcd 3 whose schema is known.
 const NEWEST_MINOR: u32 = 7;
 
@@ -107,6 +110,10 @@ pub(super) fn role(entry: &Entry) -> Result<Role, ReadError> {
 }
 
 fn check_grants(entry: &Entry, count: usize) -> Result<(), ReadError> {
+    if entry.value.len() > MAX_GRANT_BYTES {
+        let cause = format!("a user or role has {} bytes; the limit is {MAX_GRANT_BYTES}", entry.value.len());
+        return Err(ReadError::unsupported(entry.offset, cause));
+    }
     if count > MAX_GRANTS {
         let cause = format!("a user or role has {count} grants; the limit is {MAX_GRANTS}");
         return Err(ReadError::unsupported(entry.offset, cause));

@@ -6,7 +6,8 @@
 //! |---|---|
 //! | `status` | verifies a snapshot and counts its contents |
 //! | `reader` | yields the contents, and checks that the history is complete |
-//! | `wal` | finds changes that are in a data directory's WAL but not in its database |
+//! | `wal` | finds the requests in a data directory's WAL that follow its database's index |
+//! | `replay` | decides whether those requests would change the database |
 //! | `decode` | converts the entries of buckets into records |
 //! | `cursor` | walks a bucket |
 //! | `file` | the lock, the meta pages and the checksum |
@@ -16,6 +17,7 @@ mod decode;
 mod error;
 mod file;
 mod reader;
+mod replay;
 mod status;
 #[cfg(test)]
 mod tests;

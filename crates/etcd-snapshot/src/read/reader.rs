@@ -7,6 +7,7 @@ use meta_types::Revision;
 use super::cursor::{Cursor, Entry};
 use super::error::ReadError;
 use super::file::{Checksum, Database};
+use super::replay::Replay;
 use super::{decode, wal};
 use crate::record::{Header, KeyVersion, Lease, Role, User};
 use crate::schema::{
@@ -97,8 +98,23 @@ impl Reader {
             return Err(ReadError::NoDatabase);
         }
         let reader = Self::open(&path, Checksum::Optional)?;
-        wal::check(wal_dir.unwrap_or(&dir.join("member/wal")), reader.header.index)?;
-        Ok(reader)
+        let applied = reader.header.index;
+        let pending = wal::pending(wal_dir.unwrap_or(&dir.join("member/wal")), applied)?;
+        let Some(&(last, _)) = pending.last() else { return Ok(reader) };
+        let (mut replay, mut contents) = (Replay::new(pending), Self::open(&path, Checksum::Optional)?);
+        while let Some(item) = contents.next_item()? {
+            match item {
+                Item::Lease(lease) => replay.lease(lease),
+                Item::User(user) => replay.user(user),
+                Item::Role(role) => replay.role(role),
+                Item::Version(version) => replay.version(version),
+            }
+        }
+        let Some(first) = replay.first_change(&contents.finish()?) else { return Ok(reader) };
+        let cause = format!(
+            "the database ends at entry {applied}, but the WAL has changes in entries {first} to {last}"
+        );
+        Err(ReadError::Incomplete { cause })
     }
 
     fn take_setting(&mut self, entry: &Entry) -> Result<(), ReadError> {

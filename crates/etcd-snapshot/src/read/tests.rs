@@ -82,6 +82,15 @@ fn a_bump_sets_the_revision_and_adds_no_key() {
 }
 
 #[test]
+fn etcd_3_4_stops_with_requests_after_its_index_that_the_database_reflects() {
+    let (header, items) = contents(Reader::open_data_dir(&testdata("stopped-3.4"), None).unwrap()).unwrap();
+    assert_eq!((header.revision, header.compact_revision, header.auth_enabled), (3, 3, true));
+    assert_eq!(items.iter().filter(|item| matches!(item, Item::Lease(_))).count(), 1);
+    let error = Reader::open_data_dir(&testdata("killed-3.4"), None).err().unwrap().to_string();
+    assert!(error.contains("the WAL has changes in entries"), "{error}");
+}
+
+#[test]
 fn a_data_directory_must_be_unlocked_and_have_applied_its_wal() {
     let error = |dir: &Path| Reader::open_data_dir(dir, None).err().unwrap().to_string();
     assert!(error(&testdata("killed")).contains("the WAL has changes in entries"));

@@ -1,4 +1,4 @@
-//! Checks that etcd's write-ahead log holds no change that its database lacks.
+//! Finds the requests in etcd's write-ahead log whose changes its database may lack.
 //!
 //! etcd acknowledges a write once it is in the WAL, and commits its database later. The commit index in the WAL is not
 //! synced and can lag, so every entry after the database's index counts, whether or not it is marked as committed.
@@ -18,8 +18,10 @@ use prost::encoding::{DecodeContext, decode_key, skip_field};
 
 use super::error::ReadError;
 
-/// Maximum size of a record. etcd's segments have 64 MB.
-const MAX_RECORD_BYTES: u64 = 64 << 20;
+/// Maximum size of a record, which is that of a gRPC message.
+const MAX_RECORD_BYTES: u64 = 1 << 31;
+/// Maximum size of the requests after the database's index, which are held in memory.
+const MAX_PENDING_BYTES: usize = 256 << 20;
 
 const ENTRY_RECORD: i64 = 2;
 /// Starts a segment with the running CRC of the previous ones.
@@ -64,20 +66,15 @@ struct Snapshot {
     index: u64,
 }
 
-/// Fails unless a database that has applied the entry `applied` holds every change of the WAL in `dir`.
-pub(super) fn check(dir: &Path, applied: u64) -> Result<(), ReadError> {
+/// Returns the requests in the WAL in `dir` that follow the entry `applied` and may change data, with their indexes.
+pub(super) fn pending(dir: &Path, applied: u64) -> Result<Vec<(u64, Bytes)>, ReadError> {
     let segments = segments(dir)?;
     let first = segments.iter().rposition(|(index, _)| *index <= applied + 1).unwrap_or(0);
-    let mut scan = Scan { applied, last: applied, first_change: None, crc: 0 };
+    let mut scan = Scan::after(applied);
     for (_, path) in &segments[first..] {
         scan.segment(path)?;
     }
-    let Some(change) = scan.first_change else { return Ok(()) };
-    let cause = format!(
-        "the database ends at entry {applied}, but the WAL has changes in entries {change} to {}",
-        scan.last
-    );
-    Err(ReadError::Incomplete { cause })
+    Ok(scan.pending)
 }
 
 /// Lists the segments in order, each with its first index.
@@ -102,12 +99,18 @@ struct Scan {
     applied: u64,
     /// The last index in the database or the WAL.
     last: u64,
-    /// The first entry after `applied` that changes data.
-    first_change: Option<u64>,
+    /// The entries after `applied` that may change data.
+    pending: Vec<(u64, Bytes)>,
+    /// The size of all entries that were added to `pending`.
+    pending_bytes: usize,
     crc: u32,
 }
 
 impl Scan {
+    fn after(applied: u64) -> Self {
+        Self { applied, last: applied, pending: Vec::new(), pending_bytes: 0, crc: 0 }
+    }
+
     fn segment(&mut self, path: &Path) -> Result<(), ReadError> {
         let failed = |error| ReadError::io(path, error);
         let mut file = BufReader::new(File::open(path).map_err(failed)?);
@@ -151,9 +154,13 @@ impl Scan {
             }
             // An entry replaces those at and after its index.
             self.last = index.max(self.applied);
-            self.first_change = self.first_change.filter(|first| *first < index);
+            self.pending.truncate(self.pending.partition_point(|(earlier, _)| *earlier < index));
             if index > self.applied && kind == 0 && changes_data(&data) {
-                self.first_change.get_or_insert(index);
+                self.pending_bytes += data.len();
+                self.pending.push((index, data));
+            }
+            if self.pending_bytes > MAX_PENDING_BYTES {
+                return Err("the WAL has too many requests after the database's last entry");
             }
         }
         Ok(())
@@ -191,13 +198,13 @@ mod tests {
 
     /// Scans these entries for a database at index 5, and returns the first change.
     fn scan(entries: &[(u64, &'static [u8])]) -> Result<Option<u64>, &'static str> {
-        let mut scan = Scan { applied: 5, last: 5, first_change: None, crc: 0 };
+        let mut scan = Scan::after(5);
         for &(index, data) in entries {
             let data = Entry { kind: 0, index, data: data.into() }.encode_to_vec();
             let crc = crc32c::crc32c_append(scan.crc, &data);
             scan.record(Record { kind: ENTRY_RECORD, crc, data: data.into() }.encode_to_vec().into())?;
         }
-        Ok(scan.first_change)
+        Ok(scan.pending.first().map(|(index, _)| *index))
     }
 
     #[test]
@@ -214,7 +221,7 @@ mod tests {
         for (index, is_accepted) in [(5, true), (6, false)] {
             let data = Snapshot { index }.encode_to_vec();
             let record = Record { kind: SNAPSHOT_RECORD, crc: crc32c::crc32c(&data), data: data.into() };
-            let mut scan = Scan { applied: 5, last: 5, first_change: None, crc: 0 };
+            let mut scan = Scan::after(5);
             assert_eq!(scan.record(record.encode_to_vec().into()).is_ok(), is_accepted);
         }
     }

@@ -11,6 +11,7 @@ use meta_types::{Command, Revision};
 use process_kit::SystemRng;
 use thiserror::Error;
 
+use super::oversized::{MAX_VERSION_BYTES, Oversized};
 use super::{Beginning, RestoreError, Restored, target, target_wal_dir};
 use crate::config::ReplicaOptions;
 use crate::error::StartError;
@@ -59,6 +60,17 @@ pub enum LoadError {
     /// The configuration is invalid, or the data directory is unusable.
     #[error(transparent)]
     Target(#[from] RestoreError),
+    /// A key's current value cannot be stored.
+    #[error(
+        "the key \"{key}\" has {bytes} bytes with its value, and the limit is {MAX_VERSION_BYTES}: delete it or \
+         store a smaller value in etcd, and restore again"
+    )]
+    TooLarge {
+        /// The start of the key, escaped.
+        key: String,
+        /// The size of the key and its value.
+        bytes: usize,
+    },
 }
 
 /// etcd's data, verified and ready to become a data directory.
@@ -74,14 +86,24 @@ pub struct EtcdState {
 impl EtcdState {
     /// Reads the whole source for the replica of `options`. Dropping the result leaves no files. Blocks the calling thread.
     pub fn load(options: &ReplicaOptions, source: EtcdSource<'_>) -> Result<Self, LoadError> {
+        Self::load_from(options, source, 0)
+    }
+
+    /// Leaves out the history before the revision `oldest`, and starts over if a later value is too large to store.
+    fn load_from(
+        options: &ReplicaOptions,
+        source: EtcdSource<'_>,
+        oldest: Revision,
+    ) -> Result<Self, LoadError> {
         let target = target(options, 0)?;
         target.check().map_err(|error| RestoreError::Start(error.into()))?;
         let wal_dir = target_wal_dir(options)?;
         let mut reader = source.open()?;
         let mut staging = Staging::new(&options.data_dir, options.checkpoints());
-        let mut builder = Builder::new(reader.compact_revision(), options.history_max_bytes.0)
+        let compact_revision = reader.compact_revision().max(oldest);
+        let mut builder = Builder::new(compact_revision, options.history_max_bytes.0)
             .storing(|version| staging.store(version));
-        let mut leases = 0;
+        let (mut leases, mut oversized) = (0, Oversized::default());
         while let Some(item) = reader.next_item()? {
             match item {
                 Item::Lease(lease) => {
@@ -90,19 +112,22 @@ impl EtcdState {
                 }
                 Item::User(user) => builder.user(user.name, user.password, user.roles),
                 Item::Role(role) => builder.role(role.name, role.permissions),
-                Item::Version(version) => builder.version(version.kv)?,
+                Item::Version(version) => builder.version(oversized.filter(version.kv))?,
             }
         }
-        let members = reader.members();
-        let listed = target.others.len() + 1;
-        // etcd ignores --initial-cluster after the first start, so each member's may be another outdated list.
-        if matches!(source, EtcdSource::DataDir(..)) && members >= 2 && members != listed {
-            let why = format!(
-                "lists {listed} of etcd's {members} members: list the current ones on every member, or restore a snapshot \
-                 to change the cluster's size"
-            );
-            return Err(RestoreError::Start(StartError::Config { key: "cluster.initial", why }).into());
+        if let Some((key, bytes)) = oversized.remaining() {
+            return Err(LoadError::TooLarge {
+                key: key[..key.len().min(200)].escape_ascii().to_string(),
+                bytes,
+            });
         }
+        if oversized.replaced_at > compact_revision {
+            drop(builder);
+            drop(staging);
+            return Self::load_from(options, source, oversized.replaced_at);
+        }
+        let (members, listed) = (reader.members(), target.others.len() + 1);
+        check_members(source, members, listed)?;
         let header = reader.finish()?;
         builder.auth(
             header.auth_enabled,
@@ -120,7 +145,7 @@ impl EtcdState {
             index: header.index,
             ..Summary::default()
         };
-        let warnings = warnings(options, &core, &summary, (members, listed));
+        let warnings = warnings(options, &core, &summary, oldest, (members, listed));
         Ok(Self { core, staging, target, wal_dir, summary, warnings })
     }
 
@@ -151,9 +176,32 @@ impl EtcdState {
     }
 }
 
-fn warnings(options: &ReplicaOptions, core: &Core, source: &Summary, members: (usize, usize)) -> Vec<String> {
+/// etcd ignores --initial-cluster after the first start, so each member's may be another outdated list.
+fn check_members(source: EtcdSource<'_>, members: usize, listed: usize) -> Result<(), RestoreError> {
+    if !matches!(source, EtcdSource::DataDir(..)) || members < 2 || members == listed {
+        return Ok(());
+    }
+    let why = format!(
+        "lists {listed} of etcd's {members} members: list the current ones on every member, or restore a snapshot to \
+         change the cluster's size"
+    );
+    Err(StartError::Config { key: "cluster.initial", why }.into())
+}
+
+fn warnings(
+    options: &ReplicaOptions,
+    core: &Core,
+    source: &Summary,
+    oldest: Revision,
+    members: (usize, usize),
+) -> Vec<String> {
     let mut warnings = Vec::new();
-    if core.compact_revision() > source.compact_revision {
+    if oldest > 0 {
+        warnings.push(format!(
+            "the history has a value above the limit of {MAX_VERSION_BYTES} bytes, so it is compacted at revision {oldest}"
+        ));
+    }
+    if core.compact_revision() > source.compact_revision.max(oldest) {
         warnings.push(format!(
             "the history exceeds history.max-bytes ({}), so it is compacted at revision {}; to keep more, raise that \
              key for the restore and for every replica",

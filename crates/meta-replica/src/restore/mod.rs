@@ -3,6 +3,7 @@
 //! [`restore`] reads the native format, and [`EtcdState`] reads etcd's.
 
 mod etcd;
+mod oversized;
 
 use std::collections::BTreeSet;
 use std::fs::File;
