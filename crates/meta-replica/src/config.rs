@@ -81,6 +81,9 @@ process_kit::config! {
         /// Form the cluster once a majority of cluster.initial is present; the others join later. The risk: a wiped
         /// replica and one that never started can form a second cluster while the others are unreachable.
         "cluster.form-by-majority" => form_by_majority: bool = false,
+        /// With an empty data directory, join a cluster that has added this replica's address even if it has another
+        /// cluster.name. Later starts need that cluster's name; `metastored etcd` reads it from the data directory.
+        "cluster.adopt-name" => adopt_name: bool = false,
         /// Start a new single-member cluster from this data directory, to recover from a permanent loss of quorum.
         /// Writes that only the other members had are lost. Remove the key after the start.
         "force-new-cluster" => force_new_cluster: bool = false,
@@ -228,6 +231,7 @@ impl ReplicaOptions {
     pub(crate) fn join(&self) -> JoinOptions {
         let mut join = JoinOptions::default();
         join.form_by_majority = self.form_by_majority;
+        join.adopt_name = self.adopt_name;
         join.keep_peer_addr = !self.update_peer;
         join
     }

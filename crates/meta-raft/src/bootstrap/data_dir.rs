@@ -25,6 +25,7 @@ use super::force_new_cluster::{self, SurvivingState};
 use super::ownership::{self, Files};
 use super::recover::{self, OnDisk, Start};
 use super::restore::random_id;
+use super::staging::RESTORING;
 use super::wal_dir::{self, Dirs};
 use crate::checkpoint::error::CheckpointError;
 use crate::checkpoint::storage::Storage;
@@ -181,12 +182,9 @@ fn open(options: &RaftOptions, wal_dir: Option<&Path>, seams: &Seams) -> Result<
     let name = dir.display().to_string();
     let failed = |reason: &dyn Display| disk_error(&name)(reason);
     let mut lock = DirectoryLock::acquire(disk, dir).map_err(from_identity)?;
-    let known = Identity::load(disk, dir).map_err(from_identity)?;
+    let known = load_identity(disk, options)?;
     if !options.force_new_cluster {
         force_new_cluster::set_done(disk, dir, false).map_err(|e| failed(&e))?;
-    }
-    if let Some(identity) = &known {
-        identity.check(dir, &options.cluster_name, &options.node_name).map_err(from_identity)?;
     }
     let is_member = known.as_ref().is_some_and(|identity| identity.cluster_id != 0);
     let separate = match wal_dir.map(|wal| Dirs { disk, data: dir, wal }) {
@@ -233,6 +231,25 @@ fn open(options: &RaftOptions, wal_dir: Option<&Path>, seams: &Seams) -> Result<
         commit_times,
         dir: name,
     })
+}
+
+/// Reads the directory's identity, if it has one, and checks it against the configured names.
+fn load_identity(disk: &dyn Disk, options: &RaftOptions) -> Result<Option<Identity>, StartError> {
+    let dir = options.data_dir.as_path();
+    let Some(mut identity) = Identity::load(disk, dir).map_err(from_identity)? else {
+        let failed = disk_error::<String>(&dir.display().to_string());
+        if disk.list(dir).map_err(|error| failed(error.to_string()))?.iter().any(|name| name == RESTORING) {
+            let why = "a restore is running or was interrupted: let it finish, or restore again";
+            return Err(failed(format!("{why}; to start without the data, delete {RESTORING} in it")));
+        }
+        return Ok(None);
+    };
+    // A wrong cluster name keeps a replica from joining, so it can be corrected until then.
+    if identity.cluster_id == 0 {
+        identity.cluster_name.clone_from(&options.cluster_name);
+    }
+    identity.check(dir, &options.cluster_name, &options.node_name).map_err(from_identity)?;
+    Ok(Some(identity))
 }
 
 /// Opens the checkpoint files of the data directory `dir`. Blocks.

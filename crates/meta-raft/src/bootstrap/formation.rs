@@ -7,6 +7,7 @@
 //! |---|---|
 //! | one has a cluster that lists this replica's id | join it |
 //! | one has a cluster that does not know this replica | claim a slot (`membership::admission`), or wait for one |
+//! | one has a cluster of another name, with `adopt_name` | claim a slot under that name, or wait for one |
 //! | one has a member of this name under another id | fail: the directory was wiped |
 //! | all are empty | the first by name forms the cluster |
 //! | a majority is empty, with `form_by_majority` | agree on a formation (`paxos`); absent members get slots |
@@ -24,12 +25,12 @@ use futures_util::future::join_all;
 use meta_types::limits::FEATURE_LEVEL;
 use tokio::time::Instant;
 
-use self::round::{Majority, Round, conclude};
+use self::round::{Majority, Round, Views, conclude};
 use super::data_dir::DataDir;
-use super::discovery::{Client, Discovery, DiscoveryResponse, PeerView};
+use super::discovery::{Client, Discovery, DiscoveryResponse, PeerView, peer_cluster_name};
 use super::paxos::{Ballot, Formation, Founder, Proposal, Reply, Request};
 use super::restore::random_id;
-use crate::config::{InitialMember, RaftOptions, Seams, check_initial_members};
+use crate::config::{InitialMember, JoinOptions, RaftOptions, Seams, check_initial_members};
 use crate::error::StartError;
 use crate::membership::admission::{self, AdmissionRequest, AdmissionResponse};
 use crate::transport::message::PROTOCOL;
@@ -62,6 +63,7 @@ pub(crate) async fn is_complete(options: &RaftOptions, discovery: &Discovery, da
 /// Makes this replica a member. Returns the formation if it has to initialize its log.
 pub(crate) async fn form_or_join(
     options: &RaftOptions,
+    join: JoinOptions,
     seams: &Seams,
     discovery: &Discovery,
     data: &mut DataDir,
@@ -72,7 +74,9 @@ pub(crate) async fn form_or_join(
         _ => {
             check_initial_members(options)?;
             let client = Client { options, seams, me: &discovery.me };
-            Forming::new(client, discovery, known).decide().await?
+            let adopts_name = join.adopt_name && known == 0;
+            let forming = Forming { adopts_name, ..Forming::new(client, discovery, known) };
+            forming.decide(&mut data.identity.cluster_name).await?
         }
     };
     let formation = match decision {
@@ -112,6 +116,14 @@ pub(super) async fn claim(
     }))
 }
 
+/// Returns a peer whose cluster name is not `own`, with that name. `attempt` rotates through such peers.
+fn of_other_cluster<'a>(views: &Views<'a>, own: &str, attempt: usize) -> Option<(&'a InitialMember, String)> {
+    let named =
+        views.iter().filter_map(|(peer, view)| Some((*peer, peer_cluster_name(view.as_ref().err()?, own)?)));
+    let mut named: Vec<_> = named.collect();
+    attempt.checked_rem(named.len()).map(|index| named.swap_remove(index))
+}
+
 /// The state that persists between rounds of probes.
 struct Forming<'a> {
     client: Client<'a>,
@@ -125,6 +137,7 @@ struct Forming<'a> {
     round: u64,
     /// A formation without this replica was chosen.
     lost: bool,
+    adopts_name: bool,
 }
 
 /// A decision, or what it waits for.
@@ -132,10 +145,20 @@ type Progress = Result<Decision, String>;
 
 impl<'a> Forming<'a> {
     fn new(client: Client<'a>, discovery: &'a Discovery, known: u64) -> Self {
-        Self { client, discovery, known, propose_at: None, failures: 0, round: 0, lost: false }
+        Self {
+            client,
+            discovery,
+            known,
+            propose_at: None,
+            failures: 0,
+            round: 0,
+            lost: false,
+            adopts_name: false,
+        }
     }
 
-    async fn decide(mut self) -> Result<Decision, StartError> {
+    /// Sets `cluster_name` if it joins a cluster of another name.
+    async fn decide(mut self, cluster_name: &mut String) -> Result<Decision, StartError> {
         let client = self.client;
         let mut log_at = Instant::now();
         for attempt in 0usize.. {
@@ -151,10 +174,24 @@ impl<'a> Forming<'a> {
             if !matches!(round, Round::Propose(_)) {
                 self.propose_at = None;
             }
-            match self.act(round, attempt).await? {
+            let other = of_other_cluster(&views, cluster_name, attempt);
+            let progress = match (&other, round) {
+                (Some((peer, name)), Round::Wait(_)) if self.adopts_name => {
+                    self.claim_in(name, peer).await?.inspect(|_| cluster_name.clone_from(name))
+                }
+                (_, round) => self.act(round, attempt).await?,
+            };
+            match progress {
                 Ok(decision) => return Ok(decision),
                 Err(missing) if Instant::now() >= log_at => {
                     tracing::info!("forming the cluster: {missing}");
+                    if let Some((peer, name)) = other {
+                        tracing::warn!(
+                            peer = peer.name,
+                            "a peer has the cluster name {name:?}, not {cluster_name:?}: set cluster.name \
+                             (--initial-cluster-token) to the same value on all members"
+                        );
+                    }
                     log_at = Instant::now() + LOG_INTERVAL;
                 }
                 Err(_) => {}
@@ -272,6 +309,14 @@ impl<'a> Forming<'a> {
             }
             (claimed, _) => Ok(claimed),
         }
+    }
+
+    /// Claims this replica's slot in a cluster of another name. The slot shows that an operator has added it there.
+    async fn claim_in(&self, name: &str, peer: &InitialMember) -> Result<Progress, StartError> {
+        let options = RaftOptions { cluster_name: name.to_owned(), ..self.client.options.clone() };
+        let client = Client { options: &options, ..self.client };
+        let claimed = Forming::new(client, self.discovery, 0).claim_slot(peer).await?;
+        Ok(claimed.inspect(|_| tracing::info!(name, "taking the name of the cluster that added this member")))
     }
 
     async fn claim_as(&self, peer: &InitialMember, advertised: MemberV1) -> Result<Progress, StartError> {

@@ -6,9 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
-use std::io;
-use std::os::unix::fs::{MetadataExt as _, chown};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use meta_core::{ClusterInfo, Core, EntryPosition};
@@ -20,7 +18,7 @@ use meta_types::{Batch, Command, Origin, Revision, Sequenced};
 use super::candidacy::{self, Candidacy};
 use super::data_dir::LOG_DIR;
 use super::ownership;
-use super::staging::Staging;
+use super::staging::{Staging, first_file};
 use crate::checkpoint::increment::write_at_once;
 use crate::config::{CheckpointOptions, InitialMember};
 use crate::error::StartError;
@@ -30,8 +28,6 @@ use crate::types::{Membership, StoredMembership, log_id};
 /// The default gap between a snapshot's last revision and the restored cluster's first. It exceeds any revision that
 /// clients can have seen since the snapshot was taken.
 pub const REVISION_BUMP: Revision = 1_000_000_000;
-/// The uid of root, the only user that can change a file's owner.
-const ROOT: u32 = 0;
 /// The log position of the restored state.
 const START: Position = Position { term: 1, index: 1 };
 const START_ENTRY: EntryPosition = EntryPosition { index: START.index, term: START.term };
@@ -39,7 +35,7 @@ const START_ENTRY: EntryPosition = EntryPosition { index: START.index, term: STA
 /// The target of a snapshot restore.
 #[derive(Debug, Clone)]
 pub struct Restore {
-    /// The data directory to create. It must be absent or empty.
+    /// The data directory to create. It must be absent or have no files, apart from `lost+found`.
     pub data_dir: PathBuf,
     /// The name of the new cluster.
     pub cluster_name: String,
@@ -129,12 +125,13 @@ impl Restore {
     }
 
     fn check_empty(&self) -> Result<(), StartError> {
-        if std::fs::read_dir(&self.data_dir).is_ok_and(|mut entries| entries.next().is_some()) {
-            return Err(
-                self.failed(&"the directory is not empty: restore to another directory, or delete this one")
-            );
-        }
-        Ok(())
+        let Some(file) = first_file(&self.data_dir).map_err(|error| self.failed(&error))? else {
+            return Ok(());
+        };
+        Err(self.failed(&format!(
+            "the directory is not empty: it contains {}; restore to another directory, or empty this one",
+            file.strip_prefix(&self.data_dir).unwrap_or(&file).display()
+        )))
     }
 
     fn identity(&self, cluster_id: u64, rng: &dyn Rng) -> Identity {
@@ -146,7 +143,7 @@ impl Restore {
         }
     }
 
-    /// Applies the first commands, and writes the directory beside its final path. A failure leaves nothing there.
+    /// Applies the first commands, and writes the directory. A failure leaves nothing in it.
     fn create(
         &self,
         rng: &dyn Rng,
@@ -159,6 +156,8 @@ impl Restore {
         let origin = Origin { member: member_id, boot: random_id(rng) };
         let at = apply_first(&mut core, origin, first).map_err(|reason| self.failed(&reason))?;
         let membership = self.membership(member_id, rng, at);
+        // Reading the source can take long.
+        self.check_empty()?;
         self.write(&mut staging, &mut core, at, &membership, identity, candidacy)
             .map_err(|reason| self.failed(&reason))?;
         Ok(Restored { cluster_id, member_id, revision: core.revision() })
@@ -203,27 +202,8 @@ impl Restore {
             candidacy.store(&*disk, building)?;
         }
         identity.mark_level(&*disk, building, FEATURE_LEVEL)?;
-        let parent = self.data_dir.parent().filter(|parent| !parent.as_os_str().is_empty());
-        let parent = parent.unwrap_or(Path::new("."));
-        let (own, wanted) = (building.metadata()?, parent.metadata()?);
-        if own.uid() == ROOT && wanted.uid() != ROOT {
-            chown_tree(building, wanted.uid(), wanted.gid())?;
-        }
-        disk.rename(building, &self.data_dir)?;
-        disk.sync_dir(parent)?;
-        Ok(())
+        Ok(staging.publish(&self.data_dir)?)
     }
-}
-
-/// Changes the owner of a directory tree. A restore often runs as root, but the replica runs as the owner of the parent
-/// directory and could not open root's files.
-pub(super) fn chown_tree(path: &Path, user: u32, group: u32) -> io::Result<()> {
-    if path.is_dir() {
-        for entry in path.read_dir()? {
-            chown_tree(&entry?.path(), user, group)?;
-        }
-    }
-    chown(path, Some(user), Some(group))
 }
 
 /// Returns the cluster metadata that the state stores for `identity`.

@@ -63,14 +63,15 @@ impl RaftOptions {
     /// Validates the timing and, if the data directory is empty, the initial members.
     pub fn check(&self) -> Result<(), StartError> {
         openraft_config(self)?;
-        if std::fs::read_dir(&self.data_dir).is_ok_and(|mut entries| entries.next().is_some()) {
+        let mut entries = std::fs::read_dir(&self.data_dir).into_iter().flatten().flatten();
+        if entries.any(|entry| entry.file_name() != "lost+found") {
             return Ok(());
         }
         check_initial_members(self)
     }
 }
 
-/// How a replica forms and rejoins its cluster: see [`start_with`](crate::start_with). By default both are off.
+/// How a replica forms and rejoins its cluster: see [`start_with`](crate::start_with). By default all are off.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JoinOptions {
@@ -79,6 +80,9 @@ pub struct JoinOptions {
     pub form_by_majority: bool,
     /// Keep the peer address that the membership has, even if [`RaftOptions::peer_addr`] differs.
     pub keep_peer_addr: bool,
+    /// Join a running cluster of another name than [`RaftOptions::cluster_name`], and take that name, if the cluster has
+    /// a member slot for this replica's address.
+    pub adopt_name: bool,
 }
 
 /// Validates `cluster.initial`: names are unique and include this replica.

@@ -124,7 +124,7 @@ pub async fn start_with_wal_dir(
 }
 
 async fn launch(
-    options: RaftOptions,
+    mut options: RaftOptions,
     wal_dir: Option<PathBuf>,
     join: JoinOptions,
     seams: Seams,
@@ -141,12 +141,14 @@ async fn launch(
     let discovery = Arc::new(Discovery::new(disk.identity.member_id, &options, acceptor));
     discovery.set_starting(disk.identity.cluster_id);
     let server = Arc::new(PeerServer {
-        cluster_name: options.cluster_name.clone(),
+        cluster_name: RwLock::new(options.cluster_name.clone()),
         discovery: discovery.clone(),
         running: RwLock::new(None),
     });
     tasks.spawn(server.clone().run(listener));
     let formation = become_member(&options, join, &seams, &discovery, &mut disk).await?;
+    options.cluster_name.clone_from(&disk.identity.cluster_name);
+    server.cluster_name.write().clone_from(&options.cluster_name);
     let me = LocalIdentity {
         cluster_id: disk.identity.cluster_id,
         cluster_name: options.cluster_name.clone(),
@@ -203,7 +205,7 @@ async fn become_member(
         return Ok(None);
     }
     if !formation::is_complete(options, discovery, disk).await {
-        return formation::form_or_join(options, seams, discovery, disk).await;
+        return formation::form_or_join(options, join, seams, discovery, disk).await;
     }
     if let Some(formation) = discovery.acceptor.state().await.chosen {
         discovery.record_levels(&formation);

@@ -62,7 +62,8 @@ pub(crate) struct Running {
 
 /// The server on the peer port.
 pub(crate) struct PeerServer {
-    pub(crate) cluster_name: String,
+    /// Changes once if this replica takes the name of the cluster that it joins.
+    pub(crate) cluster_name: RwLock<String>,
     pub(crate) discovery: Arc<Discovery>,
     pub(crate) running: RwLock<Option<Arc<Running>>>,
 }
@@ -179,9 +180,9 @@ impl PeerServer {
                 hello.protocol
             ));
         }
-        if hello.cluster_name != self.cluster_name {
-            let (ours, theirs) = (&self.cluster_name, &hello.cluster_name);
-            return Some(format!("this replica belongs to cluster {ours:?}, not {theirs:?}"));
+        let cluster_name = self.cluster_name.read();
+        if hello.cluster_name != *cluster_name {
+            return Some(discovery::name_mismatch(&cluster_name, &hello.cluster_name));
         }
         if hello.purpose == Purpose::Discovery {
             return None;

@@ -12,11 +12,13 @@ mod environment;
 mod etcd_data;
 mod first_start;
 mod flags;
+mod limits;
 mod log_rotation;
 mod mapping;
 mod settings;
 mod tls;
 mod urls;
+mod yaml;
 
 use meta_replica::ETCD_VERSION;
 use process_kit::{ConfigError, service, telemetry};
@@ -39,6 +41,7 @@ pub async fn run(words: &[String]) -> anyhow::Result<()> {
     let mut settings = merge_sources(given)?;
     first_start::ignore_after_first_start(&mut settings);
     settings.check_support()?;
+    limits::adjust(&mut settings);
     tls::drop_ignored(&mut settings);
     let options = mapping::options(&settings)?;
     etcd_data::reject(&settings, &options)?;
@@ -56,12 +59,13 @@ pub async fn run(words: &[String]) -> anyhow::Result<()> {
 /// Adds the environment to the flags. As in etcd, a config file replaces both instead: etcd's systemd units and images
 /// set variables that the file is meant to override.
 fn merge_sources(mut given: Settings) -> Result<Settings, ConfigError> {
-    let variables = environment::variables();
+    let variables = environment::variables(&mut given.notes);
     let Some(file) = config_file::named(&given, &variables) else {
         environment::read(variables, &mut given)?;
         return Ok(given);
     };
     let mut settings = Settings::default();
+    settings.notes.append(&mut given.notes);
     config_file::read(&file, &mut settings)?;
     let ignored = given.names().map(str::to_owned).chain(variables.into_iter().map(|(name, _)| name));
     let ignored = ignored.filter(|name| !config_file::NAMED_BY.contains(&name.as_str()));

@@ -13,7 +13,7 @@ use meta_types::seams::Rng;
 
 use super::Dirs;
 use crate::bootstrap::data_dir::LOG_DIR;
-use crate::bootstrap::restore::chown_tree;
+use crate::bootstrap::staging::{ROOT, chown_tree};
 use crate::error::StartError;
 
 /// The `wal-dir` of a restore, if it has one. Both methods block.
@@ -68,7 +68,7 @@ fn move_log(dirs: Dirs<'_>, rng: &dyn Rng) -> io::Result<()> {
     dirs.write_links(rng.next_u64(), 0)?;
     // If root restored for another user, the data directory already belongs to that user.
     let (own, wanted) = (from.metadata()?, dirs.data.metadata()?);
-    if own.uid() != wanted.uid() {
+    if own.uid() == ROOT && wanted.uid() != ROOT {
         for path in [from, to, dirs.wal.join(super::OWNER_FILE), dirs.wal.join("lock")] {
             chown_tree(&path, wanted.uid(), wanted.gid())?;
         }

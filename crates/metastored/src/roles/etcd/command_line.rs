@@ -10,6 +10,9 @@ pub fn read(words: &[String]) -> Result<Settings, ConfigError> {
     let mut settings = Settings::default();
     let mut words = words.iter();
     while let Some(word) = words.next() {
+        if word == "--" {
+            return words.next().map_or(Ok(settings), |word| Err(not_a_flag(word)));
+        }
         let Some(text) = word.strip_prefix("--").or_else(|| word.strip_prefix('-')) else {
             return Err(not_a_flag(word));
         };
@@ -67,7 +70,7 @@ mod tests {
             &["--name=a=b"][..],
             &["--name", "a=b"],
             &["-name", "a=b"],
-            &["-name=a=b"],
+            &["-name=a=b", "--"],
             &["--name", "x", "--name=a=b"],
         ] {
             assert_eq!(read(words).unwrap().text("--name"), "a=b", "{words:?}");

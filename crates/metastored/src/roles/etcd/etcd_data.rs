@@ -1,6 +1,7 @@
 //! Rejects a data directory that holds etcd's data, and names the command that converts it.
 
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 
 use meta_replica::ReplicaOptions;
 use process_kit::ConfigError;
@@ -16,13 +17,13 @@ pub fn reject(settings: &Settings, options: &ReplicaOptions) -> Result<(), Confi
         return Ok(());
     }
     let old = options.data_dir.components().collect::<PathBuf>().display().to_string();
-    let new = format!("{old}.metastore");
+    let new = successor(&old);
     let mut words = vec![old.clone()];
     let mut flags = quoted(&format!("--data-dir={new}"));
     let wal_dir = options.wal_dir.components().collect::<PathBuf>().display().to_string();
     // The new log must not be inside the old directory, which the operator will delete.
     let is_separate = !wal_dir.is_empty() && !options.wal_dir.starts_with(&old);
-    let new_wal_dir = if is_separate { format!("{wal_dir}.metastore") } else { String::new() };
+    let new_wal_dir = if is_separate { successor(&wal_dir) } else { String::new() };
     if !wal_dir.is_empty() {
         words.extend(["--etcd-wal-dir".to_owned(), wal_dir]);
         flags += &format!(" {}", quoted(&format!("--wal-dir={new_wal_dir}")));
@@ -55,6 +56,15 @@ pub fn reject(settings: &Settings, options: &ReplicaOptions) -> Result<(), Confi
             words.join(" ")
         ),
     ))
+}
+
+/// Proposes a directory in place of `old`, on the same disk. Beside a mount point or a symbolic link, the data would
+/// be on another one, which a container does not even keep.
+fn successor(old: &str) -> String {
+    let device = |dir: &Path| dir.metadata().map(|found| found.dev()).ok();
+    let path = Path::new(old);
+    let is_own_disk = path.is_symlink() || device(path) != device(&path.join(".."));
+    format!("{old}{}metastore", if is_own_disk { '/' } else { '.' })
 }
 
 /// Quotes a word for a POSIX shell, unless it has only characters that no shell interprets.

@@ -43,17 +43,19 @@ pub fn ignore_after_first_start(settings: &mut Settings) {
     }
 }
 
-/// The first release ignored a config file's first key after a UTF-8 byte order mark. If that key selects the data
-/// directory, applying it now would start an empty member next to the existing data.
+/// Earlier releases ignored a config file's key if it had capitals or followed a UTF-8 byte order mark. If that key
+/// selects the data directory, applying it now would start an empty member next to the existing data.
 fn keep_directory_of_ignored_key(settings: &mut Settings) {
     let has_member =
         |data_dir| ReplicaOptions { data_dir, ..ReplicaOptions::default() }.stored_names().is_some();
     let flag = if settings.has("--data-dir") { "--data-dir" } else { "--name" };
-    let Some(Source::File(file, 1)) = settings.get(flag).map(|given| &given.source) else { return };
+    let Some(Source::File(file, line)) = settings.get(flag).map(|given| &given.source) else { return };
     let name = if flag == "--name" { "default" } else { settings.text("--name") };
     let earlier = format!("{name}.etcd");
-    let is_marked = std::fs::read(file).is_ok_and(|bytes| bytes.starts_with("\u{FEFF}".as_bytes()));
-    if is_marked && has_member(earlier.clone().into()) && !has_member(mapping::data_dir(settings)) {
+    let text = std::fs::read_to_string(file).unwrap_or_default();
+    let written = text.lines().nth(line - 1).unwrap_or(flag);
+    let was_ignored = written.starts_with('\u{FEFF}') || !written.contains(flag.trim_start_matches('-'));
+    if was_ignored && has_member(earlier.clone().into()) && !has_member(mapping::data_dir(settings)) {
         settings
             .notes
             .push(format!("ignoring {flag}: this member's data is in {earlier}; move it to apply the key"));

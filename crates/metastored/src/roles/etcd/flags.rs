@@ -53,6 +53,11 @@ impl Flag {
         format!("ETCD_{}", self.name.trim_start_matches('-').to_ascii_uppercase().replace('-', "_"))
     }
 
+    /// False for `--help` and `--version`, which only the command line has. Images often set `ETCD_VERSION`.
+    pub fn is_setting(&self) -> bool {
+        !matches!(self.name, "--help" | "--version")
+    }
+
     /// True if `value` equals etcd's default.
     pub fn is_default(&self, value: &str) -> bool {
         self.kind.same(value, self.default)

@@ -39,6 +39,8 @@ pub fn options(settings: &Settings) -> Result<ReplicaOptions, ConfigError> {
         force_new_cluster: settings.switch("--force-new-cluster"),
         json_gateway: settings.switch("--enable-grpc-gateway"),
         form_by_majority: settings.text("--initial-cluster-state") == "new",
+        // etcd uses the token only to form a cluster, and `etcdctl member add` does not print it.
+        adopt_name: settings.text("--initial-cluster-state") == "existing",
         // `--initial-advertise-peer-urls` applies only to the first start.
         update_peer: false,
         // As in etcd, a listen URL is enough to expose a port.
@@ -328,7 +330,7 @@ mod tests {
                 "--initial-cluster=default=http://h:1,b=http://i:1",
                 "advertise.peer=h:1 cluster.initial=[\"default=h:1\",\"b=i:1\"]",
             ),
-            ("--initial-cluster-state=existing", "cluster.form-by-majority=false"),
+            ("--initial-cluster-state=existing", "cluster.form-by-majority=false cluster.adopt-name=true"),
             ("--initial-cluster-token=t", "cluster.name=t"),
             ("--max-learners=2", "cluster.max-learners=2"),
             ("--bcrypt-cost=12", "auth.bcrypt-cost=12"),

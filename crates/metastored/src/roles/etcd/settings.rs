@@ -11,6 +11,9 @@ use process_kit::text::unquote;
 use super::flags::{Class, Flag, ValueKind, find, value};
 
 const NAMES: [&str; 2] = ["--name", "--initial-cluster-token"];
+/// The flags for which etcd accepts an empty value.
+const DEFAULT_IF_EMPTY: [&str; 5] =
+    ["--auth-token", "--auto-compaction-retention", "--log-format", "--log-level", "--log-outputs"];
 
 /// Where a value was set.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,7 +69,13 @@ impl Settings {
             },
             // Names are stored as they are, and the default data directory is named after one.
             ValueKind::Text if NAMES.contains(&flag.name) => value,
-            _ => unquote(&value).to_owned(),
+            _ if value.is_empty() && DEFAULT_IF_EMPTY.contains(&flag.name) => flag.default.to_owned(),
+            // zap's names of levels.
+            _ if flag.name == "--log-level" => match unquote(&value).to_ascii_lowercase().as_str() {
+                "warning" => "warn".to_owned(),
+                level => level.to_owned(),
+            },
+            kind => kind.normalize(unquote(&value)),
         };
         if !flag.kind.fits(&value) {
             return Err(bad_value(flag.name, &FlagValue { value, source }, &flag.kind.expected()));

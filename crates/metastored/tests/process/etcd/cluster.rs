@@ -110,23 +110,41 @@ fn a_member_that_was_added_joins_by_its_variables() {
     let peer = format!("http://{}", added.peer);
     now(async {
         let mut cluster = ClusterClient::connect(format!("http://{}", first.client)).await.unwrap();
-        cluster
-            .member_add(MemberAddRequest { peer_ur_ls: vec![peer.clone()], is_learner: false })
-            .await
-            .unwrap();
+        let add = MemberAddRequest { peer_ur_ls: vec![peer.clone()], is_learner: false };
+        let added = cluster.member_add(add).await.unwrap().into_inner();
+        assert!(!added.member.unwrap().is_learner, "etcdctl would print that it added a learner");
     });
     let flags = added.flags(dir.path());
-    let mut member = Member::start(&flags.iter().map(String::as_str).collect::<Vec<_>>(), |command| {
-        command.env("ETCD_NAME", added.name).env("ETCD_INITIAL_CLUSTER_STATE", "existing");
-        command.env("ETCD_INITIAL_CLUSTER", [added.initial(), first.initial()].join(","));
-        command.env("ETCD_INITIAL_ADVERTISE_PEER_URLS", &peer).env("ETCD_INITIAL_CLUSTER_TOKEN", "tests");
-    });
+    // etcdctl does not print the cluster's token.
+    let start = || {
+        Member::start(&flags.iter().map(String::as_str).collect::<Vec<_>>(), |command| {
+            command.env("ETCD_NAME", added.name).env("ETCD_INITIAL_CLUSTER_STATE", "existing");
+            command.env("ETCD_INITIAL_CLUSTER", [added.initial(), first.initial()].join(","));
+            command.env("ETCD_INITIAL_ADVERTISE_PEER_URLS", &peer);
+        })
+    };
+    let mut member = start();
     member.ready();
     for probe in ["/readyz", "/health"] {
         let (code, body) = get(&added.client.to_string(), probe);
         assert_eq!(code, 200, "ready, but {probe} says {body}");
     }
-    assert!(get(&added.client.to_string(), "/kv/before").1.contains("value of before"));
+    member.kill();
+    assert!(get(&start().ready(), "/kv/before").1.contains("value of before"));
+}
+
+#[test]
+fn a_founder_with_another_token_warns_and_joins_once_it_is_corrected() {
+    let dir = tempfile::tempdir().unwrap();
+    let [first, second] = [Place::new("infra0"), Place::new("infra1")];
+    let cluster = [first.initial(), second.initial()].join(",");
+    let _first = first.found(dir.path(), &cluster, &[]);
+    let mut flags = second.flags(dir.path());
+    flags.extend(["--name=infra1".to_owned(), format!("--initial-cluster={cluster}")]);
+    let mut wrong = Member::start(&flags.iter().map(String::as_str).collect::<Vec<_>>(), |_| ());
+    assert_eq!(wrong.wait_for("--initial-cluster-token")["level"], "warn");
+    wrong.kill();
+    second.found(dir.path(), &cluster, &[]).ready();
 }
 
 #[test]

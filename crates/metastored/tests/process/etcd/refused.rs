@@ -42,7 +42,7 @@ fn errors_of_the_replica_speak_of_flags_too() {
     let free = ["--listen-client-urls=http://127.0.0.1:0", "--listen-peer-urls=http://127.0.0.1:0"];
     let line = refused(&[&free[..], &[&data, "--initial-cluster=other=http://127.0.0.1:1"]].concat(), 1);
     assert!(line.contains("--initial-cluster does not name this replica"), "{line}");
-    let line = refused(&[&free[..], &[&data, "--max-request-bytes=100000000"]].concat(), 1);
+    let line = refused(&[&free[..], &[&data, "--max-request-bytes=0"]].concat(), 1);
     assert!(line.contains("--max-request-bytes"), "{line}");
 }
 

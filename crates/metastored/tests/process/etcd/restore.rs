@@ -6,9 +6,11 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use etcd_snapshot::{Header, KeyVersion, Lease, Records, Role, Source, User, Writer};
 use meta_api::pb::etcdserverpb::auth_client::AuthClient;
 use meta_api::pb::etcdserverpb::kv_client::KvClient;
 use meta_api::pb::etcdserverpb::{AuthenticateRequest, RangeRequest, RangeResponse};
+use meta_types::KeyValue;
 use tempfile::TempDir;
 use tonic::{Code, Request, Status};
 
@@ -44,7 +46,13 @@ async fn get(
         let response = AuthClient::connect(url.clone()).await.unwrap().authenticate(login).await?;
         request.metadata_mut().insert("token", response.into_inner().token.parse().unwrap());
     }
-    Ok(KvClient::connect(url).await.unwrap().range(request).await?.into_inner())
+    Ok(KvClient::connect(url)
+        .await
+        .unwrap()
+        .max_decoding_message_size(usize::MAX)
+        .range(request)
+        .await?
+        .into_inner())
 }
 
 struct Cluster {
@@ -218,4 +226,88 @@ fn a_rejected_source_leaves_no_directory() {
     rejected(&testdata("v3.7.db"), &["--set", "cluster.discovery-srv=example.com"], "does not query DNS");
     rejected(&testdata("killed"), &[], "may lack acknowledged writes: start etcd again");
     rejected(&testdata("records.db"), &["--plain-keys"], "has Metastore's records under /node/");
+}
+
+#[test]
+fn a_prepared_directory_is_filled_and_not_replaced() {
+    let dir = tempfile::tempdir().unwrap();
+    let (volume, link) = (dir.path().join("volume"), dir.path().join("link"));
+    for name in ["lost+found/#12", "wal/lost+found", ".restoring/tables"] {
+        fs::create_dir_all(volume.join(name)).unwrap();
+    }
+    std::os::unix::fs::symlink("volume", &link).unwrap();
+    let wal_dir = format!("wal-dir={}/wal", link.display());
+    let flags = [ALONE[0], ALONE[1], &format!("--data-dir={}", link.display()), &format!("--{wal_dir}")];
+    let error = crate::etcd::refused::refused(&flags, 1);
+    assert!(error.contains("a restore is running or was interrupted"), "{error}");
+
+    fs::write(volume.join("wal/mine"), "").unwrap();
+    let (code, output) = restore(&testdata("stopped"), &link, &[]);
+    assert!(code == 1 && output.contains("it contains wal/mine"), "{output}");
+    fs::remove_file(volume.join("wal/mine")).unwrap();
+
+    let (code, output) = restore(&testdata("stopped"), &link, &["--set", &wal_dir]);
+    assert_eq!(code, 0, "{output}");
+    assert!(
+        link.is_symlink() && volume.join("lost+found/#12").exists() && !volume.join(".restoring").exists()
+    );
+    let mut member = Member::start(&flags, |_| ());
+    assert_eq!(&get(&member.ready(), None, "k", 0).unwrap().kvs[0].value[..], b"2");
+}
+
+/// A history of puts to one key, by the size of each value.
+struct Puts(&'static [usize]);
+
+impl Source for Puts {
+    fn header(&self) -> Header {
+        Header { revision: self.0.len() as i64 + 1, auth_revision: 1, ..Header::default() }
+    }
+
+    fn versions(&self) -> Records<KeyVersion> {
+        Box::new((1..).zip(self.0).map(|(version, bytes)| {
+            let (key, value) = ("k".into(), vec![b'v'; *bytes].into());
+            let kv =
+                KeyValue { key, value, create_revision: 2, mod_revision: version + 1, version, lease: 0 };
+            KeyVersion { kv, sub: 0 }
+        }))
+    }
+
+    fn leases(&self) -> Records<Lease> {
+        Box::new(std::iter::empty())
+    }
+
+    fn users(&self) -> Records<User> {
+        Box::new(std::iter::empty())
+    }
+
+    fn roles(&self) -> Records<Role> {
+        Box::new(std::iter::empty())
+    }
+}
+
+#[test]
+fn an_etcd_with_a_large_request_limit_is_replaced() {
+    const LARGEST: usize = (15 << 20) - 1;
+    let cluster = Cluster::new();
+    let file = cluster.dir.path().join("etcd.db");
+    let write = |puts| {
+        let chunks: Vec<_> = Writer::new(&Puts(puts)).unwrap().map(Result::unwrap).collect();
+        fs::write(&file, chunks.concat()).unwrap();
+    };
+    write(&[1, LARGEST + 1]);
+    let (code, output) = restore(&file, &cluster.dir.path().join("a"), &[]);
+    assert!(code == 1 && output.contains("the key \"k\" has 15728641 bytes"), "{output}");
+
+    write(&[1, 20 << 20, 2, LARGEST]);
+    cluster.restore(0, file.to_str().unwrap());
+    let mut members = [0, 1].map(|index| {
+        let flags = cluster.flags(index);
+        Member::start(&flags.each_ref().map(String::as_str), |command| {
+            command.env("ETCD_MAX_REQUEST_BYTES", "33554432");
+        })
+    });
+    members[1].wait_for("lowering --max-request-bytes");
+    let client = members[1].ready();
+    let size = |revision| get(&client, None, "k", revision).map(|found| found.kvs[0].value.len()).ok();
+    assert_eq!([3, 4, 5].map(size), [None, Some(2), Some(LARGEST)]);
 }

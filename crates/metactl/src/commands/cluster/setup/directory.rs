@@ -61,7 +61,8 @@ impl Directory {
         let path = location.path()?;
         create_private(&path).map_err(|error| failed(&path, &error))?;
         let directory = Self::lock(&path).map_err(|error| failed(&path, &error))?;
-        if fs::read_dir(&path).map_err(|error| failed(&path, &error))?.next().is_none() {
+        let mut entries = fs::read_dir(&path).map_err(|error| failed(&path, &error))?;
+        if entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found")) {
             return Ok(directory);
         }
         let reason = match path.join(state::FILE).exists() {

@@ -53,7 +53,7 @@ pub const FLAGS: &[Flag] = &[
     row("--max-wals", Number, "5", CHECKPOINTS_BY_SIZE),
     row("--memory-mlock", Switch, "false", Accepted("memory is not locked; disable swap instead")),
     row("--quota-backend-bytes", Signed, "0", Honoured("quota")),
-    row("--backend-bbolt-freelist-type", OneOf(&["map", "array"]), "map", NO_DATABASE_FILE),
+    row("--backend-bbolt-freelist-type", Text, "map", NO_DATABASE_FILE),
     row("--backend-batch-interval", Time, "0", NO_DATABASE_FILE),
     row("--backend-batch-limit", Signed, "0", NO_DATABASE_FILE),
     row("--max-txn-ops", Number, "128", Honoured("limits.txn-ops")),
@@ -71,7 +71,12 @@ pub const FLAGS: &[Flag] = &[
     // Clustering.
     row("--initial-advertise-peer-urls", Text, "http://localhost:2380", Honoured("advertise.peer")),
     row("--initial-cluster", Text, "default=http://localhost:2380", Honoured("cluster.initial")),
-    row("--initial-cluster-state", OneOf(&["new", "existing"]), "new", Honoured("cluster.form-by-majority")),
+    row(
+        "--initial-cluster-state",
+        OneOf(&["new", "existing"]),
+        "new",
+        Honoured("cluster.form-by-majority, cluster.adopt-name"),
+    ),
     row("--initial-cluster-token", Text, "etcd-cluster", Honoured("cluster.name")),
     row("--advertise-client-urls", Text, "http://localhost:2379", Honoured("advertise.client")),
     row("--discovery", Text, "", NO_DISCOVERY),
@@ -156,12 +161,7 @@ pub const FLAGS: &[Flag] = &[
     row("--auth-token-ttl", Number, "300", Honoured("auth.token-ttl")),
     // Profiling and monitoring.
     row("--enable-pprof", Switch, "false", Accepted("there is no Go runtime to profile; use perf")),
-    row(
-        "--metrics",
-        OneOf(&["basic", "extensive"]),
-        "basic",
-        Accepted("request latency histograms are always exported"),
-    ),
+    row("--metrics", Text, "basic", Accepted("request latency histograms are always exported")),
     row("--listen-metrics-urls", Text, "", Honoured("listen.metrics, listen.metrics-sockets")),
     // Logging.
     row("--logger", OneOf(&["zap"]), "zap", Honoured("log lines have zap's field names")),

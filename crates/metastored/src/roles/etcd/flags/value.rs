@@ -46,6 +46,16 @@ impl ValueKind {
         }
     }
 
+    /// Writes a whole number in decimal, and a negative duration as 0, which has the same effect in etcd.
+    pub fn normalize(self, value: &str) -> String {
+        let normal = match self {
+            Self::Number | Self::Signed => integer(value).map(|number| number.to_string()),
+            Self::Time => value.strip_prefix('-').and_then(time).map(|_| "0".to_owned()),
+            Self::Switch | Self::Text | Self::OneOf(_) | Self::Ignored => None,
+        };
+        normal.unwrap_or_else(|| value.to_owned())
+    }
+
     /// True if `value` is valid for this type.
     pub fn fits(self, value: &str) -> bool {
         match self {
@@ -76,6 +86,22 @@ pub fn switch(value: &str) -> Option<bool> {
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
         _ => None,
     }
+}
+
+/// Parses a Go integer: decimal, or with the prefix `0x`, `0b`, `0o` or `0`, and with any underscores after a digit.
+pub fn integer(value: &str) -> Option<i128> {
+    let (sign, unsigned) = match value.strip_prefix('-') {
+        Some(unsigned) => (-1, unsigned),
+        None => (1, value.strip_prefix('+').unwrap_or(value)),
+    };
+    if !unsigned.starts_with(|first: char| first.is_ascii_digit()) || unsigned.contains('+') {
+        return None;
+    }
+    let digits = unsigned.replace('_', "").to_ascii_lowercase();
+    let mut prefixes = [("0x", 16), ("0b", 2), ("0o", 8), ("0", 8)].into_iter();
+    let prefixed =
+        prefixes.find_map(|(prefix, radix)| u64::from_str_radix(digits.strip_prefix(prefix)?, radix).ok());
+    Some(sign * i128::from(prefixed.or_else(|| digits.parse().ok())?))
 }
 
 /// Parses a Go duration: a sequence of numbers with units. Negative durations are rejected.
@@ -118,6 +144,18 @@ mod tests {
         }
         for text in ["", "+", "10", "s", "5 s", "-5s", "1d", "1h30", "1e400s"] {
             assert_eq!(time(text), None, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn integers_are_read_as_go_does() {
+        for (text, number) in
+            [("0", 0), ("+7", 7), ("-0x1F", -31), ("010", 8), ("0o10", 8), ("0b11", 3), ("1_000", 1000)]
+        {
+            assert_eq!(integer(text), Some(number), "{text}");
+        }
+        for text in ["", "-", "--1", "_1", "0x", "0x+1", "1e3", "1.0", "18446744073709551616"] {
+            assert_eq!(integer(text), None, "{text:?}");
         }
     }
 
