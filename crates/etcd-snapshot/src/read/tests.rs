@@ -201,7 +201,7 @@ fn fuzzed_files_cause_no_panic_and_yield_no_more_than_they_hold() {
         }
         if input == 0 {
             fs::write(wal.path().join("0-0.wal"), &bytes).unwrap();
-            assert!(matches!(super::wal::check(wal.path(), 4), Ok(()) | Err(ReadError::Incomplete { .. })));
+            assert!(matches!(super::wal::pending(wal.path(), 4), Ok(_) | Err(ReadError::Incomplete { .. })));
             continue;
         }
         match read(&bytes, Checksum::Optional) {
