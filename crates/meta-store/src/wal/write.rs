@@ -1,5 +1,7 @@
 //! Writes each batch with one write and one sync, and starts a new segment when the batch does not fit.
 
+mod roll;
+
 use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -143,7 +145,8 @@ impl Writer {
     pub fn write(&mut self, batch: &[Record]) -> Result<Written, WalError> {
         let bytes: usize = batch.iter().map(Record::encoded_len).sum();
         let fits = self.end + bytes as u64 <= self.current.len;
-        let new_segment = if fits { None } else { Some(self.next_segment(bytes as u64)?) };
+        let new_segment =
+            if fits { None } else { Some(self.next_segment(bytes as u64, self.options.segment_bytes)?) };
         self.write_and_sync(batch)?;
         let offset = self.end;
         self.end += bytes as u64;
@@ -228,7 +231,7 @@ impl Writer {
     }
 
     /// Starts the next segment, with space for the batch. The current segment is already fully synced.
-    fn next_segment(&mut self, batch_bytes: u64) -> Result<Arc<Segment>, WalError> {
+    fn next_segment(&mut self, batch_bytes: u64, min_len: u64) -> Result<Arc<Segment>, WalError> {
         let sequence = self.current.sequence() + 1;
         let header = SegmentHeader {
             sequence,
@@ -241,7 +244,8 @@ impl Writer {
         let (segment, sums) = match self.reused(header, batch_bytes)? {
             Some((segment, sums)) => (segment, Some(sums)),
             None => {
-                let segment = self.new_file(header, batch_bytes)?;
+                let segment =
+                    self.new_file(header, min_len.max(SEGMENT_HEADER_BYTES as u64 + batch_bytes))?;
                 let sums = SectorSums::of_zeros(segment.len);
                 (segment, sums)
             }
@@ -271,8 +275,7 @@ impl Writer {
         }
     }
 
-    fn new_file(&mut self, header: SegmentHeader, batch_bytes: u64) -> Result<Segment, WalError> {
-        let len = self.options.segment_bytes.max(SEGMENT_HEADER_BYTES as u64 + batch_bytes);
+    fn new_file(&mut self, header: SegmentHeader, len: u64) -> Result<Segment, WalError> {
         let create = || Segment::create(&*self.disk, &self.dir, header, len, self.options.prewrite_bytes);
         match create() {
             Err(error) if error.is_disk_full() && self.reserve.release(&*self.disk) => {

@@ -6,6 +6,7 @@ mod crash;
 mod damage;
 mod golden;
 mod reuse;
+mod roll;
 
 use std::collections::BTreeMap;
 use std::path::Path;
