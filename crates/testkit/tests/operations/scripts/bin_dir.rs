@@ -14,10 +14,15 @@ fn bin_dir(profile: &str, given: &str) -> Output {
 
 #[test]
 fn a_checkout_builds_the_shipped_packages() {
-    let manifest = binaries::root().join("Cargo.toml");
+    let [manifest, config] = ["Cargo.toml", ".cargo/config.toml"].map(|name| binaries::root().join(name));
+    assert!(config.exists());
     for (profile, flag) in [("debug", ""), ("release", " --release")] {
         let output = bin_dir(profile, "");
-        let build = format!("cargo build --quiet --manifest-path {} --target-dir /built", manifest.display());
+        let build = format!(
+            "cargo build --quiet --manifest-path {} --config {} --target-dir /built",
+            manifest.display(),
+            config.display()
+        );
         assert_eq!(
             String::from_utf8_lossy(&output.stderr),
             format!("{build}{flag} -p metastored -p metactl\n")
