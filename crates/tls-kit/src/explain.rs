@@ -72,15 +72,9 @@ fn certificate_cause(error: &CertificateError) -> String {
         E::Expired | E::ExpiredContext { .. } => "has expired",
         E::NotValidYet | E::NotValidYetContext { .. } => "is not valid yet",
         E::Revoked => "is revoked",
-        E::InvalidPurpose | E::InvalidPurposeContext { .. } => {
-            "lacks the extended key usage for this purpose"
-        }
+        E::NotValidForName => "has no subject alternative name for this host",
+        E::BadEncoding => "is malformed",
         E::Other(other) if other.0.is::<TlsError>() => return other.0.to_string(),
-        E::Other(other) => match format!("{:?}", other.0).as_str() {
-            "UnsupportedCertVersion" => "is X.509 v1, and TLS needs v3",
-            "CaUsedAsEndEntity" => "is a CA certificate that is not in the CA file",
-            name => return format!("the certificate is invalid ({name})"),
-        },
         other => return other.to_string(),
     };
     format!("the certificate {state}")

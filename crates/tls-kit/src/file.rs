@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 
 use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 
 use crate::error::TlsError;
 use crate::options::Setting;
@@ -12,6 +13,8 @@ use crate::options::Setting;
 const MAX_BYTES: u64 = 8 << 20;
 /// Every DER structure here is a SEQUENCE.
 const DER_SEQUENCE: u8 = 0x30;
+const ENCRYPTED: &str = "the key is encrypted; remove its passphrase with `openssl pkey`";
+const MALFORMED: &str = "a PEM section is truncated or malformed; copy the file again";
 
 pub(crate) fn read(setting: &Setting) -> Result<Vec<u8>, TlsError> {
     let mut bytes = Vec::new();
@@ -32,15 +35,55 @@ pub(crate) fn sections<T: PemObject>(
     from_der: impl FnOnce(Vec<u8>) -> Option<T>,
 ) -> Result<Vec<T>, String> {
     let text = normalize(bytes);
-    if !text.contains("-----BEGIN") && bytes.first() == Some(&DER_SEQUENCE) {
+    if is_der(bytes, &text) {
         return Ok(from_der(bytes.to_vec()).into_iter().collect());
     }
+    let text: String = text.split_inclusive('\n').filter(|line| !is_header(line)).collect();
     let sections: Result<_, _> = T::pem_slice_iter(text.as_bytes()).collect();
-    sections.map_err(|_| "a PEM section is truncated or malformed; copy the file again".to_owned())
+    sections.map_err(|_| MALFORMED.to_owned())
+}
+
+/// Returns the first intact PEM section whose label ends in `PRIVATE KEY`, or the whole file if it is DER.
+pub(crate) fn key_section(bytes: &[u8]) -> Result<Option<Vec<u8>>, String> {
+    let (text, mut problem) = (normalize(bytes), None);
+    if is_der(bytes, &text) {
+        return Ok(Some(bytes.to_vec()));
+    }
+    for section in text.split("-----BEGIN ").skip(1) {
+        let Some((kind, rest)) =
+            section.split_once("PRIVATE KEY-----\n").filter(|(kind, _)| !kind.contains('\n'))
+        else {
+            continue;
+        };
+        let (body, is_closed) = rest.split_once("-----END ").map_or((rest, false), |(body, _)| (body, true));
+        if body.contains("Proc-Type: 4,ENCRYPTED") {
+            problem = Some(ENCRYPTED);
+            continue;
+        }
+        let body: String = body.split_inclusive('\n').filter(|line| !is_header(line)).collect();
+        let relabelled = format!("-----BEGIN PRIVATE KEY-----\n{body}-----END PRIVATE KEY-----\n");
+        match PrivatePkcs8KeyDer::from_pem_slice(relabelled.as_bytes()) {
+            Ok(key) if kind == "ENCRYPTED " && PrivateKeyDer::try_from(key.secret_pkcs8_der()).is_err() => {
+                problem = Some(ENCRYPTED);
+            }
+            Ok(key) if is_closed => return Ok(Some(key.secret_pkcs8_der().to_vec())),
+            _ => problem = problem.or(Some(MALFORMED)),
+        }
+    }
+    problem.map_or(Ok(None), |problem| Err(problem.to_owned()))
+}
+
+fn is_der(bytes: &[u8], text: &str) -> bool {
+    !text.contains("-----BEGIN") && bytes.first() == Some(&DER_SEQUENCE)
+}
+
+/// Whether the line is like `Comment: text`, which may precede the data of a section.
+fn is_header(line: &str) -> bool {
+    line.contains(':') && !line.starts_with("-----")
 }
 
 /// Removes what editors and `cat` add: byte order marks, UTF-16's zero bytes, indentation, and joined boundaries.
-pub(crate) fn normalize(bytes: &[u8]) -> String {
+fn normalize(bytes: &[u8]) -> String {
     let ascii: String =
         bytes.iter().filter(|byte| (1..0x80).contains(*byte)).map(|&byte| byte as char).collect();
     let separated = ascii.replace("-----BEGIN", "\n-----BEGIN");

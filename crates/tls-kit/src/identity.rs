@@ -5,9 +5,13 @@ use std::net::IpAddr;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
+use rustls::CertificateError;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
-use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
+use x509_parser::asn1_rs::Tag;
+use x509_parser::prelude::{AttributeTypeAndValue, FromDer as _, GeneralName, X509Certificate};
+
+use crate::aws_lc;
 
 /// Prefix of the organizational unit that carries a role. A bare `admin` could come from any corporate CA.
 pub(crate) const ROLE_PREFIX: &str = "metastore:";
@@ -86,11 +90,8 @@ impl Identity {
     /// `roles` assigns a role by common name if the certificate carries none.
     pub(crate) fn parse(der: &CertificateDer<'_>, roles: &[(String, Role)]) -> Result<Self, String> {
         let certificate = parse_certificate(der)?;
-        let subject = certificate.subject();
-        // Go, and therefore etcd, uses the last one.
-        let common_name = subject.iter_common_name().last().and_then(|name| name.as_str().ok());
-        let common_name = common_name.unwrap_or_default().to_owned();
-        let units = subject.iter_organizational_unit().filter_map(|unit| unit.as_str().ok());
+        let common_name = common_name(&certificate);
+        let units = certificate.subject().iter_organizational_unit().filter_map(|unit| unit.as_str().ok());
         let named: Vec<_> = units.filter_map(|unit| unit.strip_prefix(ROLE_PREFIX)).collect();
         let role = match named[..] {
             [] => roles.iter().find(|(name, _)| *name == common_name).map(|(_, role)| *role),
@@ -122,11 +123,7 @@ impl Identity {
 
     /// Whether the certificate is valid for a DNS name or an IP address, with or without brackets. No name is resolved.
     pub fn covers(&self, host: &str) -> bool {
-        let (Some(name), Ok(parsed)) = (server_name(host), ParsedCertificate::try_from(&self.certificate))
-        else {
-            return false;
-        };
-        rustls::client::verify_server_name(&parsed, &name).is_ok()
+        server_name(host).is_some_and(|name| check_name(&self.certificate, &name).is_ok())
     }
 
     /// The subject alternative names.
@@ -142,6 +139,34 @@ impl Identity {
         let has = self.role.map_or("no role".to_owned(), |role| format!("the role {role}"));
         let needed: Vec<_> = roles.iter().map(|role| role.name()).collect();
         Err(format!("the certificate of {:?} has {has}, not {}", self.common_name, needed.join(" or ")))
+    }
+}
+
+/// Fails unless a subject alternative name of the certificate matches `name`.
+pub(crate) fn check_name(der: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), rustls::Error> {
+    match ParsedCertificate::try_from(der) {
+        Ok(parsed) => rustls::client::verify_server_name(&parsed, name),
+        Err(_) if aws_lc::Certificate::parse(der).is_some_and(|it| it.covers(name)) => Ok(()),
+        Err(_) => Err(CertificateError::NotValidForName.into()),
+    }
+}
+
+/// The subject's last common name, which is the one that etcd uses. Empty if there is none.
+pub(crate) fn common_name(certificate: &X509Certificate<'_>) -> String {
+    certificate.subject().iter_common_name().last().and_then(decode).unwrap_or_default()
+}
+
+/// Also reads the string types that older tools choose for a name with an underscore or an accent.
+fn decode(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
+    let bytes = attribute.as_slice();
+    match attribute.attr_value().tag() {
+        // Go and OpenSSL read it as Latin-1.
+        Tag::T61String => Some(bytes.iter().copied().map(char::from).collect()),
+        Tag::BmpString => {
+            let (units, []) = bytes.as_chunks() else { return None };
+            units.iter().map(|unit| char::from_u32(u16::from_be_bytes(*unit).into())).collect()
+        }
+        _ => attribute.as_str().ok().map(str::to_owned),
     }
 }
 

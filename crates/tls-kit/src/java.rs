@@ -4,8 +4,9 @@
 //! file's permissions protect the key, as they do in the PEM file.
 
 use aws_lc_rs::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY};
-use rustls::pki_types::PrivateKeyDer;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 
+use crate::constraints::{Constraints, Purpose, parse};
 use crate::source::Tls;
 
 /// The password of every JKS file and of its key. Java requires one.
@@ -35,10 +36,18 @@ const CURVES: [&[u8]; 3] = [
 
 impl Tls {
     /// Returns the current CAs as a JKS file, or `None` without a CA file.
+    ///
+    /// Java checks neither the dates nor the extended key usage of a trust anchor, so those that cannot vouch for a
+    /// server now are left out.
     pub fn java_trust_store(&self) -> Option<Vec<u8>> {
-        let trust = self.material().trust?;
-        let mut store = Writer::new(trust.certificates.len());
-        for (index, authority) in trust.certificates.iter().enumerate() {
+        let (trust, constraints) =
+            (self.material().trust?, Constraints { purpose: Purpose::Server, now: UnixTime::now() });
+        let is_usable = |der: &&CertificateDer<'_>| {
+            parse(der).is_ok_and(|it| constraints.check_fields(&it, usize::MAX).is_ok())
+        };
+        let usable: Vec<_> = trust.certificates.iter().filter(is_usable).collect();
+        let mut store = Writer::new(usable.len());
+        for (index, authority) in usable.into_iter().enumerate() {
             store.entry(TRUSTED_ENTRY, &format!("ca-{index}"));
             store.certificate(authority);
         }

@@ -12,14 +12,18 @@
 //! |---|---|
 //! | `accept`, `connect`, `java` | the two sides of a handshake; the loaded files as Java key stores |
 //! | `stream`, `verify` | an established connection; verification of the other side's certificate |
-//! | `source` | the loaded files and their reloading |
+//! | `source`, `chain` | the loaded files and their reloading; the search for a path to a CA |
 //! | `pki` | issuing CAs, certificates and CRLs |
 //! | `material` | parsing and validating key pairs, CA bundles and CRLs |
+//! | `constraints` | what each certificate in a path must satisfy |
 //! | `options`, `protocol`, `identity`, `file` | settings; versions and cipher suites; subjects and roles; PEM files |
-//! | `error`, `explain`, `failures` | error types, their wording, and the rate-limited log |
+//! | `error`, `explain`, `failures`, `aws_lc` | error types, their wording, and the rate-limited log; AWS-LC's X.509 functions |
 
 mod accept;
+mod aws_lc;
+mod chain;
 mod connect;
+mod constraints;
 mod error;
 mod explain;
 mod failures;

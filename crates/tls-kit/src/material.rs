@@ -4,12 +4,14 @@ use std::collections::HashSet;
 use std::sync::{Arc, LazyLock};
 use std::time::SystemTime;
 
+use rustls::RootCertStore;
 use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
-use rustls::{InconsistentKeys, RootCertStore};
-use x509_parser::prelude::{ASN1Time, CertificateRevocationList, FromDer as _, X509Version};
+use x509_parser::asn1_rs::Any;
+use x509_parser::prelude::{ASN1Time, CertificateRevocationList, FromDer as _};
 
+use crate::constraints::SUPPORTED_KEYS;
 use crate::error::TlsError;
 use crate::file;
 use crate::identity::{Identity, not_after, parse_certificate};
@@ -34,18 +36,18 @@ impl KeyPair {
         check_leaf(&chain[0], options.allow_expired).map_err(|why| cert_file.error(why))?;
         let identity = Identity::parse(&chain[0], &options.roles).map_err(|why| cert_file.error(why))?;
         let secret = private_key(key_bytes).map_err(|why| key_file.error(why))?;
-        let unsupported =
-            "unsupported key; use RSA with 2048 to 8192 bits, ECDSA P-256, P-384 or P-521, or Ed25519";
-        let key =
-            CertifiedKey::new(chain, any_supported_type(&secret).map_err(|_| key_file.error(unsupported))?);
-        match key.keys_match() {
-            Ok(()) => Ok(Self { key: Arc::new(key), identity, secret }),
-            Err(rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => Err(key_file.error(format!(
+        let signer = any_supported_type(&secret)
+            .map_err(|_| key_file.error(format!("unsupported key; {SUPPORTED_KEYS}")))?;
+        // `CertifiedKey::keys_match` fails on the certificates that webpki does not read.
+        let certified =
+            parse_certificate(&chain[0]).map_err(|why| cert_file.error(why))?.tbs_certificate.subject_pki.raw;
+        if signer.public_key().as_deref() != Some(certified) {
+            return Err(key_file.error(format!(
                 "the key does not match the first certificate in {:?}; use the key for which it was issued",
                 cert_file.path
-            ))),
-            Err(error) => Err(cert_file.error(format!("{error}; issue the certificate again"))),
+            )));
         }
+        Ok(Self { key: Arc::new(CertifiedKey::new(chain, signer)), identity, secret })
     }
 }
 
@@ -58,23 +60,29 @@ pub(crate) fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>,
     Ok(found)
 }
 
+/// Returns the first key. As in Go, its content decides between PKCS #8, PKCS #1 and SEC1, and not its label.
 pub(crate) fn private_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
-    let text = file::normalize(bytes);
-    if text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
-        return Err("the key is encrypted; remove its passphrase with `openssl pkey`".to_owned());
-    }
-    let keys = file::sections(bytes, |der| PrivateKeyDer::try_from(der).ok())?;
     let missing = "the file contains no private key; use a PEM file with a PRIVATE KEY section";
-    keys.into_iter().next().ok_or_else(|| missing.to_owned())
+    let der = file::key_section(bytes)?.ok_or(missing)?;
+    PrivateKeyDer::try_from(rsa_key_without_null(&der).unwrap_or(der)).map_err(|_| {
+        "the key is not PKCS #8, PKCS #1 or SEC1; convert it with `openssl pkey`, or an OpenSSH key with \
+         `ssh-keygen -p -m PKCS8`"
+            .to_owned()
+    })
+}
+
+/// Unwraps an RSA key whose PKCS #8 algorithm lacks the NULL parameter. Go reads such a key, and AWS-LC does not.
+fn rsa_key_without_null(der: &[u8]) -> Option<Vec<u8>> {
+    const VERSION_AND_ALGORITHM: &[u8] = b"\x02\x01\x00\x30\x0b\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01";
+    let (_, outer) = Any::from_der(der).ok()?;
+    let (_, key) = Any::from_der(outer.data.strip_prefix(VERSION_AND_ALGORITHM)?).ok()?;
+    Some(key.data.to_vec())
 }
 
 fn check_leaf(der: &[u8], allow_expired: bool) -> Result<(), String> {
     let certificate = parse_certificate(der)?;
     let (validity, now) = (certificate.validity(), ASN1Time::now());
-    if certificate.version() != X509Version::V3 {
-        Err("the certificate is X.509 v1, and TLS needs v3; issue it again with a subjectAltName extension"
-            .into())
-    } else if allow_expired {
+    if allow_expired {
         Ok(())
     } else if validity.not_after < now {
         Err(format!("the certificate expired on {}; renew it", validity.not_after))
@@ -88,7 +96,8 @@ fn check_leaf(der: &[u8], allow_expired: bool) -> Result<(), String> {
 /// The certificates that are trusted.
 #[derive(Debug)]
 pub(crate) struct Trust {
-    pub(crate) roots: Arc<RootCertStore>,
+    /// What webpki reads of each of `certificates`, in the same order.
+    pub(crate) roots: RootCertStore,
     pub(crate) certificates: Vec<CertificateDer<'static>>,
 }
 
@@ -101,7 +110,7 @@ impl Trust {
                 .add(certificate.clone())
                 .map_err(|error| format!("{error}; replace that CA certificate"))?;
         }
-        let trust = Self { roots: Arc::new(roots), certificates };
+        let trust = Self { roots, certificates };
         if trust.not_after(None).is_some_and(|end| end < SystemTime::now()) {
             return Err("every CA certificate in the file has expired; add the current CA".to_owned());
         }
@@ -112,8 +121,9 @@ impl Trust {
     pub(crate) fn system() -> Arc<Self> {
         static SYSTEM: LazyLock<Arc<Trust>> = LazyLock::new(|| {
             let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-            Arc::new(Trust { roots: Arc::new(roots), certificates: Vec::new() })
+            let mut certificates = rustls_native_certs::load_native_certs().certs;
+            certificates.retain(|certificate| roots.add(certificate.clone()).is_ok());
+            Arc::new(Trust { roots, certificates })
         });
         SYSTEM.clone()
     }

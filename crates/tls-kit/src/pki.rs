@@ -10,9 +10,11 @@ use rcgen::{
 };
 use x509_parser::prelude::ParsedExtension;
 
+use crate::aws_lc;
 use crate::error::TlsError;
 use crate::identity::{Identity, ROLE_PREFIX, Role, not_after, parse_certificate, server_name};
-use crate::material::{certificates, private_key};
+use crate::material::{self, certificates, private_key};
+use crate::options::TlsOptions;
 
 /// Certificates are valid from this long before they are issued, because clocks differ.
 const BACKDATE: Duration = Duration::from_secs(3600);
@@ -193,6 +195,19 @@ impl Ca {
 pub fn inspect(bundle: &[u8]) -> Result<Vec<Identity>, TlsError> {
     let all = certificates(bundle).map_err(TlsError)?;
     all.iter().map(|der| Identity::parse(der, &[]).map_err(TlsError)).collect()
+}
+
+/// Fails unless the content of `options.cert` and `options.key` is a current certificate and its key. A self-issued
+/// certificate must also have an intact signature.
+pub fn check_pair(options: &TlsOptions, cert: &[u8], key: &[u8]) -> Result<(), TlsError> {
+    let pair = material::KeyPair::parse((&options.cert, cert), (&options.key, key), options)?;
+    let leaf = &pair.key.cert[0];
+    let is_self_issued =
+        parse_certificate(leaf).is_ok_and(|it| it.issuer().as_raw() == it.subject().as_raw());
+    match aws_lc::Certificate::parse(leaf) {
+        Some(parsed) if !is_self_issued || parsed.is_self_signed() => Ok(()),
+        _ => Err(options.cert.error("the certificate is damaged; issue it again")),
+    }
 }
 
 /// Returns the first key in the content of a key file, in the DER form that the file has: PKCS #8, PKCS #1 or SEC1.

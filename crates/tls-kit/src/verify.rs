@@ -4,17 +4,18 @@ use std::fmt;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
+use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, PeerMisbehaved, SignatureScheme,
 };
+use webpki::RawPublicKeyEntity;
 
-use crate::error::TlsError;
-use crate::identity::{Identity, parse_certificate};
+use crate::chain::Chain;
+use crate::constraints::{Constraints, Purpose, parse};
+use crate::error::{TlsError, rejected};
+use crate::identity::{Identity, check_name};
 use crate::material::Trust;
 use crate::source::Tls;
 
@@ -49,21 +50,18 @@ impl Verifier {
         &self.tls.options().protocol.provider.signature_verification_algorithms
     }
 
-    /// `verify_chain` checks the signatures up to a CA.
+    /// Checks everything but a server's name.
     fn verify(
         &self,
+        purpose: Purpose,
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        verify_chain: impl FnOnce(&Trust) -> Result<(), Error>,
+        now: UnixTime,
     ) -> Result<(), Error> {
         let material = self.tls.material();
-        let trust = material.trust.unwrap_or_else(Trust::system);
-        // A self-signed certificate may be its own CA, as in Go and OpenSSL. webpki rejects a CA as a leaf.
-        if !trust.certificates.contains(leaf) {
-            verify_chain(&trust)?;
-        } else if !parse_certificate(leaf).is_ok_and(|leaf| leaf.validity().is_valid()) {
-            return Err(CertificateError::Expired.into());
-        }
+        let trust = &material.trust.unwrap_or_else(Trust::system);
+        Chain { leaf, intermediates, trust, constraints: Constraints { purpose, now } }
+            .verify(self.algorithms().all)?;
         if std::iter::once(leaf).chain(intermediates).any(|der| material.revoked.contains(der)) {
             return Err(CertificateError::Revoked.into());
         }
@@ -72,23 +70,31 @@ impl Verifier {
             .and_then(|identity| rule(&identity))
             .map_err(rejected)
     }
-
-    /// Checks the chain of a server, but not its name.
-    pub(crate) fn verify_server_chain(
-        &self,
-        leaf: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<(), Error> {
-        let (parsed, algorithms) = (ParsedCertificate::try_from(leaf)?, self.algorithms().all);
-        self.verify(leaf, intermediates, |trust| {
-            verify_server_cert_signed_by_trust_anchor(&parsed, &trust.roots, intermediates, now, algorithms)
-        })
-    }
 }
 
-fn rejected(why: String) -> Error {
-    CertificateError::Other(OtherError(Arc::new(TlsError(why)))).into()
+/// Handshake signatures are verified with the key alone, because webpki does not read every accepted certificate.
+fn public_key<'a>(certificate: &'a CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'a>, Error> {
+    Ok(parse(certificate)?.tbs_certificate.subject_pki.raw.into())
+}
+
+/// rustls has this function only for TLS 1.3. In TLS 1.2, a scheme does not determine the curve.
+fn verify_tls12_signature_with_raw_key(
+    message: &[u8],
+    key: &SubjectPublicKeyInfoDer<'_>,
+    signed: &DigitallySignedStruct,
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    let offered = algorithms.mapping.iter().find(|(scheme, _)| *scheme == signed.scheme);
+    let (_, candidates) = offered.ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
+    let key = RawPublicKeyEntity::try_from(key).map_err(|_| CertificateError::BadEncoding)?;
+    if candidates
+        .iter()
+        .any(|algorithm| key.verify_signature(*algorithm, message, signed.signature()).is_ok())
+    {
+        Ok(HandshakeSignatureValid::assertion())
+    } else {
+        Err(CertificateError::BadSignature.into())
+    }
 }
 
 /// The signature checks, which are the same in both traits.
@@ -100,7 +106,12 @@ macro_rules! signature_methods {
             certificate: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            verify_tls12_signature(message, certificate, signature, self.algorithms())
+            verify_tls12_signature_with_raw_key(
+                message,
+                &public_key(certificate)?,
+                signature,
+                self.algorithms(),
+            )
         }
 
         fn verify_tls13_signature(
@@ -109,7 +120,12 @@ macro_rules! signature_methods {
             certificate: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            verify_tls13_signature(message, certificate, signature, self.algorithms())
+            verify_tls13_signature_with_raw_key(
+                message,
+                &public_key(certificate)?,
+                signature,
+                self.algorithms(),
+            )
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -128,8 +144,8 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         if !self.skip {
-            self.verify_server_chain(leaf, intermediates, now)?;
-            verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
+            self.verify(Purpose::Server, leaf, intermediates, now)?;
+            check_name(leaf, name)?;
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -152,12 +168,7 @@ impl ClientCertVerifier for Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.verify(leaf, intermediates, |trust| {
-            let provider = self.tls.options().protocol.provider.clone();
-            let verifier = WebPkiClientVerifier::builder_with_provider(trust.roots.clone(), provider).build();
-            let verifier = verifier.map_err(|_| CertificateError::UnknownIssuer)?;
-            verifier.verify_client_cert(leaf, intermediates, now).map(drop)
-        })?;
+        self.verify(Purpose::Client, leaf, intermediates, now)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -169,17 +180,15 @@ impl Tls {
     pub fn check_mutual(&self) -> Result<(), TlsError> {
         let Some(own) = self.material().own else { return Ok(()) };
         let (verifier, chain, now) = (Verifier::new(self.clone()), &own.key.cert, UnixTime::now());
-        let as_server = verifier.verify_server_chain(&chain[0], &chain[1..], now);
-        as_server.and_then(|()| verifier.verify_client_cert(&chain[0], &chain[1..], now)).map(drop).map_err(
-            |error| {
-                let options = self.options();
-                options.cert.error(format!(
-                    "{}; use a certificate for server and client authentication from a CA in {} {:?}",
-                    crate::explain::cause(&error),
-                    options.ca.name,
-                    options.ca.path
-                ))
-            },
-        )
+        let verify = |purpose| verifier.verify(purpose, &chain[0], &chain[1..], now);
+        [Purpose::Server, Purpose::Client].into_iter().try_for_each(verify).map_err(|error| {
+            let options = self.options();
+            options.cert.error(format!(
+                "{}; use a certificate for server and client authentication from a CA in {} {:?}",
+                crate::explain::cause(&error),
+                options.ca.name,
+                options.ca.path
+            ))
+        })
     }
 }

@@ -153,6 +153,8 @@ const DOORS: &[(&str, &[&str])] = &[
     ("sled", &["meta-store"]),
     ("openraft", &["meta-raft"]),
     ("rustls", &["tls-kit"]),
+    ("rustls-webpki", &["tls-kit"]),
+    ("aws-lc-sys", &["tls-kit"]),
     ("rcgen", &["tls-kit"]),
     ("backon", &["retry-policy"]),
     ("bincode", &["meta-types"]),

@@ -1,8 +1,10 @@
 //! Tests files as people save them, and the errors for files that cannot be used.
 
 use std::fs;
-use std::process::Command;
 
+use tls_kit::pki::check_pair;
+
+use super::openssl::Openssl;
 use super::*;
 
 type Variant<'a> = &'a dyn Fn(&str) -> Vec<u8>;
@@ -14,13 +16,14 @@ async fn pem_files_load_as_editors_and_cat_leave_them() {
     let files =
         [&cert.cert, &cert.key, &pki.ca_file(), &pki.crl_file()].map(|path| (path.clone(), read(path)));
     let other_ca = read(&other.ca_file());
-    let variants: [Variant; 6] = [
+    let variants: [Variant; 7] = [
         &|text| format!("\u{FEFF}{}", text.replace('\n', "\r\n")).into(),
         &|text| format!("\u{FEFF}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
         &|text| format!("  {}", text.replace('\n', " \n\n  ")).into(),
         &|text| format!("0 subject=CN = caf\u{E9}\n{}", text.trim_end()).into(),
         &|text| format!("{}{other_ca}", text.trim_end()).into(),
         &|text| text.replace('\n', "\r").into(),
+        &|text| text.replacen("-----\n", "-----\nComment: from the vault\n\n", 1).into(),
     ];
     for variant in variants {
         for (path, text) in &files {
@@ -43,7 +46,7 @@ fn a_bad_file_is_one_line_with_the_file_and_the_remedy() {
         let path = good.cert.with_file_name(name);
         fs::write(&path, content).map(|()| path).unwrap()
     };
-    let encrypted = file("encrypted", &read(&good.key).replace("PRIVATE", "ENCRYPTED PRIVATE"));
+    let encrypted = file("encrypted", &read(&good.cert).replace("CERTIFICATE", "ENCRYPTED PRIVATE KEY"));
     for (cert, key, expected) in [
         (&good.cert, &second.key, "b.key\": the key does not match"),
         (&expired.cert, &expired.key, "c.crt\": the certificate expired"),
@@ -70,31 +73,80 @@ fn a_bad_file_is_one_line_with_the_file_and_the_remedy() {
 /// OpenSSL's `req -x509` marks its certificate as a CA, and etcd's `--auto-tls` uses P-521.
 #[tokio::test]
 async fn a_self_signed_certificate_from_openssl_is_its_own_ca() {
-    let pki = TestPki::new();
-    let cert = TestCert { cert: pki.ca_file(), key: pki.ca_file().with_extension("key") };
-    let arguments = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-521 -nodes -subj /CN=a \
-                     -addext subjectAltName=DNS:localhost -out ca.crt -keyout ca.key";
-    let mut openssl = Command::new("openssl");
-    let Ok(output) =
-        openssl.args(arguments.split_whitespace()).current_dir(cert.key.parent().unwrap()).output()
-    else {
-        return eprintln!("skipped: openssl is not installed");
-    };
-    assert!(output.status.success(), "{output:?}");
-    let tls = load(&pki, &cert);
+    let Some(files) = Openssl::new() else { return };
+    files.write_chain("ca key=P-521");
+    let tls = files.load().unwrap();
     connect(&mutual(&tls), &tls.connector()).await.unwrap();
     assert_fails(connect_to("127.0.0.1", &mutual(&tls), &tls.connector()).await, "not valid for name");
 }
 
 #[test]
-fn a_version_1_certificate_is_named_as_such() {
-    let pki = TestPki::new();
-    let cert = pki.issue("a", None);
-    let pem = x509_parser::pem::parse_x509_pem(&fs::read(&cert.cert).unwrap()).unwrap().1;
-    // The version is the first field of the signed part: [0] { INTEGER 2 }.
-    let mut der = pem.contents;
-    let at = der.windows(5).position(|bytes| bytes == [0xA0, 3, 2, 1, 2]).unwrap();
-    der[at + 4] = 0;
-    fs::write(&cert.cert, der).unwrap();
-    assert_fails(Tls::load(pki.options(Some(&cert))), "X.509 v1");
+fn a_key_is_recognized_by_its_content() {
+    let Some(files) = Openssl::new() else { return };
+    for kind in ["rsa:2048", "P-256", "P-521", "ed25519"] {
+        files.write_chain(&format!("key={kind}"));
+        let mut forms = vec![files.read("0.key")];
+        if kind != "ed25519" {
+            forms.push(files.run("pkey -in 0.key -traditional"));
+        }
+        if kind.starts_with('P') {
+            forms.push(files.run(&format!("ecparam -name {kind}")) + &files.run("ec -in 0.key"));
+            forms.extend(
+                ["-no_public", "-conv_form compressed"]
+                    .map(|flag| files.run(&format!("ec -in 0.key {flag}"))),
+            );
+        }
+        for form in forms {
+            let label = form.lines().last().unwrap().trim_start_matches("-----END ").trim_end_matches('-');
+            let relabelled = ["", "RSA ", "EC ", "ED25519 ", "ENCRYPTED "]
+                .map(|it| form.replace(label, &format!("{it}PRIVATE KEY")));
+            let cut = &form[..60];
+            let surrounded = [files.read("0.crt") + &form, format!("{form}{cut}"), format!("{cut}\n{form}")];
+            for text in relabelled.into_iter().chain(surrounded) {
+                files.write("tls.key", &text);
+                let tls = files.load().unwrap_or_else(|error| panic!("{error}\n{text}"));
+                assert!(tls.java_key_store().is_some());
+            }
+        }
+    }
+}
+
+#[test]
+fn an_encrypted_key_is_named_as_such() {
+    let Some(files) = Openssl::new() else { return };
+    files.write_chain("key=P-256");
+    for form in ["", "-traditional"] {
+        files.write("tls.key", files.run(&format!("pkey -in 0.key -aes128 -passout pass:secret {form}")));
+        assert_fails(files.load(), "the key is encrypted");
+    }
+}
+
+#[test]
+fn an_rsa_key_may_lack_the_null_parameter() {
+    let Some(files) = Openssl::new() else { return };
+    files.write_chain("key=rsa:2048");
+    let mut der = tls_kit::pki::private_key_der(files.read("0.key").as_bytes()).unwrap();
+    assert_eq!(der.drain(20..22).collect::<Vec<_>>(), [5, 0]);
+    // The lengths of the whole key and of its algorithm.
+    let length = u16::from_be_bytes([der[2], der[3]]) - 2;
+    der[2..4].copy_from_slice(&length.to_be_bytes());
+    der[8] -= 2;
+    files.write("tls.key", der);
+    assert!(files.load().unwrap().java_key_store().is_some());
+}
+
+#[test]
+fn a_pair_with_any_changed_byte_in_its_certificate_is_unusable_or_renamed() {
+    let issued = TestPki::request("r1", None).self_signed().unwrap();
+    let (options, key) = (tls_kit::TlsOptions::default(), issued.key_pem.as_bytes());
+    let der = x509_parser::pem::parse_x509_pem(issued.cert_pem.as_bytes()).unwrap().1.contents;
+    check_pair(&options, &der, key).unwrap();
+    for index in 0..der.len() {
+        let mut damaged = der.clone();
+        damaged[index] ^= 1;
+        // With another subject or issuer, it looks like a certificate from a CA.
+        let is_renamed = x509_parser::parse_x509_certificate(&damaged)
+            .is_ok_and(|(_, it)| it.subject().as_raw() != it.issuer().as_raw());
+        assert!(check_pair(&options, &damaged, key).is_err() || is_renamed, "byte {index}");
+    }
 }

@@ -1,7 +1,9 @@
 //! Tests handshakes, file validation and reloading over in-memory connections.
 
+mod chains;
 mod files;
 mod handshakes;
+mod openssl;
 mod reload;
 
 use testkit::pki::{TestCert, TestPki};

@@ -1,0 +1,175 @@
+//! Tests which chains are accepted from clients and from servers, by the table in `testdata/chains.txt`.
+
+use std::fs;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use tls_kit::pki::{Ca, inspect};
+use tls_kit::{Protocol, Version};
+use tokio_rustls::TlsConnector;
+
+use super::openssl::Openssl;
+use super::*;
+
+/// An endpoint with a usual certificate that trusts the CA file of `files`.
+fn trusting(pki: &TestPki, files: &Openssl, version: Version) -> Tls {
+    let mut options = pki.options(Some(&pki.issue("verifier", None)));
+    options.ca = Setting::new("ca", files.path("ca.crt"));
+    options.protocol = Protocol::new(version, version, &[]).unwrap();
+    Tls::load(options).unwrap()
+}
+
+/// An endpoint that presents the chain of `files`.
+fn holder(pki: &TestPki, files: &Openssl) -> Result<Tls, String> {
+    let mut options =
+        pki.options(Some(&TestCert { cert: files.path("tls.crt"), key: files.path("tls.key") }));
+    options.allow_expired = true;
+    Tls::load(options).map_err(|error| error.to_string())
+}
+
+/// Returns the name under which the client is served.
+async fn as_client(pki: &TestPki, files: &Openssl, version: Version) -> Result<String, String> {
+    let (_, server) =
+        connect(&mutual(&trusting(pki, files, version)), &holder(pki, files)?.connector()).await?;
+    Ok(server.identity.unwrap().common_name.clone())
+}
+
+async fn as_server(pki: &TestPki, files: &Openssl, version: Version) -> Result<(), String> {
+    let acceptor = holder(pki, files)?.acceptor(AcceptPolicy::new("test", ClientAuth::None)).unwrap();
+    connect(&acceptor, &trusting(pki, files, version).connector()).await.map(drop)
+}
+
+#[tokio::test]
+async fn each_chain_is_accepted_or_rejected_with_its_cause() {
+    let (Some(files), pki) = (Openssl::new(), TestPki::new()) else { return };
+    let mut wrong = Vec::new();
+    let rows = include_str!("../../testdata/chains.txt").lines();
+    for row in rows.filter(|row| !row.is_empty() && !row.starts_with('#')) {
+        let [name, chain, etcd, expected] = row.split(" | ").collect::<Vec<_>>()[..] else { panic!("{row}") };
+        assert!(etcd == "accepts" || expected != "ok", "{name} must not be accepted if etcd rejects it");
+        let leaf: Vec<_> = chain.rsplit('>').next().unwrap().split_whitespace().collect();
+        let user = leaf.iter().find_map(|word| word.strip_prefix("cn=")).unwrap_or("root");
+        files.write_chain(&chain.replace("THIS", "clientAuth").replace("OTHER", "serverAuth"));
+        for version in [Version::Tls12, Version::Tls13] {
+            let served = as_client(&pki, &files, version).await;
+            if served.as_deref().ok() != (expected == "ok").then_some(user) {
+                wrong.push(format!("{name} as a client in {version:?}: {served:?}"));
+            }
+        }
+        if chain.contains("THIS") || chain.contains("OTHER") {
+            files.write_chain(&chain.replace("THIS", "serverAuth").replace("OTHER", "clientAuth"));
+        }
+        let is_nameless = leaf.contains(&"v1") || leaf.contains(&"subjectAltName=DNS:a.example");
+        let expected = if is_nameless && expected == "ok" { "no subject alternative name" } else { expected };
+        for version in [Version::Tls12, Version::Tls13] {
+            let result = as_server(&pki, &files, version).await;
+            if !result
+                .as_ref()
+                .map_or_else(|error| expected != "ok" && error.contains(expected), |()| expected == "ok")
+            {
+                wrong.push(format!("{name} as a server in {version:?}: {result:?}"));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[tokio::test]
+async fn a_certificate_without_its_key_proves_nothing() {
+    let (Some(files), pki) = (Openssl::new(), TestPki::new()) else { return };
+    for chain in ["ca > v1", "ca >", "basicConstraints=CA:FALSE"] {
+        files.write_chain(chain);
+        let other_key = PrivateKeyDer::from_pem_file(pki.issue("other", None).key).unwrap();
+        let key = CertifiedKey::new(
+            vec![CertificateDer::from_pem_file(files.path("tls.crt")).unwrap()],
+            rustls::crypto::aws_lc_rs::sign::any_supported_type(&other_key).unwrap(),
+        );
+        let mut config = pki.connector(None).config(&[]);
+        config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(key));
+        let connector = TlsConnector::from(Arc::new(config));
+        for version in [Version::Tls12, Version::Tls13] {
+            let (acceptor, (near, far)) = (mutual(&trusting(&pki, &files, version)), duplex(1 << 16));
+            let client = async {
+                let stream = connector.connect("localhost".try_into().unwrap(), near).await;
+                stream?.read_u8().await
+            };
+            let (client, server) = tokio::join!(client, async { acceptor.accept(far, None).await.is_some() });
+            assert!(
+                !server && client.unwrap_err().to_string().contains("DecryptError"),
+                "{chain} in {version:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_reloaded_anchor_is_checked_and_a_v1_certificate_can_be_revoked() {
+    let (Some(files), pki) = (Openssl::new(), TestPki::new()) else { return };
+    files.write_chain("ca > v1");
+    let (authority, client) = (files.read("ca.crt"), holder(&pki, &files).unwrap().connector());
+    let mut options = trusting(&pki, &files, Version::Tls13).options().clone();
+    options.crl = Setting::new("crl", pki.crl_file());
+    let tls = Tls::load(options).unwrap();
+    let acceptor = mutual(&tls);
+    files.write("ext.cnf", "basicConstraints=CA:FALSE");
+    let demoted = files.run("x509 -in 0.crt -key 0.key -clrext -extfile ext.cnf");
+    for (bundle, is_accepted) in [(&demoted, false), (&authority, true)] {
+        files.write("ca.crt", bundle);
+        tls.reload();
+        assert_eq!(connect(&acceptor, &client).await.is_ok(), is_accepted);
+    }
+    let ca = Ca::load(authority.as_bytes(), files.read("0.key").as_bytes()).unwrap();
+    let serial = inspect(files.read("tls.crt").as_bytes()).unwrap().remove(0).serial;
+    fs::write(pki.crl_file(), ca.revocation_list(&[serial]).unwrap()).unwrap();
+    tls.reload();
+    assert_fails(connect(&acceptor, &client).await, "is revoked");
+}
+
+/// A clock that stands still.
+#[derive(Debug)]
+struct FixedTime(SystemTime);
+
+impl rustls::time_provider::TimeProvider for FixedTime {
+    fn current_time(&self) -> Option<UnixTime> {
+        self.0.duration_since(SystemTime::UNIX_EPOCH).ok().map(UnixTime::since_unix_epoch)
+    }
+}
+
+#[tokio::test]
+async fn the_dates_of_an_anchor_are_checked_at_each_handshake() {
+    let (Some(files), pki) = (Openssl::new(), TestPki::new()) else { return };
+    files.write_chain("ca days=1 > days=3");
+    let check = async |now, cause| {
+        let acceptor =
+            holder(&pki, &files).unwrap().acceptor(AcceptPolicy::new("test", ClientAuth::None)).unwrap();
+        let mut config = trusting(&pki, &files, Version::Tls13).connector().config(&[]);
+        config.time_provider = Arc::new(FixedTime(now));
+        let (near, far) = duplex(1 << 16);
+        let client = TlsConnector::from(Arc::new(config)).connect("localhost".try_into().unwrap(), near);
+        let (client, _) = tokio::join!(client, acceptor.accept(far, None));
+        assert_fails(client.map_err(|error| explain(&error).unwrap()), cause);
+    };
+    check(SystemTime::now() + Duration::from_secs(2 * 24 * 3600), "the issuer \"ca0\" expired on").await;
+
+    // This certificate is backdated by an hour, and its CA is not.
+    let ca = Ca::load(files.read("0.crt").as_bytes(), files.read("0.key").as_bytes()).unwrap();
+    let issued = ca.issue(&TestPki::request("a", None)).unwrap();
+    files.write("tls.crt", issued.cert_pem);
+    files.write("tls.key", issued.key_pem);
+    check(SystemTime::now() - Duration::from_secs(1800), "the issuer \"ca0\" is not valid before").await;
+}
+
+#[test]
+fn java_gets_only_the_anchors_that_can_vouch_for_a_server() {
+    let Some(files) = Openssl::new() else { return };
+    files.write_chain("ca trusted days=-1 > ca trusted self extendedKeyUsage=clientAuth > ca trusted self >");
+    let store = files.load().unwrap().java_trust_store().unwrap();
+    let has = |name: &str| {
+        let der = CertificateDer::from_pem_file(files.path(name)).unwrap();
+        store.windows(der.len()).any(|window| window == &der[..])
+    };
+    assert_eq!(["0.crt", "1.crt", "2.crt"].map(has), [false, false, true]);
+}

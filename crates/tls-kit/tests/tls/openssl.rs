@@ -1,0 +1,117 @@
+//! Makes certificates and keys with the `openssl` command, as operators do.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use tempfile::TempDir;
+use tls_kit::{Setting, Tls, TlsError, TlsOptions};
+
+/// A directory in which `openssl` runs.
+pub struct Openssl(TempDir);
+
+impl Openssl {
+    /// Returns `None` if the command is not installed.
+    pub fn new() -> Option<Self> {
+        let is_installed = Command::new("openssl").arg("version").output().is_ok();
+        if !is_installed {
+            eprintln!("skipped: openssl is not installed");
+        }
+        is_installed.then(|| Self(TempDir::new().unwrap()))
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    pub fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap()
+    }
+
+    pub fn write(&self, name: &str, content: impl AsRef<[u8]>) {
+        fs::write(self.path(name), content).unwrap();
+    }
+
+    fn try_run(&self, line: &str) -> Result<String, String> {
+        let output =
+            Command::new("openssl").args(line.split_whitespace()).current_dir(&self.0).output().unwrap();
+        let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+        if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+    }
+
+    /// Returns the output.
+    pub fn run(&self, line: &str) -> String {
+        self.try_run(line).unwrap_or_else(|error| panic!("openssl {line}: {error}"))
+    }
+
+    /// Loads `tls.crt` and `tls.key`, with `ca.crt` as the CA file.
+    pub fn load(&self) -> Result<Tls, TlsError> {
+        let mut options = TlsOptions::default();
+        [options.cert, options.key, options.ca] =
+            ["tls.crt", "tls.key", "ca.crt"].map(|name| Setting::new(name, self.path(name)));
+        options.allow_expired = true;
+        Tls::load(options)
+    }
+
+    /// Writes the files of [`Self::load`] for a chain in the notation of `testdata/chains.txt`.
+    pub fn write_chain(&self, chain: &str) {
+        let (mut trusted, mut presented) = (String::new(), String::new());
+        let last = chain.matches('>').count();
+        for (index, words) in chain.split('>').enumerate() {
+            let words: Vec<_> = words.split_whitespace().collect();
+            self.issue(index, &words, index == last);
+            let pem = self.read(&format!("{index}.crt"));
+            let is_trusted = words.contains(&"trusted") || index == 0 && !chain.contains("trusted");
+            if is_trusted {
+                trusted += &pem;
+            }
+            if index == last || !is_trusted && !words.contains(&"omitted") {
+                presented.insert_str(0, &pem);
+            }
+        }
+        self.write("ca.crt", trusted);
+        self.write("tls.crt", presented);
+        self.write("tls.key", self.read(&format!("{last}.key")));
+    }
+
+    fn issue(&self, index: usize, words: &[&str], is_leaf: bool) {
+        let mut name = if is_leaf { "root".to_owned() } else { format!("ca{index}") };
+        let (mut key, mut mask) = ("-newkey ec -pkeyopt ec_paramgen_curve:P-256".to_owned(), "utf8only");
+        let (mut days, mut flags) = ("2", String::new());
+        let mut extensions = vec!["subjectKeyIdentifier=hash"];
+        for &word in words {
+            match word.split_once('=').unwrap_or((word, "")) {
+                ("ca", _) => extensions.push("basicConstraints=critical,CA:TRUE"),
+                ("cn", value) => value.clone_into(&mut name),
+                ("key", kind) if kind.starts_with(['P', 's']) => key = key.replace("P-256", kind),
+                ("key", kind) => key = format!("-newkey {kind}"),
+                ("same-key", _) => key = format!("-key {}.key", index - 1),
+                ("mask", value) => mask = value,
+                ("days", value) => days = value,
+                ("md", digest) => flags += &format!(" -{digest}"),
+                ("sigopt", option) => flags += &format!(" -sigopt {option}"),
+                ("v1" | "self" | "trusted" | "omitted", _) => {}
+                _ => extensions.push(word),
+            }
+        }
+        if is_leaf && !words.iter().any(|word| word.starts_with("subjectAltName")) {
+            extensions.push("subjectAltName=DNS:localhost");
+        }
+        self.write("req.cnf", format!("[req]\ndistinguished_name=dn\nstring_mask={mask}\n[dn]\n"));
+        self.write("ext.cnf", extensions.join("\n"));
+        self.run(&format!(
+            "req -new -config req.cnf -nodes -subj /CN={name} {key} -keyout {index}.key -out csr"
+        ));
+        flags += &match index.checked_sub(1).filter(|_| !words.contains(&"self")) {
+            Some(issuer) => format!(" -CA {issuer}.crt -CAkey {issuer}.key"),
+            None => format!(" -key {index}.key"),
+        };
+        let flags = format!("-in csr -days {days} -out {index}.crt{flags}");
+        if !words.contains(&"v1") {
+            self.run(&format!("x509 -req -extfile ext.cnf {flags}"));
+        } else if self.try_run(&format!("req -x509v1 -config req.cnf {flags}")).is_err() {
+            // Before OpenSSL 3.2, there is no such flag, and v1 is the default.
+            self.run(&format!("x509 -req {flags}"));
+        }
+    }
+}
