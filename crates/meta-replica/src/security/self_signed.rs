@@ -1,10 +1,10 @@
 //! Provides self-signed certificates under `fixtures/` in the data directory, where etcd keeps its own.
 
-use std::fs::{self, DirBuilder, OpenOptions};
+use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use meta_api::socket_url::SocketUrl;
 use process_kit::ConfigError;
@@ -15,7 +15,7 @@ use crate::config::ReplicaOptions;
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// Points `tls` to the certificate of `side` (`client` or `peer`). Generates it if it is missing or has expired.
+/// Points `tls` to the certificate of `side` (`client` or `peer`). Generates it if it is missing, damaged or expired.
 pub(super) fn provide(
     options: &ReplicaOptions,
     side: &str,
@@ -24,7 +24,9 @@ pub(super) fn provide(
 ) -> Result<(), ConfigError> {
     let dir = options.data_dir.join("fixtures").join(side);
     let (cert, key) = (dir.join("cert.pem"), dir.join("key.pem"));
-    if !cert.exists() || !key.exists() || has_expired(&cert) {
+    tls.cert = Setting::new("the self-signed certificate", &cert);
+    tls.key = Setting::new("the self-signed certificate's key", &key);
+    if must_generate(tls) {
         let mut request =
             pki::Request::new(&options.node_name, None, YEAR.saturating_mul(options.tls.auto_years));
         let listening = if side == "peer" { options.peer_addresses() } else { options.client_addresses() };
@@ -43,14 +45,26 @@ pub(super) fn provide(
         })?;
         tracing::info!(file = ?cert, "generated a self-signed certificate");
     }
-    tls.cert = Setting::new("the self-signed certificate", cert);
-    tls.key = Setting::new("the self-signed certificate's key", key);
     Ok(())
 }
 
-fn has_expired(cert: &Path) -> bool {
-    let chain = fs::read(cert).ok().and_then(|bytes| pki::inspect(&bytes).ok());
-    chain.is_some_and(|chain| chain[0].not_after < SystemTime::now())
+fn must_generate(tls: &TlsOptions) -> bool {
+    let cause = match (fs::read(&tls.cert.path), fs::read(&tls.key.path)) {
+        (Ok(cert), Ok(key)) => match pki::check_pair(tls, &cert, &key) {
+            Ok(()) => return false,
+            Err(error) => error.to_string(),
+        },
+        (Err(error), _) | (_, Err(error)) => match error.kind() {
+            io::ErrorKind::NotFound => return true,
+            // The files may be intact. Loading them reports the remedy.
+            io::ErrorKind::PermissionDenied => return false,
+            _ => error.to_string(),
+        },
+    };
+    // The remedy after the semicolon is for files that an operator provides.
+    let cause = cause.rsplit_once("; ").map_or(cause.as_str(), |(cause, _)| cause);
+    tracing::warn!(cause, "replacing an unusable self-signed certificate");
+    true
 }
 
 fn replace(path: &Path, text: &str, mode: u32) -> io::Result<()> {
@@ -60,5 +74,6 @@ fn replace(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    fs::rename(temporary, path)
+    fs::rename(temporary, path)?;
+    path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
 }

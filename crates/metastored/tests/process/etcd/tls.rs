@@ -59,6 +59,27 @@ fn auto_tls_keeps_the_p521_files_of_etcd_and_generates_the_others() {
 }
 
 #[test]
+fn auto_tls_replaces_files_that_are_empty_cut_or_mismatched() {
+    let dir = tempfile::tempdir().unwrap();
+    let flags = format!("{} --auto-tls --peer-auto-tls", ALONE.join(" ").replace("http", "https"));
+    let file = |name: &str| dir.path().join("fixtures").join(name);
+    let serves = || {
+        let mut member = start(dir.path(), &flags);
+        let url = format!("https://{}", member.ready());
+        assert!(members(&url, &Connector::system().without_verification()).is_some());
+    };
+    serves();
+    let (cert, key) = (fs::read(file("peer/cert.pem")).unwrap(), fs::read(file("peer/key.pem")).unwrap());
+    for (name, content) in [("key", &[][..]), ("cert", &cert[..100]), ("key", &key), ("cert", &[0; 512])] {
+        let damaged = file(&format!("client/{name}.pem"));
+        fs::write(&damaged, content).unwrap();
+        serves();
+        assert_ne!(fs::read(damaged).unwrap(), content);
+    }
+    assert_eq!(fs::read(file("peer/cert.pem")).unwrap(), cert, "intact files are kept");
+}
+
+#[test]
 fn a_config_file_requires_client_certificates_and_names_an_open_peer_port() {
     let (dir, pki) = (tempfile::tempdir().unwrap(), TestPki::new());
     let (server, file) = (pki.issue("server", None), dir.path().join("etcd.yml"));
