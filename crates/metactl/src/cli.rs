@@ -88,6 +88,9 @@ pub struct GlobalFlags {
     /// CA bundle for verifying servers. If it is set, HOST:PORT addresses use TLS [default: the system's CAs]
     #[arg(long = "cacert", global = true, env = "METACTL_CACERT", value_name = "FILE", value_parser = path, help_heading = CONNECTION)]
     client_ca: Option<PathBuf>,
+    /// Certificate revocation lists (PEM or DER). A server with a revoked certificate is rejected.
+    #[arg(long = "crl", global = true, env = "METACTL_CRL", value_name = "FILE", value_parser = path, help_heading = CONNECTION)]
+    client_crl: Option<PathBuf>,
     /// Client certificate file.
     #[arg(long = "cert", global = true, env = "METACTL_CERT", value_name = "FILE", value_parser = path, help_heading = CONNECTION)]
     client_cert: Option<PathBuf>,
@@ -132,6 +135,7 @@ impl GlobalFlags {
             dispatchers: self.dispatcher_urls,
             dispatchers_layer,
             ca_file: given(self.client_ca),
+            crl_file: given(self.client_crl),
             cert_file: given(self.client_cert),
             key_file: given(self.client_key),
             ..Settings::default()

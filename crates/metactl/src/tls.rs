@@ -25,25 +25,27 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Loads a CA bundle, and a certificate with its key.
+    /// Loads a CA bundle, revocation lists, and a certificate with its key.
     pub fn load(
         ca: Option<PathBuf>,
+        crl: Option<PathBuf>,
         pair: Option<(PathBuf, PathBuf)>,
         flag_prefix: &'static str,
     ) -> Result<Self, Failure> {
-        if ca.is_none() && pair.is_none() {
+        if ca.is_none() && crl.is_none() && pair.is_none() {
             return Ok(Self { tls: None, flag_prefix });
         }
         let (cert, key) = pair.unwrap_or_default();
         let mut options = TlsOptions::default();
         options.ca = Setting::new("CA file", ca.unwrap_or_default());
+        options.crl = Setting::new("CRL file", crl.unwrap_or_default());
         options.cert = Setting::new("certificate file", cert);
         options.key = Setting::new("key file", key);
         let tls = Tls::load(options).map_err(|error| Failure::usage(error.to_string()))?;
         Ok(Self { tls: Some(tls), flag_prefix })
     }
 
-    /// Whether a CA or a certificate is given.
+    /// Whether a CA, a CRL or a certificate is given.
     pub fn is_configured(&self) -> bool {
         self.tls.is_some()
     }

@@ -87,11 +87,15 @@ impl TestPki {
 
     /// Adds a certificate to the CRL.
     pub fn revoke(&self, cert: &TestCert) {
-        let identity =
-            inspect(&fs::read(&cert.cert).expect("the certificate")).expect("a certificate").remove(0);
         let mut revoked = self.revoked.lock().expect("the list");
-        revoked.push(identity.serial);
+        revoked.push(serial(&cert.cert));
         replace(&self.crl_file(), &self.ca.revocation_list(&revoked).expect("a CRL"));
+    }
+
+    /// Returns a separate CRL that revokes the certificates in these files.
+    pub fn revocation_list(&self, certs: &[PathBuf]) -> String {
+        let serials: Vec<_> = certs.iter().map(|cert| serial(cert)).collect();
+        self.ca.revocation_list(&serials).expect("a CRL")
     }
 
     /// Options that trust this CA and present `cert`, which may be another CA's. They have no CRL.
@@ -123,6 +127,10 @@ impl TestPki {
             [("cert", &cert.cert), ("key", &cert.key), ("ca", &self.ca_file()), ("crl", &self.crl_file())];
         files.iter().map(|(kind, path)| format!("tls.{kind}-file={}", path.display())).collect()
     }
+}
+
+fn serial(cert: &Path) -> Vec<u8> {
+    inspect(&fs::read(cert).expect("the certificate")).expect("a certificate").remove(0).serial
 }
 
 fn replace(path: &Path, content: &str) {

@@ -15,6 +15,8 @@ process_kit::config! {
         "dispatchers" => dispatchers: Vec<String> = Vec::new(),
         /// The CAs that servers are verified with.
         "ca-file" => ca_file: Option<String> = None,
+        /// Lists of revoked server certificates. The default is `crl.pem` beside `ca-file`, if it exists.
+        "crl-file" => crl_file: Option<String> = None,
         /// The client certificate.
         "cert-file" => cert_file: Option<String> = None,
         /// The private key of the client certificate.

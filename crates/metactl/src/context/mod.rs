@@ -49,6 +49,8 @@ pub struct Settings {
     pub dispatchers_layer: Layer,
     /// The CAs that servers are verified with.
     pub ca_file: Option<PathBuf>,
+    /// Lists of revoked server certificates.
+    pub crl_file: Option<PathBuf>,
     /// The client certificate.
     pub cert_file: Option<PathBuf>,
     /// The private key of the client certificate.
@@ -139,7 +141,8 @@ impl Settings {
 
     /// Whether the context lists every given address. An address that turns its TLS off is a different one.
     fn is_described_by(&self, context: &Context) -> bool {
-        let has_files = context.ca_file.is_some() || context.cert_file.is_some();
+        let has_files =
+            context.ca_file.is_some() || context.crl_file.is_some() || context.cert_file.is_some();
         let endpoints: Vec<_> =
             context.endpoints.iter().filter_map(|item| store_endpoint(item).ok()).collect();
         let tls = |endpoint: &str| is_tls(endpoint) || (has_files && !endpoint.contains("://"));
@@ -172,8 +175,15 @@ impl Settings {
             }
             self.dispatchers_layer = Layer::Context;
         }
+        let mut crl_beside_ca = None;
         if self.ca_file.is_none() {
             self.ca_file = resolve("ca-file", &context.ca_file)?;
+            // Generated contexts have no crl-file, because an older metactl would reject the key.
+            crl_beside_ca =
+                self.ca_file.as_ref().map(|ca| ca.with_file_name("crl.pem")).filter(|crl| crl.exists());
+        }
+        if self.crl_file.is_none() {
+            self.crl_file = resolve("crl-file", &context.crl_file)?.or(crl_beside_ca);
         }
         if self.cert_file.is_none() && self.key_file.is_none() {
             self.cert_file = resolve("cert-file", &context.cert_file)?;
@@ -209,6 +219,7 @@ impl Settings {
         }
         Credentials::load(
             self.ca_file.take(),
+            self.crl_file.take(),
             self.cert_file.take().zip(self.key_file.take()),
             self.flag_prefix,
         )

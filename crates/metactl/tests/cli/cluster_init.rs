@@ -113,6 +113,7 @@ fn init_writes_private_files_and_a_certificate_with_a_role_for_each_process() {
     home.ok("cert issue alice --role submitter");
     let context = home.read("users/alice/context.toml");
     assert!(context.contains("https://a.example:8081") && !context.contains("endpoints"), "{context}");
+    assert_eq!(home.read("users/alice/crl.pem"), home.read("crl.pem"));
     home.fails("cert issue alice --role admin", 4, "already exists");
     home.fails("cert issue replica-1 --role viewer", 4, "already exists");
     home.fails("cert issue ../ca --role viewer", 2, "is invalid");

@@ -110,6 +110,7 @@ async fn a_secured_cluster() {
     cluster.addresses_from_the_store_use_tls();
     cluster.a_token_is_enough_for_its_role();
     cluster.errors_name_the_cause_and_the_remedy();
+    cluster.a_revoked_server_is_rejected();
     cluster.a_node_cannot_pose_as_a_dispatcher(&node.address().to_string());
     let (_dir, plain) = lone::replica().await;
     cluster.each_side_of_a_mirror_has_its_own_files(&plain.client_addr().to_string());
@@ -200,6 +201,36 @@ impl Secured {
         self.user.expect(&format!("--endpoints {store} token list"), 1, "requires TLS");
         self.user.expect(&format!("--endpoints {store},{store} member list"), 1, "requires TLS");
         self.user.expect(&format!("--endpoints {store} watch k"), 1, "requires TLS");
+    }
+
+    fn a_revoked_server_is_rejected(&self) {
+        // The servers must keep their own CRL, or they would reject each other.
+        let served = ["r1.crt", "d1.crt"].map(|name| self.pki.ca_file().with_file_name(name));
+        let user = &self.user;
+        std::fs::create_dir(user.path("team")).unwrap();
+        user.write("team/crl.pem", self.pki.revocation_list(&served));
+        user.write("team/ca.crt", std::fs::read(self.pki.ca_file()).unwrap());
+        let context = std::fs::read_to_string(user.path("admin.toml")).unwrap();
+        user.write("named.toml", format!("{context}\ncrl-file = 'team/crl.pem'"));
+        user.write("beside.toml", context.replace("ca.crt", "team/ca.crt"));
+        for command in ["put k v".to_owned(), format!("--dispatcher {} job list", self.rest)] {
+            for settings in [
+                "--context admin.toml --crl team/crl.pem",
+                "METACTL_CRL=team/crl.pem --context admin.toml",
+                "--context named.toml",
+                "--context beside.toml",
+            ] {
+                user.expect(&format!("{settings} {command}"), 1, "the certificate is revoked");
+            }
+            user.expect(
+                &format!("--context named.toml --crl {} {command}", self.pki.crl_file().display()),
+                0,
+                "",
+            );
+        }
+        let mirror = "--context admin.toml mirror --once --prefix k --from-context admin.toml";
+        user.expect(&format!("{mirror} --from-crl team/crl.pem"), 1, "the certificate is revoked");
+        user.expect("--context admin.toml --crl ca.crt get k", 2, "contains no CRL");
     }
 
     fn a_node_cannot_pose_as_a_dispatcher(&self, node: &str) {

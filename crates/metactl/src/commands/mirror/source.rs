@@ -24,6 +24,9 @@ pub struct Source {
     /// CA bundle for verifying the source.
     #[arg(long, env = "METACTL_FROM_CACERT", value_name = "FILE", value_parser = path)]
     from_cacert: Option<PathBuf>,
+    /// Certificate revocation lists for verifying the source.
+    #[arg(long, env = "METACTL_FROM_CRL", value_name = "FILE", value_parser = path)]
+    from_crl: Option<PathBuf>,
     /// Client certificate file for the source.
     #[arg(long, env = "METACTL_FROM_CERT", value_name = "FILE", value_parser = path)]
     from_cert: Option<PathBuf>,
@@ -47,6 +50,7 @@ impl Source {
             endpoints: without_empty(self.from, "--from")?,
             endpoints_layer: Layer::Flag,
             ca_file: given(self.from_cacert),
+            crl_file: given(self.from_crl),
             cert_file: given(self.from_cert),
             key_file: given(self.from_key),
             ..Settings::default()

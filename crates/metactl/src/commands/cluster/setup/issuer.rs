@@ -153,12 +153,10 @@ impl Issuer {
             bundle += cert;
         }
         let processes = self.state.processes.iter().map(|process| format!("processes/{}/", process.name));
-        for folder in processes.chain([String::new()]).collect::<Vec<_>>() {
+        let users = self.state.users.iter().map(|user| format!("users/{}/", user.name));
+        for folder in processes.chain(users).chain([String::new()]).collect::<Vec<_>>() {
             self.write(format!("{folder}ca.crt"), bundle.clone());
             self.write(format!("{folder}crl.pem"), lists.clone());
-        }
-        for user in self.state.users.clone() {
-            self.write(format!("users/{}/ca.crt", user.name), bundle.clone());
         }
         self.write("PROCESSES".to_owned(), render::inventory(&self.state));
         let state =
