@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use icp_store::peer::{self, Peer};
 use jobmaster::guard::spec::AttemptDir;
-use jobmaster::{HostConfig, Node, NodeOptions};
+use jobmaster::{HostConfig, Node, NodeError, NodeOptions};
 use meta_client::{Kv, MemKv, Stored};
 use meta_types::PutRequest;
 use process_kit::{ByteSize, Shutdown};
@@ -92,7 +92,16 @@ impl Cluster {
     pub async fn node_over(&self, kv: Arc<dyn Kv>, options: NodeOptions) -> TestNode {
         let (name, work_dir) = (options.name.clone(), options.host.work_dir.clone());
         let shutdown = Shutdown::new();
-        let node = Node::start(kv, options, shutdown.clone()).await.unwrap();
+        let give_up = Instant::now() + BOUND;
+        let node = loop {
+            match Node::start(kv.clone(), options.clone(), shutdown.clone()).await {
+                // A child that another test has forked shares a stopped node's lock until it calls exec.
+                Err(NodeError::InUse { .. }) if Instant::now() < give_up => {
+                    sleep(Duration::from_millis(20)).await;
+                }
+                started => break started.unwrap(),
+            }
+        };
         let mut session = node.session();
         let registered = session.wait_for(Option::is_some);
         tokio::time::timeout(BOUND, registered).await.expect("registered in time").unwrap();
