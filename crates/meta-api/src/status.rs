@@ -171,6 +171,15 @@ fn compact_revision(status: &Status) -> Revision {
     value.and_then(|v| v.to_str().ok()).and_then(|v| v.parse().ok()).unwrap_or(0)
 }
 
+/// Returns why a member cannot serve, from the `errors` of its status. Alarms concern the whole cluster, and so does a
+/// missing leader unless the cluster serves reads.
+pub fn member_problem(errors: &[String], cluster_serves: bool) -> Option<String> {
+    let is_general = |error: &str| !cluster_serves && [NO_LEADER, NOT_SERVING].contains(&error);
+    let own = errors.iter().filter(|error| !error.starts_with("memberID:") && !is_general(error));
+    let texts: Vec<_> = own.map(|error| error.trim_start_matches("metastore: ")).collect();
+    (!texts.is_empty()).then(|| texts.join("; "))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -46,6 +46,15 @@ pub struct MemberStatus {
     pub version: String,
     /// Its size and its quota, which is 0 if it reports none.
     pub usage: Usage,
+    /// The alarms and failures that it lists.
+    pub errors: Vec<String>,
+}
+
+impl MemberStatus {
+    /// Returns why the member cannot serve. `cluster_serves` is whether any member serves linearizable reads.
+    pub fn problem(&self, cluster_serves: bool) -> Option<String> {
+        meta_api::status::member_problem(&self.errors, cluster_serves)
+    }
 }
 
 /// An active alarm.

@@ -41,6 +41,27 @@ pub enum ReadError {
     Stopped,
 }
 
+/// The reason why a defragmentation is incomplete. No data is lost, and it can be repeated.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum DefragmentError {
+    /// The disk cannot hold the files that replace the old ones.
+    #[error("not enough disk space: {0}; free space, or delete and compact more keys")]
+    NoSpace(String),
+    /// It waited too long for this.
+    #[error("timed out waiting for {0}")]
+    Timeout(&'static str),
+    /// A disk operation failed.
+    #[error("{0}")]
+    Failed(String),
+    /// The state in memory failed its check, so this replica stops.
+    #[error("the state in memory is corrupt")]
+    CorruptState,
+    /// This replica stopped.
+    #[error("this replica has stopped")]
+    Stopped,
+}
+
 /// The reason why a replica failed to start.
 #[derive(Debug, Error)]
 pub enum StartError {

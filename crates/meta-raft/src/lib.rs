@@ -14,7 +14,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `node` | startup, shutdown, [`RaftHandle`], the peer server |
-//! | `maintenance` | checkpoint scheduling, zero-filling, feature level, learner promotion |
+//! | `maintenance` | checkpoint scheduling, defragmentation, zero-filling, feature level, learner promotion |
 //! | `monitor` | status, leader failure, round-trip times, integrity, disk health, removal |
 //! | `bootstrap` | data directory, discovery, recovery, restore |
 //! | `membership` | adding, promoting and removing members |
@@ -54,7 +54,7 @@ pub use config::{
     CheckpointKind, CheckpointOptions, InitialMember, JoinOptions, ProposerOptions, RaftOptions, Seams,
     Timing,
 };
-pub use error::{NotSent, ProposeError, ReadError, StartError};
+pub use error::{DefragmentError, NotSent, ProposeError, ReadError, StartError};
 pub use monitor::disk_space::DiskSpace;
 pub use node::handle::{FlushReport, RaftHandle};
 pub use node::inspect::{Inspection, LoggedEntry};

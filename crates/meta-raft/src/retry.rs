@@ -1,6 +1,6 @@
 //! Defines the retry policies that no preset of `retry_policy` fits.
 //!
-//! These retries are on the failover path, so their delays have jitter but do not grow.
+//! The delays of retries on the failover path have jitter but do not grow.
 //!
 //! Every backoff in this crate is seeded with member ids. Those come from the `Rng` seam, so the jitter differs
 //! between replicas and a simulation still depends only on its seed.
@@ -20,6 +20,10 @@ pub(crate) const REPLICATION: Policy = constant(100);
 pub(crate) const BEACONS: Policy = constant(200);
 /// Delay before a voter is asked again whether it suspects the leader.
 pub(crate) const SUSPECTS: Policy = constant(10);
+/// Delay before a checkpoint transfer that made no progress is resumed.
+pub(crate) const STALLED_TRANSFER: Policy = Policy::new(Duration::from_millis(50), Duration::from_secs(2));
+/// Delay before a member that could not store a checkpoint is sent one again.
+pub(crate) const REJECTED_TRANSFER: Policy = Policy::new(Duration::from_millis(500), Duration::from_secs(10));
 
 const fn constant(millis: u64) -> Policy {
     Policy::new(Duration::from_millis(millis), Duration::from_millis(millis))

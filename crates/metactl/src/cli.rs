@@ -14,8 +14,8 @@ use process_kit::{config, text};
 use reqwest::header::HeaderValue;
 
 use crate::commands::{
-    alarm, auth, backup, cluster, compact, completion, del, doctor, endpoint, get, icp, jar, job, lease,
-    member, mirror, move_leader, node, put, role, run, snapshot, token, txn, user, watch,
+    alarm, auth, backup, cluster, compact, completion, defrag, del, doctor, endpoint, get, icp, jar, job,
+    lease, member, mirror, move_leader, node, put, role, run, snapshot, token, txn, user, watch,
 };
 use crate::context::{
     Layer, Settings,
@@ -252,6 +252,7 @@ pub enum Command {
     Endpoint(endpoint::Endpoint),
     MoveLeader(move_leader::MoveLeader),
     Compact(compact::Compact),
+    Defrag(defrag::Defrag),
     #[command(subcommand)]
     Alarm(alarm::Alarm),
     #[command(subcommand)]

@@ -63,6 +63,11 @@ pub enum LoadError {
     /// The values, of this many bytes, exceed [`MAX_LOAD_BYTES`].
     #[error("the result needs {0} bytes of values in memory at once, and the limit is {MAX_LOAD_BYTES}")]
     TooLarge(u64),
+    /// The value was compacted after the read began, and its file has been deleted.
+    #[error(
+        "the read was canceled, because values that it still needed were compacted and removed from disk"
+    )]
+    Removed,
 }
 
 /// The source of a state's stored values; `None` if it has none.

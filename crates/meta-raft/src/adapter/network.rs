@@ -15,7 +15,7 @@ use openraft::raft::{
 };
 use openraft::type_config::alias::SnapshotOf;
 
-use crate::checkpoint::send::Push;
+use crate::checkpoint::send::{Push, is_rejection};
 use crate::checkpoint::store::{CheckpointData, Checkpoints};
 use crate::config::Timing;
 use crate::retry;
@@ -49,6 +49,8 @@ pub(crate) struct PeerClient {
     first_addr: String,
     /// Minimum timeout of a call.
     floor: Duration,
+    /// Present while the peer fails to store a checkpoint.
+    rejected: Option<retry_policy::Backoff>,
     checkpoints: Arc<Checkpoints>,
 }
 
@@ -60,6 +62,7 @@ impl NetworkFactory {
             target,
             first_addr: node.peer_addr.clone(),
             floor: self.timing.append_floor,
+            rejected: None,
             checkpoints: self.checkpoints.clone(),
         }
     }
@@ -89,6 +92,25 @@ impl PeerClient {
 
     fn deadline(&self, option: &RPCOption) -> Duration {
         option.soft_ttl().max(self.floor)
+    }
+
+    /// Sends a checkpoint. If the peer cannot store it, this waits before it fails, because openraft retries at once.
+    async fn push(&mut self, vote: Vote, data: CheckpointData) -> std::io::Result<Vote> {
+        let (checkpoints, to) = (&*self.checkpoints, self.target);
+        let generation = data.generation.as_ref().map(|generation| generation.number);
+        let (peers, workers, receivers) = (&*self.peers, &*checkpoints.workers, &checkpoints.receivers);
+        let push = Push { peers, workers, receivers, to, first_addr: &self.first_addr, vote, data };
+        let pushed = checkpoints.storage.readers.unless_released(generation, push.run()).await;
+        if let Some(error) = pushed.as_ref().err().filter(|error| is_rejection(error)) {
+            // The log after that checkpoint is of no use to it.
+            receivers.lock().remove(&to);
+            let backoff = self.rejected.get_or_insert_with(|| {
+                tracing::warn!(member = format!("{to:x}"), %error, "member cannot catch up; retrying with backoff");
+                retry::REJECTED_TRANSFER.start_seeded(peers.me.member_id ^ to)
+            });
+            tokio::time::sleep(backoff.next_delay()).await;
+        }
+        pushed.inspect(|_| self.rejected = None)
     }
 
     async fn control(&self, request: Request, option: &RPCOption) -> RpcResult<Reply> {
@@ -202,19 +224,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let (peers, workers) = (&*self.peers, &*self.checkpoints.workers);
-        let push = Push {
-            peers,
-            workers,
-            receivers: &self.checkpoints.receivers,
-            to: self.target,
-            first_addr: &self.first_addr,
-            vote,
-            data: snapshot.snapshot,
-        };
         tokio::select! {
             closed = cancel => Err(closed.into()),
-            done = push.run() => match done {
+            done = self.push(vote, snapshot.snapshot) => match done {
                 Ok(vote) => Ok(SnapshotResponse { vote }),
                 Err(error) => Err(Unreachable::new(&error).into()),
             },

@@ -50,6 +50,17 @@ impl CheckpointError {
         Self::Content { position: generation.position, reason }
     }
 
+    /// True if the disk is full.
+    pub(crate) fn is_out_of_space(&self) -> bool {
+        match self {
+            Self::Generation(error) => error.is_out_of_space(),
+            Self::Table(TableError::Io { source, .. }) => {
+                matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+            }
+            other => matches!(other, Self::NoSpace { .. }),
+        }
+    }
+
     /// True if a checkpoint that failed to load with this error may be intact.
     pub(crate) fn is_transient(&self) -> bool {
         matches!(self, Self::Table(TableError::Io { .. }))

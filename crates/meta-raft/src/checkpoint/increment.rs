@@ -30,6 +30,8 @@ impl Merging {
     pub(crate) const NORMAL: u64 = 2;
     /// For a disk that is short of space.
     pub(crate) const EAGER: u64 = 16;
+    /// Merges every table that has a dead record.
+    pub(crate) const ALL: u64 = u64::MAX;
 }
 
 /// The live records of tables that are being merged.

@@ -5,6 +5,7 @@
 pub(crate) mod error;
 pub(crate) mod extra;
 pub(crate) mod increment;
+pub(crate) mod readers;
 pub(crate) mod receive;
 mod receive_tables;
 pub(crate) mod send;

@@ -69,7 +69,9 @@ impl Receiver {
             with_keep_alives(to, &ReceiverMessage::Working, begun).await.map_err(io::Error::other)?;
         if let Some(fingerprint) = fingerprint {
             let (bytes, offset) = (fingerprint.stream_bytes(), progress.bytes);
-            tracing::info!(index, bytes, offset, "receiving a checkpoint");
+            if self.checkpoints.catch_up_error().is_none() {
+                tracing::info!(index, bytes, offset, "receiving a checkpoint");
+            }
             // If this fails, so does the next read, which suspends the transfer.
             let _ = write_message(to, &ReceiverMessage::Resume(progress.records)).await;
         }

@@ -30,7 +30,9 @@ where
     let position = start.position();
     let begun = checkpoints.assemble(position, fingerprint);
     let assembly = with_keep_alives(to, &ReceiverMessage::Working, begun).await.map_err(io::Error::other)?;
-    tracing::info!(index = position.index, offset = assembly.progress.bytes, "receiving a checkpoint");
+    if checkpoints.catch_up_error().is_none() {
+        tracing::info!(index = position.index, offset = assembly.progress.bytes, "receiving a checkpoint");
+    }
     // If a write fails, so does the next read, which suspends the transfer.
     let _ = write_message(to, &ReceiverMessage::Resume(assembly.progress.records)).await;
     let (wants, mut queued) = mpsc::channel(1);

@@ -18,6 +18,7 @@ use super::transfer::{
     self, Failure, Fingerprint, Progress, RESUME_WINDOW, ReceiverMessage, SILENCE, SenderMessage, Start,
     invalid, put_record, read_frame, with_keep_alives, write_frame, write_message,
 };
+use crate::retry;
 use crate::seams::workers::{Workers, blocking};
 use crate::transport::link::Stream;
 use crate::transport::message::Purpose;
@@ -51,6 +52,8 @@ impl Push<'_> {
         // Opened once the member is reachable. It keeps the tables on disk between attempts.
         let mut opened = None;
         let mut backoff = Policy::CONNECTION.start_seeded(self.peers.me.member_id ^ self.to);
+        // A receiver of an earlier release does not report its full disk, but makes no progress.
+        let mut stalled = retry::STALLED_TRANSFER.start_seeded(self.peers.me.member_id ^ self.to);
         // What the receiver had when it last accepted an offer, and the end of that attempt.
         let mut interrupted: Option<(u64, Instant)> = None;
         loop {
@@ -60,6 +63,7 @@ impl Push<'_> {
             let error = match attempt.inspect_err(|_| links.mark_failed()) {
                 Ok(vote) => return Ok(vote),
                 Err(Failure::Final(error)) => return Err(error),
+                Err(Failure::Interrupted(error)) if is_rejection(&error) => return Err(error),
                 Err(Failure::Interrupted(error)) => error,
             };
             if let Some(records) = accepted
@@ -69,11 +73,13 @@ impl Push<'_> {
                 tracing::warn!(member, %error, "checkpoint transfer was interrupted; reconnecting to resume it");
                 interrupted = Some((records, Instant::now()));
                 backoff.reset();
+                stalled.reset();
             }
             if interrupted.is_none_or(|(_, at)| at.elapsed() > RESUME_WINDOW) {
                 return Err(error);
             }
-            tokio::time::sleep(backoff.next_delay()).await;
+            tokio::time::sleep(if accepted.is_some() { &mut stalled } else { &mut backoff }.next_delay())
+                .await;
         }
     }
 
@@ -109,6 +115,11 @@ impl Push<'_> {
         self.receivers.lock().insert(self.to, generation_of(&self.data)?.position.index);
         resume(&mut reader, &mut writer, self.workers, (&self.data, plan), skip).await
     }
+}
+
+/// True if the receiver reported that it cannot store the checkpoint.
+pub(crate) fn is_rejection(error: &io::Error) -> bool {
+    error.to_string().starts_with(transfer::CANNOT_STORE)
 }
 
 /// Returns the steps of an incremental checkpoint, or `None` for a full one.

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 
 use super::error::CheckpointError;
 use super::extra::decode_extra;
+use super::readers::Readers;
 use super::values::{Cache, Damage, StoredValues};
 use crate::config::CheckpointOptions;
 use crate::types::StoredMembership;
@@ -62,6 +63,7 @@ pub(crate) struct Storage {
     pub(crate) options: CheckpointOptions,
     pub(crate) cache: Arc<Cache>,
     pub(crate) damage: Arc<Damage>,
+    pub(crate) readers: Arc<Readers>,
     /// The results of [`Storage::tables_of`], by the generation's number and checksum.
     known: Arc<Mutex<BTreeMap<(u64, u32), TableNames>>>,
 }
@@ -78,6 +80,7 @@ impl Storage {
             options,
             cache,
             damage: Arc::default(),
+            readers: Arc::default(),
             known: Arc::default(),
         }
     }
@@ -94,11 +97,12 @@ impl Storage {
         TableWriter::new(self.tables.clone(), kind, self.options.table_bytes())
     }
 
-    /// Returns the source of the values in `sets`. It keeps their files on disk for as long as it exists.
+    /// Returns the source of the values in `sets`. It keeps their files on disk until it is dropped or released.
     pub(crate) fn source(&self, sets: &TableSets) -> Option<Arc<dyn ValueSource>> {
         let set = sets[Kind::Values as usize].clone();
         let is_needed = !set.selections().is_empty();
         is_needed.then(|| {
+            let set = self.readers.pin(set);
             Arc::new(StoredValues { set, cache: self.cache.clone(), damage: self.damage.clone() }) as _
         })
     }

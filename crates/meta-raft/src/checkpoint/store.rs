@@ -9,9 +9,11 @@
 //! openraft did not need is removed.
 
 mod assembly;
+mod blocked;
 mod damage;
 mod incoming;
 mod incremental;
+mod release;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -92,6 +94,8 @@ pub(crate) struct Checkpoints {
     partial: Mutex<Option<Partial>>,
     /// The same for an incremental checkpoint.
     suspended: Mutex<Option<Suspended>>,
+    /// The index of the last checkpoint that could not be stored, and the error.
+    blocked: Mutex<Option<(u64, String)>>,
     /// Followers must stop reading the log up to this index: its purge was postponed for a whole checkpoint interval.
     pub(crate) purge_overdue: AtomicU64,
     /// The members that were sent a checkpoint and have not caught up yet, each with its index.
@@ -127,6 +131,7 @@ impl Checkpoints {
             offered: Mutex::default(),
             installed: Mutex::new(None),
             partial: Mutex::new(None),
+            blocked: Mutex::default(),
             receivers: Mutex::default(),
             purge_overdue: AtomicU64::new(0),
         }

@@ -31,6 +31,8 @@
 //! when it writes another checkpoint. The transfer continues with the same checkpoint even if a newer one exists, and
 //! the leader keeps the log after it: see `maintenance::checkpoints`.
 //!
+//! After a failure that starts with [`CANNOT_STORE`], the leader backs off, and then offers its newest checkpoint.
+//!
 //! A peer that rejects [`PROTOCOL_OF_RESUME`] is served with protocol 1: `Start` replaces `Offer`, there is no
 //! `Resume`, a fetch request is only the index, and a replica that fetches sends no keep-alives.
 //!
@@ -61,6 +63,9 @@ pub(crate) const SILENCE: Duration = Duration::from_secs(5);
 pub(crate) const RESUME_WINDOW: Duration = Duration::from_secs(600);
 /// Prefix of the rejection of a hello with an unknown protocol. Replicas of all releases must keep this text.
 const UNKNOWN_PROTOCOL: &str = "peer protocol ";
+/// Prefix of the reason in `Failed` if the receiver itself is at fault, for example because its disk is full. Replicas of
+/// all releases must keep this text.
+pub(crate) const CANNOT_STORE: &str = "cannot store the checkpoint: ";
 /// Bytes of the two lengths before each record.
 pub(crate) const RECORD_PREFIX_BYTES: usize = 8;
 /// Bytes of one record in a list.
@@ -141,6 +146,10 @@ impl Fingerprint {
     pub(crate) fn of(generation: &Generation) -> Self {
         let Generation { position: Position { term, index }, records, bytes, checksum, .. } = *generation;
         Self { term, index, records, bytes, checksum }
+    }
+
+    pub(crate) fn index(&self) -> u64 {
+        self.index
     }
 
     /// Returns the total size of the tails of a complete transfer.

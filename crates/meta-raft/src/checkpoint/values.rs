@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use hashlink::LruCache;
 use meta_core::{Access, LoadError, ValueSource, Version, VersionId};
-use meta_store::table::{Kind, TableError, TableName, TableSet};
+use meta_store::table::{Kind, TableError, TableName};
 use parking_lot::Mutex;
 use tokio::sync::watch;
+
+use super::readers::PinnedTables;
 
 /// Approximate memory that a cached version takes beside its bytes.
 const ENTRY_OVERHEAD: u64 = 96;
@@ -62,7 +64,7 @@ impl Damage {
 
 /// The values of one checkpoint.
 pub(crate) struct StoredValues {
-    pub(crate) set: TableSet,
+    pub(crate) set: Arc<PinnedTables>,
     pub(crate) cache: Arc<Cache>,
     pub(crate) damage: Arc<Damage>,
 }
@@ -76,7 +78,9 @@ impl ValueSource for StoredValues {
     fn load(&self, stored: &Version, access: Access) -> Result<Version, LoadError> {
         let id @ (revision, _) = stored.id();
         let no_table = || LoadError::Unreadable(format!("no file has the value of revision {revision}"));
-        let (table, index) = self.set.find(id).ok_or_else(no_table)?;
+        let (set, is_released) = self.set.get();
+        let (table, index) =
+            set.find(id).ok_or_else(|| if is_released { LoadError::Removed } else { no_table() })?;
         let foreign = || table.damaged("it has another value");
         let read = table.read(&[index]).and_then(|value| stored.with_value(&value[0]).ok_or_else(foreign));
         let version = read.map_err(|mut error| {

@@ -8,7 +8,7 @@
 //!
 //! Installing a peer's checkpoint leaves one usable generation and no log before it, so a second is built at once.
 //! Checkpoints also free the space of compacted versions, so enough of those trigger one in an idle store. For disk
-//! pressure, see `reclaim`.
+//! pressure, see `reclaim`. The same task serves requests to `defragment`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,15 +18,17 @@ use meta_store::{Generation, Wal};
 use meta_types::controls::{Control, active};
 use openraft::async_runtime::WatchReceiver;
 use retry_policy::Policy;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 
+use super::defragment::DefragmentRequest;
 use super::reclaim::{Pressure, Reclaimer};
 use crate::adapter::Raft;
 use crate::checkpoint::error::CheckpointError;
 use crate::checkpoint::increment::Merging;
 use crate::checkpoint::store::{Checkpoints, KEEP};
 use crate::config::CheckpointOptions;
+use crate::error::DefragmentError;
 use crate::monitor::disk_space::DiskSpaceMonitor;
 use crate::state::State;
 
@@ -58,22 +60,23 @@ pub(crate) struct CheckpointScheduler {
 
 impl CheckpointScheduler {
     /// Runs until the replica stops.
-    pub(crate) async fn run(mut self) {
+    pub(crate) async fn run(mut self, mut requests: mpsc::Receiver<DefragmentRequest>) {
         let mut backoff = Policy::MAINTENANCE.start_seeded(self.member_id);
-        let mut reclaimer = Reclaimer {
-            member_id: self.member_id,
-            checkpoints: self.checkpoints.clone(),
-            disk_space: self.disk_space.clone(),
-            raft: self.raft.clone(),
-            estimate_error: 0,
-            garbage_left: 0,
-        };
+        let mut reclaimer = self.reclaimer();
+        let mut waiting = Vec::new();
         // Separate, so that the backoff after a large checkpoint failed does not delay the small one after a delete.
         let (mut checkpoint_at, mut reclaim_at) = (Instant::now(), Instant::now());
         // When the last checkpoint ended, and the garbage before it. If that is unchanged, another one would not help.
         let (mut ended, mut garbage_before) = (Instant::now(), 0);
         let started_at = *self.applied.borrow();
         loop {
+            waiting.extend(std::iter::from_fn(|| requests.try_recv().ok()));
+            if !waiting.is_empty()
+                && let Err(DefragmentError::CorruptState) =
+                    self.defragment(&mut reclaimer, std::mem::take(&mut waiting)).await
+            {
+                return self.fail_on_corrupt_state().await;
+            }
             let pressure = reclaimer.poll().await;
             // Until the replica has caught up, tables that no checkpoint refers to may shorten a transfer.
             if (pressure != Pressure::None || *self.applied.borrow() != started_at)
@@ -98,16 +101,7 @@ impl CheckpointScheduler {
                         backoff.reset();
                         continue;
                     }
-                    Err(error @ CheckpointError::CorruptState) => {
-                        if let Err(error) = self.checkpoints.discard_all().await {
-                            tracing::error!(%error, "failed to remove the checkpoints of a corrupt state");
-                        }
-                        self.state.mark_failed(format!(
-                            "{error}: this replica has stopped serving; restart it to rebuild its state from the log \
-                             or a peer"
-                        ));
-                        return;
-                    }
+                    Err(CheckpointError::CorruptState) => return self.fail_on_corrupt_state().await,
                     Err(error) if reclaims => {
                         tracing::warn!(%error, "failed to reclaim disk space; delete and compact more keys, or enlarge the disk");
                         reclaim_at = Instant::now() + backoff.next_delay();
@@ -125,14 +119,36 @@ impl CheckpointScheduler {
                 // Poll: a compaction frees memory after its entry is applied, and other files change at any time.
                 () = tokio::time::sleep(if pressure == Pressure::None { IDLE_POLL } else { PRESSURE_POLL }) => {}
                 changed = self.applied.changed() => if changed.is_err() { return },
+                Some(request) = requests.recv() => waiting.push(request),
             }
             // Every write wakes this task, so limit the rate: checkpoints are not urgent.
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            tokio::time::sleep(if waiting.is_empty() { CHECK_INTERVAL } else { Duration::ZERO }).await;
         }
     }
 
+    fn reclaimer(&self) -> Reclaimer {
+        Reclaimer {
+            member_id: self.member_id,
+            checkpoints: self.checkpoints.clone(),
+            disk_space: self.disk_space.clone(),
+            raft: self.raft.clone(),
+            estimate_error: 0,
+            garbage_left: 0,
+        }
+    }
+
+    async fn fail_on_corrupt_state(&self) {
+        if let Err(error) = self.checkpoints.discard_all().await {
+            tracing::error!(%error, "failed to remove the checkpoints of a corrupt state");
+        }
+        let error = CheckpointError::CorruptState;
+        self.state.mark_failed(format!(
+            "{error}: this replica has stopped serving; restart it to rebuild its state from the log or a peer"
+        ));
+    }
+
     /// Replaces all checkpoints with new ones and purges the log up to them.
-    async fn reclaim(&self, reclaimer: &mut Reclaimer) -> Result<(), CheckpointError> {
+    pub(super) async fn reclaim(&self, reclaimer: &mut Reclaimer) -> Result<(), CheckpointError> {
         let result = async {
             for _ in 0..KEEP {
                 reclaimer.make_space().await?;
@@ -216,7 +232,7 @@ impl CheckpointScheduler {
 
     /// Writes a checkpoint, which merges tables of which one part in `one_in` is dead. Returns the index up to which the
     /// log can be purged.
-    async fn checkpoint(&self, one_in: u64) -> Result<Option<u64>, CheckpointError> {
+    pub(super) async fn checkpoint(&self, one_in: u64) -> Result<Option<u64>, CheckpointError> {
         // Injected bug: purge the log before the checkpoint that replaces it is written.
         let applied = *self.applied.borrow();
         if active(Control::PurgeBeforeVerified)

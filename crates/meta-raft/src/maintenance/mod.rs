@@ -2,6 +2,7 @@
 
 pub(crate) mod checkpoints;
 pub(crate) mod cluster;
+pub(crate) mod defragment;
 pub(crate) mod feature_level;
 mod reclaim;
 pub(crate) mod zero_fill;

@@ -5,6 +5,8 @@
 //! the files and log segments that they replace. It takes two because the log is purged up to the older one, which
 //! also keeps its tables. These checkpoints merge tables with less dead space than others do.
 //!
+//! Readers of old checkpoints have to release their files meanwhile: see `checkpoint::readers`.
+//!
 //! If a checkpoint does not fit, space comes from these sources, in this order:
 //!
 //! 1. The log's spare files.
@@ -71,6 +73,9 @@ impl Reclaimer {
         if !alarmed && space.free >= space.needed {
             return Pressure::None;
         }
+        if let Err(error) = self.checkpoints.release_readers().await {
+            tracing::debug!(%error, "failed to release the files of old checkpoints");
+        }
         let stored = self.checkpoints.stored().await;
         // A restart forgets a purge that was postponed.
         if let Some(older) = stored.get(KEEP - 1).filter(|older| covered_log(&usage, older) > 0) {
@@ -99,9 +104,14 @@ impl Reclaimer {
 
     /// Makes space for one checkpoint. Gives up nothing if all sources together are too small.
     pub(super) async fn make_space(&self) -> Result<(), CheckpointError> {
+        self.make_space_with(0).await
+    }
+
+    /// The same for a checkpoint that also copies `merged` bytes.
+    pub(super) async fn make_space_with(&self, merged: u64) -> Result<(), CheckpointError> {
         self.with_log(Wal::release_spares).await;
         let Some(usage) = self.disk_space.usage().await else { return Ok(()) };
-        let needed = usage.needed_to_write();
+        let needed = usage.needed_to_write() + merged;
         if usage.unallocated >= needed {
             return Ok(());
         }
@@ -136,17 +146,23 @@ impl Reclaimer {
         Ok(())
     }
 
-    /// Purges the log up to `index`, waits a bounded time for its segments to go, and deletes their files.
-    pub(super) async fn purge(&self, index: u64) {
+    /// Purges the log up to `index`, waits a bounded time for its segments to go, and deletes their files. Returns false
+    /// if the purge is postponed.
+    pub(super) async fn purge(&self, index: u64) -> bool {
         // Fails only if the replica has stopped.
         let _ = self.raft.trigger().purge_log(index).await;
+        let mut is_purged = false;
         for _ in 0..PURGE_POLLS {
-            if self.disk_space.usage().await.is_none_or(|usage| usage.log.freed_by_purge(index) == 0) {
+            let wal = self.disk_space.wal.clone();
+            let left = blocking(&*self.disk_space.workers, move || wal.usage().freed_by_purge(index)).await;
+            is_purged = left.is_ok_and(|bytes| bytes == 0);
+            if is_purged {
                 break;
             }
             tokio::time::sleep(PURGE_POLL).await;
         }
         self.with_log(Wal::release_spares).await;
+        is_purged
     }
 
     /// Ends a run: restores the reserves and, if the run `succeeded`, logs the result.

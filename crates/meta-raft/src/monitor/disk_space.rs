@@ -27,7 +27,7 @@ pub struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// True below the level at which a raised alarm is cleared.
+    /// True below the level at which a raised alarm is cleared at once.
     pub(crate) fn is_low(self) -> bool {
         self.free <= self.needed + self.needed / 10
     }

@@ -11,12 +11,13 @@ use tokio::sync::{Mutex, watch};
 use crate::adapter::Raft;
 use crate::adapter::install::install_checkpoint;
 use crate::adapter::log_store::LogStore;
+use crate::checkpoint::error::CheckpointError;
 use crate::checkpoint::receive::{self, Receiver};
 use crate::checkpoint::send;
 use crate::checkpoint::store::{CheckpointData, Checkpoints};
 use crate::checkpoint::transfer::{
-    self, Fetch, Fingerprint, Offer, ReceiverMessage, SenderMessage, invalid, read_frame, with_keep_alives,
-    write_message,
+    self, CANNOT_STORE, Fetch, Fingerprint, Offer, ReceiverMessage, SenderMessage, invalid, read_frame,
+    with_keep_alives, write_message,
 };
 use crate::seams::workers::blocking;
 use crate::transport::link::Stream;
@@ -49,12 +50,22 @@ impl Installer {
         let (mut reader, mut writer) = tokio::io::split(stream);
         let done = match self.receive_and_install(&mut reader, &mut writer).await {
             Ok(vote) => ReceiverMessage::Installed(vote.into()),
-            Err(error) => {
-                tracing::warn!(%error, "failed to receive the leader's checkpoint");
-                ReceiverMessage::Failed(error.to_string())
-            }
+            Err(error) => match local_cause(&error) {
+                Some(cause) => ReceiverMessage::Failed(format!("{CANNOT_STORE}{cause}")),
+                None => {
+                    tracing::warn!(%error, "failed to receive the leader's checkpoint");
+                    return write_message(&mut writer, &ReceiverMessage::Failed(error.to_string())).await;
+                }
+            },
         };
-        write_message(&mut writer, &done).await
+        write_message(&mut writer, &done).await?;
+        if matches!(done, ReceiverMessage::Failed(_)) {
+            // Closing with records unread would reset the connection before the leader has read the reason.
+            let _ =
+                tokio::time::timeout(transfer::SILENCE, tokio::io::copy(&mut reader, &mut tokio::io::sink()))
+                    .await;
+        }
+        Ok(())
     }
 
     async fn receive_and_install<R, W>(&self, reader: &mut R, writer: &mut W) -> io::Result<Vote>
@@ -81,7 +92,12 @@ impl Installer {
             return Ok(vote);
         }
         let superseded = async move { drop(superseded.changed().await) };
-        let (data, meta) = self.receiver.receive(reader, writer, offer, superseded).await?;
+        let index = offer.start.position().index;
+        let received = self.receiver.receive(reader, writer, offer, superseded).await;
+        if let Some(cause) = received.as_ref().err().and_then(local_cause) {
+            self.receiver.checkpoints.block_catch_up(index, cause);
+        }
+        let (data, meta) = received?;
         with_keep_alives(writer, &ReceiverMessage::Working, self.install(vote, data, meta)).await
     }
 
@@ -117,6 +133,12 @@ impl Installer {
     }
 }
 
+/// Returns the cause of a failed transfer if it is on this replica, so that an immediate retry would fail too.
+fn local_cause(error: &io::Error) -> Option<&CheckpointError> {
+    let cause = error.get_ref()?.downcast_ref()?;
+    matches!(cause, CheckpointError::Generation(_) | CheckpointError::Table(_)).then_some(cause)
+}
+
 /// Serves one `FetchCheckpoint` connection, from a replica that has no state to start from.
 pub(crate) async fn serve_fetch(
     mut stream: Stream,
@@ -134,7 +156,8 @@ pub(crate) async fn serve_fetch(
         let sent = send::write_whole(&mut stream, &*checkpoints.workers, None, &data);
         return tokio::time::timeout(LEGACY_FETCH_TIMEOUT, sent).await?;
     }
-    send::respond_to_fetch(stream, &*checkpoints.workers, &data).await
+    let sent = send::respond_to_fetch(stream, &*checkpoints.workers, &data);
+    checkpoints.storage.readers.unless_released(data.generation.as_ref().map(|it| it.number), sent).await
 }
 
 /// The checkpoint that the replica already has a part of, else the newest; builds one if that is too old.

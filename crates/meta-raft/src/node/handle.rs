@@ -8,16 +8,17 @@ use meta_core::Core;
 use meta_store::Wal;
 use meta_types::{Command, LeaseStamp, Outcome};
 use parking_lot::RwLock;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::Tasks;
 use crate::adapter::Raft;
 use crate::adapter::log_store::{FlushTimes, SHORTEST_SYNC, SYNC_TIMES};
 use crate::checkpoint::storage::TableUsage;
 use crate::checkpoint::store::Checkpoints;
-use crate::error::{ProposeError, ReadError};
+use crate::error::{DefragmentError, ProposeError, ReadError};
 use crate::leader::handler::successor;
 use crate::leader::read_index::ReadQueue;
+use crate::maintenance::defragment::DefragmentRequest;
 use crate::membership::forwarder::ChangeForwarder;
 use crate::monitor::disk_space::{DiskSpace, DiskSpaceMonitor};
 use crate::propose::proposer::Proposer;
@@ -46,6 +47,7 @@ pub(crate) struct Inner {
     pub(crate) checkpoints: Arc<Checkpoints>,
     pub(crate) members: ChangeForwarder,
     pub(crate) disk: Arc<DiskSpaceMonitor>,
+    pub(crate) defragment: mpsc::Sender<DefragmentRequest>,
     pub(crate) raft: Raft,
     pub(crate) tasks: parking_lot::Mutex<Option<Tasks>>,
 }
@@ -166,6 +168,31 @@ impl RaftHandle {
     /// Returns the size of the checkpoint's tables and of the value cache.
     pub fn table_usage(&self) -> TableUsage {
         self.inner.checkpoints.table_usage()
+    }
+
+    /// Removes the bytes of all versions that this replica has compacted from its disk. If the future is dropped, the
+    /// work may continue.
+    pub async fn defragment(&self) -> Result<(), DefragmentError> {
+        let (request, done) = oneshot::channel();
+        self.inner.defragment.send(request).await.map_err(|_| DefragmentError::Stopped)?;
+        done.await.map_err(|_| DefragmentError::Stopped)?
+    }
+
+    /// Estimates the data that [`defragment`](Self::defragment) would remove from the tables and the log.
+    pub fn reclaimable_bytes(&self) -> u64 {
+        let Inner { state, checkpoints, wal, .. } = &*self.inner;
+        let (whole, unsaved) = {
+            let core = state.core.read();
+            (core.live_bytes() + core.history_bytes(), core.unsaved())
+        };
+        let logged = wal.bytes_after(checkpoints.newest().map_or(0, |newest| newest.position.index));
+        let needed = if unsaved.is_increment { unsaved.added } else { whole };
+        checkpoints.table_usage().dead + unsaved.dropped + logged.saturating_sub(needed)
+    }
+
+    /// Returns why this replica cannot store the checkpoint that it needs to catch up, while that is so.
+    pub fn catch_up_error(&self) -> Option<String> {
+        self.inner.checkpoints.catch_up_error()
     }
 
     /// Returns free and required space on this replica's disk, or `None` if the system does not report it.

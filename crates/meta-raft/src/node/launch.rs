@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use meta_types::Origin;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 
 use super::Tasks;
@@ -25,6 +25,7 @@ use crate::leader::handler::LeaderHandler;
 use crate::leader::read_index::{ReadQueue, ReadRounds};
 use crate::maintenance::checkpoints::CheckpointScheduler;
 use crate::maintenance::cluster::ClusterMaintenance;
+use crate::maintenance::defragment::MAX_QUEUED_REQUESTS;
 use crate::maintenance::feature_level::FeatureLevelMarker;
 use crate::membership::forwarder::ChangeForwarder;
 use crate::membership::handler::MembershipHandler;
@@ -141,7 +142,8 @@ impl Launch {
         tasks.spawn(self.status_publisher(&raft, to).run());
         tasks.spawn(self.forwarder(&handler, &status).run());
         tasks.spawn(self.read_rounds(&handler, &status).run());
-        tasks.spawn(self.checkpoint_scheduler(&raft, log.grown(), disk_space.clone()).run());
+        let (defragment, requests) = mpsc::channel(MAX_QUEUED_REQUESTS);
+        tasks.spawn(self.checkpoint_scheduler(&raft, log.grown(), disk_space.clone()).run(requests));
         tasks.spawn(self.slow_disk_monitor(&raft, &status).run());
         tasks.spawn(self.cluster_maintenance(&members).run());
         tasks.spawn(PeerHealthMonitor { handler: members.handler.clone(), status: status.clone() }.run());
@@ -169,6 +171,7 @@ impl Launch {
             checkpoints,
             members,
             disk: disk_space,
+            defragment,
             raft,
             tasks,
         };

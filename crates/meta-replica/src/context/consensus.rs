@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use meta_core::Core;
 use meta_raft::{
-    ChangeError, DiskSpace, FlushReport, LatencyReport, MemberChange, MemberStatus, PeerReport, ProposeError,
-    RaftHandle, RaftStatus, ReadError, TableUsage,
+    ChangeError, DefragmentError, DiskSpace, FlushReport, LatencyReport, MemberChange, MemberStatus,
+    PeerReport, ProposeError, RaftHandle, RaftStatus, ReadError, TableUsage,
 };
 use meta_types::{Command, Outcome};
 use parking_lot::RwLock;
@@ -54,6 +54,18 @@ pub trait Consensus: Send + Sync + 'static {
     /// Returns the size of the checkpoint's tables and of the value cache.
     fn table_usage(&self) -> TableUsage {
         TableUsage::default()
+    }
+    /// Removes the bytes of compacted versions from this replica's disk.
+    fn defragment(&self) -> BoxFuture<'_, Result<(), DefragmentError>> {
+        Box::pin(async { Ok(()) })
+    }
+    /// Estimates the data that [`Consensus::defragment`] would remove.
+    fn reclaimable_bytes(&self) -> u64 {
+        0
+    }
+    /// Returns why this replica cannot store the checkpoint that it needs to catch up.
+    fn catch_up_error(&self) -> Option<String> {
+        None
     }
 }
 
@@ -116,5 +128,17 @@ impl Consensus for RaftHandle {
 
     fn table_usage(&self) -> TableUsage {
         Self::table_usage(self)
+    }
+
+    fn defragment(&self) -> BoxFuture<'_, Result<(), DefragmentError>> {
+        Box::pin(Self::defragment(self))
+    }
+
+    fn reclaimable_bytes(&self) -> u64 {
+        Self::reclaimable_bytes(self)
+    }
+
+    fn catch_up_error(&self) -> Option<String> {
+        Self::catch_up_error(self)
     }
 }

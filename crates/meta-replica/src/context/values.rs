@@ -24,6 +24,9 @@ pub(crate) fn load_error(error: &LoadError) -> Status {
     if matches!(error, LoadError::TooLarge(_)) {
         return Status::resource_exhausted(format!("metastore: {error}: read the keys in smaller ranges"));
     }
+    if *error == LoadError::Removed {
+        return Status::unavailable(format!("metastore: {error}: repeat the request"));
+    }
     // The cause names a file, which is of no use to a client.
     tracing::warn!(%error, "a request failed");
     Status::unavailable("metastore: this replica failed to read a value from its disk: try another replica")

@@ -9,8 +9,8 @@ use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::alarm_request::AlarmAction;
 use meta_api::pb::etcdserverpb::downgrade_request::DowngradeAction;
 use meta_api::pb::etcdserverpb::maintenance_server::Maintenance;
-use meta_api::status::{NO_LEADER, SERVER_STOPPED, refusal_to_status};
-use meta_raft::{RaftStatus, blocking};
+use meta_api::status::{NO_LEADER, NOT_SERVING, SERVER_STOPPED, refusal_to_status};
+use meta_raft::{DefragmentError, RaftStatus, blocking};
 use meta_types::controls::{Control, active};
 use meta_types::{Alarm, AlarmKind, Command};
 use tonic::{Request, Response, Status};
@@ -23,6 +23,8 @@ use crate::rpc::deadline::{Deadline, requires_leader};
 
 /// Time that `MoveLeader` waits for the target to become the leader.
 const MOVE_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time that `Status` waits for a read index, if the last probe got none.
+const RECHECK_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Handles `etcdserverpb.Maintenance`.
 #[derive(Clone)]
@@ -92,8 +94,35 @@ impl MaintenanceService {
         Ok(())
     }
 
+    /// Returns why this replica serves no linearizable reads, if it does not.
+    async fn why_not_serving(&self) -> Option<String> {
+        let (context, status) = (&self.0, self.0.status.borrow().clone());
+        if let Some(error) = context.consensus.catch_up_error() {
+            return Some(format!(
+                "metastore: cannot catch up: failed to store the leader's checkpoint: {error}"
+            ));
+        }
+        if status.leader.is_none() {
+            return Some(NO_LEADER.to_owned());
+        }
+        // The probe lags behind a start or an election.
+        let has_leader = *context.has_leader.borrow();
+        let serves = has_leader || context.consensus.read_index(RECHECK_TIMEOUT).await.is_ok();
+        (!serves).then(|| if status.serving { NO_LEADER } else { NOT_SERVING }.to_owned())
+    }
+
     fn state_hash(&self) -> u32 {
         fold(self.0.core.read().state_hash())
+    }
+}
+
+fn defragment_error(error: &DefragmentError) -> Status {
+    let text = format!("metastore: failed to defragment: {error}");
+    match error {
+        DefragmentError::Stopped => Status::unavailable(SERVER_STOPPED),
+        DefragmentError::NoSpace(_) => Status::resource_exhausted(text),
+        DefragmentError::Timeout(_) => Status::unavailable(text),
+        _ => Status::internal(text),
     }
 }
 
@@ -176,6 +205,8 @@ impl Maintenance for MaintenanceService {
         let response = async {
             context.admit_local(&request)?;
             context.admit_user(&request, "Status")?;
+            let (not_serving, reclaimable) =
+                (self.why_not_serving().await, context.consensus.reclaimable_bytes());
             // Read under one lock, so that the values are consistent and no older than any earlier response.
             let (revision, applied, live, history, feature_level) = {
                 let core = context.core.read();
@@ -184,19 +215,18 @@ impl Maintenance for MaintenanceService {
                 (core.revision(), applied, core.live_bytes() as i64, core.history_bytes() as i64, level)
             };
             let status = context.status.borrow().clone();
-            let no_leader = status.leader.is_none().then(|| NO_LEADER.to_owned());
             let alarms = self.alarms();
             let mut response = Response::new(pb::StatusResponse {
                 header: context.header(revision),
                 version: ETCD_VERSION.to_owned(),
                 // Never 0, even in an empty store: `etcdctl endpoint status` divides by it.
-                db_size: (live + history).max(1),
+                db_size: (live + history + reclaimable as i64).max(1),
                 leader: status.leader.unwrap_or(0),
                 // The commit index comes from the Raft status, which can lag behind the state.
                 raft_index: status.committed.max(applied),
                 raft_term: status.term,
                 raft_applied_index: applied,
-                errors: no_leader
+                errors: not_serving
                     .into_iter()
                     .chain(alarms.iter().map(format_alarm))
                     .chain(status.failed.clone())
@@ -218,10 +248,19 @@ impl Maintenance for MaintenanceService {
         call.ended(response)
     }
 
-    /// Does nothing, because compacted space is reclaimed automatically.
+    /// Takes as long as it needs, or as the client waits.
     async fn defragment(&self, request: Request<pb::DefragmentRequest>) -> RpcResult<pb::DefragmentResponse> {
-        self.0.admit_local(&request)?;
+        let deadline = self.0.admit_local(&request)?;
         self.admit_audited(&request, "Defragment")?;
+        // A follower may not have applied the compaction that the client has just made. As in etcd, a replica without
+        // a quorum defragments what it has.
+        if *self.0.has_leader.borrow() {
+            self.0.read_index(&deadline).await?;
+        } else {
+            self.0.serving(&deadline).await?;
+        }
+        let done = self.0.shutdown.run_until_cancelled(self.0.consensus.defragment()).await;
+        done.unwrap_or(Err(DefragmentError::Stopped)).map_err(|error| defragment_error(&error))?;
         Ok(Response::new(pb::DefragmentResponse { header: None }))
     }
 

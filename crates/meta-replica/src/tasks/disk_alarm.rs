@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use meta_raft::{DiskSpace, RaftStatus};
 use meta_types::{Alarm, AlarmKind, Command};
+use tokio::time::Instant;
 
 use crate::context::Context;
 use crate::context::space::DiskBudget;
@@ -24,11 +25,14 @@ const GROWTH_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const SPARE_DIVISOR: u64 = 8;
 /// The log cannot grow by this much between two measurements, so a larger budget needs no checks in between.
 const MAX_GROWTH_BYTES: u64 = 4 << 30;
+/// The alarm is cleared without a margin once the space has been sufficient for this long.
+const SETTLE_TIME: Duration = Duration::from_secs(10);
 /// Timeout of a proposal that raises or clears the alarm.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Measures the disk and updates the write budget and the alarm, until shutdown.
 pub(crate) async fn run(context: Arc<Context>) {
+    let mut short_at = Instant::now();
     loop {
         let logged = context.consensus.log_bytes();
         let measured = context.consensus.disk_room().await;
@@ -45,7 +49,10 @@ pub(crate) async fn run(context: Arc<Context>) {
         context.space.set_disk_budget(budget.unwrap_or(DiskBudget::Pending));
         let alarm = Alarm { member: context.headers.member_id, kind: AlarmKind::DiskFull };
         let raised = context.core.read().alarms().contains(&alarm);
-        if let Some(raised) = change(space, raised) {
+        if spare.is_none() {
+            short_at = Instant::now();
+        }
+        if let Some(raised) = change(space, raised, short_at.elapsed()) {
             set(&context, alarm, raised, space).await;
         }
         context.space.set_disk_budget(budget.unwrap_or(DiskBudget::Exhausted));
@@ -71,11 +78,12 @@ async fn until_next_poll(context: &Context, before: u64, spare: u64) {
     }
 }
 
-/// Returns the alarm's new state, if it should change. Clearing needs a margin of 10%, so that the alarm does not flap.
-fn change(DiskSpace { free, needed }: DiskSpace, raised: bool) -> Option<bool> {
+/// Returns the alarm's new state, if it should change. Clearing needs a margin of 10%, so that the alarm does not flap,
+/// or else time: an emptied store cannot free any more.
+fn change(DiskSpace { free, needed }: DiskSpace, raised: bool, sufficient_for: Duration) -> Option<bool> {
     match raised {
         false if free < needed => Some(true),
-        true if free > needed + needed / 10 => Some(false),
+        true if free > needed + needed / 10 || sufficient_for >= SETTLE_TIME => Some(false),
         _ => None,
     }
 }
@@ -125,8 +133,15 @@ mod tests {
     #[test]
     fn it_is_lifted_when_there_is_clearly_room_again() {
         let space = |free| DiskSpace { free, needed: 100 };
-        assert_eq!([99, 100, 110].map(|free| change(space(free), false)), [Some(true), None, None]);
-        assert_eq!([99, 110, 111].map(|free| change(space(free), true)), [None, None, Some(false)]);
+        assert_eq!(
+            [99, 100, 110].map(|free| change(space(free), false, Duration::ZERO)),
+            [Some(true), None, None]
+        );
+        assert_eq!(
+            [99, 110, 111].map(|free| change(space(free), true, Duration::ZERO)),
+            [None, None, Some(false)]
+        );
+        assert_eq!(change(space(100), true, SETTLE_TIME), Some(false));
     }
 
     #[test]

@@ -278,7 +278,14 @@ impl Control {
         let (mut wanted, last, stored_bytes) = select(&revisions, &spec, &unloaded);
         if stored_bytes > 0 {
             let history = self.env.history.clone();
-            wanted = history.load(wanted, unloaded).await?;
+            wanted = match history.load(wanted, unloaded).await {
+                // The values may have been compacted while the client did not read. The history tells.
+                Err(_) if incomplete.is_some() => {
+                    self.behind.push_front(Lagging { key, next, spec, incomplete: None });
+                    return Ok(());
+                }
+                loaded => loaded?,
+            };
         }
         let end = last.map_or(next.max(reached + 1), |last| last + 1);
         let mut events = Matched::default();

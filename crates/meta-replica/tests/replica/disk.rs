@@ -7,11 +7,14 @@ use std::time::Duration;
 
 use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::kv_client::KvClient;
+use meta_api::pb::etcdserverpb::maintenance_client::MaintenanceClient;
+use meta_core::LoadError;
 use meta_raft::{CheckpointKind, Listener, Net, Seams, TcpNet, Threads};
 use meta_replica::{Ports, Replica, ReplicaOptions};
 use meta_store::disk::{DiskFile, DiskLock, OpenMode};
 use meta_store::{Disk, MemDisk, MemDiskFaults, WalOptions};
-use process_kit::{Shutdown, SystemClock, SystemRng};
+use meta_types::RangeRequest;
+use process_kit::{ByteSize, Shutdown, SystemClock, SystemRng};
 use tempfile::TempDir;
 use tonic::Code;
 use tonic::transport::Channel;
@@ -22,6 +25,7 @@ use crate::rig::{channel, get, options, put, range, within};
 const SEGMENT: u64 = 128 << 10;
 /// Holds five log segments, as a disk of 330 MiB does with the default segment size.
 const SMALL_DISK: u64 = SEGMENT * 330 / 64;
+const NOSPACE: &str = r#"metastore_alarms{kind="nospace"}"#;
 
 async fn bind() -> Box<dyn Listener> {
     TcpNet.bind("127.0.0.1:0").await.unwrap()
@@ -37,6 +41,14 @@ async fn start_member(
     options: ReplicaOptions,
     peer: Box<dyn Listener>,
 ) -> (Replica, KvClient<Channel>) {
+    let replica = launch(disk, options, peer).await;
+    within("a leader", replica.ready()).await;
+    let kv = KvClient::new(channel(replica.client_addr()).await);
+    (replica, kv)
+}
+
+/// Starts a replica without waiting for it to serve.
+async fn launch(disk: &(impl Disk + Clone), options: ReplicaOptions, peer: Box<dyn Listener>) -> Replica {
     let ports = Ports { client: bind().await, peer, metrics: None };
     let address = |port: &dyn Listener| port.local_addr().unwrap();
     let mut raft = options.raft(address(&*ports.client), address(&*ports.peer)).unwrap();
@@ -53,10 +65,7 @@ async fn start_member(
     };
     let shutdown = Shutdown::new();
     let starting = Replica::start_with(options, raft, seams, ports, &shutdown, |_| ());
-    let replica = within("a start", starting).await.unwrap();
-    within("a leader", replica.ready()).await;
-    let kv = KvClient::new(channel(replica.client_addr()).await);
-    (replica, kv)
+    within("a start", starting).await.unwrap()
 }
 
 /// Puts until it is refused, or until it is not refused any more.
@@ -86,7 +95,7 @@ async fn a_full_disk_refuses_growth_and_nothing_else() {
     limit(&disk, 2 << 20);
     let (replica, mut kv) = start(&disk).await;
     put(&mut kv, "kept", "v").await;
-    assert_eq!(gauge(&replica, r#"metastore_alarms{kind="nospace"}"#).await, 0);
+    assert_eq!(gauge(&replica, NOSPACE).await, 0);
     assert!(gauge(&replica, "metastore_disk_free_bytes").await > 1 << 20);
     assert!(gauge(&replica, "metastore_disk_needed_bytes").await >= SEGMENT);
     put_until(&mut kv, true).await;
@@ -114,6 +123,15 @@ async fn gauge(replica: &Replica, series: &str) -> u64 {
     let (_, text) = http(replica.client_addr(), "/metrics").await;
     let value = text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
     value.unwrap_or_else(|| panic!("no {series} in {text}")).parse().unwrap()
+}
+
+async fn until_set(replica: &Replica, series: &'static str) {
+    within(series, async {
+        while gauge(replica, series).await == 0 {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    })
+    .await;
 }
 
 fn limit(disk: &MemDisk, bytes: u64) {
@@ -197,9 +215,79 @@ async fn a_disk_that_filled_up_during_a_restart_rejects_the_first_put() {
     let (replica, mut kv) = start(&disk).await;
     let rejected = kv.put(pb::PutRequest { key: "k".into(), ..Default::default() }).await.unwrap_err();
     assert_eq!(rejected.code(), Code::ResourceExhausted);
-    assert_eq!(gauge(&replica, r#"metastore_alarms{kind="nospace"}"#).await, 1);
+    assert_eq!(gauge(&replica, NOSPACE).await, 1);
     assert_eq!(gauge(&replica, r#"metastore_alarms{kind="corrupt"}"#).await, 0);
     replica.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_alarm_ends_on_a_disk_with_barely_enough_space() {
+    let disk = MemDisk::new();
+    let (replica, mut kv) = start(&disk).await;
+    limit(&disk, disk.used_bytes());
+    until_set(&replica, NOSPACE).await;
+    limit(&disk, disk.used_bytes() + SEGMENT + SEGMENT / 20);
+    put_until(&mut kv, false).await;
+    replica.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stalled_reader_does_not_keep_the_disk_full() {
+    let disk = MemDisk::new();
+    limit(&disk, 2 * SMALL_DISK);
+    let options = ReplicaOptions { values_cache: ByteSize(0), ..options(&TempDir::new().unwrap()) };
+    let (replica, mut kv) = start_member(&disk, options, bind().await).await;
+    fill(&[&replica], &mut kv).await;
+    // Moves all values to tables, and leaves no log that could be freed instead.
+    disk.set_faults(MemDiskFaults::default());
+    within("a defragmentation", replica.raft().defragment()).await.unwrap();
+    put_until(&mut kv, false).await;
+    limit(&disk, disk.used_bytes());
+    until_set(&replica, NOSPACE).await;
+    let lookup = |prefix| replica.raft().core().read().lookup(&RangeRequest::prefix(prefix)).unwrap();
+    let (of_deleted, of_live) = (lookup("fill"), lookup("kept"));
+    delete_and_compact(&mut kv).await;
+    put_until(&mut kv, false).await;
+    assert_eq!(of_deleted.load().err(), Some(LoadError::Removed));
+    assert_eq!(of_live.load().unwrap().key_values().next().unwrap().value.len() as u64, SEGMENT / 8);
+    replica.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_without_space_for_a_checkpoint_says_so_and_catches_up_later() {
+    let address = format!("{}:0", testkit::own_address());
+    let peers = futures_util::future::try_join_all([(); 3].map(|()| TcpNet.bind(&address))).await.unwrap();
+    let addresses: Vec<_> = peers.iter().map(|peer| peer.local_addr().unwrap().to_string()).collect();
+    let initial: Vec<_> = (0..3).map(|i| format!("r{i}={}", addresses[i])).collect();
+    let (dir, disks) = (TempDir::new().unwrap(), [(); 3].map(|()| MemDisk::new()));
+    let of = |i| ReplicaOptions { node_name: format!("r{i}"), initial: initial.clone(), ..options(&dir) };
+    let starts = peers.into_iter().enumerate().map(|(i, peer)| start_member(&disks[i], of(i), peer));
+    let mut members = futures_util::future::join_all(starts).await;
+    members.pop().unwrap().0.shutdown().await;
+    for key in 0..40 {
+        put(&mut members[0].1, &format!("k{key}"), &"v".repeat(SEGMENT as usize / 4)).await;
+    }
+    for (replica, _) in &members {
+        within("a purge", replica.raft().defragment()).await.unwrap();
+    }
+
+    limit(&disks[2], disks[2].used_bytes() + 3 * SEGMENT);
+    let late = launch(&disks[2], of(2), TcpNet.bind(&addresses[2]).await.unwrap()).await;
+    until_set(&late, "metastore_catch_up_blocked").await;
+    let mut maintenance = MaintenanceClient::new(channel(late.client_addr()).await);
+    let errors = maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner().errors;
+    let problem = meta_api::status::member_problem(&errors, true).unwrap();
+    assert!(problem.starts_with("cannot catch up") && problem.contains("/data/"), "{problem}");
+    let before = disks[2].refusals();
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert!(disks[2].refusals() - before < 8, "{} attempts in 2 s", disks[2].refusals() - before);
+
+    disks[2].set_faults(MemDiskFaults::default());
+    within("the catch-up", late.ready()).await;
+    assert_eq!(gauge(&late, "metastore_catch_up_blocked").await, 0);
+    for replica in members.into_iter().map(|(replica, _)| replica).chain([late]) {
+        replica.abandon().await;
+    }
 }
 
 /// One disk for the data directory, and another at `/wal`.

@@ -7,6 +7,7 @@ mod cases;
 mod cluster;
 mod connection_options;
 mod connections;
+mod defragment;
 mod disk;
 mod etcd_metrics;
 mod faults;

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use meta_api::pb::etcdserverpb as pb;
-use meta_api::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use meta_api::pb::health::HealthCheckRequest;
 use meta_api::pb::health::health_check_response::ServingStatus;
 use meta_api::pb::health::health_client::HealthClient;
@@ -72,9 +71,7 @@ async fn a_physical_compaction_returns_after_the_history_is_freed() {
     within("the compaction", lone.kv.compact(pb::CompactionRequest { revision, physical: true }))
         .await
         .unwrap();
-    let status = MaintenanceClient::new(lone.channel().await).status(pb::StatusRequest {}).await;
-    let status = status.unwrap().into_inner();
-    assert!(status.db_size - status.db_size_in_use < 1024, "{status:?}");
+    assert!(lone.replica.raft().core().read().history_bytes() < 1024);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -171,5 +171,5 @@ impl TableSet {
 }
 
 fn is_sparse(selection: &Selection, one_in: u64) -> bool {
-    selection.dead_bytes() * one_in >= selection.table.bytes()
+    selection.dead_bytes().saturating_mul(one_in) >= selection.table.bytes()
 }

@@ -59,7 +59,7 @@ pub enum Endpoint {
 /// The flag that selects the replicas to query.
 #[derive(Debug, Args)]
 pub struct Replicas {
-    /// Query every member of the cluster, not only those in --endpoints.
+    /// Use every member of the cluster, not only those in --endpoints.
     #[arg(long)]
     cluster: bool,
 }
@@ -77,7 +77,7 @@ impl Endpoint {
 }
 
 impl Replicas {
-    async fn endpoints(&self, globals: &Globals) -> Result<Vec<String>, Failure> {
+    pub(super) async fn endpoints(&self, globals: &Globals) -> Result<Vec<String>, Failure> {
         if !self.cluster {
             return Ok(globals.endpoints.clone());
         }

@@ -6,6 +6,7 @@ pub mod backup;
 pub mod cluster;
 pub mod compact;
 pub mod completion;
+pub mod defrag;
 pub mod del;
 pub mod doctor;
 pub mod endpoint;
@@ -104,6 +105,7 @@ async fn execute(command: Command, globals: &Globals) -> CommandResult {
         Command::Endpoint(command) => command.run(globals).await,
         Command::MoveLeader(command) => command.run(globals).await,
         Command::Compact(command) => command.run(globals).await,
+        Command::Defrag(command) => command.run(globals).await,
         Command::Alarm(command) => command.run(globals).await,
         Command::Auth(command) => command.run(globals).await,
         Command::User(command) => command.run(globals).await,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use futures_util::future::join_all;
 use meta_api::pb::etcdserverpb as pb;
 use meta_api::socket_url::{check_responder, preferred_url};
+use meta_api::status::member_problem;
 use records::{
     health::{Quorum, Replica},
     record::SecurityStatus,
@@ -55,16 +56,17 @@ impl Census {
 
     /// Returns the store's health. `serves` is whether a linearizable read succeeded.
     pub fn verdict(&self, serves: bool) -> Quorum {
-        Quorum::of(&self.replicas(), serves)
+        Quorum::of(&self.replicas(serves), serves)
     }
 
-    /// Returns each member, and why it is down if it is.
-    pub fn replicas(&self) -> Vec<Replica> {
-        let replica = |(member, status): &(pb::Member, Result<_, Failure>)| {
+    /// Returns each member, and why it is down or cannot serve.
+    pub fn replicas(&self, serves: bool) -> Vec<Replica> {
+        let replica = |(member, status): &(pb::Member, Result<pb::StatusResponse, Failure>)| {
             // A member that rejects the request, for example for lack of a login, is up.
             let error = status.as_ref().err().filter(|failure| failure.is_server_specific());
             let name = if member.name.is_empty() { format!("{:x}", member.id) } else { member.name.clone() };
-            Replica::new(name, !member.is_learner, error.map(Failure::to_string))
+            let problem = status.as_ref().ok().and_then(|status| member_problem(&status.errors, serves));
+            Replica::new(name, !member.is_learner, error.map(Failure::to_string)).with_problem(problem)
         };
         self.members.iter().map(replica).collect()
     }

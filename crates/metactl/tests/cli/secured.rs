@@ -129,6 +129,7 @@ impl Secured {
     fn addresses_from_the_store_use_tls(&self) {
         self.admin("put k v", "OK");
         self.admin("endpoint health --cluster", &format!("https://{}", self.store));
+        self.admin("defrag --cluster", &format!("defragmented https://{}", self.store));
         self.admin("move-leader r1", "leadership moved");
         self.admin("snapshot save s.snap", "");
         self.admin(&format!("icp create base:1 {JAR}"), "READY");

@@ -72,6 +72,8 @@ pub enum ReasonKind {
     PackageLost,
     /// Server nodes cannot reach their Flink cluster.
     FlinkUnreachable,
+    /// A member of the store responds, but cannot serve or catch up.
+    ReplicaNotServing,
 }
 
 /// One cause of a verdict other than healthy.

@@ -42,12 +42,20 @@ pub struct Replica {
     pub is_voter: bool,
     /// Why the member is considered down, or `None` if it responds.
     pub error: Option<String>,
+    /// Why a member that responds cannot serve or catch up.
+    pub problem: Option<String>,
 }
 
 impl Replica {
     /// Describes a member.
     pub fn new(name: impl Into<String>, is_voter: bool, error: Option<String>) -> Self {
-        Self { name: name.into(), is_voter, error }
+        Self { name: name.into(), is_voter, error, problem: None }
+    }
+
+    /// Sets [`Replica::problem`].
+    #[must_use]
+    pub fn with_problem(self, problem: Option<String>) -> Self {
+        Self { problem, ..self }
     }
 }
 

@@ -10,15 +10,19 @@ pub struct Quorum {
     /// A linearizable read succeeded, which proves a quorum even if this client cannot reach all of it.
     serves: bool,
     voters: usize,
-    /// Voters that responded.
+    /// Voters that responded, and report no problem.
     up: usize,
+    /// True if a voter responded with a problem.
+    has_problems: bool,
 }
 
 impl Quorum {
     /// Counts the voters. `serves` is whether a linearizable read succeeded.
     pub fn of(replicas: &[Replica], serves: bool) -> Self {
         let voters = replicas.iter().filter(|replica| replica.is_voter);
-        Self { serves, voters: voters.clone().count(), up: voters.filter(|it| it.error.is_none()).count() }
+        let up = voters.clone().filter(|it| it.error.is_none() && it.problem.is_none()).count();
+        let has_problems = voters.clone().any(|it| it.problem.is_some());
+        Self { serves, voters: voters.count(), up, has_problems }
     }
 
     /// Returns the verdict on the voting members alone.
@@ -51,7 +55,7 @@ impl Quorum {
 
     /// Describes how many voters respond, and the consequence.
     pub(super) fn detail(self) -> String {
-        let (Self { serves, voters, up }, required) = (self, self.required());
+        let (Self { serves, voters, up, has_problems }, required) = (self, self.required());
         let consequence = match (serves, up.checked_sub(required)) {
             (true, Some(0)) => "the cluster serves requests but tolerates no further failure",
             (true, Some(1)) => "the cluster serves requests and tolerates 1 more failure",
@@ -64,7 +68,8 @@ impl Quorum {
                 "no endpoint served a linearizable read: check the election and the peer network"
             }
         };
-        format!("{up} of {voters} voting members respond and {required} are required; {consequence}")
+        let state = if has_problems { "are available" } else { "respond" };
+        format!("{up} of {voters} voting members {state} and {required} are required; {consequence}")
     }
 }
 
@@ -79,6 +84,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_member_that_responds_but_cannot_serve_degrades_the_quorum() {
+        let replica =
+            |problem: Option<&str>| Replica::new("r", true, None).with_problem(problem.map(Into::into));
+        let text = Quorum::of(&[replica(None), replica(None), replica(Some("disk full"))], true).to_string();
+        assert!(text.starts_with("degraded: 2 of 3 voting members are available"), "{text}");
+    }
+
+    #[test]
     fn degraded_and_no_quorum_have_different_verdicts() {
         for (serves, up, voters, word, detail) in [
             (true, 3, 3, "healthy", "tolerates 1 more failure"),
@@ -91,7 +104,7 @@ mod tests {
             (false, 3, 3, "unavailable", "peer network"),
             (true, 1, 3, "degraded", "cannot reach"),
         ] {
-            let text = Quorum { serves, voters, up }.to_string();
+            let text = Quorum { serves, voters, up, has_problems: false }.to_string();
             assert!(text.starts_with(word) && text.contains(detail), "{text}");
         }
     }

@@ -23,7 +23,12 @@ pub(super) fn of_store(observed: &Observed, quorum: Quorum) -> Vec<Reason> {
     });
     let alarms = observed.alarms.iter().map(|(alarm, replica)| (replica.clone(), alarm.describe(replica)));
     let down = bounded(ReasonKind::ReplicaDown, down, "replicas are down");
-    summary.into_iter().chain(down).chain(bounded(ReasonKind::Alarm, alarms, "alarms")).collect()
+    let stuck = observed.replicas.iter().filter_map(|replica| {
+        let text = format!("replica {} is not serving: {}", replica.name, replica.problem.as_ref()?);
+        Some((replica.name.clone(), text))
+    });
+    let stuck = bounded(ReasonKind::ReplicaNotServing, stuck, "replicas are not serving");
+    summary.into_iter().chain(down).chain(stuck).chain(bounded(ReasonKind::Alarm, alarms, "alarms")).collect()
 }
 
 pub(super) fn of_nodes(view: &View) -> Result<Vec<Reason>, Rejection> {

@@ -78,7 +78,10 @@ async fn assess(app: &AppState) -> Result<Report, ApiError> {
     let mut observed = Observed::default();
     observed.replicas = known
         .iter()
-        .map(|it| Replica::new(&it.name, it.is_voter, it.status.as_ref().err().cloned()))
+        .map(|it| {
+            let problem = it.status.as_ref().ok().and_then(|status| status.problem(view.is_some()));
+            Replica::new(&it.name, it.is_voter, it.status.as_ref().err().cloned()).with_problem(problem)
+        })
         .collect();
     observed.alarms = alarms.iter().flatten().map(|alarm| named(alarm, known)).collect();
     observed.add_reconcilers(&probes);

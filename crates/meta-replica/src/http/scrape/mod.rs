@@ -121,6 +121,11 @@ fn gauges(context: &Context) -> Vec<(&'static str, &'static str, i64)> {
             tables.dead as i64,
         ),
         ("metastore_value_cache_bytes", "Memory that caches values that are on disk", tables.cached as i64),
+        (
+            "metastore_catch_up_blocked",
+            "1 while this replica fails to store the checkpoint that it needs to catch up",
+            flag(context.consensus.catch_up_error().is_some()),
+        ),
         ("metastore_leases", "Number of leases", leases as i64),
         ("metastore_watch_streams", "Open watch streams", watches.streams as i64),
         ("metastore_watches", "Active watches", watches.watches as i64),

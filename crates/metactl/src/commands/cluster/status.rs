@@ -76,7 +76,7 @@ async fn without_reads(globals: &Globals, failure: Failure, alarms: Vec<(Alarm, 
     let Ok(census) = Census::take(globals).await else { return Err(failure) };
     let is_corrupt = alarms.iter().any(|(alarm, _)| *alarm == Alarm::Corrupt);
     let (replicas, quorum) = (replicas(&census), census.verdict(false));
-    let health = health::assess(&observed(&census, alarms), None)?;
+    let health = health::assess(&observed(&census, false, alarms), None)?;
     if globals.json() {
         show::json_line(&json!({
             "verdict": health.verdict, "reasons": health.reasons, "health": quorum.as_str(), "replicas": replicas,
@@ -108,7 +108,7 @@ impl Page {
     async fn collect(globals: &Globals, members: &Members, live: &Live) -> Result<Self, Failure> {
         let view = &live.view;
         let census = Census::take(globals).await?;
-        let (quorum, mut observed) = (census.verdict(true), observed(&census, alarms(members).await?));
+        let (quorum, mut observed) = (census.verdict(true), observed(&census, true, alarms(members).await?));
         let security = Summary::collect(globals, &members.store, &census, view).await?;
         let mut warnings = Vec::from_iter(differing_modes(view)?);
         warnings.extend(security.warnings((show::now_ms() / 1000).cast_signed()));
@@ -175,9 +175,9 @@ impl Page {
     }
 }
 
-fn observed(census: &Census, alarms: Vec<(Alarm, String)>) -> Observed {
+fn observed(census: &Census, serves: bool, alarms: Vec<(Alarm, String)>) -> Observed {
     let mut observed = Observed::default();
-    (observed.replicas, observed.alarms) = (census.replicas(), alarms);
+    (observed.replicas, observed.alarms) = (census.replicas(serves), alarms);
     observed
 }
 

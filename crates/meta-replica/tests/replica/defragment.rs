@@ -1,0 +1,140 @@
+//! Tests that `Defragment` removes compacted values from disk, and what becomes of reads that still need them.
+
+use std::path::{Path, PathBuf};
+
+use futures_util::TryStreamExt as _;
+use meta_api::pb::etcdserverpb as pb;
+use meta_api::pb::etcdserverpb::kv_client::KvClient;
+use meta_api::pb::etcdserverpb::maintenance_client::MaintenanceClient;
+use meta_api::snapshot::FORMAT_HEADER;
+use meta_replica::Replica;
+use process_kit::ByteSize;
+use tonic::transport::Channel;
+use tonic::{Code, Request};
+
+use crate::rig::{Lone, Three, Watching, channel, get, on, put, range, within};
+
+const SECRET: &str = "a-secret-value.";
+
+fn files_with_secret(path: &Path) -> Vec<PathBuf> {
+    if let Ok(entries) = std::fs::read_dir(path) {
+        return entries.flatten().flat_map(|entry| files_with_secret(&entry.path())).collect();
+    }
+    let has_secret = String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).contains(SECRET);
+    Vec::from_iter(has_secret.then(|| path.to_owned()))
+}
+
+/// Defragments a replica, and returns its `dbSize` before and after.
+async fn defragment(replica: &Replica) -> (i64, i64) {
+    let mut client = MaintenanceClient::new(channel(replica.client_addr()).await);
+    let before = client.status(pb::StatusRequest {}).await.unwrap().into_inner().db_size;
+    within("a defragmentation", client.defragment(pb::DefragmentRequest {})).await.unwrap();
+    (before, client.status(pb::StatusRequest {}).await.unwrap().into_inner().db_size)
+}
+
+async fn delete_and_compact(kv: &mut KvClient<Channel>) {
+    let all = pb::DeleteRangeRequest { key: "s".into(), range_end: "t".into(), prev_kv: false };
+    let revision = kv.delete_range(all).await.unwrap().into_inner().header.unwrap().revision;
+    kv.compact(pb::CompactionRequest { revision, physical: false }).await.unwrap();
+}
+
+/// Writes a small and a large secret, among far more data that stays.
+async fn put_secrets(kv: &mut KvClient<Channel>, name: &str) {
+    put(kv, &format!("s/small/{name}"), SECRET).await;
+    put(kv, &format!("s/large/{name}"), &SECRET.repeat(200)).await;
+    put(kv, &format!("kept/{name}"), &"k".repeat(200_000)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn compacted_values_leave_the_tables_and_the_log() {
+    let mut lone = Lone::start().await;
+    put_secrets(&mut lone.kv, "in-tables").await;
+    defragment(&lone.replica).await;
+    assert_eq!(files_with_secret(lone.dir.path()).len(), 2, "live values are in a table of each kind");
+    put_secrets(&mut lone.kv, "in-the-log").await;
+    delete_and_compact(&mut lone.kv).await;
+    let (before, after) = defragment(&lone.replica).await;
+    assert!(after < before, "{before} to {after}");
+    assert_eq!(files_with_secret(lone.dir.path()), [] as [PathBuf; 0]);
+
+    let mut lone = lone.restart().await;
+    assert_eq!(lone.kv.range(range("a", "z")).await.unwrap().into_inner().count, 2);
+    assert_eq!(get(&mut lone.kv, "kept/in-tables").await.kvs[0].value.len(), 200_000);
+    lone.replica.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_member_defragments_under_writes_and_while_another_is_down() {
+    let mut three = Three::start().await;
+    let (leader, follower, away) = [0, 1, 2].map(|next| (three.leader() + next) % 3).into();
+    let mut kv = three.kv(leader).await;
+    put_secrets(&mut kv, "1").await;
+    three.replicas[away].take().unwrap().shutdown().await;
+    let mut writing = kv.clone();
+    let writer = tokio::spawn(async move {
+        for round in 0..1_000_000 {
+            put(&mut writing, "busy", &round.to_string()).await;
+        }
+    });
+    delete_and_compact(&mut kv).await;
+    for member in [follower, leader, away] {
+        if member == away {
+            three.open_again(&[away]).await;
+        }
+        defragment(three.alive(member)).await;
+        assert_eq!(files_with_secret(&three.options[member].data_dir), [] as [PathBuf; 0]);
+    }
+    assert!(!writer.is_finished(), "a put failed");
+    writer.abort();
+    assert_eq!(get(&mut three.kv(away).await, "kept/1").await.kvs[0].value.len(), 200_000);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stalled_read_fails_only_if_it_needs_a_removed_value() {
+    const KEYS: usize = 60;
+    let mut lone = Lone::start_with(|options| options.values_cache = ByteSize(0)).await;
+    for key in 0..KEYS {
+        lone.put(&format!("s{key}"), &SECRET.repeat(10_000)).await;
+        lone.put(&format!("k{key}"), &"k".repeat(150_000)).await;
+    }
+    defragment(&lone.replica).await;
+
+    // Each has a connection of its own, whose window is smaller than the response.
+    let stall = async |key, end| {
+        KvClient::new(lone.channel().await).range_stream(range(key, end)).await.unwrap().into_inner()
+    };
+    let (of_live, of_deleted) = (stall("k", "l").await, stall("s", "t").await);
+    let mut snapshots = Vec::new();
+    for format in ["native", "etcd"] {
+        let mut request = Request::new(pb::SnapshotRequest {});
+        request.metadata_mut().insert(FORMAT_HEADER, format.parse().unwrap());
+        snapshots.push(MaintenanceClient::new(lone.channel().await).snapshot(request).await.unwrap());
+    }
+    let mut watching = Watching::open(lone.channel().await).await;
+    watching.create(on("s", "t", 1));
+    assert!(watching.next().await.created);
+
+    delete_and_compact(&mut lone.kv).await;
+    defragment(&lone.replica).await;
+    assert_eq!(files_with_secret(lone.dir.path()), [] as [PathBuf; 0]);
+
+    let parts: Vec<_> = of_live.try_collect().await.unwrap();
+    let values = parts.iter().flat_map(|part| &part.range_response).flat_map(|part| &part.kvs);
+    assert_eq!(values.map(|kv| kv.value.len()).sum::<usize>(), KEYS * 150_000);
+    let mut errors = vec![of_deleted.try_collect::<Vec<_>>().await.map(drop).unwrap_err()];
+    for snapshot in snapshots {
+        errors.push(snapshot.into_inner().try_collect::<Vec<_>>().await.map(drop).unwrap_err());
+    }
+    for error in errors {
+        assert!(error.code() == Code::Unavailable && error.message().contains("compacted"), "{error:?}");
+    }
+    // The watch gets either all puts and deletes, or the compact revision.
+    let mut events = 0;
+    while events < 2 * KEYS {
+        let response = watching.next().await;
+        let mut puts = response.events.iter().flat_map(|event| &event.kv).filter(|kv| kv.version > 0);
+        assert!(puts.all(|kv| kv.value.len() == SECRET.len() * 10_000));
+        events += if response.compact_revision > 0 { 2 * KEYS } else { response.events.len() };
+    }
+    lone.replica.shutdown().await;
+}
