@@ -236,6 +236,31 @@ tests:
       - { eval_time: 1m, exp_samples: *bad, expr: *MetastoreStateCorrupt }
       - { eval_time: 3m, exp_samples: [], expr: *MetastoreStateCorrupt }
 
+  # r1 finds damage while it runs, and r2 before its first scrape.
+  - name: MetastoreDiskDamage
+    interval: 1m
+    input_series:
+      - { series: 'metastore_damaged_records_total{metastore_cluster="bad", instance="r1"}', values: '0x70 2x200' }
+      - { series: 'metastore_damaged_records_total{metastore_cluster="bad", instance="r2"}', values: '_x150 1x120' }
+      - { series: 'metastore_damaged_records_total{metastore_cluster="good", instance="r1"}', values: '0x270' }
+    promql_expr_test:
+      - { eval_time: 70m, exp_samples: [], expr: &MetastoreDiskDamage 'count by (metastore_cluster) (ALERTS{alertname="MetastoreDiskDamage", alertstate="firing"})' }
+      - { eval_time: 72m, exp_samples: *bad, expr: *MetastoreDiskDamage }
+      - { eval_time: 140m, exp_samples: [], expr: *MetastoreDiskDamage }
+      - { eval_time: 151m, exp_samples: *bad, expr: *MetastoreDiskDamage }
+      - { eval_time: 220m, exp_samples: [], expr: *MetastoreDiskDamage }
+
+  # A repair that waits for a peer's restart does not count.
+  - name: MetastoreDamageUnrepaired
+    interval: 1m
+    input_series:
+      - { series: 'metastore_unrepaired_records{metastore_cluster="bad", instance="r1"}', values: '0 1x8 0x5' }
+      - { series: 'metastore_unrepaired_records{metastore_cluster="repaired", instance="r1"}', values: '0 3x3 0x10' }
+    promql_expr_test:
+      - { eval_time: 5m, exp_samples: [], expr: &MetastoreDamageUnrepaired 'count by (metastore_cluster) (ALERTS{alertname="MetastoreDamageUnrepaired", alertstate="firing"})' }
+      - { eval_time: 6m, exp_samples: *bad, expr: *MetastoreDamageUnrepaired }
+      - { eval_time: 11m, exp_samples: [], expr: *MetastoreDamageUnrepaired }
+
   # A cluster without a quorum has its own alert, and a store alone needs no dispatcher.
   - name: MetastoreNoDispatcher
     interval: 1m

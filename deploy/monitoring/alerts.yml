@@ -143,6 +143,26 @@ groups:
           summary: "{{ $labels.metastore_cluster }}: the store rejects requests because the replicas' states differ"
           runbook: docs/alerts/MetastoreStateCorrupt.md
 
+      # The scrub at startup can find damage before the first scrape, so a new series counts too.
+      - alert: MetastoreDiskDamage
+        expr: |
+          group by (metastore_cluster, instance) (
+            increase(metastore_damaged_records_total[1h]) > 0
+            or (metastore_damaged_records_total > 0 unless metastore_damaged_records_total offset 1h)
+          )
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: {{ $labels.instance }} found damaged records on its disk"
+          runbook: docs/alerts/MetastoreDiskDamage.md
+
+      - alert: MetastoreDamageUnrepaired
+        expr: group by (metastore_cluster, instance) (metastore_unrepaired_records > 0)
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: {{ $labels.instance }} cannot repair damaged records"
+          runbook: docs/alerts/MetastoreDamageUnrepaired.md
+
   - name: metastore-runs
     rules:
       # A dispatcher exports metastore_cluster_nodes only while it can read the store.

@@ -175,9 +175,18 @@ fn compact_revision(status: &Status) -> Revision {
 /// missing leader unless the cluster serves reads.
 pub fn member_problem(errors: &[String], cluster_serves: bool) -> Option<String> {
     let is_general = |error: &str| !cluster_serves && [NO_LEADER, NOT_SERVING].contains(&error);
-    let own = errors.iter().filter(|error| !error.starts_with("memberID:") && !is_general(error));
+    let still_serves = |error: &str| error.starts_with("memberID:") || error.starts_with(DAMAGED);
+    let own = errors.iter().filter(|error| !still_serves(error) && !is_general(error));
     let texts: Vec<_> = own.map(|error| error.trim_start_matches("metastore: ")).collect();
     (!texts.is_empty()).then(|| texts.join("; "))
+}
+
+/// Starts the error of a status response that describes unrepaired damage.
+pub const DAMAGED: &str = "metastore: damaged records on disk: ";
+
+/// Returns the unrepaired damage that the errors of a member's status describe.
+pub fn member_damage(errors: &[String]) -> Option<String> {
+    errors.iter().find_map(|error| error.strip_prefix(DAMAGED)).map(str::to_owned)
 }
 
 #[cfg(test)]

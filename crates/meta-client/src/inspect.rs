@@ -55,6 +55,11 @@ impl MemberStatus {
     pub fn problem(&self, cluster_serves: bool) -> Option<String> {
         meta_api::status::member_problem(&self.errors, cluster_serves)
     }
+
+    /// Describes the damage on the member's disk that it has not repaired.
+    pub fn damage(&self) -> Option<String> {
+        meta_api::status::member_damage(&self.errors)
+    }
 }
 
 /// An active alarm.

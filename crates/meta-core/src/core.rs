@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meta_types::limits::RequestLimits;
 use meta_types::{
-    Alarm, Batch, LeaseId, Outcome, RangeReply, RangeRequest, Rejection, Revision, RevisionEvents, Sequenced,
-    Txn, TxnReply,
+    Alarm, Batch, Command, LeaseId, Outcome, RangeReply, RangeRequest, Rejection, Revision, RevisionEvents,
+    Sequenced, Txn, TxnReply,
 };
 
 use crate::apply;
@@ -113,12 +113,20 @@ impl Core {
     /// Returns the values that `batch` depends on and that are neither in memory nor in `loaded`. Ask again after
     /// loading them, unless the state cannot have changed.
     pub fn needs(&self, batch: &Batch, loaded: &mut Loaded) -> Option<Needs> {
+        self.needs_of(batch.commands.iter().map(|sequenced| &sequenced.command), loaded)
+    }
+
+    /// Like [`Core::needs`], for the commands of a batch.
+    pub fn needs_of<'a>(
+        &self,
+        commands: impl Iterator<Item = &'a Command> + Clone,
+        loaded: &mut Loaded,
+    ) -> Option<Needs> {
         self.keys.now.source.as_ref()?;
-        let commands = || batch.commands.iter().map(|sequenced| &sequenced.command);
         // A user must not be able to stall every replica with a compare over keys that it may not read.
-        let keeps_rights = self.auth.is_enabled() && !commands().any(apply::changes_rights);
+        let keeps_rights = self.auth.is_enabled() && !commands.clone().any(apply::changes_rights);
         let may_run = |command: &&_| !(keeps_rights && apply::is_denied_txn(self, command));
-        self.keys.now.needs_of_commands(commands().filter(may_run), loaded)
+        self.keys.now.needs_of_commands(commands.filter(may_run), loaded)
     }
 
     /// Like [`Core::apply`], without I/O. Also returns what the responses lack, by sequence number.

@@ -44,6 +44,7 @@ mod keyspace;
 mod lease;
 mod pinned;
 mod restore;
+mod salvage;
 mod snapshot;
 mod tree;
 mod tree_key;

@@ -1,6 +1,8 @@
 //! Serves reads from an immutable view of the keyspace. Cloning the view copies only a pointer and a few integers, so a
 //! long read clones it under the lock and then runs without the lock.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use meta_types::limits::RequestLimits;
 use meta_types::{
@@ -14,7 +16,7 @@ use crate::hash::{Sum, of_version};
 use crate::tree::Tree;
 use crate::tree_key::TreeKey;
 use crate::values::{Loaded, Lookup, Source, or_panic};
-use crate::version::{Content, Version};
+use crate::version::{Content, Version, VersionId};
 use crate::versions::KeyVersions;
 
 /// The feature level from which every member computes [`Snapshot::hash_kv`] without the history.
@@ -104,6 +106,22 @@ impl Snapshot {
             sum.add(of_version(&version.content()));
         }
         Ok(sum.value())
+    }
+
+    /// Returns the version of `key` that `revision` wrote, unless it is compacted.
+    pub fn version(&self, key: &[u8], revision: Revision) -> Option<Version> {
+        let retained = self.tree.get(&TreeKey::from(key))?.retained(self.compact_revision);
+        Some(retained[retained.binary_search_by_key(&revision, Version::mod_revision).ok()?].clone())
+    }
+
+    /// Returns the versions with these ids, which must ascend, unless they are compacted. This walks the whole keyspace.
+    pub fn versions_with_ids(&self, ids: &[VersionId]) -> BTreeMap<VersionId, Version> {
+        let all = self.tree.ascend(None).flat_map(|(_, versions)| versions.retained(self.compact_revision));
+        // An id costs more to compute than a revision.
+        all.filter(|version| ids.binary_search_by_key(&version.mod_revision(), |id| id.0).is_ok())
+            .map(|version| (version.id(), version.clone()))
+            .filter(|(id, _)| ids.binary_search(id).is_ok())
+            .collect()
     }
 
     /// Rejects a compacted or future revision.

@@ -15,8 +15,8 @@
 //! |---|---|
 //! | `node` | startup, shutdown, [`RaftHandle`], the peer server |
 //! | `maintenance` | checkpoint scheduling, defragmentation, zero-filling, feature level, learner promotion |
-//! | `monitor` | status, leader failure, round-trip times, integrity, disk health, removal |
-//! | `bootstrap` | data directory, discovery, recovery, restore |
+//! | `monitor` | status, leader failure, round-trip times, integrity, disk health, scrub and repair, removal |
+//! | `bootstrap` | data directory, discovery, recovery, restore, salvage |
 //! | `membership` | adding, promoting and removing members |
 //! | `leader` | routing writes and reads to the leader, and handling them there |
 //! | `adapter` | openraft's log storage, state machine and network traits |
@@ -45,8 +45,10 @@ mod types;
 
 pub use bootstrap::data_dir::stored_identity;
 pub use bootstrap::restore::{REVISION_BUMP, Restore, Restored};
+pub use bootstrap::salvage::{Loss, Salvaged};
 pub use bootstrap::staging::Staging;
 pub use bootstrap::wal_dir::restore::RestoreWalDir;
+pub use checkpoint::damage::DamageReport;
 pub use checkpoint::storage::TableUsage;
 #[allow(deprecated)]
 pub use compat::DiskRoom;

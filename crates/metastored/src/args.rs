@@ -4,6 +4,7 @@ use clap::{Parser, Subcommand, ValueEnum};
 use process_kit::BootArgs;
 
 use crate::restore::RestoreArgs;
+use crate::salvage::SalvageArgs;
 
 const EXAMPLES: &str = "Examples:
   metastored standalone                              all roles in one process, for evaluation
@@ -53,6 +54,8 @@ pub enum Role {
     Release(Leased),
     /// Create a replica's data directory from a snapshot, or from the data directory of a stopped etcd
     Restore(RestoreArgs),
+    /// Save what is readable in a damaged data directory as a snapshot, and list what is dropped
+    Salvage(SalvageArgs),
     /// Print the annotated config file of a role
     #[command(hide = true)]
     Conf {

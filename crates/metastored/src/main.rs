@@ -5,6 +5,7 @@ mod args;
 mod conf;
 mod restore;
 mod roles;
+mod salvage;
 mod status;
 mod supervisor;
 
@@ -58,6 +59,7 @@ fn run(role: Role) -> anyhow::Result<()> {
         Role::Conf { role } => print!("{}", conf::text(role)),
         Role::Openapi => print!("{}", dispatcher::openapi_json()),
         Role::Restore(args) => restore::run(&args)?,
+        Role::Salvage(args) => salvage::run(&args)?,
         role => return serve(role),
     }
     Ok(())
@@ -83,7 +85,7 @@ fn serve(role: Role) -> anyhow::Result<()> {
             Role::Standalone { boot, ports } => roles::standalone::run(&boot, ports).await,
             Role::Etcd { flags } => roles::etcd::run(&flags).await,
             Role::Release(role) => roles::release::run(&role).await,
-            Role::Restore(_) | Role::Conf { .. } | Role::Openapi => Ok(()),
+            Role::Restore(_) | Role::Salvage(_) | Role::Conf { .. } | Role::Openapi => Ok(()),
         }
     });
     // A blocking task must not keep the process from exiting.

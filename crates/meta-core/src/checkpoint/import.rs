@@ -65,10 +65,29 @@ pub(super) fn import_incremental(
     versions: Vec<Version>,
     source: Source,
 ) -> Result<Core, ImportError> {
+    import_versions(records, versions, source, true)
+}
+
+pub(crate) fn import_remains(
+    records: &[Record],
+    versions: Vec<Version>,
+    source: Source,
+) -> Result<Core, ImportError> {
+    import_versions(records, versions, source, false)
+}
+
+fn import_versions(
+    records: &[Record],
+    versions: Vec<Version>,
+    source: Source,
+    is_complete: bool,
+) -> Result<Core, ImportError> {
     let mut import =
         read(records.iter().map(|(key, value)| (key, value)), INCREMENTAL_LAYOUT_VERSION, &mut |version| {
             version
         })?;
+    import.is_complete = is_complete;
+    let leases: BTreeSet<_> = import.leases.iter().filter(|_| !is_complete).map(|(id, _)| *id).collect();
     let mut journal = Journal::after(import.header.revision);
     if source.is_none() && versions.iter().any(Version::is_stored) {
         return Err(ImportError::Broken("the values are missing"));
@@ -84,6 +103,13 @@ pub(super) fn import_incremental(
         }
         let mut all = KeyVersions::default();
         of_key.iter().for_each(|(_, version)| all.push(version.clone()));
+        let is_revoked = |version: &Version| {
+            let lease = version.content().lease;
+            lease != 0 && !leases.contains(&lease)
+        };
+        if !is_complete && all.current().is_some_and(is_revoked) {
+            continue;
+        }
         // The checkpoint also holds the compacted versions that had not been swept yet.
         let compact_revision = import.header.compact_revision;
         all.compact(compact_revision, |dropped| journal.drop_version(dropped));
@@ -142,6 +168,8 @@ struct Import {
     roles: BTreeMap<String, Vec<Permission>>,
     versions: u64,
     trailer: Option<TrailerV1>,
+    /// False if versions are known to be missing, so that neither the history nor the hash can be right.
+    is_complete: bool,
 }
 
 impl Import {
@@ -165,6 +193,7 @@ impl Import {
             roles: BTreeMap::new(),
             versions: 0,
             trailer: None,
+            is_complete: true,
         }
     }
 
@@ -307,7 +336,11 @@ impl Import {
             return Err(ImportError::Broken("records are missing"));
         }
         let HeaderV1 { applied, revision, compact_revision, lease_time_ms, cluster } = self.header;
-        let history = Self::history(self.changes, self.first_change, compact_revision)?;
+        let history = if self.is_complete {
+            Self::history(self.changes, self.first_change, compact_revision)?
+        } else {
+            History::default()
+        };
         let mut leases = Leases::restore(lease_time_ms, self.leases);
         for (lease, key) in &self.leased {
             if !leases.exists(*lease) {
@@ -333,7 +366,11 @@ impl Import {
             applied: applied.map(|(index, term)| EntryPosition { index, term }),
         };
         let (found, recorded) = (core.state_hash(), trailer.hash);
-        if found != recorded { Err(ImportError::Hash { found, recorded }) } else { Ok(core) }
+        if self.is_complete && found != recorded {
+            Err(ImportError::Hash { found, recorded })
+        } else {
+            Ok(core)
+        }
     }
 }
 

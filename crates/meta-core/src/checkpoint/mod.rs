@@ -10,6 +10,7 @@ mod layout;
 
 pub use self::export::Frozen;
 pub use self::import::ImportError;
+pub(crate) use self::import::import_remains;
 
 use self::layout::{HEADER, decode_header};
 use crate::core::Core;

@@ -2,16 +2,19 @@
 //!
 //! A compare can cover any number of keys. Each value is therefore reduced, as it is read, to its rank among the
 //! operands that it may be compared with.
+//!
+//! If a value is unreadable, its digest still decides whether it equals an operand. That is the test which a value that
+//! was read must pass too.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use meta_types::{Command, CompareTarget, KeyRange, Op, PutRequest, Txn};
+use meta_types::{Command, CompareResult, CompareTarget, KeyRange, Op, PutRequest, Txn};
 
 use super::{Access, LoadError, Source, access_for, in_memory, load};
 use crate::snapshot::Snapshot;
-use crate::version::{Version, VersionId};
+use crate::version::{Content, Version, VersionId};
 
 /// What is known about the stored values of one batch or one transaction. It must not be used for another.
 #[derive(Default)]
@@ -23,10 +26,11 @@ pub struct Loaded {
     kept: BTreeMap<VersionId, Version>,
 }
 
-/// How a command uses a value.
+/// How a command uses a value. `Ordered` comes first, so that a rank from a digest never stands in for one that it needs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Use {
-    Compared,
+    Ordered,
+    Equated,
     Kept,
 }
 
@@ -51,19 +55,25 @@ impl Loaded {
 
     fn has(&self, id: VersionId, usage: Use) -> bool {
         match usage {
-            Use::Compared => self.ranks.contains_key(&id),
+            Use::Ordered | Use::Equated => self.ranks.contains_key(&id),
             Use::Kept => self.kept.contains_key(&id),
         }
     }
 
     fn add(&mut self, version: Version, usage: Use) {
         match usage {
-            Use::Compared => {
+            Use::Ordered | Use::Equated => {
                 let value = version.content().value;
                 self.ranks.insert(version.id(), self.operands.binary_search_by(|other| other[..].cmp(value)));
             }
             Use::Kept => drop(self.kept.insert(version.id(), version)),
         }
+    }
+
+    /// Ranks an unreadable value well enough to tell whether it equals an operand.
+    fn add_by_digest(&mut self, stored: &Version) {
+        let equal = self.operands.iter().position(|operand| stored.with_value(operand).is_some());
+        self.ranks.insert(stored.id(), equal.ok_or(0));
     }
 }
 
@@ -79,17 +89,50 @@ impl Needs {
         let bytes = self.missing.values().map(|version| version.content().size()).sum();
         // The limit does not apply: a committed entry cannot be rejected, and compared values are not kept.
         let access = access_for(bytes).unwrap_or(Access::Scan);
-        for ((_, usage), version) in self.missing {
-            loaded.add(load(&self.source, &version, access)?, usage);
+        for ((id, usage), version) in self.missing {
+            if loaded.has(id, usage) {
+                continue;
+            }
+            match load(&self.source, &version, access) {
+                Err(_) if usage == Use::Equated => loaded.add_by_digest(&version),
+                read => loaded.add(read?, usage),
+            }
         }
         Ok(())
+    }
+
+    /// Like [`Needs::load`], but uses `substitute` in place of each unreadable value, and returns those that are
+    /// compared by order. The state may then differ from that of other replicas, so this is only for a salvage. Blocks.
+    pub fn load_or(self, loaded: &mut Loaded, substitute: &[u8]) -> Vec<Version> {
+        let mut unreadable = Vec::new();
+        for ((_, usage), version) in self.missing {
+            match load(&self.source, &version, Access::Scan) {
+                Ok(read) => loaded.add(read, usage),
+                Err(_) if usage == Use::Equated => loaded.add_by_digest(&version),
+                Err(_) => {
+                    loaded.add(
+                        Version::new(&Content { value: substitute, stored: None, ..version.content() }),
+                        usage,
+                    );
+                    unreadable.extend((usage == Use::Ordered).then_some(version));
+                }
+            }
+        }
+        unreadable
+    }
+
+    /// True if an unreadable value could keep this command from being applied: it keeps a value, or compares one by order.
+    pub fn can_block(command: &Command) -> bool {
+        let mut uses = Uses::default();
+        uses.command(command);
+        !uses.kept.is_empty() || uses.compares.iter().any(|(.., usage)| *usage == Use::Ordered)
     }
 }
 
 /// The uses of values in commands, on whichever branch.
 #[derive(Default)]
 struct Uses<'a> {
-    compares: Vec<(&'a KeyRange, &'a Bytes)>,
+    compares: Vec<(&'a KeyRange, &'a Bytes, Use)>,
     kept: Vec<&'a Bytes>,
 }
 
@@ -110,7 +153,11 @@ impl<'a> Uses<'a> {
     fn txn(&mut self, txn: &'a Txn) {
         for compare in &txn.compare {
             if let CompareTarget::Value(operand) = &compare.target {
-                self.compares.push((&compare.range, operand));
+                let usage = match compare.result {
+                    CompareResult::Equal | CompareResult::NotEqual => Use::Equated,
+                    CompareResult::Greater | CompareResult::Less => Use::Ordered,
+                };
+                self.compares.push((&compare.range, operand, usage));
             }
         }
         for op in txn.ops() {
@@ -125,13 +172,15 @@ impl<'a> Uses<'a> {
     /// Adds cached values to `loaded`, and returns the others. What a batch itself writes is in memory, so the versions
     /// that are current before it cover all of its commands.
     fn needs(self, now: &Snapshot, loaded: &mut Loaded) -> Option<Needs> {
-        loaded.operands = self.compares.iter().map(|(_, operand)| (*operand).clone()).collect();
+        loaded.operands = self.compares.iter().map(|(_, operand, _)| (*operand).clone()).collect();
         loaded.operands.sort();
         loaded.operands.dedup();
-        let compared = self.compares.iter().flat_map(|(range, _)| now.live(range));
+        let compared = self
+            .compares
+            .iter()
+            .flat_map(|(range, _, usage)| now.live(range).map(|version| (version, *usage)));
         let kept = self.kept.iter().filter_map(|key| now.current(key));
-        let used =
-            compared.map(|version| (version, Use::Compared)).chain(kept.map(|version| (version, Use::Kept)));
+        let used = compared.chain(kept.map(|version| (version, Use::Kept)));
         let mut missing = BTreeMap::new();
         for (version, usage) in used.filter(|(version, _)| version.is_stored()) {
             if !loaded.has(version.id(), usage) {

@@ -79,15 +79,22 @@ impl StateMachine {
             let result;
             (result, loaded) =
                 blocking(&*self.checkpoints.workers, move || (needs.load(&mut loaded), loaded)).await?;
+            let damage = &self.checkpoints.storage.damage;
+            damage.set_blocked(steps.front().filter(|_| result.is_err()).map(|step| step.at.index));
             if let Err(error) = result {
-                if let Some(reason) = self.checkpoints.fail_on_damaged_values().await {
-                    return Err(io::Error::other(reason));
-                }
                 self.checkpoints.check_running().map_err(io::Error::other)?;
                 tracing::warn!(%error, "cannot apply the next log entry; retrying");
-                let backoff = backoff.get_or_insert_with(|| Policy::MAINTENANCE.start_seeded(0));
-                tokio::time::sleep(backoff.next_delay()).await;
+                let backoff = backoff.get_or_insert_with(|| Policy::BACKGROUND.start_seeded(0));
+                tokio::select! {
+                    biased;
+                    reason = self.state.failure() => return Err(io::Error::other(reason)),
+                    () = damage.relieved.notified() => {}
+                    () = tokio::time::sleep(backoff.next_delay()) => {}
+                }
             }
+        }
+        if backoff.is_some() {
+            self.checkpoints.storage.damage.set_blocked(None);
         }
         let unsaved = self.state.core.read().unsaved();
         if unsaved.is_increment {

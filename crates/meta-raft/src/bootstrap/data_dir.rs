@@ -143,9 +143,15 @@ impl DataDir {
         let fetched = matches!(found, OnDisk::NeedsCheckpoint(..));
         let (start, damaged) = match found {
             OnDisk::Start(start) => (*start, Vec::new()),
-            OnDisk::NeedsCheckpoint(purged, damaged) => {
-                let addrs = fetch::addresses(options, &self.wal);
-                (fetch::checkpoint(options, peers, workers, &addrs, purged, &self.storage).await?, damaged)
+            OnDisk::NeedsCheckpoint(purged, mut damaged) => {
+                let addrs = fetch::addresses(options, &self.wal, &self.storage);
+                let start =
+                    fetch::checkpoint(options, peers, workers, &addrs, (purged, &damaged), &self.storage)
+                        .await?;
+                damaged.retain(|generation| {
+                    start.newest.as_ref().is_none_or(|(used, _)| used.name != generation.name)
+                });
+                (start, damaged)
             }
         };
         let (wal, storage, dir) = (self.wal.clone(), self.storage.clone(), self.dir.clone());
@@ -266,7 +272,10 @@ pub(crate) fn open_storage(
         }
         CheckpointKind::Disk => Arc::new(DiskGenerations::open_dir(disk.clone(), &checkpoint_dir)?),
     };
-    Ok(Storage::new(generations, Tables::open_dir(disk, &dir.join(TABLE_DIR))?, options))
+    let tables = Tables::open_dir(disk, &dir.join(TABLE_DIR))?;
+    // Releases up to feature level 6 renamed a table for one damaged record.
+    tables.reinstate()?;
+    Ok(Storage::new(generations, tables, options))
 }
 
 /// Generates the identity of an empty directory, and persists it before any peer learns the member id.

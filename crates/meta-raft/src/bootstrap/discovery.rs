@@ -211,6 +211,13 @@ impl Discovery {
         others.map(|(_, member)| member.peer_addr.clone()).chain(initial).collect()
     }
 
+    /// The peer addresses of the members other than `me`, without vacant slots. `None` until the membership is read.
+    pub(crate) fn other_members(&self, me: u64) -> Option<Vec<String>> {
+        let known = self.cluster.read();
+        let others = known.members.iter().filter(|(id, member)| **id != me && !member.is_vacant());
+        (!known.members.is_empty()).then(|| others.map(|(_, member)| member.peer_addr.clone()).collect())
+    }
+
     /// The feature level that a member reported before the cluster was formed.
     pub(crate) fn founder_level(&self, id: u64) -> Option<u32> {
         self.levels.lock().get(&id).copied()

@@ -12,7 +12,7 @@ use std::fmt::Display;
 use std::io;
 use std::path::Path;
 
-use meta_core::{Core, EntryPosition, Loaded};
+use meta_core::{Core, EntryPosition, Loaded, Needs};
 use meta_store::disk::OpenMode;
 use meta_store::{Disk, Identity, Position, Vote, Wal};
 
@@ -65,12 +65,17 @@ impl SurvivingState {
             OnDisk::Start(start) => start,
             OnDisk::NeedsCheckpoint(..) => {
                 return Err(failed(
-                    &"this replica has no usable checkpoint: use another member, or restore a backup",
+                    &"this replica has no usable checkpoint: use another member, run metastored salvage, or restore a backup",
                 ));
             }
         };
         let (mut core, mut members) = (start.core, start.membership.membership().nodes().count());
-        members = apply_log(&mut core, wal).map_err(|reason| failed(&reason))?.unwrap_or(members);
+        let load = |_, needs: Needs, loaded: &mut Loaded| {
+            needs
+                .load(loaded)
+                .map_err(|error| format!("{error}: use another member, or run metastored salvage"))
+        };
+        members = apply_log(&mut core, wal, load).map_err(|reason| failed(&reason))?.unwrap_or(members);
         let Some(at) = core.applied() else {
             return Err(failed(
                 &"this data directory contains no data: use another member, or restore a backup",
@@ -120,8 +125,13 @@ fn failed(reason: &dyn Display) -> StartError {
     StartError::Recovery(format!("force-new-cluster: {reason}"))
 }
 
-/// Applies the rest of the log. Returns the size of the last membership in it, if there is one.
-fn apply_log(core: &mut Core, wal: &Wal) -> Result<Option<usize>, String> {
+/// Applies the rest of the log. Returns the size of the last membership in it, if there is one. `load` reads the values
+/// that the entry with an index needs.
+pub(super) fn apply_log(
+    core: &mut Core,
+    wal: &Wal,
+    mut load: impl FnMut(u64, Needs, &mut Loaded) -> Result<(), String>,
+) -> Result<Option<usize>, String> {
     let mut members = None;
     let Some(last) = wal.last() else { return Ok(members) };
     let first = core.applied().map_or(wal.first_index().unwrap_or(0), |at| at.index + 1);
@@ -135,7 +145,7 @@ fn apply_log(core: &mut Core, wal: &Wal) -> Result<Option<usize>, String> {
                     let (batch, mut loaded) =
                         (decode_batch(&proposal.0).map_err(|e| e.to_string())?, Loaded::default());
                     if let Some(needs) = core.needs(&batch, &mut loaded) {
-                        needs.load(&mut loaded).map_err(|e| e.to_string())?;
+                        load(index, needs, &mut loaded)?;
                     }
                     core.apply_loaded(at, batch, &loaded);
                 }

@@ -5,7 +5,7 @@
 //! | the newest generation is intact | that generation and the log after it |
 //! | only the previous one is intact | that one: the log is purged only up to the older of the two |
 //! | none usable, log never purged | an empty state and the whole log |
-//! | none usable, log purged | a peer's checkpoint at or above the purge point; vote and log are kept |
+//! | none usable, log purged | one repaired with peers' records, or a peer's checkpoint; vote and log are kept |
 //! | an identity with a cluster, but no log directory | none: the start fails, because votes were lost |
 //!
 //! A checkpoint that was received but not yet installed at a power loss is valid too, because it holds committed

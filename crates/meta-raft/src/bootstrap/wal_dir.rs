@@ -73,6 +73,20 @@ pub(super) fn check_not_needed(disk: &dyn Disk, data: &Path) -> Result<(), Start
     )))
 }
 
+/// Returns the `wal-dir` with which the data directory was last started, if it has one.
+pub(super) fn last_used(disk: &dyn Disk, data: &Path) -> Result<Option<PathBuf>, StartError> {
+    if disk.list(&data.join(LOG_DIR)).is_ok() {
+        return Ok(None);
+    }
+    Ok(read_link(disk, data, LOG_DIR)?.map(|link| link.other_dir.into()))
+}
+
+/// True if the links of both directories are readable, and do not belong together.
+pub(super) fn is_foreign(disk: &dyn Disk, data: &Path, wal: &Path) -> bool {
+    let links = (read_link(disk, data, LOG_DIR), read_link(disk, wal, OWNER_FILE));
+    matches!(links, (Ok(Some(expected)), Ok(Some(owner))) if expected.id != owner.id)
+}
+
 impl Dirs<'_> {
     /// Verifies that the directories belong together, and locks the `wal-dir`. Ties them if both are new.
     pub(super) fn lock(self, is_member: bool, rng: &dyn Rng) -> Result<Locked, StartError> {

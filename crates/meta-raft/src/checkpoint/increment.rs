@@ -116,7 +116,10 @@ impl Increment {
         let merge_bytes = 2 * table_bytes + MOST_REQUEST_BYTES as u64;
         let merges = sets.each_mut().map(|set| {
             set.remove(&delta.dropped);
+            // A merge would fail at a damaged record.
+            let damaged = set.take(&storage.damage.tables());
             let merged = set.take_for_merge(one_in, table_bytes / 8, max_bytes.min(merge_bytes));
+            set.extend(damaged);
             max_bytes -= merged.iter().map(Selection::live_bytes).sum::<u64>();
             Merge::of(merged)
         });

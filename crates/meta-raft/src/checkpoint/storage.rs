@@ -16,10 +16,11 @@ use meta_store::table::{Kind, Selection, TableError, TableName, TableSet, TableW
 use meta_store::{Generation, GenerationError, Generations, Position};
 use parking_lot::Mutex;
 
+use super::damage::Damage;
 use super::error::CheckpointError;
 use super::extra::decode_extra;
 use super::readers::Readers;
-use super::values::{Cache, Damage, StoredValues};
+use super::values::{Cache, StoredValues};
 use crate::config::CheckpointOptions;
 use crate::types::StoredMembership;
 
@@ -165,7 +166,9 @@ impl Storage {
         let (mut state, mut sets) = (Vec::new(), TableSets::default());
         for (key, value) in records {
             match parse_table_key(&key) {
-                Some(name) => sets[name.kind as usize].extend([Selection::open(&self.tables, name, &value)?]),
+                Some(name) => {
+                    sets[name.kind as usize].extend([Selection::open_tolerantly(&self.tables, name, &value)?])
+                }
                 None => state.push((key, value)),
             }
         }
@@ -236,7 +239,7 @@ fn table_key(name: TableName) -> Vec<u8> {
     [&[TABLE_SECTION, name.kind as u8][..], &name.number.to_be_bytes()].concat()
 }
 
-fn parse_table_key(key: &[u8]) -> Option<TableName> {
+pub(super) fn parse_table_key(key: &[u8]) -> Option<TableName> {
     let [TABLE_SECTION, kind, number @ ..] = key else { return None };
     Some(TableName {
         kind: *Kind::ALL.get(usize::from(*kind))?,

@@ -278,6 +278,7 @@ impl Checkpoints {
             loaded.map_or_else(|| self.storage.load(&generation), |loaded| Ok(*loaded))?;
         *self.installed.lock() = Some(generation.name.clone());
         *self.base.lock() = tables;
+        self.storage.damage.unverified.notify_one();
         self.record_newest(generation, membership);
         self.no_fallback.store(true, Ordering::Relaxed);
         Ok(core)

@@ -62,7 +62,7 @@ pub(crate) const SILENCE: Duration = Duration::from_secs(5);
 /// How long an interrupted transfer can be resumed.
 pub(crate) const RESUME_WINDOW: Duration = Duration::from_secs(600);
 /// Prefix of the rejection of a hello with an unknown protocol. Replicas of all releases must keep this text.
-const UNKNOWN_PROTOCOL: &str = "peer protocol ";
+pub(super) const UNKNOWN_PROTOCOL: &str = "peer protocol ";
 /// Prefix of the reason in `Failed` if the receiver itself is at fault, for example because its disk is full. Replicas of
 /// all releases must keep this text.
 pub(crate) const CANNOT_STORE: &str = "cannot store the checkpoint: ";

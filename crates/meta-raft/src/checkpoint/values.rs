@@ -1,14 +1,13 @@
 //! Reads stored values from their tables, through a cache, and reports tables that turn out to be damaged.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use hashlink::LruCache;
 use meta_core::{Access, LoadError, ValueSource, Version, VersionId};
-use meta_store::table::{Kind, TableError, TableName};
+use meta_store::table::TableError;
 use parking_lot::Mutex;
-use tokio::sync::watch;
 
+use super::damage::{Damage, describe};
 use super::readers::PinnedTables;
 
 /// Approximate memory that a cached version takes beside its bytes.
@@ -38,27 +37,13 @@ impl Cache {
         }
     }
 
+    pub(crate) fn get(&self, id: VersionId) -> Option<Version> {
+        self.entries.lock().0.get(&id).cloned()
+    }
+
     /// Returns the memory in use.
     pub(crate) fn bytes(&self) -> u64 {
         self.entries.lock().1
-    }
-}
-
-/// The damaged tables that were found while the replica ran, each with the error. See `monitor::tables`.
-#[derive(Default)]
-pub(crate) struct Damage(pub(crate) watch::Sender<BTreeMap<TableName, String>>);
-
-impl Damage {
-    /// Records the error if it is one of damage.
-    pub(crate) fn report(&self, error: &TableError) {
-        if let TableError::Damaged { name, .. } = error {
-            self.0.send_if_modified(|found| found.insert(*name, error.to_string()).is_none());
-        }
-    }
-
-    /// Returns a damaged table of values, if there is one.
-    pub(crate) fn of_values(&self) -> Option<(TableName, String)> {
-        self.0.borrow().clone().into_iter().find(|(name, _)| name.kind == Kind::Values)
     }
 }
 
@@ -71,8 +56,7 @@ pub(crate) struct StoredValues {
 
 impl ValueSource for StoredValues {
     fn cached(&self, stored: &Version) -> Option<Version> {
-        let id = stored.id();
-        self.cache.entries.lock().0.get(&id).cloned()
+        self.cache.get(stored.id())
     }
 
     fn load(&self, stored: &Version, access: Access) -> Result<Version, LoadError> {
@@ -83,14 +67,11 @@ impl ValueSource for StoredValues {
             set.find(id).ok_or_else(|| if is_released { LoadError::Removed } else { no_table() })?;
         let foreign = || table.damaged("it has another value");
         let read = table.read(&[index]).and_then(|value| stored.with_value(&value[0]).ok_or_else(foreign));
-        let version = read.map_err(|mut error| {
+        let version = read.or_else(|error| self.damage.held(id).ok_or(error)).map_err(|mut error| {
             if let TableError::Damaged { what, .. } = &mut error {
-                *what += &format!(
-                    " (key {:?}, revision {revision})",
-                    String::from_utf8_lossy(stored.content().key)
-                );
+                *what += &format!(" ({})", describe(stored));
             }
-            self.damage.report(&error);
+            self.damage.report_record(id, &error);
             LoadError::Unreadable(error.to_string())
         })?;
         if access == Access::Random {

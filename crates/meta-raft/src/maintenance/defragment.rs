@@ -138,6 +138,7 @@ impl CheckpointScheduler {
             left.retain(|(name, _)| self.checkpoints.has_table(*name));
             stalls = if left.len() < before { 0 } else { stalls + 1 };
             if stalls > MAX_STALLS {
+                self.checkpoints.check_undamaged(left.iter().map(|(name, _)| *name))?;
                 let available = self.disk_space.usage().await.map_or(0, |usage| usage.unallocated);
                 return Err(CheckpointError::NoSpace { needed: smallest, available });
             }

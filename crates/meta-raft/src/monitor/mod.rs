@@ -8,6 +8,7 @@ pub(crate) mod leader_failure;
 pub(crate) mod leader_silence;
 pub(crate) mod peer_health;
 pub(crate) mod removal;
+pub(crate) mod repair;
 pub(crate) mod round_trip;
 pub(crate) mod slow_disk;
 pub(crate) mod status;

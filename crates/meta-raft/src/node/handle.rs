@@ -13,6 +13,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::Tasks;
 use crate::adapter::Raft;
 use crate::adapter::log_store::{FlushTimes, SHORTEST_SYNC, SYNC_TIMES};
+use crate::checkpoint::damage::DamageReport;
 use crate::checkpoint::storage::TableUsage;
 use crate::checkpoint::store::Checkpoints;
 use crate::error::{DefragmentError, ProposeError, ReadError};
@@ -193,6 +194,11 @@ impl RaftHandle {
     /// Returns why this replica cannot store the checkpoint that it needs to catch up, while that is so.
     pub fn catch_up_error(&self) -> Option<String> {
         self.inner.checkpoints.catch_up_error()
+    }
+
+    /// Returns the damage to the checkpoint's tables, and how much of it was repaired.
+    pub fn damage_report(&self) -> DamageReport {
+        self.inner.checkpoints.storage.damage.summary()
     }
 
     /// Returns free and required space on this replica's disk, or `None` if the system does not report it.

@@ -35,6 +35,7 @@ use crate::monitor::leader_failure::LeaderFailureMonitor;
 use crate::monitor::leader_silence::LeaderSilenceMonitor;
 use crate::monitor::peer_health::PeerHealthMonitor;
 use crate::monitor::removal::RemovalMonitor;
+use crate::monitor::repair::TableRepair;
 use crate::monitor::round_trip::RoundTripMonitor;
 use crate::monitor::slow_disk::SlowDiskMonitor;
 use crate::monitor::status::StatusPublisher;
@@ -176,6 +177,17 @@ impl Launch {
             tasks,
         };
         RaftHandle { inner: Arc::new(inner) }
+    }
+
+    pub(crate) fn table_repair(&self) -> TableRepair {
+        TableRepair {
+            checkpoints: self.parts.checkpoints.clone(),
+            state: self.parts.state.clone(),
+            wal: self.disk.wal.clone(),
+            peers: self.peers.clone(),
+            discovery: self.discovery.clone(),
+            options: self.options.clone(),
+        }
     }
 
     fn members(&self, leader: &LeaderHandler, status: &watch::Receiver<RaftStatus>) -> ChangeForwarder {

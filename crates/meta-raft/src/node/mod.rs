@@ -21,10 +21,12 @@ pub(crate) mod inspect;
 mod install_tests;
 mod launch;
 mod peer_server;
+mod record_server;
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use futures_util::FutureExt as _;
 use meta_store::DirectoryLock;
 use meta_types::limits::FEATURE_LEVEL;
 use openraft::errors::{InitializeError, RaftError};
@@ -35,6 +37,7 @@ use tokio::task::JoinSet;
 use self::handle::RaftHandle;
 use self::launch::{Launch, Parts};
 use self::peer_server::PeerServer;
+use self::record_server::RecordServer;
 use crate::adapter::Raft;
 use crate::adapter::log_store::{Flusher, LogParts, LogStore};
 use crate::adapter::network::NetworkFactory;
@@ -143,6 +146,7 @@ async fn launch(
     let server = Arc::new(PeerServer {
         cluster_name: RwLock::new(options.cluster_name.clone()),
         discovery: discovery.clone(),
+        records: OnceLock::new(),
         running: RwLock::new(None),
     });
     tasks.spawn(server.clone().run(listener));
@@ -155,17 +159,10 @@ async fn launch(
         member_id: disk.identity.member_id,
     };
     let peers = Arc::new(Peers::new(seams.net.clone(), me, options.timing.connect));
+    let (storage, workers) = (disk.storage.clone(), seams.workers.clone());
+    server.records.get_or_init(|| RecordServer { cluster_id: disk.identity.cluster_id, storage, workers });
     let start = disk.state_to_start_from(&options, &seams.workers, &peers).await?;
-    let level = start.core.cluster().map_or(0, |cluster| cluster.feature_level);
-    if level > FEATURE_LEVEL {
-        return Err(StartError::Disk {
-            dir: options.data_dir.display().to_string(),
-            why: format!(
-                "it has feature level {level}, but this version of metastored supports only {FEATURE_LEVEL}: \
-                 use a newer version"
-            ),
-        });
-    }
+    check_level(&options, &start.core)?;
     let parts = Parts::new(&options, &seams, &disk, start);
     let log = LogStore::new(LogParts {
         wal: disk.wal.clone(),
@@ -179,6 +176,8 @@ async fn launch(
         tasks.spawn(ZeroFiller { log: log.clone(), times: parts.flush_times.clone() }.run());
     }
     let launch = Launch { options, join, seams, disk, discovery, server, peers, parts };
+    // openraft replays the log before it returns, and an entry may need a value that is damaged.
+    tasks.spawn(launch.table_repair().run());
     let transport = NetworkFactory {
         peers: launch.peers.clone(),
         timing: launch.options.timing,
@@ -186,11 +185,27 @@ async fn launch(
     };
     let machine = launch.parts.state_machine(hook);
     let raft = Raft::new(launch.disk.identity.member_id, config, transport, log.clone(), machine).await;
-    let raft = raft.map_err(|e| StartError::Raft(e.to_string()))?;
+    let failure = || launch.parts.state.failure().now_or_never().map(StartError::Recovery);
+    let raft = raft.map_err(|e| failure().unwrap_or_else(|| StartError::Raft(e.to_string())))?;
     if let Some(formation) = formation {
         initialize(&raft, &formation).await?;
     }
     Ok((launch, raft, flusher, log))
+}
+
+/// Rejects a state that a newer binary wrote.
+fn check_level(options: &RaftOptions, core: &meta_core::Core) -> Result<(), StartError> {
+    let level = core.cluster().map_or(0, |cluster| cluster.feature_level);
+    if level <= FEATURE_LEVEL {
+        return Ok(());
+    }
+    Err(StartError::Disk {
+        dir: options.data_dir.display().to_string(),
+        why: format!(
+            "it has feature level {level}, but this version of metastored supports only {FEATURE_LEVEL}: \
+             use a newer version"
+        ),
+    })
 }
 
 /// Makes this replica a member, unless it is one. Returns the formation if it has to initialize its log.

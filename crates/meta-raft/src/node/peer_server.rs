@@ -1,13 +1,13 @@
 //! Accepts peer connections, validates their hello and serves their requests.
 //!
 //! The port opens before this replica has a cluster, so that replicas can discover each other. Until openraft runs,
-//! only discovery requests are served. Appends on one connection are passed to openraft and acknowledged in arrival
-//! order; all other requests run concurrently.
+//! only discovery requests and copies of records are served. Appends on one connection are passed to openraft and
+//! acknowledged in arrival order; all other requests run concurrently.
 //!
 //! If the port's handshake yields a certificate, the caller may act only as the member that it names.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -20,6 +20,7 @@ use tokio::task::JoinSet;
 
 use super::caller_check::CallerCheck;
 use super::checkpoint_server;
+use super::record_server::RecordServer;
 use crate::adapter::Raft;
 use crate::bootstrap::discovery::{self, Discovery};
 use crate::checkpoint::store::Checkpoints;
@@ -35,7 +36,7 @@ use crate::transport::idle;
 use crate::transport::link::{Call, Stream, buffered, progress_report, write_frames};
 use crate::transport::message::{
     Forwarded, Hello, HelloReply, MAGIC, MembershipResponse, NotLeader, PROTOCOL, PROTOCOL_OF_ADMISSION,
-    PROTOCOL_OF_FORMATION, PROTOCOL_OF_RESUME, Purpose, Reply, Request,
+    PROTOCOL_OF_FORMATION, PROTOCOL_OF_REPAIR, PROTOCOL_OF_RESUME, Purpose, Reply, Request,
 };
 use crate::types::{LogId, TypeConfig};
 
@@ -65,6 +66,8 @@ pub(crate) struct PeerServer {
     /// Changes once if this replica takes the name of the cluster that it joins.
     pub(crate) cluster_name: RwLock<String>,
     pub(crate) discovery: Arc<Discovery>,
+    /// Set once this replica is a member.
+    pub(crate) records: OnceLock<RecordServer>,
     pub(crate) running: RwLock<Option<Arc<Running>>>,
 }
 
@@ -149,6 +152,14 @@ impl PeerServer {
             (Purpose::Discovery, _) => {
                 discovery::respond(&mut stream, &self.discovery, hello.protocol, certificate).await
             }
+            (Purpose::FetchCheckpoint, running) if hello.protocol == PROTOCOL_OF_REPAIR => {
+                let Some(records) = self.records.get() else { return Ok(()) };
+                if let (None, Some(certificate)) = (&running, certificate) {
+                    records.verify(hello.from, certificate).await?;
+                }
+                let state = running.map(|running| running.members.handler.state.core.read().snapshot());
+                records.serve(stream, state).await
+            }
             (Purpose::Calls, Some(running)) => {
                 let served = serve_calls(stream, running.clone(), hello.from, certificate).await;
                 if running.members.status.borrow().leader == Some(hello.from) {
@@ -173,7 +184,8 @@ impl PeerServer {
             && hello.purpose == Purpose::Discovery;
         let is_resumable = hello.protocol == PROTOCOL_OF_RESUME
             && matches!(hello.purpose, Purpose::Checkpoint | Purpose::FetchCheckpoint);
-        if hello.protocol != PROTOCOL && !is_discovery && !is_resumable {
+        let is_repair = hello.protocol == PROTOCOL_OF_REPAIR && hello.purpose == Purpose::FetchCheckpoint;
+        if hello.protocol != PROTOCOL && !is_discovery && !is_resumable && !is_repair {
             // Peers match the prefix of this text: see `checkpoint::transfer::connect`.
             return Some(format!(
                 "peer protocol {} is not supported; this replica uses {PROTOCOL}",
@@ -185,6 +197,9 @@ impl PeerServer {
             return Some(discovery::name_mismatch(&cluster_name, &hello.cluster_name));
         }
         if hello.purpose == Purpose::Discovery {
+            return None;
+        }
+        if is_repair && self.records.get().is_some_and(|records| records.cluster_id == hello.cluster_id) {
             return None;
         }
         let Some(running) = running else { return Some("this replica has not joined a cluster yet".into()) };

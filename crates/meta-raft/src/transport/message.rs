@@ -27,6 +27,8 @@ pub(crate) const PROTOCOL_OF_ADMISSION: u32 = 2;
 pub(crate) const PROTOCOL_OF_RESUME: u32 = 3;
 /// Version of the probes and formation votes on a `Discovery` connection: see `bootstrap::discovery`.
 pub(crate) const PROTOCOL_OF_FORMATION: u32 = 4;
+/// Version of `FetchCheckpoint` connections that ask for single records: see `checkpoint::copies`.
+pub(crate) const PROTOCOL_OF_REPAIR: u32 = 5;
 
 /// What a connection is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -17,6 +17,8 @@ mod moves;
 mod new_clusters;
 mod partitions;
 mod reads;
+mod repair;
+mod salvage;
 mod silent_leader;
 mod slow_links;
 mod slow_net;

@@ -1,9 +1,9 @@
-//! Values on disk: what checkpoints write and free, what a transfer sends, and what happens when a file is damaged.
+//! Values on disk: what checkpoints write and free, and what a transfer sends.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use meta_raft::{CheckpointKind, RaftHandle, RaftOptions, StartError};
+use meta_raft::{CheckpointKind, RaftHandle, RaftOptions};
 use meta_types::{Command, DeleteRangeRequest, KeyRange, PutRequest, RangeRequest};
 
 use crate::catch_up::write_until_purged;
@@ -11,19 +11,21 @@ use crate::common::*;
 use crate::slow_net::{Shape, SlowNet};
 
 const VALUE: usize = 4000;
-const KEYS: usize = 100;
+pub const KEYS: usize = 100;
+/// The value of the key `small`, which is stored with its key.
+pub const SMALL: &str = "a value that stays in memory";
 
-fn on_disk(options: &mut RaftOptions) {
+pub fn on_disk(options: &mut RaftOptions) {
     tiny(options);
     options.checkpoints.kind = CheckpointKind::Disk;
     options.checkpoints.cache_bytes = 0;
 }
 
-fn value(key: usize) -> String {
+pub fn value(key: usize) -> String {
     format!("{key:04}").repeat(VALUE / 4)
 }
 
-async fn until(what: &str, holds: impl Fn() -> bool) {
+pub async fn until(what: &str, holds: impl Fn() -> bool) {
     let polled = async {
         while !holds() {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -33,9 +35,10 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
 }
 
 /// Starts a cluster whose replicas all have [`KEYS`] values on disk, and no log of them.
-async fn filled(replicas: usize, adjust: impl Fn(&mut RaftOptions)) -> Cluster {
+pub async fn filled(replicas: usize, adjust: impl Fn(&mut RaftOptions)) -> Cluster {
     let cluster = Cluster::start(replicas, adjust).await;
     described(cluster.at(0)).await;
+    write(cluster.at(0), "small", SMALL).await;
     for key in 0..KEYS {
         write(cluster.at(0), &format!("big{key}"), &value(key)).await;
     }
@@ -46,7 +49,7 @@ async fn filled(replicas: usize, adjust: impl Fn(&mut RaftOptions)) -> Cluster {
 }
 
 /// Returns the replica's value files, oldest first.
-fn value_files(cluster: &Cluster, replica: usize) -> Vec<PathBuf> {
+pub fn value_files(cluster: &Cluster, replica: usize) -> Vec<PathBuf> {
     let files =
         std::fs::read_dir(cluster.nodes[replica].path("tables")).unwrap().map(|file| file.unwrap().path());
     let mut files: Vec<_> = files
@@ -64,19 +67,13 @@ fn value_bytes(cluster: &Cluster, replica: usize) -> usize {
         .sum()
 }
 
-fn flip_a_value(file: &Path) {
-    let mut bytes = std::fs::read(file).unwrap();
-    bytes[100] ^= 1;
-    std::fs::write(file, bytes).unwrap();
-}
-
-fn load_all(handle: &RaftHandle) -> Result<meta_core::Found, meta_core::LoadError> {
+pub fn load_all(handle: &RaftHandle) -> Result<meta_core::Found, meta_core::LoadError> {
     let lookup = handle.core().read().lookup(&RangeRequest::prefix("big")).unwrap();
     assert_eq!(lookup.stored_bytes(), (KEYS * VALUE) as u64);
     lookup.load()
 }
 
-fn assert_values(handle: &RaftHandle) {
+pub fn assert_values(handle: &RaftHandle) {
     let found = load_all(handle).unwrap();
     for content in found.contents() {
         let key = std::str::from_utf8(&content.key[3..]).unwrap().parse().unwrap();
@@ -161,50 +158,4 @@ async fn a_lagging_member_receives_only_what_it_lacks() {
     let most = 2 * written + KEYS * VALUE / 2;
     assert!((1..most).contains(&net.shape().transferred), "{:?} of at most {most}", net.shape());
     cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_or_missing_value_file_is_fetched_from_a_peer() {
-    let mut cluster = filled(3, on_disk).await;
-    let broken = (cluster.leader().await + 1) % 3;
-    flip_a_value(&value_files(&cluster, broken)[0]);
-    assert!(load_all(cluster.at(broken)).is_err());
-    let reason = wait_for(cluster.at(broken), |status| status.failed.is_some()).await.failed.unwrap();
-    assert!(reason.contains("checksum mismatch at offset 10") && reason.contains("restart it"), "{reason}");
-    for is_missing in [false, true] {
-        cluster.nodes[broken].stop().await;
-        if is_missing {
-            std::fs::remove_file(value_files(&cluster, broken).pop().unwrap()).unwrap();
-        }
-        cluster.nodes[broken].start().await;
-        same_state(&cluster).await;
-        assert_values(cluster.at(broken));
-    }
-
-    // The scrub finds damage that no request does.
-    cluster.nodes[broken].stop().await;
-    value_files(&cluster, broken).iter().for_each(|file| flip_a_value(file));
-    cluster.nodes[broken].start().await;
-    wait_for(cluster.at(broken), |status| status.failed.is_some()).await;
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_sole_member_stops_at_a_damaged_value_and_keeps_its_files() {
-    let mut cluster = filled(1, on_disk).await;
-    cluster.nodes[0].stop().await;
-    let files = value_files(&cluster, 0);
-    flip_a_value(&files[0]);
-    cluster.nodes[0].start().await;
-    cluster.serving().await;
-    assert_eq!(read(cluster.at(0), "big99").await, Some(value(99)));
-    assert!(load_all(cluster.at(0)).is_err());
-    let reason = wait_for(cluster.at(0), |status| status.failed.is_some()).await.failed.unwrap();
-    assert!(reason.contains("(key \"big0\"") && reason.contains("restore a backup"), "{reason}");
-    cluster.nodes[0].stop().await;
-    assert_eq!(value_files(&cluster, 0), files);
-
-    std::fs::remove_file(&files[0]).unwrap();
-    let error = cluster.nodes[0].try_start().await.unwrap_err();
-    assert!(matches!(&error, StartError::Recovery(why) if why.contains("restore a backup")), "{error}");
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use meta_core::Core;
 use meta_raft::{
-    ChangeError, DefragmentError, DiskSpace, FlushReport, LatencyReport, MemberChange, MemberStatus,
-    PeerReport, ProposeError, RaftHandle, RaftStatus, ReadError, TableUsage,
+    ChangeError, DamageReport, DefragmentError, DiskSpace, FlushReport, LatencyReport, MemberChange,
+    MemberStatus, PeerReport, ProposeError, RaftHandle, RaftStatus, ReadError, TableUsage,
 };
 use meta_types::{Command, Outcome};
 use parking_lot::RwLock;
@@ -66,6 +66,10 @@ pub trait Consensus: Send + Sync + 'static {
     /// Returns why this replica cannot store the checkpoint that it needs to catch up.
     fn catch_up_error(&self) -> Option<String> {
         None
+    }
+    /// Returns the damage to the checkpoint's tables.
+    fn damage_report(&self) -> DamageReport {
+        DamageReport::default()
     }
 }
 
@@ -140,5 +144,9 @@ impl Consensus for RaftHandle {
 
     fn catch_up_error(&self) -> Option<String> {
         Self::catch_up_error(self)
+    }
+
+    fn damage_report(&self) -> DamageReport {
+        Self::damage_report(self)
     }
 }

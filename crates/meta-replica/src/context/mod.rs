@@ -178,7 +178,11 @@ impl Context {
         }
         let (level, growth) = (command.feature_level(), growth(command));
         let proposed = self.consensus.propose(command, deadline.timeout);
+        let values = self.check_values(command, deadline);
         Box::pin(async move {
+            if let Some(values) = values {
+                values.await?;
+            }
             if level > 1 {
                 Box::pin(self.require_feature_level(level, &deadline)).await?;
             }

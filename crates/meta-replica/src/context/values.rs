@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use meta_api::status::refusal_to_status;
-use meta_core::{Found, LoadError, Loaded, Lookup, MAX_LOAD_BYTES, Snapshot};
-use meta_raft::{Workers, blocking};
-use meta_types::Txn;
+use meta_core::{Found, LoadError, Loaded, Lookup, MAX_LOAD_BYTES, Needs, Snapshot};
+use meta_raft::{BoxFuture, Workers, blocking};
 use meta_types::limits::RequestLimits;
+use meta_types::{Command, Txn};
 use tonic::Status;
 
 use super::Context;
@@ -29,7 +29,10 @@ pub(crate) fn load_error(error: &LoadError) -> Status {
     }
     // The cause names a file, which is of no use to a client.
     tracing::warn!(%error, "a request failed");
-    Status::unavailable("metastore: this replica failed to read a value from its disk: try another replica")
+    Status::unavailable(
+        "metastore: this replica failed to read a value from its disk: retry, or try another replica; \
+         if none has the value, see metactl cluster status",
+    )
 }
 
 /// Runs `work`, which reads values, off the runtime's threads.
@@ -60,6 +63,28 @@ pub(crate) fn txn_in_memory(
 }
 
 impl Context {
+    /// Returns a check that the values which `command` depends on are readable, if they may have no other copy.
+    ///
+    /// A committed entry cannot be rejected, so one that depends on a lost value would stop the store.
+    pub(crate) fn check_values(
+        &self,
+        command: &Command,
+        deadline: Deadline,
+    ) -> Option<BoxFuture<'_, Result<(), Status>>> {
+        if !Needs::can_block(command) {
+            return None;
+        }
+        let is_sole_voter = self.status.borrow().members.iter().filter(|member| member.voter).count() == 1;
+        if !is_sole_voter && self.consensus.damage_report().unrepaired == 0 {
+            return None;
+        }
+        let mut loaded = Loaded::default();
+        let needs = self.core.read().needs_of(std::iter::once(command), &mut loaded)?;
+        Some(Box::pin(
+            async move { read_disk(&*self.workers, &deadline, move || needs.load(&mut loaded)).await },
+        ))
+    }
+
     /// Loads all values of a range.
     pub(crate) async fn load(&self, lookup: Lookup, deadline: &Deadline) -> Result<Found, Status> {
         match lookup.in_memory() {

@@ -9,7 +9,7 @@ use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::alarm_request::AlarmAction;
 use meta_api::pb::etcdserverpb::downgrade_request::DowngradeAction;
 use meta_api::pb::etcdserverpb::maintenance_server::Maintenance;
-use meta_api::status::{NO_LEADER, NOT_SERVING, SERVER_STOPPED, refusal_to_status};
+use meta_api::status::{DAMAGED, NO_LEADER, NOT_SERVING, SERVER_STOPPED, refusal_to_status};
 use meta_raft::{DefragmentError, RaftStatus, blocking};
 use meta_types::controls::{Control, active};
 use meta_types::{Alarm, AlarmKind, Command};
@@ -230,6 +230,7 @@ impl Maintenance for MaintenanceService {
                     .into_iter()
                     .chain(alarms.iter().map(format_alarm))
                     .chain(status.failed.clone())
+                    .chain(context.consensus.damage_report().description.map(|it| format!("{DAMAGED}{it}")))
                     .collect(),
                 db_size_in_use: live.max(1),
                 is_learner: status.is_learner(),

@@ -8,7 +8,7 @@ mod health;
 mod kv;
 mod lease;
 mod maintenance;
-mod snapshot;
+pub(crate) mod snapshot;
 mod stored_range;
 mod watch;
 

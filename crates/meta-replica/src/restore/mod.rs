@@ -1,9 +1,11 @@
 //! Restores a snapshot into a replica's data directory, as the initial state of a new cluster.
 //!
-//! [`restore`] reads the native format, and [`EtcdState`] reads etcd's.
+//! [`restore`] reads the native format, and [`EtcdState`] reads etcd's. [`Salvage`] makes a snapshot of a damaged
+//! data directory.
 
 mod etcd;
 mod oversized;
+mod salvage;
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -17,6 +19,7 @@ use process_kit::SystemRng;
 use thiserror::Error;
 
 pub use self::etcd::{EtcdSource, EtcdState, LoadError};
+pub use self::salvage::Salvage;
 use crate::config::ReplicaOptions;
 use crate::error::StartError;
 

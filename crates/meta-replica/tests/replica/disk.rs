@@ -119,7 +119,7 @@ async fn a_full_disk_refuses_growth_and_nothing_else() {
     replica.shutdown().await;
 }
 
-async fn gauge(replica: &Replica, series: &str) -> u64 {
+pub async fn gauge(replica: &Replica, series: &str) -> u64 {
     let (_, text) = http(replica.client_addr(), "/metrics").await;
     let value = text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
     value.unwrap_or_else(|| panic!("no {series} in {text}")).parse().unwrap()

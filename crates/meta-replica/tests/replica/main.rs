@@ -7,6 +7,7 @@ mod cases;
 mod cluster;
 mod connection_options;
 mod connections;
+mod damage;
 mod defragment;
 mod disk;
 mod etcd_metrics;

@@ -21,24 +21,29 @@ use crate::disk::{Disk, DiskFile, OpenMode};
 pub(super) const HEADER: &[u8; 10] = b"METATABL\x01\x00";
 pub(super) const CHECKSUM_BYTES: usize = 4;
 pub(super) const ENTRY_BYTES: usize = 20;
-const TRAILER_BYTES: u64 = 8;
+pub(super) const TRAILER_BYTES: u64 = 8;
 /// Unwanted records up to this size are read along with their neighbors, to save a system call.
 const MAX_GAP_BYTES: u32 = 16 * 1024;
 
 /// An open table. It keeps its directory in memory, and holds no file descriptor between reads.
 pub struct Table {
-    disk: Arc<dyn Disk>,
-    path: PathBuf,
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) path: PathBuf,
     name: TableName,
-    ids: Vec<RecordId>,
+    pub(super) ids: Vec<RecordId>,
     /// The offset of each record, and of the end of the last.
-    offsets: Vec<u32>,
+    pub(super) offsets: Vec<u32>,
     pub(super) checksum: u32,
 }
 
 impl Table {
+    /// Returns a table without records, and does not touch the file.
+    pub(super) fn empty(disk: Arc<dyn Disk>, path: PathBuf, name: TableName) -> Self {
+        Self { disk, path, name, ids: Vec::new(), offsets: Vec::new(), checksum: 0 }
+    }
+
     pub(super) fn open(disk: Arc<dyn Disk>, path: PathBuf, name: TableName) -> Result<Self, TableError> {
-        let mut table = Self { disk, path, name, ids: Vec::new(), offsets: Vec::new(), checksum: 0 };
+        let mut table = Self::empty(disk, path, name);
         let file = table.file()?;
         let len = file.len().map_err(|error| table.failed(error))?;
         if table.read_at(&*file, 0, HEADER.len())? != HEADER[..] {
@@ -50,22 +55,28 @@ impl Table {
         let directory_at = trailer_at.checked_sub(count as u64 * ENTRY_BYTES as u64);
         let directory_at = directory_at.ok_or_else(|| table.damaged("invalid number of records"))?;
         let directory = table.read_at(&*file, directory_at, count * ENTRY_BYTES)?;
-        if crc32c::crc32c(&directory) != checksum {
+        let end = table.set_directory(&directory);
+        if table.checksum != checksum {
             return Err(table.damaged("checksum mismatch in its directory"));
         }
-        let mut offset = HEADER.len() as u32;
-        (table.ids, table.offsets) = (Vec::with_capacity(count), Vec::with_capacity(count + 1));
-        table.offsets.push(offset);
-        for mut entry in directory.chunks_exact(ENTRY_BYTES) {
-            table.ids.push((entry.get_i64_le(), entry.get_u64_le()));
-            offset = offset.saturating_add(entry.get_u32_le()).saturating_add(CHECKSUM_BYTES as u32);
-            table.offsets.push(offset);
-        }
-        if u64::from(offset) != directory_at || !table.ids.is_sorted_by(|a, b| a < b) {
+        if end != Some(directory_at) {
             return Err(table.damaged("its directory does not match its records"));
         }
-        table.checksum = checksum;
         Ok(table)
+    }
+
+    /// Decodes a directory. Returns the offset at which its records end, or `None` if its ids do not ascend.
+    pub(super) fn set_directory(&mut self, directory: &[u8]) -> Option<u64> {
+        let (mut offset, count) = (HEADER.len() as u32, directory.len() / ENTRY_BYTES);
+        (self.ids, self.offsets) = (Vec::with_capacity(count), Vec::with_capacity(count + 1));
+        self.offsets.push(offset);
+        for mut entry in directory.chunks_exact(ENTRY_BYTES) {
+            self.ids.push((entry.get_i64_le(), entry.get_u64_le()));
+            offset = offset.saturating_add(entry.get_u32_le()).saturating_add(CHECKSUM_BYTES as u32);
+            self.offsets.push(offset);
+        }
+        self.checksum = crc32c::crc32c(directory);
+        self.ids.is_sorted_by(|a, b| a < b).then_some(offset.into())
     }
 
     /// The table's name.
@@ -138,17 +149,17 @@ impl Table {
         TableError::Damaged { name: self.name, path: self.path.clone(), what: what.into() }
     }
 
-    fn file(&self) -> Result<Box<dyn DiskFile>, TableError> {
+    pub(super) fn file(&self) -> Result<Box<dyn DiskFile>, TableError> {
         self.disk.open(&self.path, OpenMode::Read).map_err(|error| self.failed(error))
     }
 
-    fn read_at(&self, file: &dyn DiskFile, offset: u64, len: usize) -> Result<Bytes, TableError> {
+    pub(super) fn read_at(&self, file: &dyn DiskFile, offset: u64, len: usize) -> Result<Bytes, TableError> {
         let mut bytes = vec![0; len];
         file.read_exact_at(&mut bytes, offset).map_err(|error| self.failed(error))?;
         Ok(bytes.into())
     }
 
-    fn failed(&self, error: io::Error) -> TableError {
+    pub(super) fn failed(&self, error: io::Error) -> TableError {
         // File systems report corrupt metadata as EBADMSG or EUCLEAN.
         let is_media_error =
             matches!(Errno::from_io_error(&error), Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN));
@@ -159,6 +170,13 @@ impl Table {
             _ => TableError::io(&self.path)(error),
         }
     }
+}
+
+/// Appends an entry to a directory.
+pub(super) fn put_entry(directory: &mut Vec<u8>, (revision, number): RecordId, len: u32) {
+    directory.put_i64_le(revision);
+    directory.put_u64_le(number);
+    directory.put_u32_le(len);
 }
 
 pub(super) fn record_checksum((revision, number): RecordId, payload: &[u8]) -> u32 {

@@ -6,6 +6,7 @@
 //! A checkpoint holds a [`TableSet`] of each [`Kind`]: tables, and which of their records are live.
 
 mod file;
+mod repair;
 mod set;
 #[cfg(test)]
 mod tests;

@@ -59,7 +59,7 @@ impl Selection {
         self.table.bytes() - self.live_bytes
     }
 
-    fn is_live(&self, index: usize) -> bool {
+    pub(super) fn is_live(&self, index: usize) -> bool {
         self.live[index / 8] & 1 << (index % 8) != 0
     }
 
@@ -149,6 +149,11 @@ impl TableSet {
     /// The dead space in the tables of which at least one part in `one_in` is dead.
     pub fn reclaimable_bytes(&self, one_in: u64) -> u64 {
         self.0.iter().filter(|selection| is_sparse(selection, one_in)).map(Selection::dead_bytes).sum()
+    }
+
+    /// Removes and returns these tables.
+    pub fn take(&mut self, names: &[TableName]) -> Vec<Selection> {
+        self.0.extract_if(.., |selection| names.contains(&selection.table.name())).collect()
     }
 
     /// Removes and returns the tables to merge, whose live records take at most `max_bytes`: those of which at least one

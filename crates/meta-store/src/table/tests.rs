@@ -125,3 +125,49 @@ fn merges_take_the_emptiest_tables_within_their_budget() {
     assert_eq!(merged(16, u64::MAX), [10, 30, 50]);
     assert_eq!(merged(2, 1000), [10]);
 }
+
+#[test]
+fn one_wrong_byte_costs_at_most_one_record_and_a_rewrite_restores_the_file() {
+    let disk = MemDisk::new();
+    let set = write(&open(&disk), 1..12, 1000).unwrap();
+    let (name, encoded) = (set.selections()[0].table().name(), set.selections()[0].encode());
+    let path = Path::new(DIR).join(name.to_string());
+    let good = disk.contents(&path).unwrap();
+    for (at, error) in (0..good.len()).flat_map(|at| [(at, 1), (at, 0xa7)]) {
+        let mut bad = good.clone();
+        bad[at] ^= error;
+        disk.put(&path, bad);
+        let tables = open(&disk);
+        let selection = Selection::open_tolerantly(&tables, name, &encoded).unwrap();
+        let (table, mut copies) = (selection.table(), BTreeMap::new());
+        for (index, read) in table.read_intact(&(0..11).collect::<Vec<_>>()).unwrap().into_iter().enumerate()
+        {
+            if read.is_none() {
+                copies.insert(table.ids()[index], table.read_corrected(index).unwrap().into());
+            }
+        }
+        assert_eq!(copies.len() + usize::from(table.verify_directory().is_err()), 1, "byte {at}");
+        tables.rewrite(&selection, &copies).unwrap();
+        assert_eq!(disk.contents(&path).unwrap(), good, "byte {at}");
+    }
+}
+
+#[test]
+fn a_short_file_yields_its_first_records_and_a_placeholder_takes_them() {
+    let disk = MemDisk::new();
+    let name = write(&open(&disk), [1, 3, 4, 6], 1000).unwrap().selections()[0].table().name();
+    let path = Path::new(DIR).join(name.to_string());
+    disk.put(&path, disk.contents(&path).unwrap()[..70].to_vec());
+    open(&disk).quarantine(name).unwrap();
+    let tables = open(&disk);
+    tables.reinstate().unwrap();
+    let records: Vec<_> = (1..7).map(|revision| ((revision, 1), payload(revision).len() as u32)).collect();
+    let found: BTreeMap<_, _> = tables.scavenge(name, &records).into_iter().collect();
+    assert!(found.keys().eq(&[(1, 1), (3, 1), (4, 1)]));
+
+    let placeholder = Selection::all(tables.placeholder(Kind::Values, &records[2..]));
+    tables.rewrite(&placeholder, &found).unwrap();
+    let reopened = open(&disk).open(placeholder.table().name()).unwrap();
+    let expected = [Some(payload(3).into()), Some(payload(4).into()), None, None];
+    assert_eq!(reopened.read_intact(&[0, 1, 2, 3]).unwrap(), expected);
+}

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::BufMut as _;
 
-use super::file::{HEADER, Table, record_checksum};
+use super::file::{HEADER, Table, put_entry, record_checksum};
 use super::{BUILDING, Kind, RecordId, TableError, TableName, Tables};
 use crate::disk::{DiskFile, OpenMode};
 
@@ -43,15 +43,9 @@ impl TableWriter {
         }
         let table = match &mut self.current {
             Some(table) => table,
-            None => self.current.insert(Unfinished::create(&self.tables, self.kind)?),
+            None => self.current.insert(Unfinished::create(&self.tables, self.tables.next_name(self.kind))?),
         };
-        table.last = Some(id);
-        table.buffer.put_u32_le(record_checksum(id, payload));
-        table.buffer.extend_from_slice(payload);
-        table.directory.put_i64_le(id.0);
-        table.directory.put_u64_le(id.1);
-        table.directory.put_u32_le(payload.len() as u32);
-        table.count += 1;
+        table.push(id, record_checksum(id, payload), payload);
         Ok(())
     }
 
@@ -67,7 +61,7 @@ impl TableWriter {
     }
 }
 
-struct Unfinished {
+pub(super) struct Unfinished {
     tables: Arc<Tables>,
     name: TableName,
     path: PathBuf,
@@ -81,8 +75,7 @@ struct Unfinished {
 }
 
 impl Unfinished {
-    fn create(tables: &Arc<Tables>, kind: Kind) -> Result<Self, TableError> {
-        let name = tables.next_name(kind);
+    pub(super) fn create(tables: &Arc<Tables>, name: TableName) -> Result<Self, TableError> {
         let path = tables.path(name, BUILDING);
         let file = tables.disk.open(&path, OpenMode::CreateNew).map_err(TableError::io(&path))?;
         let (buffer, read_back, directory) = (HEADER.to_vec(), Vec::new(), Vec::new());
@@ -100,11 +93,23 @@ impl Unfinished {
         })
     }
 
+    pub(super) fn push(&mut self, id: RecordId, checksum: u32, payload: &[u8]) {
+        self.last = Some(id);
+        self.buffer.put_u32_le(checksum);
+        self.buffer.extend_from_slice(payload);
+        put_entry(&mut self.directory, id, payload.len() as u32);
+        self.count += 1;
+    }
+
+    pub(super) fn buffered(&self) -> usize {
+        self.buffer.len()
+    }
+
     fn bytes(&self) -> u64 {
         self.written + (self.buffer.len() + self.directory.len()) as u64
     }
 
-    fn flush(&mut self) -> Result<(), TableError> {
+    pub(super) fn flush(&mut self) -> Result<(), TableError> {
         if self.buffer.is_empty() {
             return Ok(());
         }
@@ -121,7 +126,7 @@ impl Unfinished {
         Ok(())
     }
 
-    fn finish(mut self) -> Result<Arc<Table>, TableError> {
+    pub(super) fn finish(mut self) -> Result<Arc<Table>, TableError> {
         self.buffer.extend_from_slice(&self.directory);
         self.buffer.put_u32_le(self.count);
         self.buffer.put_u32_le(crc32c::crc32c(&self.directory));

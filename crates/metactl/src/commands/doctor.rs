@@ -4,10 +4,11 @@ use clap::Args;
 use meta_api::convert::{range_reply_from_wire, range_request_to_wire};
 use meta_client::{Snapshot, TypedKey as _};
 use meta_types::{KeyRange, RangeRequest};
-use records::{Scope, View, Violation, invariants, keys::UnitKey, nodes::live_servers};
+use records::{Scope, View, Violation, health::Replica, invariants, keys::UnitKey, nodes::live_servers};
 use serde_json::json;
 
 use super::icp::{Copies, inspect_copies};
+use super::quorum::Census;
 use crate::{
     cli::Globals,
     exit::{CommandResult, FAILED, Failure, OK},
@@ -20,7 +21,7 @@ const EXAMPLES: &str = "Example:
   metactl doctor
 
 Exits 1 if there is a violation: records that contradict each other or cannot be read, or a package that is LOST.
-A package that lacks only some copies, or whose nodes are down, is a warning.";
+A package that lacks only some copies, or whose nodes are down, is a warning. So is unrepaired damage on a replica's disk.";
 
 /// The keys in one response. The store walks the rest of the range for each page, so pages are large.
 const PAGE_KEYS: i64 = 10_000;
@@ -38,7 +39,10 @@ impl Doctor {
         if let Ok(tokens) = view::load(globals, records::tokens::scope()).await {
             violations.extend(records::invariants::unreadable(&tokens));
         }
-        let (lost, warnings) = check_packages(globals, &view).await?;
+        let (lost, mut warnings) = check_packages(globals, &view).await?;
+        if let Ok(census) = Census::take(globals).await {
+            warnings.extend(census.replicas(true).iter().filter_map(Replica::describe_damage));
+        }
         violations.extend(lost);
         if globals.json() {
             let list: Vec<_> = violations

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use futures_util::future::join_all;
 use meta_api::pb::etcdserverpb as pb;
 use meta_api::socket_url::{check_responder, preferred_url};
-use meta_api::status::member_problem;
+use meta_api::status::{member_damage, member_problem};
 use records::{
     health::{Quorum, Replica},
     record::SecurityStatus,
@@ -66,7 +66,9 @@ impl Census {
             let error = status.as_ref().err().filter(|failure| failure.is_server_specific());
             let name = if member.name.is_empty() { format!("{:x}", member.id) } else { member.name.clone() };
             let problem = status.as_ref().ok().and_then(|status| member_problem(&status.errors, serves));
-            Replica::new(name, !member.is_learner, error.map(Failure::to_string)).with_problem(problem)
+            Replica::new(name, !member.is_learner, error.map(Failure::to_string))
+                .with_problem(problem)
+                .with_damage(status.as_ref().ok().and_then(|status| member_damage(&status.errors)))
         };
         self.members.iter().map(replica).collect()
     }

@@ -9,6 +9,7 @@ pub mod member;
 mod metrics;
 mod refused;
 mod restore;
+mod salvage;
 mod sockets;
 mod tls;
 mod wal_dir;

@@ -74,6 +74,8 @@ pub enum ReasonKind {
     FlinkUnreachable,
     /// A member of the store responds, but cannot serve or catch up.
     ReplicaNotServing,
+    /// A replica has damaged keys or values on disk, and has not repaired them.
+    DiskDamage,
 }
 
 /// One cause of a verdict other than healthy.

@@ -44,18 +44,31 @@ pub struct Replica {
     pub error: Option<String>,
     /// Why a member that responds cannot serve or catch up.
     pub problem: Option<String>,
+    /// The damage on its disk that it has not repaired.
+    pub damage: Option<String>,
 }
 
 impl Replica {
     /// Describes a member.
     pub fn new(name: impl Into<String>, is_voter: bool, error: Option<String>) -> Self {
-        Self { name: name.into(), is_voter, error, problem: None }
+        Self { name: name.into(), is_voter, error, problem: None, damage: None }
     }
 
     /// Sets [`Replica::problem`].
     #[must_use]
     pub fn with_problem(self, problem: Option<String>) -> Self {
         Self { problem, ..self }
+    }
+
+    /// Sets [`Replica::damage`].
+    #[must_use]
+    pub fn with_damage(self, damage: Option<String>) -> Self {
+        Self { damage, ..self }
+    }
+
+    /// Describes its unrepaired damage in a sentence, if it has any.
+    pub fn describe_damage(&self) -> Option<String> {
+        Some(format!("replica {} has damaged records on disk: {}", self.name, self.damage.as_ref()?))
     }
 }
 

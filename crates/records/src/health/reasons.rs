@@ -28,7 +28,15 @@ pub(super) fn of_store(observed: &Observed, quorum: Quorum) -> Vec<Reason> {
         Some((replica.name.clone(), text))
     });
     let stuck = bounded(ReasonKind::ReplicaNotServing, stuck, "replicas are not serving");
-    summary.into_iter().chain(down).chain(stuck).chain(bounded(ReasonKind::Alarm, alarms, "alarms")).collect()
+    let damage = observed.replicas.iter().filter_map(|it| Some((it.name.clone(), it.describe_damage()?)));
+    let damage = bounded(ReasonKind::DiskDamage, damage, "replicas have damaged records");
+    summary
+        .into_iter()
+        .chain(down)
+        .chain(stuck)
+        .chain(damage)
+        .chain(bounded(ReasonKind::Alarm, alarms, "alarms"))
+        .collect()
 }
 
 pub(super) fn of_nodes(view: &View) -> Result<Vec<Reason>, Rejection> {

@@ -165,3 +165,12 @@ fn only_a_current_failure_of_the_flink_probe_is_a_reason() {
     let texts: Vec<_> = reasons.iter().map(|reason| reason.text.as_str()).collect();
     assert_eq!(texts, ["the Flink cluster at flink:8081 is unreachable from node a and 1 more: refused"]);
 }
+
+#[test]
+fn unrepaired_damage_degrades_a_store_whose_members_all_serve() {
+    let mut observed = store(3);
+    observed.replicas[1].damage = Some("2 unrepaired".into());
+    let health = assess(&observed, Some(&World::default().view())).unwrap();
+    assert_eq!((health.verdict, kinds(&health)), (Verdict::Degraded, vec![ReasonKind::DiskDamage]));
+    assert_eq!(health.reasons[0].text, "replica r2 has damaged records on disk: 2 unrepaired");
+}

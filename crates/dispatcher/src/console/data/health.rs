@@ -80,7 +80,9 @@ async fn assess(app: &AppState) -> Result<Report, ApiError> {
         .iter()
         .map(|it| {
             let problem = it.status.as_ref().ok().and_then(|status| status.problem(view.is_some()));
-            Replica::new(&it.name, it.is_voter, it.status.as_ref().err().cloned()).with_problem(problem)
+            Replica::new(&it.name, it.is_voter, it.status.as_ref().err().cloned())
+                .with_problem(problem)
+                .with_damage(it.status.as_ref().ok().and_then(|status| status.damage()))
         })
         .collect();
     observed.alarms = alarms.iter().flatten().map(|alarm| named(alarm, known)).collect();

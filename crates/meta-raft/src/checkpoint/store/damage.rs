@@ -1,13 +1,14 @@
-//! Verifies tables, and decides what a replica does about a damaged one.
+//! Verifies tables before a checkpoint is given up, and writes their repairs.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use meta_store::table::TableName;
+use bytes::Bytes;
+use meta_store::table::{RecordId, Selection, TableName};
 
 use super::{CheckpointError, Checkpoints, KEEP, rank, usable};
 use crate::checkpoint::storage::{READ_BYTES, selections};
-use crate::seams::workers::blocking;
 
 impl Checkpoints {
     /// Returns the tables of the older checkpoint, or `None` if there is no such fallback. Blocks.
@@ -30,49 +31,39 @@ impl Checkpoints {
         Ok(())
     }
 
-    /// True if a start without this table recovers its records: from a peer, or from the older checkpoint and the log.
-    pub(crate) async fn can_recover(self: &Arc<Self>, name: TableName) -> bool {
-        if self.state.membership.lock().membership().nodes().count() > 1 {
-            return true;
-        }
-        let this = self.clone();
-        let fallback = blocking(&*self.workers, move || this.fallback_tables()).await;
-        fallback.ok().flatten().is_some_and(|tables| !tables.contains(&name))
+    /// Returns a table of the state's checkpoint.
+    pub(crate) fn selection(&self, name: TableName) -> Option<Selection> {
+        let sets = self.tables()?;
+        selections(&sets).find(|selection| selection.table().name() == name).cloned()
     }
 
-    /// Has all versions written again from memory, and then the checkpoint replaced that still has the damaged table.
-    pub(crate) async fn replace_versions(self: &Arc<Self>, damaged: TableName) {
-        self.storage.tables.distrust(damaged);
-        let _one = self.writing.lock().await;
-        if self.has_table(damaged) {
-            self.state.core.write().mark_unsaved();
-            self.owed.store(KEEP, Ordering::Relaxed);
-        }
+    /// Fails if one of these tables has unrepaired damage, which keeps it from being merged.
+    pub(crate) fn check_undamaged(
+        &self,
+        names: impl Iterator<Item = TableName>,
+    ) -> Result<(), CheckpointError> {
+        let damaged = self.storage.damage.tables();
+        let found = names.filter(|name| damaged.contains(name)).find_map(|name| self.selection(name));
+        found.map_or(Ok(()), |it| {
+            Err(it.table().damaged("it has unrepaired records: see metactl cluster status").into())
+        })
     }
 
-    /// Takes the replica out of service if a stored value is unreadable, and returns the reason.
-    ///
-    /// If the next start can recover the table's values, the table is renamed, so that no checkpoint with it is loaded.
-    /// Otherwise it stays, because its other records have no second copy.
-    pub(crate) async fn fail_on_damaged_values(self: &Arc<Self>) -> Option<String> {
-        // A replica that has discarded its tables is failing for another reason.
-        let (name, error) = self.storage.damage.of_values().filter(|_| self.check_running().is_ok())?;
-        // No further checkpoint may replace the fallback.
-        let one = self.writing.clone().lock_owned().await;
-        let remedy = if self.can_recover(name).await {
-            let quarantine = move |this: &Self| {
-                this.stopped.store(true, Ordering::Relaxed);
-                Ok(this.storage.tables.quarantine(name)?)
-            };
-            if let Err(error) = self.write_on(&self.worker, one, quarantine).await {
-                tracing::warn!(%error, "failed to rename a damaged file");
-            }
-            "restart it to recover the file's values from a peer or from its log"
-        } else {
-            "it has no other copy: restart it, then overwrite the key and compact, or restore a backup"
-        };
-        let reason = format!("{error}: this replica has stopped serving; {remedy}");
-        self.state.mark_failed(reason.clone());
-        Some(reason)
+    /// Replaces a damaged table's file. `copies` are the payloads of the records that it repairs.
+    pub(crate) async fn rewrite_table(
+        self: &Arc<Self>,
+        selection: Selection,
+        copies: BTreeMap<RecordId, Bytes>,
+    ) -> Result<(), CheckpointError> {
+        self.write(move |this| {
+            this.check_running()?;
+            Ok(this.storage.tables.rewrite(&selection, &copies)?)
+        })
+        .await
+    }
+
+    /// Has both checkpoints replaced, although the log may not have grown.
+    pub(crate) fn owe_checkpoints(&self) {
+        self.owed.store(KEEP, Ordering::Relaxed);
     }
 }

@@ -56,7 +56,7 @@ impl Checkpoints {
 
     /// True if the state's checkpoint has this table.
     pub(crate) fn has_table(&self, name: TableName) -> bool {
-        self.tables().is_some_and(|sets| selections(&sets).any(|selection| selection.table().name() == name))
+        self.selection(name).is_some()
     }
 
     /// Waits for the checkpoint in progress if `recent` new bytes show that it cannot keep up. This bounds the memory

@@ -1,7 +1,7 @@
 //! Streams a point-in-time snapshot while writes continue, in the format that the client can read (decision 0027).
 
 mod etcd;
-mod native;
+pub(crate) mod native;
 
 use bytes::Bytes;
 use futures_util::stream::BoxStream;

@@ -3,11 +3,12 @@
 //! The state is pinned twice: once to compute the size, which every message reports, and once to send it. Encoding
 //! follows the client's pace, so a slow client costs one pin and one chunk.
 
+use std::io::{self, Write};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
-use meta_api::snapshot::{CHECKSUM_BYTES, Checksum, Summary, padded_head, push_record};
+use meta_api::snapshot::{CHECKSUM_BYTES, Checksum, Summary, head, padded_head, push_record};
 use meta_core::{Core, Frozen, LoadError};
 use meta_raft::{Workers, blocking};
 use meta_types::Revision;
@@ -39,6 +40,21 @@ pub(super) fn chunks(context: &Context) -> (Revision, Chunks) {
         Ok::<_, Status>(Sending { workers, frozen, checksum: Checksum::default(), remaining, next: first })
     };
     (revision, stream::once(begin).map_ok(Sending::chunks).try_flatten().boxed())
+}
+
+/// Writes a snapshot of a state that is not in use. Blocks.
+pub(crate) fn write(core: &Core, out: &mut impl Write) -> io::Result<()> {
+    let (mut frozen, mut checksum) = (core.freeze(), Checksum::default());
+    let mut next = Some(head(&summary(core, String::new())));
+    while let Some(chunk) = next {
+        checksum.add(&chunk);
+        out.write_all(&chunk)?;
+        next = records(&mut frozen).map_err(io::Error::other)?;
+    }
+    if frozen.is_sound() == Some(false) {
+        return Err(io::Error::other(unsound().message()));
+    }
+    out.write_all(&checksum.end())
 }
 
 fn summary(core: &Core, member: String) -> Summary {

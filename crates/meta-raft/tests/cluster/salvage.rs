@@ -1,0 +1,137 @@
+//! A salvage keeps everything that is readable, lists the rest, and leaves the files as they are.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::path::PathBuf;
+
+use meta_core::Core;
+use meta_raft::{Loss, Salvaged};
+use meta_types::{Command, CompareResult, PutRequest, RangeRequest};
+
+use crate::common::*;
+use crate::repair::{failure, find, overwrite, put_if};
+use crate::stored_values::*;
+
+fn files(node: &Node) -> BTreeMap<PathBuf, Vec<u8>> {
+    let dirs = ["log", "tables", "checkpoints"].map(|dir| node.path(dir).read_dir().unwrap());
+    let paths = dirs.into_iter().flatten().map(|file| file.unwrap().path());
+    paths.map(|path| (path.clone(), fs::read(path).unwrap())).collect()
+}
+
+/// Returns the losses, and the state that an export of the result yields.
+fn salvage(node: &Node) -> (Vec<Loss>, Core) {
+    let before = files(node);
+    let salvaged = Salvaged::read(&node.options.data_dir, None, node.options.checkpoints).unwrap();
+    let core = Core::import(salvaged.core.freeze().step(usize::MAX).into_iter()).unwrap();
+    assert!(files(node) == before, "the salvage changed a file");
+    (salvaged.losses, core)
+}
+
+fn get(core: &Core, key: &str) -> Option<String> {
+    let kvs = core.range(&RangeRequest::get(key.to_owned())).unwrap().kvs;
+    kvs.first().map(|kv| String::from_utf8(kv.value.to_vec()).unwrap())
+}
+
+/// Returns the keys of `filled` that are absent, after checking the values of the others.
+fn absent(core: &Core) -> Vec<String> {
+    let is_absent =
+        |key: &usize| get(core, &format!("big{key}")).inspect(|it| assert!(*it == value(*key))).is_none();
+    (0..KEYS).filter(is_absent).map(|key| format!("big{key}")).collect()
+}
+
+fn dropped(losses: &[Loss]) -> Vec<String> {
+    let key = |loss: &Loss| match loss {
+        Loss::Value { key, .. } => Some(String::from_utf8(key.to_vec()).unwrap()),
+        _ => None,
+    };
+    losses.iter().filter_map(key).collect()
+}
+
+/// Returns a sole member that will write no further checkpoint, so that its next writes stay in its log.
+async fn settled() -> Cluster {
+    let mut cluster = filled(1, on_disk).await;
+    cluster.stop().await;
+    cluster.nodes[0].options.checkpoints.min_log_bytes = 1 << 20;
+    cluster.nodes[0].start().await;
+    cluster.serving().await;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damaged_tables_cost_only_their_unreadable_records() {
+    let mut cluster = settled().await;
+    write(cluster.at(0), "big9", &value(9)).await;
+    let node = &cluster.nodes[0];
+    let error = Salvaged::read(&node.options.data_dir, None, node.options.checkpoints).err().unwrap();
+    assert!(error.to_string().contains("needs a stopped replica"), "{error}");
+    cluster.stop().await;
+    let (node, tables) = (&cluster.nodes[0], cluster.nodes[0].path("tables"));
+    let (losses, core) = salvage(node);
+    assert_eq!((losses, absent(&core)), (Vec::new(), Vec::new()));
+
+    overwrite(&tables, &value(4), 1);
+    overwrite(&tables, &value(5), 8);
+    overwrite(&tables, &value(9), 8);
+    overwrite(&tables, SMALL, 8);
+    let (losses, core) = salvage(node);
+    assert!(matches!(&losses[..], [Loss::Change { key: Some(key), .. }, _] if key == "small"), "{losses:?}");
+    assert_eq!((dropped(&losses), absent(&core)), (vec!["big5".to_owned()], vec!["big5".to_owned()]));
+    assert_eq!(get(&core, "small"), None);
+
+    // This file loses its directory, but not its first records.
+    for (file, at) in find(&tables, &value(50)) {
+        File::options().write(true).open(file).unwrap().set_len(at + value(50).len() as u64).unwrap();
+    }
+    find(&tables, &value(80)).into_iter().for_each(|(file, _)| fs::remove_file(file).unwrap());
+    let (losses, core) = salvage(node);
+    let absent = absent(&core);
+    assert_eq!(dropped(&losses), absent);
+    assert!(absent.contains(&"big80".into()) && !absent.contains(&"big50".into()), "{absent:?}");
+
+    find(&tables, "big20").into_iter().for_each(|(file, _)| fs::remove_file(file).unwrap());
+    let (losses, core) = salvage(node);
+    assert!(matches!(losses[0], Loss::Table(_)), "{losses:?}");
+    assert_eq!((get(&core, "big20"), get(&core, "big9")), (None, Some(value(9))));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_entry_that_needs_a_lost_value_stops_a_sole_member_until_a_salvage() {
+    let mut cluster = settled().await;
+    cluster.at(0).propose(&put_if("big5", CompareResult::Greater, "0"), SOON).await.unwrap();
+    let keep = PutRequest { key: "big5".into(), ignore_value: true, ..PutRequest::default() };
+    cluster.at(0).propose(&Command::Put(keep), SOON).await.unwrap();
+    write(cluster.at(0), "later", "v").await;
+    cluster.stop().await;
+    overwrite(&cluster.nodes[0].path("tables"), &value(5), 8);
+    let reason = failure(&mut cluster.nodes[0]).await;
+    assert!(reason.contains("\"big5\"") && reason.contains("metastored salvage"), "{reason}");
+
+    let (losses, core) = salvage(&cluster.nodes[0]);
+    assert!(
+        matches!(&losses[..], [Loss::Compare { key, .. }, Loss::Value { .. }] if key == "big5"),
+        "{losses:?}"
+    );
+    assert_eq!((absent(&core), get(&core, "later")), (vec!["big5".to_owned()], Some("v".to_owned())));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_log_is_kept_up_to_its_last_intact_record() {
+    let mut cluster = settled().await;
+    let kept = write(cluster.at(0), "kept", "before the damage").await.revision;
+    write(cluster.at(0), "damaged", "the damaged entry").await;
+    for n in 0..40 {
+        write(cluster.at(0), "after", &format!("{n:01000}")).await;
+    }
+    cluster.stop().await;
+    let node = &cluster.nodes[0];
+    overwrite(&node.path("log"), "the damaged entry", 8);
+    let (losses, core) = salvage(node);
+    assert!(matches!(&losses[..], [Loss::Entries { revision, .. }] if *revision == kept), "{losses:?}");
+    assert!(absent(&core).is_empty() && get(&core, "kept").is_some() && get(&core, "after").is_none());
+
+    node.lose("log");
+    fs::create_dir(node.path("log")).unwrap();
+    let (losses, core) = salvage(node);
+    assert!(matches!(&losses[..], [Loss::Entries { .. }]), "{losses:?}");
+    assert!(absent(&core).is_empty() && get(&core, "kept").is_none());
+}
