@@ -55,6 +55,7 @@ pub const JUDGED: [Judged; Control::ALL.len()] = [
     judged(Control::MoveLeaderUnseen, 15, &["move-leader"]),
     judged(Control::MembersWithoutReadIndex, 40, &["members"]),
     judged(Control::LockOutOfTurn, 15, &["turn"]),
+    judged(Control::VoteAfterLostLog, 40, &["leader-completeness", "committed-immutable"]),
 ];
 
 /// Turns a known bug on, in a build that has them.

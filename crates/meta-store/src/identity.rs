@@ -68,7 +68,8 @@ pub enum IdentityError {
     },
     /// The identity file is corrupt.
     #[error(
-        "{} cannot be read: {source}; restore this replica from its peers (remove and re-add it)",
+        "{} cannot be read: {source}; restore this replica from its peers (remove and re-add it), or run \
+         metastored salvage if it has none",
         path.display()
     )]
     Damaged {
@@ -124,6 +125,11 @@ impl Identity {
             return Ok(());
         }
         self.write(disk, dir, version)
+    }
+
+    /// Returns the feature level that [`Identity::mark_level`] has recorded in `dir`, or 0 without a readable identity.
+    pub fn marked_level(disk: &dyn Disk, dir: &Path) -> u32 {
+        stored_version(disk, dir).map_or(0, u32::from)
     }
 
     fn write(&self, disk: &dyn Disk, dir: &Path, version: u16) -> Result<(), IdentityError> {

@@ -51,11 +51,13 @@ pub enum Control {
     MembersWithoutReadIndex = 17,
     /// A lock is granted without waiting for earlier waiters.
     LockOutOfTurn = 18,
+    /// A replica votes although its log has lost entries that it acknowledged.
+    VoteAfterLostLog = 19,
 }
 
 impl Control {
     /// Every injected bug.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::ReadWithoutReadIndex,
         Self::AckBeforeQuorum,
         Self::SkippedFsync,
@@ -74,6 +76,7 @@ impl Control {
         Self::MoveLeaderUnseen,
         Self::MembersWithoutReadIndex,
         Self::LockOutOfTurn,
+        Self::VoteAfterLostLog,
     ];
 
     /// Returns the name that selects this bug on the command line.
@@ -97,6 +100,7 @@ impl Control {
             Self::MoveLeaderUnseen => "move-leader-unseen",
             Self::MembersWithoutReadIndex => "members-without-read-index",
             Self::LockOutOfTurn => "lock-out-of-turn",
+            Self::VoteAfterLostLog => "vote-after-lost-log",
         }
     }
 

@@ -59,4 +59,5 @@ pub const MAX_ENCODED_BYTES: usize = 16 * 1024 * 1024;
 /// | 4 | reuse of log segment files |
 /// | 5 | the `formation` file; records with launch settings, file modes and node capabilities |
 /// | 6 | incremental checkpoints, with large values in files of their own |
-pub const FEATURE_LEVEL: u32 = 6;
+/// | 7 | the `watermark` file is required |
+pub const FEATURE_LEVEL: u32 = 7;

@@ -10,6 +10,10 @@ pub struct Mirror {
     purged: (u64, u64),
     entries: VecDeque<EntryMark>,
     durable: u64,
+    /// True from a damage until the log is found again.
+    is_damaged: bool,
+    /// The log before each damage. What it had acknowledged still counts towards the quorums of that time.
+    undamaged: Vec<Mirror>,
 }
 
 /// An entry that came into a log, and the term of the one before it (`None` if that is not known).
@@ -67,7 +71,9 @@ impl Mirror {
 
     /// True if it would still after a power cut.
     pub fn covers_durably(&self, mark: EntryMark) -> bool {
-        mark.index <= self.purged.0 || (mark.index <= self.durable && self.get(mark.index) == Some(mark))
+        mark.index <= self.purged.0
+            || (mark.index <= self.durable && self.get(mark.index) == Some(mark))
+            || self.undamaged.iter().any(|before| before.covers_durably(mark))
     }
 
     /// Takes a change in.
@@ -78,6 +84,7 @@ impl Mirror {
             LogChange::Truncated { from } => self.truncate(*from, effects),
             LogChange::Purged { up_to, term } => self.purge(*up_to, *term),
             LogChange::Stopped => {}
+            LogChange::Damaged => self.is_damaged = true,
             LogChange::Found { purged, entries } => self.found(*purged, entries, effects),
         }
     }
@@ -119,12 +126,16 @@ impl Mirror {
     }
 
     fn found(&mut self, purged: (u64, u64), entries: &[EntryMark], effects: &mut Effects) {
-        let was = std::mem::take(self);
+        let mut was = std::mem::take(self);
+        self.undamaged = std::mem::take(&mut was.undamaged);
         self.purged = purged;
         for mark in entries {
             self.append(*mark, effects);
         }
         self.durable = self.last();
+        if was.is_damaged {
+            return self.undamaged.push(was);
+        }
         let kept = was.entries.iter().filter(|mark| mark.index <= was.durable);
         effects.lost = kept.copied().find(|mark| !self.covers(*mark)).map(|mark| mark.index);
         if purged.0 < was.purged.0 {

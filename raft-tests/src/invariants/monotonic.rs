@@ -2,7 +2,8 @@
 //!
 //! | number | may go back |
 //! |---|---|
-//! | term (with the vote), purged | never: on disk before anybody hears of it |
+//! | term (with the vote) | never: on disk before anybody hears of it |
+//! | purged | if the log was damaged |
 //! | committed, applied, revision, lease time | at a restart: read again from a checkpoint and the log |
 //! | checkpoint | at a restart: a damaged generation falls back to the one before |
 //!
@@ -28,7 +29,9 @@ impl Invariant for Monotonic {
             };
             if let Some(before) = step.before.get(&replica.id) {
                 rises("term", before.term, replica.term);
-                rises("purged", before.purged, replica.purged);
+                if before.damages == replica.damages {
+                    rises("purged", before.purged, replica.purged);
+                }
             }
             if let Some(before) = step.earlier(replica) {
                 rises("committed", before.committed, replica.committed);

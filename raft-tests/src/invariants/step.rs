@@ -57,6 +57,8 @@ pub struct Numbers {
     pub applied: u64,
     /// Purged from the log.
     pub purged: u64,
+    /// How often its log was damaged on purpose.
+    pub damages: u64,
     /// The newest checkpoint.
     pub checkpoint: u64,
     /// The revision.
@@ -80,6 +82,7 @@ impl Numbers {
             committed: replica.committed,
             applied: replica.applied,
             purged: replica.purged,
+            damages: replica.damages,
             checkpoint: replica.checkpoint,
             revision: replica.revision,
             lease_time_ms: replica.lease_time_ms,

@@ -37,6 +37,8 @@ pub struct ReplicaView {
     pub alive: bool,
     /// Counts its boots: what was only in memory may go back when this changes.
     pub incarnation: u64,
+    /// How often its log was damaged on purpose.
+    pub damages: u64,
     /// The term of its vote.
     pub term: u64,
     /// The term of the vote that its disk has; 0 = none.
@@ -133,6 +135,8 @@ pub enum LogChange {
     },
     /// The process ended. What was not durable may be gone.
     Stopped,
+    /// Its files were damaged on purpose, so the [`Self::Found`] that follows may lack durable entries.
+    Damaged,
     /// It started again, and this is the whole log that it found on its disk, ascending.
     Found {
         /// Index and term of what was purged; 0, 0 = nothing.

@@ -3,6 +3,7 @@
 use super::bandwidth::Limit;
 use super::chance::Chance;
 use super::clock::RIGHT;
+use super::log_damage::LogDamage;
 
 /// Kinds of faults, as the table counts them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -59,6 +60,10 @@ pub enum Kind {
     DamagedCheckpoint,
     /// A file of values or versions is damaged or lost, while its replica runs or during a power cut.
     DamagedTable,
+    /// A file of the log is cut short, lost, corrupt or stale.
+    DamagedLog,
+    /// The leader and one follower acknowledge writes alone. Then that follower loses them, and the leader is away.
+    LostMajority,
     /// A replica is removed, and an empty one takes its place.
     Replace,
     /// A replica moves to another peer address.
@@ -162,6 +167,18 @@ pub enum Fault {
         /// Gone altogether.
         lost: bool,
     },
+    /// A process is killed, and its log is damaged.
+    DamagedLog {
+        /// The replica.
+        replica: usize,
+        /// What happens to the log.
+        damage: LogDamage,
+    },
+    /// A bare majority acknowledges writes. Then this member of it loses its log, and the others are killed.
+    LostMajority {
+        /// The replica.
+        replica: usize,
+    },
     /// A table of a checkpoint is damaged.
     DamagedTable {
         /// The replica.
@@ -225,6 +242,8 @@ impl Kind {
         Self::LeaderMove,
         Self::DamagedCheckpoint,
         Self::DamagedTable,
+        Self::DamagedLog,
+        Self::LostMajority,
     ];
 
     /// One of this kind; none if it does not fit. `unlucky` is the only one whose checkpoints may be damaged.
@@ -280,6 +299,8 @@ impl Kind {
                 lost: chance.one_in(3),
                 power_cut: chance.one_in(3),
             },
+            Self::DamagedLog => Fault::DamagedLog { replica: unlucky, damage: *chance.pick(&LogDamage::ALL) },
+            Self::LostMajority => Fault::LostMajority { replica: unlucky },
             Self::Replace => Fault::Replace { replica: victim },
             Self::Relocate => Fault::Relocate { replica: victim },
         })

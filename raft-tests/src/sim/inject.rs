@@ -6,14 +6,20 @@ use meta_types::AlarmKind;
 
 use super::clock::RIGHT;
 use super::fault::{Fault, Split};
+use super::log_damage::LogDamage;
 use super::node::{Process, Trouble};
 use super::plan::Planned;
 use super::world::World;
+
+/// Long enough for the other replicas to elect a leader, if they wrongly can.
+const MAJORITY_AWAY: Duration = Duration::from_secs(4);
 
 /// How a fault goes away.
 enum Lift {
     /// Ways open again.
     Open(Vec<(usize, usize)>),
+    /// Ways open again, and of the majority that was behind them, the first loses its log and the others are killed.
+    LoseMajority(Vec<(usize, usize)>, Vec<usize>),
     /// What was held comes.
     Release(Vec<(usize, usize)>),
     /// A link is as the others again.
@@ -109,6 +115,19 @@ impl Faults {
             | Fault::PowerCutAll
             | Fault::DamagedCheckpoint { .. }
             | Fault::DamagedTable { .. } => crash(world, &planned.fault, planned.lasts).then_some(Done::Over),
+            Fault::DamagedLog { replica, damage } => {
+                world.damage_log(replica, damage, planned.lasts).then_some(Done::Over)
+            }
+            Fault::LostMajority { replica } => {
+                let (leader, all) = (world.leader()?, world.nodes.len());
+                let others = (0..all).map(|turn| (leader + turn) % all).filter(|other| *other != replica);
+                let majority: Vec<usize> = [replica].into_iter().chain(others).take(all / 2 + 1).collect();
+                let rest = (0..all).filter(|other| !majority.contains(other));
+                let ways = rest.flat_map(|a| majority.iter().flat_map(move |b| [(a, *b), (*b, a)]));
+                let ways: Vec<_> = ways.collect();
+                world.links.block(&mut world.sim, &ways, true);
+                until(Lift::LoseMajority(ways, majority))
+            }
             Fault::LeaderMove { to } => {
                 let leader = world.leader()?;
                 let to = if to == leader { (to + 1) % world.nodes.len() } else { to };
@@ -186,6 +205,18 @@ impl Faults {
         *world.injected.entry(planned.kind).or_default() += 1;
         match lift {
             Lift::Open(ways) => world.links.block(&mut world.sim, &ways, false),
+            Lift::LoseMajority(ways, majority) => {
+                world.links.block(&mut world.sim, &ways, false);
+                if world.damage_log(majority[0], LogDamage::Stale, Duration::ZERO) {
+                    for other in &majority[1..] {
+                        crash(
+                            world,
+                            &Fault::Crash { replica: Some(*other), power_cut: false },
+                            MAJORITY_AWAY,
+                        );
+                    }
+                }
+            }
             Lift::Release(ways) => world.links.hold(&mut world.sim, &ways, false),
             Lift::Quick(way) => world.links.slow(&world.sim, way, self.latency),
             Lift::Unlimited(replica) => world.nodes[replica].net.set(None),

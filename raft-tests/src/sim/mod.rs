@@ -22,6 +22,7 @@ mod inject;
 mod line;
 mod links;
 mod load;
+mod log_damage;
 mod net;
 mod node;
 mod observer;

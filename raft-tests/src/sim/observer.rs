@@ -33,6 +33,9 @@ struct Seen {
     id: u64,
     boot: u64,
     up: bool,
+    /// True if its log was damaged since it was last up.
+    is_damaged: bool,
+    damages: u64,
     entries: BTreeMap<u64, u64>,
     durable: u64,
     purged: u64,
@@ -62,6 +65,11 @@ impl Observer {
     /// A replica begins anew, as another member.
     pub fn forget(&mut self, replica: usize) {
         self.seen[replica] = Seen::default();
+    }
+
+    /// A replica's log has been damaged, so its next start may find less than was durable.
+    pub fn note_damage(&mut self, replica: usize) {
+        self.seen[replica].is_damaged = true;
     }
 
     /// The cluster now.
@@ -159,6 +167,10 @@ impl Seen {
     ) {
         self.up = true;
         self.boot = boot;
+        if std::mem::take(&mut self.is_damaged) {
+            self.damages += 1;
+            changes.push(LogChange::Damaged);
+        }
         let purged = log.durably_purged();
         self.purged = place(purged);
         self.durable = place(log.durable());
@@ -263,6 +275,7 @@ impl Seen {
             id: of.member_id,
             alive: true,
             incarnation: self.boot,
+            damages: self.damages,
             term: of.term,
             durable_term: handle.log().durable_vote().map_or(0, |vote| vote.term),
             vote: self.vote(of),

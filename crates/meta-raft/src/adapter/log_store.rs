@@ -199,7 +199,8 @@ fn position(id: LogId) -> Position {
     Position { term: term_of(&id), index: id.index }
 }
 
-fn id(position: Position) -> LogId {
+/// Converts a position in the log to openraft's type.
+pub(crate) fn log_id_at(position: Position) -> LogId {
     log_id(position.term, position.index)
 }
 
@@ -270,7 +271,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
-        Ok(LogState { last_purged_log_id: self.wal.purged().map(id), last_log_id: self.wal.last().map(id) })
+        Ok(LogState {
+            last_purged_log_id: self.wal.purged().map(log_id_at),
+            last_log_id: self.wal.last().map(log_id_at),
+        })
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -296,7 +300,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        Ok(self.wal.committed().map(id))
+        Ok(self.wal.committed().map(log_id_at))
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>

@@ -20,6 +20,7 @@ use crate::checkpoint::store::{CheckpointData, Checkpoints};
 use crate::config::Timing;
 use crate::retry;
 use crate::seams::net::BoxFuture;
+use crate::state::State;
 use crate::transport::link::{Link, LinkError, Pending};
 use crate::transport::message::{Append, Reply, Request};
 use crate::transport::peers::{PeerLinks, Peers};
@@ -38,6 +39,7 @@ pub(crate) struct NetworkFactory {
     pub(crate) peers: Arc<Peers>,
     pub(crate) timing: Timing,
     pub(crate) checkpoints: Arc<Checkpoints>,
+    pub(crate) state: Arc<State>,
 }
 
 /// openraft's client for one peer. Heartbeats use a separate client.
@@ -52,6 +54,7 @@ pub(crate) struct PeerClient {
     /// Present while the peer fails to store a checkpoint.
     rejected: Option<retry_policy::Backoff>,
     checkpoints: Arc<Checkpoints>,
+    state: Arc<State>,
 }
 
 impl NetworkFactory {
@@ -64,6 +67,7 @@ impl NetworkFactory {
             floor: self.timing.append_floor,
             rejected: None,
             checkpoints: self.checkpoints.clone(),
+            state: self.state.clone(),
         }
     }
 }
@@ -117,6 +121,17 @@ impl PeerClient {
         let links = self.links();
         let reply = links.control.call(request, vec![], self.deadline(option)).await;
         reply.map_err(rpc_error).inspect_err(|_| links.mark_failed())
+    }
+
+    /// Requests a vote or a pre-vote. A candidate votes for itself, so it needs a whole log like any voter.
+    async fn campaign(&self, request: Request, option: &RPCOption) -> RpcResult<VoteResponse<TypeConfig>> {
+        if !self.state.votes.is_open() {
+            return Err(Unreachable::from_string("this member's log is being refilled").into());
+        }
+        match self.control(request, option).await? {
+            Reply::Vote(response) => Ok(response.into()),
+            other => Err(unexpected(&other)),
+        }
     }
 }
 
@@ -200,10 +215,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        match self.control(Request::Vote(rpc.into()), &option).await? {
-            Reply::Vote(response) => Ok(response.into()),
-            other => Err(unexpected(&other)),
-        }
+        self.campaign(Request::Vote(rpc.into()), &option).await
     }
 
     async fn pre_vote(
@@ -211,10 +223,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        match self.control(Request::PreVote(rpc.into()), &option).await? {
-            Reply::Vote(response) => Ok(response.into()),
-            other => Err(unexpected(&other)),
-        }
+        self.campaign(Request::PreVote(rpc.into()), &option).await
     }
 
     async fn full_snapshot(

@@ -1,13 +1,13 @@
 //! Opens a replica's data directory and loads the initial state from it.
 //!
 //! ```text
-//!  lock  identity  log/  checkpoints/  tables/  formation (see `acceptor`)  forced (see `force_new_cluster`)
+//!  lock  identity  watermark  log/  checkpoints/  tables/  formation (see `acceptor`)  forced (see `force_new_cluster`)
 //! ```
 //!
 //! The log may be in another directory, see `wal_dir`.
 //!
 //! The log directory is created before the identity names a cluster. An identity with a cluster id but no log
-//! therefore means that votes and acknowledged entries were lost, and the replica must not vote again.
+//! therefore means that votes and acknowledged entries were lost: see `log_recovery`.
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
@@ -22,13 +22,15 @@ use super::candidacy::Candidacy;
 use super::discovery::Candidate;
 use super::fetch;
 use super::force_new_cluster::{self, SurvivingState};
-use super::ownership::{self, Files};
+use super::log_recovery;
+use super::ownership::Files;
 use super::recover::{self, OnDisk, Start};
 use super::restore::random_id;
 use super::staging::RESTORING;
 use super::wal_dir::{self, Dirs};
 use crate::checkpoint::error::CheckpointError;
 use crate::checkpoint::storage::Storage;
+use crate::checkpoint::store::usable;
 use crate::config::{CheckpointKind, CheckpointOptions, RaftOptions, Seams};
 use crate::error::StartError;
 use crate::seams::workers::{self, Workers};
@@ -107,9 +109,11 @@ impl DataDir {
             blocking(&*seams.workers, move || surviving.force_new_cluster(&identity, me, &wal, &storage))
                 .await?;
         }
-        let (disk, dir) = (seams.disk.clone(), self.dir.clone());
-        let done =
-            move || force_new_cluster::set_done(&*disk, Path::new(&dir), true).map_err(disk_error(&dir));
+        let (disk, wal, dir) = (seams.disk.clone(), self.wal.clone(), self.dir.clone());
+        let done = move || {
+            wal.end_refill().map_err(disk_error(&dir))?;
+            force_new_cluster::set_done(&*disk, Path::new(&dir), true).map_err(disk_error(&dir))
+        };
         blocking(&*seams.workers, done).await
     }
 
@@ -168,6 +172,8 @@ impl DataDir {
                 files.check()?;
             }
             files.check_start(&start)?;
+            let checkpoint = start.newest.as_ref().map(|(newest, stored)| (newest, stored.membership()));
+            log_recovery::settle_alone(&files, checkpoint)?;
             recover::remove_damaged(&storage, &damaged).map_err(disk_error(&dir))?;
             if let Some((generation, _)) = &start.newest {
                 recover::fit_log(&wal, generation.position).map_err(disk_error(&dir))?;
@@ -198,29 +204,18 @@ fn open(options: &RaftOptions, wal_dir: Option<&Path>, seams: &Seams) -> Result<
         None => wal_dir::check_not_needed(disk, dir).map(|()| None)?,
     };
     let log_dir = wal_dir.unwrap_or(dir).join(LOG_DIR);
-    // Checked before the log is opened, which creates it: the next start must fail too.
-    if is_member && !Wal::exists(disk, &log_dir).map_err(|e| failed(&e))? {
-        return Err(StartError::Identity(format!(
-            "data directory {name} belongs to a member, but its Raft log is missing, so its votes and acknowledged \
-             entries are lost: remove {} from the cluster and re-add it with an empty directory. If the log was \
-             moved, set wal-dir instead",
-            options.node_name
-        )));
-    }
-    let writer = known.as_ref().map_or(&options.node_name, |identity| &identity.node_name);
-    let wal_options = ownership::marked(options.wal.clone(), writer);
-    let (wal, recovered) = Wal::open(seams.disk.clone(), &log_dir, wal_options).map_err(|e| failed(&e))?;
-    if let Some((file, offset, bytes)) = &recovered.torn_tail {
-        tracing::info!(file = %file.display(), offset, bytes, "truncated a torn write at the end of the Raft log");
-    }
+    let commit_times = Arc::new(Latencies::of_disk());
+    let storage = open_storage(seams.disk.clone(), dir, options.checkpoints, commit_times.clone())
+        .map_err(|e| failed(&e))?;
+    let checkpoints = usable(&*storage.generations).map_err(|e| failed(&e))?;
+    let member = known.as_ref().filter(|_| is_member);
+    let (wal, watermark) = log_recovery::open(options, seams, &log_dir, member, &checkpoints)?;
     let identity = match known {
         Some(identity) => identity,
         None => create_identity(options, seams)?,
     };
-    let commit_times = Arc::new(Latencies::of_disk());
-    let storage = open_storage(seams.disk.clone(), dir, options.checkpoints, commit_times.clone())
-        .map_err(|e| failed(&e))?;
     Files { options, identity: &identity, wal: &wal, generations: &*storage.generations }.check()?;
+    wal.keep_watermark(watermark).map_err(|e| failed(&e))?;
     let candidacy = Candidacy::load(disk, dir).map_err(|e| failed(&e))?;
     let mut log_disk = None;
     if let Some((dirs, locked)) = separate {

@@ -8,6 +8,7 @@ pub(crate) mod discovery;
 pub(crate) mod fetch;
 mod force_new_cluster;
 pub(crate) mod formation;
+mod log_recovery;
 mod ownership;
 pub(crate) mod paxos;
 pub(crate) mod recover;

@@ -217,6 +217,18 @@ impl Files<'_> {
         Ok(found.is_some())
     }
 
+    /// Returns the last membership that the log sets at or after index `from`.
+    pub(super) fn newest_membership(&self, from: u64) -> Result<Option<Membership>, StartError> {
+        let mut newest = None;
+        self.scan(from, |_, payload| {
+            if let EntryPayload::Membership(membership) = payload {
+                newest = Some(membership);
+            }
+            ControlFlow::<()>::Continue(())
+        })?;
+        Ok(newest)
+    }
+
     /// Visits the entries from index `from` on until `visit` breaks. Skips those that cannot be decoded.
     fn scan<T>(
         &self,
@@ -274,7 +286,7 @@ impl Files<'_> {
     }
 }
 
-fn membership_of(checkpoint: &Generation) -> Option<Membership> {
+pub(super) fn membership_of(checkpoint: &Generation) -> Option<Membership> {
     decode_extra(&checkpoint.extra).ok().map(|stored| stored.membership().clone())
 }
 

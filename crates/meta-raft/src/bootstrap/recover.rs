@@ -6,7 +6,6 @@
 //! | only the previous one is intact | that one: the log is purged only up to the older of the two |
 //! | none usable, log never purged | an empty state and the whole log |
 //! | none usable, log purged | one repaired with peers' records, or a peer's checkpoint; vote and log are kept |
-//! | an identity with a cluster, but no log directory | none: the start fails, because votes were lost |
 //!
 //! A checkpoint that was received but not yet installed at a power loss is valid too, because it holds committed
 //! state. If the log ends before it or conflicts with it, the log restarts after it: the dropped entries are either

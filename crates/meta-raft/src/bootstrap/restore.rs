@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use meta_core::{ClusterInfo, Core, EntryPosition};
+use meta_store::wal::Watermark;
 use meta_store::{Disk, Identity, Position, RealDisk, Vote, Wal, WalOptions};
 use meta_types::limits::FEATURE_LEVEL;
 use meta_types::seams::Rng;
@@ -196,6 +197,7 @@ impl Restore {
         let (wal, _) = Wal::open(disk.clone(), &building.join(LOG_DIR), options)?;
         wal.save_vote(Vote { term: at.term, node_id: identity.member_id, committed: false })?;
         wal.sync()?;
+        wal.keep_watermark(Watermark::new(disk.clone(), building))?;
         drop(wal);
         write_at_once(&storage, core, membership, staging.sets())?;
         if let Some(candidacy) = candidacy {

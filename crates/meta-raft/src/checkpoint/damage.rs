@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 const NAMED_KEYS: usize = 20;
 const NAMED_KEY_BYTES: usize = 200;
 
-/// Damage to a replica's tables, in records. The directory of a table counts as one record.
+/// Damage to a replica's files, in records. The directory of a table counts as one record, and so does the log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DamageReport {

@@ -33,9 +33,9 @@ pub(crate) fn openraft_config(options: &RaftOptions) -> Result<Arc<Config>, Star
         // A leader that lost its quorum pauses its heartbeats periodically, so that followers that can still reach it
         // and each other can elect a new leader.
         quorum_loss_probe_interval: Some(2 * ms(election_max)),
-        // openraft advises against this because it lets a wiped member rejoin under its old id. Here a wiped member
-        // never reaches openraft (see `bootstrap`). What remains is a log whose last record was damaged, which looks
-        // like a torn write: the flag lets the leader resend it, where it would otherwise retry forever.
+        // Lets the leader refill a member whose log has lost entries. openraft advises against it because that member
+        // could elect a leader without them. Here it does not vote until it is refilled (see `node::refill`), and a
+        // replica stops if a leader contradicts what it has committed (see `node::elections`).
         allow_log_reversion: Some(true),
         ..Config::default()
     };

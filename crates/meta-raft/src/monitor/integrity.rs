@@ -2,36 +2,43 @@
 //!
 //! The state is a function of the log, so a difference at the same entry means faulty memory, disk or code. Each
 //! replica records its state hash every 64 entries, at negligible cost, and periodically fetches its peers' hashes.
+//! Busy replicas have one of those in common, and idle ones the hash of their current state.
 //!
 //! * If a majority of voters agrees on a different hash, this replica stops serving and deletes its checkpoints.
 //!   At its next start it fetches the state from a peer or rebuilds it from the log.
 //! * If no majority agrees, the CORRUPT alarm makes all replicas reject requests until an operator clears it.
 //!
 //! The hash is incremental and misses a value that changes in memory later. The next checkpoint detects that.
-//! Hashes are not compared while the cluster's feature level is below this binary's, as during a rolling upgrade.
+//!
+//! Binaries below feature level 7 report only the recorded hashes. While the cluster may have one, an idle log is
+//! padded to the next recorded entry after a write.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use meta_types::limits::FEATURE_LEVEL;
 use meta_types::{Alarm, AlarmKind, Command};
 use tokio::sync::watch;
 
 use crate::checkpoint::store::Checkpoints;
 use crate::propose::proposer::Proposer;
 use crate::state::State;
-use crate::state::hashes::StateHash;
+use crate::state::hashes::{STRIDE, StateHash};
 use crate::transport::message::{Reply, Request};
 use crate::transport::peers::Peers;
 use crate::types::status::RaftStatus;
 
 /// Interval between comparisons.
-const COMPARE_EVERY: Duration = Duration::from_secs(5);
+const COMPARE_EVERY: Duration = Duration::from_secs(2);
 /// Timeout of a request for a peer's hashes.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for raising the alarm.
 const ALARM_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The feature level since which all binaries compute the same hash.
+const SAME_HASH: u32 = 4;
+/// The feature level from which a replica also reports the hash of its current state.
+const REPORTS_CURRENT_HASH: u32 = 7;
 
 /// The result of a comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,12 +86,23 @@ pub(crate) struct IntegrityMonitor {
 impl IntegrityMonitor {
     /// Runs until the replica stops or is found to have diverged.
     pub(crate) async fn run(self) {
+        let mut padded_revision = None;
         loop {
+            let before = *self.state.applied().borrow();
             tokio::time::sleep(COMPARE_EVERY).await;
-            if self.state.feature_level() < FEATURE_LEVEL {
+            let level = self.state.feature_level();
+            if level < SAME_HASH {
                 continue;
             }
-            match self.compare().await {
+            let (verdict, is_anyone_blank) = self.compare().await;
+            let (applied, revision) =
+                (*self.state.applied().borrow(), Some(self.state.core.read().revision()));
+            let needs_padding = is_anyone_blank || revision != padded_revision;
+            match verdict {
+                Verdict::Consistent if level < REPORTS_CURRENT_HASH && applied == before && needs_padding => {
+                    padded_revision = revision;
+                    self.pad(applied.unwrap_or(0)).await;
+                }
                 Verdict::Consistent => {}
                 Verdict::Undecided(index) => self.alarm(index).await,
                 Verdict::Outvoted(index) => {
@@ -102,7 +120,18 @@ impl IntegrityMonitor {
         }
     }
 
-    async fn compare(&self) -> Verdict {
+    /// Proposes commands that do nothing, until the next entry after `applied` whose hash is recorded.
+    async fn pad(&self, applied: u64) {
+        let until = Some((applied + 1).next_multiple_of(STRIDE));
+        while *self.state.applied().borrow() < until {
+            if self.proposer.propose(&Command::LeaseTick, RESPONSE_TIMEOUT).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Returns the verdict, and whether a voter has reported no hash, as an older binary does after a restart.
+    async fn compare(&self) -> (Verdict, bool) {
         let status = self.status.borrow().clone();
         let others = status.members.iter().filter(|other| other.voter && other.id != status.member_id);
         let requests = others.map(|other| {
@@ -117,7 +146,7 @@ impl IntegrityMonitor {
         let hashes: Vec<_> = hashes.collect();
         let voters = status.members.iter().filter(|member| member.voter).count();
         let is_voter = status.member(status.member_id).is_some_and(|me| me.voter);
-        compare(&self.state.hashes.newest(), &hashes, voters, is_voter)
+        (compare(&self.state.recent_hashes(), &hashes, voters, is_voter), hashes.iter().any(Vec::is_empty))
     }
 
     async fn alarm(&self, index: u64) {

@@ -102,6 +102,8 @@ impl StatusPublisher {
 
     /// Waits until a leader has confirmed a read index and this replica has applied it. Retries without limit.
     async fn confirm(&self) {
+        // A rolling restart must not go on while this replica cannot vote.
+        self.state.votes.opened().await;
         let mut backoff = retry::READ_INDEX.start_seeded(self.to.borrow().member_id);
         while self.reads.read(self.state.applied(), CONFIRM_TIMEOUT).await.is_err() {
             // A closed queue fails immediately, so avoid a busy loop.

@@ -196,9 +196,14 @@ impl RaftHandle {
         self.inner.checkpoints.catch_up_error()
     }
 
-    /// Returns the damage to the checkpoint's tables, and how much of it was repaired.
+    /// Returns the damage to the checkpoint's tables and to the log, and how much of it was repaired.
     pub fn damage_report(&self) -> DamageReport {
-        self.inner.checkpoints.storage.damage.summary()
+        let mut report = self.inner.checkpoints.storage.damage.summary();
+        if !self.inner.state.votes.is_open() {
+            report.unrepaired += 1;
+            report.description.get_or_insert("its log waits for a refill: start the other members".into());
+        }
+        report
     }
 
     /// Returns free and required space on this replica's disk, or `None` if the system does not report it.

@@ -79,7 +79,12 @@ async fn a_skipped_checkpoint_is_acknowledged_only_after_the_log_sync() {
     };
     let me = LocalIdentity { cluster_id: 1, cluster_name: "test".into(), member_id: 1 };
     let peers = Arc::new(Peers::new(Arc::new(TcpNet), me, SOON));
-    let network = NetworkFactory { peers, timing: Timing::default(), checkpoints: checkpoints.clone() };
+    let network = NetworkFactory {
+        peers,
+        timing: Timing::default(),
+        checkpoints: checkpoints.clone(),
+        state: state.clone(),
+    };
     let raft = Raft::new(1, Arc::default(), network, log.clone(), machine).await.unwrap();
 
     let vote = Vote::new_committed(1, 2);

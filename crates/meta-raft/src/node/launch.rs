@@ -12,6 +12,7 @@ use super::caller_check::CallerCheck;
 use super::checkpoint_server::Installer;
 use super::handle::{Inner, RaftHandle};
 use super::peer_server::{PeerServer, Running};
+use super::refill::Refill;
 use crate::adapter::Raft;
 use crate::adapter::log_store::{FlushTimes, Flusher, LogStore};
 use crate::adapter::state_machine::StateMachine;
@@ -126,6 +127,7 @@ impl Launch {
             cluster_id,
             member_id,
             raft: raft.clone(),
+            wal: self.disk.wal.clone(),
             handler: handler.clone(),
             members: members.clone(),
             checkpoints: self.parts.checkpoints.clone(),
@@ -145,6 +147,7 @@ impl Launch {
         tasks.spawn(self.read_rounds(&handler, &status).run());
         let (defragment, requests) = mpsc::channel(MAX_QUEUED_REQUESTS);
         tasks.spawn(self.checkpoint_scheduler(&raft, log.grown(), disk_space.clone()).run(requests));
+        tasks.spawn(self.refill(&raft, log, &status).run());
         tasks.spawn(self.slow_disk_monitor(&raft, &status).run());
         tasks.spawn(self.cluster_maintenance(&members).run());
         tasks.spawn(PeerHealthMonitor { handler: members.handler.clone(), status: status.clone() }.run());
@@ -200,6 +203,20 @@ impl Launch {
             max_learners: self.options.max_learners,
         };
         ChangeForwarder { handler, peers: self.peers.clone(), status: status.clone() }
+    }
+
+    fn refill(&self, raft: &Raft, log: LogStore, status: &watch::Receiver<RaftStatus>) -> Refill {
+        Refill {
+            raft: raft.clone(),
+            wal: self.disk.wal.clone(),
+            log,
+            state: self.parts.state.clone(),
+            checkpoints: self.parts.checkpoints.clone(),
+            proposer: self.parts.proposer.clone(),
+            peers: self.peers.clone(),
+            workers: self.seams.workers.clone(),
+            status: status.clone(),
+        }
     }
 
     fn caller_check(&self, status: &watch::Receiver<RaftStatus>) -> CallerCheck {

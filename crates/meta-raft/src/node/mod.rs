@@ -13,6 +13,7 @@ mod caller_check;
 #[cfg(test)]
 mod certificate_tests;
 mod checkpoint_server;
+mod elections;
 #[cfg(test)]
 mod forwarding_tests;
 pub(crate) mod handle;
@@ -22,6 +23,7 @@ mod install_tests;
 mod launch;
 mod peer_server;
 mod record_server;
+mod refill;
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -55,6 +57,7 @@ use crate::maintenance::zero_fill::ZeroFiller;
 use crate::monitor::removal::check_directory;
 use crate::seams::net::Listener;
 use crate::state::hook::ApplyHook;
+use crate::state::vote_gate::Candidates;
 use crate::transport::peers::{LocalIdentity, Peers};
 
 /// The running tasks and the resources that shutdown must release.
@@ -135,7 +138,7 @@ async fn launch(
     hook: Arc<dyn ApplyHook>,
     tasks: &mut JoinSet<()>,
 ) -> Result<(Launch, Raft, Flusher, LogStore), StartError> {
-    let config = openraft_config(&options)?;
+    let mut config = openraft_config(&options)?;
     let mut disk = DataDir::open(&options, wal_dir, &seams).await?;
     if options.force_new_cluster {
         disk.force_new_cluster(&options, &seams).await?;
@@ -164,6 +167,10 @@ async fn launch(
     let start = disk.state_to_start_from(&options, &seams.workers, &peers).await?;
     check_level(&options, &start.core)?;
     let parts = Parts::new(&options, &seams, &disk, start);
+    if disk.wal.refill().is_some() {
+        parts.state.votes.set(Candidates::None);
+        Arc::make_mut(&mut config).enable_elect = false;
+    }
     let log = LogStore::new(LogParts {
         wal: disk.wal.clone(),
         clock: seams.clock.clone(),
@@ -182,6 +189,7 @@ async fn launch(
         peers: launch.peers.clone(),
         timing: launch.options.timing,
         checkpoints: launch.parts.checkpoints.clone(),
+        state: launch.parts.state.clone(),
     };
     let machine = launch.parts.state_machine(hook);
     let raft = Raft::new(launch.disk.identity.member_id, config, transport, log.clone(), machine).await;

@@ -12,15 +12,16 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use connection_limits::{Activity, HANDSHAKE_TIMEOUT, Limiter, ListenerKind};
-use openraft::raft::{AppendEntriesRequest, VoteResponse};
+use meta_store::Wal;
+use openraft::raft::AppendEntriesRequest;
 use parking_lot::RwLock;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 
 use super::caller_check::CallerCheck;
-use super::checkpoint_server;
 use super::record_server::RecordServer;
+use super::{checkpoint_server, elections};
 use crate::adapter::Raft;
 use crate::bootstrap::discovery::{self, Discovery};
 use crate::checkpoint::store::Checkpoints;
@@ -50,6 +51,7 @@ pub(crate) struct Running {
     pub(crate) cluster_id: u64,
     pub(crate) member_id: u64,
     pub(crate) raft: Raft,
+    pub(crate) wal: Arc<Wal>,
     pub(crate) handler: LeaderHandler,
     pub(crate) members: ChangeForwarder,
     pub(crate) checkpoints: Arc<Checkpoints>,
@@ -239,7 +241,7 @@ async fn serve_calls(
             }
             if let Request::Append(append) = body {
                 running.suspicion.on_append();
-                let pending = start_append(&running.raft, append.join(frame.tail)?).await;
+                let pending = start_append(&running, append.join(frame.tail)?).await;
                 if appends.send((id, pending)).await.is_err() {
                     break;
                 }
@@ -281,8 +283,12 @@ fn check_sender(request: &Request, from: u64, certificate: &dyn MemberCertificat
 type AppendResponse = BoxFuture<'static, Reply>;
 
 /// Passes an append to openraft before the next frame is read, and returns a future for its response.
-async fn start_append(raft: &Raft, rpc: AppendEntriesRequest<TypeConfig>) -> AppendResponse {
-    let raft = raft.clone();
+async fn start_append(running: &Running, rpc: AppendEntriesRequest<TypeConfig>) -> AppendResponse {
+    if let Err(reason) = elections::check_committed(&running.wal, &rpc) {
+        running.members.handler.state.mark_failed(reason);
+        return Box::pin(std::future::ready(Reply::Stopped));
+    }
+    let raft = running.raft.clone();
     let mut pending: AppendResponse = Box::pin(async move {
         let prev = rpc.prev_log_id;
         let last: Option<LogId> = rpc.entries.last().map(|entry| entry.log_id).or(prev);
@@ -325,15 +331,12 @@ async fn handle(running: &Running, from: u64, request: Request, frame: Frame) ->
     // Reject a removed member's writes and reads, so that it detects its removal.
     let not_leader = || NotLeader { leader: None };
     let is_member = || members.status.borrow().member(from).is_some();
-    let vote_reply = |response: VoteResponse<TypeConfig>| Reply::Vote(response.into());
+    let gate = &members.handler.state.votes;
     match request {
         Request::Append(_) => unreachable!("serve_calls handles appends itself, in order"),
-        Request::Vote(rpc) => raft.vote(rpc.into()).await.map_or(Reply::Stopped, vote_reply),
-        Request::PreVote(rpc) => raft.pre_vote(rpc.into()).await.map_or(Reply::Stopped, vote_reply),
-        Request::TransferLeader(rpc) => match raft.handle_transfer_leader(rpc.into()).await {
-            Ok(done) => Reply::TransferLeader(done.err().map(|e| e.to_string())),
-            Err(_) => Reply::Stopped,
-        },
+        Request::Vote(rpc) => elections::vote(raft, gate, rpc.into()).await,
+        Request::PreVote(rpc) => elections::pre_vote(raft, gate, rpc.into()).await,
+        Request::TransferLeader(rpc) => elections::transfer(raft, gate, rpc.into()).await,
         Request::Forward if !is_member() => Reply::Forward(Forwarded::NotAppended(not_leader())),
         Request::ReadIndex if !is_member() => Reply::ReadIndex(Err(not_leader())),
         Request::Forward => match handler.propose_forwarded(BytesMut::from(frame.tail)).await {
@@ -351,7 +354,7 @@ async fn handle(running: &Running, from: u64, request: Request, frame: Frame) ->
                 other => Some(format!("{other:?}")),
             })
         }
-        Request::StateHashes => Reply::StateHashes(members.handler.state.hashes.newest()),
+        Request::StateHashes => Reply::StateHashes(members.handler.state.recent_hashes()),
         Request::Suspects { term } => Reply::Suspects(running.suspicion.holds(term)),
         Request::Members(request) => Reply::Members(members.handler.handle(&request).await),
     }

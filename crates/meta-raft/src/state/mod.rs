@@ -3,6 +3,7 @@
 pub(crate) mod hashes;
 pub(crate) mod hook;
 pub(crate) mod lease_clock;
+pub(crate) mod vote_gate;
 
 use std::sync::Arc;
 
@@ -10,7 +11,8 @@ use meta_core::Core;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
-use self::hashes::HashHistory;
+use self::hashes::{HashHistory, StateHash};
+use self::vote_gate::VoteGate;
 use crate::types::StoredMembership;
 
 /// The replicated state. `membership` changes only while `core` is write-locked, so a holder of that lock sees both
@@ -20,6 +22,8 @@ pub(crate) struct State {
     pub(crate) membership: Mutex<StoredMembership>,
     /// Hashes of the state, to compare with other replicas.
     pub(crate) hashes: HashHistory,
+    /// Closed while the log is refilled.
+    pub(crate) votes: VoteGate,
     /// The reason why this replica must stop serving, once there is one.
     failure: watch::Sender<Option<String>>,
     applied: watch::Sender<Option<u64>>,
@@ -35,6 +39,7 @@ impl State {
             core: Arc::new(RwLock::new(core)),
             membership: Mutex::new(membership),
             hashes: HashHistory::default(),
+            votes: VoteGate::default(),
             failure: watch::Sender::new(None),
             applied,
             #[cfg(feature = "positive-controls")]
@@ -52,6 +57,17 @@ impl State {
         drop(current);
         self.applied.send_replace(index);
         old
+    }
+
+    /// Returns the sampled hashes and that of the current state, oldest first.
+    pub(crate) fn recent_hashes(&self) -> Vec<StateHash> {
+        let core = self.core.read();
+        let mut hashes = self.hashes.newest();
+        let sampled = hashes.last().map(|(index, _)| *index);
+        hashes.extend(
+            core.applied().filter(|at| Some(at.index) > sampled).map(|at| (at.index, core.state_hash())),
+        );
+        hashes
     }
 
     /// Takes this replica out of service. Only the first reason is reported.

@@ -198,13 +198,17 @@ async fn an_emptied_directory_of_a_member_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_whose_log_is_gone_is_refused() {
+async fn a_member_whose_log_is_gone_starts_only_with_an_empty_log_directory() {
     let mut cluster = Cluster::start(3, |_| {}).await;
     write(cluster.at(0), "k", "v").await;
     cluster.nodes[1].stop().await;
     cluster.nodes[1].lose("log");
     let error = cluster.nodes[1].try_start().await.unwrap_err();
-    assert!(matches!(&error, StartError::Identity(why) if why.contains("re-add")), "{error}");
+    assert!(matches!(&error, StartError::Identity(why) if why.contains("create the empty")), "{error}");
+    std::fs::create_dir(cluster.nodes[1].path("log")).unwrap();
+    cluster.nodes[1].start().await;
+    cluster.serving().await;
+    assert_eq!(read(cluster.at(1), "k").await.as_deref(), Some("v"));
     cluster.stop().await;
 }
 

@@ -41,9 +41,6 @@ async fn lose_an_entry(cluster: &Cluster, i: usize) {
 async fn one_that_differs_leaves_and_comes_back_healed() {
     let mut cluster = settled_cluster().await;
     lose_an_entry(&cluster, 1).await;
-    for i in 0..200 {
-        write(cluster.at(0), &format!("k{i}"), "v").await;
-    }
     let left = wait_for(cluster.at(1), |status| status.failed.is_some()).await;
     assert!(left.failed.unwrap().contains("differs from the majority"));
     cluster.nodes[1].stop().await;
@@ -61,9 +58,6 @@ async fn without_a_majority_everything_stops() {
     // Each of the two misses another entry.
     lose_an_entry(&cluster, 1).await;
     lose_an_entry(&cluster, 2).await;
-    for i in 0..200 {
-        write(cluster.at(0), &format!("k{i}"), "v").await;
-    }
     let alarmed = async {
         let corrupt = |i| cluster.at(i).core().read().alarms().iter().any(|it| it.kind == AlarmKind::Corrupt);
         while !(0..3).all(corrupt) {

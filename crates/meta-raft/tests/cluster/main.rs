@@ -10,6 +10,7 @@ mod forming;
 mod integrity;
 mod leader_loss;
 mod log_bytes;
+mod lost_log;
 mod majority;
 mod members;
 mod members_without_quorum;

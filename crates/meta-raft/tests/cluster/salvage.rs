@@ -115,9 +115,9 @@ async fn an_entry_that_needs_a_lost_value_stops_a_sole_member_until_a_salvage() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_log_is_kept_up_to_its_last_intact_record() {
+async fn a_damaged_log_record_costs_only_its_entry() {
     let mut cluster = settled().await;
-    let kept = write(cluster.at(0), "kept", "before the damage").await.revision;
+    write(cluster.at(0), "kept", "before the damage").await;
     write(cluster.at(0), "damaged", "the damaged entry").await;
     for n in 0..40 {
         write(cluster.at(0), "after", &format!("{n:01000}")).await;
@@ -126,8 +126,12 @@ async fn a_damaged_log_is_kept_up_to_its_last_intact_record() {
     let node = &cluster.nodes[0];
     overwrite(&node.path("log"), "the damaged entry", 8);
     let (losses, core) = salvage(node);
-    assert!(matches!(&losses[..], [Loss::Entries { revision, .. }] if *revision == kept), "{losses:?}");
-    assert!(absent(&core).is_empty() && get(&core, "kept").is_some() && get(&core, "after").is_none());
+    assert!(
+        matches!(&losses[..], [Loss::Gap { indexes, .. }] if indexes.start() == indexes.end()),
+        "{losses:?}"
+    );
+    assert!(absent(&core).is_empty() && get(&core, "kept").is_some() && get(&core, "damaged").is_none());
+    assert_eq!(get(&core, "after"), Some(format!("{:01000}", 39)));
 
     node.lose("log");
     fs::create_dir(node.path("log")).unwrap();

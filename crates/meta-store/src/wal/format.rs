@@ -95,25 +95,30 @@ pub(crate) enum Record {
     Purge(Position),
 }
 
-struct Writer<'a>(&'a mut Vec<u8>);
+pub(crate) struct Writer<'a>(pub &'a mut Vec<u8>);
 
 impl Writer<'_> {
-    fn u8(&mut self, v: u8) {
+    pub fn u8(&mut self, v: u8) {
         self.0.push(v);
     }
-    fn u32(&mut self, v: u32) {
+    pub fn u32(&mut self, v: u32) {
         self.0.extend_from_slice(&v.to_le_bytes());
     }
-    fn u64(&mut self, v: u64) {
+    pub fn u64(&mut self, v: u64) {
         self.0.extend_from_slice(&v.to_le_bytes());
     }
     fn optional_index(&mut self, v: Option<u64>) {
         self.u8(v.is_some().into());
         self.u64(v.unwrap_or(0));
     }
-    fn optional_position(&mut self, v: Option<Position>) {
+    pub fn optional_position(&mut self, v: Option<Position>) {
         self.optional_index(v.map(|p| p.index));
         self.u64(v.map_or(0, |p| p.term));
+    }
+    pub fn optional_vote(&mut self, vote: Option<Vote>) {
+        self.optional_index(vote.map(|v| v.term));
+        self.u64(vote.map_or(0, |v| v.node_id));
+        self.u8(vote.is_some_and(|v| v.committed).into());
     }
 }
 
@@ -125,7 +130,7 @@ impl Reader<'_> {
         self.0 = rest;
         Some(*first)
     }
-    fn flag(&mut self) -> Option<bool> {
+    pub fn flag(&mut self) -> Option<bool> {
         match self.u8()? {
             0 => Some(false),
             1 => Some(true),
@@ -137,7 +142,7 @@ impl Reader<'_> {
         self.0 = rest;
         Some(u32::from_le_bytes(*first))
     }
-    fn u64(&mut self) -> Option<u64> {
+    pub fn u64(&mut self) -> Option<u64> {
         let (first, rest) = self.0.split_first_chunk::<8>()?;
         self.0 = rest;
         Some(u64::from_le_bytes(*first))
@@ -150,13 +155,18 @@ impl Reader<'_> {
         let index = self.u64()?;
         Some(present.then_some(index))
     }
-    fn optional_position(&mut self) -> Option<Option<Position>> {
+    pub fn optional_position(&mut self) -> Option<Option<Position>> {
         let present = self.flag()?;
         let position = self.position()?;
         Some(present.then_some(position))
     }
     fn vote(&mut self) -> Option<Vote> {
         Some(Vote { term: self.u64()?, node_id: self.u64()?, committed: self.flag()? })
+    }
+    pub fn optional_vote(&mut self) -> Option<Option<Vote>> {
+        let present = self.flag()?;
+        let vote = self.vote()?;
+        Some(present.then_some(vote))
     }
 }
 
@@ -165,6 +175,7 @@ pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
 }
 
 const HEADER_CRC_AT: usize = 12;
+const SALT_AT: usize = 24;
 
 fn header_crc(bytes: &[u8]) -> u32 {
     let crc = crc32c::crc32c(&bytes[..HEADER_CRC_AT]);
@@ -183,10 +194,7 @@ impl SegmentHeader {
         w.u64(self.sequence);
         w.u64(self.salt);
         w.u64(self.previous_end);
-        let vote = self.before.vote;
-        w.optional_index(vote.map(|v| v.term));
-        w.u64(vote.map_or(0, |v| v.node_id));
-        w.u8(vote.is_some_and(|v| v.committed).into());
+        w.optional_vote(self.before.vote);
         w.optional_position(self.before.committed);
         w.optional_position(self.before.purged);
         w.optional_index(self.before.last_index);
@@ -209,7 +217,7 @@ impl SegmentHeader {
         if bytes[..8] != SEGMENT_MAGIC {
             return Err("not a log segment (wrong magic number)".to_owned());
         }
-        if u32_at(bytes, HEADER_CRC_AT) != header_crc(bytes) {
+        if !Self::is_intact(bytes) {
             return Err("checksum mismatch in the segment header".to_owned());
         }
         let version = u16::from_le_bytes([bytes[8], bytes[9]]);
@@ -222,12 +230,20 @@ impl SegmentHeader {
             .ok_or_else(|| "the segment header has invalid fields".to_owned())
     }
 
+    /// True if `bytes` start with a header of any version whose checksum matches.
+    pub fn is_intact(bytes: &[u8]) -> bool {
+        bytes.len() >= SEGMENT_HEADER_BYTES && u32_at(bytes, HEADER_CRC_AT) == header_crc(bytes)
+    }
+
+    /// Returns the salt of a header that fails its checksum.
+    pub fn unverified_salt(bytes: &[u8]) -> Option<u64> {
+        Reader(bytes.get(SALT_AT..)?).u64()
+    }
+
     fn decode_fields(r: &mut Reader) -> Option<Self> {
         let (sequence, salt, previous_end) = (r.u64()?, r.u64()?, r.u64()?);
-        let has_vote = r.flag()?;
-        let vote = r.vote()?;
         let before = LogState {
-            vote: has_vote.then_some(vote),
+            vote: r.optional_vote()?,
             committed: r.optional_position()?,
             purged: r.optional_position()?,
             last_index: r.optional_index()?,

@@ -18,18 +18,23 @@
 //! * A failed write or sync is permanent. The kernel may have dropped the pages, so nothing is retried and every later
 //!   call fails.
 //! * Opening the log verifies every record. Anything that a power failure during the last, unacknowledged batch cannot
-//!   explain is corruption, and the open fails with the file and offset (see `scan`).
+//!   explain is corruption, and [`Wal::open`] fails with the file and offset (see `scan`).
+//! * A replica opens its log with an [`Inspection`]. That also detects lost records, by the [`Watermark`], and keeps
+//!   what is intact.
 
 mod format;
 mod index;
+mod inspection;
 mod read;
 mod recover;
+mod remains;
 mod scan;
 mod segment;
 mod stale_sectors;
 #[cfg(test)]
 mod tests;
 mod usage;
+mod watermark;
 mod write;
 
 use std::io;
@@ -45,7 +50,10 @@ use thiserror::Error;
 use crate::disk::Disk;
 use format::Record;
 use index::Index;
+pub use inspection::Inspection;
+use recover::Replay;
 pub use usage::WalUsage;
+pub use watermark::{Refill, Watermark};
 use write::Writer;
 
 /// The term and index of a log entry.
@@ -66,6 +74,12 @@ pub struct Vote {
     pub node_id: u64,
     /// True if a quorum granted the vote, which makes the candidate the leader.
     pub committed: bool,
+}
+
+impl Vote {
+    fn is_after(self, other: Option<Self>) -> bool {
+        other.is_none_or(|other| (self.term, self.committed) > (other.term, other.committed))
+    }
 }
 
 /// One entry of the log.
@@ -103,11 +117,7 @@ impl Default for WalOptions {
 #[derive(Debug, Error, Clone)]
 pub enum WalError {
     /// The log is corrupt in a way that a power failure cannot explain.
-    #[error(
-        "log {} is damaged at offset {offset}: {what}; restore this replica from its peers \
-         (remove and re-add it)",
-        file.display()
-    )]
+    #[error("log {} is damaged at offset {offset}: {what}", file.display())]
     Damaged {
         /// The segment file.
         file: PathBuf,
@@ -196,13 +206,19 @@ pub struct SyncReport {
 pub struct Wal {
     index: RwLock<Index>,
     writer: Mutex<Writer>,
+    /// Locked after `writer`.
+    watermark: Mutex<Option<Watermark>>,
 }
 
 impl Wal {
+    fn new(index: Index, writer: Writer) -> Self {
+        Self { index: RwLock::new(index), writer: Mutex::new(writer), watermark: Mutex::new(None) }
+    }
+
     /// Opens the log in `dir`, creating it if there is none.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, options: WalOptions) -> Result<(Self, Recovered), WalError> {
-        let (index, writer, recovered) = recover::open(disk, dir, options)?;
-        Ok((Self { index: RwLock::new(index), writer: Mutex::new(writer) }, recovered))
+        let sequences = recover::list_segments(&*disk, dir)?;
+        Replay::of(&*disk, dir, &sequences, &options)?.finish(disk, dir, options)
     }
 
     /// True if `dir` holds a log. Unlike [`Wal::open`], this creates nothing.
@@ -309,17 +325,18 @@ impl Wal {
         if batch.is_empty() {
             return Ok(SyncReport::default());
         }
-        match writer.write(&batch) {
-            Ok(written) => {
-                let report = SyncReport { records: batch.len(), bytes: written.bytes };
-                self.index.write().written(&batch, written);
-                Ok(report)
+        let synced = writer.write(&batch).and_then(|written| {
+            let report = SyncReport { records: batch.len(), bytes: written.bytes };
+            let mut index = self.index.write();
+            index.written(&batch, written);
+            let last = index.durable();
+            drop(index);
+            if let Some(watermark) = self.watermark.lock().as_mut() {
+                watermark.advance(writer.end(), writer.durable().vote, last)?;
             }
-            Err(e) => {
-                self.index.write().stop(&e);
-                Err(e)
-            }
-        }
+            Ok(report)
+        });
+        synced.inspect_err(|error| self.index.write().stop(error))
     }
 
     /// Zero-fills the next part of the segment, and returns true if more remains. Call it while the log is idle. An

@@ -5,36 +5,21 @@ use std::sync::Arc;
 
 use super::format::{LogState, Record, SegmentHeader};
 use super::index::{Index, RecordLocation};
-use super::scan::{Damage, Scanned, Tail, scan};
+use super::scan::{Damage, Scanned, Tail, is_garbled, scan};
 use super::segment::{Segment, is_leftover, remove, sequence_of};
 use super::stale_sectors::StaleSectors;
+use super::watermark::End;
 use super::write::{LiveSegment, Writer};
-use super::{Recovered, WalError, WalOptions};
+use super::{Position, Recovered, Wal, WalError, WalOptions};
 use crate::disk::{Disk, DiskFile, OpenMode};
 
 /// Bounds the memory that opening a log uses. This code never writes a longer segment.
-const MAX_SEGMENT_BYTES: u64 = 1 << 30;
+pub(super) const MAX_SEGMENT_BYTES: u64 = 1 << 30;
 const ZERO_CHUNK_BYTES: usize = 64 << 10;
 
-pub(crate) fn open(
-    disk: Arc<dyn Disk>,
-    dir: &Path,
-    options: WalOptions,
-) -> Result<(Index, Writer, Recovered), WalError> {
-    disk.create_dir_all(dir).map_err(|e| WalError::io("create directory", dir, e))?;
-    let sequences = list_segments(&*disk, dir)?;
-    if sequences.is_empty() {
-        return create(disk, dir, options);
-    }
-    let mut replay = Replay::default();
-    for (at, &sequence) in sequences.iter().enumerate() {
-        replay.segment(&*disk, dir, sequence, at + 1 == sequences.len(), options.cache_bytes)?;
-    }
-    replay.finish(disk, dir, options)
-}
-
 /// Returns the sequence numbers of the log's segments, oldest first. Deletes unfinished and spare files.
-fn list_segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, WalError> {
+pub(super) fn list_segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, WalError> {
+    disk.create_dir_all(dir).map_err(|e| WalError::io("create directory", dir, e))?;
     let names = disk.list(dir).map_err(|e| WalError::io("list", dir, e))?;
     let mut removed = false;
     for name in names.iter().filter(|name| is_leftover(name)) {
@@ -50,11 +35,7 @@ fn list_segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, WalError> {
     Ok(sequences)
 }
 
-fn create(
-    disk: Arc<dyn Disk>,
-    dir: &Path,
-    options: WalOptions,
-) -> Result<(Index, Writer, Recovered), WalError> {
+fn create(disk: Arc<dyn Disk>, dir: &Path, options: WalOptions) -> Result<(Wal, Recovered), WalError> {
     let (before, stale) = (LogState::default(), StaleSectors::default());
     let header = SegmentHeader { sequence: 1, salt: options.salt, previous_end: 0, before, stale };
     let segment = Segment::create(&*disk, dir, header, options.segment_bytes, options.prewrite_bytes)?;
@@ -62,22 +43,63 @@ fn create(
     let mut index = Index::new(LogState::default(), options.cache_bytes);
     index.add_segment(Arc::clone(&segment));
     let writer = Writer::new(disk, dir, options, segment, LogState::default());
-    Ok((index, writer, Recovered { created: true, ..Recovered::default() }))
+    Ok((Wal::new(index, writer), Recovered { created: true, ..Recovered::default() }))
 }
 
+/// A verified log. Nothing is written until [`Replay::finish`].
 #[derive(Default)]
-struct Replay {
+pub(super) struct Replay {
     index: Option<Index>,
     /// The last index that was stored in segments before the first one. Everything up to it must have been purged.
     missing_through: Option<u64>,
     segments: Vec<LiveSegment>,
     end: usize,
     torn: Option<(u64, u64)>,
+    is_garbled: bool,
     /// The read buffer, reused between segments because allocating it costs as much as reading the file.
     bytes: Vec<u8>,
 }
 
 impl Replay {
+    pub fn of(
+        disk: &dyn Disk,
+        dir: &Path,
+        sequences: &[u64],
+        options: &WalOptions,
+    ) -> Result<Self, WalError> {
+        let mut replay = Self::default();
+        for (at, &sequence) in sequences.iter().enumerate() {
+            replay.segment(disk, dir, sequence, at + 1 == sequences.len(), options.cache_bytes)?;
+        }
+        let purged = replay.index.as_ref().and_then(|index| index.state.purged);
+        if replay.missing_through > purged.map(|p| p.index) {
+            let what = "entries of earlier segments are missing";
+            return Err(damaged(&replay.segments[0].segment, Damage { offset: 0, what }));
+        }
+        Ok(replay)
+    }
+
+    /// Returns where the valid records end; in segment 0 if there is none.
+    pub fn end(&self) -> End {
+        let end = |last: &Segment| End { segment: last.sequence(), offset: self.end as u64, len: last.len };
+        self.segments.last().map(|last| end(&last.segment)).unwrap_or_default()
+    }
+
+    /// Returns the last entry, or the purged position when there is none.
+    pub fn last(&self) -> Option<Position> {
+        self.index.as_ref()?.last()
+    }
+
+    /// True if invalid bytes follow the last record.
+    pub fn is_torn(&self) -> bool {
+        self.torn.is_some()
+    }
+
+    /// True if those bytes may be a corrupt record.
+    pub fn is_garbled(&self) -> bool {
+        self.is_garbled
+    }
+
     fn segment(
         &mut self,
         disk: &dyn Disk,
@@ -107,6 +129,7 @@ impl Replay {
             Tail::Clean { end } => end,
             Tail::Torn { end, dirty_end } if is_last => {
                 self.torn = Some((end as u64, (dirty_end - end) as u64));
+                self.is_garbled = is_garbled(&bytes, segment.salt_crc, end);
                 end
             }
             Tail::Torn { end, .. } => {
@@ -116,9 +139,6 @@ impl Replay {
                 ));
             }
         };
-        if is_last {
-            repair_and_sync_last(&segment, &bytes[..end], self.torn)?;
-        }
         let segment = Arc::new(segment);
         index.add_segment(Arc::clone(&segment));
         self.segments.push(LiveSegment { segment, last: last_entry, sums: None });
@@ -149,33 +169,30 @@ impl Replay {
         Ok(())
     }
 
-    fn finish(
+    /// Discards a torn tail and opens the log, or creates one if there is no segment.
+    pub fn finish(
         self,
         disk: Arc<dyn Disk>,
         dir: &Path,
         options: WalOptions,
-    ) -> Result<(Index, Writer, Recovered), WalError> {
+    ) -> Result<(Wal, Recovered), WalError> {
         let (Some(index), Some(last)) = (self.index, self.segments.last()) else {
-            unreachable!("open() replays at least one segment");
+            return create(disk, dir, options);
         };
         let current = Arc::clone(&last.segment);
-        let purged = index.state.purged;
-        if self.missing_through > purged.map(|p| p.index) {
-            let what = "entries of earlier segments are missing";
-            return Err(damaged(&self.segments[0].segment, Damage { offset: 0, what }));
-        }
+        repair_and_sync_last(&current, &self.bytes[..self.end], self.torn)?;
         let recovered = Recovered {
             created: false,
             vote: index.state.vote,
             committed: index.state.committed,
-            purged,
+            purged: index.state.purged,
             first_index: index.first_index(),
             last: index.last(),
             torn_tail: self.torn.map(|(offset, bytes)| (current.path.clone(), offset, bytes)),
         };
         let mut writer = Writer::new(disk, dir, options, current, index.state);
         writer.resume(self.segments, self.end as u64);
-        Ok((index, writer, recovered))
+        Ok((Wal::new(index, writer), recovered))
     }
 }
 

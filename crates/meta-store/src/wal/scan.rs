@@ -5,17 +5,21 @@
 //! valid record headers after `bad` decide which:
 //!
 //! 1. A header of a later batch means corruption, because the batch at `bad` was synced before that one was written.
-//! 2. No header means a torn tail. Corruption of the very last record looks the same, and replication repairs it.
+//! 2. No header means a torn tail. If no sector of the invalid record is zero, it may also be corrupt: it is garbled.
 //! 3. Only headers of the same batch: after a power failure, each sector of the batch is either written or still zero.
 //!    If a whole sector between `bad` and the next valid record is zero, the batch is torn. Otherwise it is corrupt. A
 //!    corrupt record of the last batch is mistaken for a torn one if its payload contains such a sector.
 //!
-//! In a reused file, a sector that still has its stale contents counts as zero.
+//! The watermark settles most of these doubts (see `inspection`). In a reused file, a sector that still has its stale
+//! contents counts as zero.
 //!
 //! Only the last segment can have a torn tail. For any other, the next segment's header records where it ends.
 
 use super::format::{ALIGN, RECORD_HEADER_BYTES, RECORD_MAGIC, Record, RecordHeader, SaltCrc, u32_at};
 use super::stale_sectors::{SECTOR_BYTES, StaleSectors};
+
+/// The description of a valid record that this binary cannot decode.
+pub(crate) const UNKNOWN_RECORD: &str = "unknown record type: use a newer binary";
 
 static ZEROS: [u8; 4096] = [0; 4096];
 
@@ -52,8 +56,7 @@ pub(crate) fn scan(
 ) -> Result<Tail, Damage> {
     let mut offset = stale.end();
     while let Some((header, body)) = record_at(bytes, salt_crc, offset) {
-        let record = Record::decode_body(body)
-            .ok_or(Damage { offset, what: "unknown record type: use a newer binary" })?;
+        let record = Record::decode_body(body).ok_or(Damage { offset, what: UNKNOWN_RECORD })?;
         let len = header.total();
         visit(Scanned { offset, len, record }).map_err(|what| Damage { offset, what })?;
         offset += len;
@@ -62,7 +65,8 @@ pub(crate) fn scan(
     classify_tail(bytes, salt_crc, offset)
 }
 
-fn record_at(bytes: &[u8], salt_crc: SaltCrc, offset: usize) -> Option<(RecordHeader, &[u8])> {
+/// Returns the record at `offset`, if it is valid.
+pub(crate) fn record_at(bytes: &[u8], salt_crc: SaltCrc, offset: usize) -> Option<(RecordHeader, &[u8])> {
     let rest = bytes.get(offset..)?;
     let header = RecordHeader::decode(rest, salt_crc, offset)?;
     let body = header.body(rest)?;
@@ -95,6 +99,15 @@ fn classify_tail(bytes: &[u8], salt_crc: SaltCrc, bad: usize) -> Result<Tail, Da
         }
         _ => Ok(Tail::Torn { end: bad, dirty_end }),
     }
+}
+
+/// True if no unwritten sector explains the invalid record at `bad`.
+pub(crate) fn is_garbled(bytes: &[u8], salt_crc: SaltCrc, bad: usize) -> bool {
+    let header = RecordHeader::decode(&bytes[bad..], salt_crc, bad);
+    let end = bad + header.map_or(RECORD_HEADER_BYTES, |header| header.total());
+    let sectors = (bad - bad % SECTOR_BYTES..end).step_by(SECTOR_BYTES);
+    let mut parts = sectors.map(|sector| &bytes[sector.max(bad)..(sector + SECTOR_BYTES).min(bytes.len())]);
+    end > bytes.len() || !parts.any(|part| part.iter().all(|b| *b == 0))
 }
 
 /// True if a power failure could have left a sector between `bad` and `next` unwritten, that is, if the sector is zero

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::WalError;
-use super::format::{SaltCrc, SegmentHeader};
+use super::format::{SEGMENT_HEADER_BYTES, SaltCrc, SegmentHeader};
 use super::stale_sectors::SectorSums;
 use crate::disk::{Disk, DiskFile, OpenMode};
 
@@ -13,6 +13,7 @@ const PREFIX: &str = "wal-";
 const SUFFIX: &str = ".log";
 const BUILDING: &str = ".building";
 const SPARE: &str = ".spare";
+const DAMAGED: &str = ".damaged";
 const RESERVE: &str = "reserve";
 
 /// An open segment.
@@ -49,15 +50,24 @@ impl Segment {
         len: u64,
         prewrite: u64,
     ) -> Result<Self, WalError> {
+        let zeros = vec![0; prewrite.min(len.saturating_sub(SEGMENT_HEADER_BYTES as u64)) as usize];
+        Self::create_with(disk, dir, header, len, &zeros)
+    }
+
+    /// Like [`Self::create`], with `contents` after the header.
+    pub fn create_with(
+        disk: &dyn Disk,
+        dir: &Path,
+        header: SegmentHeader,
+        len: u64,
+        contents: &[u8],
+    ) -> Result<Self, WalError> {
         let path = dir.join(file_name(header.sequence));
         let building = dir.join(file_name(header.sequence) + BUILDING);
         let failed = |what| move |e| WalError::io(what, &building_of(dir, header.sequence), e);
         let file = disk.open(&building, OpenMode::CreateNew).map_err(failed("create"))?;
         file.preallocate(len).map_err(failed("reserve space for"))?;
-        let mut first = header.encode();
-        let prewritten = (first.len() as u64 + prewrite).min(len).max(first.len() as u64);
-        first.resize(prewritten as usize, 0);
-        file.write_all_at(&first, 0).map_err(failed("write"))?;
+        file.write_all_at(&[&header.encode(), contents].concat(), 0).map_err(failed("write"))?;
         file.sync_all().map_err(failed("sync"))?;
         disk.rename(&building, &path).map_err(failed("rename"))?;
         disk.sync_dir(dir).map_err(|e| WalError::io("sync directory", dir, e))?;
@@ -127,6 +137,17 @@ impl Spare {
 /// Removes a file of the log.
 pub(crate) fn remove(disk: &dyn Disk, path: &Path) -> Result<(), WalError> {
     disk.remove_file(path).map_err(|e| WalError::io("remove", path, e))
+}
+
+/// Takes a damaged log's segment out of the log, but keeps its file. Durable after the next sync of the directory.
+pub(crate) fn set_aside(disk: &dyn Disk, dir: &Path, sequence: u64) -> Result<(), WalError> {
+    let path = dir.join(file_name(sequence));
+    disk.rename(&path, &dir.join(file_name(sequence) + DAMAGED)).map_err(|e| WalError::io("rename", &path, e))
+}
+
+/// True if `name` is a file that [`set_aside`] made.
+pub(crate) fn is_set_aside(name: &str) -> bool {
+    name.strip_suffix(DAMAGED).and_then(sequence_of).is_some()
 }
 
 /// A file that reserves space for a full disk, because the commands that free space must be logged too.

@@ -12,6 +12,7 @@ use meta_types::controls::{Control, active};
 use super::format::{LogState, Record, SEGMENT_HEADER_BYTES, SegmentHeader, encode_record};
 use super::segment::{Reserve, Segment, Spare, remove};
 use super::stale_sectors::{SECTOR_BYTES, SectorSums, StaleSectors};
+use super::watermark::End;
 use super::{WalError, WalOptions, WalUsage};
 use crate::disk::{Appender, Disk};
 
@@ -132,6 +133,16 @@ impl Writer {
     /// Returns the log's state according to the durable records.
     pub fn durable(&self) -> &LogState {
         &self.durable
+    }
+
+    /// Returns where the durable records end.
+    pub fn end(&self) -> End {
+        End { segment: self.current.sequence(), offset: self.end, len: self.current.len }
+    }
+
+    /// Returns the log's disk and directory.
+    pub fn place(&self) -> (Arc<dyn Disk>, PathBuf) {
+        (Arc::clone(&self.disk), self.dir.clone())
     }
 
     /// Continues a recovered log, whose last segment ends at `end`.

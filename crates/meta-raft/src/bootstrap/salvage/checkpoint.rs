@@ -49,7 +49,9 @@ impl Base {
                 }
             };
             let at = base.core.applied();
-            let is_current = at.map(|at| at.index) == newest || (log.continues(at) && last >= newest);
+            let has_no_gap = log.gaps_after(at).all(|gap| Some(*gap.start()) > newest);
+            let is_current =
+                at.map(|at| at.index) == newest || (log.continues(at) && has_no_gap && last >= newest);
             if is_current && base.losses.is_empty() {
                 chosen = Some(base);
                 break;
@@ -60,7 +62,7 @@ impl Base {
             let errors: String = errors.iter().map(|error| format!(" ({error})")).collect();
             format!("no checkpoint is readable{errors}, and the log has been purged: restore a backup")
         };
-        Ok(Self { known_index: newest.max(last), ..chosen.ok_or_else(none)? })
+        Ok(Self { known_index: newest.max(log.reached), ..chosen.ok_or_else(none)? })
     }
 
     fn of(storage: &Storage, generation: &Generation, log: &Log) -> Result<Self, CheckpointError> {

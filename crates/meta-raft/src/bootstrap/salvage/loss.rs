@@ -1,6 +1,7 @@
 //! Describes what a salvage could not recover.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use meta_types::Revision;
@@ -25,6 +26,13 @@ pub enum Loss {
     },
     /// A whole table of puts and deletes is unreadable, for this reason.
     Table(String),
+    /// Log entries are unreadable, and the later ones were applied without them.
+    Gap {
+        /// The indexes of the entries.
+        indexes: RangeInclusive<u64>,
+        /// The first damage in the log.
+        cause: String,
+    },
     /// The end of the log is unreadable.
     Entries {
         /// The index of the last entry that was applied.
@@ -64,6 +72,12 @@ impl fmt::Display for Loss {
             Self::Table(cause) => write!(
                 f,
                 "dropped a file of puts and deletes, whose keys may be absent or have earlier values: {cause}"
+            ),
+            Self::Gap { indexes, cause } => write!(
+                f,
+                "dropped the writes in log entries {} to {}, whose keys may be absent or have earlier values: {cause}",
+                indexes.start(),
+                indexes.end()
             ),
             Self::Entries { after, revision, cause } => write!(
                 f,

@@ -3,7 +3,7 @@
 //! A salvage changes no record in the directory. Its result may differ from the state of every replica, so it can only
 //! start a new cluster, like a snapshot.
 //!
-//! 1. `log` reads the log up to its last intact record.
+//! 1. `log` reads every intact entry of the log.
 //! 2. `checkpoint` chooses a checkpoint, and finds copies of its damaged records.
 //! 3. The whole log is applied, as in `force_new_cluster`.
 //! 4. The keys whose values are still unreadable are deleted, and so is the history.
@@ -71,8 +71,8 @@ impl Salvaged {
             );
             return Err(failed(&why));
         }
-        let log =
-            Log::read(&wal_dir.as_deref().unwrap_or(dir).join(LOG_DIR)).map_err(|error| failed(&error))?;
+        let log = Log::read(dir, &wal_dir.as_deref().unwrap_or(dir).join(LOG_DIR))
+            .map_err(|error| failed(&error))?;
         let storage = open_storage(Arc::new(RealDisk), dir, options, Arc::new(Latencies::of_disk()));
         Self::of(&storage.map_err(|error| failed(&error))?, &log, lock).map_err(|error| failed(&error))
     }
@@ -81,6 +81,9 @@ impl Salvaged {
         let Base { mut core, mut losses, recovered, unreadable, known_index } = Base::choose(storage, log)?;
         let mut members = stored_members(storage).len();
         if log.continues(core.applied()) {
+            let cause = log.damage.clone().unwrap_or_default();
+            let gaps = log.gaps_after(core.applied());
+            losses.extend(gaps.map(|indexes| Loss::Gap { indexes, cause: cause.clone() }));
             let load = |index, needs: Needs, loaded: &mut Loaded| {
                 let compared = needs.load_or(loaded, LOST_VALUE);
                 losses.extend(compared.iter().map(|version| Loss::Compare { index, key: key_of(version) }));
@@ -90,9 +93,9 @@ impl Salvaged {
         }
         let applied =
             core.applied().ok_or("no checkpoint and no log entry is readable: restore a backup")?.index;
-        let gap =
-            (known_index > Some(applied)).then(|| "a later checkpoint or log entry is unusable".to_owned());
-        if let Some(cause) = log.damage.clone().or(gap) {
+        if log.has_unknown_end || known_index > Some(applied) {
+            let cause =
+                log.damage.as_deref().unwrap_or("a later checkpoint or log entry is unusable").to_owned();
             losses.push(Loss::Entries { after: applied, revision: core.revision(), cause });
         }
         let is_lost =

@@ -61,21 +61,21 @@ impl Collector for StateCollector {
     }
 }
 
-/// Encodes the damage to tables, and its repairs.
+/// Encodes the damage to tables and the log, and its repairs.
 fn damage(encoder: &mut DescriptorEncoder<'_>, context: &Context) -> fmt::Result {
     let damage = context.consensus.damage_report();
     for (name, help, value) in [
-        ("metastore_damaged_records", "Keys and values that were found damaged on disk", damage.found),
+        ("metastore_damaged_records", "Keys, values and logs that were found damaged on disk", damage.found),
         (
             "metastore_repaired_records",
-            "Damaged keys and values that were replaced with a good copy",
+            "Damaged keys, values and logs that were replaced with a good copy",
             damage.repaired,
         ),
     ] {
         let counter = ConstCounter::new(value);
         counter.encode(encoder.encode_descriptor(name, help, None, counter.metric_type())?)?;
     }
-    let help = "Keys and values that are damaged on disk and have not been repaired";
+    let help = "Keys, values and logs that are damaged on disk and have not been repaired";
     let gauge = ConstGauge::new(damage.unrepaired as i64);
     gauge.encode(encoder.encode_descriptor(
         "metastore_unrepaired_records",

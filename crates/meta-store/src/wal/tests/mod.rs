@@ -1,10 +1,12 @@
 //! Tests of the log: what it does (`basics`), what it refuses (`damage`), what power cuts leave (`crash`),
-//! that old bytes load (`golden`), and what comes of files that are used again (`reuse`).
+//! that old bytes load (`golden`), what comes of files that are used again (`reuse`), and what a replica keeps of a
+//! damaged log (`inspection`).
 
 mod basics;
 mod crash;
 mod damage;
 mod golden;
+mod inspection;
 mod reuse;
 mod roll;
 

@@ -36,11 +36,18 @@ fn a_member_with_a_damaged_log_serves_again_after_a_salvage_and_a_restore() {
 
     let segment = format!("{wal}/log/wal-0000000000000001.log");
     let mut log = fs::read(&segment).unwrap();
+    let end = log.windows(14).position(|window| window == b"value of after").unwrap();
+    fs::write(&segment, &log[..end]).unwrap();
+    let (code, losses, summary) = salvage(&[&data]);
+    assert!(code == 0 && losses.contains("any writes after revision 3"), "{losses}{summary}");
     let at = log.windows(16).position(|window| window == b"value of damaged").unwrap();
     log[at..at + 8].fill(b'!');
     fs::write(&segment, &log).unwrap();
     let (code, losses, summary) = salvage(&[&data, "--output", &snapshot]);
-    assert!(code == 0 && losses.contains("any writes after revision 2"), "{losses}{summary}");
+    assert!(
+        code == 0 && losses.lines().count() == 1 && losses.contains("writes in log entries"),
+        "{losses}{summary}"
+    );
     assert!(fs::read(&segment).unwrap() == log);
     let (code, _, error) = salvage(&[&data, "--output", &snapshot]);
     assert!(code == 1 && error.contains("exists"), "{error}");
@@ -53,5 +60,6 @@ fn a_member_with_a_damaged_log_serves_again_after_a_salvage_and_a_restore() {
     assert!(restored.status.success(), "{restored:?}");
     let (_member, client) = start();
     assert!(get(&client, "/kv/kept").1.contains("value of kept"));
-    assert_eq!(get(&client, "/kv/after").0, 404);
+    assert!(get(&client, "/kv/after").1.contains("value of after"));
+    assert_eq!(get(&client, "/kv/damaged").0, 404);
 }

@@ -1,0 +1,213 @@
+//! Records how far the log reached, in a file outside it. A log that was cut short, deleted or replaced by an older copy
+//! looks intact by itself.
+//!
+//! ```text
+//! one sector = "METAMARK" | crc32c u32 of the rest | segment u64 | end u64 | segment length u64
+//!              | vote | last position | refill: present u8, position | zeros
+//! ```
+//!
+//! The file is written after each sync of the log, so it is never ahead of an undamaged log. It has a sync of its own
+//! only for a new vote or segment. After a power failure its vote is therefore exact, and its position a lower bound.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::format::{Reader, Writer, u32_at};
+use super::stale_sectors::SECTOR_BYTES;
+use super::{Position, Vote, Wal, WalError};
+use crate::disk::{Disk, DiskFile, OpenMode, read_file, replace_file};
+
+const FILE: &str = "watermark";
+const MAGIC: [u8; 8] = *b"METAMARK";
+const FIELDS_AT: usize = MAGIC.len() + 4;
+
+/// States that the log may lack entries that this replica has acknowledged.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Refill {
+    /// The log is known to have reached this entry. It may have reached further.
+    pub reached: Option<Position>,
+}
+
+/// The end of the log's records.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct End {
+    pub segment: u64,
+    pub offset: u64,
+    /// The length of the segment's file.
+    pub len: u64,
+}
+
+/// The contents of the file.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Mark {
+    pub end: End,
+    pub vote: Option<Vote>,
+    pub last: Option<Position>,
+    pub refill: Option<Refill>,
+}
+
+impl Mark {
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(SECTOR_BYTES);
+        out.extend_from_slice(&MAGIC);
+        let mut w = Writer(&mut out);
+        w.u32(0);
+        [self.end.segment, self.end.offset, self.end.len].into_iter().for_each(|field| w.u64(field));
+        w.optional_vote(self.vote);
+        w.optional_position(self.last);
+        w.u8(self.refill.is_some().into());
+        w.optional_position(self.refill.and_then(|refill| refill.reached));
+        out.resize(SECTOR_BYTES, 0);
+        let crc = crc32c::crc32c(&out[FIELDS_AT..]);
+        out[MAGIC.len()..FIELDS_AT].copy_from_slice(&crc.to_le_bytes());
+        out
+    }
+
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let fields = bytes.get(FIELDS_AT..).filter(|_| bytes.starts_with(&MAGIC))?;
+        if u32_at(bytes, MAGIC.len()) != crc32c::crc32c(fields) {
+            return None;
+        }
+        let mut r = Reader(fields);
+        let end = End { segment: r.u64()?, offset: r.u64()?, len: r.u64()? };
+        let (vote, last) = (r.optional_vote()?, r.optional_position()?);
+        let (refills, reached) = (r.flag()?, r.optional_position()?);
+        Some(Self { end, vote, last, refill: refills.then_some(Refill { reached }) })
+    }
+}
+
+/// The watermark of a data directory.
+pub struct Watermark {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    /// `None` while there is no intact file.
+    file: Option<Arc<dyn DiskFile>>,
+    pub(super) mark: Mark,
+    /// True if there should have been an intact file, and there was none.
+    pub(super) is_lost: bool,
+    is_synced: bool,
+}
+
+impl Watermark {
+    /// Returns a watermark for a log that has acknowledged nothing. It replaces any file in `dir`.
+    pub fn new(disk: Arc<dyn Disk>, dir: &Path) -> Self {
+        Self { disk, dir: dir.to_owned(), file: None, mark: Mark::default(), is_lost: false, is_synced: true }
+    }
+
+    /// Reads the watermark in `dir`. A directory below feature level 7 need not have one, so `is_required` says whether
+    /// its absence is damage.
+    pub fn read(disk: Arc<dyn Disk>, dir: &Path, is_required: bool) -> Result<Self, WalError> {
+        let (path, mut watermark) = (dir.join(FILE), Self::new(disk, dir));
+        match read_file(&*watermark.disk, &path, SECTOR_BYTES as u64).map(|bytes| Mark::decode(&bytes)) {
+            Ok(Some(mark)) => {
+                watermark.mark = mark;
+                watermark.open().map_err(|e| WalError::io("open", &path, e))?;
+            }
+            Ok(None) => watermark.is_lost = true,
+            Err(e) if e.kind() == io::ErrorKind::NotFound => watermark.is_lost = is_required,
+            Err(e) if e.kind() == io::ErrorKind::InvalidData || is_bad_sector(&e) => watermark.is_lost = true,
+            Err(e) => return Err(WalError::io("read", &path, e)),
+        }
+        Ok(watermark)
+    }
+
+    /// True if the file was intact, so that the replica's last vote is known whatever has happened to the log.
+    pub fn is_intact(&self) -> bool {
+        self.file.is_some()
+    }
+
+    /// Returns the path of the file in the data directory `dir`.
+    pub fn path_in(dir: &Path) -> PathBuf {
+        dir.join(FILE)
+    }
+
+    pub(super) fn path(&self) -> PathBuf {
+        Self::path_in(&self.dir)
+    }
+
+    fn open(&mut self) -> io::Result<()> {
+        self.file = Some(self.disk.open(&self.path(), OpenMode::ReadWrite)?.into());
+        Ok(())
+    }
+
+    /// Writes `mark`, and syncs it if `durably`.
+    pub(super) fn store(&mut self, mark: Mark, durably: bool) -> Result<(), WalError> {
+        let (bytes, has_file) = (mark.encode(), self.file.is_some());
+        let written = match &self.file {
+            Some(file) if durably => file.write_all_at(&bytes, 0).and_then(|()| file.sync_data()),
+            Some(file) => file.write_all_at(&bytes, 0),
+            None => replace_file(&*self.disk, &self.dir, FILE, &bytes).and_then(|()| self.open()),
+        };
+        written.map_err(|e| WalError::io("write", &self.path(), e))?;
+        (self.mark, self.is_synced) = (mark, durably || !has_file);
+        Ok(())
+    }
+
+    /// Follows a sync of the log. A full disk must not stop the commands that free space, so the file may stay behind.
+    pub(super) fn advance(
+        &mut self,
+        end: End,
+        vote: Option<Vote>,
+        last: Option<Position>,
+    ) -> Result<(), WalError> {
+        let ballot = |vote: Option<Vote>| vote.map(|vote| (vote.term, vote.node_id));
+        let durably = end.segment != self.mark.end.segment || ballot(vote) != ballot(self.mark.vote);
+        if_space(self.store(Mark { end, vote, last, ..self.mark }, durably))
+    }
+}
+
+/// True if the device could not read a sector.
+pub(super) fn is_bad_sector(error: &io::Error) -> bool {
+    const EIO: i32 = 5;
+    error.raw_os_error() == Some(EIO)
+}
+
+fn if_space(result: Result<(), WalError>) -> Result<(), WalError> {
+    result.or_else(|error| if error.is_disk_full() { Ok(()) } else { Err(error) })
+}
+
+impl Wal {
+    /// Restores a vote that the log has lost, and updates `watermark` from now on.
+    pub fn keep_watermark(&self, mut watermark: Watermark) -> Result<(), WalError> {
+        let Mark { vote, refill, .. } = watermark.mark;
+        if refill.is_some()
+            && let Some(vote) = vote.filter(|vote| vote.is_after(self.vote()))
+        {
+            self.save_vote(vote)?;
+            self.sync()?;
+        }
+        let writer = self.writer.lock();
+        watermark.mark =
+            Mark { end: writer.end(), vote: writer.durable().vote, last: self.durable(), refill };
+        if_space(watermark.store(watermark.mark, true))?;
+        *self.watermark.lock() = Some(watermark);
+        Ok(())
+    }
+
+    /// Makes the watermark durable if it has changed. It does not delay a sync of the log. An error is permanent.
+    pub fn sync_watermark(&self) -> Result<(), WalError> {
+        let unsynced = self.watermark.lock().as_mut().and_then(|watermark| {
+            let was_synced = std::mem::replace(&mut watermark.is_synced, true);
+            Some((watermark.file.clone().filter(|_| !was_synced)?, watermark.path()))
+        });
+        let Some((file, path)) = unsynced else { return Ok(()) };
+        let synced = if_space(file.sync_data().map_err(|e| WalError::io("sync", &path, e)));
+        synced.inspect_err(|error| self.index.write().stop(error))
+    }
+
+    /// Returns the pending refill, if the log may lack acknowledged entries. It survives restarts.
+    pub fn refill(&self) -> Option<Refill> {
+        self.watermark.lock().as_ref()?.mark.refill
+    }
+
+    /// Records that the log is whole again, or that the operator has accepted the loss.
+    pub fn end_refill(&self) -> Result<(), WalError> {
+        let mut watermark = self.watermark.lock();
+        let Some(watermark) = watermark.as_mut() else { return Ok(()) };
+        watermark.mark.refill = None;
+        // If the file keeps the flag, the next start only confirms the log again.
+        if_space(watermark.store(watermark.mark, true))
+    }
+}

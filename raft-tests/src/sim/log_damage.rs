@@ -1,0 +1,74 @@
+//! Damages the log of a replica that is down: short, missing, corrupt and stale files.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use meta_store::{Disk, MemDisk};
+
+use super::chance::Chance;
+use super::world::World;
+
+const LOG_DIR: &str = "/data/log";
+const WATERMARK: &str = "/data/watermark";
+
+/// What happens to a log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LogDamage {
+    /// A segment is cut short.
+    Short,
+    /// A segment is deleted.
+    Missing,
+    /// All segments are deleted.
+    AllMissing,
+    /// A bit of a segment is flipped.
+    Flipped,
+    /// The newest segment lacks its last writes, as an older copy does.
+    Stale,
+    /// The watermark is deleted.
+    NoWatermark,
+}
+
+impl LogDamage {
+    /// Every kind.
+    pub const ALL: [Self; 6] =
+        [Self::Short, Self::Missing, Self::AllMissing, Self::Flipped, Self::Stale, Self::NoWatermark];
+
+    fn apply(self, disk: &MemDisk, chance: &Chance) {
+        let names = disk.list(Path::new(LOG_DIR)).unwrap_or_default();
+        let names = names.iter().filter(|name| name.ends_with(".log"));
+        let segments: Vec<PathBuf> = names.map(|name| Path::new(LOG_DIR).join(name)).collect();
+        let Some(newest) = segments.last() else { return };
+        let path = if self == Self::Stale || chance.one_in(2) { newest } else { chance.pick(&segments) };
+        let mut bytes = disk.contents(path).unwrap_or_default();
+        let written = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
+        let at = chance.below(written as u64 + 1) as usize;
+        match self {
+            Self::Short => bytes.truncate(at),
+            Self::Flipped => bytes[at] ^= 1 << chance.below(8),
+            Self::Stale => bytes[at..].fill(0),
+            Self::Missing => return disk.lose(path),
+            Self::AllMissing => return segments.iter().for_each(|path| disk.lose(path)),
+            Self::NoWatermark => return disk.lose(Path::new(WATERMARK)),
+        }
+        disk.put(path, bytes);
+    }
+}
+
+impl World {
+    /// Kills a replica and damages its log. False if that cannot be done now.
+    pub(super) fn damage_log(&mut self, replica: usize, damage: LogDamage, down: Duration) -> bool {
+        let node = self.nodes[replica].clone();
+        let is_serving = node.handle().is_some_and(|handle| handle.status().borrow().serving);
+        let watermark = node.disk().contents(Path::new(WATERMARK));
+        // A replacement loses a second disk.
+        let Some(watermark) = watermark.filter(|_| is_serving && self.replacement.is_none()) else {
+            return false;
+        };
+        self.crash(replica, false, down);
+        // The kernel writes it back long before a file is damaged.
+        node.disk().put(Path::new(WATERMARK), watermark);
+        damage.apply(&node.disk(), &self.chance);
+        self.observer.note_damage(replica);
+        true
+    }
+}
