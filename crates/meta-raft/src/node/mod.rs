@@ -30,6 +30,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures_util::FutureExt as _;
 use meta_store::DirectoryLock;
+use meta_types::controls::{Control, active};
 use meta_types::limits::FEATURE_LEVEL;
 use openraft::errors::{InitializeError, RaftError};
 use parking_lot::RwLock;
@@ -167,7 +168,8 @@ async fn launch(
     let start = disk.state_to_start_from(&options, &seams.workers, &peers).await?;
     check_level(&options, &start.core)?;
     let parts = Parts::new(&options, &seams, &disk, start);
-    if disk.wal.refill().is_some() {
+    // Injected bug: the replica takes part in elections with what is left of its log.
+    if disk.wal.refill().is_some() && !active(Control::VoteAfterLostLog) {
         parts.state.votes.set(Candidates::None);
         Arc::make_mut(&mut config).enable_elect = false;
     }

@@ -3,7 +3,6 @@
 //! A voter rejects a candidate whose log is behind its own, which is what keeps committed entries in every leader's
 //! log. With a shortened log, that check would pass candidates that lack them.
 
-use meta_types::controls::{Control, active};
 use tokio::sync::watch;
 
 use crate::types::LogId;
@@ -37,9 +36,8 @@ impl VoteGate {
     pub(crate) fn admits(&self, last: Option<LogId>) -> bool {
         match *self.0.borrow() {
             Candidates::All => true,
-            Candidates::Reaching(bound) if last >= bound => true,
-            // Injected bug: the replica votes with what is left of its log.
-            Candidates::Reaching(_) | Candidates::None => active(Control::VoteAfterLostLog),
+            Candidates::Reaching(bound) => last >= bound,
+            Candidates::None => false,
         }
     }
 
