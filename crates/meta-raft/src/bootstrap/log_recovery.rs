@@ -1,7 +1,7 @@
 //! Opens a replica's log, and decides whether the replica may start if the log is damaged.
 //!
 //! A member starts with what is intact, and does not vote until it is refilled (see `node::refill`). It needs an
-//! operator only if nobody can refill it, or if it cannot know its last vote.
+//! operator only if no other voter has the lost entries, or if its last vote is unknown.
 
 use std::fmt::Display;
 use std::path::Path;
