@@ -50,11 +50,18 @@ for role in replica dispatcher node; do
   done
 done
 
+service=$name.$namespace
 if [ ! -e "$dir/cluster.json" ]; then
-  service=$name.$namespace.svc
-  metactl cluster init --dir "$dir" "${missing[@]}" --rest-names "$name,$service,$service.$domain,localhost$rest_names" >&2
+  metactl cluster init --dir "$dir" "${missing[@]}" \
+    --rest-names "$name,$service,$service.svc,$service.svc.$domain,localhost$rest_names" >&2
 elif [ "${#missing[@]}" != 0 ]; then
   metactl cluster add-host --dir "$dir" "${missing[@]}" >&2
+fi
+# Renewing replaces keys, so it is left to the operator.
+known=$(tr -d ' \n"' < "$dir/cluster.json" | sed -n 's/.*rest-names:\[\([^]]*\)].*/\1/p')
+if [[ ,$known, != *,"$service",* ]]; then
+  echo "secrets.sh: the dispatchers' certificates lack the name $service. To add it, run this and then the script again:" >&2
+  echo "  metactl cluster cert renew --dir ${dir@Q} --rest-names ${known:+$known,}$service" >&2
 fi
 [ -d "$dir/users/prometheus" ] || metactl cluster cert issue prometheus --role viewer --dir "$dir" >&2
 

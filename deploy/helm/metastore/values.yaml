@@ -16,6 +16,9 @@ image:
 clusterDomain: cluster.local
 # Address on which all ports listen. Use "[::]" if pods have IPv6 addresses.
 bindAddress: 0.0.0.0
+# User and group id of all pods, or "platform" to let an admission controller assign runAsUser and fsGroup, as OpenShift
+# requires. Choose it at installation: the files on the volumes belong to this user.
+podUser: 10001
 
 tls:
   # Where certificates come from:
@@ -76,10 +79,13 @@ node:
   count: 2
   imageTag: ""
   # How jobs are separated from the node's key and from each other. A node that cannot set it up does not start.
-  #   landlock     needs Landlock in the kernel; meets the "restricted" Pod Security Standard
+  #   landlock     needs Linux 5.13 or newer with Landlock enabled; meets the "restricted" Pod Security Standard
   #   user         the node runs as root with six capabilities, and jobs as another user; meets "baseline"
-  #   namespaces   the full sandbox; needs user namespaces for pods, and the "privileged" standard
+  #   namespaces   the full sandbox; needs Kubernetes 1.33 with user namespaces for pods, and the "privileged" standard
   sandbox: landlock
+  # Allows "namespaces" before Kubernetes 1.33. Set it only if the feature gates UserNamespacesSupport and ProcMountType are
+  # on; otherwise Kubernetes drops the pods' hostUsers and procMount, and the nodes fail to start.
+  hasUserNamespaceGates: false
   # Keys of conf/jobmaster.toml.
   config:
     node.slots: 2
@@ -103,6 +109,15 @@ node:
   nodeSelector: {}
   tolerations: []
   priorityClassName: ""
+  podAnnotations: {}
+
+rollout:
+  # A pod that restarts replicas and dispatchers for an upgrade, each only while all others of its role are ready. It needs
+  # a Role, and has the replicas' image, nodeSelector, tolerations and priority class.
+  # false: Kubernetes restarts them even while another is down, which can cost the store its quorum.
+  enabled: true
+  resources:
+    requests: {cpu: 20m, memory: 32Mi}
   podAnnotations: {}
 
 networkPolicy:

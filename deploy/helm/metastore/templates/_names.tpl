@@ -35,6 +35,13 @@ labels:
 {{ include "metastore.name" $ }}-{{ index . 1 }}.{{ $.Release.Namespace }}.svc.{{ $.Values.clusterDomain }}
 {{- end }}
 
+{{/* Every name under which a pod's DNS search path finds a Service or POD.SERVICE, separated by commas. */}}
+{{- define "metastore.dnsNames" -}}
+{{- $ := first . -}}
+{{- $qualified := print (last .) "." $.Release.Namespace -}}
+{{ $qualified }}.svc.{{ $.Values.clusterDomain }},{{ $qualified }}.svc,{{ $qualified }},{{ last . }}
+{{- end }}
+
 {{/* The replicas' client addresses, separated by commas. */}}
 {{- define "metastore.endpoints" -}}
 {{- range $i := until (int .Values.replica.count) -}}

@@ -5,19 +5,35 @@
 {{- if eq (last .) "node" }}{{ (first .).Values.node.sandbox }}{{ end -}}
 {{- end }}
 
+{{/* A role's values, as JSON. The rollout pod has the replicas' image and hosts: if it cannot start, no replica is replaced. */}}
+{{- define "metastore.podValues" -}}
+{{- $values := (first .).Values -}}
+{{- if eq (last .) "rollout" -}}
+{{- $defaults := dict "podAnnotations" dict "resources" (dict "requests" (dict "cpu" "20m" "memory" "32Mi")) -}}
+{{- $shared := pick $values.replica "imageTag" "nodeSelector" "tolerations" "priorityClassName" -}}
+{{- merge $shared (default dict $values.rollout) $defaults | toJson -}}
+{{- else -}}
+{{- index $values (last .) | toJson -}}
+{{- end -}}
+{{- end }}
+
 {{- define "metastore.podSpec" -}}
 {{- $ := first . -}}
 {{- $sandbox := include "metastore.sandbox" . -}}
-automountServiceAccountToken: false
+automountServiceAccountToken: {{ eq (last .) "rollout" }}
 enableServiceLinks: false
 {{- if eq $sandbox "namespaces" }}
 hostUsers: false
 {{- end }}
 securityContext:
   runAsNonRoot: {{ ne $sandbox "user" }}
-  runAsUser: {{ ternary 0 10001 (eq $sandbox "user") }}
-  runAsGroup: 10001
-  fsGroup: 10001
+  {{- /* `helm upgrade --reuse-values` keeps an older chart's defaults, which may lack the key. */}}
+  {{- $user := default 10001 $.Values.podUser }}
+  {{- if ne (toString $user) "platform" }}
+  runAsUser: {{ ternary 0 (int $user) (eq $sandbox "user") }}
+  runAsGroup: {{ int $user }}
+  fsGroup: {{ int $user }}
+  {{- end }}
   # The default would make every package file writable again at each start.
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile:
@@ -28,7 +44,7 @@ imagePullSecrets:
   - name: {{ quote . }}
   {{- end }}
 {{- end }}
-{{- range $key, $value := pick (index $.Values (last .)) "nodeSelector" "tolerations" "priorityClassName" }}
+{{- range $key, $value := pick (include "metastore.podValues" . | fromJson) "nodeSelector" "tolerations" "priorityClassName" }}
 {{- with $value }}
 {{ $key }}: {{ toJson . }}
 {{- end }}
@@ -38,10 +54,11 @@ imagePullSecrets:
 {{- define "metastore.container" -}}
 {{- $ := first . -}}
 {{- $sandbox := include "metastore.sandbox" . -}}
-image: "{{ $.Values.image.repository }}:{{ coalesce (index $.Values (last .)).imageTag $.Values.image.tag $.Chart.AppVersion }}"
+{{- $values := include "metastore.podValues" . | fromJson -}}
+image: "{{ $.Values.image.repository }}:{{ coalesce $values.imageTag $.Values.image.tag $.Chart.AppVersion }}"
 imagePullPolicy: {{ $.Values.image.pullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError
-resources: {{ toJson (index $.Values (last .)).resources }}
+resources: {{ toJson $values.resources }}
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true

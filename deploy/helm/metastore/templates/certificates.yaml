@@ -32,19 +32,19 @@ spec:
 {{- end }}
 
 {{- /* Dispatchers share one certificate, and so do nodes, so that adding a pod restarts no other. */}}
-{{- $service := printf "%s.%s.svc" $name .Release.Namespace }}
-{{- $rest := list (print "*." (include "metastore.domain" (list $ "dispatcher"))) $name $service (print $service "." .Values.clusterDomain) "localhost" }}
+{{- $rest := include "metastore.dnsNames" (list $ $name) | splitList "," }}
+{{- $rest = concat (list (print "*." (include "metastore.domain" (list $ "dispatcher")))) $rest (list "localhost") }}
 {{- $subjects := dict
       "admin" (dict "role" "admin")
-      "dispatcher" (dict "role" "dispatcher" "hosts" (concat $rest $settings.restNames))
+      "dispatcher" (dict "role" "dispatcher" "hosts" (concat $rest $settings.restNames | uniq))
       "node" (dict "role" "node" "hosts" (list (print "*." (include "metastore.domain" (list $ "node"))))) }}
-{{- if .Values.monitoring.podMonitor }}
+{{- if or .Values.monitoring.podMonitor (include "metastore.rollout.enabled" .) }}
 {{- $_ := set $subjects "metrics" (dict "role" "viewer") }}
 {{- end }}
 {{- /* A replica's certificate must name its member. */}}
 {{- range $i := until (int .Values.replica.count) }}
-{{- $host := printf "%s-replica-%d.%s" $name $i (include "metastore.domain" (list $ "replica")) }}
-{{- $_ := set $subjects (print "replica-" $i) (dict "role" "replica" "hosts" (list $host)) }}
+{{- $hosts := include "metastore.dnsNames" (list $ (printf "%s-replica-%d.%s-replica" $name $i $name)) | splitList "," }}
+{{- $_ := set $subjects (print "replica-" $i) (dict "role" "replica" "hosts" $hosts) }}
 {{- end }}
 {{- range $suffix, $subject := $subjects }}
 ---

@@ -36,6 +36,13 @@ spec:
     - ports:
         - {port: 53, protocol: UDP}
         - {port: 53, protocol: TCP}
+    # OpenShift's DNS pods listen on another port than their Service.
+    - to:
+        - namespaceSelector:
+            matchLabels: {kubernetes.io/metadata.name: openshift-dns}
+      ports:
+        - {port: 5353, protocol: UDP}
+        - {port: 5353, protocol: TCP}
     {{- toYaml $policy.jobEgress | nindent 4 }}
   {{- end }}
 {{- end }}

@@ -60,4 +60,34 @@ spec:
           persistentVolumeClaim:
             claimName: data-{{ $name }}-{{ $role }}-0
         {{- end }}
+---
+{{- /* A rollback renders nothing, but it runs the hooks of its target revision before it changes any object. */}}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- include "metastore.metadata" (list $ "restore" "rollback-rejected") | nindent 2 }}
+  annotations:
+    helm.sh/hook: pre-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-failed
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  backoffLimit: 0
+  # It must also fail if its pod cannot start.
+  activeDeadlineSeconds: 30
+  template:
+    metadata:
+      labels:
+        {{- include "metastore.selector" (list $ "restore") | nindent 8 }}
+    spec:
+      {{- include "metastore.podSpec" $of | nindent 6 }}
+      restartPolicy: Never
+      containers:
+        - name: reject
+          {{- include "metastore.container" $of | nindent 10 }}
+          command: [sh, -c, 'echo "$0" >&2; exit 1']
+          args:
+            - >-
+              rollback rejected: this revision only restored a backup, and returning to it would delete all servers.
+              No object was changed. Before the next upgrade, remove this attempt from Helm's history:
+              kubectl -n {{ .Release.Namespace }} delete secret -l owner=helm,name={{ .Release.Name }},status=pending-rollback
 {{- end }}

@@ -1,4 +1,4 @@
-//! Lints the Helm chart, and runs its pods through the events that Kubernetes causes.
+//! Runs the chart's pods through the events that Kubernetes causes.
 
 use std::fs;
 use std::path::Path;
@@ -6,56 +6,31 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
-use super::kubelet::Cluster;
-use super::manifests::{CHART, EVERYTHING, NAMESPACE, RELEASE, find, helm, render};
-use super::{
-    Ended, HELLO, binaries, certificates, containers, eventually, expect_hidden_from_jobs, items, run_hello,
-    text,
+use crate::conformance::deployment::kubelet::Cluster;
+use crate::conformance::deployment::manifests::{NAMESPACE, RELEASE};
+use crate::conformance::deployment::{
+    HELLO, certificates, eventually, expect_hidden_from_jobs, items, run_hello, text,
 };
 use crate::tools::{self, step};
 
 const NODE_KEY: &str = "/etc/metastore/tls/tls.key";
 
 /// Runs every scenario, or only the default installation's start and restart.
-pub fn run(is_short: bool) -> anyhow::Result<Ended> {
-    if let Some(lacks) = containers::unavailable(&["helm", "java", "openssl"]) {
-        return Ok(lacks);
-    }
-    let binaries = binaries()?;
-    step("helm lint", lint)?;
-    let mut cluster = Cluster::new("chart-default", &binaries)?;
+pub fn run(binaries: &Path, is_short: bool) -> anyhow::Result<()> {
+    let mut cluster = Cluster::new("chart-default", binaries)?;
     step("pods start before their peers and names exist", || first_start(&mut cluster))?;
+    step("the rollout pod observes the servers", || observe_from_rollout(&mut cluster))?;
     step("pods return with new addresses", || replace_pods(&mut cluster))?;
     if !is_short {
         step("the nodes' host vanishes", || lose_nodes(&mut cluster))?;
         step("all pods lose power and swap addresses", || swap_addresses(&mut cluster))?;
         step("backup and restore", || backup_and_restore(&mut cluster))?;
         drop(cluster);
-        step("cluster init, the full sandbox and five replicas", || grow_with_secrets(&binaries))?;
-        step("jobs as another user", || run_job_with(&binaries, "node.sandbox=user"))?;
-        step("no TLS", || run_job_with(&binaries, "tls.source=none"))?;
+        step("cluster init, the full sandbox and five replicas", || grow_with_secrets(binaries))?;
+        step("jobs as another user", || run_job_with(binaries, "node.sandbox=user"))?;
+        step("a user id from OpenShift's range", || run_job_with(binaries, "podUser=1000680000"))?;
+        step("no TLS", || run_job_with(binaries, "tls.source=none"))?;
     }
-    Ok(Ended::Passed)
-}
-
-fn lint() -> anyhow::Result<()> {
-    for values in ["", EVERYTHING] {
-        tools::output(&mut helm(&["lint", "--strict", CHART], values))?;
-    }
-    for (values, cause) in [
-        ("replica.count=4", "count"),
-        ("replicas=3", "replicas"),
-        ("fullnameOverride=1st", "starting with a letter"),
-        ("monitoring.podMonitor=true", "networkPolicy.metricsFrom"),
-        ("restore.enabled=true", "backup.existingClaim"),
-    ] {
-        let error = render(values).err().with_context(|| format!("the chart accepts {values}"))?.to_string();
-        let message = error.split_once("Error:").unwrap_or_default().1;
-        ensure!(message.contains(cause), "the error for {values} does not name {cause}: {error}");
-    }
-    let objects = render(EVERYTHING)?;
-    let rules = find(&objects, "PrometheusRule", &RELEASE.into())?;
-    ensure!(items(&rules["spec"]["groups"]).count() > 0, "the PrometheusRule has no rules");
     Ok(())
 }
 
@@ -98,6 +73,28 @@ fn first_start(cluster: &mut Cluster) -> anyhow::Result<()> {
     );
     hello(cluster, "first")?;
     expect_hidden_from_jobs(&|args| cluster.metactl(args), NODE_KEY)
+}
+
+/// Calls the functions of `rollout.sh` that ask the servers, with the pod's own variables, certificate and user.
+fn observe_from_rollout(cluster: &mut Cluster) -> anyhow::Result<()> {
+    // `replica 7` does not exist, like a pod on a lost host that Kubernetes still reports as ready.
+    let script = r#"source /etc/metastore/rollout/rollout.sh; ready='"type": "Ready", "status": "True"'
+        voters 3; health replica 1 "$ready"; health dispatcher 1 "$ready"; health replica 7 "$ready"
+        health replica 1 ''; health replica 7 ''"#;
+    cluster.start("rollout")?;
+    let pod = cluster.take("rollout")?;
+    eventually("the rollout pod logs its first pass", || {
+        let log = fs::read_to_string(cluster.dir.join("rollout.log"))?;
+        ensure!(log.contains("failed to read StatefulSet"), "its log is {log:?}");
+        Ok(())
+    })?;
+    eventually("the rollout pod sees the servers' states", || {
+        let seen = tools::output(&mut pod.exec("bash", &["-c", script]))?;
+        ensure!(seen == "3\nready\nready\nunready\nunready\ndown\n", "it sees {seen:?}");
+        Ok(())
+    })?;
+    pod.signal("TERM")?;
+    pod.wait()
 }
 
 /// The remaining pods keep connections to the old addresses, and DNS is stale at first.

@@ -1,0 +1,159 @@
+//! Checks the objects that the chart renders, without running any.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context as _, ensure};
+use serde_json::{Value, json};
+
+use crate::conformance::deployment::manifests::{CHART, EVERYTHING, NAMESPACE, RELEASE, find, helm, render};
+use crate::conformance::deployment::{certificates, items, scratch, text};
+use crate::tools;
+
+/// Runs `helm lint`, and checks that each invalid value is rejected with its cause.
+pub fn lint() -> anyhow::Result<()> {
+    for values in ["", EVERYTHING] {
+        tools::output(&mut helm(&["lint", "--strict", CHART], values))?;
+    }
+    for (values, cause) in [
+        ("replica.count=4", "count"),
+        ("replicas=3", "replicas"),
+        ("fullnameOverride=1st", "starting with a letter"),
+        ("monitoring.podMonitor=true", "networkPolicy.metricsFrom"),
+        ("restore.enabled=true", "backup.existingClaim"),
+    ] {
+        let error = render(values).err().with_context(|| format!("the chart accepts {values}"))?.to_string();
+        let message = error.split_once("Error:").unwrap_or_default().1;
+        ensure!(message.contains(cause), "the error for {values} does not name {cause}: {error}");
+    }
+    let objects = render(EVERYTHING)?;
+    let rules = find(&objects, "PrometheusRule", &RELEASE.into())?;
+    ensure!(items(&rules["spec"]["groups"]).count() > 0, "the PrometheusRule has no rules");
+    Ok(())
+}
+
+/// Runs the other checks of this module, and reports all that fail.
+pub fn check(binaries: &Path) -> anyhow::Result<()> {
+    let objects = render("networkPolicy.jobEgress[0].to[0].ipBlock.cidr=192.0.2.0/24")?;
+    let results = [
+        holds_back_restarts(&objects),
+        rejects_rollback_to_restore(),
+        requires_user_namespaces(),
+        states_landlock(),
+        leaves_user_to_platform(),
+        admits_openshift_dns(&objects),
+        requests_short_names(&objects),
+        script_issues_short_names(binaries),
+    ];
+    let failures: Vec<_> = results.into_iter().filter_map(Result::err).map(|it| format!("{it:#}")).collect();
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    Ok(())
+}
+
+fn named<'a>(objects: &'a [Value], kind: &str, suffix: &str) -> anyhow::Result<&'a Value> {
+    find(objects, kind, &format!("{RELEASE}-{suffix}").into())
+}
+
+fn holds_back_restarts(objects: &[Value]) -> anyhow::Result<()> {
+    for role in ["replica", "dispatcher"] {
+        let strategy = &named(objects, "StatefulSet", role)?["spec"]["updateStrategy"];
+        ensure!(strategy["type"] == "OnDelete", "Kubernetes would restart a {role} while another is down");
+    }
+    for rule in items(&named(objects, "Role", "rollout")?["rules"]) {
+        let is_narrow =
+            items(&rule["resourceNames"]).count() > 0 && items(&rule["verbs"]).all(|it| it != "patch");
+        ensure!(is_narrow, "the rollout pod may do too much: {rule}");
+    }
+    Ok(())
+}
+
+fn rejects_rollback_to_restore() -> anyhow::Result<()> {
+    let objects = render("backup.enabled=true,restore.enabled=true")?;
+    let hook = objects.iter().find(|it| it["metadata"]["annotations"]["helm.sh/hook"] == "pre-rollback");
+    let hook = hook.context("a rollback to a restore's revision would delete the StatefulSets")?;
+    let container = &hook["spec"]["template"]["spec"]["containers"][0];
+    let words: Vec<_> = items(&container["command"]).chain(items(&container["args"])).map(text).collect();
+    let (program, args) = words.split_first().context("the hook has no command")?;
+    let output = tools::program(program, args).output()?;
+    ensure!(
+        !output.status.success() && output.stderr.starts_with(b"rollback rejected"),
+        "the hook does not reject the rollback: {output:?}"
+    );
+    Ok(())
+}
+
+fn requires_user_namespaces() -> anyhow::Result<()> {
+    let render_for = |version: &str, values: &str| {
+        let values = format!("node.sandbox=namespaces{values}");
+        tools::output(&mut helm(&["template", RELEASE, CHART, "--kube-version", version], &values))
+    };
+    ensure!(
+        render_for("v1.32.9-eks-1", "")
+            .is_err_and(|error| error.to_string().contains("UserNamespacesSupport")),
+        "the chart accepts node.sandbox=namespaces on Kubernetes 1.32, which drops hostUsers and procMount"
+    );
+    render_for("v1.32.9-eks-1", ",node.hasUserNamespaceGates=true")?;
+    render_for("v1.33.0-gke.1", "").map(drop)
+}
+
+fn states_landlock() -> anyhow::Result<()> {
+    let notes = fs::read_to_string(tools::root().join(CHART).join("templates/NOTES.txt"))?;
+    ensure!(notes.contains("Landlock"), "the installation's notes do not say that nodes need Landlock");
+    Ok(())
+}
+
+fn leaves_user_to_platform() -> anyhow::Result<()> {
+    for is_restore in [false, true] {
+        let objects = render(&format!("podUser=platform,backup.enabled=true,restore.enabled={is_restore}"))?;
+        for object in objects.iter().filter(|it| it["spec"]["template"].is_object()) {
+            let (name, pod) = (&object["metadata"]["name"], &object["spec"]["template"]["spec"]);
+            ensure!(pod["securityContext"]["runAsNonRoot"] == true, "{name} could run as root");
+            for field in ["runAsUser", "runAsGroup", "fsGroup"] {
+                ensure!(!pod.to_string().contains(&format!("\"{field}\"")), "{name} sets {field}");
+            }
+        }
+    }
+    let as_root = render("podUser=platform,node.sandbox=user");
+    ensure!(as_root.is_err_and(|it| it.to_string().contains("as root")), "node.sandbox=user needs no root");
+    Ok(())
+}
+
+fn admits_openshift_dns(objects: &[Value]) -> anyhow::Result<()> {
+    let rules = items(&named(objects, "NetworkPolicy", "node")?["spec"]["egress"]);
+    let mut ports = rules.flat_map(|rule| items(&rule["ports"]));
+    ensure!(
+        ports.any(|it| *it == json!({"port": 5353, "protocol": "UDP"})),
+        "jobEgress blocks OpenShift's DNS"
+    );
+    Ok(())
+}
+
+/// Returns the names under which a pod finds `name`.
+fn search_path(name: &str) -> [String; 4] {
+    let qualified = format!("{name}.{NAMESPACE}");
+    [name.to_owned(), format!("{qualified}.svc"), format!("{qualified}.svc.cluster.local"), qualified]
+}
+
+fn requests_short_names(objects: &[Value]) -> anyhow::Result<()> {
+    let replica = format!("{RELEASE}-replica-1.{RELEASE}-replica");
+    for (certificate, name) in [("dispatcher", RELEASE), ("replica-1", &replica)] {
+        let names = &named(objects, "Certificate", certificate)?["spec"]["dnsNames"];
+        for name in search_path(name) {
+            ensure!(items(names).any(|it| *it == name), "the certificate of {certificate} lacks {name}");
+        }
+    }
+    Ok(())
+}
+
+fn script_issues_short_names(binaries: &Path) -> anyhow::Result<()> {
+    let dir = scratch("chart-names")?;
+    certificates::store(&certificates::script_output(binaries, &dir.join("secure"), 3)?, &dir)?;
+    let file = dir.join(format!("{RELEASE}-dispatcher-tls/{RELEASE}-dispatcher-0.crt"));
+    let mut openssl = tools::program("openssl", &["x509", "-noout", "-ext", "subjectAltName", "-in"]);
+    let names = tools::output(openssl.arg(file))?;
+    for name in search_path(RELEASE) {
+        let has_name = names.split([',', ' ', '\n']).any(|it| it.strip_prefix("DNS:") == Some(&name));
+        ensure!(has_name, "the dispatcher's certificate from secrets.sh lacks {name}");
+    }
+    Ok(())
+}

@@ -1,0 +1,235 @@
+//! Upgrades and rolls back a release under Kubernetes' own controllers, and checks which pods are replaced.
+//!
+//! `rollout.sh` runs one pass at a time, with the token and the variables of its pod. The servers are stand-ins.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context as _, ensure};
+use serde_json::{Value, json};
+
+use super::control_plane::{ControlPlane, PORT, path};
+use super::rollout::with_functions;
+use crate::conformance::deployment::containers::SUBNET;
+use crate::conformance::deployment::manifests::{CHART, RELEASE};
+use crate::conformance::deployment::{eventually, items, text};
+use crate::tools::{self, step};
+
+/// The commit of the first released chart, whose StatefulSets have Kubernetes' default strategy.
+const RELEASED: &str = "13e6cbc";
+const APPS: &str = "apis/apps/v1";
+/// The pods that `rollout.sh` replaces, in its order.
+const SERVERS: [&str; 5] = ["replica-2", "replica-1", "replica-0", "dispatcher-1", "dispatcher-0"];
+/// Replaces the script's requests to servers. Those in `SILENT` do not respond.
+const STAND_INS: &str =
+    r#"request() { [[ ${SILENT-} != *"$1-$2"* ]] && printf '\nmetastore_raft_voters %s\n' "${VOTERS-3}"; }"#;
+/// More passes than the script needs before it replaces a pod: one may only switch the strategy.
+const IDLE_PASSES: usize = 3;
+
+type Variables<'a> = &'a [(&'a str, &'a str)];
+
+/// Runs the scenarios on one release, each from the state that the last one left.
+pub fn run(binaries: &Path) -> anyhow::Result<()> {
+    let mut release = Release { plane: ControlPlane::start(binaries)?, uids: BTreeMap::new() };
+    step("an upgrade of the released chart while a replica is down", || upgrade_released(&mut release))?;
+    step("a broken revision and its rollback", || roll_back_broken(&mut release))?;
+    step("an upgrade repairs replicas that cannot start", || repair(&mut release))?;
+    step("back to Kubernetes' rolling update", || return_to_rolling_update(&release.plane))?;
+    step("a rollback after a restore", || roll_back_restore(&release.plane))?;
+    step("the API server keeps the full sandbox's fields", || keep_sandbox_fields(&release.plane))
+}
+
+fn upgrade_released(release: &mut Release) -> anyhow::Result<()> {
+    let dir = release.plane.dir.display();
+    let unpack = format!("git archive {RELEASED} deploy/helm deploy/monitoring | tar -xC '{dir}'");
+    tools::output(&mut tools::program("sh", &["-c", &unpack]))?;
+    release.plane.helm("install", &[&format!("{dir}/{CHART}"), "--set", "tls.source=none"])?;
+    release.replaced()?;
+    SERVERS.iter().try_for_each(|pod| release.set_ready(pod, *pod != "replica-0"))?;
+    release.upgrade("image.tag=next")?;
+    release.expect_next(&[], "replica-0")?;
+    release.expect_idle(&[], "the new replica is not ready")?;
+    release.set_ready("replica-0", true)?;
+    release
+        .expect_idle(&[("SILENT", "replica-0")], "a replica that Kubernetes reports as ready is silent")?;
+    release.expect_idle(&[("VOTERS", "5")], "two voters have no pod")?;
+    for pod in ["replica-2", "replica-1", "dispatcher-1", "dispatcher-0"] {
+        release.expect_next(&[], pod)?;
+        release.expect_idle(&[("SILENT", pod)], "the last pod has not started")?;
+        ensure!(!release.pass(&[])?, "the rollout is complete before {pod} is ready");
+        release.set_ready(pod, true)?;
+    }
+    release.expect_complete()
+}
+
+fn roll_back_broken(release: &mut Release) -> anyhow::Result<()> {
+    release.upgrade("replica.imageTag=broken")?;
+    release.expect_next(&[], "replica-2")?;
+    release.set_ready("replica-2", false)?;
+    release.set_ready("replica-0", false)?;
+    release.expect_idle(&[("SILENT", "replica-0 replica-2")], "the new revision does not start")?;
+    release.set_ready("replica-0", true)?;
+    release.plane.helm("rollback", &[])?;
+    release.expect_next(&[("SILENT", "replica-2")], "replica-2")?;
+    release.set_ready("replica-2", true)?;
+    release.expect_complete()
+}
+
+fn repair(release: &mut Release) -> anyhow::Result<()> {
+    let replicas = &SERVERS[..3];
+    replicas.iter().try_for_each(|pod| release.set_ready(pod, false))?;
+    release.upgrade("replica.imageTag=repaired")?;
+    release.expect_idle(&[], "the replicas run without a quorum")?;
+    for (done, pod) in replicas.iter().enumerate() {
+        release.expect_next(&[("SILENT", &replicas[done..].join(" "))], pod)?;
+    }
+    replicas.iter().try_for_each(|pod| release.set_ready(pod, true))?;
+    release.expect_complete()
+}
+
+/// Without the rollout pod, a StatefulSet that kept `OnDelete` would never be updated.
+fn return_to_rolling_update(plane: &ControlPlane) -> anyhow::Result<()> {
+    let expect_rolling = || {
+        for set in plane.list(APPS, "statefulsets")? {
+            let strategy = &set["spec"]["updateStrategy"];
+            let partition = strategy["rollingUpdate"]["partition"].as_u64().unwrap_or(0);
+            ensure!(strategy["type"] == "RollingUpdate" && partition == 0, "the strategy is {strategy}");
+        }
+        Ok(())
+    };
+    plane.helm("rollback", &["1"])?;
+    expect_rolling()?;
+    plane.helm("upgrade", &[CHART, "--reuse-values"])?;
+    eventually("the strategy is OnDelete", || {
+        pass(plane, &[])?;
+        let set = plane.get(&path(APPS, &format!("statefulsets/{RELEASE}-replica")))?;
+        ensure!(set["spec"]["updateStrategy"]["type"] == "OnDelete", "see rollout.log");
+        Ok(())
+    })?;
+    // The script's switch conflicts with Helm 4's server-side apply. Helm 3 has neither the conflict nor the flag.
+    let disable = [CHART, "--reuse-values", "--set", "rollout.enabled=false"];
+    if plane.helm("upgrade", &disable).is_err() {
+        plane.helm("upgrade", &[&disable[..], &["--force-conflicts"]].concat())?;
+    }
+    expect_rolling()
+}
+
+fn roll_back_restore(plane: &ControlPlane) -> anyhow::Result<()> {
+    plane.helm("uninstall", &[])?;
+    // The controller's claims have the names of those that a restore creates.
+    let values = "fullnameOverride=restored,tls.source=none,backup.enabled=true";
+    plane.helm("install", &[CHART, "--set", values, "--set", "restore.enabled=true"])?;
+    plane.helm("upgrade", &[CHART, "--set", values])?;
+    let rollback = plane.helm("rollback", &[]);
+    ensure!(plane.list(APPS, "statefulsets")?.len() == 3, "the rollback deleted StatefulSets");
+    ensure!(plane.list("apis/batch/v1", "jobs")?.is_empty(), "the rollback left a Job");
+    ensure!(
+        rollback.as_ref().is_err_and(|error| error.to_string().contains("rollback-rejected")),
+        "the hook did not reject the rollback: {rollback:?}"
+    );
+    let pending = format!("secrets?labelSelector=owner=helm,name={RELEASE},status=pending-rollback");
+    plane.send("DELETE", &path("api/v1", &pending), &json!({}))?;
+    plane.send("DELETE", &path("api/v1", &format!("secrets/sh.helm.release.v1.{RELEASE}.v1")), &json!({}))?;
+    ensure!(plane.helm("rollback", &["1"]).is_err(), "Helm still has the restore's revision");
+    plane.helm("upgrade", &[CHART, "--set", values]).map(drop)
+}
+
+/// Whatever the server's version, the chart must reject the value or the pods must get both fields.
+fn keep_sandbox_fields(plane: &ControlPlane) -> anyhow::Result<()> {
+    if let Err(error) = plane.helm("upgrade", &[CHART, "--reuse-values", "--set", "node.sandbox=namespaces"])
+    {
+        ensure!(error.to_string().contains("needs Kubernetes 1.33"), "{error}");
+        return Ok(());
+    }
+    let pod = &plane.get(&path(APPS, "statefulsets/restored-node"))?["spec"]["template"]["spec"];
+    let proc_mount = &pod["containers"][0]["securityContext"]["procMount"];
+    ensure!(
+        pod["hostUsers"] == false && proc_mount == "Unmasked",
+        "the server dropped hostUsers or procMount"
+    );
+    Ok(())
+}
+
+/// Runs one pass of the script, appends its output to `rollout.log`, and returns true if the rollout is complete.
+fn pass(plane: &ControlPlane, variables: Variables<'_>) -> anyhow::Result<bool> {
+    let deployment = plane.get(&path(APPS, &format!("deployments/{RELEASE}-rollout")))?;
+    let pod = &deployment["spec"]["template"]["spec"];
+    let account = path("api/v1", &format!("serviceaccounts/{}/token", text(&pod["serviceAccountName"])));
+    fs::write(plane.dir.join("token"), text(&plane.send("POST", &account, &json!({}))?["status"]["token"]))?;
+    let program = with_functions(&format!("{STAND_INS}\npass >> \"$ACCOUNT_DIR/rollout.log\" 2>&1"));
+    let mut bash = plane.command(&["bash", "-c", &program]);
+    bash.envs(items(&pod["containers"][0]["env"]).map(|it| (text(&it["name"]), text(&it["value"]))));
+    bash.env("KUBERNETES_SERVICE_HOST", format!("{SUBNET}.1")).env("KUBERNETES_SERVICE_PORT", PORT);
+    Ok(bash.env("ACCOUNT_DIR", &plane.dir).envs(variables.iter().copied()).status()?.success())
+}
+
+struct Release {
+    plane: ControlPlane,
+    /// The uid of each of [`SERVERS`] when it was last read.
+    uids: BTreeMap<&'static str, Value>,
+}
+
+impl Release {
+    fn pass(&self, variables: Variables<'_>) -> anyhow::Result<bool> {
+        pass(&self.plane, variables)
+    }
+
+    /// Waits until the controller has seen every StatefulSet, and returns the pods that are new since the last call.
+    fn replaced(&mut self) -> anyhow::Result<Vec<&'static str>> {
+        let uids = eventually("the controller has created all pods", || {
+            for set in self.plane.list(APPS, "statefulsets")? {
+                ensure!(
+                    set["status"]["observedGeneration"] == set["metadata"]["generation"],
+                    "a status is stale"
+                );
+            }
+            let pods = self.plane.list("api/v1", "pods")?;
+            let uid = |name| {
+                let pod = pods.iter().find(|pod| pod["metadata"]["name"] == format!("{RELEASE}-{name}"));
+                Ok((name, pod.with_context(|| format!("no pod {name}"))?["metadata"]["uid"].clone()))
+            };
+            SERVERS.into_iter().map(uid).collect::<anyhow::Result<BTreeMap<_, _>>>()
+        })?;
+        let before = std::mem::replace(&mut self.uids, uids);
+        Ok(SERVERS.into_iter().filter(|name| before.get(name) != self.uids.get(name)).collect())
+    }
+
+    /// Writes a running pod's status, with a time long enough ago for `minReadySeconds`.
+    fn set_ready(&self, pod: &str, is_ready: bool) -> anyhow::Result<()> {
+        let status = if is_ready { "True" } else { "False" };
+        let condition =
+            json!({"type": "Ready", "status": status, "lastTransitionTime": "2020-01-01T00:00:00Z"});
+        let patch = json!({"status": {"phase": "Running", "conditions": [condition]}});
+        self.plane.send("PATCH", &path("api/v1", &format!("pods/{RELEASE}-{pod}/status")), &patch).map(drop)
+    }
+
+    /// Upgrades the release, which by itself must replace no pod.
+    fn upgrade(&mut self, values: &str) -> anyhow::Result<()> {
+        self.plane.helm("upgrade", &[CHART, "--reuse-values", "--set", values])?;
+        let replaced = self.replaced()?;
+        ensure!(replaced.is_empty(), "Kubernetes replaced {replaced:?} without regard to the other pods");
+        Ok(())
+    }
+
+    fn expect_next(&mut self, variables: Variables<'_>, pod: &str) -> anyhow::Result<()> {
+        let replaced = eventually(&format!("{pod} is replaced"), || {
+            self.pass(variables)?;
+            Some(self.replaced()?).filter(|pods| !pods.is_empty()).context("see rollout.log")
+        })?;
+        ensure!(replaced == [pod], "expected {pod} to be replaced, not {replaced:?}");
+        Ok(())
+    }
+
+    fn expect_idle(&mut self, variables: Variables<'_>, reason: &str) -> anyhow::Result<()> {
+        (0..IDLE_PASSES).try_for_each(|_| self.pass(variables).map(drop))?;
+        let replaced = self.replaced()?;
+        ensure!(replaced.is_empty(), "{replaced:?} was replaced although {reason}");
+        Ok(())
+    }
+
+    fn expect_complete(&mut self) -> anyhow::Result<()> {
+        eventually("the rollout is complete", || self.pass(&[])?.then_some(()).context("see rollout.log"))?;
+        self.expect_idle(&[], "none is outdated")
+    }
+}

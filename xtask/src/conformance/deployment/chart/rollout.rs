@@ -1,0 +1,41 @@
+//! Runs the functions of the chart's `rollout.sh` outside a pod.
+
+use anyhow::ensure;
+
+use crate::conformance::deployment::manifests::CHART;
+use crate::tools;
+
+/// The states of a role's pods, by ordinal, and what the script must do.
+const CHOICES: [(&str, &str); 13] = [
+    ("old:ready old:ready old:ready", "evict 2"),
+    ("old:ready old:ready new:ready", "evict 1"),
+    // The pod that is unavailable anyway goes first.
+    ("old:down old:ready old:ready", "evict 0"),
+    ("old:ready old:unready new:ready", "evict 1"),
+    ("new:unready old:ready old:ready", "wait"),
+    ("old:replacing old:ready old:ready", "wait"),
+    // With a broken new revision, replica 0 restores the quorum only if it restarts with the old one.
+    ("old:down old:ready new:down", "wait"),
+    // Without a quorum, replicas that run are left alone, and those that do not are replaced.
+    ("old:unready old:unready old:unready", "wait"),
+    ("old:down old:down old:down", "delete 2"),
+    ("old:down old:down new:unready", "delete 1"),
+    ("old:down old:ready old:ready old:ready old:unready", "delete 0"),
+    ("old:ready", "evict 0"),
+    ("new:down old:ready", "wait"),
+];
+
+/// Returns a shell program that runs `commands` with the script's functions.
+pub fn with_functions(commands: &str) -> String {
+    format!("source {CHART}/files/rollout.sh\n{commands}")
+}
+
+/// Checks the script's decision for each row of [`CHOICES`].
+pub fn check_choices() -> anyhow::Result<()> {
+    for (states, expected) in CHOICES {
+        let program = with_functions(&format!("choose {states}"));
+        let choice = tools::output(&mut tools::program("bash", &["-c", &program]))?;
+        ensure!(choice.trim() == expected, "for {states}, expected {expected:?} but got {choice:?}");
+    }
+    Ok(())
+}
