@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use meta_api::socket_url::SocketUrl;
@@ -10,7 +10,7 @@ use meta_api::status::{ErrorClass, classify};
 use meta_types::seams::Rng;
 use retry_policy::{Backoff, Policy};
 use tls_kit::Connector;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout, timeout_at};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
@@ -93,7 +93,12 @@ pub(super) struct Connections {
     options: EtcdOptions,
     rng: Arc<dyn Rng>,
     token: Token,
-    has_logged_in: AtomicBool,
+    /// The number of successful logins.
+    logins: AtomicU64,
+    /// The number of logins in a row that timed out.
+    slow_logins: AtomicU32,
+    /// Held during a login. Each costs the store a password hash, so concurrent calls share one.
+    login_lock: tokio::sync::Mutex<()>,
     /// `None` if the caller supplied the channels, which then cannot be created again.
     connector: Option<Connector>,
 }
@@ -134,7 +139,9 @@ impl Connections {
             options,
             rng,
             token: Token::default(),
-            has_logged_in: AtomicBool::new(false),
+            logins: AtomicU64::new(0),
+            slow_logins: AtomicU32::new(0),
+            login_lock: tokio::sync::Mutex::default(),
             connector: None,
         })
     }
@@ -179,26 +186,41 @@ impl Connections {
         Ok(self.token.on(channel(&url, &self.options, self.connector.as_ref().ok_or_else(unknown)?)?))
     }
 
-    /// Obtains a new token from the endpoint with index `at`.
-    async fn log_in(&self, at: usize, limit: Duration) -> Result<(), Status> {
+    /// Obtains a new token from the endpoint with index `at`, unless another call has done so since there were `seen`
+    /// logins. The timeout doubles after each login that exceeds it, also across calls: a password hash takes seconds on
+    /// a busy store.
+    async fn log_in(&self, at: usize, seen: u64, deadline: Instant) -> Result<(), KvError> {
         let Some(login) = &self.options.login else { return Ok(()) };
-        self.token.renew(login, self.channels[at].1.clone(), limit).await?;
-        self.has_logged_in.store(true, Ordering::Relaxed);
+        let timed_out = |_| KvError::NotSent("the login timed out".into());
+        let _turn = timeout_at(deadline, self.login_lock.lock()).await.map_err(timed_out)?;
+        if self.logins.load(Ordering::Relaxed) != seen {
+            return Ok(());
+        }
+        let factor = 2_u32.saturating_pow(self.slow_logins.load(Ordering::Relaxed));
+        let began = Instant::now();
+        let limit =
+            self.options.try_timeout.saturating_mul(factor).min(deadline.saturating_duration_since(began));
+        let result = timeout(limit, self.token.renew(login, self.channels[at].1.clone(), limit)).await;
+        if began.elapsed() >= limit {
+            self.slow_logins.fetch_add(1, Ordering::Relaxed);
+        }
+        result.map_err(timed_out)?.map_err(|status| match error_of(&status) {
+            // The call itself was not executed.
+            KvError::Unknown(reason) => KvError::NotSent(reason),
+            error => error,
+        })?;
+        self.slow_logins.store(0, Ordering::Relaxed);
+        self.logins.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 
     /// Logs in before the first call over TLS, where a call without a token would run as the certificate's holder.
-    async fn log_in_first(&self, at: usize, limit: Duration) -> Result<(), KvError> {
-        let is_due = self.options.login.is_some() && !self.has_logged_in.load(Ordering::Relaxed);
-        if !is_due || !uses_tls(&self.channels[at].0) {
-            return Ok(());
+    async fn log_in_first(&self, at: usize, deadline: Instant) -> Result<(), KvError> {
+        let is_due = self.options.login.is_some() && self.logins.load(Ordering::Relaxed) == 0;
+        if is_due && uses_tls(&self.channels[at].0) {
+            Box::pin(self.log_in(at, 0, deadline)).await?;
         }
-        let result = Box::pin(tokio::time::timeout(limit, self.log_in(at, limit))).await;
-        let result = result.unwrap_or_else(|_| Err(Status::deadline_exceeded("the login timed out")));
-        result.map_err(|status| match error_of(&status) {
-            KvError::Unknown(reason) => KvError::NotSent(reason),
-            error => error,
-        })
+        Ok(())
     }
 
     /// Fails over to the endpoint after `at`, unless another call has already done so.
@@ -240,7 +262,9 @@ impl Connections {
             let left = deadline.saturating_duration_since(Instant::now());
             let limit = if repeat == Repeat::Always { left.min(try_timeout) } else { left };
             let began = Instant::now();
-            let attempt = match self.log_in_first(at, limit).await {
+            let first_login = self.log_in_first(at, deadline).await;
+            let seen = self.logins.load(Ordering::Relaxed);
+            let attempt = match first_login {
                 Ok(()) => Ok(activity.unless_silent(limit, call(channel, limit)).await),
                 Err(error) => Err(error),
             };
@@ -249,11 +273,11 @@ impl Connections {
                 Ok(Some(Ok(response))) => return Ok(response),
                 // The store rejected the call before executing it, so it is safe to send again.
                 Ok(Some(Err(status))) if logins > 0 && self.token.needs_renewal(&status) => {
-                    logins -= 1;
-                    match self.log_in(at, limit).await {
-                        Ok(()) => continue,
-                        Err(status) => error_of(&status),
-                    }
+                    let Err(error) = Box::pin(self.log_in(at, seen, deadline)).await else {
+                        logins -= 1;
+                        continue;
+                    };
+                    error
                 }
                 Ok(Some(Err(status))) => error_of(&status),
                 Ok(None) => KvError::Unknown(format!("no response within {} ms", limit.as_millis())),

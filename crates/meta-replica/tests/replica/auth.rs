@@ -213,6 +213,23 @@ async fn a_token_is_good_on_every_replica_until_the_password_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_login_that_takes_longer_than_one_try_succeeds() {
+    // A hash takes about 100 ms.
+    let lone = Lone::start_with(|options| options.bcrypt_cost = 11).await;
+    enable(lone.channel().await).await;
+    let try_timeout = std::time::Duration::from_millis(20);
+    let options = EtcdOptions {
+        login: Some(login("u")),
+        call_timeout: PATIENCE,
+        try_timeout,
+        ..EtcdOptions::default()
+    };
+    let kv = EtcdKv::connect([lone.replica.client_addr().to_string()], options).unwrap();
+    let read = || kv.range(RangeRequest::get("pa"));
+    tokio::try_join!(read(), read(), read()).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn our_client_logs_in_by_itself_and_again_when_it_must() {
     let lone = enabled().await;
     let address = lone.replica.client_addr().to_string();
