@@ -1,6 +1,6 @@
 //! Copies that are read again, repaired, and fetched on demand, on real nodes.
 
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -40,10 +40,11 @@ fn flip(node: &TestNode, path: &str) {
     let mut bytes = std::fs::read(&at).unwrap();
     bytes[0] ^= 1;
     std::fs::set_permissions(&at, std::fs::Permissions::from_mode(0o644)).unwrap();
-    // Like bit rot, it keeps the modification time. Otherwise the node's own quick check could find it first.
-    let modified = at.metadata().unwrap().modified().unwrap();
-    std::fs::write(&at, bytes).unwrap();
-    std::fs::File::open(&at).unwrap().set_modified(modified).unwrap();
+    // Like bit rot, it must escape the node's quick check, which hashes the files that are newer than the descriptor.
+    let descriptor = std::fs::File::open(node.work_dir.join("icp-store/descriptors/app@1.0.0.json")).unwrap();
+    descriptor.set_modified(std::time::SystemTime::now() + BOUND).unwrap();
+    // Not truncated first: the quick check compares sizes.
+    std::fs::OpenOptions::new().write(true).open(&at).unwrap().write_all_at(&bytes, 0).unwrap();
 }
 
 fn row_in(view: &View, package: &PackageRef, node: &TestNode) -> Option<Stored<Copy>> {
