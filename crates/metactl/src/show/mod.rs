@@ -4,6 +4,7 @@
 //! and `exit` turns that into a silent exit. Tables and lines escape control characters, so that text from records
 //! cannot control the terminal.
 
+mod batch;
 mod progress;
 mod style;
 mod table;
@@ -20,6 +21,7 @@ use serde_json::{Value, json};
 
 use self::style::Terminal;
 pub use self::{
+    batch::at_once,
     progress::Progress,
     style::Tone,
     table::Table,
@@ -44,12 +46,12 @@ pub fn toned_line(
     let [prefix, word, rest] =
         [prefix.to_string(), word.to_string(), rest.to_string()].map(|text| plain(&text));
     let word = Terminal::of_stdout().map(|terminal| terminal.paint(tone, &word)).unwrap_or(word);
-    writeln!(io::stdout().lock(), "{prefix}{word}{rest}")
+    batch::write(format!("{prefix}{word}{rest}\n").as_bytes())
 }
 
 /// Prints a line, with control characters escaped.
 pub fn line(text: impl Display) -> io::Result<()> {
-    writeln!(io::stdout().lock(), "{}", plain(&text.to_string()))
+    batch::write(format!("{}\n", plain(&text.to_string())).as_bytes())
 }
 
 /// Prints the confirmation of a change, as a line or as `{"done": ...}`.

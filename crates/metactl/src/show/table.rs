@@ -59,7 +59,7 @@ impl Table {
 
     /// Prints the table to stdout, and its notes to stderr.
     pub fn print(&self) -> io::Result<()> {
-        io::stdout().lock().write_all(self.render().as_bytes())?;
+        super::batch::write(self.render().as_bytes())?;
         self.notes.iter().for_each(|note| eprintln!("{note}"));
         Ok(())
     }

@@ -55,16 +55,20 @@ pub async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) -> Comman
         }))?;
         return Ok(OK);
     }
-    report.verdict().print()?;
-    show::line("")?;
-    submission.print(&trigger, &report)?;
-    if let Some(timeline) = &report.timeline {
-        print_attempts(&timeline.attempts)?;
-        print_events(timeline)?;
-    }
-    if let Some(failed) = failed {
-        failed.print(globals, id).await?;
-    }
+    let tails = match &failed {
+        Some(failed) => failed.tails(globals, id).await,
+        None => [None, None],
+    };
+    show::at_once(|| {
+        report.verdict().print()?;
+        show::line("")?;
+        submission.print(&trigger, &report)?;
+        if let Some(timeline) = &report.timeline {
+            print_attempts(&timeline.attempts)?;
+            print_events(timeline)?;
+        }
+        failed.map_or(Ok(()), |failed| failed.print(tails))
+    })?;
     Ok(OK)
 }
 
@@ -156,12 +160,11 @@ impl LastFailure {
         tokio::join!(read(Source::Stdout), read(Source::Stderr)).into()
     }
 
-    async fn print(&self, globals: &Globals, id: &JobId) -> io::Result<()> {
+    fn print(&self, tails: [Option<Result<Tail, Failure>>; 2]) -> io::Result<()> {
         heading(self.title, &format!(": {}", self.cause.headline))?;
         print_indented(self.cause.text.lines())?;
         let Some(attempt) = self.attempt else { return Ok(()) };
-        for (source, tail) in [Source::Stdout, Source::Stderr].into_iter().zip(self.tails(globals, id).await)
-        {
+        for (source, tail) in [Source::Stdout, Source::Stderr].into_iter().zip(tails) {
             let tail = match tail {
                 Some(Ok(tail)) => tail,
                 Some(Err(failure)) => return heading("Output", &format!(" is not available: {failure}")),
