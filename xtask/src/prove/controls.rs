@@ -17,6 +17,8 @@ struct Control {
     name: String,
     by: Vec<String>,
     within: u64,
+    /// The seed to try first.
+    likely: Option<u64>,
 }
 
 /// How a bug was caught.
@@ -81,14 +83,16 @@ fn read(line: &str) -> anyhow::Result<Control> {
         name: value["name"].as_str().context("a control has a name")?.to_owned(),
         by: by.iter().filter_map(|name| name.as_str().map(str::to_owned)).collect(),
         within: value["within"].as_u64().context("a control has a number of seeds")?,
+        likely: value["likely"].as_u64(),
     })
 }
 
 fn catch(binary: &Path, first: u64, control: &Control) -> Result<Caught, String> {
     let mut passed = 0;
     let mut others = Vec::new();
-    for seeds in 1..=control.within {
-        let seed = first + seeds - 1;
+    let mut order: Vec<u64> = (first..first + control.within).collect();
+    order.sort_by_key(|seed| Some(*seed) != control.likely);
+    for (seeds, seed) in (1..).zip(order) {
         let report = match seed::run_with(binary, seed, None, Some(&control.name)) {
             Ok(report) => report,
             Err(why) => {

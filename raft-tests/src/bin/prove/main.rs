@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::sync::Mutex;
 
 use meta_types::controls::{BUILT_IN, Control};
-use raft_tests::controls::{JUDGED, Judged};
+use raft_tests::controls::{JUDGED, Judged, LIKELY_SEEDS};
 use raft_tests::sim::{self, Options};
 
 /// A seed makes millions of small allocations, which take less time with jemalloc than with glibc.
@@ -62,7 +62,11 @@ fn main() -> ExitCode {
 /// The known bugs, one a line of JSON: name, judges, within how many seeds.
 fn list_controls() -> ExitCode {
     for Judged { control, by, within } in JUDGED {
-        println!("{}", serde_json::json!({ "name": control.name(), "by": by, "within": within }));
+        let likely = LIKELY_SEEDS.iter().find(|(of, _)| *of == control).map(|(_, seed)| seed);
+        println!(
+            "{}",
+            serde_json::json!({ "name": control.name(), "by": by, "within": within, "likely": likely })
+        );
     }
     ExitCode::SUCCESS
 }
