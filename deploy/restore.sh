@@ -55,10 +55,16 @@ restore_cluster() {
       { say "$printed"; die "failed to restore $name on host ${host_of[$name]}"; }
     sed -En "s/^(restored |warning: )/$name: &/p" <<< "$printed"
   done
+  remaining_step=$(sed -n '/^to decide: /p' <<< "$printed")
+  if [[ $remaining_step = *'was secured'* ]]; then
+    say "$remaining_step"
+    die "the backup is restored, but nothing was started: put the cluster directory at secure/, or set \
+METASTORE_SECURE_DIR, and run start-cluster.sh; without it, start-cluster.sh starts the cluster without security"
+  fi
   if [[ $printed = *'metactl cluster unfreeze'* ]]; then
     # No process can register in a frozen cluster, so none becomes ready.
     node_probe=livez
-    remaining_step="the cluster is restored and frozen; to let it run jobs, run: metactl cluster unfreeze"
+    remaining_step+="${remaining_step:+$'\n'}the cluster is restored and frozen; to let it run jobs, run: metactl cluster unfreeze"
   fi
   # Empty replicas that do not find the restored one could form another cluster.
   # One that was restored from etcd's format is not ready before a majority runs.

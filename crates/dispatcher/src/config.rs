@@ -130,10 +130,10 @@ process_kit::config! {
         /// time. A shorter lease speeds that up, but expires during shorter outages of the store. The lease of a
         /// process that is killed on a live host is released at once.
         "node.lease" => lease: Duration = Duration::from_secs(15),
-        /// How long a completed run stays in the store. After that, its status request returns 410 with only the
-        /// result. 0 = forever.
+        /// How long a run stays in the store after its job has ended. After that, its status request returns 410 with
+        /// only the result. 0 = forever.
         "run.retention" => run_retention: Duration = Duration::from_secs(24 * 3600),
-        /// How long the triggerId of a completed or deleted run stays reserved, so that a retry cannot start it again.
+        /// How long a run's triggerId stays reserved after its job has ended, so that a retry cannot start it again.
         /// At least run.retention. 0 = forever.
         "run.token-retention" => token_retention: Duration = Duration::from_secs(7 * 24 * 3600),
         /// How long an ended job stays in the store and can be queried. 0 = forever.
@@ -148,7 +148,7 @@ process_kit::config! {
         /// Maximum number of submissions that this dispatcher handles concurrently, each from its first byte until the
         /// run is stored. Further ones get 503. At least 1.
         "run.submit.concurrent" => run_submit_concurrent: u32 = 256,
-        /// Parallelism of a job whose request does not set one. At least 1.
+        /// Parallelism of a job whose request does not set one. At least 1. With 1, a job on Flink gets Flink's default.
         "parallelism.default" => parallelism: u32 = 1,
         /// Allows the ports of this process to listen on addresses other than loopback without TLS or authentication.
         /// Any client that reaches them can then run code on the nodes.

@@ -302,7 +302,7 @@ fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
 }
 
 /// Reduces a Java stack trace to its first line and the first line of its last cause. If that cause wraps a server-side
-/// exception, the wrapped exception is used.
+/// exception, the wrapped exception is used. A cause in between is kept if it shows that a network error is Flink's own.
 pub fn root_cause(trace: &str) -> String {
     let lines: Vec<&str> = trace.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     let first = lines.first().copied().unwrap_or_default();
@@ -310,10 +310,29 @@ pub fn root_cause(trace: &str) -> String {
         Some(remote) if lines[at].ends_with(ON_SERVER_SIDE) => remote,
         _ => &lines[at][CAUSE.len()..],
     });
-    match last.filter(|last| !first.contains(last)) {
-        Some(last) => format!("{first}\n{CAUSE}{last}"),
-        None => first.to_owned(),
+    let is_network_error =
+        last.is_some_and(|last| last.starts_with("java.net.") || last.contains("ConnectException"));
+    let mut causes = lines.iter().filter_map(|line| line.strip_prefix(CAUSE));
+    let submission = causes.rfind(|cause| is_network_error && is_failed_submission(cause));
+    let mut text = first.to_owned();
+    for cause in submission.into_iter().chain(last) {
+        if !text.contains(cause) {
+            text = format!("{text}\n{CAUSE}{cause}");
+        }
     }
+    text
+}
+
+/// True if the text has an error with which Flink's client, or a JobManager, fails to hand a job to the leader.
+pub fn is_failed_submission(text: &str) -> bool {
+    [
+        "JobSubmissionException",
+        "FutureUtils$RetryException",
+        "Could not upload job files",
+        "connect to BlobServer",
+    ]
+    .iter()
+    .any(|sign| text.contains(sign))
 }
 
 fn class_of(cause: &str) -> String {

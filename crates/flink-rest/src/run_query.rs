@@ -9,7 +9,8 @@ use crate::coerce::{self, Mismatch};
 use crate::error::RestError;
 use crate::query::Query;
 use crate::run_request::{
-    RestoreMode, Route, RunRequest, bad_job_id, bad_restore_mode, one_of, reject_unknown, trim_all,
+    RestoreMode, Route, RunRequest, bad_job_id, bad_restore_mode, one_of, reject_unknown, savepoint_path,
+    trim_all,
 };
 use crate::{args, job_id, json, upload};
 
@@ -24,7 +25,7 @@ impl RunRequest {
             program_args: program_args_of(route, query)?,
             parallelism: parallelism_of(route, query)?,
             allow_non_restored_state: allow_non_restored_state_of(route, query)?,
-            savepoint_path: owned(query.trimmed("savepointPath")),
+            savepoint_path: savepoint_path(route, query.get("savepointPath"))?,
             ..Self::default()
         };
         if route == Route::JarsRun {

@@ -101,6 +101,9 @@ pub const BODY_FIELDS: &[&str] = &[
 /// Flink's query parameter names for some of the fields. `/run-async` also accepts them in the body.
 pub const ALIASES: &[&str] = &["entry-class", "program-args", "programArg"];
 
+/// The keys of `flinkConfiguration` that name a savepoint: since Flink 1.20, and before it.
+pub const SAVEPOINT_KEYS: [&str; 2] = ["execution.state-recovery.path", "execution.savepoint.path"];
+
 impl RunRequest {
     /// Parses a JSON body. An empty body sets no field.
     pub fn from_body(route: Route, body: &[u8]) -> Result<Self, RestError> {
@@ -123,7 +126,7 @@ impl RunRequest {
             parallelism: numeric.read("parallelism", coerce::integer)?,
             job_id: reader.job_id()?,
             allow_non_restored_state: numeric.read("allowNonRestoredState", coerce::boolean)?,
-            savepoint_path: reader.trimmed("savepointPath")?,
+            savepoint_path: savepoint_path(route, reader.read("savepointPath", coerce::string)?.as_deref())?,
             restore_mode: reader.restore_mode()?,
             flink_configuration: reader.read("flinkConfiguration", coerce::string_map)?,
             ..Self::default()
@@ -275,6 +278,17 @@ impl BodyReader<'_> {
             return Ok(claim_mode.1);
         }
         one_of([claim_mode, mode("restoreMode")?])
+    }
+}
+
+/// Flink ignores an empty path. `/run-async` rejects it: it comes from an unset variable, and the job would lose its state.
+pub(crate) fn savepoint_path(route: Route, text: Option<&str>) -> Result<Option<String>, RestError> {
+    match text.map(str::trim) {
+        Some("") if route == Route::RunAsync => Err(RestError::new(
+            StatusCode::BAD_REQUEST,
+            "savepointPath is empty; name a savepoint, or omit the field to start without state",
+        )),
+        path => Ok(path.filter(|path| !path.is_empty()).map(str::to_owned)),
     }
 }
 

@@ -200,7 +200,7 @@ fn two_names_of_one_field_must_agree() {
 /// What states nothing is no difference between two requests.
 #[test]
 fn an_empty_value_is_an_absent_one() {
-    let refused = ["triggerId"];
+    let refused = ["savepointPath", "triggerId"];
     for name in BODY_FIELDS.iter().chain(ALIASES).filter(|name| !refused.contains(name)) {
         let empty = match *name {
             "programArgsList" | "packages" | "classPaths" => "[]",

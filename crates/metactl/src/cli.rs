@@ -60,7 +60,9 @@ pub struct Cli {
 impl Cli {
     /// Parses a command line, and notes which values came from the environment.
     pub fn read(args: Vec<OsString>) -> Result<Self, clap::Error> {
-        let matches = Self::command().try_get_matches_from(args)?;
+        let mut command = Self::command();
+        let matches = command.try_get_matches_from_mut(args)?;
+        crate::empty_flags::reject(&command, &matches)?;
         let mut cli = Self::from_arg_matches(&matches)?;
         let layer = |id| match matches.value_source(id) {
             Some(ValueSource::CommandLine) => Layer::Flag,

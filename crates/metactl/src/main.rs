@@ -10,6 +10,7 @@ mod changes;
 mod cli;
 mod commands;
 mod context;
+mod empty_flags;
 mod errors;
 mod exit;
 mod rest;

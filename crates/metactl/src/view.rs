@@ -77,6 +77,13 @@ pub async fn load_nodes(globals: &Globals) -> Result<View, Failure> {
     Ok(load_live(globals, Scope::default()).await?.view)
 }
 
+/// Returns what to do about a frozen cluster, which explains why no node is registered. `None` if it is not frozen, or
+/// if that cannot be read.
+pub async fn freeze_advice(globals: &Globals) -> Option<String> {
+    let view = load(globals, Scope::default().and_all::<records::keys::FrozenKey>()).await.ok()?;
+    records::frozen::refuse_if_frozen(&view).err().map(|frozen| frozen.text)
+}
+
 /// Reads through the dispatchers or from the first replica that responds, as the context selects.
 pub async fn read<T, D, S>(
     globals: &Globals,

@@ -31,8 +31,13 @@ use crate::http_activity::{track_preface, track_requests};
 use crate::outgoing::{Buffered, drive};
 
 /// Time from an HTTP/1 response to the end of the next request head. The first request has [`HANDSHAKE_TIMEOUT`].
-const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
-/// A request body may be silent for this many header timeouts. Handlers with a deadline of their own (60 s) report a
+///
+/// Load balancers reuse an idle connection for 60 s to 600 s, and respond with 502 if the server closes it first. An
+/// idle connection is evicted when another needs its place.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(620);
+/// Interval between HTTP/2 pings.
+const PING_INTERVAL: Duration = Duration::from_secs(30);
+/// A request body may be silent for this many ping intervals. Handlers with a deadline of their own (60 s) report a
 /// better error first.
 const BODY_SILENCE_FACTOR: u32 = 3;
 /// At shutdown, the time that a newly connected client has to send its first request.
@@ -72,7 +77,7 @@ pub async fn serve_with<S>(
     S: Service<Request, Response = Response, Error = Infallible> + Clone + Send + 'static,
     S::Future: Send,
 {
-    serve_within(Limiter::new(kind), listener, acceptor, service, end, HEADER_TIMEOUT).await;
+    serve_within(Limiter::new(kind), listener, acceptor, service, end, IDLE_TIMEOUT).await;
 }
 
 /// The other side of a connection.
@@ -115,22 +120,23 @@ async fn serve_within<S>(
     acceptor: Option<Acceptor>,
     service: S,
     end: CancellationToken,
-    header_timeout: Duration,
+    idle_timeout: Duration,
 ) where
     S: Service<Request, Response = Response, Error = Infallible> + Clone + Send + 'static,
     S::Future: Send,
 {
+    let ping_interval = idle_timeout.min(PING_INTERVAL);
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(header_timeout);
-    builder.http2().timer(TokioTimer::new()).keep_alive_interval(header_timeout);
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(idle_timeout);
+    builder.http2().timer(TokioTimer::new()).keep_alive_interval(ping_interval);
     let service_for = move |peer: Peer| {
         service.map_request(move |mut request: http::Request<Incoming>| {
             request.extensions_mut().insert(peer.clone());
-            request.map(|body| limit_silence(Body::new(body), header_timeout * BODY_SILENCE_FACTOR))
+            request.map(|body| limit_silence(Body::new(body), ping_interval * BODY_SILENCE_FACTOR))
         })
     };
     let connections = TaskTracker::new();
-    let handshake_timeout = header_timeout.min(HANDSHAKE_TIMEOUT);
+    let handshake_timeout = idle_timeout.min(HANDSHAKE_TIMEOUT);
     let next = || async {
         let (stream, address) = listener.accept().await?;
         configure_tcp(&stream)?;

@@ -8,7 +8,7 @@ use meta_client::{Stored, TypedKey as _};
 use crate::jobs::{self, Cancel, CancelResponse, End, terminate};
 use crate::keys::{FrozenKey, JobKey, JobOwnerKey};
 use crate::plan::{Plan, Steps};
-use crate::record::{Exit, Frozen, JobState};
+use crate::record::{Exit, Frozen, Job, JobState};
 use crate::refusal::{Class, Rejection};
 use crate::view::View;
 
@@ -39,6 +39,12 @@ pub fn unfreeze(view: &View) -> Result<Plan<()>, Rejection> {
     let gone =
         |steps: Steps, (key, read): &(FrozenKey, Stored<Frozen>)| steps.unchanged(key, read).delete(key);
     Ok(markers.iter().fold(Steps::new(), gone).answer(()))
+}
+
+/// True for a restored job that must fail instead of being resumed. It may start only once, and the snapshot cannot show
+/// whether it has since.
+pub fn may_have_started(job: &Job) -> bool {
+    !job.state.is_terminal() && !job.spec.may_move() && job.may_start()
 }
 
 /// Ends a job that was active when the snapshot was taken, because its outcome is unknown. A job that a node may still

@@ -1,7 +1,7 @@
 //! Lists and counts keys without reading their values, for tasks that visit every record in bounded memory.
 
 use meta_client::{Kv, KvError, Revisioned};
-use meta_types::{KeyRange, Op, OpReply, RangeRequest, Revision, Txn};
+use meta_types::{KeyRange, LeaseId, Op, OpReply, RangeRequest, Revision, Txn};
 
 /// The number of keys in one page.
 const PAGE_KEYS: i64 = 2048;
@@ -21,6 +21,11 @@ impl KeyScan {
 
     /// Returns the next page, or `None` after the last.
     pub async fn next(&mut self, kv: &dyn Kv) -> Result<Option<Vec<String>>, KvError> {
+        Ok(self.next_with_leases(kv).await?.map(|page| page.into_iter().map(|(key, _)| key).collect()))
+    }
+
+    /// Like [`Self::next`], with the lease of each key.
+    pub async fn next_with_leases(&mut self, kv: &dyn Kv) -> Result<Option<Vec<(String, LeaseId)>>, KvError> {
         let Some(range) = self.rest.take() else { return Ok(None) };
         let end = range.end.clone();
         let request = RangeRequest {
@@ -33,7 +38,12 @@ impl KeyScan {
         let page = kv.range(request).await?.value;
         let last = page.kvs.last().filter(|_| page.more);
         self.rest = last.map(|last| KeyRange::between([&last.key[..], b"\0"].concat(), end));
-        Ok(Some(page.kvs.iter().filter_map(|kv| String::from_utf8(kv.key.to_vec()).ok()).collect()))
+        Ok(Some(
+            page.kvs
+                .iter()
+                .filter_map(|kv| Some((String::from_utf8(kv.key.to_vec()).ok()?, kv.lease)))
+                .collect(),
+        ))
     }
 }
 

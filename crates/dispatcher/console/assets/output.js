@@ -23,7 +23,7 @@ let generation = 0;
 
 /** @param {string} url */
 function emptyWindow(url) {
-  return { url, start: 0, bytes: new Uint8Array(), size: 0, text: "", isTailOnly: false, isFinal: false };
+  return { url, start: 0, bytes: new Uint8Array(), size: 0, text: "", followsGap: false, isTailOnly: false, isFinal: false };
 }
 
 export function startOutput() {
@@ -55,16 +55,22 @@ async function read() {
   }
   if (shown.isFinal) return;
   const end = shown.start + shown.bytes.length;
-  let response = await poll(`${url}&offset=${position ?? (end || -WINDOW_BYTES)}`, "arraybuffer");
+  let wanted = position ?? (end || -WINDOW_BYTES);
+  let response = await poll(`${url}&offset=${wanted}`, "arraybuffer");
   if (position === null && end > 0 && header(response, "x-log-size") > end + WINDOW_BYTES) {
-    response = await poll(`${url}&offset=${-WINDOW_BYTES}`, "arraybuffer");
+    wanted = -WINDOW_BYTES;
+    response = await poll(`${url}&offset=${wanted}`, "arraybuffer");
   }
   if (own !== generation) return;
   if (response.status === 200) {
-    add(header(response, "x-log-offset"), new Uint8Array(response.request.response));
+    const offset = header(response, "x-log-offset");
     shown.size = header(response, "x-log-size");
+    const followsGap = offset > (wanted < 0 ? Math.max(shown.size + wanted, 0) : wanted);
+    const bytes = new Uint8Array(response.request.response);
+    add(offset, bytes);
+    shown.followsGap = followsGap || (shown.followsGap && shown.bytes.length < WINDOW_BYTES);
     shown.isTailOnly = response.request.getResponseHeader("x-log-tail-only") !== null;
-    shown.isFinal = position !== null || ended !== undefined;
+    shown.isFinal = position !== null || (ended !== undefined && offset + bytes.length >= shown.size);
     render(end === 0);
   } else if (response.status === 404 && missing) {
     find("#output-status").textContent = missing;
@@ -123,7 +129,7 @@ function describe(isPartial) {
   const [length, size] = [formatBytes(shown.bytes.length), formatBytes(shown.size)];
   if (shown.isTailOnly) return `The node cannot serve the output. This is the stored end: ${length} of ${size}.`;
   if (shown.size === 0) return shown.isFinal ? "The attempt wrote nothing to this stream." : "No output yet.";
-  if (position === null) return `${isPartial ? `The last ${length} of ${size}` : size}${shown.isFinal ? "" : ", following"}`;
-  const gap = shown.start > position ? " The node has dropped the part before it (job.output.max-bytes)." : "";
-  return `${length} from byte ${shown.start.toLocaleString("en")} of ${size}.${gap}`;
+  const gap = shown.followsGap ? ". The node has dropped the part before it (a full disk, or job.output.max-bytes)." : "";
+  if (position === null) return `${isPartial ? `The last ${length} of ${size}` : size}${shown.isFinal ? "" : ", following"}${gap}`;
+  return `${length} from byte ${shown.start.toLocaleString("en")} of ${size}${gap || "."}`;
 }

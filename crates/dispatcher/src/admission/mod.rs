@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use cluster_member::body::SpooledFile;
 use cluster_member::{CreatedBy, now_ms};
 use flink_rest::RestError;
+use flink_rest::run_request::SAVEPOINT_KEYS;
 use http::StatusCode;
 use meta_client::{KvError, TypedKey};
 use meta_types::KeyRange;
@@ -107,6 +108,7 @@ async fn admit_or_find(
     }
     check_size(&stated)?;
     app.check_queue(preflight.counted.in_progress)?;
+    app.queue.quota.check(&*app.kv).await.inspect_err(|_| app.metrics.run("limited"))?;
     // Validate before an attached JAR is stored.
     let settings = Settings::of(app, &stated)?;
     if let Some(job) = &stated.job_id {
@@ -305,6 +307,14 @@ impl Settings {
         };
         if let Some(Err(reason)) = setting("engine.process.created").map(str::parse::<CreatedBy>) {
             return Err(invalid(&reason.to_string()));
+        }
+        let is_blank = |key: &&str| setting(key).is_some_and(|path| path.trim().is_empty());
+        if let Some(key) =
+            SAVEPOINT_KEYS.into_iter().find(is_blank).filter(|_| stated.savepoint_path.is_none())
+        {
+            return Err(invalid(&format!(
+                "{key} is empty; name a savepoint, or omit the key to start without state"
+            )));
         }
         let engine = engine(setting("engine").unwrap_or(&app.options.restart.engine))
             .map_err(|rejection| invalid(&rejection.text))?;

@@ -12,12 +12,11 @@ use tokio::time::{Instant, sleep};
 use super::peers::Peers;
 use crate::state::AppState;
 use crate::state::history_metrics::HistoryMetrics;
+use crate::state::quota::FILL_RATE;
 
 /// The bounds of the interval between rounds.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_INTERVAL: Duration = Duration::from_secs(2);
-/// The next round is due before runs could use up the free quota at this rate, in bytes per millisecond.
-const FILL_RATE: u64 = 16 << 10;
 
 /// Runs until it is dropped.
 pub async fn run(app: AppState, metrics: HistoryMetrics) {
@@ -48,6 +47,7 @@ pub async fn run(app: AppState, metrics: HistoryMetrics) {
     }
 }
 
+/// The next round is due before runs could use up the free quota.
 fn time_to_fill(usage: Usage) -> Duration {
     Duration::from_millis(usage.quota.saturating_sub(usage.used) / FILL_RATE)
 }

@@ -8,5 +8,6 @@ pub(crate) mod packages;
 mod peers;
 pub(crate) mod placement;
 mod placement_writes;
+pub(crate) mod run_holds;
 pub(crate) mod runner;
 pub(crate) mod runs;

@@ -1,6 +1,6 @@
-//! Selects the dispatcher that runs the indexer and the history budget, from the registrations in the watch cache.
+//! Selects the dispatcher that runs the indexer, the history budget and the holds of runs, from the watch cache.
 //!
-//! It is the one that has been registered the longest. This only avoids duplicate work: both tasks are safe when two
+//! It is the one that has been registered the longest. This only avoids duplicate work: the tasks are safe when two
 //! dispatchers run them at once.
 
 use records::keys::{IndexStatusKey, NodeKey};

@@ -33,7 +33,7 @@ use crate::reconcilers::departures;
 use crate::reconcilers::packages::PackageReconciler;
 use crate::reconcilers::placement::PlacementReconciler;
 use crate::reconcilers::runs::RunReconciler;
-use crate::reconcilers::{history_budget, indexer, runner};
+use crate::reconcilers::{history_budget, indexer, run_holds, runner};
 use crate::server::hosting::{Hosting, Identity};
 use crate::server::port::RestPort;
 use crate::state::AppState;
@@ -239,6 +239,7 @@ fn spawn_maintenance(app: &AppState, metrics: &Metrics, shutdown: &Shutdown) {
     metrics.with(|registry| counters.register(registry));
     let indexing = indexer::run(app.clone(), counters.clone());
     shutdown.spawn("indexer", shutdown.token().run_until_cancelled_owned(indexing));
+    shutdown.spawn("run holds", shutdown.token().run_until_cancelled_owned(run_holds::run(app.clone())));
     let expiring = history_budget::run(app.clone(), counters);
     shutdown.spawn("history budget", shutdown.token().run_until_cancelled_owned(expiring));
 }

@@ -70,11 +70,29 @@ pub(crate) async fn deploy_jar_as(
     file: &SpooledFile,
     actor: &Actor,
 ) -> Result<JarPackage, ApiError> {
+    match deploy_copies(app, origin, file, actor, JAR_COPIES).await {
+        // A full disk that its node has not reported, or that is full only for this file.
+        Err(ApiError::Rest(error)) if error.status() == StatusCode::INSUFFICIENT_STORAGE => {
+            deploy_copies(app, origin, file, actor, 1).await
+        }
+        deployed => deployed,
+    }
+}
+
+/// Deploys the JAR to `copies` nodes, or to as many as are alive and have disk space.
+async fn deploy_copies(
+    app: &AppState,
+    origin: &'static str,
+    file: &SpooledFile,
+    actor: &Actor,
+    copies: usize,
+) -> Result<JarPackage, ApiError> {
     let (mut last, mut tried) = (error::no_server_node(), HashSet::new());
     loop {
         // A failed try can take as long as a lease, so the nodes are read again.
         let servers = app.live_servers().await?;
-        let deploy = Deploy { origin, copies: JAR_COPIES.min(servers.len()) };
+        let with_space = servers.iter().filter(|(_, node)| node.disk_problem().is_none()).count();
+        let deploy = Deploy { origin, copies: with_space.clamp(1, copies) };
         let Some((name, node)) = servers.into_iter().find(|(name, _)| tried.insert(name.clone())) else {
             return Err(last.into());
         };

@@ -6,6 +6,7 @@ pub(crate) mod history_metrics;
 pub(crate) mod job_cache;
 pub(crate) mod live;
 pub(crate) mod metrics;
+pub(crate) mod quota;
 pub(crate) mod reader;
 pub(crate) mod retention;
 pub(crate) mod run_queue;
@@ -164,10 +165,12 @@ impl AppState {
         Ok(done)
     }
 
-    /// Returns the live server nodes in random order. Drained nodes come later, and those without support for file
-    /// modes last.
+    /// Returns the live server nodes in random order. Drained nodes come later, then those without support for file
+    /// modes, and those with a full disk last.
     pub async fn live_servers(&self) -> Result<Vec<(String, Stored<Node>)>, ApiError> {
-        let view = self.fresh(Scope::nodes()).await?;
+        let view = self.fresh(Scope::registration()).await?;
+        // No node can register then, and the advice to start one would be wrong.
+        refuse_if_frozen(&view)?;
         let mut servers: Vec<_> =
             live_servers(&view)?.into_iter().map(|(of, node)| (of.node, node)).collect();
         for i in (1..servers.len()).rev() {
@@ -175,7 +178,8 @@ impl AppState {
         }
         // An older coordinator would drop file modes and restore no lost copies.
         servers.sort_by_key(|(name, node)| {
-            (!node.capabilities().contains(Capability::FILE_MODES), is_draining(&view, name).unwrap_or(false))
+            let is_older = !node.capabilities().contains(Capability::FILE_MODES);
+            (node.disk_problem().is_some(), is_older, is_draining(&view, name).unwrap_or(false))
         });
         Ok(servers)
     }

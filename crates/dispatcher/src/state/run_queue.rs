@@ -7,6 +7,8 @@
 
 use tokio::sync::{Mutex, MutexGuard, watch};
 
+use super::quota::Quota;
+
 /// Counts the permits issued and returned. Both counters only grow.
 #[derive(Debug, Clone, Copy, Default)]
 struct Permits {
@@ -20,6 +22,8 @@ pub struct RunQueue {
     limit: u64,
     permits: watch::Sender<Permits>,
     turn: Mutex<()>,
+    /// The other limit on new runs.
+    pub(crate) quota: Quota,
 }
 
 /// The number of runs in progress, as read from the store.
@@ -38,7 +42,12 @@ pub struct Permit<'a>(&'a RunQueue);
 impl RunQueue {
     /// Creates a queue for up to `limit` runs. 0 means no limit.
     pub fn new(limit: u64) -> Self {
-        Self { limit, permits: watch::Sender::new(Permits::default()), turn: Mutex::new(()) }
+        Self {
+            limit,
+            permits: watch::Sender::new(Permits::default()),
+            turn: Mutex::new(()),
+            quota: Quota::default(),
+        }
     }
 
     /// Returns the number of permits returned so far. Read it before counting the runs in the store.

@@ -32,9 +32,12 @@ async fn a_run_goes_from_post_to_finished_job() {
     assert_eq!(of("stdout?offset=-5").await.text, output.text[output.text.len() - 5..]);
     let piece = of("stdout?offset=7&limit=2").await;
     assert_eq!((piece.text.as_str(), piece.header("x-log-offset")), ("of", Some("7")));
-    // What the node has not kept is left out.
+    // What the node has not kept is marked.
     let line = format!("stderr of attempt 1 of {job}\n");
-    assert_eq!(of("stderr").await.text, format!("{}{}", &line[..25], &line[35..]));
+    assert_eq!(
+        of("stderr").await.text,
+        format!("{}\n[metastore: 10 bytes of output were dropped here]\n{}", &line[..25], &line[35..])
+    );
     let list = cluster.get(0, "/run-async").await;
     assert_eq!(list.json, json!([{ "request-id": "T1", "status": { "id": "COMPLETED" } }]));
     cluster.stop().await;

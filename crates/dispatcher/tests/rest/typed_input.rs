@@ -79,3 +79,25 @@ async fn a_retry_gets_the_same_warning_from_any_dispatcher() {
     assert_eq!((&retry.text, retry.header("warning")), (&first.text, first.header("warning")));
     cluster.stop().await;
 }
+
+#[tokio::test]
+async fn an_empty_savepoint_is_rejected_except_on_flinks_route() {
+    let cluster = Cluster::start(1).await;
+    cluster.node("n1", 2).await;
+    let jar = cluster.upload().await;
+    for (query, field) in [
+        ("&savepointPath=", ""),
+        ("", r#""savepointPath":" ""#),
+        ("", r#""flinkConfiguration":{"execution.state-recovery.path":""}"#),
+    ] {
+        let refused =
+            cluster.post(0, &format!("/run-async?jarId={jar}{query}"), &format!("{{{field}}}")).await;
+        assert!(
+            refused.status == 400 && refused.text.contains("is empty"),
+            "{query}{field}: {}",
+            refused.text
+        );
+    }
+    assert_eq!(cluster.post(0, &format!("/jars/{jar}/run"), r#"{"savepointPath":""}"#).await.status, 200);
+    cluster.stop().await;
+}

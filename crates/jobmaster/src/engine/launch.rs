@@ -1,12 +1,13 @@
 //! Applies a run's JVM options and environment variables, and a UTF-8 locale, to the program that runs its main().
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 use flink_rest::sensitive::contains_secret;
 use records::jobs::LaunchSettings;
 use records::record::Exit;
 
+use super::heap::max_heap_option;
 use super::process::{LaunchError, Start, find_program};
 use super::{failure, locale};
 use crate::guard::spec::Spec;
@@ -16,15 +17,32 @@ use crate::sandbox::inherited_variables;
 pub(super) const OPTIONS_FILE: &str = "jvm-options";
 /// The variable whose words `bin/flink` passes to its JVM.
 const FLINK_JVM_ARGS: &str = "JVM_ARGS";
+/// The variables whose words a JVM takes as options, before those of its command line.
+const JVM_OPTION_VARIABLES: [&str; 2] = ["JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS"];
 
 impl Start<'_> {
     /// Returns the JVM options of engine `process`.
     pub(super) fn jvm_options(&self) -> Result<Vec<String>, LaunchError> {
-        // Without a control group the JVM would size its heap by the host's memory, and outgrow the limit with garbage.
         let limit = self.options.limits().memory_bytes.filter(|limit| *limit < host_memory());
-        let mut options: Vec<String> = limit.map(|limit| format!("-XX:MaxRAM={limit}")).into_iter().collect();
+        let mut options = Vec::new();
+        if let Some(limit) = limit {
+            options.extend(max_heap_option(limit, &self.all_jvm_options()?));
+        }
         options.extend(self.run_options(&self.options.host.java, |_| false)?);
         Ok(options)
+    }
+
+    /// Returns the options that the JVM takes from its environment, and then the run's.
+    fn all_jvm_options(&self) -> Result<Vec<String>, Exit> {
+        let settings = self.launch_settings()?;
+        let inherited = inherited_variables(self.options)
+            .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+        let variables: BTreeMap<String, String> = inherited.chain(settings.environment).collect();
+        let values = JVM_OPTION_VARIABLES.iter().filter_map(|name| variables.get(*name));
+        Ok(values
+            .flat_map(|value| value.split_whitespace().map(Into::into))
+            .chain(settings.jvm_options)
+            .collect())
     }
 
     /// Adds the run's JVM options and variables to the environment of `bin/flink`.

@@ -2,6 +2,7 @@
 
 pub(crate) mod confine;
 pub mod flink;
+mod heap;
 mod java;
 mod launch;
 mod locale;

@@ -7,6 +7,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, ExitStatus, Stdio};
 
+use rustix::io::Errno;
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{
     Pid, Resource, Rlimit, Signal, WaitOptions, getpid, getppid, getrlimit, kill_process,
@@ -148,16 +149,20 @@ fn start_with(
 
 /// Runs the program and reports its end. Never returns, because the stack above belongs to the guard.
 fn init(spec: &Spec, sandbox: Option<&Plan>, ends: &Ends, isolation: Isolation, limited: Limited) -> ! {
+    let mut is_terminating = false;
     let status = match sandbox {
         Some(sandbox) if sandbox.is_probe => sandbox.probe(spec).map(|()| 0),
-        _ => spawn(spec, sandbox, ends, limited).map(|child| wait_for_program(&child)),
+        _ => spawn(spec, sandbox, ends, limited)
+            .map(|child| wait_for_program(&child, isolation, &mut is_terminating)),
     };
     let report = status.map_or_else(InitReport::NotStarted, InitReport::Ended);
+    let line = serde_json::to_vec(&report).unwrap_or_default();
+    let _ = rustix::io::write(&ends.report, &line);
+    // The other processes get the rest of the grace period. The guard kills them at its end.
+    while is_terminating && matches!(wait(WaitOptions::empty()), Ok(_) | Err(Errno::INTR)) {}
     if isolation == Isolation::Subreaper {
         kill_descendants();
     }
-    let line = serde_json::to_vec(&report).unwrap_or_default();
-    let _ = rustix::io::write(&ends.report, &line);
     sys::exit_now(0);
 }
 
@@ -183,6 +188,9 @@ fn spawn(spec: &Spec, sandbox: Option<&Plan>, ends: &Ends, limited: Limited) -> 
     let open_files =
         soft_open_files.map(|soft| Rlimit { current: Some(soft), ..getrlimit(Resource::Nofile) });
     let restriction = sandbox.map(Plan::restriction).transpose()?;
+    if let Some(sandbox) = sandbox {
+        sandbox.serve_replaced_files();
+    }
     // SAFETY: between fork and exec only plain system calls are made, and no memory is allocated.
     unsafe {
         command.pre_exec(move || {
@@ -214,14 +222,19 @@ fn set_limits(limits: Limits) -> io::Result<()> {
     Ok(())
 }
 
-/// Reaps children and forwards SIGTERM until the program exits. Returns its raw wait status.
-fn wait_for_program(child: &Child) -> i32 {
+/// Reaps children and forwards SIGTERM to all descendants until the program exits. Returns its raw wait status.
+fn wait_for_program(child: &Child, isolation: Isolation, is_terminating: &mut bool) -> i32 {
     let program = Pid::from_raw(child.id() as i32);
     loop {
         match sys::next_signal() {
             libc::SIGTERM => {
-                if let Some(program) = program {
-                    let _ = kill_process(program, Signal::TERM);
+                *is_terminating = true;
+                if isolation == Isolation::Subreaper {
+                    for pid in tree::descendants(getpid()) {
+                        let _ = kill_process(pid, Signal::TERM);
+                    }
+                } else {
+                    sys::terminate_namespace();
                 }
             }
             libc::SIGCHLD => {

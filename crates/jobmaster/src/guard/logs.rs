@@ -3,6 +3,9 @@
 //! The head, half of the limit, is stored in `<name>`. Later output goes to segments `<name>.<offset>` of a quarter of
 //! the limit each, of which the last two are kept. Offsets refer to the stream as it was written, so a reader can
 //! follow it. A read skips the dropped middle part and returns the offset at which its data starts.
+//!
+//! Output that the disk rejects leaves a gap of the same kind. The segment after it is created at once: an empty file
+//! needs no space, and its name tells readers how much is missing.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -13,8 +16,8 @@ pub use crate::compat::LogPiece;
 
 /// Default bytes kept of a stream.
 pub const STREAM_LIMIT_BYTES: u64 = 64 * 1024 * 1024;
-/// Segments of the tail that are kept.
-const TAIL_SEGMENTS: usize = 2;
+/// The most segments of the tail that are kept. Each gap starts one.
+const MAX_SEGMENTS: usize = 64;
 
 /// Writes one stream. Output that the disk rejects is dropped and counted; the error is not returned.
 #[derive(Debug)]
@@ -24,6 +27,8 @@ pub struct LogWriter {
     limit: u64,
     /// The open segment and its remaining capacity.
     open: Option<(File, u64)>,
+    /// The path of the open segment while it is empty.
+    empty: Option<PathBuf>,
     /// Offset of the next byte.
     offset: u64,
     /// Bytes dropped because of disk errors.
@@ -34,7 +39,7 @@ impl LogWriter {
     /// Starts the stream `name` in `dir`.
     pub fn open(dir: &Path, name: &str, limit: u64) -> Self {
         let limit = limit.max(4);
-        Self { dir: dir.into(), name: name.into(), limit, open: None, offset: 0, lost: 0 }
+        Self { dir: dir.into(), name: name.into(), limit, open: None, empty: None, offset: 0, lost: 0 }
     }
 
     /// Appends to the stream, starting new segments as needed.
@@ -42,16 +47,29 @@ impl LogWriter {
         while !bytes.is_empty() {
             let take = self.capacity().min(bytes.len() as u64) as usize;
             let (now, later) = bytes.split_at(take);
-            let written = self.open.as_mut().map(|(file, _)| file.write_all(now));
-            if !matches!(written, Some(Ok(()))) {
-                self.lost += now.len() as u64;
-            }
-            if let Some((_, capacity)) = &mut self.open {
-                *capacity -= take as u64;
-            }
+            let written = self.append(now);
             self.offset += take as u64;
+            if written < take {
+                self.lost += (take - written) as u64;
+                self.open = None;
+                self.capacity();
+            }
             bytes = later;
         }
+    }
+
+    /// Writes to the open segment, and returns how many of the bytes it took.
+    fn append(&mut self, bytes: &[u8]) -> usize {
+        let Some((file, capacity)) = &mut self.open else { return 0 };
+        let mut written = 0;
+        while let Some(count @ 1..) =
+            (written < bytes.len()).then(|| file.write(&bytes[written..]).ok()).flatten()
+        {
+            written += count;
+            self.empty = None;
+        }
+        *capacity -= written as u64;
+        written
     }
 
     /// Returns the number of bytes dropped because of disk errors.
@@ -71,16 +89,26 @@ impl LogWriter {
         } else {
             (self.dir.join(format!("{}.{}", self.name, self.offset)), self.limit / 4)
         };
-        self.open = File::create(path).ok().map(|file| (file, capacity));
-        self.drop_old_segments();
+        // While the disk is full, one file moves along with the end of the stream.
+        if let Some(empty) = self.empty.take() {
+            let _ = fs::rename(empty, &path);
+        }
+        self.open = File::create(&path).ok().map(|file| (file, capacity));
+        self.empty = Some(path);
+        self.drop_old_segments(capacity);
         capacity
     }
 
-    fn drop_old_segments(&self) {
+    /// Deletes the oldest segments of the tail, so that the stream stays within its limit after `coming` more bytes.
+    fn drop_old_segments(&self, coming: u64) {
+        let size = |path: &Path| fs::metadata(path).map_or(0, |meta| meta.len());
+        let mut total = coming + size(&self.dir.join(&self.name));
         let segments = segments(&self.dir, &self.name).unwrap_or_default();
-        let tail: Vec<_> = segments.iter().filter(|(start, _)| *start > 0).collect();
-        for (_, path) in tail.iter().rev().skip(TAIL_SEGMENTS) {
-            let _ = fs::remove_file(path);
+        for (newer, (_, path)) in segments.iter().filter(|(start, _)| *start > 0).rev().enumerate() {
+            total += size(path);
+            if total > self.limit || newer >= MAX_SEGMENTS {
+                let _ = fs::remove_file(path);
+            }
         }
     }
 }
@@ -142,6 +170,9 @@ pub fn read(dir: &Path, name: &str, offset: i64, limit: usize) -> io::Result<Log
             chunk.offset = at;
         }
         let want = ((stop - at) as usize).min(limit - chunk.bytes.len());
+        if want == 0 {
+            break;
+        }
         let mut file = OpenOptions::new().read(true).open(path)?;
         file.seek(SeekFrom::Start(at - start))?;
         file.take(want as u64).read_to_end(&mut chunk.bytes)?;
@@ -211,6 +242,27 @@ mod tests {
         assert_eq!(&behind_the_gap.bytes[..], &all[behind_the_gap.offset as usize..]);
         assert!(behind_the_gap.offset > 1000);
         assert_eq!(last_lines(dir.path(), "stdout", 2), "0000998\n0000999");
+    }
+
+    #[test]
+    fn output_that_the_disk_rejects_is_a_gap_that_readers_see() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = LogWriter::open(dir.path(), "stdout", 4000);
+        let chunk_at = |offset| read(dir.path(), "stdout", offset, 100).unwrap();
+        log.write(b"one\n");
+        for _ in 0..3 {
+            log.open.as_mut().unwrap().0 = File::create("/dev/full").unwrap();
+            log.write(b"two\n");
+        }
+        assert_eq!(chunk_at(0), LogChunk { offset: 0, bytes: b"one\n".into(), end: 16 });
+        assert_eq!(
+            chunk_at(4),
+            LogChunk { offset: 16, bytes: Vec::new(), end: 16 },
+            "also if nothing follows"
+        );
+        log.write(b"three\n");
+        assert_eq!(chunk_at(4), LogChunk { offset: 16, bytes: b"three\n".into(), end: 22 });
+        assert_eq!((log.lost(), fs::read_dir(dir.path()).unwrap().count()), (12, 2));
     }
 
     #[test]

@@ -72,6 +72,14 @@ pub fn next_signal() -> libc::c_int {
     unsafe { libc::sigwaitinfo(&term_and_child(), ptr::null_mut()) }
 }
 
+/// Sends SIGTERM to every other process of the PID namespace, if the caller is its init.
+pub fn terminate_namespace() {
+    if rustix::process::getpid().is_init() {
+        // SAFETY: the call takes only numbers.
+        unsafe { libc::kill(-1, libc::SIGTERM) };
+    }
+}
+
 /// Which side of a fork this is.
 pub enum Forked {
     /// The parent, with the child's PID.

@@ -1,6 +1,8 @@
 //! Starts and stops a server node. It kills the processes of an earlier run, registers under a lease, and runs the
 //! package agent and the JobMasters for as long as the session lasts.
 
+mod disk;
+mod kernel;
 mod port;
 pub(crate) mod registrar;
 pub(crate) mod release;
@@ -41,6 +43,7 @@ use crate::node::registrar::{LeaseTiming, Registrar};
 use crate::node_error::NodeError;
 use crate::packages::agent::PackageAgent;
 use crate::packages::gc;
+use crate::sandbox::resolver;
 use crate::state::Host;
 use crate::state::inspections::Inspections;
 use crate::state::kept::KeptAttempts;
@@ -81,6 +84,9 @@ impl Node {
         let path = options.host.work_dir.clone();
         let work_dir = blocking(move || take_over(&path)).await?;
         let options = NodeOptions { sandbox: sandbox::select(&options, &work_dir.jobs()).await?, ..options };
+        if options.sandbox.level.as_ref().is_some_and(|level| level.has_own_root) {
+            resolver::start(work_dir.path(), &shutdown).await;
+        }
         let min_free_bytes = options.host.min_free.0;
         let at = work_dir.path().to_path_buf();
         let store = blocking(move || PackageStore::open(&at, StoreOptions { min_free_bytes })).await?;
@@ -150,6 +156,7 @@ impl Node {
 /// Validates the options and loads the TLS files.
 fn prepare(options: &NodeOptions) -> Result<NodePort, NodeError> {
     options.check()?;
+    kernel::check()?;
     sandbox::check(options)?;
     NodePort::load(options)
 }
@@ -271,8 +278,9 @@ impl Runner {
     async fn serve_session(&self, session: &ActiveSession) {
         let agent = tokio::spawn(PackageAgent::new(self.host.clone(), session.clone()).run());
         let collector = tokio::spawn(gc::run(self.host.clone(), session.clone()));
+        let disk = tokio::spawn(disk::report(self.host.clone(), session.clone()));
         Claims::new(&self.host, session).run().await;
-        for task in [agent, collector] {
+        for task in [agent, collector, disk] {
             task.abort();
             // The task was aborted, or its panic has already been logged.
             let _ = task.await;

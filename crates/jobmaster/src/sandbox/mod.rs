@@ -4,6 +4,7 @@ pub(crate) mod account;
 mod defaults;
 mod paths;
 mod policy;
+pub(crate) mod resolver;
 
 use std::ffi::OsString;
 use std::fs::{self, Permissions};
@@ -104,7 +105,8 @@ impl<'a> Sandbox<'a> {
         let inputs = [packages, launch_files].concat();
         let root = self.level.has_own_root.then(|| self.policy.root(dir, &inputs, account));
         let landlock = self.level.uses_landlock.then(|| self.policy.landlock_paths(dir, &inputs, account));
-        Ok(Plan { root, landlock, user, is_probe: false })
+        let reopened = if self.level.uses_landlock { self.policy.single_files() } else { Vec::new() };
+        Ok(Plan { root, landlock, reopened, user, is_probe: false })
     }
 
     /// Without a root of its own, an attempt gets its own primary group. That closes its directory to other jobs, and

@@ -131,6 +131,15 @@ impl Visible {
         }
     }
 
+    /// Replaces a visible file with a link to `copy`, which must be visible too.
+    pub fn redirect(&mut self, file: &Path, copy: PathBuf) {
+        // A file inside a visible directory is always current.
+        if !file.ancestors().skip(1).any(|dir| self.binds.contains_key(dir)) {
+            self.binds.remove(file);
+            self.links.insert(file.to_owned(), copy);
+        }
+    }
+
     pub fn binds(&self) -> Vec<Bind> {
         self.binds
             .iter()

@@ -7,6 +7,7 @@ use process_kit::ConfigError;
 use super::account::{WRITE, permits};
 use super::defaults::{DEVICE_LINKS, HIDDEN_PATHS, HOST_READ_PATHS, HOST_TMP_PATHS, system_paths};
 use super::paths::{Hidden, Resolved, Visible};
+use super::resolver;
 use crate::config::HostConfig;
 use crate::config::sandbox::{Account, secrets_of};
 use crate::guard::sandbox::{Bind, Root};
@@ -20,6 +21,10 @@ pub(super) struct Policy {
     readable: Vec<Resolved>,
     writable: Vec<Resolved>,
     hidden: Hidden,
+    /// The readable paths of the system and of `job.sandbox.read-paths`, as they are named.
+    named: Vec<PathBuf>,
+    /// The directory of the copies of the resolver's files.
+    resolver: Resolved,
 }
 
 impl Policy {
@@ -44,8 +49,14 @@ impl Policy {
             paths.iter().map(resolve).collect()
         };
         let mut readable = configured(READ_KEY, &config.sandbox.read_paths)?;
-        readable.extend(system_paths().iter().chain(tools).map(|path| Resolved::of(path)));
-        let policy = Self { readable, writable: configured(WRITE_KEY, &config.sandbox.write_paths)?, hidden };
+        let mut named = system_paths();
+        readable.extend(named.iter().chain(tools).map(|path| Resolved::of(path)));
+        named.extend(config.sandbox.read_paths.iter().map(PathBuf::from));
+        let (writable, resolver) = (
+            configured(WRITE_KEY, &config.sandbox.write_paths)?,
+            Resolved::of(&resolver::copies_in(&work_dir)),
+        );
+        let policy = Self { readable, writable, hidden, named, resolver };
         policy.check_writable()?;
         Ok(policy)
     }
@@ -107,9 +118,24 @@ impl Policy {
         visible.binds()
     }
 
+    /// Returns the readable paths that are single files, which the host may replace while a job runs.
+    pub fn single_files(&self) -> Vec<PathBuf> {
+        let all = self.named.iter().cloned().chain(HOST_READ_PATHS.map(PathBuf::from));
+        all.filter(|path| path.is_file() && !self.hides(path)).collect()
+    }
+
     /// Returns the root file system of one attempt.
     pub fn root(&self, dir: &AttemptDir, inputs: &[PathBuf], user: &Account) -> Root {
-        let visible = self.visible(dir, inputs, user);
+        let mut visible = self.visible(dir, inputs, user);
+        let files = resolver::FILES.map(|name| (Path::new("/etc").join(name), self.resolver.path.join(name)));
+        // The directory has the copies of all of them.
+        if !files.iter().any(|(file, _)| self.hides(file)) {
+            visible.add(&self.resolver, false);
+            files
+                .into_iter()
+                .filter(|(_, copy)| copy.is_file())
+                .for_each(|(file, copy)| visible.redirect(&file, copy));
+        }
         let mut links = visible.links();
         links.extend(DEVICE_LINKS.map(|(link, target)| (link.into(), target.into())));
         // The JVM takes user.name and user.home from here.

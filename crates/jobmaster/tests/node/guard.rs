@@ -267,6 +267,20 @@ fn terminate_lets_the_program_end_itself_and_kill_does_not() {
 }
 
 #[test]
+fn terminate_gives_the_children_time_to_clean_up_after_the_program_has_exited() {
+    for isolation in isolations() {
+        let child = "trap \"sleep 0.3; touch clean; exit\" TERM; touch started; while :; do sleep 0.05; done";
+        let attempt = attempt(&format!("setsid sh -c '{child}' & wait"), isolation);
+        let mut guard = start(&attempt, BOUND);
+        until("the start", || attempt.dir.current_dir().join("started").exists());
+        guard.stdin.as_mut().unwrap().write_all(Order::Terminate.line().as_bytes()).unwrap();
+        let exit = ended(&mut guard, &attempt);
+        assert_eq!((exit.cause, exit.signal), (Cause::Cancelled, Some(15)), "{isolation:?}");
+        assert!(attempt.dir.current_dir().join("clean").exists(), "{isolation:?}");
+    }
+}
+
+#[test]
 fn endless_output_is_bounded_on_disk() {
     let attempt =
         attempt("i=0; while [ $i -lt 2000 ]; do echo line $i; i=$((i+1)); done", Isolation::Namespace);

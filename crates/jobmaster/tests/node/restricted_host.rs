@@ -111,3 +111,18 @@ async fn a_jvm_runs_under_a_memory_limit_without_a_control_group() {
     assert_eq!(state, JobState::Finished, "{output}");
     assert!(output.contains(&format!("-XX:MaxHeapSize={} ", 256 << 20)), "{output}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_reports_that_its_disk_is_full() {
+    let cluster = Cluster::new().await;
+    let mut options = cluster.options("a");
+    options.host.min_free = ByteSize(1 << 60);
+    let node = cluster.node_with(options).await;
+    let problem = cluster
+        .until("the report", records::Scope::nodes(), |view| {
+            Some(records::nodes::live_servers(view).ok()?.first()?.1.disk_problem()?.to_owned())
+        })
+        .await;
+    assert!(problem.contains("icp.min-free"), "{problem}");
+    node.stop().await;
+}

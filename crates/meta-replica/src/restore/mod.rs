@@ -77,6 +77,11 @@ impl Beginning<'_> {
         self.core.range(&count).is_ok_and(|reply| reply.count > 0)
     }
 
+    /// True if the store requires its clients to authenticate.
+    pub fn has_authentication(&self) -> bool {
+        self.core.auth().is_enabled()
+    }
+
     /// True if `test` accepts the value of a key with this prefix, or if such a value cannot be read.
     pub fn any_value(&self, prefix: &str, test: impl Fn(&[u8]) -> bool) -> bool {
         let Ok(mut lookup) = self.core.lookup(&RangeRequest::prefix(prefix.to_owned())) else { return false };

@@ -39,7 +39,14 @@ impl Doctor {
         if let Ok(tokens) = view::load(globals, records::tokens::scope()).await {
             violations.extend(records::invariants::unreadable(&tokens));
         }
-        let (lost, mut warnings) = check_packages(globals, &view).await?;
+        let (lost, mut warnings) = match view::freeze_advice(globals).await {
+            Some(advice) => (Vec::new(), vec![format!("the packages were not checked, because {advice}")]),
+            None => check_packages(globals, &view).await?,
+        };
+        let full = live_servers(&view)?.into_iter().filter_map(|(of, node)| {
+            Some(format!("server node {} cannot store packages or output: {}", of.node, node.disk_problem()?))
+        });
+        warnings.extend(full);
         if let Ok(census) = Census::take(globals).await {
             warnings.extend(census.replicas(true).iter().filter_map(Replica::describe_damage));
         }

@@ -94,6 +94,12 @@ async fn live(globals: &Globals, capability: Capability) -> Result<(Vec<String>,
         let is_upgraded = node.capabilities().contains(capability);
         if is_upgraded { &mut upgraded } else { &mut others }.extend(url_of(globals, &node));
     }
+    if upgraded.is_empty()
+        && others.is_empty()
+        && let Some(advice) = view::freeze_advice(globals).await
+    {
+        return Err(Failure::unavailable(advice));
+    }
     Ok((upgraded, others))
 }
 

@@ -4,7 +4,7 @@
 //! a terminal wraps its long cells, then omits its optional columns, and as a last resort prints each row as a block of
 //! fields. Identifiers are never split, so that they can be copied.
 
-use std::io::{self, Write as _};
+use std::io;
 
 use comfy_table::{ColumnConstraint, ContentArrangement, ContentLineStyle, TableStyle, Width};
 use console::{Alignment, measure_text_width, pad_str, truncate_str};

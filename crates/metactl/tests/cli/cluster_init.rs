@@ -175,6 +175,17 @@ fn hosts_come_from_the_lists_and_are_added_and_removed() {
 }
 
 #[test]
+fn the_lists_alone_are_enough() {
+    let home = Home::new();
+    let conf = home.0.path().join("conf");
+    std::fs::create_dir(&conf).unwrap();
+    for file in ["REPLICAS", "DISPATCHERS", "JOB_MASTERS"] {
+        std::fs::write(conf.join(file), "127.0.0.1\n").unwrap();
+    }
+    assert!(home.ok("init").contains("jobmaster-1"));
+}
+
+#[test]
 fn renewal_keeps_the_old_certificate_valid_until_it_is_revoked() {
     let home = Home::new();
     home.ok("init --replicas a,b");

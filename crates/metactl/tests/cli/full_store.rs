@@ -65,6 +65,31 @@ async fn a_dispatcher_makes_room_in_a_store_that_released_history_has_filled() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn runs_are_rejected_while_the_store_still_takes_writes() {
+    let (dir, replica) = lone::replica_with(|options| options.quota = ByteSize(512 << 10)).await;
+    let kv = Arc::new(EtcdKv::connect([replica.client_addr().to_string()], Default::default()).unwrap());
+    apply(&*kv, vec![Op::put_leased("other", "x".repeat(475 << 10), 0)]).await.unwrap();
+    let shutdown = Shutdown::new();
+    let options = DispatcherOptions {
+        listen_rest: ([127, 0, 0, 1], 0).into(),
+        web_tmpdir: dir.path().join("spool"),
+        single_enable: true,
+        ..DispatcherOptions::default()
+    };
+    let dispatcher =
+        Dispatcher::start(kv.clone(), options, HostConfig::default(), shutdown.clone()).await.unwrap();
+    let url = format!("http://{}/run-async?jarId=a.jar", dispatcher.rest_address);
+    let submit = async || icp_store::peer::client().post(&url).send().await.unwrap();
+    let refused = submit().await;
+    assert_eq!(refused.status(), 507);
+    assert!(refused.text().await.unwrap().contains("run.token-retention"));
+    apply(&*kv, vec![Op::put_leased("other", "", 0)]).await.unwrap();
+    assert_eq!(submit().await.status(), 404, "there is no such JAR");
+    shutdown.finish(PATIENCE).await;
+    replica.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn doctor_reads_every_page_of_the_indexes() {
     const ENTRIES: usize = 10_112;
     let site = Site::start().await;

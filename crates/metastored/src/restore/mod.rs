@@ -3,6 +3,7 @@
 //! etcd's data keeps its revision and history. A native snapshot is always bumped, and so is any source with records
 //! of nodes, packages, runs or jobs, because fencing depends on revisions that never decrease.
 
+mod decisions;
 mod fencing;
 
 use std::fs::File;
@@ -57,7 +58,8 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<()> {
         Some(source) => restore_etcd(args, &options, source),
         None => restore_native(args, &options),
     };
-    let (restored, frozen) = restored.with_context(|| args.file.display().to_string())?;
+    let (restored, Remaining { frozen, decisions }) =
+        restored.with_context(|| args.file.display().to_string())?;
     println!(
         "restored {} keys of revision {} to {}: cluster {:x} begins at revision {}",
         restored.summary.keys,
@@ -70,6 +72,7 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<()> {
         let or = if source.is_some() { " or after restoring the same data there" } else { "" };
         eprintln!("start this replica, and {} with empty data directories{or}", restored.others.join(", "));
     }
+    decisions.iter().for_each(|decision| eprintln!("to decide: {decision}"));
     if frozen {
         eprintln!(
             "the cluster is frozen: no dispatcher or JobMaster process can register until metactl cluster unfreeze"
@@ -78,26 +81,31 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the result, and whether the new cluster is frozen.
-fn restore_native(args: &RestoreArgs, options: &ReplicaOptions) -> anyhow::Result<(Restored, bool)> {
-    let mut frozen = false;
+/// What a restore leaves to the operator.
+struct Remaining {
+    frozen: bool,
+    decisions: Vec<&'static str>,
+}
+
+fn restore_native(args: &RestoreArgs, options: &ReplicaOptions) -> anyhow::Result<(Restored, Remaining)> {
+    let (mut frozen, mut decisions) = (false, Vec::new());
     let restored = restore(options, &args.file, args.bump_revision.unwrap_or(DEFAULT_BUMP), |beginning| {
         frozen = fencing::used_prefix(beginning).is_some();
+        decisions = decisions::of(beginning, options);
         if frozen { fencing::freeze_commands(beginning) } else { Vec::new() }
     });
     // `RestoreError` has no offset, so a second pass locates the damage.
     if let (Err(RestoreError::Snapshot(_)), Ok(file)) = (&restored, File::open(&args.file)) {
         meta_api::snapshot::verify(&file, file.metadata()?.len())?;
     }
-    Ok((restored?, frozen))
+    Ok((restored?, Remaining { frozen, decisions }))
 }
 
-/// Returns the result, and whether the new cluster is frozen.
 fn restore_etcd(
     args: &RestoreArgs,
     options: &ReplicaOptions,
     source: EtcdSource<'_>,
-) -> anyhow::Result<(Restored, bool)> {
+) -> anyhow::Result<(Restored, Remaining)> {
     let state = EtcdState::load(options, source)?;
     let mut warnings = state.warnings().to_vec();
     let used_prefix = fencing::used_prefix(&state.view());
@@ -124,8 +132,10 @@ fn restore_etcd(
                 .into(),
         );
     }
+    // Another application's keys say nothing about tokens or jobs.
+    let decisions = if frozen { decisions::of(&state.view(), options) } else { Vec::new() };
     let restored = state
         .restore(bump, |beginning| if frozen { fencing::freeze_commands(beginning) } else { Vec::new() })?;
     warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
-    Ok((restored, frozen))
+    Ok((restored, Remaining { frozen, decisions }))
 }

@@ -74,6 +74,18 @@ async fn silent_and_idle_connections_are_closed_except_after_an_http2_handshake(
 }
 
 #[tokio::test]
+async fn an_idle_connection_outlasts_a_load_balancers_timeout() {
+    let (addr, ..) = started_with(IDLE_TIMEOUT).await;
+    let mut stream = sending(addr, KEEP_ALIVE_REQUEST).await;
+    assert!(stream.read(&mut [0; 1024]).await.unwrap() > 0);
+    tokio::time::pause();
+    tokio::time::sleep(Duration::from_secs(601)).await;
+    tokio::time::resume();
+    stream.write_all(REQUEST).await.unwrap();
+    assert!(reply(stream).await.contains("200 OK"));
+}
+
+#[tokio::test]
 async fn a_request_body_that_stalls_is_rejected() {
     let (addr, ..) = started().await;
     let request = b"POST /echo HTTP/1.1\r\nhost: a\r\nconnection: close\r\ncontent-length: 4\r\n\r\nbody";
@@ -97,7 +109,7 @@ async fn a_dripping_request_head_does_not_extend_the_deadline() {
 #[tokio::test]
 async fn leaked_connections_are_evicted_and_a_response_in_progress_is_not() {
     for leaked in [b"", &REQUEST[..30], KEEP_ALIVE_REQUEST, HTTP2_HANDSHAKE] {
-        let (addr, ..) = started_with(HEADER_TIMEOUT).await;
+        let (addr, ..) = started_with(IDLE_TIMEOUT).await;
         let mut busy = sending(addr, b"GET /endless HTTP/1.1\r\nhost: a\r\n\r\n").await;
         busy.read_u8().await.unwrap();
         let mut leaks = Vec::new();

@@ -4,10 +4,9 @@ use meta_client::{Kv, KvError, Stored, TypedKey};
 use meta_types::limits::MAX_TXN_OPS;
 use meta_types::{KeyRange, KeyValue};
 
-use super::expire::{entry_bytes, excess_text_bytes};
+use super::expire::{entry_bytes, excess_text_bytes, is_history};
 use crate::index::{job_entries, run_entries};
 use crate::keys::{JobKey, JobOutputKey, JobRepeatKey, RunKey, RunTokenKey};
-use crate::record::Phase;
 use crate::scan::{KeyScan, count};
 use crate::view::{Scope, View};
 
@@ -60,7 +59,7 @@ fn weight(kv: &KeyValue) -> Option<u64> {
         let job = read::<JobKey>(kv).filter(|job| job.state.is_terminal())?;
         Some(own + entry_bytes(&job_entries(&id, &job)))
     } else if let Some(RunKey { trigger }) = RunKey::decode(key) {
-        let run = read::<RunKey>(kv).filter(|run| run.phase == Phase::Completed)?;
+        let run = read::<RunKey>(kv).filter(|run| is_history(run))?;
         Some(own + entry_bytes(&run_entries(&trigger, &run)))
     } else if key.starts_with(RunTokenKey::PREFIX) {
         read::<RunTokenKey>(kv).map(|token| excess_text_bytes(&token))

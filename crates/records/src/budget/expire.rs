@@ -16,6 +16,7 @@ use crate::parsed::mod_revision;
 use crate::plan::{Plan, Steps, put_kept};
 use crate::record::{IndexEntry, Phase, Run, RunResult, RunToken, TokenEnd};
 use crate::refusal::Rejection;
+use crate::runs::is_held;
 use crate::view::{Scope, View};
 
 /// The most candidates in one plan. Each needs up to four ranges of the view.
@@ -200,12 +201,16 @@ fn remove_run_of(
     let bytes = view.readable(token)?.map_or(0, |token| excess_text_bytes(&token));
     let removal = Removal { long_token: (bytes > 0).then(|| (token.clone(), bytes)), ..Removal::default() };
     let key = RunKey::new(&token.trigger);
-    let run =
-        view.readable(&key)?.filter(|run| run.phase == Phase::Completed && !deleted_runs.contains(&key));
+    let run = view.readable(&key)?.filter(|run| is_history(run) && !deleted_runs.contains(&key));
     Ok(match run {
         Some(run) => removal.delete_run(view, key, &run),
         None => removal,
     })
+}
+
+/// True for a completed run whose job has ended.
+pub(super) fn is_history(run: &Run) -> bool {
+    run.phase == Phase::Completed && !is_held(&run.extra)
 }
 
 /// Returns the scope of [`trim_tokens`].

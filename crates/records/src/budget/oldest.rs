@@ -1,7 +1,7 @@
 //! Lists jobs and run tokens in the order of their last write.
 //!
 //! The last write of a finished record is its end, so a job that ran for a month and has just failed is among the
-//! newest. A token stands for its run, which was completed in the same transaction.
+//! newest. A token stands for its run, which was completed or released in the same transaction.
 
 use std::collections::VecDeque;
 

@@ -76,6 +76,8 @@ pub enum ReasonKind {
     ReplicaNotServing,
     /// A replica has damaged keys or values on disk, and has not repaired them.
     DiskDamage,
+    /// A server node's work directory can take no more files.
+    NodeDiskFull,
 }
 
 /// One cause of a verdict other than healthy.

@@ -55,6 +55,12 @@ pub(super) fn of_nodes(view: &View) -> Result<Vec<Reason>, Rejection> {
     let mut reasons =
         bounded(ReasonKind::NodeLost, lost, "nodes are lost: see metactl node list --state lost");
     let live = view.all::<NodeKey>()?;
+    let full = live.iter().filter_map(|(key, node)| {
+        let text =
+            format!("server node {} cannot store packages or output: {}", key.node, node.disk_problem()?);
+        Some((key.node.clone(), text))
+    });
+    reasons.extend(bounded(ReasonKind::NodeDiskFull, full, "server nodes have a full disk"));
     if !live.is_empty() && !live.iter().any(|(_, node)| node.is_server()) {
         let text = "no server node is alive: start a jobmaster or set single.enable=false";
         reasons.push(general(ReasonKind::NoServerNode, text.to_owned()));

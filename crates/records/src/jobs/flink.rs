@@ -16,7 +16,19 @@ use crate::view::View;
 /// released writers preserve.
 pub(super) const MAIN_PENDING: &str = "main_pending";
 
+/// Field of the job record that is set if `spec.parallelism` is only a placeholder for earlier releases.
+const FLINKS_PARALLELISM: &str = "flinks_parallelism";
+
 impl Job {
+    /// The job's parallelism, or `None` if Flink's own `parallelism.default` applies.
+    pub fn parallelism(&self) -> Option<u32> {
+        (!self.extra.contains_key(FLINKS_PARALLELISM)).then_some(self.spec.parallelism)
+    }
+
+    pub(crate) fn use_flinks_parallelism(&mut self) {
+        self.extra.insert(FLINKS_PARALLELISM.to_owned(), true.into());
+    }
+
     /// The failure of a main() that had already submitted its job to a Flink cluster. The job is not cancelled, but its
     /// run has failed.
     pub fn main_failure(&self) -> Option<&Exit> {

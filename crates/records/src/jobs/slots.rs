@@ -6,7 +6,7 @@ use super::keep::is_kept;
 use crate::keys::{JobKey, JobOwnerKey};
 use crate::names::JobId;
 use crate::nodes;
-use crate::record::{Job, NodeRef};
+use crate::record::{Job, Node, NodeRef};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -17,7 +17,8 @@ pub struct NodeSlots {
     pub slots: u32,
     /// The free slots. Negative if the node has fewer slots than its jobs take.
     pub free: i64,
-    /// True if the node takes no new jobs: it is draining or stopping, or it lacks Java while another node has it.
+    /// True if the node takes no new jobs: it is draining or stopping, or it lacks Java or disk space while another
+    /// node has that.
     pub closed: bool,
     /// True if it can submit jobs to a Flink cluster.
     pub has_flink: bool,
@@ -39,11 +40,23 @@ pub fn count_slots<'a>(
     let servers = nodes::live_servers(view)?;
     // If no node has Java, the job is placed anyway, so that its node reports the error.
     let java_is_needed = servers.iter().any(|(_, record)| record.java.is_some());
-    for (node, record) in servers {
+    let is_open = |node: &NodeRef, record: &Node| {
         let has_no_java = java_is_needed && record.java.is_none();
-        let closed = record.stopping || has_no_java || nodes::is_draining(view, &node.node)?;
+        Ok::<_, Rejection>(!(record.stopping || has_no_java || nodes::is_draining(view, &node.node)?))
+    };
+    // Likewise, a node with a full disk gets jobs only if no other node can run them.
+    let has_substitute = |full: &Node| {
+        servers.iter().any(|(node, other)| {
+            other.disk_problem().is_none()
+                && is_open(node, other) == Ok(true)
+                && (other.flink.is_some() || full.flink.is_none())
+                && (other.flink_home.is_some() || full.flink_home.is_none())
+        })
+    };
+    for (node, record) in &servers {
+        let closed = !is_open(node, record)? || (record.disk_problem().is_some() && has_substitute(record));
         let (offered, has_flink) = (record.slots, record.flink.is_some());
-        slots.insert(node, NodeSlots { slots: offered, free: i64::from(offered), closed, has_flink });
+        slots.insert(node.clone(), NodeSlots { slots: offered, free: i64::from(offered), closed, has_flink });
     }
     let mut owners: BTreeMap<JobId, NodeRef> = BTreeMap::new();
     for (key, owner) in view.all::<JobOwnerKey>()? {

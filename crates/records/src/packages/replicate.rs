@@ -51,11 +51,12 @@ pub fn stand_in(view: &View, unit: &UnitId, op: &str, epoch: u64) -> Result<Plan
     Ok(Steps::new().unchanged(&key, &found).put(&key, &record).answer(true))
 }
 
-/// Returns the live server nodes in an order that depends on the operation id, so that packages spread out.
+/// Returns the live server nodes in an order that depends on the operation id, so that packages spread out. Those with a
+/// full disk come last.
 pub(super) fn ranked_nodes(view: &View, op: &str) -> Result<Vec<String>, Rejection> {
-    let mut names: Vec<String> = nodes::live_servers(view)?.into_iter().map(|(of, _)| of.node).collect();
-    names.sort_by_key(|node| rank(op, node));
-    Ok(names)
+    let mut servers = nodes::live_servers(view)?;
+    servers.sort_by_key(|(of, node)| (node.disk_problem().is_some(), rank(op, &of.node)));
+    Ok(servers.into_iter().map(|(of, _)| of.node).collect())
 }
 
 /// True if the copy exists or is being fetched.

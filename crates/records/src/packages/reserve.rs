@@ -292,6 +292,16 @@ fn choose_targets(view: &View, request: &Reserve) -> Result<Vec<String>, Rejecti
     }
     let live = eligible(view, request, live)?;
     match &request.targets {
+        // A run's local class path file, for which the user chose no nodes.
+        Targets::Live if is_content_named(&request.unit) => {
+            let servers = nodes::live_servers(view)?;
+            let is_full = |name: &String| {
+                servers.iter().any(|(of, node)| of.node == *name && node.disk_problem().is_some())
+            };
+            Ok(sorted(
+                live.into_iter().filter(|name| *name == request.coordinator.node || !is_full(name)).collect(),
+            ))
+        }
         Targets::Live => Ok(sorted(live)),
         Targets::Named(names) => {
             if names.is_empty() {

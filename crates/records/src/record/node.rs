@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 /// scheme, because earlier releases prepend `http://` to it.
 const REST_SCHEME: &str = "rest_scheme";
 
+/// The field of a node record that says why its work directory can take no more files.
+const DISK_PROBLEM: &str = "disk_problem";
+
 /// The role of a registered process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -84,6 +87,19 @@ impl Node {
     /// True if the process serves the REST API.
     pub fn is_dispatcher(&self) -> bool {
         self.roles.contains(&Role::Dispatcher)
+    }
+
+    /// Returns why the node cannot store packages and output, if it reports that.
+    pub fn disk_problem(&self) -> Option<&str> {
+        self.extra.get(DISK_PROBLEM)?.as_str()
+    }
+
+    /// Sets or clears [`Self::disk_problem`].
+    pub fn set_disk_problem(&mut self, problem: Option<&str>) {
+        match problem {
+            Some(problem) => self.extra.insert(DISK_PROBLEM.to_owned(), problem.into()),
+            None => self.extra.remove(DISK_PROBLEM),
+        };
     }
 
     /// Returns the base URL of a dispatcher's REST API, `http[s]://HOST:PORT[/PREFIX]`.

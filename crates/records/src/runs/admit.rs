@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use meta_types::LeaseId;
 use meta_types::controls::{Control, active};
 
+use super::hold::first_request;
 use super::request::differing_fields;
 use crate::keys::{JobKey, NodeKey, PinKey, RunKey, RunOwnerKey, RunTokenKey, UnitKey};
 use crate::names::{JobId, TriggerId};
@@ -95,7 +96,8 @@ pub fn lookup_labeled(
             ),
         ));
     }
-    let first = First { stated: &token.stated, at_ms: token.accepted_at_ms, by: &token.accepted_by };
+    let first_request = first_request(&token, stated);
+    let first = First { stated: &first_request, at_ms: token.accepted_at_ms, by: &token.accepted_by };
     // Unknown labels match, because an equal retry must succeed (P3).
     same_request(trigger, &first, stated, token.labels().is_none_or(|first| first == *labels.as_map()))?;
     Ok(Some(Admitted { job: token.job.clone(), program: None, new: false }))
@@ -200,6 +202,9 @@ pub fn admit_labeled(
     let mut extra = actor.stamp();
     labels.add_to(&mut extra);
     let mut job = Job { extra: extra.clone(), ..new_job(request) };
+    if leaves_parallelism_to_flink(request) {
+        job.use_flinks_parallelism();
+    }
     job.set_accepted_by(&request.dispatcher.node);
     job.require(required.clone());
     job.require(package_requirements(view, &job)?);
@@ -215,6 +220,12 @@ pub fn admit_labeled(
         .put_job(&request.job, None, &job)
         .put_leased(&owner_key, &owner, request.lease)
         .answer(outcome))
+}
+
+/// True for a job on Flink whose parallelism neither the request nor the dispatcher's `parallelism.default` sets.
+fn leaves_parallelism_to_flink(Admit { stated, spec, .. }: &Admit) -> bool {
+    let is_stated = stated.parallelism.is_some() || spec.configuration.contains_key("parallelism.default");
+    !spec.engine.is_process() && !is_stated && spec.parallelism == 1
 }
 
 /// Requires that every package is READY, and pins it for the job.

@@ -3,6 +3,7 @@
 use meta_client::Stored;
 use meta_types::{LeaseId, Revision};
 
+use super::hold::set_held;
 use crate::keys::{JobKey, RunKey, RunOwnerKey, RunTokenKey};
 use crate::names::TriggerId;
 use crate::ownership::inherit;
@@ -18,9 +19,9 @@ pub struct Advance {
     pub trigger: TriggerId,
     /// The owner's epoch.
     pub epoch: Revision,
-    /// The retention lease for the completed run. 0 keeps it forever.
+    /// The retention lease for the completed run, if its job has ended. 0 keeps it forever.
     pub run_retention: LeaseId,
-    /// The retention lease for the run's token. 0 keeps it forever.
+    /// The retention lease for the run's token, if its job has ended. 0 keeps it forever.
     pub token_retention: LeaseId,
     /// The wall-clock time, for display only.
     pub now_ms: u64,
@@ -137,7 +138,7 @@ fn complete(
     record.completed_at_ms = Some(request.now_ms);
     record.waiting = None;
     record.attempts = job.map_or(run.attempts, |job| job.attempt);
-    let remembered = RunToken {
+    let mut remembered = RunToken {
         stated: run.stated.clone(),
         job: run.job.clone(),
         end: TokenEnd::Completed(result.clone()),
@@ -146,12 +147,16 @@ fn complete(
         accepted_by: run.accepted_by.clone(),
         extra: inherit(&run.value, run.labels_for_token()),
     };
+    let is_held = job.is_some_and(|job| !job.state.is_terminal());
+    set_held(&mut record.extra, is_held);
+    set_held(&mut remembered.extra, is_held);
+    let lease = |retention| if is_held { 0 } else { retention };
     // The result is final, so the job's record may change concurrently. Only its absence needs a precondition.
     let steps = if job.is_none() { steps.absent(&job_key) } else { steps };
     Ok(steps
         .as_read(&token_key, token.as_ref())
-        .put_completed_run(&request.trigger, &record, request.run_retention)
-        .put_leased(&token_key, &remembered, request.token_retention)
+        .put_completed_run(&request.trigger, &record, lease(request.run_retention))
+        .put_leased(&token_key, &remembered, lease(request.token_retention))
         .delete(&RunOwnerKey::new(&request.trigger))
         .answer(Advanced::Completed(result)))
 }

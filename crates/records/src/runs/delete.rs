@@ -5,6 +5,7 @@
 use meta_client::Stored;
 use meta_types::LeaseId;
 
+use super::is_held;
 use crate::jobs::{Cancel, CancelResponse, cancel_live};
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, RunKey, RunOwnerKey, RunTokenKey};
 use crate::names::{JobId, TriggerId};
@@ -54,11 +55,16 @@ pub fn delete(view: &View, request: &Delete) -> Result<Plan<Deleted>, Rejection>
     let steps = Steps::new()
         .unchanged(&run_key, &run)
         .as_read(&token_key, token.as_ref())
-        .put_leased(&token_key, &tombstone, request.token_retention)
+        .put_leased(&token_key, &tombstone, lease_of(&tombstone, request))
         .delete_run(&request.trigger, Some(&run.value))
         .delete(&RunOwnerKey::new(&request.trigger));
     let (steps, settled) = stop_job(view, request, steps, &run)?;
     Ok(steps.answer(Deleted { job: run.job.clone(), settled }))
+}
+
+/// A tombstone stays held like the token that it replaces, because the job keeps running.
+fn lease_of(tombstone: &RunToken, request: &Delete) -> LeaseId {
+    if is_held(&tombstone.extra) { 0 } else { request.token_retention }
 }
 
 /// Handles a run of which only the token is left: its record has expired, or it was already deleted.
@@ -80,7 +86,7 @@ fn delete_token(
     record.end = TokenEnd::Deleted;
     record.ended_at_ms = request.now_ms;
     let steps = Steps::new().unchanged(key, &token).absent(&RunKey::new(&request.trigger));
-    Ok(steps.put_leased(key, &record, request.token_retention).answer(Deleted { job, settled: true }))
+    Ok(steps.put_leased(key, &record, lease_of(&record, request)).answer(Deleted { job, settled: true }))
 }
 
 fn stop_job(

@@ -7,12 +7,14 @@
 //! * The **run owner** is the dispatcher that holds `/run-owner/<trigger>` under its lease. It calls [`advance()`] to
 //!   follow the job and complete the run, fenced by that key's epoch.
 //! * Any dispatcher may [`adopt()`] an **orphan**: a run in progress without an owner key.
+//! * The retention of a completed run starts when its job has ended: see [`hold()`] and [`release`].
 //! * [`delete()`] replaces the run with a tombstone in one transaction, and cancels the job of a run in progress.
 
 mod admit;
 mod adopt;
 mod advance;
 mod delete;
+mod hold;
 mod list;
 mod request;
 
@@ -22,5 +24,7 @@ pub use admit::{
 pub use adopt::{adopt, mine, orphans};
 pub use advance::{Advance, Advanced, advance, main_failure, shown_phase, would_complete};
 pub use delete::{Delete, Deleted, delete, is_settled};
+pub(crate) use hold::is_held;
+pub use hold::{hold, release, tokens_written_after};
 pub use list::{RunView, run, runs};
 pub use request::differing_fields;

@@ -54,8 +54,8 @@ async fn live_work_never_expires() {
         cluster.apply(Op::put_leased(format!("/job-repeat/{job}"), "repeats", 0));
     }
     let expired = enforce(&cluster, 1).await.expired;
-    assert_eq!((expired.jobs, expired.runs), (1, 2));
-    assert_eq!(cluster.keys("/run/"), ["/run/t1", "/run/t3"]);
+    assert_eq!((expired.jobs, expired.runs), (1, 1));
+    assert_eq!(cluster.keys("/run/"), ["/run/t1", "/run/t2", "/run/t3"]);
     assert_eq!(cluster.keys("/job/").len(), 3);
     for key in [cluster.keys("/job-output/"), cluster.keys("/job-repeat/")] {
         assert!(matches!(&key[..], [key] if key.contains(job(2).as_str())), "{key:?}");

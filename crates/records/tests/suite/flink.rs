@@ -7,7 +7,7 @@ use records::record::{Engine, Exit, Job, JobState, RunResult};
 use records::runs::{self, Advanced};
 
 use crate::failover::{Setup, advance_wish, setup};
-use crate::world::{job, trigger};
+use crate::world::{World, admit_wish, job, trigger};
 
 fn seen(s: &Setup) -> JobView {
     jobs::job(&s.world.view(), &job(1)).unwrap().unwrap()
@@ -79,4 +79,24 @@ fn every_step_of_a_start_has_a_wait_reason() {
 fn a_stored_job_with_a_pending_main_is_read() {
     let stored: Job = serde_json::from_slice(include_bytes!("../../testdata/job-main-pending.json")).unwrap();
     assert!(stored.is_main_pending() && stored.main_failure().is_none());
+}
+
+#[test]
+fn flinks_default_parallelism_applies_unless_the_run_or_the_dispatcher_sets_one() {
+    let world = World::default();
+    let (server, dispatcher) = (world.server("n1"), world.dispatcher("d1"));
+    let package = world.package("p:1", &server, "p");
+    let cases = [
+        (Engine::Flink, None, 1, None),
+        (Engine::Flink, Some(1), 1, Some(1)),
+        (Engine::Flink, None, 4, Some(4)),
+        (Engine::Process, None, 1, Some(1)),
+    ];
+    for (number, (engine, stated, resolved, expected)) in (1..).zip(cases) {
+        let mut wish = admit_wish(&format!("t{number}"), number, &package, &dispatcher);
+        (wish.spec.engine, wish.stated.parallelism, wish.spec.parallelism) = (engine, stated, resolved);
+        world.admit(&wish);
+        let found = records::jobs::job(&world.view(), &job(number)).unwrap().unwrap();
+        assert_eq!(found.job.parallelism(), expected, "case {number}");
+    }
 }

@@ -61,3 +61,21 @@ fn what_was_under_way_can_be_given_up() {
     assert!(format!("{done:?}").contains("RESTORED"), "{done:?}");
     assert!(jobs::ownerless(&world.view()).unwrap().is_empty());
 }
+
+#[test]
+fn only_a_queued_job_that_may_start_once_fails_on_resume() {
+    use records::record::RestartStrategy;
+
+    let world = World::default();
+    let (server, dispatcher) = (world.server("n1"), world.dispatcher("d1"));
+    let package = world.package("p:1", &server, "p");
+    for (number, restart, fails) in
+        [(1, RestartStrategy::None, true), (2, RestartStrategy::OnContainerLoss, false)]
+    {
+        let mut wish = admit_wish(&format!("t{number}"), number, &package, &dispatcher);
+        wish.spec.restart = restart;
+        world.admit(&wish);
+        let found = jobs::job(&world.view(), &job(number)).unwrap().unwrap();
+        assert_eq!(records::frozen::may_have_started(&found.job), fails);
+    }
+}

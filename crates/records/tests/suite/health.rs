@@ -174,3 +174,17 @@ fn unrepaired_damage_degrades_a_store_whose_members_all_serve() {
     assert_eq!((health.verdict, kinds(&health)), (Verdict::Degraded, vec![ReasonKind::DiskDamage]));
     assert_eq!(health.reasons[0].text, "replica r2 has damaged records on disk: 2 unrepaired");
 }
+
+#[test]
+fn a_node_with_a_full_disk_is_reported_and_gets_jobs_only_as_the_last_one() {
+    let world = World::default();
+    let (full, other) = (world.server("full"), world.server("other"));
+    let mut record = world.view().get(&NodeKey::new(&full.me.node)).unwrap().unwrap().value;
+    record.set_disk_problem(Some("no space"));
+    world.must(|view| nodes::update(view, &full.me, &record));
+    assert_eq!(kinds(&assess(&store(3), Some(&world.view())).unwrap()), [ReasonKind::NodeDiskFull]);
+    let is_closed = || records::jobs::free_slots(&world.view(), None).unwrap()[&full.me].closed;
+    assert!(is_closed());
+    world.kill(&other);
+    assert!(!is_closed());
+}

@@ -14,6 +14,7 @@ mod frozen;
 mod guess;
 mod health;
 mod history;
+mod holds;
 mod indexed;
 mod indexer;
 mod interleave;

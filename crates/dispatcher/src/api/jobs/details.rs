@@ -107,7 +107,7 @@ pub async fn job_manager_config(
     let job = job_in_path(&app, &id, freshness_of(&request)?).await?;
     let spec = &job.job.spec;
     let mut settings = spec.configuration.clone();
-    settings.insert("parallelism.default".to_owned(), spec.parallelism.to_string());
+    settings.extend(job.job.parallelism().map(|it| ("parallelism.default".to_owned(), it.to_string())));
     settings.insert("restart-strategy.type".to_owned(), spec.restart.as_str().to_owned());
     settings.insert(ON_LOST_STORE.to_owned(), spec.on_lost_store.as_str().to_owned());
     let settings = settings.iter().map(|(key, value)| (key.as_str(), sensitive::shown(key, value)));

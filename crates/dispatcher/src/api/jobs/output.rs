@@ -12,9 +12,9 @@ use crate::state::AppState;
 
 /// Reads the stdout or stderr of a job's attempt.
 ///
-/// Output beyond `job.output.max-bytes` is dropped from the middle of the stream. Without `limit`, the response has
-/// everything that is retained and skips that gap. If the node of a failed attempt is gone, the response has only the
-/// last 4 KiB.
+/// Output beyond `job.output.max-bytes` is dropped from the middle of the stream, and so is output that a full disk
+/// rejects. Without `limit`, the response has everything that is retained, and a line that marks each gap. If the node of
+/// a failed attempt is gone, the response has only the last 4 KiB.
 #[utoipa::path(get, path = "/jobs/{jobid}/attempts/{attempt}/{stream}", tag = "runs", operation_id = "job_output",
     params(("jobid" = String, Path, description = "The job id: 32 hexadecimal digits"),
         ("attempt" = String, Path, description = "The attempt number, or `latest`"),

@@ -186,7 +186,7 @@ fn request(context: &Context, id: &JobId, job: &Job) -> Markup {
                 (fact("Arguments", html! { code { @for argument in spec.args.chunks(1) { bdi { (printable(quoted(argument).as_bytes(), &[])) } " " } } }))
             }
             (fact("Engine", spec.engine.as_str()))
-            (fact("Parallelism", spec.parallelism))
+            (fact("Parallelism", job.parallelism().map_or("Flink's default".to_owned(), |it| it.to_string())))
             @if spec.engine.is_process() { (fact("Restart strategy", spec.restart.as_str())) }
             @if !spec.class_path.is_empty() { (fact("Packages", html! { @for it in &spec.class_path { (package(&it.unit)) } })) }
             @if !job.labels().is_empty() { (fact("Labels", labels(context, &job.labels()))) }

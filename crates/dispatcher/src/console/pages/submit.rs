@@ -80,7 +80,7 @@ async fn draft(context: &Context) -> Result<Draft, ApiError> {
     let stated = run.stated.unwrap_or_else(|| StatedRequest {
         entry_class: spec.entry_class,
         program_args: Some(spec.args),
-        parallelism: Some(spec.parallelism),
+        parallelism: job.parallelism(),
         savepoint_path: spec.savepoint_path,
         restore_mode: spec.restore_mode,
         allow_non_restored_state: Some(spec.allow_non_restored_state),

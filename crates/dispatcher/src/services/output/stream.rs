@@ -9,8 +9,8 @@ use futures_util::StreamExt;
 use futures_util::stream::try_unfold;
 use http::header;
 
-/// Streams the output at `path` on a node, from `offset` to its current end. It skips the part that the node has
-/// dropped from the middle of a long stream.
+/// Streams the output at `path` on a node, from `offset` to its current end. A line marks each part that the node has
+/// dropped.
 pub async fn whole(
     nodes: &NodeClient,
     address: &str,
@@ -32,6 +32,7 @@ pub async fn whole(
         chunk_start: at,
         at,
         end,
+        dropped: u64::try_from(offset).map_or(0, |wanted| at.saturating_sub(wanted)),
     };
     Ok(Response::from_parts(head, Body::from_stream(try_unfold(chunks, Chunks::next))))
 }
@@ -48,12 +49,19 @@ struct Chunks {
     at: u64,
     /// The length of the output at the time of the first request.
     end: u64,
+    /// The bytes that are missing before the current chunk, until that is marked.
+    dropped: u64,
 }
 
 impl Chunks {
     /// Returns the next bytes. A failed read aborts the response, so that truncated output never looks complete.
     async fn next(mut self) -> io::Result<Option<(Bytes, Self)>> {
         loop {
+            if self.dropped > 0 {
+                let dropped = std::mem::take(&mut self.dropped);
+                let mark = format!("\n[metastore: {dropped} bytes of output were dropped here]\n");
+                return Ok(Some((mark.into(), self)));
+            }
             if let Some(bytes) = self.chunk.next().await {
                 let bytes = bytes.map_err(io::Error::other)?;
                 self.at += bytes.len() as u64;
@@ -68,6 +76,7 @@ impl Chunks {
             let chunk_start = number(&next, LOG_OFFSET).filter(|_| next.status().is_success());
             self.chunk_start = chunk_start
                 .ok_or_else(|| io::Error::other(format!("the node responded with {}", next.status())))?;
+            self.dropped = self.chunk_start.saturating_sub(self.at);
             self.at = self.chunk_start;
             self.chunk = next.into_body().into_data_stream();
         }

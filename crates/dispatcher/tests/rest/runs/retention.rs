@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use dispatcher::DispatcherOptions;
 use futures_util::future::join_all;
+use meta_client::Kv as _;
+use meta_types::{Op, Txn};
 use serde_json::json;
 
 use crate::support::Cluster;
@@ -24,6 +26,61 @@ async fn short() -> Cluster {
         cluster.add_dispatcher_with(kv, change).await;
     }
     cluster
+}
+
+/// Waits until this many of the runs and tokens have no lease.
+async fn until_held(cluster: &Cluster, records: usize) {
+    let is_held = |kv: &meta_types::KeyValue| {
+        kv.lease == 0 && (kv.key.starts_with(b"/run/") || kv.key.starts_with(b"/run-token/"))
+    };
+    let held = || cluster.kv.snapshot().iter().filter(|kv| is_held(kv)).count();
+    cluster.until(|| async { (held() == records).then_some(()) }).await;
+}
+
+/// Submits a job that runs until it is cancelled. Returns the request and the job's id.
+async fn live_run(cluster: &Cluster) -> (String, String) {
+    cluster.node("n1", 2).await;
+    let body =
+        json!({ "triggerId": "t", "jarId": cluster.upload().await, "entryClass": "Forever" }).to_string();
+    cluster.post(0, "/run-async", &body).await;
+    (body, cluster.completed(0, "t").await.json["operation"]["jobid"].as_str().unwrap().to_owned())
+}
+
+async fn assert_replayed(cluster: &Cluster, body: &str) {
+    let again = cluster.post(1, "/run-async", body).await;
+    assert_eq!(again.header("idempotency-replayed"), Some("true"), "{}", again.text);
+}
+
+#[tokio::test]
+async fn the_retention_starts_when_the_job_ends() {
+    let cluster = short().await;
+    let (body, job) = live_run(&cluster).await;
+    cluster.kv.advance(Duration::from_secs(9));
+    assert_eq!(cluster.get(1, "/run-async/t").await.status, 200);
+    assert_replayed(&cluster, &body).await;
+
+    assert_eq!(cluster.delete(0, "/run-async/t").await.status, 200);
+    until_held(&cluster, 1).await;
+    assert_eq!(cluster.get(0, &format!("/jobs/{job}/yarn-cancel")).await.status, 202);
+    until_held(&cluster, 0).await;
+    assert_eq!(cluster.count("/run-token/"), 1);
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn the_run_that_an_earlier_release_completed_is_held_while_its_job_lives() {
+    let cluster = short().await;
+    let (body, _) = live_run(&cluster).await;
+    let lease = cluster.kv.grant(HOUR).id;
+    let as_released =
+        |key: &'static str| Op::put_leased(key, cluster.record(key).replace(r#","held":true"#, ""), lease);
+    let success = vec![as_released("/run/t"), as_released("/run-token/t")];
+    cluster.kv.txn(Txn { success, ..Txn::default() }).await.unwrap();
+    until_held(&cluster, 2).await;
+    cluster.kv.revoke(lease);
+    assert_eq!(cluster.get(1, "/run-async/t").await.status, 200);
+    assert_replayed(&cluster, &body).await;
+    cluster.stop().await;
 }
 
 #[test]
@@ -50,6 +107,7 @@ async fn when_the_details_are_gone_the_outcome_and_its_time_are_still_told() {
         cluster.post(0, "/run-async", &body(class)).await;
     }
     let (finished, thrown) = (cluster.completed(0, "Finish").await, cluster.completed(1, "Throw").await);
+    until_held(&cluster, 0).await;
     cluster.kv.advance(Duration::from_secs(5));
     assert_eq!(cluster.count("/run/"), 0, "the details are gone");
 
@@ -123,6 +181,7 @@ async fn nobody_is_told_that_there_was_no_run_while_details_go_under_load() {
     for trigger in &triggers {
         cluster.completed(0, trigger).await;
     }
+    until_held(&cluster, 0).await;
     let ask = |trigger: String| {
         let cluster = &cluster;
         async move {

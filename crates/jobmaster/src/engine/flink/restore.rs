@@ -3,10 +3,10 @@
 //! A run can state these settings as parameters or in its `flinkConfiguration`. The CLI overwrites the configuration
 //! keys with its flags or their defaults, so both forms must become flags.
 
+use flink_rest::run_request::SAVEPOINT_KEYS;
 use records::record::{JobSpec, RestoreMode};
 
 // Each setting has a key since Flink 1.20, and an older one.
-const PATH_KEYS: [&str; 2] = ["execution.state-recovery.path", "execution.savepoint.path"];
 const IGNORE_KEYS: [&str; 2] =
     ["execution.state-recovery.ignore-unclaimed-state", "execution.savepoint.ignore-unclaimed-state"];
 pub(super) const MODE_KEYS: [&str; 2] =
@@ -32,7 +32,7 @@ impl<'a> Restore<'a> {
             RestoreMode::Legacy => "LEGACY",
         });
         Self {
-            path: spec.savepoint_path.as_deref().or_else(|| setting(PATH_KEYS)),
+            path: spec.savepoint_path.as_deref().or_else(|| setting(SAVEPOINT_KEYS)),
             allows_non_restored_state: spec.allow_non_restored_state
                 || setting(IGNORE_KEYS).is_some_and(|value| value.eq_ignore_ascii_case("true")),
             mode: mode.or_else(|| setting(MODE_KEYS)).map(str::to_ascii_uppercase),

@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use flink_rest::cluster::{Cluster, root_cause};
+use flink_rest::cluster::{Cluster, is_failed_submission, root_cause};
 use flink_rest::jar::with_libraries;
 use flink_rest::startable::check_class_name;
 use records::jobs::LaunchSettings;
@@ -87,7 +87,7 @@ impl Start<'_> {
             check_class_name(class).map_err(|reason| failure("NO_ENTRY_CLASS", reason))?;
             args.extend(["-c".into(), class.clone()]);
         }
-        args.extend(["-p".into(), self.job.spec.parallelism.to_string()]);
+        args.extend(self.job.parallelism().into_iter().flat_map(|it| ["-p".into(), it.to_string()]));
         args.extend(Restore::of(&self.job.spec).flags());
         args.push(jar.to_string_lossy().into_owned());
         args.extend(self.job.spec.args.iter().cloned());
@@ -118,7 +118,7 @@ impl Start<'_> {
             "jobId": self.id.as_str(),
             "entryClass": job.entry_class,
             "programArgsList": job.args,
-            "parallelism": job.parallelism,
+            "parallelism": self.job.parallelism(),
             "savepointPath": restore.path,
             "allowNonRestoredState": restore.allows_non_restored_state,
             // Every supported version accepts this name; Flink 1.18 rejects `claimMode`, even if it is null.
@@ -235,17 +235,18 @@ pub fn has_no_java(reason: &Exit) -> bool {
 /// Returns true if the submission failed through no fault of the job: the cluster was unreachable, or the request went
 /// to a JobManager other than the one that has the JAR.
 pub fn could_not_reach(reason: &Exit) -> bool {
-    let signs = [
+    let flinks_own = [
         "_job.jar does not exist",
-        "ConnectException",
-        "ConnectionIdleException",
-        "RetryException",
-        "ConnectionClosedException",
-        "leader election",
+        "flink.runtime.rest.ConnectionIdleException",
+        "flink.runtime.rest.ConnectionClosedException",
+        "FutureUtils$RetryException",
+        "due to an ongoing leader election",
         "RecipientUnreachableException",
-        "SocketTimeout",
     ];
-    signs.iter().any(|sign| reason.text.contains(sign))
+    // main() throws these too, for example when its database is down.
+    let network = ["ConnectException", "SocketTimeout"];
+    let has = |sign: &&str| reason.text.contains(sign);
+    flinks_own.iter().any(has) || (network.iter().any(has) && is_failed_submission(&reason.text))
 }
 
 #[cfg(test)]
@@ -261,6 +262,28 @@ mod tests {
         assert_eq!(cause.lines().count(), 2, "{cause}");
         assert!(cause.ends_with("Caused by: java.lang.IllegalStateException: boom at midnight"), "{cause}");
         assert_eq!(last_line(&["\n".into(), "a\nb\n\n".into()]), "b");
+    }
+
+    #[test]
+    fn a_network_error_of_main_is_not_an_outage_of_flink() {
+        let is_outage = |causes: &[&str]| {
+            let trace =
+                format!("a.B: The main method caused an error\nCaused by: {}", causes.join("\nCaused by: "));
+            could_not_reach(&refused(root_cause(&trace)))
+        };
+        let submission = "org.apache.flink.runtime.client.JobSubmissionException: Failed to submit JobGraph.";
+        for network in ["java.net.ConnectException: Connection refused", "java.net.SocketTimeoutException"] {
+            assert!(!is_outage(&["java.sql.SQLException", network]), "{network}");
+            assert!(is_outage(&["a.C", submission, "a.D", network]), "{network}");
+        }
+        for own in [
+            "org.apache.http.ConnectionClosedException",
+            "feign.RetryException",
+            "a.C: leader election failed",
+        ] {
+            assert!(!is_outage(&[own]), "{own}");
+        }
+        assert!(!is_outage(&[submission, "java.lang.IllegalStateException"]));
     }
 
     #[test]

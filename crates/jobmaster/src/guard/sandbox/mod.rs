@@ -6,6 +6,7 @@
 mod landlock;
 mod mounts;
 mod privileges;
+mod reopen;
 mod seccomp;
 
 use std::fs;
@@ -31,6 +32,9 @@ pub(crate) struct Plan {
     /// The only paths that the job may open, enforced by Landlock on the host's file system.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub landlock: Option<Vec<Bind>>,
+    /// The files among them that init opens for the job, so that it can read them after the host has replaced them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reopened: Vec<PathBuf>,
     /// The job's user; `None` keeps the node's.
     pub user: Option<Credentials>,
     /// Sets up the sandbox and exits with 0 instead of starting the program.
@@ -106,6 +110,18 @@ impl Plan {
         let ruleset = self.landlock.as_deref().map(landlock::Ruleset::new).transpose()?;
         let filters_calls = self.root.is_some() || ruleset.is_some();
         Ok(privileges::Restriction::new(self.user.as_ref(), ruleset, filters_calls))
+    }
+
+    /// Starts to serve the opens of [`Self::reopened`], for the processes that the calling thread starts from now on.
+    pub(super) fn serve_replaced_files(&self) {
+        // For example, a container runtime may already intercept system calls. The job runs without this then.
+        if !self.reopened.is_empty()
+            && let Err(error) = reopen::start(&self.reopened)
+        {
+            eprintln!(
+                "guard: the job cannot read a file such as /etc/resolv.conf after its replacement: {error}"
+            );
+        }
     }
 
     /// Restricts this process as the program would be, and checks that it can still use the working directory.

@@ -10,7 +10,7 @@ use std::io;
 use libc::{BPF_ABS, BPF_JEQ, BPF_JGE, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET, BPF_W, sock_filter, sock_fprog};
 
 /// `AUDIT_ARCH_*` of linux/audit.h. All of these are little-endian and pass the flags of `clone` first.
-const ARCHITECTURE: Option<u32> = if cfg!(target_arch = "x86_64") {
+pub(super) const ARCHITECTURE: Option<u32> = if cfg!(target_arch = "x86_64") {
     Some(0xC000_003E)
 } else if cfg!(all(target_arch = "aarch64", target_endian = "little")) {
     Some(0xC000_00B7)
@@ -25,9 +25,9 @@ const ARCHITECTURE: Option<u32> = if cfg!(target_arch = "x86_64") {
 const X32_CALLS: u32 = 0x4000_0000;
 
 // Offsets in `struct seccomp_data`.
-const NUMBER: u32 = 0;
-const ARCH: u32 = 4;
-const FIRST_ARGUMENT: u32 = 16;
+pub(super) const NUMBER: u32 = 0;
+pub(super) const ARCH: u32 = 4;
+pub(super) const FIRST_ARGUMENT: u32 = 16;
 
 // Positions in the filter that jumps lead to.
 const CHECK_FLAGS: u8 = 10;
@@ -35,15 +35,21 @@ const ALLOW: u8 = 12;
 const DENY: u8 = 13;
 const UNKNOWN: u8 = 14;
 
+pub(super) fn statement(code: u32, k: u32) -> sock_filter {
+    sock_filter { code: code as u16, jt: 0, jf: 0, k }
+}
+
+pub(super) fn load(offset: u32) -> sock_filter {
+    statement(BPF_LD | BPF_W | BPF_ABS, offset)
+}
+
+/// A test at position `at`, which continues at one of two later positions.
+pub(super) fn jump(at: u8, test: u32, k: u32, then: u8, otherwise: u8) -> sock_filter {
+    sock_filter { jt: then - at - 1, jf: otherwise - at - 1, ..statement(BPF_JMP | test, k) }
+}
+
 fn filter(architecture: u32) -> [sock_filter; 15] {
-    let statement = |code: u32, k: u32| sock_filter { code: code as u16, jt: 0, jf: 0, k };
-    let load = |offset| statement(BPF_LD | BPF_W | BPF_ABS, offset);
     let fail = |errno: i32| statement(BPF_RET, libc::SECCOMP_RET_ERRNO | errno.unsigned_abs());
-    let jump = |at: u8, test: u32, k: u32, then: u8, otherwise: u8| sock_filter {
-        jt: then - at - 1,
-        jf: otherwise - at - 1,
-        ..statement(BPF_JMP | test, k)
-    };
     let call = |at: u8, number: libc::c_long, then: u8| jump(at, BPF_JEQ, number as u32, then, at + 1);
     [
         load(ARCH),

@@ -120,11 +120,16 @@ async fn a_submission_that_fails_says_why() {
     let (scene, a, program) = Scene::with_a_node().await;
     for (class, cause) in [
         ("throw", "a.B: The main method caused an error\nCaused by: java.lang.IllegalStateException: boom"),
+        (
+            "database-down",
+            "a.B: The main method caused an error\nCaused by: java.net.ConnectException: orders",
+        ),
         ("nojob", "No jobs included in application."),
         ("no-savepoint", "x.JobInitializationException: a task failed\nCaused by: c.D: boom"),
     ] {
         let (state, exit, record) = scene.cluster.until_over(&scene.admit(&program, class, &[]).await).await;
         assert_eq!((state, exit.text.as_str(), record.is_created()), (JobState::Failed, cause, false));
+        assert_eq!(record.main_starts(), 1, "{class}");
     }
     a.stop().await;
 }
@@ -135,6 +140,7 @@ async fn a_submission_that_fails_says_why() {
 async fn a_runs_secrets_are_on_no_command_line() {
     let (scene, a, program) = Scene::with_a_node().await;
     let mut spec = scene.spec(&program, "settings", &[]);
+    spec.parallelism = 1;
     for (key, value) in [("s3.secret-key", "hunter2"), ("state.backend.type", "rocksdb")] {
         spec.configuration.insert(key.into(), value.into());
     }
@@ -142,6 +148,7 @@ async fn a_runs_secrets_are_on_no_command_line() {
     let (_, exit, _) = scene.cluster.until_over(&job).await;
     let (line, file) = exit.text.split_once("Caused by: ").unwrap();
     assert!(line.contains("-Dstate.backend.type=rocksdb") && !line.contains("hunter2"), "{line}");
+    assert!(!line.contains(" -p "), "the run has no parallelism, so Flink's default applies: {line}");
     assert_eq!(file, r#""s3.secret-key": "hunter2""#);
     a.stop().await;
 }

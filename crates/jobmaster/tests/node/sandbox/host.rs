@@ -95,14 +95,14 @@ pub fn landlock_abi() -> libc::c_long {
     unsafe { libc::syscall(libc::SYS_landlock_create_ruleset, 0_usize, 0_usize, 1_u32) }
 }
 
-/// Makes Landlock unavailable to all threads of this process, and to their children.
-pub fn deny_landlock() {
+/// Makes a system call unavailable to all threads of this process, and to their children.
+pub fn deny_call(number: libc::c_long) {
     use libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_LD, BPF_RET, BPF_W};
 
     let step = |code: u32, jf, k| libc::sock_filter { code: code as u16, jt: 0, jf, k };
     let mut filter = [
         step(BPF_LD | BPF_W | BPF_ABS, 0, 0),
-        step(BPF_JMP | BPF_JEQ, 1, libc::SYS_landlock_create_ruleset as u32),
+        step(BPF_JMP | BPF_JEQ, 1, number as u32),
         step(BPF_RET, 0, libc::SECCOMP_RET_ERRNO | libc::ENOSYS.unsigned_abs()),
         step(BPF_RET, 0, libc::SECCOMP_RET_ALLOW),
     ];

@@ -5,7 +5,7 @@ use process_kit::Shutdown;
 use testkit::pki::TestPki;
 use tls_kit::Role;
 
-use super::host::{Host, NodeUser, deny_landlock, is_child_as, landlock_abi};
+use super::host::{Host, NodeUser, deny_call, is_child_as, landlock_abi};
 use super::{ALWAYS_ALLOWED, ALWAYS_DENIED, kill_guard_and_expect_no_overlap, prelude};
 
 /// The options of a node with `security.enable` and this `job.sandbox.mode`.
@@ -110,7 +110,7 @@ async fn a_host_that_allows_neither_way_is_reported_or_rejected() {
     let error = started.err().unwrap().to_string();
     assert!(error.contains("job.sandbox.mode") && error.contains("isolation = subreaper"), "{error}");
 
-    deny_landlock();
+    deny_call(libc::SYS_landlock_create_ruleset);
     let started = Node::start(host.cluster.kv.clone(), without_namespaces("confined"), Shutdown::new()).await;
     let error = started.err().unwrap().to_string();
     assert!(error.contains("job.sandbox.mode") && error.contains("Landlock is not available"), "{error}");
@@ -132,4 +132,41 @@ async fn a_host_that_allows_neither_way_is_reported_or_rejected() {
     assert_eq!(host.warning().await, None);
     host.check(&at, &prelude(), &[ALWAYS_DENIED[0], ALWAYS_DENIED[2], "cat ../spec.json"], &[]).await;
     at.0.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_under_landlock_reads_a_file_that_the_host_has_replaced() {
+    if !is_child_as(&[NodeUser::Unprivileged]) {
+        return;
+    }
+    if landlock_abi() < 1 {
+        return eprintln!("SKIPPED: this kernel has no Landlock");
+    }
+    let host = Host::new().await;
+    let hosts = host.write("etc/hosts", "old\n", 0o644);
+    host.write("etc/hosts.secret", "secret\n", 0o644);
+    let mut options = host.options();
+    (options.host.sandbox.mode, options.host.isolation) = ("confined".into(), "subreaper".into());
+    options.host.sandbox.read_paths = vec![host.path("etc/hosts")];
+    let (node, program) = host.start(options).await;
+    let script = "cat $TOP/etc/hosts; : > $TOP/shared/started; await replaced; cat $TOP/etc/hosts; \
+                  ! cat $TOP/etc/hosts.secret && ! (echo x >> $TOP/etc/hosts)";
+    let job = host.submit(&program, script).await;
+    host.until_shared("started").await;
+    std::fs::rename(host.write("etc/new", "new\n", 0o644), hosts).unwrap();
+    host.write("shared/replaced", "", 0o644);
+    assert_eq!(host.output(&node, &job).await, "old\nnew");
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_without_pidfds_does_not_start() {
+    if !is_child_as(&[NodeUser::Unprivileged]) {
+        return;
+    }
+    let host = Host::new().await;
+    deny_call(libc::SYS_pidfd_open);
+    let error = Node::start(host.cluster.kv.clone(), host.cluster.options("a"), Shutdown::new()).await.err();
+    let error = error.unwrap().to_string();
+    assert!(error.contains("pidfd_open") && error.contains("Linux 5.3"), "{error}");
 }

@@ -9,7 +9,8 @@ use records::{
     Scope, View, carry_out, frozen,
     jobs::{Cancel, job as job_view},
     keys::{FrozenKey, JobKey, RunKey, UnitKey},
-    record::{Phase, UnitState},
+    record::{Job, Phase, UnitState},
+    tokens,
 };
 use serde_json::{Value, json};
 
@@ -23,20 +24,21 @@ use crate::{
 const ABOUT: &str = "\
 A run that was accepted after the snapshot is unknown to the restored cluster, so submitting it again starts it again.
 A run in the snapshot may have ended since. --resume restarts its job as after a node failure, subject to its restart
-strategy.";
+strategy. A job with restart strategy none fails, also if it was still queued, because its main() may have run since.
+A token that was revoked after the snapshot is valid again.";
 
 /// The flags of `cluster unfreeze`.
 #[derive(Debug, Args)]
 #[command(after_help = ABOUT)]
 pub struct Unfreeze {
-    /// Continue the unfinished runs and jobs. The jobs are placed and started again.
+    /// Continue the unfinished runs and jobs. The jobs are placed and started again, unless their restart strategy is none.
     #[arg(long)]
     resume: bool,
     /// Mark the unfinished jobs as FAILED, and fail their runs.
     #[arg(long, conflicts_with = "resume")]
     fail_unfinished: bool,
     /// How long the failed jobs' records are kept; 0 = forever. Pass the cluster's job.retention, which is not in the store.
-    #[arg(long, default_value = "7d", value_name = "TIME", value_parser = duration, requires = "fail_unfinished")]
+    #[arg(long, default_value = "7d", value_name = "TIME", value_parser = duration)]
     job_retention: Duration,
 }
 
@@ -57,6 +59,7 @@ impl Unfreeze {
             return done(globals, &[], "the cluster is not frozen: nothing to do");
         };
         let found = unfinished(&view)?;
+        warn_of_tokens(globals).await;
         let in_flight = found.iter().filter(|it| it.kind != "package").count();
         if in_flight > 0 && !self.resume && !self.fail_unfinished {
             print(globals, true, &found)?;
@@ -70,13 +73,13 @@ impl Unfreeze {
             ));
         }
         let kv = changes::kv(globals)?;
-        if self.fail_unfinished {
-            let reason = format!(
-                "the job was unfinished at revision {}, to which the store was restored",
-                frozen.snapshot_revision
-            );
-            self.fail(&kv, &view, &reason).await?;
+        let revision = frozen.snapshot_revision;
+        let mut reason =
+            format!("the job was unfinished at revision {revision}, to which the store was restored");
+        if !self.fail_unfinished {
+            reason += "; its main() may have run since, and restart-strategy none starts it at most once";
         }
+        self.fail(&kv, &view, &reason).await?;
         let written = carry_out(&kv, &Scope::default().and_all::<FrozenKey>(), frozen::unfreeze).await;
         written.map_err(|failure| Failure::of_plan(failure, "cluster status"))?;
         done(globals, &found, "the cluster is unfrozen: dispatchers and JobMaster processes can register")
@@ -84,7 +87,10 @@ impl Unfreeze {
 
     async fn fail(&self, kv: &meta_client::EtcdKv, view: &View, reason: &str) -> Result<(), Failure> {
         let jobs = view.all::<JobKey>()?;
-        let mut jobs = jobs.into_iter().filter(|(_, job)| !job.state.is_terminal()).peekable();
+        let fails = |job: &Job| {
+            if self.fail_unfinished { !job.state.is_terminal() } else { frozen::may_have_started(job) }
+        };
+        let mut jobs = jobs.into_iter().filter(|(_, job)| fails(job)).peekable();
         if jobs.peek().is_none() {
             return Ok(());
         }
@@ -106,6 +112,17 @@ impl Unfreeze {
     }
 }
 
+async fn warn_of_tokens(globals: &Globals) {
+    // A store user may lack the right to read them.
+    let Ok(view) = view::load(globals, tokens::scope()).await else { return };
+    if let count @ 1.. = tokens::list(&view).unwrap_or_default().len() {
+        eprintln!(
+            "warning: the snapshot has {count} tokens, and those that were revoked after it are valid again: review \
+             them with metactl token list, and run metactl token revoke"
+        );
+    }
+}
+
 /// Lists the runs and jobs that have not ended, and the packages that are being created or removed.
 fn unfinished(view: &View) -> Result<Vec<Unfinished>, Failure> {
     let mut found = Vec::new();
@@ -115,7 +132,9 @@ fn unfinished(view: &View) -> Result<Vec<Unfinished>, Failure> {
     }
     for (key, _) in view.all::<JobKey>()?.into_iter().filter(|(_, job)| !job.state.is_terminal()) {
         let Some(seen) = job_view(view, &key.job)? else { continue };
-        let note = format!("{} (attempt {})", seen.job.spec.name, seen.job.attempt);
+        let at_most_once =
+            if seen.job.spec.may_move() { "" } else { "; restart strategy none: never started again" };
+        let note = format!("{} (attempt {}{at_most_once})", seen.job.spec.name, seen.job.attempt);
         let state = seen.state().as_str().to_owned();
         found.push(Unfinished { kind: "job", id: seen.id.to_string(), state, note });
     }

@@ -52,6 +52,11 @@ impl List {
     async fn read(&self, globals: &Globals) -> Result<Frame, Failure> {
         let view = view::load(globals, Scope::packages()).await?;
         view::warn_unreadable(&view);
+        if records::nodes::live_servers(&view)?.is_empty()
+            && let Some(advice) = view::freeze_advice(globals).await
+        {
+            eprintln!("note: packages show as LOST until a node registers; {advice}");
+        }
         let packages = inspect(globals, &view).await?;
         let mut rows = Vec::new();
         for (UnitKey { unit: id }, unit) in view.all::<UnitKey>()? {

@@ -92,7 +92,7 @@ impl Stream {
         } else if begins > self.at {
             let dropped = begins - self.at;
             eprintln!(
-                "metactl: {dropped} bytes of output were dropped here (limit: the node's job.output.max-bytes)"
+                "metactl: {dropped} bytes of output were dropped here: the node's disk was full, or the output exceeded job.output.max-bytes"
             );
         }
     }

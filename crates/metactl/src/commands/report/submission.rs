@@ -73,7 +73,7 @@ impl Submission {
             program: Some(spec.program.unit.to_string()),
             entry_class: spec.entry_class.clone(),
             packages: names(&spec.class_path),
-            parallelism: Some(spec.parallelism),
+            parallelism: job.parallelism(),
             engine: Some(spec.engine.as_str()),
             restart_strategy: Some(restart_strategy(&spec.restart)),
             on_lost_store: Some(spec.on_lost_store.as_str()),

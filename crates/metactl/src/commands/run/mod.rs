@@ -1,5 +1,6 @@
 //! Implements `metactl run`: submits, inspects, waits for, cancels and deletes runs.
 
+mod arguments;
 mod list;
 mod progress;
 mod settings;
@@ -20,7 +21,7 @@ use records::{
 use reqwest::Method;
 use serde_json::{Value, json};
 
-pub use self::settings::separate_program_arguments;
+pub use self::arguments::separate_program_arguments;
 use self::{progress::Events, submit::Submit, wait::wait};
 use super::{
     job::{cancel, exit_code},

@@ -1,15 +1,11 @@
 //! Turns `-D` and `--env` of `metactl run submit` into the run's `flinkConfiguration`.
 
-use std::{collections::BTreeMap, ffi::OsString};
+use std::collections::BTreeMap;
 
-use clap::{Args, Parser as _};
+use clap::Args;
 use records::record::ENV_PREFIX;
 
-use super::Run;
-use crate::{
-    cli::{Cli, Command},
-    exit::Failure,
-};
+use crate::exit::Failure;
 
 /// The flags that configure a run.
 #[derive(Debug, Args)]
@@ -52,30 +48,4 @@ fn inherited(name: &str) -> Result<String, Failure> {
         Failure::usage(format!("--env {name}: the variable is not set here; export it or pass NAME=VALUE"))
     })?;
     value.into_string().map_err(|_| Failure::usage(format!("--env {name}: the value is not valid UTF-8")))
-}
-
-/// The long flags of `run submit` that the first release did not have.
-const LATER_FLAGS: [&str; 3] = ["--env", "--label", "--follow"];
-
-/// Inserts `--` before a `-D` or one of [`LATER_FLAGS`] that follows the JAR of `run submit`. They are common arguments
-/// of programs, and scripts written for earlier releases pass them to main() that way.
-pub fn separate_program_arguments(mut args: Vec<OsString>) -> Vec<OsString> {
-    let is_setting = |word: &OsString| {
-        let word = word.to_string_lossy();
-        word.starts_with("-D") || word.split('=').next().is_some_and(|name| LATER_FLAGS.contains(&name))
-    };
-    let follows_the_jar = |before: &[OsString]| {
-        let command = Cli::try_parse_from(before).map(|cli| cli.command);
-        matches!(command, Ok(Command::Run(Run::Submit(submit))) if !submit.has_program_arguments())
-    };
-    let flags = args.iter().take_while(|word| *word != "--");
-    let found = flags.enumerate().position(|(at, word)| is_setting(word) && follows_the_jar(&args[..at]));
-    if let Some(at) = found {
-        eprintln!(
-            "note: -D, --env, --label and --follow after the JAR are arguments of the program, as is everything after \
-             them; to apply them to the run, put them before the JAR"
-        );
-        args.insert(at, "--".into());
-    }
-    args
 }

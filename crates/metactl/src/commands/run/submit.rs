@@ -37,7 +37,7 @@ const REPLAYED: &str = "idempotency-replayed";
 pub struct Submit {
     /// Local JAR file to upload, or the id of an uploaded JAR.
     jar: String,
-    /// Arguments to pass to main().
+    /// Arguments to pass to main(). Everything from the first of them on goes to main(), flags too.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     args: Vec<String>,
     /// Class whose main() to run [default: from the JAR's manifest]
@@ -47,7 +47,7 @@ pub struct Submit {
     /// first deployed as a package, which is removed when no job needs it. May be repeated.
     #[arg(short = 'C', long = "classpath", value_name = "NAME:VERSION|FILE.jar")]
     class_path: Vec<String>,
-    /// Parallelism of the job, which is also the number of slots that it occupies.
+    /// Parallelism of the job, which is also the number of slots that it occupies. On Flink, the default is Flink's.
     #[arg(short, long)]
     parallelism: Option<u32>,
     /// Savepoint to restore the job from.
@@ -74,8 +74,8 @@ pub struct Submit {
 }
 
 impl Submit {
-    pub(super) fn has_program_arguments(&self) -> bool {
-        !self.args.is_empty()
+    pub(super) fn program_arguments(&self) -> &[String] {
+        &self.args
     }
 
     pub async fn run(self, globals: &Globals) -> CommandResult {

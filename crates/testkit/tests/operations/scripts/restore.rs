@@ -68,6 +68,19 @@ fn a_cluster_that_lost_every_disk_runs_jobs_on_restored_packages() {
     let mut starts = vec!["used content of lib", "forever content of old"];
     await_starts(&home, &starts);
     ctl(&["icp", "remove", "old:1"]);
+    ctl(&["token", "create", "ci", "--role", "submitter"]);
+    // No node has this many slots, so it is queued in the backup.
+    ctl(&[
+        "run",
+        "submit",
+        "--trigger-id",
+        "once",
+        "-p",
+        "99",
+        "-D",
+        "restart-strategy.type=none",
+        &uploaded,
+    ]);
     let saved = admin.json(&["--command-timeout", "1m", "backup", "save", &path("backups")]);
     assert_eq!(saved["packages"], 4, "{saved}");
 
@@ -80,11 +93,26 @@ fn a_cluster_that_lost_every_disk_runs_jobs_on_restored_packages() {
     }
 
     let did = restore();
+    assert!(
+        did.err.contains("to decide: tokens that were revoked") && !did.err.contains("was secured"),
+        "{did:?}"
+    );
     assert!(did.code == 0 && did.out.contains("jobmaster-1: restored 4 packages"), "{did:?}");
     assert!(did.err.trim_end().ends_with("run: metactl cluster unfreeze"), "{did:?}");
     assert_eq!(fs::read_dir(home.path("remote/data")).unwrap().count(), 1, "the copy of the backup is left");
     assert_eq!(admin.json(&["node", "list"]), serde_json::json!([]), "a node registered while frozen");
+    for args in [&["run", "submit", &uploaded][..], &["doctor"]] {
+        let did = Did::of(
+            home.command("metactl --context secure/users/admin/context.toml")
+                .current_dir(path(""))
+                .args(args)
+                .output()
+                .unwrap(),
+        );
+        assert!(format!("{did:?}").contains("cluster unfreeze") && !did.out.contains("LOST"), "{did:?}");
+    }
     ctl(&["cluster", "unfreeze", "--resume"]);
+    assert!(ctl(&["job", "status", "once"]).contains("at most once"));
     starts.push("forever content of old");
     await_starts(&home, &starts);
 
@@ -92,13 +120,21 @@ fn a_cluster_that_lost_every_disk_runs_jobs_on_restored_packages() {
     submit("new");
     starts.push("new content of lib");
     await_starts(&home, &starts);
-    assert_eq!(admin.json(&["job", "list"]).as_array().unwrap().len(), 3);
+    assert_eq!(admin.json(&["job", "list"]).as_array().unwrap().len(), 4);
     let revision = admin.json(&["put", "k", "v"])["header"]["revision"].as_i64().unwrap();
     assert!(revision > saved["revision"].as_i64().unwrap() + 1_000_000_000);
     eventually(PATIENCE, "the other node has fetched the package", || {
         let copy = fs::read_to_string(home.path("data/jobmaster-2/work/icp/lib/1/part.jar"));
         copy.map(|text| assert_eq!(text, "content of lib\n")).map_err(|error| error.to_string())
     });
+
+    let open = home
+        .command("metactl backup restore")
+        .arg(path("backups"))
+        .args(["--set", &format!("data-dir={}", path("open"))])
+        .output();
+    let did = Did::of(open.unwrap());
+    assert!(did.code == 0 && did.err.contains("the old cluster was secured"), "{did:?}");
 }
 
 #[test]

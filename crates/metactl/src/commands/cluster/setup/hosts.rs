@@ -61,7 +61,12 @@ impl Hosts {
                     && ["true", "yes", "on", "1"].contains(&text::unquote(value).to_lowercase().as_str())
             })
         };
-        if lines("dispatcher.toml")?.iter().any(enables) {
+        // Without the dispatchers' config, the lists alone say where jobs run.
+        let has_jobmasters = match conf.join("dispatcher.toml").exists() {
+            true => lines("dispatcher.toml")?.iter().any(enables),
+            false => conf.join("JOB_MASTERS").exists(),
+        };
+        if has_jobmasters {
             hosts.jobmasters = lines("JOB_MASTERS")?;
         }
         Ok(hosts)

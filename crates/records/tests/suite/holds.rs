@@ -1,0 +1,65 @@
+//! Tests that a run's trigger id stays used while its job lives, and the stored form of a held run.
+
+use std::time::Duration;
+
+use meta_client::record::{from_bytes, to_bytes};
+use records::keys::{RunKey, RunOwnerKey, RunTokenKey};
+use records::record::{RunToken, StatedRequest};
+use records::runs::{Advance, advance, hold, lookup, release};
+use records::{Class, Steps, jobs};
+
+use crate::world::*;
+
+/// Completes the run `t` of a running job, with leases of 2 s. Returns the job's epoch.
+fn completed(world: &World) -> i64 {
+    let (server, dispatcher) = (world.server("n1"), world.dispatcher("d1"));
+    world.admit(&admit_wish("t", 1, &world.package("p:1", &server, "p"), &dispatcher));
+    world.must(|view| jobs::drive(view, &drive_wish(&job(1))));
+    let job_epoch = world.launch(&job(1), &server);
+    world.must(|view| jobs::created(view, &job(1), job_epoch, 1));
+    let epoch = world.view().created_at(&RunOwnerKey::new(&trigger("t"))).unwrap().unwrap();
+    let lease = world.kv.grant(Duration::from_secs(2)).id;
+    let request =
+        Advance { trigger: trigger("t"), epoch, run_retention: lease, token_retention: lease, now_ms: 2 };
+    world.must(|view| advance(view, &request));
+    job_epoch
+}
+
+fn is_used(world: &World, request: &StatedRequest) -> bool {
+    lookup(&world.view(), &trigger("t"), request).unwrap().is_some()
+}
+
+#[test]
+fn a_run_expires_only_after_its_job_has_ended() {
+    let world = World::default();
+    let epoch = completed(&world);
+    world.kv.advance(Duration::from_secs(3));
+    let lease = world.kv.grant(Duration::from_secs(2)).id;
+    assert!(world.must(|view| release(view, &trigger("t"), lease, lease)), "the job lives");
+    assert!(world.view().get(&RunKey::new(&trigger("t"))).unwrap().is_some());
+
+    let state = records::record::JobState::Finished;
+    let end = jobs::Ending { state, exit: Default::default(), created: true, retention: 0, now_ms: 3 };
+    world.must(|view| jobs::ended(view, &job(1), epoch, &end));
+    assert!(!world.must(|view| release(view, &trigger("t"), lease, lease)));
+    assert!(is_used(&world, &stated("d")));
+    world.kv.advance(Duration::from_secs(3));
+    assert!(!is_used(&world, &stated("d")));
+}
+
+#[test]
+fn a_token_that_expired_under_an_earlier_release_is_rebuilt() {
+    let world = World::default();
+    completed(&world);
+    let (run, token) = (RunKey::new(&trigger("t")), RunTokenKey::new(&trigger("t")));
+    let expire =
+        Steps::new().as_in(&world.view(), &run).delete(&run).delete(&token).delete_prefix("/run-index/");
+    world.commit(expire.answer(()));
+    assert!(world.must(|view| hold(view, &job(1), 5)));
+    assert!(is_used(&world, &stated("d")));
+    let other = StatedRequest { program_args: Some(vec!["other".into()]), ..stated("d") };
+    assert_eq!(lookup(&world.view(), &trigger("t"), &other).unwrap_err().class, Class::Different);
+
+    let stored: RunToken = from_bytes(include_bytes!("../../testdata/run-token-rebuilt.json")).unwrap();
+    assert_eq!(to_bytes(&world.view().get(&token).unwrap().unwrap().value), to_bytes(&stored));
+}
