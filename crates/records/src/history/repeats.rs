@@ -20,7 +20,8 @@ pub struct RepeatedRequest {
     pub job: JobId,
     /// Who sent it, where and when.
     pub repeat: Repeat,
-    /// The retention lease for the record while the job has not ended. 0 keeps it forever.
+    /// The retention lease for the record. 0 keeps it forever. It must not be a node's: a put with a lease requires
+    /// access to all keys of that lease, and a node has none to this record.
     pub retention: LeaseId,
 }
 
@@ -44,9 +45,8 @@ pub fn record_repeat(view: &View, request: &RepeatedRequest) -> Result<Plan<()>,
         return Ok(Plan::already(()));
     }
     record.requests.push(request.repeat.clone());
-    let lease = if job.state.is_terminal() { job.lease } else { request.retention };
     let steps = Steps::new().stands(&job_key, job.create_revision).as_in(view, &key);
-    Ok(steps.put_leased(&key, &record, lease).answer(()))
+    Ok(steps.put_leased(&key, &record, request.retention).answer(()))
 }
 
 /// Returns `found`, unless an earlier job with the same id left it behind.

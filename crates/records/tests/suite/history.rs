@@ -216,6 +216,8 @@ fn repeats_are_bounded_and_leave_the_job_alone() {
     assert_eq!(s.world.view().revision() - revision, Repeats::MAX_KEPT as i64 - 1);
     assert!(timeline(&s).events.last().unwrap().text.ends_with("further repeats are not recorded"));
     s.world.kv.revoke(late);
+    assert_eq!(s.world.view().count("/job-repeat/"), Ok(1), "the record is on the node's lease");
+    s.world.kv.revoke(early);
     assert_eq!(s.world.view().count("/job-repeat/"), Ok(0));
 }
 
