@@ -1,5 +1,6 @@
 //! Tests the history budget and `doctor` against a real replica: a full store, and more keys than one page holds.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use dispatcher::{Dispatcher, DispatcherOptions};
@@ -14,6 +15,16 @@ use crate::site::{PATIENCE, Site};
 
 async fn apply(kv: &dyn Kv, success: Vec<Op>) -> Result<(), KvError> {
     kv.txn(Txn { success, ..Txn::default() }).await.map(drop)
+}
+
+async fn start_dispatcher(kv: Arc<dyn Kv>, dir: &Path, shutdown: &Shutdown) -> Dispatcher {
+    let options = DispatcherOptions {
+        listen_rest: ([127, 0, 0, 1], 0).into(),
+        web_tmpdir: dir.join("spool"),
+        single_enable: true,
+        ..DispatcherOptions::default()
+    };
+    Dispatcher::start(kv, options, HostConfig::default(), shutdown.clone()).await.unwrap()
 }
 
 /// Returns the key of a job, and its record as the released build leaves it after a failure.
@@ -41,14 +52,7 @@ async fn a_dispatcher_makes_room_in_a_store_that_released_history_has_filled() {
     assert!(jobs.len() < 100, "the store is full");
 
     let shutdown = Shutdown::new();
-    let options = DispatcherOptions {
-        listen_rest: ([127, 0, 0, 1], 0).into(),
-        web_tmpdir: dir.path().join("spool"),
-        single_enable: true,
-        ..DispatcherOptions::default()
-    };
-    let _dispatcher =
-        Dispatcher::start(kv.clone(), options, HostConfig::default(), shutdown.clone()).await.unwrap();
+    let _dispatcher = start_dispatcher(kv.clone(), dir.path(), &shutdown).await;
     let kept = testkit::eventually_async(PATIENCE, "the history is within its limit and indexed", || async {
         let status = kv.range(RangeRequest::prefix("/job-index-status/")).await.unwrap().value;
         let used = kv.usage().await.unwrap().unwrap().value.used;
@@ -70,14 +74,7 @@ async fn runs_are_rejected_while_the_store_still_takes_writes() {
     let kv = Arc::new(EtcdKv::connect([replica.client_addr().to_string()], Default::default()).unwrap());
     apply(&*kv, vec![Op::put_leased("other", "x".repeat(475 << 10), 0)]).await.unwrap();
     let shutdown = Shutdown::new();
-    let options = DispatcherOptions {
-        listen_rest: ([127, 0, 0, 1], 0).into(),
-        web_tmpdir: dir.path().join("spool"),
-        single_enable: true,
-        ..DispatcherOptions::default()
-    };
-    let dispatcher =
-        Dispatcher::start(kv.clone(), options, HostConfig::default(), shutdown.clone()).await.unwrap();
+    let dispatcher = start_dispatcher(kv.clone(), dir.path(), &shutdown).await;
     let url = format!("http://{}/run-async?jarId=a.jar", dispatcher.rest_address);
     let submit = async || icp_store::peer::client().post(&url).send().await.unwrap();
     let refused = submit().await;

@@ -93,9 +93,10 @@ fn flinks_default_parallelism_applies_unless_the_run_or_the_dispatcher_sets_one(
         (Engine::Process, None, 1, Some(1)),
     ];
     for (number, (engine, stated, resolved, expected)) in (1..).zip(cases) {
-        let mut wish = admit_wish(&format!("t{number}"), number, &package, &dispatcher);
-        (wish.spec.engine, wish.stated.parallelism, wish.spec.parallelism) = (engine, stated, resolved);
-        world.admit(&wish);
+        let mut request = admit_wish(&format!("t{number}"), number, &package, &dispatcher);
+        (request.spec.engine, request.stated.parallelism, request.spec.parallelism) =
+            (engine, stated, resolved);
+        world.admit(&request);
         let found = records::jobs::job(&world.view(), &job(number)).unwrap().unwrap();
         assert_eq!(found.job.parallelism(), expected, "case {number}");
     }

@@ -72,9 +72,9 @@ fn only_a_queued_job_that_may_start_once_fails_on_resume() {
     for (number, restart, fails) in
         [(1, RestartStrategy::None, true), (2, RestartStrategy::OnContainerLoss, false)]
     {
-        let mut wish = admit_wish(&format!("t{number}"), number, &package, &dispatcher);
-        wish.spec.restart = restart;
-        world.admit(&wish);
+        let mut request = admit_wish(&format!("t{number}"), number, &package, &dispatcher);
+        request.spec.restart = restart;
+        world.admit(&request);
         let found = jobs::job(&world.view(), &job(number)).unwrap().unwrap();
         assert_eq!(records::frozen::may_have_started(&found.job), fails);
     }
