@@ -24,56 +24,28 @@
 
 pub mod adopt;
 mod compat;
-pub mod descriptor;
-pub mod digest;
-pub mod error;
-pub mod fetch;
-mod file_index;
-mod fsx;
-pub mod inspect;
-pub mod layout;
-pub mod manifest;
-mod modes;
-pub mod paths;
-pub mod peer;
-pub mod publish;
-pub mod staging;
+mod disk;
+mod package;
 pub mod store;
-pub mod sweep;
-pub mod transport;
-pub mod verify;
-mod walk;
-
-#[cfg(test)]
-mod adopt_tests;
-#[cfg(test)]
-mod blob_tests;
-#[cfg(test)]
-mod crash_tests;
-#[cfg(test)]
-mod inspect_tests;
-#[cfg(test)]
-mod modes_tests;
-#[cfg(test)]
-mod staging_tests;
+mod transfer;
 
 pub use adopt::Disposal;
-pub use descriptor::Descriptor;
-pub use digest::Digest;
-pub use error::StoreError;
-pub use fetch::{FetchError, FetchRequest, Fetcher};
-pub use inspect::{Finding, InspectError, Inspection};
-pub use layout::Layout;
-pub use manifest::{FileEntry, Manifest};
-pub use modes::Modes;
-pub use paths::{PathError, check_path, check_tree};
-pub use staging::{FileWriter, Sealed, Staging};
-pub use store::{DiskState, OnDisk, PackageStore, StoreOptions};
-pub use sweep::SweepReport;
-pub use verify::{FileState, VerifyReport};
-
+pub use adopt::inspect::{Finding, InspectError, Inspection};
 #[doc(hidden)]
-pub use crate::compat::{GivenUp, Wanted};
+pub use compat::*;
+pub use disk::descriptor::Descriptor;
+pub use disk::layout::{Layout, check_id};
+pub use package::digest::Digest;
+pub use package::error::StoreError;
+pub use package::manifest::{FileEntry, Manifest};
+pub use package::modes::Modes;
+pub use package::paths::{PathError, check_path, check_tree};
+pub use store::staging::{FileWriter, PartWriter, Sealed, Staging};
+pub use store::sweep::SweepReport;
+pub use store::verify::{FileState, VerifyReport};
+pub use store::{DiskState, OnDisk, PackageStore, StoreOptions};
+pub use transfer::fetch::{FetchError, FetchRequest, Fetcher};
+pub use transfer::{fetch, peer, transport};
 
 /// Limits on a package's size and paths.
 pub mod limits {

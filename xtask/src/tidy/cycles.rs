@@ -11,7 +11,8 @@ use super::imports::Source;
 use crate::tools;
 
 /// The crates that are checked. A crate that does not exist is skipped.
-const CRATES: &[&str] = &["cluster-member", "dispatcher", "jobmaster", "meta-raft", "meta-replica"];
+const CRATES: &[&str] =
+    &["cluster-member", "dispatcher", "icp-store", "jobmaster", "meta-raft", "meta-replica"];
 /// Top-level modules that are not part of the layering.
 const IGNORED: &[&str] = &["bin", "compat", "main"];
 

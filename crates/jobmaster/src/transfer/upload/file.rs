@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use axum::body::BodyDataStream;
 use futures_util::StreamExt;
-use icp_store::staging::PartWriter;
-use icp_store::{Digest, FileEntry, StoreError};
+use icp_store::{Digest, FileEntry, PartWriter, StoreError};
 use thiserror::Error;
 use tokio::sync::{Mutex as AsyncMutex, mpsc};
 use tokio::time::{Instant, timeout};

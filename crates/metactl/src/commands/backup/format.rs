@@ -19,7 +19,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use icp_store::{Digest, FileEntry, Manifest, layout::check_id, limits::MAX_MANIFEST_BYTES};
+use icp_store::{Digest, FileEntry, Manifest, check_id, limits::MAX_MANIFEST_BYTES};
 use meta_api::snapshot::Summary;
 use records::UnitId;
 use serde::{Deserialize, Serialize};

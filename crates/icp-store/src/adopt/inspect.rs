@@ -12,12 +12,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::digest::Digest;
-use crate::error::StoreError;
-use crate::fsx;
-use crate::manifest::{FileEntry, Manifest};
-use crate::modes::{Modes, OWNER_EXECUTE};
-use crate::walk::{Purpose, Stamp, Tree, at, missing_as_changed, walk};
+use crate::adopt::walk::{Purpose, Stamp, Tree, at, missing_as_changed, walk};
+use crate::disk::fsx;
+use crate::package::digest::Digest;
+use crate::package::error::StoreError;
+use crate::package::manifest::{FileEntry, Manifest};
+use crate::package::modes::{Modes, OWNER_EXECUTE};
 
 /// An upper bound on the granularity of file timestamps.
 const CLOCK_TICK: Duration = Duration::from_millis(20);

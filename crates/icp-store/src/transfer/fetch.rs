@@ -16,11 +16,11 @@ use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::error::StoreError;
-use crate::manifest::{FileEntry, Manifest};
-use crate::peer::{Peer, PeerError, Peers};
-use crate::staging::{Sealed, Staging};
+use crate::package::error::StoreError;
+use crate::package::manifest::{FileEntry, Manifest};
 use crate::store::PackageStore;
+use crate::store::staging::{Sealed, Staging};
+use crate::transfer::peer::{Peer, PeerError, Peers};
 
 #[doc(hidden)]
 pub use crate::compat::Wanted;
@@ -365,7 +365,7 @@ async fn append(
     part: &Path,
     had: u64,
 ) -> Result<Result<(), PeerError>, StoreError> {
-    let io = |doing| crate::fsx::context(doing, part);
+    let io = |doing| crate::disk::fsx::context(doing, part);
     let mut out = OpenOptions::new().create(true).append(true).open(part).await.map_err(io("open"))?;
     if out.metadata().await.map_err(io("inspect"))?.len() > had {
         out.set_len(had).await.map_err(io("truncate"))?;

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use thiserror::Error;
 
-use crate::digest::Digest;
-use crate::paths::PathError;
+use crate::package::digest::Digest;
+use crate::package::paths::PathError;
 
 /// An operation on the package store failed. Packages that were already published are unaffected.
 #[derive(Debug, Error)]

@@ -4,8 +4,8 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use super::{inspect, open, picture, put_files};
 use crate::adopt::Disposal;
-use crate::adopt_tests::{inspect, open, picture, put_files};
 
 #[test]
 fn what_no_package_may_hold_is_refused_by_name() {

@@ -10,11 +10,11 @@ use serde_json::Value;
 use thiserror::Error;
 use tokio_util::sync::CancellationToken;
 
-use crate::digest::Digest;
-use crate::inspect::Finding;
-use crate::manifest::Manifest;
+use crate::adopt::inspect::Finding;
+use crate::package::digest::Digest;
+use crate::package::manifest::Manifest;
 use crate::store::OnDisk;
-use crate::transport::{Transport, describe};
+use crate::transfer::transport::{Transport, describe};
 
 /// How long a peer may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

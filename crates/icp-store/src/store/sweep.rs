@@ -5,12 +5,12 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use crate::descriptor::{Descriptor, dir_inode};
-use crate::error::StoreError;
-use crate::fsx;
-use crate::layout::{check_id, marked_op};
+use crate::disk::descriptor::{Descriptor, dir_inode};
+use crate::disk::fsx;
+use crate::disk::layout::{check_id, marked_op};
+use crate::package::error::StoreError;
 use crate::store::PackageStore;
-use crate::verify::verify_tree;
+use crate::store::verify::verify_tree;
 
 /// What a sweep deleted and what it skipped.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -3,8 +3,9 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 
-use crate::descriptor::Descriptor;
-use crate::{Digest, FileEntry, FileState, Manifest, Modes, PackageStore, StoreOptions, fsx};
+use crate::disk::descriptor::Descriptor;
+use crate::disk::fsx;
+use crate::{Digest, FileEntry, FileState, Manifest, Modes, PackageStore, StoreOptions};
 
 const SCRIPT: &[u8] = b"#!/bin/sh\n";
 

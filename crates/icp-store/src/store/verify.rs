@@ -6,10 +6,10 @@ use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::StoreError;
-use crate::fsx;
-use crate::manifest::{FileEntry, Manifest};
-use crate::modes::is_executable;
+use crate::disk::fsx;
+use crate::package::error::StoreError;
+use crate::package::manifest::{FileEntry, Manifest};
+use crate::package::modes::is_executable;
 use crate::store::PackageStore;
 
 /// The result of verifying one file.

@@ -4,9 +4,9 @@
 use std::fs;
 use std::path::Path;
 
-use crate::publish::{Publish, Retire};
+use crate::store::publish::{Publish, Retire};
+use crate::store::sweep::SweepReport;
 use crate::store::{DiskState, PackageStore, StoreOptions};
-use crate::sweep::SweepReport;
 use crate::{Sealed, StoreError};
 
 const FILES: [(&str, &[u8]); 3] = [("a/b/c.jar", b"nested"), ("d.jar", b"top"), ("empty", b"")];
@@ -93,7 +93,7 @@ fn a_crash_between_any_two_steps_of_retire_leaves_all_or_nothing() {
 /// Flips a bit of a published file, which is its blob too.
 fn damage(store: &PackageStore) {
     let file = store.layout().package("app", "1.0.0").unwrap().join("d.jar");
-    crate::fsx::set_mode(&file, 0o644).unwrap();
+    crate::disk::fsx::set_mode(&file, 0o644).unwrap();
     fs::write(&file, b"tOp").unwrap();
 }
 
@@ -198,7 +198,7 @@ fn a_restored_backup_is_ours_if_every_byte_is() {
         sealed(&store, "op1").publish("app", "1.0.0").unwrap();
         let package = store.layout().package("app", "1.0.0").unwrap();
         let aside = dir.path().join("aside");
-        crate::fsx::set_mode(&package, 0o755).unwrap();
+        crate::disk::fsx::set_mode(&package, 0o755).unwrap();
         fs::rename(&package, &aside).unwrap();
         for (path, bytes) in FILES {
             fs::create_dir_all(package.join(path).parent().unwrap()).unwrap();

@@ -4,11 +4,11 @@ use std::collections::{HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::digest::Digest;
-use crate::error::StoreError;
 use crate::limits::{MAX_EMPTY_DIRECTORIES, MAX_FILES, MAX_MANIFEST_BYTES};
-use crate::modes::Modes;
-use crate::paths::{Tree, check_tree};
+use crate::package::digest::Digest;
+use crate::package::error::StoreError;
+use crate::package::modes::Modes;
+use crate::package::paths::{Tree, check_tree};
 
 /// One file of a package.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

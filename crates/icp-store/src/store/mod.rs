@@ -1,18 +1,26 @@
 //! Defines [`PackageStore`], which opens a node's package directories, lists them and starts transfers into them.
 
+mod file_index;
+pub(crate) mod publish;
+pub(crate) mod staging;
+pub(crate) mod sweep;
+#[cfg(test)]
+mod tests;
+pub(crate) mod verify;
+
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde::{Deserialize, Serialize};
 
-use crate::descriptor::{Descriptor, dir_inode};
-use crate::digest::Digest;
-use crate::error::StoreError;
-use crate::file_index::FileIndex;
-use crate::fsx;
-use crate::layout::Layout;
+use crate::disk::descriptor::{Descriptor, dir_inode};
+use crate::disk::fsx;
+use crate::disk::layout::Layout;
 use crate::limits::DEFAULT_MIN_FREE_BYTES;
-use crate::staging::Staging;
+use crate::package::digest::Digest;
+use crate::package::error::StoreError;
+use crate::store::file_index::FileIndex;
+use crate::store::staging::Staging;
 
 /// Settings of a node's package store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,7 +150,7 @@ impl PackageStore {
     /// Deletes an operation's staging directory, if it has one.
     pub fn discard(&self, op: &str) -> Result<(), StoreError> {
         let dir = self.layout().staging().join(op);
-        if crate::layout::marked_op(&dir).is_some() {
+        if crate::disk::layout::marked_op(&dir).is_some() {
             fsx::delete_tree(&dir)?;
             self.collect_blobs()?;
         }

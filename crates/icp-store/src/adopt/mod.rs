@@ -31,19 +31,24 @@
 //! Registered files are not linked into `blobs`, because an inode that may return to the user must not be shared with
 //! another package. They are served in place, and another package with the same file copies it.
 
+pub(crate) mod inspect;
+#[cfg(test)]
+mod tests;
+mod walk;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use crate::descriptor::{Adopted, DESCRIPTOR_VERSION, Descriptor, Kept, TENTATIVE_VERSION, dir_inode};
-use crate::error::StoreError;
-use crate::fsx;
-use crate::inspect::{InspectError, Inspection, allowed_dir};
-use crate::staging::Sealed;
+use crate::adopt::inspect::{InspectError, Inspection, allowed_dir};
+use crate::adopt::walk::{Purpose, at};
+use crate::disk::descriptor::{Adopted, DESCRIPTOR_VERSION, Descriptor, Kept, TENTATIVE_VERSION, dir_inode};
+use crate::disk::fsx;
+use crate::package::error::StoreError;
 use crate::store::PackageStore;
-use crate::walk::{Purpose, at};
+use crate::store::staging::Sealed;
 
 #[doc(hidden)]
 pub use crate::compat::GivenUp;

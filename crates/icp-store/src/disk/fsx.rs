@@ -7,8 +7,8 @@ use std::path::Path;
 
 use rustix::fs::{CWD, OFlags, RenameFlags};
 
-use crate::digest::Digest;
-use crate::error::StoreError;
+use crate::package::digest::Digest;
+use crate::package::error::StoreError;
 
 /// Bytes read or written at a time.
 pub const CHUNK_BYTES: usize = 256 * 1024;

@@ -25,13 +25,13 @@ use std::fs;
 use std::io;
 use std::path::PathBuf;
 
-use crate::descriptor::{DESCRIPTOR_VERSION, Descriptor, dir_inode};
-use crate::error::StoreError;
-use crate::fsx;
-use crate::layout::{MARKER, check_id};
-use crate::modes;
-use crate::staging::Sealed;
+use crate::disk::descriptor::{DESCRIPTOR_VERSION, Descriptor, dir_inode};
+use crate::disk::fsx;
+use crate::disk::layout::{MARKER, check_id};
+use crate::disk::modes;
+use crate::package::error::StoreError;
 use crate::store::PackageStore;
+use crate::store::staging::Sealed;
 
 impl Sealed {
     /// Makes the package visible as `name`:`version`. Idempotent for the same operation.

@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::digest::Digest;
-use crate::error::StoreError;
-use crate::fsx;
-use crate::paths::{PathError, check_part};
+use crate::disk::fsx;
+use crate::package::digest::Digest;
+use crate::package::error::StoreError;
+use crate::package::paths::{PathError, check_part};
 
 /// The directories of one node. Cheap to clone.
 #[derive(Debug, Clone)]

@@ -5,12 +5,12 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use crate::error::StoreError;
-use crate::fsx;
-use crate::layout::{MARKER, check_id};
+use crate::disk::fsx;
+use crate::disk::layout::{MARKER, check_id};
 use crate::limits::MAX_FILES;
-use crate::manifest::{FileEntry, Manifest};
-use crate::paths::Tree;
+use crate::package::error::StoreError;
+use crate::package::manifest::{FileEntry, Manifest};
+use crate::package::paths::Tree;
 use crate::store::PackageStore;
 
 /// The staging directory of one operation. Dropping it leaves the directory for a resumed fetch or for the sweep.

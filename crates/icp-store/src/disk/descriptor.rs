@@ -7,10 +7,10 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::StoreError;
-use crate::fsx::{context, write_atomically};
-use crate::layout::Layout;
-use crate::manifest::Manifest;
+use crate::disk::fsx::{context, write_atomically};
+use crate::disk::layout::Layout;
+use crate::package::error::StoreError;
+use crate::package::manifest::Manifest;
 
 /// Version of the descriptor's format.
 pub const DESCRIPTOR_VERSION: u32 = 1;

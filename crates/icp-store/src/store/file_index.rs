@@ -7,13 +7,13 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::descriptor::Descriptor;
-use crate::digest::Digest;
-use crate::error::StoreError;
-use crate::fsx;
-use crate::layout::Layout;
-use crate::manifest::FileEntry;
-use crate::staging::{Staging, blob_is_good};
+use crate::disk::descriptor::Descriptor;
+use crate::disk::fsx;
+use crate::disk::layout::Layout;
+use crate::package::digest::Digest;
+use crate::package::error::StoreError;
+use crate::package::manifest::FileEntry;
+use crate::store::staging::{Staging, blob_is_good};
 
 /// The paths of one package by content.
 type Paths = BTreeMap<Digest, Vec<PathBuf>>;

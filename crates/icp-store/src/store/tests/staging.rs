@@ -1,8 +1,8 @@
 //! Operations that receive the same content at once, and one of them gives up.
 
-use crate::digest::Digest;
-use crate::manifest::FileEntry;
-use crate::staging::Staging;
+use crate::package::digest::Digest;
+use crate::package::manifest::FileEntry;
+use crate::store::staging::Staging;
 use crate::store::{PackageStore, StoreOptions};
 
 const ROUNDS: usize = 100;

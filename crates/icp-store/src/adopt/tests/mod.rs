@@ -1,14 +1,16 @@
 //! Registered files: taken over where they lie, given back as they were, never lost. Each row of the crash table of
 //! `adopt` is played by stopping after a step and starting again.
 
+mod inspect;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use crate::adopt::inspect::{InspectError, Inspection};
 use crate::adopt::{Adopt, Disposal, Release};
-use crate::descriptor::Descriptor;
-use crate::inspect::{InspectError, Inspection};
+use crate::disk::descriptor::Descriptor;
 use crate::store::{DiskState, PackageStore, StoreOptions};
 use crate::{Digest, StoreError};
 

@@ -7,11 +7,11 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use crate::error::StoreError;
-use crate::fsx;
-use crate::inspect::InspectError;
+use crate::adopt::inspect::InspectError;
+use crate::disk::fsx;
 use crate::limits::{MAX_DEPTH, MAX_FILES};
-use crate::paths::check_path;
+use crate::package::error::StoreError;
+use crate::package::paths::check_path;
 
 /// What the inspected files will be used for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,0 +1,5 @@
+//! Moves packages between nodes over HTTP.
+
+pub mod fetch;
+pub mod peer;
+pub mod transport;
