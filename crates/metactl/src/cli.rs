@@ -60,7 +60,7 @@ pub struct Cli {
 impl Cli {
     /// Parses a command line, and notes which values came from the environment.
     pub fn read(args: Vec<OsString>) -> Result<Self, clap::Error> {
-        let mut command = Self::command();
+        let mut command = crate::help::shorten(Self::command());
         let matches = command.try_get_matches_from_mut(args)?;
         crate::empty_flags::reject(&command, &matches)?;
         let mut cli = Self::from_arg_matches(&matches)?;

@@ -13,6 +13,7 @@ mod context;
 mod empty_flags;
 mod errors;
 mod exit;
+mod help;
 mod rest;
 mod show;
 mod signals;

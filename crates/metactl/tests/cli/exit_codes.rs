@@ -134,11 +134,35 @@ fn errors_are_one_line_of_json_on_stderr_under_json_output() {
 }
 
 #[test]
-fn global_options_have_their_own_headings() {
-    let help = User::new().run("node drain -h").out;
-    let (own, global) = help.split_once("\nGlobal connection options:\n").expect(&help);
-    let (connection, other) = global.split_once("\nGlobal options:\n").expect(&help);
-    assert!(own.contains("--cancel") && !own.contains("--output"), "{help}");
-    assert!(connection.contains("--endpoints") && other.contains("--output"), "{help}");
-    assert!(other.contains("--command-timeout"), "{help}");
+fn global_options_are_described_once_and_named_in_every_subcommand() {
+    let user = User::new();
+    let root = user.run("-h").out;
+    let (_, global) = root.split_once("\nGlobal connection options:\n").expect(&root);
+    let (connection, other) = global.split_once("\nGlobal options:\n").expect(&root);
+    assert!(connection.contains("--endpoints") && other.contains("--output"), "{root}");
+    assert!(other.contains("--command-timeout") && connection.contains("METACTL_ENDPOINTS"), "{root}");
+
+    for (line, flag) in [("node drain -h", "--cancel"), ("get --help", "--prefix"), ("run --help", "submit")]
+    {
+        let help = user.run(line).out;
+        let (own, global) = help.split_once("\nGlobal options (see metactl --help):\n").expect(&help);
+        assert!(own.contains(flag) && !own.contains("--output"), "{help}");
+        let names: Vec<_> = global.lines().take_while(|line| !line.is_empty()).map(str::trim).collect();
+        assert!(names.contains(&"--endpoints") && names.contains(&"-o, --output"), "{help}");
+        assert!(!help.contains("METACTL_ENDPOINTS"), "{help}");
+    }
+}
+
+#[test]
+fn global_options_parse_and_complete_at_every_position() {
+    let (user, endpoint) = (User::new(), closed_port());
+    let flag = format!("--endpoints {endpoint}");
+    for line in [format!("{flag} member list"), format!("member {flag} list"), format!("member list {flag}")]
+    {
+        let did = user.run(&line);
+        assert!(did.code == 3 && did.err.contains(&endpoint), "{line}: {did:?}");
+    }
+    let bash = user.run("completion bash").out;
+    let drain = bash.lines().find(|line| line.contains("opts=") && line.contains("--cancel"));
+    assert!(drain.is_some_and(|flags| flags.contains("--endpoints")), "{drain:?}");
 }
