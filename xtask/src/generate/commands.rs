@@ -1,6 +1,8 @@
 //! Generates the reference of a binary's commands from their `--help`.
 
-use super::{inline, stdout, table};
+use std::collections::BTreeMap;
+
+use super::{inline, list, stdout};
 
 /// Commands whose help is free text. The manual documents them on another page.
 const DOCUMENTED_ELSEWHERE: [(&str, &str); 1] =
@@ -10,55 +12,79 @@ const DOCUMENTED_ELSEWHERE: [(&str, &str); 1] =
 #[derive(Debug, Default, PartialEq)]
 struct Help {
     about: String,
-    usage: String,
     commands: Vec<(String, String)>,
     options: Vec<(String, String)>,
-    /// The text after the options, such as examples.
-    trailer: String,
 }
 
-/// Returns the page of a binary. Global options appear only in its first section.
-pub fn page(binary: &str) -> anyhow::Result<String> {
-    let mut page = String::new();
-    section(binary, &[], &[], &mut page)?;
+/// The first command that has each argument, by the argument's name and description.
+type Described = BTreeMap<(String, String), String>;
+
+/// Returns the page of a binary, with `head` after its description. Examples are left to `--help`.
+pub fn page(binary: &str, head: &str) -> anyhow::Result<String> {
+    let help = parse(&stdout(binary, &["--help"])?);
+    let links: Vec<_> =
+        help.commands.iter().map(|(name, _)| link(name, &format!("{binary} {name}"))).collect();
+    let mut page =
+        format!("# {binary}\n\n{} {head}\n\nCommands: {}.\n\n", sentence(&help.about), links.join(", "));
+    let mut described = Described::new();
+    let global = options(binary, help.options, &mut described);
+    if !global.is_empty() {
+        page += &format!("## Global options\n\n{global}");
+    }
+    for (name, _) in &help.commands {
+        page += &section(binary, &[name], &mut described)?;
+    }
     Ok(page.trim_end().to_owned() + "\n")
 }
 
-fn section(
-    binary: &str,
-    path: &[&str],
-    global: &[(String, String)],
-    page: &mut String,
-) -> anyhow::Result<()> {
+fn section(binary: &str, path: &[&str], described: &mut Described) -> anyhow::Result<String> {
     let title = [&[binary], path].concat().join(" ");
-    *page += &format!("{} {title}\n\n", "#".repeat(path.len() + 1));
-    if let Some((_, text)) = DOCUMENTED_ELSEWHERE.iter().find(|(command, _)| *command == title) {
-        *page += &format!("{text}\n\n");
-        return Ok(());
+    let mut text = format!("{} {}\n\n", "#".repeat(path.len() + 1), title);
+    if let Some((_, about)) = DOCUMENTED_ELSEWHERE.iter().find(|(command, _)| *command == title) {
+        return Ok(format!("{text}{about}\n\n"));
     }
     let help = parse(&stdout(binary, &[path, &["--help"]].concat())?);
-    *page += &format!("{}\n\n```text\n{}\n```\n\n", inline(&help.about), help.usage);
-    if path.is_empty() {
-        let link = |(name, text): &(String, String)| [format!("[`{name}`](#{binary}-{name})"), text.clone()];
-        *page += &table(["command", "description"], help.commands.iter().map(link));
-    }
-    let own = help.options.iter().filter(|option| !global.contains(option) && !option.0.ends_with("--help"));
-    *page += &table(["argument", "description"], own.map(|(name, text)| [format!("`{name}`"), text.clone()]));
-    if !help.trailer.is_empty() {
-        *page += &format!("```text\n{}\n```\n\n", help.trailer);
-    }
-    let global = if path.is_empty() { &help.options } else { global };
+    text += &format!("{}\n\n{}", sentence(&help.about), options(&title, help.options, described));
     for (name, _) in &help.commands {
-        section(binary, &[path, &[name.as_str()]].concat(), global, page)?;
+        text += &section(binary, &[path, &[name.as_str()]].concat(), described)?;
     }
-    Ok(())
+    Ok(text)
+}
+
+/// Lists a command's arguments. An option that an earlier command has too links to that one.
+fn options(title: &str, all: Vec<(String, String)>, described: &mut Described) -> String {
+    let mut items: Vec<(String, String)> = Vec::new();
+    for (name, text) in
+        all.into_iter().filter(|(name, _)| !name.ends_with("--help") && !name.ends_with("--version"))
+    {
+        let first = described.entry((name.clone(), text.clone())).or_insert_with(|| title.to_owned());
+        if first == title || !name.starts_with('-') {
+            items.push((format!("`{name}`"), text));
+            continue;
+        }
+        let name = format!("`{}`", name.split(" <").next().unwrap_or_default());
+        let text = format!("as in {}", link(first.split_once(' ').map_or(first, |(_, path)| path), first));
+        match items.last_mut().filter(|(_, last)| *last == text) {
+            Some((names, _)) => *names += &format!(", {name}"),
+            None => items.push((name, text)),
+        }
+    }
+    list(items)
+}
+
+fn link(text: &str, title: &str) -> String {
+    format!("[`{text}`](#{})", title.replace(' ', "-"))
+}
+
+/// clap removes the period from the end of a description.
+fn sentence(text: &str) -> String {
+    format!("{}.", inline(text).trim_end_matches('.'))
 }
 
 fn parse(text: &str) -> Help {
     let (about, rest) = text.split_once("Usage: ").unwrap_or((text, ""));
-    let (usage, rest) = rest.split_once("\n\n").unwrap_or((rest, ""));
-    let usage = usage.lines().map(str::trim).collect::<Vec<_>>().join("\n");
-    let mut help = Help { about: about.trim().to_owned(), usage, ..Help::default() };
+    let (_usage, rest) = rest.split_once("\n\n").unwrap_or_default();
+    let mut help = Help { about: about.trim().to_owned(), ..Help::default() };
     let lines: Vec<_> = rest.lines().collect();
     let mut entries = &mut help.options;
     for (index, line) in lines.iter().enumerate() {
@@ -66,11 +92,10 @@ fn parse(text: &str) -> Help {
         match line.len() - line.trim_start().len() {
             _ if content.is_empty() => {}
             0 if content == "Commands:" => entries = &mut help.commands,
+            // A subcommand only names the global options.
+            0 if content.starts_with("Global options (") => break,
             0 if lines.get(index + 1).is_some_and(|next| is_option(next)) => entries = &mut help.options,
-            0 => {
-                lines[index..].join("\n").trim_end().clone_into(&mut help.trailer);
-                break;
-            }
+            0 => break,
             1..=6 => {
                 let (name, text) = content.split_once("  ").unwrap_or((content, ""));
                 entries.push((name.to_owned(), text.trim().replace("=]", "]")));
@@ -102,11 +127,19 @@ mod tests {
         let pair = |name: &str, text: &str| (name.to_owned(), text.to_owned());
         let expected = Help {
             about: "Manage keys".into(),
-            usage: "ctl [OPTIONS]".into(),
             commands: vec![pair("put", "Write a key")],
             options: vec![pair("--user <NAME>", "The user [env: USER]"), pair("-v", "Verbose")],
-            trailer: "Examples:\n  ctl put a".into(),
         };
         assert_eq!(parse(text), expected);
+    }
+
+    #[test]
+    fn a_repeated_option_links_to_its_first_description() {
+        let help = "Get\n\nUsage: ctl get\n\nOptions:\n  --rev <N>  Revision\n  --all  All keys\n  -h, --help  Help\n\n\
+                    Global options (see ctl --help):\n      --user\n";
+        let mut described = Described::new();
+        let mut list = |title| options(title, parse(help).options, &mut described);
+        assert_eq!(list("ctl get"), "- `--rev <N>`: Revision\n- `--all`: All keys\n\n");
+        assert_eq!(list("ctl del"), "- `--rev`, `--all`: as in [`get`](#ctl-get)\n\n");
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Context as _;
 
-use super::table;
+use super::list;
 
 /// What `metastored` prints about one role.
 pub struct Role {
@@ -18,7 +18,7 @@ pub struct Role {
 const HEAD: &str = "# Configuration keys
 
 [Configuration](configuration.md) describes how to set a key, and the syntax of values. `metastored ROLE --print-config` shows the
-values in effect.
+values in effect. The default follows each key in parentheses, unless it is empty or unset.
 
 ";
 
@@ -36,7 +36,11 @@ pub fn page(roles: &[Role]) -> anyhow::Result<String> {
     }
     let mut page = HEAD.to_owned();
     for ((_, names), rows) in sections {
-        page += &format!("## Keys of {}\n\n{}", names.join(", "), table(["key", "default", "meaning"], rows));
+        let items = rows.into_iter().map(|[key, default, text]| match default.as_str() {
+            "" | "\"\"" | "[]" => (format!("`{key}`"), text),
+            _ => (format!("`{key}` (`{default}`)"), text),
+        });
+        page += &format!("## Keys of {}\n\n{}", names.join(", "), list(items));
     }
     Ok(page.trim_end().to_owned() + "\n")
 }
@@ -49,10 +53,8 @@ fn rows(role: &Role) -> anyhow::Result<Vec<[String; 3]>> {
         // The annotated file sets some keys to an example, so the default comes from --print-config.
         let line = role.defaults.lines().find_map(|line| line.strip_prefix(&format!("{key} = ")));
         let default = line.and_then(|line| line.rsplit_once("  #")).map(|(value, _)| value.trim());
-        let default =
-            default.filter(|value| !value.is_empty()).map_or("unset".into(), |it| format!("`{it}`"));
         let text: Vec<_> = comment.lines().map(|line| line.trim_start_matches("# ")).collect();
-        Ok([format!("`{key}`"), default, text.join(" ")])
+        Ok([key.to_owned(), default.unwrap_or_default().to_owned(), text.join(" ")])
     };
     role.annotated.split("\n\n").skip(1).map(row).collect()
 }
@@ -70,8 +72,8 @@ mod tests {
         };
         let page = page(&[role("a", ""), role("b", "\n# The port.\n#port =\n")]).unwrap();
         let lines: Vec<_> =
-            page.lines().filter(|line| line.starts_with("| `") || line.starts_with("##")).collect();
-        let dir = "| `dir` | `\"data\"` | The data directory. |";
-        assert_eq!(lines, ["## Keys of a, b", dir, "## Keys of b", "| `port` | unset | The port. |"]);
+            page.lines().filter(|line| line.starts_with("- `") || line.starts_with("##")).collect();
+        let dir = "- `dir` (`\"data\"`): The data directory.";
+        assert_eq!(lines, ["## Keys of a, b", dir, "## Keys of b", "- `port`: The port."]);
     }
 }

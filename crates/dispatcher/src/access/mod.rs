@@ -7,6 +7,7 @@ mod audit;
 mod caller;
 pub(crate) mod cookie;
 mod denial;
+pub(crate) mod document;
 mod in_flight;
 mod owners;
 mod policy;

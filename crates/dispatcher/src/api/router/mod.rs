@@ -91,7 +91,7 @@ fn own_routes() -> OpenApiRouter<AppState> {
 
 /// Returns the OpenAPI document of Metastore's own routes.
 pub fn openapi() -> OpenApi {
-    openapi::finish(own_routes().into_openapi())
+    crate::access::document::with_roles(openapi::finish(own_routes().into_openapi()))
 }
 
 /// Returns the OpenAPI document as it is stored in `docs/openapi.json`.
