@@ -49,7 +49,9 @@ async fn the_network_client_passes_the_suite() {
 /// `METASTORE_TEST_ENDPOINTS=HOST:PORT,...` runs the suite against a store that is up (ours or a real etcd).
 #[tokio::test]
 async fn a_store_that_is_up_passes_the_suite() {
-    let Ok(endpoints) = std::env::var("METASTORE_TEST_ENDPOINTS") else { return };
+    let Ok(endpoints) = std::env::var("METASTORE_TEST_ENDPOINTS") else {
+        return testkit::skip(testkit::Missing::Service("METASTORE_TEST_ENDPOINTS"));
+    };
     let kv = EtcdKv::connect(endpoints.split(','), options()).unwrap();
     suite::run(Arc::new(kv), &format!("/suite-{}", rand::random::<u32>())).await;
 }

@@ -166,10 +166,8 @@ mod tests {
     async fn a_range_takes_the_next_free_port() {
         let held = bind(listen("127.0.0.1:0")).await.unwrap();
         let addr = held.local_addr().unwrap();
-        if addr.port() > 65_000 {
-            return;
-        }
-        let next = bind_range(Listen { addr, ..listen("127.0.0.1:0") }, addr.port() + 200).await.unwrap();
+        let last = addr.port().saturating_add(200);
+        let next = bind_range(Listen { addr, ..listen("127.0.0.1:0") }, last).await.unwrap();
         assert!(next.local_addr().unwrap().port() > addr.port());
     }
 }

@@ -10,6 +10,7 @@ pub mod loopback;
 mod own_process;
 pub mod pki;
 pub mod rest;
+mod skip;
 pub mod wait;
 
 pub use campaign::campaign_size;
@@ -18,4 +19,5 @@ pub use ctl::Ctl;
 pub use loopback::own_address;
 pub use own_process::in_own_process;
 pub use rest::Rest;
+pub use skip::{Missing, lacks_namespaces, lacks_program, skip};
 pub use wait::{eventually, eventually_async};

@@ -168,15 +168,16 @@ fn a_clean_stop_dismisses_the_supervisor() {
 struct Container(Child);
 
 impl Container {
-    fn command() -> Command {
-        let mut unshare = Command::new("unshare");
-        unshare.args(["--map-root-user", "--pid", "--fork", "--kill-child", "--mount-proc"]);
-        unshare
-    }
+    const UNSHARE: [&str; 6] =
+        ["unshare", "--map-root-user", "--pid", "--fork", "--kill-child", "--mount-proc"];
 
     fn start(cluster: &Cluster, work_dir: &Path) -> Self {
-        let mut command = Self::command();
-        command.arg(binaries::path("metastored")).arg("jobmaster").stdout(Stdio::null());
+        let mut command = Command::new(Self::UNSHARE[0]);
+        command
+            .args(&Self::UNSHARE[1..])
+            .arg(binaries::path("metastored"))
+            .arg("jobmaster")
+            .stdout(Stdio::null());
         let (endpoints, work_dir) =
             (format!("store.endpoints={}", cluster.endpoints[0]), format!("work-dir={}", work_dir.display()));
         let sets = ["node.name=pod", "listen.node=127.0.0.1:0", "node.lease=10m", "node.lease.margin=60s"];
@@ -207,8 +208,7 @@ impl Drop for Container {
 
 #[test]
 fn as_pid_1_the_supervisor_is_the_parent() {
-    if !Container::command().arg("true").status().is_ok_and(|status| status.success()) {
-        eprintln!("cannot create a PID namespace here: the supervisor is not tested as PID 1");
+    if testkit::lacks_namespaces(&Container::UNSHARE) {
         return;
     }
     let cluster = Cluster::start(&ClusterOptions::new(1, 0, 0));

@@ -1,4 +1,4 @@
-//! The committed example JAR is what its source gives. Needs a JDK of 17 or newer; says so where there is none.
+//! The committed example JAR is what its source gives. Needs a JDK of 17 or newer.
 
 use std::{path::Path, process::Command};
 
@@ -27,8 +27,7 @@ fn contents(jar: &Path) -> Vec<(String, Vec<u8>)> {
 #[test]
 fn hello_jar_is_what_its_source_gives() {
     let Some(17..) = jdk_version() else {
-        eprintln!("no JDK of 17 or newer here: hello.jar is not rebuilt");
-        return;
+        return testkit::skip(testkit::Missing::Program("javac 17 or newer"));
     };
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("examples");
     let dir = tempfile::tempdir().unwrap();

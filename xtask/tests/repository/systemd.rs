@@ -30,8 +30,7 @@ fn the_lease_is_released_with_the_flags_of_the_start() {
 
 #[test]
 fn systemd_accepts_the_units() {
-    if Command::new("systemd-analyze").arg("--version").output().is_err() {
-        eprintln!("no systemd-analyze here: the units are not verified");
+    if testkit::lacks_program("systemd-analyze") {
         return;
     }
     let units = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("deploy/systemd");

@@ -14,12 +14,7 @@ use crate::common::{Cluster, TestNode, deploy, spec};
 fn on_a_small_disk(test: &str) -> bool {
     let namespaces = if rustix::process::geteuid().is_root() { "--mount" } else { "--map-root-user" };
     let unshare = ["unshare", namespaces, "--mount"];
-    let probe = Command::new(unshare[0]).args(&unshare[1..]).arg("true").status();
-    if !probe.is_ok_and(|status| status.success()) {
-        eprintln!("no mount namespace here: nothing to see");
-        return false;
-    }
-    testkit::in_own_process(&format!("full_disk::{test}"), &unshare)
+    !testkit::lacks_namespaces(&unshare) && testkit::in_own_process(&format!("full_disk::{test}"), &unshare)
 }
 
 fn mount(at: &Path) {

@@ -14,12 +14,14 @@ use process_kit::ByteSize;
 use records::record::JobState;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::process::Pid;
-use testkit::eventually_async;
+use testkit::{Missing, eventually_async, skip};
 
 use crate::common::{BOUND, Cluster, deploy, spec};
 
 /// A process that is ending has ended, on a busy machine too.
 const GONE_WITHIN: Duration = Duration::from_secs(10);
+
+const NO_GROUPS: Missing = Missing::Feature("writable control groups");
 
 /// Processes that a job may have.
 const LIMIT: u64 = 20;
@@ -68,8 +70,7 @@ async fn until_gone(pid: Pid, or: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fork_bomb_at_its_limit_disturbs_nothing_else() {
     if usable("pids").or_else(|| usable("")).is_none() {
-        eprintln!("SKIPPED: no control group can be made here");
-        return;
+        return skip(NO_GROUPS);
     }
     let cluster = Cluster::new().await;
     let mut options = NodeOptions { slots: 8, ..cluster.options("a") };
@@ -113,8 +114,7 @@ async fn every_process_of_an_attempt_is_in_its_group_and_the_group_goes_with_it(
         TREES.iter().filter_map(|tree| usable(tree).map(|at| (*tree, at))).collect();
     println!("groups can be made in {trees:?}");
     if trees.is_empty() {
-        eprintln!("SKIPPED: no control group can be made here");
-        return;
+        return skip(NO_GROUPS);
     }
     let cluster = Cluster::new().await;
     for (name, isolation) in [
@@ -179,8 +179,7 @@ async fn every_process_of_an_attempt_is_in_its_group_and_the_group_goes_with_it(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_starts_leaves_the_groups_of_others_alone() {
     let Some(at) = usable("pids").or_else(|| usable("")) else {
-        eprintln!("SKIPPED: no control group can be made here");
-        return;
+        return skip(NO_GROUPS);
     };
     let group = at.join(format!("metastore-job-of-another-{}", std::process::id()));
     fs::create_dir(&group).unwrap();

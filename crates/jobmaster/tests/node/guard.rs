@@ -364,9 +364,11 @@ fn where_namespaces_are_refused_the_guard_is_a_subreaper() {
         unshare.args(["--map-root-user", "--mount", "/bin/sh", "-c", &script]).stdin(Stdio::piped());
         unshare
     };
-    if !confined("true").status().is_ok_and(|status| status.success()) {
-        eprintln!("no user namespace to be confined in: nothing to see");
+    if testkit::lacks_program("unshare") || testkit::lacks_program("setpriv") {
         return;
+    }
+    if !confined("true").status().is_ok_and(|status| status.success()) {
+        return testkit::skip(testkit::Missing::Feature("user namespaces"));
     }
     let attempt = attempt(TREE, Isolation::Namespace);
     let deadline = Boottime::now().plus(BOUND).as_ns();

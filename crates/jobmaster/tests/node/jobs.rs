@@ -243,14 +243,13 @@ async fn a_stopping_node_gives_its_jobs_back_at_once() {
 /// The example of the repository on a Java, where there is one; a damaged JAR fails its job and nothing else.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_real_java_runs_the_example_and_a_damaged_jar_fails_only_its_job() {
-    let hello = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello.jar");
-    let (Ok(java), Ok(hello)) = (find_program("java"), std::fs::read(hello)) else {
-        eprintln!("no java here: nothing to see");
+    if testkit::lacks_program("java") {
         return;
-    };
+    }
+    let hello = std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello.jar")).unwrap();
     let cluster = Cluster::new().await;
     let mut options = cluster.options("a");
-    options.host.java = java.to_string_lossy().into_owned();
+    options.host.java = find_program("java").unwrap().to_string_lossy().into_owned();
     let a = cluster.node_with(options).await;
     let unit = common::unit("hello");
     let (status, body) =

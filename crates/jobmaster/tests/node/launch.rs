@@ -1,6 +1,6 @@
 //! Tests that a run's JVM options and environment variables, and a UTF-8 locale, reach its JVM.
 
-use jobmaster::{NodeOptions, find_program};
+use jobmaster::NodeOptions;
 use records::Scope;
 use records::keys::UnitKey;
 use records::record::{JobSpec, JobState, PackageRef};
@@ -62,8 +62,7 @@ async fn options_and_variables_reach_the_program_and_secrets_stay_off_its_comman
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn non_ascii_text_survives_a_locale_that_is_not_installed() {
-    if find_program("java").is_err() {
-        eprintln!("SKIPPED: no Java");
+    if testkit::lacks_program("java") {
         return;
     }
     let cluster = Cluster::new().await;

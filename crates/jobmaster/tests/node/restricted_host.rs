@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use jobmaster::{NodeOptions, find_program};
+use jobmaster::NodeOptions;
 use process_kit::ByteSize;
 use records::record::{Exit, JobState};
 use serde_json::Value;
@@ -99,8 +99,7 @@ async fn a_job_over_its_memory_limit_is_killed_and_the_failure_names_the_limit()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_jvm_runs_under_a_memory_limit_without_a_control_group() {
-    if find_program("java").is_err() {
-        eprintln!("SKIPPED: no Java");
+    if testkit::lacks_program("java") {
         return;
     }
     let cluster = Cluster::new().await;

@@ -152,7 +152,15 @@ mod tests {
         // As a file that was used before: old bytes everywhere.
         let mut meant = vec![7; 64 << 10];
         file.write_all_at(&meant, 0).unwrap();
-        let Some(mut appender) = file.appender() else { return };
+        let mut direct = std::fs::File::options();
+        std::os::unix::fs::OpenOptionsExt::custom_flags(
+            &mut direct,
+            rustix::fs::OFlags::DIRECT.bits() as i32,
+        );
+        if direct.read(true).open(tmp.path().join("log")).is_err() {
+            return testkit::skip(testkit::Missing::Feature("direct I/O in its temporary directory"));
+        }
+        let mut appender = file.appender().unwrap();
         let mut end = 100;
         for (step, (records, zeros)) in
             [(1, 0), (411, 0), (512, 0), (3, 700), (5000, 0), (508, 4), (512, 0), (9000, 99), (40, 0)]

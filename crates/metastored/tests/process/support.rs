@@ -114,12 +114,9 @@ pub fn wait_until_ok(address: &str, path: &str) -> String {
 pub fn in_own_namespaces(test: &str) -> bool {
     let user = if rustix::process::geteuid().is_root() { "--mount" } else { "--map-root-user" };
     let unshare = ["unshare", user, "--mount", "--net", "sh", "-c", "ip link set lo up && exec \"$@\"", "sh"];
-    if !Command::new(unshare[0]).args(&unshare[1..]).arg("true").status().is_ok_and(|status| status.success())
-    {
-        eprintln!("skipped: cannot create mount and network namespaces");
-        return false;
-    }
-    testkit::in_own_process(test, &unshare)
+    !testkit::lacks_program("ip")
+        && !testkit::lacks_namespaces(&unshare)
+        && testkit::in_own_process(test, &unshare)
 }
 
 /// Runs `mount`. Only for tests in their own namespaces.

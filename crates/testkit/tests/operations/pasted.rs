@@ -32,8 +32,7 @@ fn blocks<'a>(page: &'a str, language: &'a str) -> impl Iterator<Item = &'a str>
 }
 
 fn paste(file: &str, needs: &[&str]) -> Option<String> {
-    if let Some(missing) = needs.iter().find(|name| Command::new(name).arg("--version").output().is_err()) {
-        eprintln!("skipped: {file} needs {missing}");
+    if needs.iter().copied().any(testkit::lacks_program) {
         return None;
     }
     let page = fs::read_to_string(binaries::root().join(file)).unwrap();

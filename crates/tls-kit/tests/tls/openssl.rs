@@ -13,11 +13,7 @@ pub struct Openssl(TempDir);
 impl Openssl {
     /// Returns `None` if the command is not installed.
     pub fn new() -> Option<Self> {
-        let is_installed = Command::new("openssl").arg("version").output().is_ok();
-        if !is_installed {
-            eprintln!("skipped: openssl is not installed");
-        }
-        is_installed.then(|| Self(TempDir::new().unwrap()))
+        (!testkit::lacks_program("openssl")).then(|| Self(TempDir::new().unwrap()))
     }
 
     pub fn path(&self, name: &str) -> PathBuf {

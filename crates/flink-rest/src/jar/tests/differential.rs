@@ -33,8 +33,7 @@ fn describe(path: &Path) -> io::Result<String> {
 #[test]
 fn campaign_every_archive_that_the_jvm_accepts_is_read_the_same_way() {
     let seeds = testkit::campaign_size(300, 1500);
-    if Command::new("javac").arg("-version").output().is_err() {
-        eprintln!("skipped: no JDK is installed");
+    if testkit::lacks_program("javac") {
         return;
     }
     let dir = tempfile::tempdir().unwrap();

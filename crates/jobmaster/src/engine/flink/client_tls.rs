@@ -67,13 +67,16 @@ mod tests {
         };
         assert_eq!([value("enabled"), value("authentication-enabled")], ["true"; 2]);
         assert_eq!(Path::new(value("keystore")).metadata().unwrap().permissions().mode() & 0o777, 0o600);
+        if testkit::lacks_program("keytool") {
+            return;
+        }
         // A certificate request is signed with the key, so `keytool` must decrypt it.
         for (store, command, expected) in [
             ("truststore", &["-list"][..], "trustedCertEntry"),
             ("keystore", &["-certreq", "-alias", "client", "-keypass", value("key-password")], "REQUEST"),
         ] {
             let access = ["-keystore", value(store), "-storepass", value(&format!("{store}-password"))];
-            let Ok(output) = Command::new("keytool").args(command).args(access).output() else { return };
+            let output = Command::new("keytool").args(command).args(access).output().unwrap();
             assert!(String::from_utf8_lossy(&output.stdout).contains(expected), "{output:?}");
         }
     }

@@ -152,14 +152,13 @@ fn a_real_jvm_runs_every_form() {
         Add-Opens: no.such/module java.base/java.lang\nAdd-Exports: java.base/jdk.internal.misc\n\
         Enable-Native-Access: ALL-UNNAMED\n";
     const APPLIED: &str = "agent=true opens=true exports=true";
+    if testkit::lacks_program("javac") {
+        return;
+    }
     let site = Site::new();
     let mut javac = Command::new("javac");
     javac.args(["-J-XX:TieredStopAtLevel=1", "-d"]).arg(site.root.path());
-    let Ok(compiled) = javac.arg(site.file("Probe.java", include_bytes!("Probe.java"))).status() else {
-        eprintln!("skipped: no JDK is installed");
-        return;
-    };
-    assert!(compiled.success());
+    assert!(javac.arg(site.file("Probe.java", include_bytes!("Probe.java"))).status().unwrap().success());
     let class = |name: &str| fs::read(site.root.path().join(name)).unwrap();
     let (probe, child) = (class("Probe.class"), class("Probe$Child.class"));
     let app = |manifest: &str, more: &[(&str, &[u8])]| {

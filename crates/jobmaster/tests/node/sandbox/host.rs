@@ -37,7 +37,11 @@ pub fn is_child_as(users: &[NodeUser]) -> bool {
     }
     let test = std::thread::current().name().unwrap().to_owned();
     let is_root = geteuid().is_root();
-    for user in users.iter().copied().filter(|user| is_root || *user == NodeUser::Unprivileged) {
+    for &user in users {
+        if !is_root && user != NodeUser::Unprivileged {
+            testkit::skip(testkit::Missing::Root);
+            continue;
+        }
         let guard = File::open(env!("CARGO_BIN_EXE_jobmaster-guard")).unwrap();
         let mut command = Command::new("/proc/self/exe");
         command.args([test.as_str(), "--exact", "--nocapture"]).current_dir("/");
@@ -66,7 +70,7 @@ pub fn is_child_as(users: &[NodeUser]) -> bool {
         let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success() && text.contains("1 passed"), "as {user:?}: {text}");
         text.lines()
-            .filter(|line| line.contains("SKIPPED"))
+            .filter(|line| line.contains("skipped "))
             .for_each(|line| eprintln!("as {user:?}: {line}"));
     }
     false
@@ -79,14 +83,8 @@ pub fn inherited_descriptor() -> String {
 
 /// Asks util-linux, so that a defect of the sandbox cannot pass for a limit of the machine.
 pub fn allows_namespaces() -> bool {
-    let mut command = Command::new("unshare");
-    command.args((!geteuid().is_root()).then_some("--map-root-user"));
-    let output = command.args(["--mount", "--pid", "--ipc", "--fork", "--mount-proc", "true"]).output();
-    let is_allowed = output.is_ok_and(|output| output.status.success());
-    if !is_allowed {
-        eprintln!("SKIPPED: this user cannot create namespaces");
-    }
-    is_allowed
+    let user = if geteuid().is_root() { "--mount" } else { "--map-root-user" };
+    !testkit::lacks_namespaces(&["unshare", user, "--mount", "--pid", "--ipc", "--fork", "--mount-proc"])
 }
 
 /// Returns the version of the kernel's Landlock, or -1 if it has none.

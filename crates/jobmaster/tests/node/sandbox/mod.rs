@@ -5,8 +5,8 @@ mod restricted;
 
 use std::fs;
 
+use jobmaster::Node;
 use jobmaster::guard::spec::AttemptDir;
-use jobmaster::{Node, find_program};
 use process_kit::ByteSize;
 use records::record::{Engine, JobSpec, JobState, PackageRef};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
@@ -217,8 +217,8 @@ async fn flinks_client_runs_in_the_sandbox() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_jvm_runs_in_the_sandbox() {
-    if find_program("java").is_err() {
-        return eprintln!("SKIPPED: no Java");
+    if testkit::lacks_program("java") {
+        return;
     }
     if !allows_namespaces() {
         return;

@@ -58,7 +58,7 @@ async fn an_unprivileged_node_without_namespaces_confines_jobs_with_landlock() {
     }
     let abi = landlock_abi();
     if abi < 1 {
-        return eprintln!("SKIPPED: this kernel has no Landlock");
+        return testkit::skip(testkit::Missing::Feature("Landlock"));
     }
     let (host, pki) = (Host::new().await, TestPki::new());
     let mut options = secured(&host, &pki, "confined");
@@ -140,7 +140,7 @@ async fn a_job_under_landlock_reads_a_file_that_the_host_has_replaced() {
         return;
     }
     if landlock_abi() < 1 {
-        return eprintln!("SKIPPED: this kernel has no Landlock");
+        return testkit::skip(testkit::Missing::Feature("Landlock"));
     }
     let host = Host::new().await;
     let hosts = host.write("etc/hosts", "old\n", 0o644);

@@ -59,7 +59,7 @@ fn lost_majority() {
 fn full_disk() {
     let site = Site::start(&THREE);
     if !site.try_on("r2", "mount -t tmpfs tmpfs /var/backups") {
-        return eprintln!("skipped: needs the right to mount a tmpfs");
+        return testkit::skip(testkit::Missing::Feature("the right to mount a tmpfs"));
     }
     site.ok_on("r2", SMALL_DISK);
     site.ok("for i in $(seq 10 19); do metactl put old/$i v; done; metactl put new v; metactl put gone v");
@@ -164,7 +164,7 @@ security.insecure = true
 #[test]
 fn flink() {
     let [Ok(rest), Ok(home), Ok(jar)] = ["FLINK_REST", "FLINK_HOME", "FLINK_JAR"].map(std::env::var) else {
-        return eprintln!("skipped: needs a Flink cluster, as in cargo xtask conformance flink");
+        return testkit::skip(testkit::Missing::Service("FLINK_REST"));
     };
     let mut site = Site::start(&THREE);
     site.is_at("flink-1:8081", &rest);

@@ -1,10 +1,9 @@
 //! Hosts that are reached by ssh: a real sshd on loopback addresses with a throw-away key. Where none is installed a
-//! program of that name stands in, which runs the command as sshd would, and the test says so.
+//! program of that name stands in, which runs the command as sshd would, and the test reports a skip.
 //!
 //! 127.0.0.0/8 is started without ssh. So the lists name the hosts by the number of their address: the same address to
 //! the system, and another host to the scripts.
 
-use std::io::Write as _;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -103,11 +102,8 @@ impl Ssh {
             home.env.insert("METASTORE_SSH_OPTS".into(), format!("-F {}", config.display()));
             return Self::Real(sshd);
         }
-        // Past the capture of the tests' output: nobody is to believe that this was the real thing.
-        let _ = writeln!(
-            std::io::stderr(),
-            "scripts over ssh: NOT over a real sshd, there is none here; get it with apt-get install openssh-server"
-        );
+        // The stand-in covers the scripts, but not how they use ssh.
+        testkit::skip(testkit::Missing::Program("sshd"));
         let log = home.path("sessions");
         let script = STAND_IN.replace("DEAD", dead).replace("LOG", &log.display().to_string());
         home.put_before_path("ssh", &script);
