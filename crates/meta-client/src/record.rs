@@ -15,6 +15,11 @@ pub type Extra = serde_json::Map<String, serde_json::Value>;
 pub trait Record: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
     /// The version written, and the newest that can be read.
     const VERSION: u32 = 1;
+
+    /// Checks the known fields that are stored in `extra`. [`from_bytes`] rejects a record that fails the check.
+    fn check_fields(&self) -> Result<(), RecordError> {
+        Ok(())
+    }
 }
 
 /// Why a value could not be read.
@@ -59,7 +64,8 @@ pub fn from_bytes<T: Record>(bytes: &[u8]) -> Result<T, RecordError> {
         Some(_) => {}
         None => return Err(RecordError::Malformed("the version field \"v\" is missing".into())),
     }
-    serde_json::from_value(serde_json::Value::Object(fields)).map_err(malformed)
+    let record: T = serde_json::from_value(serde_json::Value::Object(fields)).map_err(malformed)?;
+    record.check_fields().map(|()| record)
 }
 
 #[cfg(test)]

@@ -7,11 +7,9 @@ use meta_client::{Extra, TypedKey};
 
 use crate::keys::{FlinkJobKey, JarKey, JobKey, NameKey, PinKey, RunKey, RunTokenKey, UnitKey, below};
 use crate::names::{JobId, TriggerId, UnitId};
-use crate::record::{FlinkJob, Jar, Job, NameHolder, Run, RunToken, Unit};
+use crate::record::fields::CREATED_BY;
 use crate::refusal::Rejection;
 use crate::view::{Scope, View};
-
-const CREATED_BY: &str = "created_by";
 
 /// A record that names the user who created it.
 pub trait Owned {
@@ -26,13 +24,7 @@ pub trait OwnedKey: TypedKey<Value: Owned> {
 }
 
 macro_rules! owned {
-    ($($name:ident => $record:ty, |$key:ident| $description:expr;)+) => {$(
-        impl Owned for $record {
-            fn created_by(&self) -> Option<&str> {
-                self.extra.get(CREATED_BY)?.as_str()
-            }
-        }
-
+    ($($name:ident => |$key:ident| $description:expr;)+) => {$(
         impl OwnedKey for $name {
             fn describe(&self) -> String {
                 let $key = self;
@@ -43,13 +35,13 @@ macro_rules! owned {
 }
 
 owned! {
-    RunKey => Run, |key| format!("run {}", key.trigger);
-    RunTokenKey => RunToken, |key| format!("run {}", key.trigger);
-    JobKey => Job, |key| format!("job {}", key.job);
-    FlinkJobKey => FlinkJob, |key| format!("job {}", key.job);
-    JarKey => Jar, |key| format!("JAR {}", key.jar);
-    UnitKey => Unit, |key| format!("package {}", key.unit);
-    NameKey => NameHolder, |key| format!("the package name {}", key.lower);
+    RunKey => |key| format!("run {}", key.trigger);
+    RunTokenKey => |key| format!("run {}", key.trigger);
+    JobKey => |key| format!("job {}", key.job);
+    FlinkJobKey => |key| format!("job {}", key.job);
+    JarKey => |key| format!("JAR {}", key.jar);
+    UnitKey => |key| format!("package {}", key.unit);
+    NameKey => |key| format!("the package name {}", key.lower);
 }
 
 /// Returns `extra` with the creator of `source`, for a record that replaces `source`.

@@ -53,7 +53,7 @@ fn a_trigger_that_is_only_looked_up_makes_two_jobs() {
         let program = world.package("p:1", &node, "p");
         let view = world.view();
         let posts = [1, 2].map(|job| admit_wish("t", job, &program, &dispatcher));
-        let plans = posts.map(|wish| runs::admit(&view, &wish).expect("new, as far as the view goes"));
+        let plans = posts.map(|wish| runs::admit_run(&view, &wish).expect("new, as far as the view goes"));
         let done = plans.map(|plan| world.kv.apply_txn(plan.txn()).is_ok_and(|reply| reply.value.succeeded));
         (done, invariants(&world.view()).is_empty())
     };

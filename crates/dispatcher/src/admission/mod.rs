@@ -22,9 +22,10 @@ use records::keys::{JarKey, NodeKey, RunOwnerKey, UnitKey};
 use records::ownership::Actor;
 use records::packages::{resolve, sweep_private};
 use records::record::{
-    Capabilities, Engine, Jar, JobSpec, Labels, OnLostStore, PackageRef, RestartStrategy, StatedRequest,
+    Capabilities, Engine, Jar, JobSpec, Labels, OnLostStore, PackageRef, RestartStrategy, RunOptions,
+    StatedRequest,
 };
-use records::runs::{Admit, Admitted, admit_labeled, lookup_labeled};
+use records::runs::{self, Admission, Admitted, Lookup, find_admitted};
 use records::{Class, Failure, JobId, Scope, TriggerId, View};
 
 use crate::admission::submission::Submission;
@@ -73,7 +74,8 @@ pub(crate) async fn admit_run_as(
     actor: &Actor,
     labels: &Labels,
 ) -> Result<Accepted, ApiError> {
-    let accepted = admit_or_find(app, submission, hidden, &Origin { actor, labels }).await?;
+    let accepted =
+        admit_or_find(app, submission, hidden, &Origin { actor, options: &labels.clone().into() }).await?;
     if !accepted.admitted.new {
         repeats::record(app, &accepted.trigger, &accepted.admitted.job, actor).await;
     }
@@ -83,7 +85,7 @@ pub(crate) async fn admit_run_as(
 /// Who submits a run, and how they label it.
 struct Origin<'a> {
     actor: &'a Actor,
-    labels: &'a Labels,
+    options: &'a RunOptions,
 }
 
 async fn admit_or_find(
@@ -92,7 +94,7 @@ async fn admit_or_find(
     hidden: bool,
     origin: &Origin<'_>,
 ) -> Result<Accepted, ApiError> {
-    let Origin { actor, labels } = *origin;
+    let Origin { actor, options } = *origin;
     let Submission { trigger, mut stated, jar } = submission;
     let trigger = trigger.unwrap_or_else(|| TriggerId::from_random(rand::random()));
     let preflight = Preflight::read(app, &trigger, stated.jar_id.as_deref()).await?;
@@ -102,7 +104,7 @@ async fn admit_or_find(
     };
     // Check ownership before the lookup, whose error would confirm guesses about another user's arguments.
     actor.check_run(&preflight.view, &trigger).map_err(not_owner)?;
-    if let Some(admitted) = lookup_labeled(&preflight.view, &trigger, &stated, labels)? {
+    if let Some(admitted) = find_admitted(&preflight.view, Lookup::new(&trigger, &stated, options, actor))? {
         app.metrics.run("repeated");
         return Ok(Accepted { trigger, admitted });
     }
@@ -205,7 +207,8 @@ async fn acquire_permit<'a>(
         loop {
             let preflight = Preflight::read(app, trigger, None).await?;
             origin.actor.check_run(&preflight.view, trigger).map_err(not_owner)?;
-            if let Some(earlier) = lookup_labeled(&preflight.view, trigger, stated, origin.labels)? {
+            let lookup = Lookup::new(trigger, stated, origin.options, origin.actor);
+            if let Some(earlier) = find_admitted(&preflight.view, lookup)? {
                 return Ok(Queued::Earlier(earlier));
             }
             app.check_queue(preflight.counted.in_progress)?;
@@ -381,22 +384,12 @@ async fn commit_admission(
     loop {
         tries += 1;
         let session = app.session_soon().await?;
-        let intent = Admit {
-            trigger: trigger.clone(),
-            stated: stated.clone(),
-            job: job.clone(),
-            spec: spec.clone(),
-            dispatcher: session.me.clone(),
-            lease: session.lease,
-            hidden,
-            now_ms: now_ms(),
-        };
-        match app
-            .carry_from_cache(&scope, |view| {
-                admit_labeled(view, &intent, requires, origin.actor, origin.labels)
-            })
-            .await
-        {
+        let (me, lease) = (session.me.clone(), session.lease);
+        let mut intent =
+            Admission::new(trigger.clone(), stated.clone(), job.clone(), spec.clone(), me, lease);
+        (intent.hidden, intent.now_ms, intent.requires) = (hidden, now_ms(), requires.clone());
+        (intent.actor, intent.options) = (origin.actor.clone(), origin.options.clone());
+        match app.carry_from_cache(&scope, |view| runs::admit_run(view, &intent)).await {
             // After a lost response, replanning finds the run already stored. If it has this request's random job id,
             // this request created it.
             Ok(done) => {

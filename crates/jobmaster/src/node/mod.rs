@@ -257,9 +257,7 @@ impl Runner {
         }
         node.set_security(&security_status(&self.security));
         node.advertise(capabilities(&node));
-        if let Some(warning) = &options.sandbox.warning {
-            node.extra.insert(sandbox::WARNING_FIELD.to_owned(), warning.as_str().into());
-        }
+        node.set_isolation_warning(options.sandbox.warning.as_deref());
         Registrar {
             kv: self.host.kv.clone(),
             name: options.name.clone(),

@@ -20,8 +20,6 @@ use crate::sandbox::{self, Sandbox, account};
 use crate::supervisor::attempt::Attempt;
 use crate::supervisor::pipes::{GuardPipes, RightToRun};
 
-/// The field of the node's record that holds [`SandboxState::warning`].
-pub(super) const WARNING_FIELD: &str = "isolation_warning";
 /// The probes' directory among those of jobs. It is not a job id.
 const PROBE: &str = "sandbox-probe";
 

@@ -16,7 +16,6 @@ use crate::parsed::mod_revision;
 use crate::plan::{Plan, Steps, put_kept};
 use crate::record::{IndexEntry, Phase, Run, RunResult, RunToken, TokenEnd};
 use crate::refusal::Rejection;
-use crate::runs::is_held;
 use crate::view::{Scope, View};
 
 /// The most candidates in one plan. Each needs up to four ranges of the view.
@@ -210,7 +209,7 @@ fn remove_run_of(
 
 /// True for a completed run whose job has ended.
 pub(super) fn is_history(run: &Run) -> bool {
-    run.phase == Phase::Completed && !is_held(&run.extra)
+    run.phase == Phase::Completed && !run.is_held()
 }
 
 /// Returns the scope of [`trim_tokens`].

@@ -9,8 +9,6 @@ use super::AttemptOutcome;
 use super::attempt_end::{AttemptEnd, led_to, one_line};
 use crate::record::{Attempt, Job, Placed};
 
-/// The field of a job's record that holds its log.
-const HISTORY: &str = "history";
 /// The number of entries that a log keeps from its start.
 const KEPT_FIRST: usize = 16;
 /// The number of entries that a log keeps from its end.
@@ -45,6 +43,9 @@ pub(super) enum Entry {
     },
     /// Stands for this number of events.
     Dropped(u64),
+    /// An event of a later release. It is preserved, but not shown.
+    #[serde(untagged)]
+    Unknown(serde_json::Value),
 }
 
 impl Entry {
@@ -55,15 +56,16 @@ impl Entry {
             // The packages were fetched, and the attempt started.
             Self::Start { .. } => 2,
             Self::Wait { .. } | Self::Place { .. } | Self::Create { .. } | Self::End { .. } => 1,
+            Self::Unknown(_) => 0,
         }
     }
 }
 
 /// The events between a job's admission and its end, in causal order.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Log {
-    pub entries: Vec<Entry>,
+pub(crate) struct Log {
+    pub(super) entries: Vec<Entry>,
     // The other fields say what the log covers, because the entries that would show it may have been dropped.
     /// The number of the last attempt that started.
     #[serde(skip_serializing_if = "is_default")]
@@ -97,26 +99,19 @@ pub(crate) fn record_ownerless_end(before: &Job, after: &mut Job, now_ms: u64) {
 
 impl Log {
     /// Returns the whole log of a job.
-    pub fn of(job: &Job) -> Self {
-        Self::stored(job).catch_up(job, 0, 0)
-    }
-
-    /// An unreadable log counts as empty: history must never keep a job from being written.
-    fn stored(job: &Job) -> Self {
-        job.extra.get(HISTORY).and_then(|log| Self::deserialize(log).ok()).unwrap_or_default()
+    pub(super) fn of(job: &Job) -> Self {
+        job.stored_log().catch_up(job, 0, 0)
     }
 
     /// Adds what writers of earlier releases left unrecorded. They do not say when a wait began.
     fn before_write(before: &Job, now_ms: u64) -> Self {
-        Self::stored(before).catch_up(before, now_ms, 0)
+        before.stored_log().catch_up(before, now_ms, 0)
     }
 
     fn store(self, after: &mut Job, now_ms: u64) {
         let log = self.catch_up(after, now_ms, now_ms);
-        if log.entries != Self::of(after).entries
-            && let Ok(log) = serde_json::to_value(log)
-        {
-            after.extra.insert(HISTORY.to_owned(), log);
+        if log.entries != Self::of(after).entries {
+            after.set_stored_log(log);
         }
     }
 

@@ -127,6 +127,7 @@ fn push_entry(events: &mut Vec<Event>, job: &Job, entry: &Entry) {
             Event::new(*at, EventKind::AttemptEnded, text).on(node, Some(*attempt))
         }
         Entry::Dropped(count) => Event::new(0, EventKind::Dropped, format!("{count} events were dropped")),
+        Entry::Unknown(_) => return,
     };
     events.push(event);
 }

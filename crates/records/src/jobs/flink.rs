@@ -12,32 +12,16 @@ use crate::record::{Engine, Exit, Job, JobState};
 use crate::refusal::Rejection;
 use crate::view::View;
 
-/// Field of the job record that is set from a submission until main() has ended. It is kept in [`Job::extra`], which
-/// released writers preserve.
-pub(super) const MAIN_PENDING: &str = "main_pending";
-
-/// Field of the job record that is set if `spec.parallelism` is only a placeholder for earlier releases.
-const FLINKS_PARALLELISM: &str = "flinks_parallelism";
-
 impl Job {
     /// The job's parallelism, or `None` if Flink's own `parallelism.default` applies.
     pub fn parallelism(&self) -> Option<u32> {
-        (!self.extra.contains_key(FLINKS_PARALLELISM)).then_some(self.spec.parallelism)
-    }
-
-    pub(crate) fn use_flinks_parallelism(&mut self) {
-        self.extra.insert(FLINKS_PARALLELISM.to_owned(), true.into());
+        (!self.uses_flinks_parallelism()).then_some(self.spec.parallelism)
     }
 
     /// The failure of a main() that had already submitted its job to a Flink cluster. The job is not cancelled, but its
     /// run has failed.
     pub fn main_failure(&self) -> Option<&Exit> {
         self.last_failure.as_ref().filter(|_| self.spec.engine == Engine::Flink)
-    }
-
-    /// Whether main() was started for a Flink cluster and no owner has seen it return or fail.
-    pub fn is_main_pending(&self) -> bool {
-        self.extra.contains_key(MAIN_PENDING)
     }
 }
 
@@ -50,7 +34,7 @@ pub fn main_ended(
     failure: Option<&Exit>,
 ) -> Result<Plan<()>, Rejection> {
     update(view, job, epoch, 0, |record| {
-        record.extra.remove(MAIN_PENDING);
+        record.set_main_pending(false);
         record.last_failure = record.last_failure.take().or_else(|| failure.cloned());
     })
 }

@@ -6,7 +6,6 @@ use meta_client::Stored;
 use meta_types::{LeaseId, Revision};
 
 use super::End;
-use super::flink::MAIN_PENDING;
 use super::terminal::terminate_as_owner;
 use crate::history;
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, UseKey};
@@ -92,7 +91,7 @@ fn begin(
     let mut attempt = Attempt { number: record.attempt, owner, epoch, ..Attempt::default() };
     describe(&mut attempt);
     if record.spec.engine == Engine::Flink && !attempt.not_started {
-        record.extra.insert(MAIN_PENDING.into(), true.into());
+        record.set_main_pending(true);
     }
     let steps = if attempt.not_started { owned.steps() } else { owned.packages_in_use(view, job)? };
     let now_ms = attempt.started_at_ms;

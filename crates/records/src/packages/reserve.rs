@@ -141,7 +141,7 @@ pub fn reserve_as(
     let steps = remember_request(view, steps, request)?;
     let mut unit = Unit { extra: actor.stamp(), ..new_unit(request, targets.clone()) };
     if records_modes && !supporting_modes(view, targets.clone())?.is_empty() {
-        unit.set_records_modes();
+        unit.set_records_modes(true);
     }
     if needs_modes(request) {
         unit.require(Capability::FILE_MODES);

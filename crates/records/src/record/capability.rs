@@ -6,20 +6,13 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use meta_client::Extra;
-use serde::Serialize;
-use serde_json::Value;
+use serde::{Deserialize, Serialize};
 
 use super::job::{Engine, Job};
 use super::launch_key::LaunchKey;
 use super::misc::Jar;
 use super::node::Node;
 use super::unit::Unit;
-
-/// The field of a node record that lists its capabilities.
-const CAPABILITIES: &str = "capabilities";
-/// The field of a package, JAR or job record that lists the capabilities it requires.
-const REQUIRES: &str = "requires";
 
 /// A feature that not every node has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +41,7 @@ impl Capability {
 }
 
 /// A set of capability names. It keeps the names that only later releases know.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Capabilities(BTreeSet<String>);
 
 impl Capabilities {
@@ -77,17 +70,9 @@ impl Capabilities {
         self.0.extend(other.0);
     }
 
-    fn read(extra: &Extra, field: &str) -> Self {
-        let names = extra.get(field).and_then(Value::as_array).into_iter().flatten();
-        Self(names.filter_map(Value::as_str).map(str::to_owned).collect())
-    }
-
-    /// Adds the set to the list in `field`. An empty list is not stored.
-    fn add_to(mut self, extra: &mut Extra, field: &str) {
-        self.merge(Self::read(extra, field));
-        if !self.is_empty() {
-            extra.insert(field.to_owned(), self.0.into_iter().collect());
-        }
+    fn with(mut self, other: impl Into<Self>) -> Self {
+        self.merge(other.into());
+        self
     }
 }
 
@@ -111,38 +96,23 @@ impl fmt::Display for Capabilities {
 }
 
 impl Node {
-    /// Returns the capabilities that the node advertises.
-    pub fn capabilities(&self) -> Capabilities {
-        Capabilities::read(&self.extra, CAPABILITIES)
-    }
-
     /// Adds to the capabilities that the node advertises.
     pub fn advertise(&mut self, capabilities: impl Into<Capabilities>) {
-        capabilities.into().add_to(&mut self.extra, CAPABILITIES);
+        self.set_capabilities(self.capabilities().with(capabilities));
     }
 }
 
 impl Unit {
-    /// Returns the capabilities that a node needs to hold this package. Admission copies them into each job on it.
-    pub fn requirements(&self) -> Capabilities {
-        Capabilities::read(&self.extra, REQUIRES)
-    }
-
     /// Adds to the package's requirements.
     pub fn require(&mut self, capabilities: impl Into<Capabilities>) {
-        capabilities.into().add_to(&mut self.extra, REQUIRES);
+        self.set_requirements(self.requirements().with(capabilities));
     }
 }
 
 impl Jar {
-    /// Returns the capabilities that a node needs to run this JAR.
-    pub fn requirements(&self) -> Capabilities {
-        Capabilities::read(&self.extra, REQUIRES)
-    }
-
     /// Adds to the JAR's requirements.
     pub fn require(&mut self, capabilities: impl Into<Capabilities>) {
-        capabilities.into().add_to(&mut self.extra, REQUIRES);
+        self.set_requirements(self.requirements().with(capabilities));
     }
 }
 
@@ -155,7 +125,7 @@ impl Job {
         if engine == Engine::Flink && self.is_created() {
             return Capabilities::default();
         }
-        let mut required = Capabilities::read(&self.extra, REQUIRES);
+        let mut required = self.stored_requirements();
         for (key, value) in &self.spec.configuration {
             match (LaunchKey::of(key, engine), engine) {
                 (None | Some(LaunchKey::NoEffect), _) => {}
@@ -170,6 +140,6 @@ impl Job {
 
     /// Adds to the job's requirements.
     pub fn require(&mut self, capabilities: impl Into<Capabilities>) {
-        capabilities.into().add_to(&mut self.extra, REQUIRES);
+        self.set_stored_requirements(self.stored_requirements().with(capabilities));
     }
 }

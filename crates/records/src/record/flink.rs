@@ -3,6 +3,8 @@
 use meta_client::{Extra, Record};
 use serde::{Deserialize, Serialize};
 
+use super::fields::fields;
+
 /// An asynchronous operation that a dispatcher forwarded to a Flink cluster: a savepoint, Flink checkpoint or stop
 /// under `/flink-operation/<jobId>/<triggerId>`, or a savepoint disposal under `/flink-disposal/<triggerId>`.
 ///
@@ -40,7 +42,7 @@ pub struct FlinkJob {
     pub extra: Extra,
 }
 
-impl Record for FlinkJob {}
+fields!(FlinkJob with Creator {});
 
 impl FlinkJob {
     /// Creates the record. `extra` comes from [`crate::ownership::Actor::stamp`].

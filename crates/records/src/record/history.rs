@@ -6,22 +6,6 @@ use meta_client::{Extra, Record};
 use meta_types::Revision;
 use serde::{Deserialize, Serialize};
 
-use super::Job;
-
-/// The field of a job's record that names the dispatcher that admitted it. A job outlives its run, which has it too.
-const ACCEPTED_BY: &str = "accepted_by";
-
-impl Job {
-    /// Returns the dispatcher that admitted the job. Earlier releases record it only in the run.
-    pub fn accepted_by(&self) -> Option<&str> {
-        self.extra.get(ACCEPTED_BY)?.as_str()
-    }
-
-    pub(crate) fn set_accepted_by(&mut self, dispatcher: &str) {
-        self.extra.insert(ACCEPTED_BY.to_owned(), dispatcher.into());
-    }
-}
-
 /// `/job-repeat/<jobId>`: the first requests that repeated the job's submission.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

@@ -6,9 +6,12 @@ use meta_client::{Extra, Record};
 use meta_types::Revision;
 use serde::{Deserialize, Serialize};
 
+use super::capability::Capabilities;
+use super::fields::fields;
 use super::node::NodeRef;
 use super::restart::{OnLostStore, RestartStrategy};
 use super::run::{PackageRef, RestoreMode};
+use crate::history::Log;
 use crate::names::TriggerId;
 
 /// A job's state, with Flink's names.
@@ -237,7 +240,18 @@ pub struct Job {
     pub extra: Extra,
 }
 
-impl Record for Job {}
+fields!(Job with Creator, Options {
+    /// Returns the dispatcher that admitted the job. Earlier releases record it only in the run.
+    "accepted_by": Option<&str> => pub accepted_by, pub(crate) set_accepted_by;
+    /// The capabilities that the job's JAR and packages require.
+    "requires": Capabilities => pub(super) stored_requirements, pub(super) set_stored_requirements;
+    /// Whether main() was started for a Flink cluster and no owner has seen it return or fail.
+    "main_pending": bool => pub is_main_pending, pub(crate) set_main_pending;
+    /// True if `spec.parallelism` is only a placeholder for earlier releases.
+    "flinks_parallelism": bool => pub(crate) uses_flinks_parallelism, pub(crate) set_flinks_parallelism;
+    /// The events that the other fields no longer show.
+    "history": Log => pub(crate) stored_log, pub(crate) set_stored_log;
+});
 
 fn is_zero(number: &u32) -> bool {
     *number == 0

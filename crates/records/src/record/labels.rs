@@ -1,14 +1,9 @@
-//! Validates the labels of a run, and stores them in the `extra` of its job, its run and its token.
+//! Validates the labels of a run.
 
 use std::collections::BTreeMap;
 
-use meta_client::Extra;
-
 use super::{Job, Run, RunToken};
 use crate::refusal::Rejection;
-
-/// The field of a record that holds its labels, as an object of strings.
-const LABELS: &str = "labels";
 
 /// The labels of a run request, within their limits.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -57,12 +52,11 @@ impl Labels {
     pub fn as_map(&self) -> &BTreeMap<String, String> {
         &self.0
     }
+}
 
-    /// Stores the labels in the `extra` of a new job or run, unless there are none.
-    pub(crate) fn add_to(&self, extra: &mut Extra) {
-        if !self.0.is_empty() {
-            write(extra, self.0.clone());
-        }
+impl From<Labels> for BTreeMap<String, String> {
+    fn from(labels: Labels) -> Self {
+        labels.0
     }
 }
 
@@ -81,33 +75,17 @@ fn quote(text: &str) -> String {
     format!("{:?}", text.chars().take(Labels::MAX_BYTES + 1).collect::<String>())
 }
 
-fn read(extra: &Extra) -> Option<BTreeMap<String, String>> {
-    let labels = extra.get(LABELS)?.as_object()?.iter();
-    Some(labels.filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned()))).collect())
-}
-
-fn write(extra: &mut Extra, labels: BTreeMap<String, String>) {
-    extra.insert(LABELS.to_owned(), labels.into_iter().collect());
-}
-
 impl Job {
     /// Returns the labels that the job's run was submitted with.
     pub fn labels(&self) -> BTreeMap<String, String> {
-        read(&self.extra).unwrap_or_default()
+        self.options().labels
     }
 }
 
 impl Run {
     /// Returns the labels that the run was submitted with.
     pub fn labels(&self) -> BTreeMap<String, String> {
-        read(&self.extra).unwrap_or_default()
-    }
-
-    /// Returns the `extra` of the run's token. It has the field even for a run without labels.
-    pub(crate) fn labels_for_token(&self) -> Extra {
-        let mut extra = Extra::new();
-        write(&mut extra, self.labels());
-        extra
+        self.options().labels
     }
 }
 
@@ -115,6 +93,6 @@ impl RunToken {
     /// Returns the labels that the run was submitted with. They are unknown if a dispatcher of an earlier release
     /// completed the run.
     pub fn labels(&self) -> Option<BTreeMap<String, String>> {
-        read(&self.extra)
+        self.extra.contains_key("labels").then(|| self.options().labels)
     }
 }

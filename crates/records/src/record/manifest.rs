@@ -1,7 +1,9 @@
 //! Defines `/icp/manifest/<digest>`: the file list of a package, keyed by its digest.
 
-use meta_client::{Extra, Record};
+use meta_client::Extra;
 use serde::{Deserialize, Serialize};
+
+use super::fields::fields;
 
 /// One file of a package.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -30,29 +32,21 @@ pub struct Manifest {
     pub extra: Extra,
 }
 
-impl Record for Manifest {}
-
-/// The field that lists the empty directories. It is stored in `extra`, which every release preserves.
-const DIRECTORIES: &str = "directories";
+fields!(Manifest {
+    /// The empty directories, sorted.
+    "directories": Vec<String> => pub directories, set_directories;
+});
 
 impl Manifest {
-    /// The empty directories, sorted.
-    pub fn directories(&self) -> Vec<String> {
-        let listed = self.extra.get(DIRECTORIES).and_then(|value| value.as_array()).into_iter().flatten();
-        listed.filter_map(|path| path.as_str().map(str::to_owned)).collect()
-    }
-
     /// Returns the manifest with these empty directories.
     pub fn with_directories(mut self, directories: Vec<String>) -> Self {
-        if !directories.is_empty() {
-            self.extra.insert(DIRECTORIES.into(), directories.into());
-        }
+        self.set_directories(directories);
         self
     }
 
     /// True if the package has an executable file or an empty directory.
     pub fn has_modes(&self) -> bool {
-        self.extra.contains_key(DIRECTORIES) || self.files.iter().any(|file| file.executable)
+        !self.directories().is_empty() || self.files.iter().any(|file| file.executable)
     }
 
     /// Returns the total size of the files.

@@ -3,6 +3,8 @@
 use meta_client::{Extra, Record};
 use serde::{Deserialize, Serialize};
 
+use super::capability::Capabilities;
+use super::fields::fields;
 use crate::names::{TriggerId, UnitId};
 
 /// `/icp/pin/<name>/<version>/<job>`: lets an admitted job start and restart on a package, even during a safe removal.
@@ -29,7 +31,7 @@ pub struct NameHolder {
     pub extra: Extra,
 }
 
-impl Record for NameHolder {}
+fields!(NameHolder with Creator {});
 
 /// The outcome of a package request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,7 +85,10 @@ pub struct Jar {
     pub extra: Extra,
 }
 
-impl Record for Jar {}
+fields!(Jar with Creator {
+    /// Returns the capabilities that a node needs to run this JAR.
+    "requires": Capabilities => pub requirements, pub(super) set_requirements;
+});
 
 /// `/cluster-frozen/<cluster id>`: marks a store that was restored from a snapshot. Its runs and jobs are as old as the
 /// snapshot, so nothing is placed, adopted or garbage collected until an operator unfreezes the cluster.

@@ -5,6 +5,7 @@
 
 mod capability;
 mod copy;
+pub(crate) mod fields;
 mod flink;
 mod history;
 mod job;
@@ -15,6 +16,7 @@ mod misc;
 mod node;
 mod node_security;
 mod node_seen;
+mod options;
 mod placement_hold;
 mod restart;
 mod run;
@@ -35,6 +37,7 @@ pub use misc::{Frozen, IndexEntry, Jar, NameHolder, Pin, Req, ReqOutcome};
 pub use node::{Node, NodeDrain, NodeRef, Role};
 pub use node_security::SecurityStatus;
 pub use node_seen::NodeSeen;
+pub use options::RunOptions;
 pub use restart::{Backoff, OnLostStore, Restart, RestartStrategy};
 pub use run::{
     FailureCause, PackageRef, Phase, RestoreMode, Run, RunOwner, RunResult, RunToken, StatedRequest, TokenEnd,

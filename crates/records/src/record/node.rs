@@ -4,12 +4,9 @@ use meta_client::{Extra, Record};
 use meta_types::Revision;
 use serde::{Deserialize, Serialize};
 
-/// The field of a node record that says `https` if the REST API is served over TLS. `rest_address` cannot hold the
-/// scheme, because earlier releases prepend `http://` to it.
-const REST_SCHEME: &str = "rest_scheme";
-
-/// The field of a node record that says why its work directory can take no more files.
-const DISK_PROBLEM: &str = "disk_problem";
+use super::capability::Capabilities;
+use super::fields::fields;
+use super::node_security::SecurityStatus;
 
 /// The role of a registered process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -77,7 +74,18 @@ pub struct Node {
     pub extra: Extra,
 }
 
-impl Record for Node {}
+fields!(Node {
+    /// Returns the capabilities that the node advertises.
+    "capabilities": Capabilities => pub capabilities, pub(super) set_capabilities;
+    /// Returns how the process protects its ports.
+    "security": SecurityStatus => pub security, pub set_security(&SecurityStatus);
+    /// Returns why the node cannot store packages and output, if it reports that.
+    "disk_problem": Option<&str> => pub disk_problem, pub set_disk_problem;
+    /// Returns why the node's jobs are less isolated than configured, if it reports that.
+    "isolation_warning": Option<&str> => pub isolation_warning, pub set_isolation_warning;
+    /// `https` if the REST API uses TLS. Earlier releases prepend `http://` to `rest_address`, so it has no scheme.
+    "rest_scheme": Option<&str> => rest_scheme, set_rest_scheme;
+});
 
 impl Node {
     /// True for a server node, which stores packages and runs jobs.
@@ -89,23 +97,9 @@ impl Node {
         self.roles.contains(&Role::Dispatcher)
     }
 
-    /// Returns why the node cannot store packages and output, if it reports that.
-    pub fn disk_problem(&self) -> Option<&str> {
-        self.extra.get(DISK_PROBLEM)?.as_str()
-    }
-
-    /// Sets or clears [`Self::disk_problem`].
-    pub fn set_disk_problem(&mut self, problem: Option<&str>) {
-        match problem {
-            Some(problem) => self.extra.insert(DISK_PROBLEM.to_owned(), problem.into()),
-            None => self.extra.remove(DISK_PROBLEM),
-        };
-    }
-
     /// Returns the base URL of a dispatcher's REST API, `http[s]://HOST:PORT[/PREFIX]`.
     pub fn rest_url(&self) -> Option<String> {
-        let is_https = self.extra.get(REST_SCHEME).is_some_and(|scheme| scheme == "https");
-        let scheme = if is_https { "https" } else { "http" };
+        let scheme = self.rest_scheme().filter(|scheme| *scheme == "https").unwrap_or("http");
         self.rest_address.as_ref().map(|address| format!("{scheme}://{address}"))
     }
 
@@ -113,10 +107,7 @@ impl Node {
     pub fn set_rest_url(&mut self, url: &str) {
         let (scheme, address) = url.split_once("://").unwrap_or(("http", url));
         self.rest_address = Some(address.to_owned());
-        match scheme {
-            "https" => self.extra.insert(REST_SCHEME.to_owned(), scheme.into()),
-            _ => self.extra.remove(REST_SCHEME),
-        };
+        self.set_rest_scheme((scheme == "https").then_some(scheme));
     }
 }
 

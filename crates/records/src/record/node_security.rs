@@ -2,11 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::node::Node;
-
-/// The field of a node record that holds the status. Earlier releases preserve it in `extra`, and do not write it.
-const FIELD: &str = "security";
-
 /// How a process protects its ports. Dispatchers and server nodes keep it in their record; a replica sends it with its
 /// status. The default describes a process without TLS.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,26 +24,12 @@ pub struct SecurityStatus {
     pub ca_expires: Option<i64>,
 }
 
-impl Node {
-    /// Returns how the process protects its ports.
-    pub fn security(&self) -> SecurityStatus {
-        self.extra.get(FIELD).and_then(|value| SecurityStatus::deserialize(value).ok()).unwrap_or_default()
-    }
-
-    /// Records how the process protects its ports. The default is not stored.
-    pub fn set_security(&mut self, status: &SecurityStatus) {
-        match serde_json::to_value(status) {
-            Ok(value) if *status != SecurityStatus::default() => self.extra.insert(FIELD.to_owned(), value),
-            _ => self.extra.remove(FIELD),
-        };
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use meta_client::record::from_bytes;
 
     use super::*;
+    use crate::record::Node;
 
     #[test]
     fn the_stored_form_is_read_and_written() {

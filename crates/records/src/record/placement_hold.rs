@@ -5,8 +5,10 @@
 //! delay in another field. Earlier releases can still read, list, cancel and delete it. The hold exists only in the
 //! stored form: a [`Job`] in memory always has its real delay.
 
+use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::fields;
 use super::job::Job;
 
 /// The stored `pause_ms` of a held job: the largest integer that every JSON parser reads exactly.
@@ -21,9 +23,7 @@ impl Serialize for Job {
             return Job::serialize(self, serializer);
         }
         let mut held = self.clone();
-        if let Some(pause_ms) = held.pause_ms.replace(HOLD_MS) {
-            held.extra.insert(REAL_PAUSE.to_owned(), pause_ms.into());
-        }
+        fields::set(&mut held.extra, REAL_PAUSE, &held.pause_ms.replace(HOLD_MS));
         Job::serialize(&held, serializer)
     }
 }
@@ -31,9 +31,11 @@ impl Serialize for Job {
 impl<'de> Deserialize<'de> for Job {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut job = Job::deserialize(deserializer)?;
-        let real_pause = job.extra.remove(REAL_PAUSE);
+        let real_pause = job.extra.remove(REAL_PAUSE).unwrap_or_default();
+        let real_pause = Option::deserialize(real_pause)
+            .map_err(|error| D::Error::custom(format_args!("field `{REAL_PAUSE}`: {error}")))?;
         if job.pause_ms == Some(HOLD_MS) {
-            job.pause_ms = real_pause.and_then(|pause_ms| pause_ms.as_u64());
+            job.pause_ms = real_pause;
         }
         Ok(job)
     }

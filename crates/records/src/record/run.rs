@@ -6,6 +6,7 @@ use meta_client::{Extra, Record};
 use meta_types::Revision;
 use serde::{Deserialize, Serialize};
 
+use super::fields::fields;
 use crate::names::{JobId, UnitId};
 
 /// How a job treats the savepoint it starts from.
@@ -144,7 +145,10 @@ pub struct Run {
     pub extra: Extra,
 }
 
-impl Record for Run {}
+fields!(Run with Creator, Options {
+    /// True while the completed run has no lease because its job lives: see [`crate::runs::hold()`].
+    "held": bool => pub(crate) is_held, pub(crate) set_held;
+});
 
 /// `/run-owner/<triggerId>`: the dispatcher that owns the run, attached to its lease. The key's create revision is the
 /// epoch.
@@ -194,7 +198,12 @@ pub struct RunToken {
     pub extra: Extra,
 }
 
-impl Record for RunToken {}
+fields!(RunToken with Creator, Options {
+    /// True while the token has no lease because its job lives: see [`crate::runs::hold()`].
+    "held": bool => pub(crate) is_held, pub(crate) set_held;
+    /// True if the token was rebuilt from its job, and so has only part of the request.
+    "rebuilt": bool => pub(crate) is_rebuilt, pub(crate) set_rebuilt;
+});
 
 fn is_zero(number: &u64) -> bool {
     *number == 0

@@ -1,8 +1,10 @@
 //! Defines `/icp/unit/<name>/<version>`: the cluster-wide record of a package.
 
-use meta_client::{Extra, Record};
+use meta_client::Extra;
 use serde::{Deserialize, Serialize};
 
+use super::capability::Capabilities;
+use super::fields::fields;
 use super::node::NodeRef;
 
 /// The state of a package in the cluster. It only moves forward for one operation id (`op`).
@@ -113,19 +115,10 @@ pub struct Unit {
     pub extra: Extra,
 }
 
-impl Record for Unit {}
-
-/// The field behind [`Unit::records_modes`]. It is stored in `extra`, which every release preserves.
-const RECORDS_MODES: &str = "records_modes";
-
-impl Unit {
+fields!(Unit with Creator {
+    /// Returns the capabilities that a node needs to hold this package. Admission copies them into each job on it.
+    "requires": Capabilities => pub requirements, pub(super) set_requirements;
     /// True if the manifest says which files are executable and which directories are empty, even if none is. False for
     /// a package from a source without that information: a multipart body, or an older client or node.
-    pub fn records_modes(&self) -> bool {
-        self.extra.contains_key(RECORDS_MODES)
-    }
-
-    pub(crate) fn set_records_modes(&mut self) {
-        self.extra.insert(RECORDS_MODES.into(), true.into());
-    }
-}
+    "records_modes": bool => pub records_modes, pub(crate) set_records_modes;
+});

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use meta_client::Extra;
 use meta_types::LeaseId;
 use meta_types::controls::{Control, active};
 
@@ -17,7 +18,7 @@ use crate::ownership::Actor;
 use crate::packages::guard_ready;
 use crate::plan::{Plan, Steps};
 use crate::record::{
-    Capabilities, Job, JobSpec, JobState, Labels, NodeRef, PackageRef, Phase, Pin, Run, RunOwner,
+    Capabilities, Job, JobSpec, JobState, NodeRef, PackageRef, Phase, Pin, Run, RunOptions, RunOwner,
     StatedRequest, TokenEnd,
 };
 use crate::refusal::{Class, Rejection};
@@ -29,11 +30,18 @@ pub const MAX_PACKAGES: usize = 32;
 
 /// A request to create a run and its job.
 #[derive(Debug, Clone)]
-pub struct Admit {
+#[non_exhaustive]
+pub struct Admission {
     /// The run's trigger id.
     pub trigger: TriggerId,
     /// The request as the client sent it.
     pub stated: StatedRequest,
+    /// The submitter's options. Defaults to none.
+    pub options: RunOptions,
+    /// The submitter, whom the run and the job record as their creator. Defaults to [`Actor::ANONYMOUS`].
+    pub actor: Actor,
+    /// The capabilities that the job requires beyond those of its packages and its configuration. Defaults to none.
+    pub requires: Capabilities,
     /// The job's id: the request's, or 128 random bits.
     pub job: JobId,
     /// The job's specification, with every default and `latest` resolved.
@@ -42,10 +50,63 @@ pub struct Admit {
     pub dispatcher: NodeRef,
     /// That dispatcher's lease.
     pub lease: LeaseId,
-    /// True for the internal run behind a synchronous request.
+    /// True for the internal run behind a synchronous request. Defaults to false.
     pub hidden: bool,
-    /// The wall-clock time, for display only.
+    /// The wall-clock time, for display only. Defaults to 0.
     pub now_ms: u64,
+}
+
+impl Admission {
+    /// Creates a request with the defaults.
+    pub fn new(
+        trigger: TriggerId,
+        stated: StatedRequest,
+        job: JobId,
+        spec: JobSpec,
+        dispatcher: NodeRef,
+        lease: LeaseId,
+    ) -> Self {
+        let (options, actor, requires) = (RunOptions::default(), Actor::ANONYMOUS, Capabilities::default());
+        Self {
+            trigger,
+            stated,
+            options,
+            actor,
+            requires,
+            job,
+            spec,
+            dispatcher,
+            lease,
+            hidden: false,
+            now_ms: 0,
+        }
+    }
+}
+
+/// The part of an [`Admission`] that decides whether it repeats an earlier one.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct Lookup<'a> {
+    /// The run's trigger id.
+    pub trigger: &'a TriggerId,
+    /// The request as the client sent it.
+    pub stated: &'a StatedRequest,
+    /// The submitter's options, after [`RunOptions::validated`].
+    pub options: &'a RunOptions,
+    /// The submitter.
+    pub actor: &'a Actor,
+}
+
+impl<'a> Lookup<'a> {
+    /// Creates the request from its fields.
+    pub fn new(
+        trigger: &'a TriggerId,
+        stated: &'a StatedRequest,
+        options: &'a RunOptions,
+        actor: &'a Actor,
+    ) -> Self {
+        Self { trigger, stated, options, actor }
+    }
 }
 
 /// The result of an admission. An equal retry gets the same job and program.
@@ -60,30 +121,16 @@ pub struct Admitted {
     pub new: bool,
 }
 
-/// The admission of an earlier, equal request.
-pub type Earlier = Admitted;
-
 /// Looks up an earlier request with this trigger id, and returns `None` if the run can be admitted. Fails with
 /// [`Class::Different`], naming the fields, if the requests differ, and with [`Class::Deleted`] while a tombstone
-/// exists. Scope: [`crate::Scope::run`].
-pub fn lookup(
-    view: &View,
-    trigger: &TriggerId,
-    stated: &StatedRequest,
-) -> Result<Option<Earlier>, Rejection> {
-    lookup_labeled(view, trigger, stated, &Labels::default())
-}
-
-/// Like [`lookup`], for a request with labels.
-pub fn lookup_labeled(
-    view: &View,
-    trigger: &TriggerId,
-    stated: &StatedRequest,
-    labels: &Labels,
-) -> Result<Option<Earlier>, Rejection> {
+/// exists. Another user's trigger id fails as in [`Actor::check_run`]. Scope: [`crate::Scope::run`].
+pub fn find_admitted(view: &View, request: Lookup<'_>) -> Result<Option<Admitted>, Rejection> {
+    let Lookup { trigger, stated, options, actor } = request;
+    // Ownership comes first: the comparison would confirm guesses about another user's arguments.
+    actor.check_run(view, trigger)?;
     if let Some(run) = view.get(&RunKey::new(trigger))? {
         let first = First { stated: &run.stated, at_ms: run.accepted_at_ms, by: &run.accepted_by };
-        same_request(trigger, &first, stated, run.labels() == *labels.as_map())?;
+        same_request(trigger, &first, stated, options.differing(&run.options()))?;
         return Ok(Some(Admitted { job: run.job.clone(), program: Some(run.program.clone()), new: false }));
     }
     let Some(token) = view.get(&RunTokenKey::new(trigger))? else { return Ok(None) };
@@ -98,8 +145,10 @@ pub fn lookup_labeled(
     }
     let first_request = first_request(&token, stated);
     let first = First { stated: &first_request, at_ms: token.accepted_at_ms, by: &token.accepted_by };
-    // Unknown labels match, because an equal retry must succeed (P3).
-    same_request(trigger, &first, stated, token.labels().is_none_or(|first| first == *labels.as_map()))?;
+    // An option that the token's writer did not record matches, because an equal retry must succeed (P3).
+    let mut differing = options.differing(&token.options());
+    differing.retain(|name, _| token.extra.contains_key(name));
+    same_request(trigger, &first, stated, differing)?;
     Ok(Some(Admitted { job: token.job.clone(), program: None, new: false }))
 }
 
@@ -124,10 +173,10 @@ fn same_request(
     trigger: &TriggerId,
     first: &First<'_>,
     second: &StatedRequest,
-    same_labels: bool,
+    differing_options: Extra,
 ) -> Result<(), Rejection> {
-    let mut differing = differing_fields(first.stated, second);
-    differing.extend((!same_labels).then_some("labels"));
+    let mut differing: Vec<&str> = differing_fields(first.stated, second);
+    differing.extend(differing_options.keys().map(String::as_str));
     if differing.is_empty() {
         return Ok(());
     }
@@ -142,40 +191,10 @@ fn same_request(
 }
 
 /// Admits the run. Scope: [`crate::Scope::run`], the job, the nodes and the key of every package of the spec.
-pub fn admit(view: &View, request: &Admit) -> Result<Plan<Admitted>, Rejection> {
-    admit_requiring(view, request, &Capabilities::default())
-}
-
-/// Like [`admit`], for a job that requires capabilities beyond those of its packages and its configuration.
-pub fn admit_requiring(
-    view: &View,
-    request: &Admit,
-    required: &Capabilities,
-) -> Result<Plan<Admitted>, Rejection> {
-    admit_as(view, request, required, &Actor::ANONYMOUS)
-}
-
-/// Like [`admit_requiring`], on behalf of a user. The run and the job record their creator, and the trigger id of
-/// another user's run is rejected.
-pub fn admit_as(
-    view: &View,
-    request: &Admit,
-    required: &Capabilities,
-    actor: &Actor,
-) -> Result<Plan<Admitted>, Rejection> {
-    admit_labeled(view, request, required, actor, &Labels::default())
-}
-
-/// Like [`admit_as`], for a request with labels.
-pub fn admit_labeled(
-    view: &View,
-    request: &Admit,
-    required: &Capabilities,
-    actor: &Actor,
-    labels: &Labels,
-) -> Result<Plan<Admitted>, Rejection> {
-    actor.check_run(view, &request.trigger)?;
-    if let Some(earlier) = lookup_labeled(view, &request.trigger, &request.stated, labels)? {
+pub fn admit_run(view: &View, request: &Admission) -> Result<Plan<Admitted>, Rejection> {
+    let options = request.options.clone().validated()?;
+    let lookup = Lookup::new(&request.trigger, &request.stated, &options, &request.actor);
+    if let Some(earlier) = find_admitted(view, lookup)? {
         return Ok(Plan::already(earlier));
     }
     let job_key = JobKey::new(&request.job);
@@ -199,14 +218,12 @@ pub fn admit_labeled(
         .absent(&job_key)
         .stands(&NodeKey::new(&request.dispatcher.node), request.dispatcher.incarnation);
     let steps = pin_packages(view, steps, request)?;
-    let mut extra = actor.stamp();
-    labels.add_to(&mut extra);
+    let mut extra = request.actor.stamp();
+    extra.extend(options.stated());
     let mut job = Job { extra: extra.clone(), ..new_job(request) };
-    if leaves_parallelism_to_flink(request) {
-        job.use_flinks_parallelism();
-    }
-    job.set_accepted_by(&request.dispatcher.node);
-    job.require(required.clone());
+    job.set_flinks_parallelism(leaves_parallelism_to_flink(request));
+    job.set_accepted_by(Some(&request.dispatcher.node));
+    job.require(request.requires.clone());
     job.require(package_requirements(view, &job)?);
     let owner = RunOwner {
         node: request.dispatcher.node.clone(),
@@ -223,13 +240,13 @@ pub fn admit_labeled(
 }
 
 /// True for a job on Flink whose parallelism neither the request nor the dispatcher's `parallelism.default` sets.
-fn leaves_parallelism_to_flink(Admit { stated, spec, .. }: &Admit) -> bool {
+fn leaves_parallelism_to_flink(Admission { stated, spec, .. }: &Admission) -> bool {
     let is_stated = stated.parallelism.is_some() || spec.configuration.contains_key("parallelism.default");
     !spec.engine.is_process() && !is_stated && spec.parallelism == 1
 }
 
 /// Requires that every package is READY, and pins it for the job.
-fn pin_packages(view: &View, mut steps: Steps, request: &Admit) -> Result<Steps, Rejection> {
+fn pin_packages(view: &View, mut steps: Steps, request: &Admission) -> Result<Steps, Rejection> {
     let packages: BTreeMap<_, _> = std::iter::once(&request.spec.program)
         .chain(&request.spec.class_path)
         .map(|package| (package.unit.clone(), package))
@@ -254,7 +271,7 @@ fn package_requirements(view: &View, job: &Job) -> Result<Capabilities, Rejectio
     Ok(required)
 }
 
-fn new_run(request: &Admit) -> Run {
+fn new_run(request: &Admission) -> Run {
     Run {
         stated: request.stated.clone(),
         program: request.spec.program.clone(),
@@ -272,7 +289,7 @@ fn new_run(request: &Admit) -> Run {
     }
 }
 
-fn new_job(request: &Admit) -> Job {
+fn new_job(request: &Admission) -> Job {
     Job {
         spec: request.spec.clone(),
         trigger: request.trigger.clone(),

@@ -3,7 +3,6 @@
 use meta_client::Stored;
 use meta_types::{LeaseId, Revision};
 
-use super::hold::set_held;
 use crate::keys::{JobKey, RunKey, RunOwnerKey, RunTokenKey};
 use crate::names::TriggerId;
 use crate::ownership::inherit;
@@ -145,11 +144,11 @@ fn complete(
         ended_at_ms: request.now_ms,
         accepted_at_ms: run.accepted_at_ms,
         accepted_by: run.accepted_by.clone(),
-        extra: inherit(&run.value, run.labels_for_token()),
+        extra: inherit(&run.value, run.options().fields()),
     };
     let is_held = job.is_some_and(|job| !job.state.is_terminal());
-    set_held(&mut record.extra, is_held);
-    set_held(&mut remembered.extra, is_held);
+    record.set_held(is_held);
+    remembered.set_held(is_held);
     let lease = |retention| if is_held { 0 } else { retention };
     // The result is final, so the job's record may change concurrently. Only its absence needs a precondition.
     let steps = if job.is_none() { steps.absent(&job_key) } else { steps };

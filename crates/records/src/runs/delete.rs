@@ -5,7 +5,6 @@
 use meta_client::Stored;
 use meta_types::LeaseId;
 
-use super::is_held;
 use crate::jobs::{Cancel, CancelResponse, cancel_live};
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, RunKey, RunOwnerKey, RunTokenKey};
 use crate::names::{JobId, TriggerId};
@@ -64,7 +63,7 @@ pub fn delete(view: &View, request: &Delete) -> Result<Plan<Deleted>, Rejection>
 
 /// A tombstone stays held like the token that it replaces, because the job keeps running.
 fn lease_of(tombstone: &RunToken, request: &Delete) -> LeaseId {
-    if is_held(&tombstone.extra) { 0 } else { request.token_retention }
+    if tombstone.is_held() { 0 } else { request.token_retention }
 }
 
 /// Handles a run of which only the token is left: its record has expired, or it was already deleted.

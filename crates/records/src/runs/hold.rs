@@ -4,7 +4,7 @@
 //! may not write runs, so a dispatcher calls [`release`] after the job's end, which starts the retention. [`hold`] covers
 //! the records that were written with a lease, as earlier releases do.
 
-use meta_client::{Extra, Kv, KvError, Stored, TypedKey as _};
+use meta_client::{Kv, KvError, Stored, TypedKey as _};
 use meta_types::{LeaseId, Revision};
 
 use crate::keys::{JobKey, RunKey, RunTokenKey};
@@ -16,23 +16,6 @@ use crate::refusal::Rejection;
 use crate::scan::KeyScan;
 use crate::view::View;
 
-/// The field of a run and of its token that marks them as held.
-const HELD: &str = "held";
-/// The field of a token that was rebuilt from its job, and so has only part of the request.
-const REBUILT: &str = "rebuilt";
-
-pub(crate) fn is_held(extra: &Extra) -> bool {
-    extra.contains_key(HELD)
-}
-
-pub(super) fn set_held(extra: &mut Extra, held: bool) {
-    if held {
-        extra.insert(HELD.to_owned(), true.into())
-    } else {
-        extra.remove(HELD)
-    };
-}
-
 /// Holds the run and the token of a live job, and returns true if they are held afterwards. A token that has expired is
 /// rebuilt. Scope: [`crate::Scope::run`] and the job.
 pub fn hold(view: &View, id: &JobId, now_ms: u64) -> Result<Plan<bool>, Rejection> {
@@ -43,7 +26,7 @@ pub fn hold(view: &View, id: &JobId, now_ms: u64) -> Result<Plan<bool>, Rejectio
     let (run_key, token_key) = (RunKey::new(&job.trigger), RunTokenKey::new(&job.trigger));
     let (run, token) = (view.get(&run_key)?, view.get(&token_key)?);
     Ok(match (run, token) {
-        (_, Some(token)) if token.lease == 0 && is_held(&token.extra) => Plan::already(true),
+        (_, Some(token)) if token.lease == 0 && token.is_held() => Plan::already(true),
         (run, Some(token)) => rewrite(&job.trigger, run.as_ref(), &token, None).answer(true),
         (Some(_), None) => Plan::already(false),
         (None, None) => {
@@ -61,7 +44,7 @@ pub fn release(
     run_retention: LeaseId,
     token_retention: LeaseId,
 ) -> Result<Plan<bool>, Rejection> {
-    let Some(token) = view.get(&RunTokenKey::new(trigger))?.filter(|token| is_held(&token.extra)) else {
+    let Some(token) = view.get(&RunTokenKey::new(trigger))?.filter(|token| token.is_held()) else {
         return Ok(Plan::already(false));
     };
     let job = view.get(&JobKey::new(&token.job))?;
@@ -81,12 +64,12 @@ fn rewrite(
 ) -> Steps {
     let ((run_lease, token_lease), key) = (leases.unwrap_or_default(), RunTokenKey::new(trigger));
     let mut record = token.value.clone();
-    set_held(&mut record.extra, leases.is_none());
+    record.set_held(leases.is_none());
     let steps = Steps::new().unchanged(&key, token).as_read(&RunKey::new(trigger), run);
     let steps = steps.put_leased(&key, &record, token_lease);
     let Some(run) = run.filter(|run| run.phase == Phase::Completed) else { return steps };
     let mut record = run.value.clone();
-    set_held(&mut record.extra, leases.is_none());
+    record.set_held(leases.is_none());
     steps.put_completed_run(trigger, &record, run_lease)
 }
 
@@ -97,9 +80,7 @@ fn rebuilt_token(id: &JobId, job: &Job, now_ms: u64) -> RunToken {
         flink_configuration: Some(job.spec.configuration.clone()),
         ..StatedRequest::default()
     };
-    let mut extra = inherit(job, Extra::from_iter([(REBUILT.to_owned(), true.into())]));
-    set_held(&mut extra, true);
-    RunToken {
+    let mut token = RunToken {
         stated,
         job: id.clone(),
         // Only a delete ends a run before its job is created.
@@ -111,14 +92,17 @@ fn rebuilt_token(id: &JobId, job: &Job, now_ms: u64) -> RunToken {
         ended_at_ms: job.created_at_ms.unwrap_or(now_ms),
         accepted_at_ms: job.admitted_at_ms,
         accepted_by: String::new(),
-        extra,
-    }
+        extra: inherit(job, job.options().stated()),
+    };
+    token.set_rebuilt(true);
+    token.set_held(true);
+    token
 }
 
 /// Returns the request that `retry` must equal. The fields that a rebuilt token lacks are taken from `retry`.
 pub(super) fn first_request(token: &RunToken, retry: &StatedRequest) -> StatedRequest {
     let known = token.stated.clone();
-    if !token.extra.contains_key(REBUILT) {
+    if !token.is_rebuilt() {
         return known;
     }
     StatedRequest {

@@ -1,8 +1,8 @@
 //! Plans the life cycle of runs, which are idempotent by their trigger id.
 //!
-//! * [`lookup`] comes first: an equal retry gets the original result, and a different request with the same id is
+//! * [`find_admitted`] comes first: an equal retry gets the original result, and a different request with the same id is
 //!   rejected.
-//! * [`admit()`] creates the run, its job, the pins and the owner key in one transaction. It requires that the ids are
+//! * [`admit_run`] creates the run, its job, the pins and the owner key in one transaction. It requires that the ids are
 //!   unused and the packages READY.
 //! * The **run owner** is the dispatcher that holds `/run-owner/<trigger>` under its lease. It calls [`advance()`] to
 //!   follow the job and complete the run, fenced by that key's epoch.
@@ -18,13 +18,13 @@ mod hold;
 mod list;
 mod request;
 
-pub use admit::{
-    Admit, Admitted, Earlier, admit, admit_as, admit_labeled, admit_requiring, lookup, lookup_labeled,
-};
+pub use admit::{Admission, Admitted, Lookup, admit_run, find_admitted};
 pub use adopt::{adopt, mine, orphans};
 pub use advance::{Advance, Advanced, advance, main_failure, shown_phase, would_complete};
 pub use delete::{Delete, Deleted, delete, is_settled};
-pub(crate) use hold::is_held;
 pub use hold::{hold, release, tokens_written_after};
 pub use list::{RunView, run, runs};
 pub use request::differing_fields;
+
+#[doc(hidden)]
+pub use crate::compat::runs::*;

@@ -5,7 +5,6 @@ use records::budget::{Budget, Enforced, TOKEN_TEXT_BYTES};
 use records::index::Indexer;
 use records::keys::RunTokenKey;
 use records::record::{RunResult, TokenEnd};
-use records::runs;
 
 use crate::indexed::Indexed;
 use crate::world::{job, stated, trigger};
@@ -34,7 +33,7 @@ async fn the_runs_that_ended_first_expire_first_and_their_trigger_ids_stay_reser
     let kept = (1..=u128::from(40 - round.expired.jobs)).chain([100]);
     assert_eq!(cluster.keys("/job/"), kept.map(|number| format!("/job/{}", job(number))).collect::<Vec<_>>());
     assert_eq!(cluster.keys("/run-token/").len(), 41);
-    let retry = runs::lookup(&cluster.world.view(), &trigger("t40"), &stated("d")).unwrap();
+    let retry = crate::world::lookup(&cluster.world.view(), &trigger("t40"), &stated("d")).unwrap();
     assert_eq!(retry.map(|earlier| earlier.job), Some(job(40)));
     cluster.assert_consistent();
 }

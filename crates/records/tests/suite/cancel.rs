@@ -104,7 +104,7 @@ fn delete_and_created_exclude_each_other() {
     assert!(world.must(|view| runs::delete(view, &delete())).settled, "repeating is fine");
     let package = jobs::job(&world.view(), &job(1)).unwrap().unwrap().job.spec.program.clone();
     let d2 = world.dispatcher("d2");
-    let retry = world.refused(|view| runs::admit(view, &admit_wish("t", 9, &package, &d2)));
+    let retry = world.refused(|view| runs::admit_run(view, &admit_wish("t", 9, &package, &d2)));
     assert_eq!(retry.class, Class::Deleted);
 
     // Created first: the late delete's plan fails, planned anew it also cancels the job that now exists.
@@ -122,11 +122,11 @@ fn a_late_admission_finds_the_tombstone() {
     let world = World::default();
     let (a, d, e) = (world.server("a"), world.dispatcher("d"), world.dispatcher("e"));
     let package = world.package("p:1", &a, "x");
-    let late = runs::admit(&world.view(), &admit_wish("t", 2, &package, &e)).unwrap();
+    let late = runs::admit_run(&world.view(), &admit_wish("t", 2, &package, &e)).unwrap();
     world.admit(&admit_wish("t", 1, &package, &d));
     assert!(world.must(|view| runs::delete(view, &delete())).settled, "nobody had claimed it");
     assert!(world.commit(late).is_none());
-    let refusal = world.refused(|view| runs::admit(view, &admit_wish("t", 2, &package, &e)));
+    let refusal = world.refused(|view| runs::admit_run(view, &admit_wish("t", 2, &package, &e)));
     assert_eq!(refusal.class, Class::Deleted);
 }
 

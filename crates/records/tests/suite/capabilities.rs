@@ -5,14 +5,14 @@ use meta_client::record::from_bytes;
 use records::jobs::{self, Driven};
 use records::keys::{JobKey, UnitKey};
 use records::record::{Capabilities, Capability, Engine, Job, Node, Placed, Role};
-use records::runs::{Admit, admit_requiring};
+use records::runs::{Admission, admit_run};
 use records::{Class, Steps, nodes};
 use serde_json::Value;
 
 use crate::world::{Proc, World, admit_wish, drive_wish, job, node};
 
 /// A cluster with one server node that has no capabilities, and a request for job 1.
-fn before_the_upgrade() -> (World, Proc, Admit) {
+fn before_the_upgrade() -> (World, Proc, Admission) {
     let world = World::default();
     let (old, dispatcher) = (world.start("old", &[Role::Jobmaster], 8), world.dispatcher("d"));
     let request = admit_wish("t", 1, &world.package("p:1", &old, "x"), &dispatcher);
@@ -77,13 +77,14 @@ fn a_job_without_requirements_is_not_held() {
 
 #[test]
 fn a_job_inherits_the_requirements_of_its_packages_and_its_jar() {
-    let (world, _, request) = before_the_upgrade();
+    let (world, _, mut request) = before_the_upgrade();
     let key = UnitKey::new(&request.spec.program.unit);
     let stored = world.view().get(&key).unwrap().unwrap();
     let mut unit = stored.value.clone();
     unit.require(Capability::FILE_MODES);
     world.commit(Steps::new().unchanged(&key, &stored).put(&key, &unit).answer(())).unwrap();
-    world.must(|view| admit_requiring(view, &request, &Capability::JAR_LAUNCH.into()));
+    request.requires = Capability::JAR_LAUNCH.into();
+    world.must(|view| admit_run(view, &request));
     capable_server(&world, 1, Capability::FILE_MODES);
     assert_waits(&world, "capabilities file-modes,jar-launch");
 }

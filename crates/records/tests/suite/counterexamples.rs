@@ -197,10 +197,10 @@ fn remove_under_a_job_that_moves() {
     let (a, b, d) = (world.server("a"), world.server("b"), world.dispatcher("d"));
     let package = world.package("p:1", &a, "x");
     world.admit(&admit_wish("t", 1, &package, &d));
-    let late_admission = runs::admit(&world.view(), &admit_wish("u", 2, &package, &d)).unwrap();
+    let late_admission = runs::admit_run(&world.view(), &admit_wish("u", 2, &package, &d)).unwrap();
     world.must(|view| packages::remove(view, &remove_wish("p:1")));
     assert!(world.commit(late_admission).is_none(), "no pin on what is being removed");
-    let refusal = world.refused(|view| runs::admit(view, &admit_wish("u", 2, &package, &d)));
+    let refusal = world.refused(|view| runs::admit_run(view, &admit_wish("u", 2, &package, &d)));
     assert_eq!(refusal.class, Class::UnitNotReady);
     let refusal = world.refused(|view| packages::dropped(view, &report(&package.unit, &package.op, &a)));
     assert_eq!(refusal.class, Class::NotYet, "a job may still start here");
@@ -294,7 +294,8 @@ fn one_trigger_from_two_dispatchers() {
     let package = world.package("p:1", &a, "x");
     let (wish_d, wish_e) = (admit_wish("t", 1, &package, &d), admit_wish("t", 2, &package, &e));
     let view = world.view();
-    let (plan_d, plan_e) = (runs::admit(&view, &wish_d).unwrap(), runs::admit(&view, &wish_e).unwrap());
+    let (plan_d, plan_e) =
+        (runs::admit_run(&view, &wish_d).unwrap(), runs::admit_run(&view, &wish_e).unwrap());
     let first = world.commit(plan_e).unwrap();
     assert!(first.new);
     assert!(world.commit(plan_d).is_none());
@@ -302,14 +303,16 @@ fn one_trigger_from_two_dispatchers() {
     assert_eq!((second.job, second.new), (job(2), false), "the loser answers the winner's job");
     assert_eq!(jobs::jobs(&world.view()).unwrap().len(), 1);
 
-    let other = runs::Admit { stated: stated("other"), ..wish_d.clone() };
-    let refusal = world.refused(|view| runs::admit(view, &other));
+    let mut other = wish_d.clone();
+    other.stated = stated("other");
+    let refusal = world.refused(|view| runs::admit_run(view, &other));
     assert_eq!(refusal.class, Class::Different);
     assert!(refusal.text.contains("jar"), "{refusal}");
     assert_eq!(differing_fields(&stated("d"), &stated("other")), ["jar"]);
 
-    let taken = runs::Admit { trigger: trigger("t2"), job: job(2), ..wish_d };
-    let refusal = world.refused(|view| runs::admit(view, &taken));
+    let mut taken = wish_d;
+    (taken.trigger, taken.job) = (trigger("t2"), job(2));
+    let refusal = world.refused(|view| runs::admit_run(view, &taken));
     assert_eq!(refusal.class, Class::JobIdInUse);
     assert!(refusal.text.contains("run t"), "{refusal}");
 }

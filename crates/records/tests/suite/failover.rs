@@ -5,7 +5,7 @@ use meta_types::{Op, Txn};
 use records::jobs::{self, Driven, Ending};
 use records::keys::JobOwnerKey;
 use records::record::{Exit, JobState, Phase, RestartStrategy, RunResult};
-use records::runs::{self, Admit, Advance, Advanced};
+use records::runs::{self, Admission, Advance, Advanced};
 use records::{Class, packages};
 
 use crate::world::{Proc, World, admit_wish, drive_wish, job, report, spec, trigger};
@@ -26,7 +26,7 @@ pub struct Setup {
 }
 
 /// Two server nodes with one package, one dispatcher, and a run of it.
-pub fn setup(change: impl FnOnce(&mut Admit)) -> Setup {
+pub fn setup(change: impl FnOnce(&mut Admission)) -> Setup {
     let world = World::default();
     let (a, b, d) = (world.server("a"), world.server("b"), world.dispatcher("d"));
     let package = world.package("p:1", &a, "x");

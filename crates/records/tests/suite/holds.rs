@@ -5,7 +5,7 @@ use std::time::Duration;
 use meta_client::record::{from_bytes, to_bytes};
 use records::keys::{RunKey, RunOwnerKey, RunTokenKey};
 use records::record::{RunToken, StatedRequest};
-use records::runs::{Advance, advance, hold, lookup, release};
+use records::runs::{Advance, advance, hold, release};
 use records::{Class, Steps, jobs};
 
 use crate::world::*;
@@ -26,7 +26,7 @@ fn completed(world: &World) -> i64 {
 }
 
 fn is_used(world: &World, request: &StatedRequest) -> bool {
-    lookup(&world.view(), &trigger("t"), request).unwrap().is_some()
+    crate::world::lookup(&world.view(), &trigger("t"), request).unwrap().is_some()
 }
 
 #[test]
@@ -58,8 +58,31 @@ fn a_token_that_expired_under_an_earlier_release_is_rebuilt() {
     assert!(world.must(|view| hold(view, &job(1), 5)));
     assert!(is_used(&world, &stated("d")));
     let other = StatedRequest { program_args: Some(vec!["other".into()]), ..stated("d") };
-    assert_eq!(lookup(&world.view(), &trigger("t"), &other).unwrap_err().class, Class::Different);
+    assert_eq!(
+        crate::world::lookup(&world.view(), &trigger("t"), &other).unwrap_err().class,
+        Class::Different
+    );
 
     let stored: RunToken = from_bytes(include_bytes!("../../testdata/run-token-rebuilt.json")).unwrap();
     assert_eq!(to_bytes(&world.view().get(&token).unwrap().unwrap().value), to_bytes(&stored));
+}
+
+#[test]
+fn a_rebuilt_token_has_the_options_of_its_job() {
+    let world = World::default();
+    let package = world.package("p:1", &world.server("n"), "x");
+    let mut request = crate::world::admit_wish("t", 1, &package, &world.dispatcher("d"));
+    request.options.labels.insert("team".into(), "ads".into());
+    world.admit(&request);
+    let (run, owner) = (RunKey::new(&trigger("t")), RunOwnerKey::new(&trigger("t")));
+    assert_eq!(world.view().get(&run).unwrap().unwrap().options(), request.options);
+    let mut other = request.clone();
+    other.options = Default::default();
+    assert!(world.refused(|view| records::runs::admit_run(view, &other)).text.ends_with("differ: labels"));
+
+    let expire = Steps::new().delete(&run).delete(&owner).answer(());
+    world.kv.apply_txn(expire.txn()).unwrap();
+    world.kv.apply_txn(hold(&world.view(), &job(1), 5).unwrap().txn()).unwrap();
+    let token = world.view().get(&RunTokenKey::new(&trigger("t"))).unwrap().unwrap();
+    assert_eq!(token.options(), request.options);
 }

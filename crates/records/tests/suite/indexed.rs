@@ -7,7 +7,7 @@ use records::index::{Checked, Indexer, is_trusted};
 use records::jobs::{self, Cancel, Ending};
 use records::nodes::{Register, register};
 use records::record::{Capability, Exit, JobState, PackageRef, Role};
-use records::runs::{self, Admit, Advance};
+use records::runs::{self, Advance};
 use records::{Plan, Rejection, View, invariants};
 
 use crate::world::{Proc, World, admit_wish, drive_wish, job, node, trigger};
@@ -59,8 +59,9 @@ impl Indexed {
 
     /// Admits run `t<number>` with job `number`.
     pub fn admit(&self, number: u128) {
-        let request = admit_wish(&format!("t{number}"), number, &self.package, &self.host);
-        self.write(|view| runs::admit(view, &Admit { now_ms: number as u64, ..request }));
+        let mut request = admit_wish(&format!("t{number}"), number, &self.package, &self.host);
+        request.now_ms = number as u64;
+        self.write(|view| runs::admit_run(view, &request));
     }
 
     pub fn place(&self, number: u128) {

@@ -2,6 +2,7 @@
 
 use meta_client::record::from_bytes;
 use records::keys::RunTokenKey;
+use records::ownership::Actor;
 use records::record::{Labels, RunToken};
 use records::{Class, Steps, runs};
 
@@ -38,7 +39,9 @@ fn a_token_that_a_released_dispatcher_wrote_matches_any_labels() {
     let retry = |token: &RunToken, items: &[&str]| {
         let put = Steps::new().put(&RunTokenKey::new(&trigger("t")), token).answer(());
         world.kv.apply_txn(put.txn()).unwrap();
-        let found = runs::lookup_labeled(&world.view(), &trigger("t"), &stated("d"), &labels(items).unwrap());
+        let (id, request, options) = (trigger("t"), stated("d"), labels(items).unwrap().into());
+        let found =
+            runs::find_admitted(&world.view(), runs::Lookup::new(&id, &request, &options, &Actor::ANONYMOUS));
         found.map(|earlier| earlier.is_some()).map_err(|rejection| rejection.class)
     };
     let mut token: RunToken =

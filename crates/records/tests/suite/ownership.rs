@@ -5,8 +5,8 @@ use records::jobs::{self, Cancel};
 use records::keys::{JobKey, RunOwnerKey, RunTokenKey, UnitKey};
 use records::ownership::{Actor, Owned};
 use records::packages::{self, Remove, content_version, force_remove_as, reserve_as};
-use records::record::{Capabilities, FlinkJob, PackageRef, Unit};
-use records::runs::{self, Advance, Delete, admit_as};
+use records::record::{FlinkJob, PackageRef, Unit};
+use records::runs::{self, Advance, Delete};
 
 use crate::world::{Proc, World, admit_wish, job, report, reserve, trigger};
 
@@ -24,14 +24,17 @@ fn package_of(world: &World, actor: &Actor, id: &str, node: &Proc) -> PackageRef
 
 #[test]
 fn the_creator_of_a_run_survives_its_completion_and_deletion() {
-    let (world, (alice, bob), none) = (World::default(), users(), Capabilities::default());
+    let (world, (alice, bob)) = (World::default(), users());
     let request = admit_wish("t", 1, &world.package("p:1", &world.server("n"), "x"), &world.dispatcher("d"));
-    let racing = admit_as(&world.view(), &request, &none, &bob).unwrap();
-    world.must(|view| admit_as(view, &request, &none, &alice));
+    let admit_as = |view: &records::View, actor: &Actor| {
+        let mut request = request.clone();
+        request.actor = actor.clone();
+        runs::admit_run(view, &request)
+    };
+    let racing = admit_as(&world.view(), &bob).unwrap();
+    world.must(|view| admit_as(view, &alice));
     assert_eq!(world.commit(racing), None);
-    assert!(
-        world.refused(|view| admit_as(view, &request, &none, &bob)).text.contains("belongs to user alice")
-    );
+    assert!(world.refused(|view| admit_as(view, &bob)).text.contains("belongs to user alice"));
 
     let cancel = Cancel { job: job(1), reason: String::new(), retention: 0, now_ms: 0 };
     world.must(|view| jobs::request_cancel(view, &cancel));

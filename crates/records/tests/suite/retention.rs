@@ -2,7 +2,7 @@
 
 use records::jobs::{self, Ending};
 use records::record::{Exit, JobState, Phase, Run, RunToken, StatedRequest, TokenEnd};
-use records::runs::{self, Admit, Advance, Delete};
+use records::runs::{self, Admission, Advance, Delete};
 use records::{Class, packages};
 
 use crate::world::{Proc, World, admit_wish, drive_wish, job, report, trigger};
@@ -10,7 +10,7 @@ use crate::world::{Proc, World, admit_wish, drive_wish, job, report, trigger};
 struct Setup {
     world: World,
     node: Proc,
-    wish: Admit,
+    wish: Admission,
 }
 
 /// A run, taken by dispatcher d one second after midnight.
@@ -19,7 +19,8 @@ fn setup() -> Setup {
     let (node, d) = (world.server("a"), world.dispatcher("d"));
     let package = world.package("p:1", &node, "x");
     world.must(|view| packages::present(view, &report(&package.unit, &package.op, &node), 3));
-    let wish = Admit { now_ms: 1_000, ..admit_wish("t", 1, &package, &d) };
+    let mut wish = admit_wish("t", 1, &package, &d);
+    wish.now_ms = 1_000;
     world.admit(&wish);
     Setup { world, node, wish }
 }
@@ -62,8 +63,8 @@ impl Setup {
         assert!(self.world.kv.revoke(details));
     }
 
-    fn lookup(&self, stated: &StatedRequest) -> Result<Option<runs::Earlier>, records::Rejection> {
-        runs::lookup(&self.world.view(), &trigger("t"), stated)
+    fn lookup(&self, stated: &StatedRequest) -> Result<Option<runs::Admitted>, records::Rejection> {
+        crate::world::lookup(&self.world.view(), &trigger("t"), stated)
     }
 }
 

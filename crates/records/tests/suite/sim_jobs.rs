@@ -82,7 +82,7 @@ impl Sim {
         if self.roll(8) == 0 {
             wish.job = job(1);
         }
-        self.send("admit", &dispatcher, runs::admit(&view, &wish), Effect::None);
+        self.send("admit", &dispatcher, runs::admit_run(&view, &wish), Effect::None);
     }
 
     pub fn delete_run(&mut self) {

@@ -11,7 +11,7 @@ use records::record::{
     JobSpec, Manifest, ManifestFile, Node, NodeRef, PackageRef, Policy, RestartStrategy, Role, StatedRequest,
     UnitOrigin,
 };
-use records::runs::{self, Admit};
+use records::runs::{self, Admission};
 use records::{JobId, Plan, Rejection, TriggerId, UnitId, View, invariants, step_violations};
 
 /// A registered process.
@@ -173,8 +173,8 @@ impl World {
         epoch
     }
 
-    pub fn admit(&self, wish: &Admit) -> runs::Admitted {
-        self.must(|view| runs::admit(view, wish))
+    pub fn admit(&self, wish: &Admission) -> runs::Admitted {
+        self.must(|view| runs::admit_run(view, wish))
     }
 }
 
@@ -231,19 +231,21 @@ pub fn begin(package: &PackageRef, job: &JobId, proc: &Proc) -> BeginUse {
     }
 }
 
-pub fn admit_wish(id: &str, number: u128, program: &PackageRef, dispatcher: &Proc) -> Admit {
-    Admit {
-        trigger: trigger(id),
-        stated: stated("d"),
-        job: job(number),
-        spec: spec(program, 1, RestartStrategy::OnContainerLoss),
-        dispatcher: dispatcher.me.clone(),
-        lease: dispatcher.lease,
-        hidden: false,
-        now_ms: 0,
-    }
+pub fn admit_wish(id: &str, number: u128, program: &PackageRef, dispatcher: &Proc) -> Admission {
+    let spec = spec(program, 1, RestartStrategy::OnContainerLoss);
+    Admission::new(trigger(id), stated("d"), job(number), spec, dispatcher.me.clone(), dispatcher.lease)
 }
 
 pub fn drive_wish(id: &JobId) -> jobs::Drive {
     jobs::Drive { job: id.clone(), waited_ms: 0, give_up_on: None, retention: 0, now_ms: 0 }
+}
+
+/// Looks up an anonymous request without options.
+pub fn lookup(
+    view: &View,
+    trigger: &TriggerId,
+    stated: &StatedRequest,
+) -> Result<Option<runs::Admitted>, Rejection> {
+    let actor = records::ownership::Actor::ANONYMOUS;
+    runs::find_admitted(view, runs::Lookup::new(trigger, stated, &Default::default(), &actor))
 }

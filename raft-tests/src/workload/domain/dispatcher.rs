@@ -14,7 +14,7 @@ use records::record::{
     Backoff, JobSpec, NodeRef, OnLostStore, Phase, RestartStrategy, RunResult, StatedRequest, TokenEnd,
     UnitState,
 };
-use records::runs::{self, Admit, Advance, Delete};
+use records::runs::{self, Admission, Advance, Delete};
 use records::{Class, Failure, JobId, Rejection, Scope, TriggerId, UnitId, View, carry_out};
 use tokio::time::Instant;
 
@@ -174,7 +174,8 @@ async fn try_post(session: &Session, chance: &mut Chance, wish: &Post) -> Result
         ..StatedRequest::default()
     };
     let view = look(session, Scope::run(&wish.trigger)).await?;
-    match runs::lookup(&view, &wish.trigger, &stated) {
+    let (options, actor) = (Default::default(), records::ownership::Actor::ANONYMOUS);
+    match runs::find_admitted(&view, runs::Lookup::new(&wish.trigger, &stated, &options, &actor)) {
         Ok(None) => {}
         Ok(Some(_)) => return Ok(Answer::Accepted),
         Err(refusal) => return refused(refusal),
@@ -201,19 +202,11 @@ async fn try_post(session: &Session, chance: &mut Chance, wish: &Post) -> Result
         restart,
         on_lost_store: if chance.one_in(2) { OnLostStore::Keep } else { OnLostStore::Kill },
     };
-    let admit = Admit {
-        trigger: wish.trigger.clone(),
-        stated,
-        job: JobId::from_random(chance.bits()),
-        spec,
-        dispatcher: session.me.clone(),
-        lease: session.lease,
-        hidden: false,
-        now_ms: 0,
-    };
+    let job = JobId::from_random(chance.bits());
+    let admit = Admission::new(wish.trigger.clone(), stated, job, spec, session.me.clone(), session.lease);
     let scope = Scope::run(&wish.trigger).and_job(&admit.job).and_nodes();
     let scope = scope.and_key(&UnitKey::new(&wish.program));
-    match carry_out(&*session.kv, &scope, |view| runs::admit(view, &admit)).await {
+    match carry_out(&*session.kv, &scope, |view| runs::admit_run(view, &admit)).await {
         Ok(done) => {
             session.may_die(chance, 12).await;
             session.env.tally.count(if done.answer.new { "run admitted" } else { "run admitted before" });

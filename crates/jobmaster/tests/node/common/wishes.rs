@@ -10,7 +10,7 @@ use records::packages::{Remove, force_remove, remove as remove_safely};
 use records::record::{
     Capabilities, Capability, JobSpec, Node, NodeRef, PackageRef, RestartStrategy, Role, StatedRequest,
 };
-use records::runs::{Admit, admit as plan_admission};
+use records::runs::{Admission, admit_run};
 use records::{Failure, JobId, Scope, Steps, TriggerId, UnitId, carry_out};
 
 /// Registers a dispatcher that maintains the indexes, and marks them as complete.
@@ -56,21 +56,13 @@ pub async fn admit(
     spec: &JobSpec,
 ) -> Result<JobId, Failure> {
     let job = JobId::from_random(rand::random());
-    let wish = Admit {
-        trigger: TriggerId::from_random(rand::random()),
-        stated: StatedRequest::default(),
-        job: job.clone(),
-        spec: spec.clone(),
-        dispatcher: dispatcher.clone(),
-        lease,
-        hidden: false,
-        now_ms: 0,
-    };
+    let (trigger, stated) = (TriggerId::from_random(rand::random()), StatedRequest::default());
+    let wish = Admission::new(trigger, stated, job.clone(), spec.clone(), dispatcher.clone(), lease);
     let mut scope = Scope::run(&wish.trigger).and_job(&job).and_nodes();
     for package in std::iter::once(&spec.program).chain(&spec.class_path) {
         scope = scope.and_key(&UnitKey::new(&package.unit));
     }
-    carry_out(kv, &scope, |view| plan_admission(view, &wish)).await?;
+    carry_out(kv, &scope, |view| admit_run(view, &wish)).await?;
     Ok(job)
 }
 

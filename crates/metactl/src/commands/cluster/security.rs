@@ -54,11 +54,7 @@ impl Summary {
                 role: if node.is_dispatcher() { DISPATCHER } else { NODE },
                 name: key.node,
                 status: node.security(),
-                isolation_warning: node
-                    .extra
-                    .get("isolation_warning")
-                    .and_then(Value::as_str)
-                    .map(str::to_owned),
+                isolation_warning: node.isolation_warning().map(str::to_owned),
             });
         }
         let store_auth = match store.auth().auth_status(pb::AuthStatusRequest {}).await {

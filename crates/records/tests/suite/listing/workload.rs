@@ -9,7 +9,7 @@ use records::jobs::{self, Cancel, Driven, Ending};
 use records::keys::{CopyKey, IndexStatusKey, JobKey, NodeKey, RunKey, RunOwnerKey};
 use records::ownership::Actor;
 use records::record::{Capability, Exit, JobState, PackageRef, Role};
-use records::runs::{self, Admit, Advance, Delete};
+use records::runs::{self, Advance, Delete};
 use records::{JobId, Plan, Rejection, Steps, TriggerId, View};
 
 use crate::world::{Proc, World, admit_wish, drive_wish};
@@ -79,11 +79,11 @@ impl Workload {
         let job = (self.below(1000) * 1000 + number) as u128;
         // The clocks of dispatchers differ.
         let now_ms = self.now_ms.saturating_sub(self.sometimes(5, &[3]).unwrap_or(0));
-        let plain = admit_wish(&trigger, job, &self.program, &self.dispatcher);
-        let request = Admit { now_ms, hidden: self.below(12) == 0, ..plain };
-        let actor = self.sometimes(2, &USERS).map_or(Actor::ANONYMOUS, Actor::admin);
+        let mut request = admit_wish(&trigger, job, &self.program, &self.dispatcher);
+        (request.now_ms, request.hidden) = (now_ms, self.below(12) == 0);
+        request.actor = self.sometimes(2, &USERS).map_or(Actor::ANONYMOUS, Actor::admin);
         let labels = [self.sometimes(1, &LABELS[..2]), self.sometimes(2, &LABELS[2..])];
-        self.world.must(|view| runs::admit_as(view, &request, &Default::default(), &actor));
+        self.world.must(|view| runs::admit_run(view, &request));
         self.change(&JobKey::new(&request.job), |job| {
             job.extra.insert("labels".into(), labels.into_iter().flatten().collect());
         });

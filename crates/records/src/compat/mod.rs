@@ -1,5 +1,9 @@
 //! Keeps the public paths of earlier releases resolving. New code must not use them.
 
+#![allow(deprecated, missing_docs)]
+
+pub(crate) mod runs;
+
 #[deprecated(note = "renamed to `Rejection`")]
 pub use crate::refusal::Rejection as Refusal;
 
