@@ -2,7 +2,7 @@
 //!
 //! Each known bug sits at its real place (search for its name in `Control`), and is turned on for a whole process.
 //! `within` says within how many seeds, run one after the other from any first seed, at least one must be caught by
-//! one of the checkers named. It is measured over several first seeds (see `docs/internals/testing.md`) and then doubled.
+//! one of the checkers named. It is measured over several first seeds and then doubled.
 
 use meta_types::controls::Control;
 
@@ -22,6 +22,7 @@ const fn judged(control: Control, within: u32, by: &'static [&'static str]) -> J
 }
 
 /// For the bugs that take many seeds, the one that caught each last. It is tried first, which only saves time.
+/// Update it when `cargo xtask prove --controls` needs more seeds for a bug.
 pub const LIKELY_SEEDS: [(Control, u32); 6] = [
     (Control::AlarmsWithoutReadIndex, 16),
     (Control::MembersWithoutReadIndex, 7),

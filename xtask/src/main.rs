@@ -11,6 +11,7 @@ mod prove;
 mod releases;
 mod servers;
 mod shipped;
+mod site;
 mod tidy;
 mod tools;
 
@@ -34,6 +35,8 @@ enum Xtask {
         #[arg(long)]
         check: bool,
     },
+    /// Build the manual as a searchable site in target/site, and check its links. Needs mdBook.
+    Site,
     /// Build metastore-VERSION-linux-ARCH.tar.gz.
     Dist {
         /// The output directory.
@@ -54,6 +57,7 @@ fn main() -> ExitCode {
         Xtask::Lint => lint::run(),
         Xtask::Tidy => tidy::run(),
         Xtask::Conf { check } => generate::run(check),
+        Xtask::Site => site::run(),
         Xtask::Dist { out } => dist::run(&out),
         Xtask::Prove(prove) => prove::run(&prove),
         Xtask::Bench(bench) => bench::run(&bench),

@@ -1,8 +1,12 @@
 //! Finds a valid path from a presented certificate to the CA file.
 //!
 //! webpki searches first. If it finds no path, AWS-LC does, because it also reads X.509 v1, leaves that are marked as a
-//! CA, and certificate policies. Either's path must then pass the same [`Constraints`]. The reasons are in
-//! `docs/reference/store-tls.md`.
+//! CA, and certificate policies. Either's path must then pass the same [`Constraints`].
+//!
+//! Clients expect what Go accepts, and neither library does that alone. webpki is memory-safe and tries every candidate,
+//! but rejects v1, which `openssl x509 -req` writes by default before OpenSSL 3.2. AWS-LC matches authority key
+//! identifiers strictly and does not backtrack. It is already the crypto provider, whereas OpenSSL would be a second C
+//! library and need Perl to build. The cost is that C code parses the certificates of unauthenticated callers.
 
 use std::cell::Cell;
 

@@ -1,41 +1,59 @@
-//! Checks that relative links in Markdown files resolve, and that every page of the manual is linked.
+//! Checks that relative links and their anchors resolve, in Markdown files and in the HTML of the built manual.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
-use crate::tools;
+/// How to find the links and the anchors in one kind of file.
+pub struct Syntax {
+    extension: &'static str,
+    links: fn(&str) -> Vec<&str>,
+    anchors: fn(&str) -> BTreeSet<String>,
+}
 
-/// Returns one line for each broken link and each page without a link to it.
-pub fn check(files: &[String]) -> anyhow::Result<Vec<String>> {
-    let root = tools::root();
-    let pages = || files.iter().filter(|file| Path::new(file).extension().is_some_and(|it| it == "md"));
+/// Markdown, as GitHub renders it.
+pub const MARKDOWN: Syntax = Syntax { extension: "md", links, anchors };
+
+/// HTML, as mdBook writes it.
+pub const HTML: Syntax = Syntax {
+    extension: "html",
+    links: |text| attributes(text, " href=\"").chain(attributes(text, " src=\"")).collect(),
+    anchors: |text| attributes(text, " id=\"").map(str::to_owned).collect(),
+};
+
+/// Returns one line for each link that is broken or leaves `root`. `files` are relative to `root`.
+pub fn check(root: &Path, files: &[String], syntax: &Syntax) -> anyhow::Result<Vec<String>> {
+    let root = root.canonicalize()?;
+    let mut anchors: BTreeMap<PathBuf, BTreeSet<String>> = BTreeMap::new();
     let mut broken = Vec::new();
-    let mut linked: BTreeSet<PathBuf> = BTreeSet::new();
-    for page in pages() {
+    for page in
+        files.iter().filter(|file| Path::new(file).extension().is_some_and(|it| it == syntax.extension))
+    {
         let path = root.join(page);
         let text = std::fs::read_to_string(&path).with_context(|| format!("reading {page}"))?;
-        for link in links(&text) {
+        for link in (syntax.links)(&text).into_iter().filter(|link| !link.contains("://")) {
             let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
             let target = if file.is_empty() { path.clone() } else { path.with_file_name(file) };
-            let has_anchor = |it: &PathBuf| {
-                anchor.is_empty()
-                    || std::fs::read_to_string(it).is_ok_and(|text| anchors(&text).contains(anchor))
-            };
-            match target.canonicalize().ok().filter(has_anchor) {
-                Some(target) if !file.is_empty() => linked.extend([target]),
-                Some(_) => {}
-                None => broken.push(format!("{page}: broken link to {link}")),
+            let read = |file: &PathBuf| (syntax.anchors)(&std::fs::read_to_string(file).unwrap_or_default());
+            let resolves = target.canonicalize().is_ok_and(|target| {
+                target.starts_with(&root)
+                    && (anchor.is_empty() || anchors.entry(target).or_insert_with_key(read).contains(anchor))
+            });
+            if !resolves {
+                broken.push(format!("{page}: broken link to {link}"));
             }
         }
     }
-    for page in pages().filter(|page| page.starts_with("docs/")) {
-        if !linked.contains(&root.join(page).canonicalize()?) {
-            broken.push(format!("{page}: no page links to it; add it to docs/README.md"));
-        }
-    }
     Ok(broken)
+}
+
+/// Returns the values of the attributes that start with `prefix`. Text cannot match, because it is outside the tags.
+fn attributes<'a>(html: &'a str, prefix: &'a str) -> impl Iterator<Item = &'a str> {
+    // The page for unknown paths has a `base`, which is the site's root.
+    let tags =
+        html.split('<').filter(|tag| !tag.starts_with("base ")).filter_map(|rest| rest.split('>').next());
+    tags.filter_map(move |tag| tag.split_once(prefix)?.1.split('"').next())
 }
 
 /// Returns the lines outside fenced code blocks.
@@ -43,9 +61,10 @@ fn prose(text: &str) -> impl Iterator<Item = &str> {
     text.split("\n```").step_by(2).flat_map(str::lines)
 }
 
-fn links(text: &str) -> impl Iterator<Item = &str> {
+/// Returns the targets of a Markdown page's links.
+pub fn links(text: &str) -> Vec<&str> {
     let targets = prose(text).flat_map(|line| line.split("](").skip(1));
-    targets.filter_map(|rest| Some(rest.split_once(')')?.0)).filter(|target| !target.contains("://"))
+    targets.filter_map(|rest| Some(rest.split_once(')')?.0)).collect()
 }
 
 /// Returns the anchors of the headings, as GitHub derives them.
@@ -64,7 +83,22 @@ mod tests {
     #[test]
     fn links_and_anchors_are_found_outside_code_blocks() {
         let page = "# Flink's `run`\n[a](a.md#b), [web](https://example.com)\n```sh\n# comment [c](c.md)\n```\n[d](d.md)";
-        assert_eq!(links(page).collect::<Vec<_>>(), ["a.md#b", "d.md"]);
+        assert_eq!(links(page), ["a.md#b", "https://example.com", "d.md"]);
         assert_eq!(anchors(page), BTreeSet::from(["flinks-run".to_owned()]));
+    }
+
+    #[test]
+    fn a_missing_file_a_missing_anchor_and_a_link_out_of_the_root_are_broken() {
+        let dir = tempfile::tempdir().unwrap();
+        let site = dir.path().join("site");
+        std::fs::create_dir(&site).unwrap();
+        std::fs::write(dir.path().join("outside.html"), "").unwrap();
+        let targets =
+            ["#top", "a.html#top", "https://example.com", "a.html#gone", "b.html", "../outside.html"];
+        let links = targets.map(|target| format!("<a href=\"{target}\">x</a>")).concat();
+        std::fs::write(site.join("a.html"), format!("<h1 id=\"top\"><code> href=\"text\"</code>{links}"))
+            .unwrap();
+        let expected: Vec<_> = targets[3..].iter().map(|it| format!("a.html: broken link to {it}")).collect();
+        assert_eq!(check(&site, &["a.html".to_owned()], &HTML).unwrap(), expected);
     }
 }

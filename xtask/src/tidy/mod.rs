@@ -4,7 +4,8 @@ mod arrows;
 pub mod controls;
 mod cycles;
 mod imports;
-mod links;
+pub mod links;
+mod manual;
 mod named_tests;
 mod reasons;
 mod text;
@@ -21,7 +22,8 @@ pub fn run() -> anyhow::Result<()> {
     broken.extend(named_tests::check()?);
     let files = files()?;
     broken.extend(text::check(&files)?);
-    broken.extend(links::check(&files)?);
+    broken.extend(links::check(&tools::root(), &files, &links::MARKDOWN)?);
+    broken.extend(manual::check(&files)?);
     broken.extend(cycles::check(&files)?);
     for line in &broken {
         eprintln!("tidy: {line}");

@@ -1,26 +1,28 @@
-//! Checks that every test named in docs/internals/regressions.md exists.
+//! Checks that every test named in raft-tests/regressions.toml exists.
 
 use anyhow::Context as _;
 
 use crate::tools;
 
-const PAGE: &str = "docs/internals/regressions.md";
+const LIST: &str = "raft-tests/regressions.toml";
 
 /// Returns one line for each missing test.
 pub fn check() -> anyhow::Result<Vec<String>> {
-    let page = std::fs::read_to_string(tools::root().join(PAGE)).context(PAGE)?;
-    let has = |file: &str, test: &str| {
-        let text = std::fs::read_to_string(tools::root().join(file)).unwrap_or_default();
-        text.contains(&format!("fn {test}("))
-    };
-    Ok(missing(&page, has))
+    let read = |file: &str| std::fs::read_to_string(tools::root().join(file));
+    missing(&read(LIST).context(LIST)?, |file| read(file).ok())
 }
 
-fn missing(page: &str, has: impl Fn(&str, &str) -> bool) -> Vec<String> {
-    let named = page.split('`').skip(1).step_by(2).filter_map(|quoted| quoted.split_once(".rs::"));
-    let named = named.map(|(file, test)| (format!("{file}.rs"), test));
-    let gone = named.filter(|(file, test)| !has(file, test));
-    gone.map(|(file, test)| format!("{PAGE} names {test} in {file}, which is not there")).collect()
+/// A test is `FILE::FUNCTION`, or the file of a script.
+fn missing(list: &str, read: impl Fn(&str) -> Option<String>) -> anyhow::Result<Vec<String>> {
+    let list: toml::Table = toml::from_str(list).context(LIST)?;
+    let cases = list.values().filter_map(toml::Value::as_array).flatten();
+    let tests = cases.filter_map(|case| case.get("tests")?.as_array()).flatten();
+    let exists = |test: &str| match test.split_once("::") {
+        Some((file, function)) => read(file).is_some_and(|text| text.contains(&format!("fn {function}("))),
+        None => read(test).is_some(),
+    };
+    let gone = tests.filter(|test| !test.as_str().is_some_and(exists));
+    Ok(gone.map(|test| format!("{LIST} names {test}, which is not there")).collect())
 }
 
 #[cfg(test)]
@@ -29,12 +31,12 @@ mod tests {
 
     #[test]
     fn a_test_that_is_not_there_is_seen() {
-        let page = "| C1 | one job | `a/b.rs::works`, `a/b.rs::gone` (`key = value`) |\n";
-        let has = |file: &str, test: &str| (file, test) == ("a/b.rs", "works");
+        let list = "[[jobs]]\nexpected = 'one job'\ntests = ['a/b.rs::works', 'a/b.rs::gone', 'c.py']\n";
         assert_eq!(
-            missing(page, has),
-            ["docs/internals/regressions.md names gone in a/b.rs, which is not there"]
+            missing(list, |_| Some("fn works() {}".to_owned())).unwrap(),
+            ["raft-tests/regressions.toml names \"a/b.rs::gone\", which is not there"]
         );
-        assert!(missing(page, |_, _| true).is_empty());
+        assert!(missing(list, |_| Some("fn works() {} fn gone() {}".to_owned())).unwrap().is_empty());
+        assert_eq!(missing(list, |_| None).unwrap().len(), 3);
     }
 }

@@ -1,4 +1,4 @@
-//! Defines the shared types of the node API (`docs/internals/node-api.md`), and a client for it.
+//! Defines the shared types of the node API, and a client for it. `jobmaster::api` lists its routes.
 
 mod actor;
 mod client;

@@ -1,4 +1,4 @@
-//! Authenticates and authorizes REST requests when `security.enable` is set. docs/reference/rest-auth.md has the rules.
+//! Authenticates and authorizes REST requests when `security.enable` is set. docs/reference/rest.md has the rules.
 //!
 //! [`enforce`] runs after routing and before any handler. It identifies the caller, checks the route's role and the
 //! object's owner, and hands the handler an [`records::ownership::Actor`] for the checks inside transactions.

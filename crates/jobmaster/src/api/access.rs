@@ -1,4 +1,7 @@
 //! Authorizes requests to the node port of a secured cluster by the client's certificate.
+//!
+//! Nodes trust each other: any node can read every package and all job output, and create a package in any user's name.
+//! Callers check the server's role when they connect, so a revoked server keeps its open connections until they close.
 
 use axum::extract::Request;
 use axum::http::StatusCode;

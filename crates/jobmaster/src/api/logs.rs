@@ -1,4 +1,7 @@
 //! Serves an attempt's captured stdout and stderr.
+//!
+//! Offsets refer to the stream as it was written, so a reader can follow it, and a negative one counts from the end. The
+//! response starts at [`LOG_OFFSET`], which is later than requested if that part was dropped.
 
 use std::sync::Arc;
 

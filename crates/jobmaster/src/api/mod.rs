@@ -1,4 +1,22 @@
 //! Routes the node's HTTP API, which dispatchers and other nodes call to transfer packages and read job output.
+//!
+//! Paths that start with `...` are below `/packages/{name}/{version}`. A dispatcher's package routes pass their parameters
+//! and responses through, so `docs/openapi.json` describes most of them.
+//!
+//! | route | purpose |
+//! |---|---|
+//! | `PUT ...`, `POST ...` | create a package from a multipart body or a file list, with this node as the coordinator |
+//! | `GET .../upload`, `PUT .../files/{digest}` | list what an upload lacks; upload one file from an offset |
+//! | `GET /uploads/{op}`, `GET /uploads/{op}/{digest}` | what an upload has received so far, for the create's standby |
+//! | `POST .../register`, `GET .../inspection` | coordinate a register; the files that this node found for one |
+//! | `POST .../verify`, `POST .../pull` | verify or fetch this node's copy |
+//! | `GET /packages`, `GET .../manifest` | what is on disk, regardless of the records |
+//! | `POST /blobs/have`, `GET /blobs/{digest}` | which of these files this node has; download one |
+//! | `GET /jobs/{job}/attempts/{attempt}/{stream}` | an attempt's output |
+//! | `GET /reconcilers` | this node's recent rounds, after a probe of its Flink cluster |
+//!
+//! An error is `{"errors": ["MESSAGE"], "reason": "CODE"}`. The node reads the rest of a rejected body, so that a client
+//! that is still sending receives the error.
 
 pub(crate) mod access;
 pub(crate) mod blobs;

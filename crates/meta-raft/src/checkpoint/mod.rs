@@ -1,6 +1,16 @@
 //! Stores checkpoints of the replicated state and transfers them between replicas.
 //!
-//! `maintenance::checkpoints` decides when one is built. Decision 0028 explains the design.
+//! `maintenance::checkpoints` decides when one is built. `docs/learn/decisions.md` explains the design.
+//!
+//! | part | content | read |
+//! |---|---|---|
+//! | root, a generation | leases, users, alarms, deduplication, membership; a bit for each live record of each table | at startup |
+//! | tables of versions | keys, revisions, and values up to `values.inline-bytes` | at startup |
+//! | tables of values | larger values | on demand, through a cache |
+//!
+//! A table is deleted once neither root has it and no read pins it. The value that a compare or a put with
+//! `ignore_value` needs is read before its entry is applied, so later entries wait for it. Every other read of a value
+//! delays only its own request or watch stream.
 
 pub(crate) mod copies;
 pub(crate) mod damage;

@@ -105,9 +105,9 @@ mod tests {
             unrouted,
             ["etcdserverpb.KV.RangeStream", "grpc.health.v1.Health.Check", "grpc.health.v1.Health.Watch"]
         );
-        let page = include_str!("../../../../docs/reference/json-gateway.md");
+        let page = include_str!("../../../../docs/reference/store.md");
         for (path, _) in PATHS {
-            assert!(page.contains(&format!("`{path}`")), "add {path} to json-gateway.md");
+            assert!(page.contains(&format!("`{path}`")), "add {path} to store.md");
         }
     }
 }

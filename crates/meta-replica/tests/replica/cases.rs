@@ -1,4 +1,4 @@
-//! Faults that users of other stores met, where no other test shows them; see docs/internals/regressions.md.
+//! Faults that users of other stores met, where no other test shows them; see raft-tests/regressions.toml.
 
 use std::time::Duration;
 

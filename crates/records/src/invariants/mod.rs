@@ -2,7 +2,7 @@
 //!
 //! Each invariant has a number and one function. Tests check them after every transaction, and `metactl doctor` checks
 //! them on a live cluster. A job is *active* until it reaches a terminal state. P3 to P5 are defined in
-//! `docs/internals/guarantees.md`.
+//! `docs/learn/guarantees.md`.
 //!
 //! | | invariant |
 //! |---|---|

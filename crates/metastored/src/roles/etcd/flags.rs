@@ -100,21 +100,26 @@ mod tests {
         let page = include_str!("../../../../../docs/reference/etcd-compat.md");
         let section = page.split("\n## Flags\n").nth(1).unwrap().split("\n## ").next().unwrap();
         let listed: Vec<_> = section.lines().filter(|line| line.starts_with("| `--")).collect();
-        let rows: Vec<_> = FLAGS.iter().map(row).collect();
+        let rows = rows();
         assert!(rows == listed, "docs/reference/etcd-compat.md must have these rows:\n{}", rows.join("\n"));
     }
 
-    /// A flag as a row of the page.
-    fn row(flag: &Flag) -> String {
-        let name = flag.name;
-        match flag.class {
-            Class::Honoured(by) if by.split(", ").all(|key| !key.contains(' ')) => {
-                format!("| `{name}` | honoured | `{}` |", by.replace(", ", "`, `"))
+    /// The rows of the page: the honoured flags, then the refused and the accepted ones by their reason.
+    fn rows() -> Vec<String> {
+        let support = |flag: &Flag| match flag.class {
+            Class::Honoured(_) => (0, "honoured: works as in etcd".to_owned()),
+            Class::Refused(instead) => (1, format!("refused: {instead}")),
+            Class::Accepted(why) => (2, format!("accepted: {why}")),
+        };
+        let mut groups: Vec<(_, Vec<&str>)> = Vec::new();
+        for flag in FLAGS {
+            match groups.iter_mut().find(|(group, _)| *group == support(flag)) {
+                Some((_, names)) => names.push(flag.name),
+                None => groups.push((support(flag), vec![flag.name])),
             }
-            Class::Honoured(by) => format!("| `{name}` | honoured | {by} |"),
-            Class::Accepted(why) => format!("| `{name}` | accepted | {why} |"),
-            Class::Refused(instead) => format!("| `{name}` | refused | {instead} |"),
         }
+        groups.sort_by_key(|((class, _), _)| *class);
+        groups.iter().map(|((_, text), names)| format!("| `{}` | {text} |", names.join("`, `"))).collect()
     }
 
     #[test]

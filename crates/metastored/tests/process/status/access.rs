@@ -109,7 +109,7 @@ async fn store_authentication_requires_a_user_that_may_read_the_records() {
     let server = replica(&dir, None, "auth.bcrypt-cost=4").await;
     assert_eq!(send(http.get(server.at("/jobs"))).await.0, 200);
     let mut auth = AuthClient::connect(server.url.clone()).await.unwrap();
-    // The prefixes that docs/reference/store-http.md lists.
+    // The prefixes that docs/reference/store.md lists.
     let records = ["/flink-job/", "/icp/", "/jar/", "/job", "/node", "/run"];
     for (name, prefixes) in [("root", &[][..]), ("status", &records), ("app", &["/app/", "/job/"])] {
         let user = pb::AuthUserAddRequest { name: name.into(), password: name.into(), ..Default::default() };

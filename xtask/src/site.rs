@@ -1,0 +1,32 @@
+//! Implements `cargo xtask site`, which builds the manual with mdBook and checks the links in the result.
+
+use anyhow::{Context as _, ensure};
+
+use crate::tidy::links;
+use crate::tools;
+
+/// Builds the site in `target/site`.
+pub fn run() -> anyhow::Result<()> {
+    ensure!(tools::has("mdbook"), "mdbook is not on PATH: install mdBook 0.5, for example from conda-forge");
+    let site = tools::target().join("site");
+    let mut mdbook = tools::program("mdbook", &["build", "--dest-dir"]);
+    let built = mdbook.arg(&site).env("MDBOOK_LOG", "warn").output().context("starting mdbook")?;
+    // mdBook only warns about text that it takes for an HTML tag, and then omits it.
+    let warnings = String::from_utf8_lossy(&built.stderr);
+    ensure!(built.status.success() && warnings.is_empty(), "mdbook reports:\n{}", warnings.trim_end());
+
+    let files =
+        tools::output(tools::program("find", &[]).arg(&site).args(["-type", "f", "-printf", "%P\n"]))?;
+    let files: Vec<_> = files.lines().map(str::to_owned).collect();
+    let mut broken = links::check(&site, &files, &links::HTML)?;
+    // Released alert rules name these files.
+    for entry in std::fs::read_dir(tools::root().join("docs/alerts")).context("reading docs/alerts")? {
+        let page = std::path::Path::new("alerts").join(entry?.file_name()).with_extension("html");
+        if !site.join(&page).is_file() {
+            broken.push(format!("{}: add a redirect to book.toml", page.display()));
+        }
+    }
+    ensure!(broken.is_empty(), "the site has broken links:\n{}", broken.join("\n"));
+    println!("{}", site.join("index.html").display());
+    Ok(())
+}
