@@ -33,6 +33,9 @@ fn collect_codes(path: &Path, codes: &mut BTreeSet<String>) {
     }
     let source = std::fs::read_to_string(path).unwrap();
     let source = source.split("#[cfg(test)]\nmod tests {").next().unwrap();
+    // A comment defines no code, but may show a placeholder for one.
+    let source: String =
+        source.split_inclusive('\n').filter(|line| !line.trim_start().starts_with("//")).collect();
     for marker in MARKERS {
         codes.extend(source.split(marker).skip(1).filter_map(leading_code));
     }
