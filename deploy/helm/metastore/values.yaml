@@ -1,4 +1,4 @@
-# docs/operations/kubernetes.md describes the installation and its operation.
+# docs/operate/kubernetes.md describes the installation and its operation.
 
 # Prefix of all object names, at most 40 characters. Empty = the release name.
 fullnameOverride: ""

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """secured.py FLINK_HOME METASTORED DIR: runs `bin/flink` through a secured cluster, with a token and with a certificate.
 
-The commands are those of docs/operations/secure-cluster.md. metactl must be beside METASTORED; openssl and keytool are needed.
+The commands are those of docs/operate/secure-cluster.md. metactl must be beside METASTORED; openssl and keytool are needed.
 """
 import shutil
 import subprocess

@@ -64,11 +64,11 @@ def example(flink, jar):
 
 
 def recipe(flink, jar):
-    """docs/recipes/flink.md, command by command."""
+    """docs/jobs/flink.md, command by command."""
     command = ["cargo", "test", "--quiet", "--test", "operations", "--", "--exact", "recipes::flink"]
     about = {"FLINK_HOME": str(flink.home), "FLINK_REST": flink.url.removeprefix("http://"), "FLINK_JAR": str(jar)}
     done = subprocess.run(command, cwd=HERE.parents[2], env=flink.environment | about, capture_output=True, text=True)
-    check("docs/recipes/flink.md", done.returncode == 0 and "1 passed" in done.stdout, done.stdout + done.stderr)
+    check("docs/jobs/flink.md", done.returncode == 0 and "1 passed" in done.stdout, done.stdout + done.stderr)
 
 
 def away(ours, flink, jars):

@@ -1,6 +1,6 @@
 //! Jobs that are kept when the store is lost (`on-lost-store: keep`), on real processes: an outage that kills the others
 //! does not touch them, and what was cancelled by force while its node was frozen dies when that thaws. Whoever is
-//! stopped, a second child never starts. See docs/guides/job-restarts.md.
+//! stopped, a second child never starts. See docs/jobs/restarts.md.
 //! `FROZEN_SECONDS=30 cargo test --test system kept::`.
 
 use std::time::{Duration, Instant};

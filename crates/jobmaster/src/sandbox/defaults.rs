@@ -1,4 +1,4 @@
-//! Lists the paths and environment variables that every sandboxed job gets. `docs/operations/job-isolation.md` repeats
+//! Lists the paths and environment variables that every sandboxed job gets. `docs/operate/job-isolation.md` repeats
 //! the lists.
 
 use std::fs;

@@ -127,7 +127,7 @@ fn swap_addresses(cluster: &mut Cluster) -> anyhow::Result<()> {
     expect_intact(cluster, "swapped")
 }
 
-/// Follows the procedure of `docs/operations/kubernetes.md`.
+/// Follows the procedure of `docs/operate/kubernetes.md`.
 fn backup_and_restore(cluster: &mut Cluster) -> anyhow::Result<()> {
     tools::output(&mut cluster.metactl(&["icp", "create", "lib:1.0", HELLO]))?;
     cluster.apply("backup.enabled=true")?;
