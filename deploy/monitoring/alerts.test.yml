@@ -47,7 +47,7 @@ tests:
           - exp_labels: { metastore_cluster: bad, instance: r1, kind: ca, severity: warning }
             exp_annotations:
               summary: "bad: the ca of r1 expires in 28d 23h 0m 0s"
-              runbook: docs/alerts/MetastoreCertificateExpiring.md
+              runbook: docs/operate/alerts.md#metastorecertificateexpiring
 
   # Two days are left, and four in "good".
   - name: MetastoreCertificateExpiryImminent
@@ -142,7 +142,7 @@ tests:
           - exp_labels: { metastore_cluster: bad, severity: warning }
             exp_annotations:
               summary: "bad: the leader changed 15 times in 15 minutes"
-              runbook: docs/alerts/MetastoreFrequentLeaderChanges.md
+              runbook: docs/operate/alerts.md#metastorefrequentleaderchanges
 
   # 2% of the syncs are slow, and 0.5% in "good".
   - name: MetastoreSlowDisk
@@ -164,7 +164,7 @@ tests:
           - exp_labels: { metastore_cluster: bad, instance: r1, metastore_role: replica, severity: warning }
             exp_annotations:
               summary: "bad: the p99 latency of log syncs on r1 is 160ms"
-              runbook: docs/alerts/MetastoreSlowDisk.md
+              runbook: docs/operate/alerts.md#metastoreslowdisk
 
   # Less than twice the needed space is free. The disk of "unknown" cannot be measured.
   - name: MetastoreDiskAlmostFull
@@ -186,7 +186,7 @@ tests:
           - exp_labels: { metastore_cluster: bad, instance: r1, severity: warning }
             exp_annotations:
               summary: "bad: the disk of r1 is filling up; 1.5kiB are free"
-              runbook: docs/alerts/MetastoreDiskAlmostFull.md
+              runbook: docs/operate/alerts.md#metastorediskalmostfull
 
   # Much space is free, but it will be gone in three hours.
   - name: MetastoreDiskAlmostFull
@@ -332,7 +332,7 @@ tests:
           - exp_labels: { metastore_cluster: bad, severity: critical }
             exp_annotations:
               summary: "bad: no live node has an intact copy of 2 of the packages"
-              runbook: docs/alerts/MetastorePackageLost.md
+              runbook: docs/operate/alerts.md#metastorepackagelost
 
   # The queue of "busy" is never empty, but it moves.
   - name: MetastoreRunsWaiting
@@ -352,7 +352,7 @@ tests:
           - exp_labels: { metastore_cluster: bad, severity: warning }
             exp_annotations:
               summary: "bad: a run has waited 18m 0s for its job to start"
-              runbook: docs/alerts/MetastoreRunsWaiting.md
+              runbook: docs/operate/alerts.md#metastorerunswaiting
 
   # Half of the jobs fail, and d2 restarts. In "busy" a tenth fails. Two dispatchers of "quiet" see the same two failures.
   - name: MetastoreRunsFailing
@@ -399,7 +399,7 @@ tests:
           - exp_labels: { metastore_cluster: bad, severity: warning }
             exp_annotations:
               summary: "bad: dispatchers throttle 1.50 submissions a second"
-              runbook: docs/alerts/MetastoreSubmissionsThrottled.md
+              runbook: docs/operate/alerts.md#metastoresubmissionsthrottled
 
   # Failures during a short outage of the store do not count.
   - name: MetastoreReconcilerFailing

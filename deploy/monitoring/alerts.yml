@@ -1,4 +1,4 @@
-# Prometheus alert rules for Metastore. The annotation `runbook` names each alert's page in the manual.
+# Prometheus alert rules for Metastore. The annotation `runbook` names each alert's section in the manual.
 #
 # Every target needs the labels metastore_cluster and metastore_role: see prometheus.yml. The rules ignore `job`.
 # Each dispatcher reports the metastore_cluster_* metrics for its whole cluster, so the rules take their maximum.
@@ -12,7 +12,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: Prometheus cannot scrape {{ $labels.metastore_role }} {{ $labels.instance }}"
-          runbook: docs/alerts/MetastoreProcessDown.md
+          runbook: docs/operate/alerts.md#metastoreprocessdown
 
       - alert: MetastoreTargetsMissing
         expr: |
@@ -22,7 +22,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: all scrape targets have disappeared"
-          runbook: docs/alerts/MetastoreTargetsMissing.md
+          runbook: docs/operate/alerts.md#metastoretargetsmissing
 
       - alert: MetastoreCertificateExpiring
         expr: |
@@ -32,7 +32,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: the {{ $labels.kind }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          runbook: docs/alerts/MetastoreCertificateExpiring.md
+          runbook: docs/operate/alerts.md#metastorecertificateexpiring
 
       - alert: MetastoreCertificateExpiryImminent
         expr: |
@@ -42,7 +42,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: the {{ $labels.kind }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          runbook: docs/alerts/MetastoreCertificateExpiryImminent.md
+          runbook: docs/operate/alerts.md#metastorecertificateexpiryimminent
 
       - alert: MetastoreConnectionsRejected
         expr: rate(metastore_connections_dropped_total{reason="rejected"}[5m]) > 0
@@ -50,7 +50,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: {{ $labels.instance }} rejects {{ $labels.listener }} connections at its limit"
-          runbook: docs/alerts/MetastoreConnectionsRejected.md
+          runbook: docs/operate/alerts.md#metastoreconnectionsrejected
 
   - name: metastore-store
     rules:
@@ -63,7 +63,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: no replica reports a leader with a quorum"
-          runbook: docs/alerts/MetastoreNoQuorum.md
+          runbook: docs/operate/alerts.md#metastorenoquorum
 
       # The available voters are a bare majority, and at least one voter is missing.
       - alert: MetastoreQuorumAtRisk
@@ -75,7 +75,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: only {{ $value }} voters are available; one more failure loses the quorum"
-          runbook: docs/alerts/MetastoreQuorumAtRisk.md
+          runbook: docs/operate/alerts.md#metastorequorumatrisk
 
       # Compares with the membership, so that it also covers a replica that is partitioned or is no target any more.
       - alert: MetastoreReplicaUnavailable
@@ -87,7 +87,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: {{ $value }} of the replicas are down or cannot reach the leader"
-          runbook: docs/alerts/MetastoreReplicaUnavailable.md
+          runbook: docs/operate/alerts.md#metastorereplicaunavailable
 
       - alert: MetastoreFrequentLeaderChanges
         expr: |
@@ -97,7 +97,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: the leader changed {{ $value | printf \"%.0f\" }} times in 15 minutes"
-          runbook: docs/alerts/MetastoreFrequentLeaderChanges.md
+          runbook: docs/operate/alerts.md#metastorefrequentleaderchanges
 
       - alert: MetastoreSlowDisk
         expr: |
@@ -107,7 +107,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: the p99 latency of log syncs on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
-          runbook: docs/alerts/MetastoreSlowDisk.md
+          runbook: docs/operate/alerts.md#metastoreslowdisk
 
       - alert: MetastoreDiskAlmostFull
         expr: |
@@ -117,7 +117,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: the disk of {{ $labels.instance }} is filling up; {{ $value | humanize1024 }}B are free"
-          runbook: docs/alerts/MetastoreDiskAlmostFull.md
+          runbook: docs/operate/alerts.md#metastorediskalmostfull
 
       # At 85% the history budget frees space. Usage stays above that only if no run history is left to expire.
       - alert: MetastoreQuotaAlmostFull
@@ -126,7 +126,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: {{ $value | humanizePercentage }} of the quota is used"
-          runbook: docs/alerts/MetastoreQuotaAlmostFull.md
+          runbook: docs/operate/alerts.md#metastorequotaalmostfull
 
       - alert: MetastoreWritesRejected
         expr: group by (metastore_cluster) (metastore_quota_exceeded == 1 or metastore_alarms{kind="nospace"} > 0)
@@ -134,14 +134,14 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: the store rejects puts because a disk or the quota is full"
-          runbook: docs/alerts/MetastoreWritesRejected.md
+          runbook: docs/operate/alerts.md#metastorewritesrejected
 
       - alert: MetastoreStateCorrupt
         expr: group by (metastore_cluster) (metastore_alarms{kind="corrupt"} > 0)
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: the store rejects requests because the replicas' states differ"
-          runbook: docs/alerts/MetastoreStateCorrupt.md
+          runbook: docs/operate/alerts.md#metastorestatecorrupt
 
       # The scrub at startup can find damage before the first scrape, so a new series counts too.
       - alert: MetastoreDiskDamage
@@ -153,7 +153,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: {{ $labels.instance }} found damaged records on its disk"
-          runbook: docs/alerts/MetastoreDiskDamage.md
+          runbook: docs/operate/alerts.md#metastorediskdamage
 
       - alert: MetastoreDamageUnrepaired
         expr: group by (metastore_cluster, instance) (metastore_unrepaired_records > 0)
@@ -161,7 +161,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: {{ $labels.instance }} cannot repair damaged records"
-          runbook: docs/alerts/MetastoreDamageUnrepaired.md
+          runbook: docs/operate/alerts.md#metastoredamageunrepaired
 
   - name: metastore-runs
     rules:
@@ -175,7 +175,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: the store has a quorum, but no dispatcher can read it"
-          runbook: docs/alerts/MetastoreNoDispatcher.md
+          runbook: docs/operate/alerts.md#metastorenodispatcher
 
       - alert: MetastoreClusterFrozen
         expr: max by (metastore_cluster) (metastore_cluster_frozen) == 1
@@ -183,7 +183,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: the restored cluster is frozen and runs no jobs"
-          runbook: docs/alerts/MetastoreClusterFrozen.md
+          runbook: docs/operate/alerts.md#metastoreclusterfrozen
 
       # No process can register in a frozen cluster, so this rule and the next two are silent there.
       - alert: MetastoreNoServerNode
@@ -194,7 +194,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: no server node is registered, so no job can run"
-          runbook: docs/alerts/MetastoreNoServerNode.md
+          runbook: docs/operate/alerts.md#metastorenoservernode
 
       - alert: MetastoreNodeLost
         expr: |
@@ -204,7 +204,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: {{ $value }} of the dispatchers and server nodes left without a clean stop"
-          runbook: docs/alerts/MetastoreNodeLost.md
+          runbook: docs/operate/alerts.md#metastorenodelost
 
       - alert: MetastorePackageLost
         expr: |
@@ -214,7 +214,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: no live node has an intact copy of {{ $value }} of the packages"
-          runbook: docs/alerts/MetastorePackageLost.md
+          runbook: docs/operate/alerts.md#metastorepackagelost
 
       - alert: MetastoreRunsWaiting
         expr: max by (metastore_cluster) (metastore_cluster_longest_run_wait_seconds) > 900
@@ -222,7 +222,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: a run has waited {{ $value | humanizeDuration }} for its job to start"
-          runbook: docs/alerts/MetastoreRunsWaiting.md
+          runbook: docs/operate/alerts.md#metastorerunswaiting
 
       - alert: MetastoreRunsFailing
         expr: |
@@ -235,7 +235,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: {{ $value | humanizePercentage }} of the jobs that ended in 15 minutes failed"
-          runbook: docs/alerts/MetastoreRunsFailing.md
+          runbook: docs/operate/alerts.md#metastorerunsfailing
 
       # The median also catches a crash loop, in which the job runs briefly between its restarts.
       - alert: MetastoreJobsRestarting
@@ -245,7 +245,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: {{ $value }} of the jobs keep restarting or cannot restart"
-          runbook: docs/alerts/MetastoreJobsRestarting.md
+          runbook: docs/operate/alerts.md#metastorejobsrestarting
 
       - alert: MetastoreSubmissionsThrottled
         expr: sum by (metastore_cluster) (rate(metastore_dispatcher_run_requests_total{outcome="limited"}[5m])) > 0
@@ -253,7 +253,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: dispatchers throttle {{ $value | printf \"%.2f\" }} submissions a second"
-          runbook: docs/alerts/MetastoreSubmissionsThrottled.md
+          runbook: docs/operate/alerts.md#metastoresubmissionsthrottled
 
       - alert: MetastoreReconcilerFailing
         expr: rate(metastore_dispatcher_reconcile_failures_total[5m]) > 0
@@ -261,7 +261,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: the reconciler {{ $labels.name }} of {{ $labels.instance }} keeps failing"
-          runbook: docs/alerts/MetastoreReconcilerFailing.md
+          runbook: docs/operate/alerts.md#metastorereconcilerfailing
 
   - name: metastore-backups
     rules:
@@ -274,7 +274,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: no backup has succeeded for two intervals of the schedule"
-          runbook: docs/alerts/MetastoreBackupTooOld.md
+          runbook: docs/operate/alerts.md#metastorebackuptooold
 
       - alert: MetastoreBackupFailing
         expr: increase(metastore_backup_failures_total[10m]) > 0
@@ -282,7 +282,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: the backups of {{ $labels.instance }} keep failing"
-          runbook: docs/alerts/MetastoreBackupFailing.md
+          runbook: docs/operate/alerts.md#metastorebackupfailing
 
       - alert: MetastoreBackupIncomplete
         expr: metastore_backup_missing_packages > 0
@@ -290,4 +290,4 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.metastore_cluster }}: the newest backup of {{ $labels.instance }} lacks {{ $value }} of the packages"
-          runbook: docs/alerts/MetastoreBackupIncomplete.md
+          runbook: docs/operate/alerts.md#metastorebackupincomplete

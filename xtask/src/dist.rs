@@ -170,7 +170,8 @@ mod tests {
         }
         for file in [
             "LICENSE",
-            "docs/guides/getting-started.md",
+            "docs/learn/getting-started.md",
+            "docs/alerts/MetastoreNoQuorum.md",
             "helm/metastore/files/alerts.yml",
             "monitoring/dashboard.json",
             "bin/lib.sh",

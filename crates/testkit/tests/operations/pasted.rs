@@ -79,5 +79,5 @@ fn the_readme_works_as_pasted() {
 
 #[test]
 fn getting_started_works_as_pasted() {
-    paste("docs/guides/getting-started.md", &["java", "curl"]);
+    paste("docs/learn/getting-started.md", &["java", "curl"]);
 }

@@ -2,13 +2,16 @@
 
 use std::path::PathBuf;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
 use crate::tools;
 
 /// The labels whose names look like those of metrics.
 const TARGET_LABELS: [&str; 2] = ["metastore_cluster", "metastore_role"];
+
+/// The manual's page that has a section for each alert.
+const RUNBOOK: &str = "docs/operate/alerts.md";
 
 pub fn directory() -> PathBuf {
     tools::root().join("deploy/monitoring")
@@ -17,6 +20,30 @@ pub fn directory() -> PathBuf {
 pub fn read(name: &str) -> anyhow::Result<String> {
     std::fs::read_to_string(directory().join(name))
         .with_context(|| format!("reading deploy/monitoring/{name}"))
+}
+
+/// Returns the name and the text of each rule.
+fn rules() -> anyhow::Result<Vec<(String, String)>> {
+    let text = read("alerts.yml")?;
+    let rules = text.split("- alert: ").skip(1).filter_map(|rule| rule.split_once('\n'));
+    Ok(rules.map(|(name, rule)| (name.to_owned(), rule.to_owned())).collect())
+}
+
+/// Checks that each rule links to its own section of the manual, which states the rule's severity and delay.
+pub fn check_runbooks() -> anyhow::Result<()> {
+    let page = std::fs::read_to_string(tools::root().join(RUNBOOK)).context(RUNBOOK)?;
+    let rules = rules()?;
+    for (name, rule) in &rules {
+        let link = format!("runbook: {RUNBOOK}#{}", name.to_lowercase());
+        ensure!(rule.lines().any(|line| line.trim() == link), "{name} needs the annotation {link}");
+        let value = |key: &str| rule.split_once(key)?.1.split_whitespace().next();
+        let severity = value("severity: ").with_context(|| format!("{name} has no severity"))?;
+        let delay = value(" for: ").map_or("at once".to_owned(), |delay| format!("after `{delay}`"));
+        let start = format!("\n### {name}\n\n`{severity}` {delay}.");
+        ensure!(page.contains(&start), "{RUNBOOK} needs a section that starts with:{start}");
+    }
+    ensure!(page.matches("\n### ").count() == rules.len(), "{RUNBOOK} has a section without a rule");
+    Ok(())
 }
 
 /// Returns the queries of all panels, with Grafana's variables still in them.
@@ -59,13 +86,6 @@ mod tests {
         std::fs::read_to_string(tools::root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
     }
 
-    /// Returns the name and the text of each rule.
-    fn rules() -> Vec<(String, String)> {
-        let text = read("alerts.yml").unwrap();
-        let rules = text.split("- alert: ").skip(1).map(|rule| rule.split_once('\n').unwrap());
-        rules.map(|(name, rule)| (name.to_owned(), rule.to_owned())).collect()
-    }
-
     /// Returns the names of all series in the reference, and those that Prometheus adds.
     fn documented_series() -> BTreeSet<String> {
         let etcd = page("docs/reference/etcd-compat.md");
@@ -98,41 +118,26 @@ mod tests {
     }
 
     #[test]
-    fn every_alert_has_a_page_a_row_in_the_index_and_a_promtool_test() {
-        let (index, tests) = (page("docs/alerts/README.md"), read("alerts.test.yml").unwrap());
-        let mut expected = BTreeSet::from(["README.md".to_owned()]);
-        for (name, rule) in rules() {
-            let path = format!("docs/alerts/{name}.md");
-            assert!(rule.contains(&format!("runbook: {path}\n")), "{name} does not name its page");
-            let text = page(&path);
-            let headings: Vec<_> = text.lines().filter_map(|line| line.strip_prefix("## ")).collect();
-            assert_eq!(headings, ["Meaning", "Impact", "Diagnosis", "Remedy"], "{path}");
-
-            let value = |key: &str| rule.split_once(key)?.1.split_whitespace().next();
-            let (severity, duration) = (value("severity: ").unwrap(), value(" for: ").unwrap_or("0m"));
-            let row = format!("| [{name}]({name}.md) | {severity} | {duration} |");
-            assert!(index.contains(&row), "docs/alerts/README.md lacks {row}");
-
+    fn every_alert_has_a_runbook_and_a_promtool_test() {
+        check_runbooks().unwrap();
+        let tests = read("alerts.test.yml").unwrap();
+        for (name, _) in rules().unwrap() {
             let silent = format!(
                 "exp_samples: [], expr: &{name} 'count by (metastore_cluster) (ALERTS{{alertname=\"{name}\""
             );
             assert!(tests.contains(&silent), "no test shows that {name} stays silent");
             let fires = |line: &str| line.ends_with(&format!("expr: *{name} }}")) && !line.contains("[]");
             assert!(tests.lines().any(fires), "no test shows that {name} fires");
-            expected.insert(format!("{name}.md"));
         }
-        let pages = std::fs::read_dir(tools::root().join("docs/alerts")).unwrap();
-        let pages: BTreeSet<_> = pages.map(|page| page.unwrap().file_name().into_string().unwrap()).collect();
-        assert_eq!(pages, expected);
     }
 
     #[test]
-    fn every_metric_of_the_rules_their_pages_and_the_dashboard_is_in_the_reference() {
+    fn every_metric_of_the_rules_their_runbooks_and_the_dashboard_is_in_the_reference() {
         let documented = documented_series();
         let mut texts = dashboard_queries().unwrap();
-        for (name, rule) in rules() {
-            let uncommented = rule.lines().filter(|line| !line.trim_start().starts_with('#'));
-            texts.extend([uncommented.collect(), page(&format!("docs/alerts/{name}.md"))]);
+        texts.push(page(RUNBOOK));
+        for (_, rule) in rules().unwrap() {
+            texts.push(rule.lines().filter(|line| !line.trim_start().starts_with('#')).collect());
         }
         for selector in texts.iter().flat_map(|text| selectors(text)) {
             let name = selector.split('{').next().unwrap();

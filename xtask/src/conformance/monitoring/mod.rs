@@ -32,6 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Needs `prometheus` and `promtool`. After a failure, the logs and data stay in `target/conformance/monitoring`.
 pub fn run() -> anyhow::Result<Ended> {
+    files::check_runbooks()?;
     if let Some(lacking) = ["prometheus", "promtool"].into_iter().find(|program| !has(program)) {
         return Ok(Ended::Lacks(format!("no {lacking}")));
     }

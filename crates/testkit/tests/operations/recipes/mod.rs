@@ -1,6 +1,5 @@
-//! Every page of `docs/recipes`, carried out as an operator would: each of its commands, in order, on real processes, and
-//! what the page says that they print. `docs/recipes/README.md` has the conventions; `page` reads them, `site` has the
-//! machines.
+//! Runs the manual's procedures on real processes, as an operator would. Each test causes a problem, follows a section of a
+//! page, and checks the result. `page` has the conventions for writing a procedure, and `site` has the machines.
 
 mod fits;
 mod page;
@@ -16,7 +15,7 @@ fn replace_a_dead_member() {
     let site = Site::start(&THREE);
     site.ok("metactl put k v");
     site.dies("r2");
-    site.follow("replace-a-dead-member.md");
+    site.follow("operate/members.md#replace-a-failed-member");
     assert_eq!(site.ok("metactl --endpoints 10.0.0.4:2379 get k --print-value-only"), "v");
 }
 
@@ -27,14 +26,14 @@ fn wiped_disk() {
     site.dies("r2");
     site.configure("r2");
     site.ok_on("r2", "systemctl start metastore-replica");
-    site.follow("wiped-disk.md");
+    site.follow("operate/members.md#recover-a-replica-that-lost-its-data");
     assert_eq!(site.ok("metactl --endpoints 10.0.0.2:2379 get k --print-value-only"), "v");
 }
 
 #[test]
 fn three_to_five() {
     let site = Site::start(&THREE);
-    site.follow("three-to-five.md");
+    site.follow("operate/members.md#add-and-remove-replicas");
     site.ok("metactl put k v");
 }
 
@@ -48,7 +47,7 @@ fn lost_majority() {
         site.dies(gone);
         site.configure(gone);
     }
-    site.follow("lost-majority.md");
+    site.follow("operate/members.md#recover-from-quorum-loss");
     for endpoint in ["10.0.0.2:2379", "10.0.0.3:2379"] {
         assert_eq!(site.ok(&format!("metactl --endpoints {endpoint} get k --print-value-only")), "v");
     }
@@ -75,7 +74,7 @@ fn full_disk() {
     site.ok(&format!("{through_r2} compact"));
     site.ok_on("r1", "systemctl start metastore-replica");
     site.ok("metactl endpoint health --cluster --wait 1m");
-    site.follow("full-disk.md");
+    site.follow("operate/disks.md#recover-from-a-full-disk");
 }
 
 const SMALL_DISK: &str = "
@@ -89,7 +88,7 @@ const SMALL_DISK: &str = "
 #[test]
 fn rolling_restart() {
     let site = Site::start(&THREE);
-    let writes = site.written_meanwhile(|| site.follow("rolling-restart.md"));
+    let writes = site.written_meanwhile(|| site.follow("operate/upgrades.md#rolling-restart"));
     assert!(writes >= THREE.len(), "only {writes} writes for three restarts");
 }
 
@@ -103,7 +102,7 @@ fn rolling_upgrade() {
         site.ok_on(replica, &format!("mkdir {archive}; ln -s $(realpath /opt/metastore/bin) {archive}/bin"));
         site.ok_on(replica, &format!("tar -czf /var/backups/{archive}.tar.gz {archive}"));
     }
-    let writes = site.written_meanwhile(|| site.follow("rolling-upgrade.md"));
+    let writes = site.written_meanwhile(|| site.follow("operate/upgrades.md#rolling-upgrade"));
     assert!(writes >= THREE.len(), "only {writes} writes for three restarts");
     for replica in THREE {
         let runs = site.ok_on(replica, "readlink /opt/metastore");
@@ -115,7 +114,7 @@ fn rolling_upgrade() {
 #[test]
 fn users_and_roles() {
     let site = with_a_run();
-    site.follow("users-and-roles.md");
+    site.follow("operate/secure-cluster.md#enable-store-authentication");
     let root = "export METACTL_USER='root:correct horse';";
     site.soon(&format!("{root} metactl job list | grep RUNNING"));
     let jar = testkit::binaries::root().join("examples/hello.jar");
@@ -126,7 +125,8 @@ fn users_and_roles() {
 #[test]
 fn moving_from_etcd() {
     let site = beside_an_etcd();
-    site.follow("moving-from-etcd.md");
+    site.follow("operate/from-etcd.md#move-with-a-snapshot");
+    site.follow("operate/from-etcd.md#move-back-to-etcd");
     assert_eq!(site.ok("metactl get app/17 --print-value-only"), "v17");
     // The eighth put had revision 9.
     assert_eq!(site.ok("metactl get app/ --prefix --rev 9 --count-only"), "8");
@@ -137,7 +137,7 @@ fn moving_from_etcd() {
 #[test]
 fn mirroring_from_etcd() {
     let site = beside_an_etcd();
-    site.follow("mirroring-from-etcd.md");
+    site.follow("operate/from-etcd.md#move-with-a-mirror");
     assert_eq!(site.ok("metactl get app/17 --print-value-only"), "v17");
 }
 
@@ -172,7 +172,7 @@ fn flink() {
     let install = format!("ln -s {home} /opt/flink");
     site.ok_on("r1", &install);
     site.ok(&format!("{install}; cp {jar} prices.jar"));
-    site.follow("flink.md");
+    site.follow("jobs/flink.md#run-and-upgrade-a-job");
     site.ok("metactl job cancel $(metactl run status prices-2 | sed -n 's/^job: //p')");
     site.soon("metactl job list | grep CANCELED");
 }
@@ -216,7 +216,7 @@ fn backup_and_restore_and_resume() {
     let site = with_a_run();
     // As under systemd: the directory is the replica's user's. Only root can give it away.
     let given = site.try_on("r1", "chown 12345 /var/lib/metastore");
-    site.follow("backup-and-restore.md");
+    site.follow("operate/backup.md#restore-a-backup");
     site.soon("metactl job list | grep RUNNING");
     let owner =
         "cd /var/lib/metastore; stat -c %u replica replica/*/ dispatcher dispatcher/work/{,lock,icp/*/*/*}";
@@ -229,23 +229,19 @@ fn backup_and_restore_and_resume() {
 #[test]
 fn backup_and_restore_and_fail() {
     let site = with_a_run();
-    site.follow_second_way("backup-and-restore.md");
+    site.follow_second_way("operate/backup.md#restore-a-backup");
     site.soon("metactl job list | grep FAILED");
     let lease = site.ok(r#"metactl get /job/ --prefix -o json | grep -o '"lease":[0-9]*' | cut -d : -f 2"#);
     let lease = site.ok(&format!("metactl lease timetolive $(printf %x {lease})"));
     assert!(lease.contains("2592000"), "--job-retention was ignored: {lease}");
 }
 
-/// No page without a test, none that the index forgets.
 #[test]
-fn every_page_has_a_test_and_is_in_the_index() {
-    let index = page::text("README.md");
+fn every_procedure_has_a_test() {
     let tests = concat!(include_str!("mod.rs"), include_str!("tls.rs"));
-    for entry in std::fs::read_dir(page::folder()).unwrap() {
-        let name = entry.unwrap().file_name().into_string().unwrap();
-        if name != "README.md" {
-            assert!(index.contains(&format!("({name})")), "README.md does not link {name}");
-            assert!(tests.contains(&format!("(\"{name}\")")), "no test follows {name}");
-        }
+    let procedures = page::procedures();
+    assert!(procedures.iter().any(|link| link.starts_with("operate/members.md#")), "{procedures:?}");
+    for link in procedures {
+        assert!(tests.contains(&format!("follow(\"{link}\")")), "no test follows {link}");
     }
 }

@@ -1,4 +1,11 @@
-//! A page of `docs/recipes` as steps: its blocks of commands, each with the machine it belongs on and what it prints.
+//! Reads a procedure of the manual as steps. A procedure is one `##` section, with these conventions:
+//!
+//! - Each `sh` block is a step. An indented block is not run.
+//! - If the paragraph before it ends with "on r1 and r2:", the step runs on those machines, one after the other.
+//! - If that paragraph starts with "Or ", the step is an alternative to the previous one.
+//! - A `text` block after "You see:" is the step's whole output, in which `...` matches anything. After "Soon you see:", the
+//!   step is repeated until it matches.
+//! - A step must succeed, unless its output shows an error of `metactl`.
 
 use std::path::PathBuf;
 
@@ -24,14 +31,41 @@ pub struct Shown {
     pub soon: bool,
 }
 
-/// Where the pages are.
-pub fn folder() -> PathBuf {
-    testkit::binaries::root().join("docs/recipes")
+/// The folders of the manual that have procedures.
+const FOLDERS: [&str; 2] = ["jobs", "operate"];
+/// The paragraphs that introduce a step's output.
+const SEE: &str = "You see:";
+const SEE_SOON: &str = "Soon you see:";
+
+fn manual() -> PathBuf {
+    testkit::binaries::root().join("docs")
 }
 
-/// The text of a page.
-pub fn text(name: &str) -> String {
-    std::fs::read_to_string(folder().join(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
+/// Returns the link and the text of each `##` section of a page.
+fn sections(page: &str) -> Vec<(String, String)> {
+    let text = std::fs::read_to_string(manual().join(page)).unwrap_or_else(|error| panic!("{page}: {error}"));
+    let sections = text.split("\n## ").skip(1).filter_map(|section| section.split_once('\n'));
+    let link = |heading: &str| format!("{page}#{}", heading.to_lowercase().replace(' ', "-"));
+    sections.map(|(heading, text)| (link(heading), text.to_owned())).collect()
+}
+
+/// Returns the text of the section `PAGE#ANCHOR`.
+pub fn section(link: &str) -> String {
+    let (page, _) = link.split_once('#').expect("a link has an anchor");
+    let found = sections(page).into_iter().find(|(other, _)| other == link);
+    found.unwrap_or_else(|| panic!("the manual has no section {link}")).1
+}
+
+/// Returns the links of all sections that name a machine for a step, or show a step's output.
+pub fn procedures() -> Vec<String> {
+    let pages = FOLDERS.iter().flat_map(|folder| {
+        let entries = std::fs::read_dir(manual().join(folder)).unwrap();
+        entries.map(move |entry| format!("{folder}/{}", entry.unwrap().file_name().to_string_lossy()))
+    });
+    let is_marked =
+        |block: &Block| [SEE, SEE_SOON].contains(&block.lead.as_str()) || !machines(&block.lead).is_empty();
+    let sections = pages.flat_map(|page| sections(&page));
+    sections.filter(|(_, text)| blocks(text).iter().any(is_marked)).map(|(link, _)| link).collect()
 }
 
 /// The first block of a kind.
@@ -40,7 +74,7 @@ pub fn block(page: &str, kind: &str) -> String {
     found.unwrap_or_else(|| panic!("no block of {kind}")).text
 }
 
-/// The steps of a page.
+/// The steps of a section.
 pub fn steps(page: &str) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     for Block { lead, kind, text } in blocks(page) {
@@ -52,8 +86,8 @@ pub fn steps(page: &str) -> Vec<Step> {
                 instead: lead.starts_with("Or "),
             }),
             "text" => {
-                let soon = lead == "Soon you see:";
-                assert!(soon || lead == "You see:", "what is shown after {lead:?}?");
+                let soon = lead == SEE_SOON;
+                assert!(soon || lead == SEE, "what is shown after {lead:?}?");
                 let step = steps.last_mut().filter(|step| step.shows.is_none());
                 step.expect("commands come before what they print").shows = Some(Shown { text, soon });
             }

@@ -43,7 +43,7 @@ struct Did {
 }
 
 impl Site {
-    /// Replicas of these names, as the index of the recipes describes them. Returns when they serve.
+    /// Replicas of these names, as in the manual's example cluster. Returns when they serve.
     pub fn start(replicas: &[&str]) -> Self {
         let directory = tempfile::Builder::new().prefix("recipe-").tempdir().expect("a temporary directory");
         let documented = (1..=MACHINES).map(|number| format!("10.0.0.{number}:"));
@@ -65,9 +65,9 @@ impl Site {
         site
     }
 
-    /// Writes a replica's configuration: that of the index, with its own name and address.
+    /// Writes a replica's configuration: that of the example cluster, with its own name and address.
     pub fn configure(&self, name: &str) {
-        let example = page::block(&page::text("README.md"), "toml");
+        let example = page::block(&page::section("operate/install.md#the-example-cluster"), "toml");
         let own = |line: &str| match line.starts_with("cluster.initial") {
             true => format!("{line}\n"),
             false => format!("{}\n", line.replace("r1", name).replace("10.0.0.1", &address(name))),
@@ -102,34 +102,35 @@ impl Site {
         root
     }
 
-    /// Carries out a page.
-    pub fn follow(&self, page: &str) {
-        self.follow_way(page, false);
+    /// Runs the procedure in a section of the manual, given as `PAGE#ANCHOR`.
+    pub fn follow(&self, link: &str) {
+        self.follow_way(link, false);
     }
 
-    /// Carries out a page, and the second way where it has two.
-    pub fn follow_second_way(&self, page: &str) {
-        self.follow_way(page, true);
+    /// Runs a procedure, and takes the alternative where it offers one.
+    pub fn follow_second_way(&self, link: &str) {
+        self.follow_way(link, true);
     }
 
-    fn follow_way(&self, page: &str, second: bool) {
+    fn follow_way(&self, link: &str, second: bool) {
         let mut steps: Vec<Step> = Vec::new();
-        for step in page::steps(&page::text(page)) {
+        for step in page::steps(&page::section(link)) {
             match (step.instead, second) {
                 (false, _) => steps.push(step),
                 (true, true) => *steps.last_mut().expect("it stands for the step before") = step,
                 (true, false) => {}
             }
         }
+        assert!(!steps.is_empty(), "{link} has no commands");
         for step in steps {
             if step.on.is_empty() {
-                self.take(page, ANYWHERE, &step);
+                self.take(link, ANYWHERE, &step);
             }
-            step.on.iter().for_each(|machine| self.take(page, machine, &step));
+            step.on.iter().for_each(|machine| self.take(link, machine, &step));
         }
     }
 
-    fn take(&self, page: &str, on: &str, step: &Step) {
+    fn take(&self, link: &str, on: &str, step: &Step) {
         let attempt = || {
             let did = self.run(on, &step.commands);
             println!("{on}: {}\n{}", step.commands, did.printed);
@@ -148,7 +149,7 @@ impl Site {
             }
         };
         let within = if step.shows.as_ref().is_some_and(|shown| shown.soon) { SOON } else { Duration::ZERO };
-        eventually(within, &format!("{page}, {on}: {}", step.commands), attempt);
+        eventually(within, &format!("{link}, {on}: {}", step.commands), attempt);
     }
 
     /// Commands that must succeed, given anywhere: what they print.

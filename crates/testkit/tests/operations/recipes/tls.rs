@@ -63,14 +63,14 @@ fn assert_a_job_finishes(site: &Site, trigger: &str) {
 fn a_cluster_moves_to_tls_and_then_to_a_new_ca_without_a_failed_write() {
     let site = Site::start(&THREE);
     start_nodes(&site);
-    under_writes(&site, "tls", || site.follow("moving-to-tls.md"));
+    under_writes(&site, "tls", || site.follow("operate/tls.md#move-a-running-cluster-to-tls"));
     assert_a_job_finishes(&site, "secured");
     for stranger in ["METACTL_CONTEXT= metactl", "METACTL_CONTEXT= metactl --cacert secure/ca.crt"] {
         assert!(!site.try_on("admin", &format!("{stranger} --command-timeout 1s get secured")), "{stranger}");
     }
 
     site.ok("cp -a secure/users/admin old");
-    under_writes(&site, "ca", || site.follow("rotating-the-ca.md"));
+    under_writes(&site, "ca", || site.follow("operate/tls.md#replace-the-ca"));
     // Established connections would hide a process that cannot open a new one.
     site.ok_on("r1", "systemctl restart metastore-replica; systemctl restart metastore-dispatcher");
     site.ok("metactl endpoint health --cluster --wait 1m");
