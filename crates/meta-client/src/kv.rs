@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::stream::BoxStream;
+use meta_api::status::ErrorClass;
 use meta_types::{
     DeleteRangeReply, DeleteRangeRequest, Event, KeyRange, LeaseId, PutReply, PutRequest, RangeReply,
     RangeRequest, Revision, Txn, TxnReply,
@@ -49,12 +50,13 @@ pub enum KvError {
     Unknown(String),
 }
 
-impl KvError {
-    /// True if the error is transient and a retry cannot apply the request twice.
-    pub fn is_safe_to_resend(&self) -> bool {
-        match self {
-            Self::NotSent(_) => true,
-            Self::Rejected { .. } | Self::Compacted { .. } | Self::Unknown(_) => false,
+impl From<ErrorClass> for KvError {
+    fn from(class: ErrorClass) -> Self {
+        match class {
+            ErrorClass::Rejected { code, message } => Self::Rejected { code, message },
+            ErrorClass::Compacted { compact_revision } => Self::Compacted { compact_revision },
+            ErrorClass::NotSent(message) => Self::NotSent(message),
+            ErrorClass::Unknown(message) => Self::Unknown(message),
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Provides the client of the store: the trait [`Kv`] with a network and an in-memory implementation, typed keys,
-//! guarded transactions, watches that resume, and lease keep-alive.
+//! guarded transactions, and watches that resume.
 
 #[doc(hidden)]
-pub use crate::compat::Mirrored;
+pub use crate::compat::*;
 
 pub mod commit;
 mod compat;
@@ -11,7 +11,6 @@ pub mod inspect;
 pub mod key;
 mod key_map;
 pub mod kv;
-pub mod lease;
 pub mod mem;
 pub mod mirror;
 pub mod record;
@@ -20,15 +19,12 @@ pub mod snapshot;
 pub mod testing;
 #[cfg(test)]
 mod tests;
-pub mod tx;
 
 pub use commit::{Commit, commit};
 pub use etcd::{EtcdKv, EtcdOptions};
 pub use key::{Stored, TypedKey};
 pub use kv::{Kv, KvError, LeaseGranted, Progress, Revisioned, Usage, WatchBatch, WatchRequest, Watcher};
-pub use lease::{LeaseKeeper, LeaseState};
 pub use mem::MemKv;
 pub use mirror::{AllKeys, FollowOptions, Selection, follow, follow_selected};
 pub use record::{Extra, Record, RecordError, to_bytes};
 pub use snapshot::Snapshot;
-pub use tx::{Tx, TxError, transact};

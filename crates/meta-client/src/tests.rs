@@ -14,10 +14,7 @@ use crate::kv::{Kv, KvError, WatchRequest};
 use crate::testing::faulty::{Fault, Faulty};
 use crate::testing::server::TestServer;
 use crate::testing::suite::{self, next_events};
-use crate::{
-    Commit, EtcdKv, EtcdOptions, FollowOptions, LeaseKeeper, LeaseState, MemKv, Progress, Snapshot, commit,
-    follow, transact,
-};
+use crate::{Commit, EtcdKv, EtcdOptions, FollowOptions, MemKv, Progress, Snapshot, commit, follow};
 
 fn options() -> EtcdOptions {
     EtcdOptions { try_timeout: Duration::from_millis(500), ..EtcdOptions::default() }
@@ -57,6 +54,7 @@ async fn a_store_that_is_up_passes_the_suite() {
 }
 
 #[tokio::test]
+#[allow(deprecated)]
 async fn calls_go_round_dead_and_leaderless_endpoints() {
     let kv = MemKv::new();
     let (mut a, b) = (TestServer::start(kv.clone()), TestServer::start(kv.clone()));
@@ -355,21 +353,22 @@ impl meta_types::seams::Clock for StoreClock {
 }
 
 #[tokio::test]
+#[allow(deprecated)]
 async fn a_lease_is_trusted_from_the_moment_its_renewal_was_sent() {
     let kv = MemKv::new();
     let clock = Arc::new(StoreClock(kv.clone()));
     let ttl = Duration::from_secs(15);
-    let keeper = LeaseKeeper::grant(Arc::new(kv.clone()), ttl, clock).await.unwrap();
+    let keeper = crate::LeaseKeeper::grant(Arc::new(kv.clone()), ttl, clock).await.unwrap();
     let state = keeper.state();
-    assert_eq!(*state.borrow(), LeaseState::Held { until: ttl });
+    assert_eq!(*state.borrow(), crate::LeaseState::Held { until: ttl });
     kv.advance(Duration::from_secs(10));
     assert!(keeper.renew(ttl).await);
-    assert_eq!(*state.borrow(), LeaseState::Held { until: Duration::from_secs(25) });
+    assert_eq!(*state.borrow(), crate::LeaseState::Held { until: Duration::from_secs(25) });
     kv.advance(Duration::from_secs(14));
     assert!(keeper.renew(ttl).await);
     kv.advance(ttl);
     assert!(!keeper.renew(ttl).await);
-    assert_eq!(*state.borrow(), LeaseState::Lost);
+    assert_eq!(*state.borrow(), crate::LeaseState::Lost);
     keeper.revoke().await.unwrap();
 }
 
@@ -397,11 +396,12 @@ impl crate::TypedKey for CounterKey {
 }
 
 #[tokio::test]
+#[allow(deprecated)]
 async fn reading_arms_the_guard_and_a_conflict_runs_the_closure_again() {
     let kv = MemKv::new();
     let mut runs = 0;
     let add = |by: u32| Counter { count: by, extra: Default::default() };
-    let count = transact::<u32, std::convert::Infallible>(&kv, async |tx| {
+    let count = crate::transact::<u32, std::convert::Infallible>(&kv, async |tx| {
         runs += 1;
         let was = tx.get(&CounterKey).await?.map_or(0, |counter| counter.count);
         if runs == 1 {

@@ -49,58 +49,38 @@ pub struct Compare {
 }
 
 impl Compare {
+    fn new(range: KeyRange, result: CompareResult, target: CompareTarget) -> Self {
+        Self { range, result, target }
+    }
+
     /// Requires that the key does not exist.
     pub fn absent(key: impl Into<Bytes>) -> Self {
-        Self {
-            range: KeyRange::one(key),
-            result: CompareResult::Equal,
-            target: CompareTarget::CreateRevision(0),
-        }
+        Self::new(KeyRange::one(key), CompareResult::Equal, CompareTarget::CreateRevision(0))
     }
 
     /// Requires that the key exists.
     pub fn exists(key: impl Into<Bytes>) -> Self {
-        Self {
-            range: KeyRange::one(key),
-            result: CompareResult::Greater,
-            target: CompareTarget::CreateRevision(0),
-        }
+        Self::new(KeyRange::one(key), CompareResult::Greater, CompareTarget::CreateRevision(0))
     }
 
     /// Requires that the key was last written at `revision`. With 0, the key must not exist.
     pub fn unchanged(key: impl Into<Bytes>, revision: Revision) -> Self {
-        Self {
-            range: KeyRange::one(key),
-            result: CompareResult::Equal,
-            target: CompareTarget::ModRevision(revision),
-        }
+        Self::new(KeyRange::one(key), CompareResult::Equal, CompareTarget::ModRevision(revision))
     }
 
     /// Requires that the key was created at `revision`, for example to check that an incarnation or epoch is current.
     pub fn created_at(key: impl Into<Bytes>, revision: Revision) -> Self {
-        Self {
-            range: KeyRange::one(key),
-            result: CompareResult::Equal,
-            target: CompareTarget::CreateRevision(revision),
-        }
+        Self::new(KeyRange::one(key), CompareResult::Equal, CompareTarget::CreateRevision(revision))
     }
 
     /// Requires that the key created at `revision` has since been deleted or recreated.
     pub fn not_created_at(key: impl Into<Bytes>, revision: Revision) -> Self {
-        Self {
-            range: KeyRange::one(key),
-            result: CompareResult::NotEqual,
-            target: CompareTarget::CreateRevision(revision),
-        }
+        Self::new(KeyRange::one(key), CompareResult::NotEqual, CompareTarget::CreateRevision(revision))
     }
 
     /// Requires that no key starts with `prefix`.
     pub fn empty_prefix(prefix: impl Into<Bytes>) -> Self {
-        Self {
-            range: KeyRange::prefix(prefix),
-            result: CompareResult::Equal,
-            target: CompareTarget::CreateRevision(0),
-        }
+        Self::new(KeyRange::prefix(prefix), CompareResult::Equal, CompareTarget::CreateRevision(0))
     }
 }
 

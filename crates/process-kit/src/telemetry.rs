@@ -37,10 +37,7 @@ impl ConfigValue for LogFormat {
     }
 
     fn show(&self) -> String {
-        match self {
-            Self::Text => "\"text\"".into(),
-            Self::Json => "\"json\"".into(),
-        }
+        format!("\"{self:?}\"").to_ascii_lowercase()
     }
 }
 

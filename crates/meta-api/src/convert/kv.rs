@@ -25,14 +25,8 @@ pub fn key_value_into_wire(kv: KeyValue) -> mvccpb::KeyValue {
 
 /// Converts a key-value pair from protobuf.
 pub fn key_value_from_wire(kv: mvccpb::KeyValue) -> Arc<KeyValue> {
-    Arc::new(KeyValue {
-        key: kv.key,
-        value: kv.value,
-        create_revision: kv.create_revision,
-        mod_revision: kv.mod_revision,
-        version: kv.version,
-        lease: kv.lease,
-    })
+    let mvccpb::KeyValue { key, create_revision, mod_revision, version, value, lease } = kv;
+    Arc::new(KeyValue { key, value, create_revision, mod_revision, version, lease })
 }
 
 /// Converts a range request from protobuf. Rejects an empty key and an unknown sort order or target.
@@ -121,26 +115,14 @@ pub fn range_reply_from_wire(response: pb::RangeResponse) -> RangeReply {
 
 /// Converts a put request from protobuf, without validating it.
 pub fn put_request_from_wire(request: pb::PutRequest) -> PutRequest {
-    PutRequest {
-        key: request.key,
-        value: request.value,
-        lease: request.lease,
-        prev_kv: request.prev_kv,
-        ignore_value: request.ignore_value,
-        ignore_lease: request.ignore_lease,
-    }
+    let pb::PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease } = request;
+    PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease }
 }
 
 /// Converts a put request to protobuf.
 pub fn put_request_to_wire(request: PutRequest) -> pb::PutRequest {
-    pb::PutRequest {
-        key: request.key,
-        value: request.value,
-        lease: request.lease,
-        prev_kv: request.prev_kv,
-        ignore_value: request.ignore_value,
-        ignore_lease: request.ignore_lease,
-    }
+    let PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease } = request;
+    pb::PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease }
 }
 
 /// Converts a put response to protobuf.

@@ -83,29 +83,18 @@ fn compare_from_wire(compare: pb::Compare) -> Result<Compare, WireError> {
         Ok(WireResult::NotEqual) => CompareResult::NotEqual,
         Err(_) => return Err(WireError::UnknownEnum { field: "compare result", value: compare.result }),
     };
-    let given = compare.target_union;
-    let target = match WireTarget::try_from(compare.target) {
-        Ok(WireTarget::Version) => CompareTarget::Version(match given {
-            Some(Union::Version(n)) => n,
-            _ => 0,
-        }),
-        Ok(WireTarget::Create) => CompareTarget::CreateRevision(match given {
-            Some(Union::CreateRevision(n)) => n,
-            _ => 0,
-        }),
-        Ok(WireTarget::Mod) => CompareTarget::ModRevision(match given {
-            Some(Union::ModRevision(n)) => n,
-            _ => 0,
-        }),
-        Ok(WireTarget::Lease) => CompareTarget::Lease(match given {
-            Some(Union::Lease(n)) => n,
-            _ => 0,
-        }),
-        Ok(WireTarget::Value) => CompareTarget::Value(match given {
-            Some(Union::Value(value)) => value,
-            _ => Default::default(),
-        }),
-        Err(_) => return Err(WireError::UnknownEnum { field: "compare target", value: compare.target }),
+    let unknown = |_| WireError::UnknownEnum { field: "compare target", value: compare.target };
+    let target = match (WireTarget::try_from(compare.target).map_err(unknown)?, compare.target_union) {
+        (WireTarget::Version, Some(Union::Version(n))) => CompareTarget::Version(n),
+        (WireTarget::Version, _) => CompareTarget::Version(0),
+        (WireTarget::Create, Some(Union::CreateRevision(n))) => CompareTarget::CreateRevision(n),
+        (WireTarget::Create, _) => CompareTarget::CreateRevision(0),
+        (WireTarget::Mod, Some(Union::ModRevision(n))) => CompareTarget::ModRevision(n),
+        (WireTarget::Mod, _) => CompareTarget::ModRevision(0),
+        (WireTarget::Lease, Some(Union::Lease(n))) => CompareTarget::Lease(n),
+        (WireTarget::Lease, _) => CompareTarget::Lease(0),
+        (WireTarget::Value, Some(Union::Value(value))) => CompareTarget::Value(value),
+        (WireTarget::Value, _) => CompareTarget::Value(Default::default()),
     };
     Ok(Compare { range, result, target })
 }

@@ -344,10 +344,9 @@ pub(super) fn error_of(status: &Status) -> KvError {
     }
     let explained = |message| tls_kit::explain(status).unwrap_or(message);
     match classify(status) {
-        ErrorClass::Rejected { code, message } => KvError::Rejected { code, message },
-        ErrorClass::Compacted { compact_revision } => KvError::Compacted { compact_revision },
         ErrorClass::NotSent(message) => KvError::NotSent(explained(message)),
         ErrorClass::Unknown(message) => KvError::Unknown(explained(message)),
+        class @ (ErrorClass::Rejected { .. } | ErrorClass::Compacted { .. }) => class.into(),
     }
 }
 

@@ -13,7 +13,7 @@ use meta_types::LeaseId;
 use tonic::{Response, Status};
 
 use super::EtcdKv;
-use super::connection::{Repeat, timed};
+use super::connection::Repeat;
 use super::login::Line;
 use crate::inspect::{Alarm, Inspect, Member, MemberStatus};
 use crate::kv::{KvError, Usage};
@@ -56,23 +56,17 @@ impl Inspect for EtcdKv {
     }
 
     async fn alarms(&self) -> Result<Vec<Alarm>, KvError> {
-        let call = |channel: Line, limit| {
-            // The default action is GET.
-            let request = timed(pb::AlarmRequest::default(), limit);
-            async move { MaintenanceClient::new(channel).alarm(request).await }
-        };
-        let raised = self.connections.call(Repeat::Always, call).await?.into_inner().alarms;
+        let send = |line, request| async move { MaintenanceClient::new(line).alarm(request).await };
+        // The default action is GET.
+        let raised = self.unary(Repeat::Always, pb::AlarmRequest::default(), send).await?.alarms;
         Ok(raised.iter().map(|it| Alarm { member: it.member_id, kind: it.alarm().as_str_name() }).collect())
     }
 
     async fn leases(&self) -> Result<Vec<LeaseId>, KvError> {
-        let call = |channel: Line, limit| {
-            let request = timed(pb::LeaseLeasesRequest {}, limit);
-            async move {
-                LeaseClient::new(channel).max_decoding_message_size(usize::MAX).lease_leases(request).await
-            }
+        let send = |line, request| async move {
+            LeaseClient::new(line).max_decoding_message_size(usize::MAX).lease_leases(request).await
         };
-        let leases = self.connections.call(Repeat::Always, call).await?.into_inner().leases;
+        let leases = self.unary(Repeat::Always, pb::LeaseLeasesRequest {}, send).await?.leases;
         Ok(leases.iter().map(|lease| lease.id).collect())
     }
 }

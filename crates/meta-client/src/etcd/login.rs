@@ -15,6 +15,8 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
+use super::connection::timed;
+
 /// A channel that attaches the client's token to every call.
 pub type Line = InterceptedService<Channel, Token>;
 
@@ -104,10 +106,8 @@ impl Token {
         channel: Channel,
         limit: Duration,
     ) -> Result<(), Status> {
-        let mut request = Request::new(request);
-        request.set_timeout(limit);
         let token =
-            match AuthClient::new(channel).authenticate(request).await {
+            match AuthClient::new(channel).authenticate(timed(request, limit)).await {
                 Ok(response) => {
                     let token = response.into_inner().token.parse();
                     Some(token.map_err(|_| {

@@ -50,10 +50,7 @@ async fn open_with_failover(
     request: &WatchRequest,
 ) -> Result<OpenStream, KvError> {
     let call = |_, _| open(connections, request);
-    match connections.call(Repeat::Always, call).await? {
-        Ok(open) => Ok(open),
-        Err(compacted) => Err(compacted),
-    }
+    connections.call(Repeat::Always, call).await?
 }
 
 /// Opens a watch on the current replica. The inner error is final, and the outer one may be retried.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream};
-use meta_api::status::{ErrorClass, classify, refusal_to_status};
+use meta_api::status::{classify, refusal_to_status};
 use meta_types::{
     DeleteRangeReply, DeleteRangeRequest, LeaseId, Op, OpReply, PutReply, PutRequest, RangeReply,
     RangeRequest, Rejection, Revision, Txn, TxnReply,
@@ -87,12 +87,7 @@ impl MemKv {
 
 /// Converts a rejection to the error that the network client would return.
 fn rejected(rejection: Rejection) -> KvError {
-    match classify(&refusal_to_status(&rejection)) {
-        ErrorClass::Rejected { code, message } => KvError::Rejected { code, message },
-        ErrorClass::Compacted { compact_revision } => KvError::Compacted { compact_revision },
-        ErrorClass::NotSent(message) => KvError::NotSent(message),
-        ErrorClass::Unknown(message) => KvError::Unknown(message),
-    }
+    classify(&refusal_to_status(&rejection)).into()
 }
 
 fn wrong_reply() -> KvError {
