@@ -9,6 +9,14 @@ use crate::node::handle::RaftHandle;
 pub type DiskRoom = DiskSpace;
 
 impl RaftHandle {
+    /// Returns the current lease time with the leader's term. Returns `None` if this replica is not the leader, or has
+    /// not applied an entry of its term yet.
+    #[deprecated(note = "the leader stamps each entry itself")]
+    pub fn lease_stamp(&self) -> Option<meta_types::LeaseStamp> {
+        let leader = self.inner.raft.as_leader().ok()?;
+        self.inner.lease_clock.stamp(leader.term())
+    }
+
     /// Former name of [`RaftHandle::disk_space`].
     #[doc(hidden)]
     #[deprecated(note = "renamed to `disk_space`")]

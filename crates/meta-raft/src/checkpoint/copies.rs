@@ -26,12 +26,13 @@ use serde::{Deserialize, Serialize};
 use super::receive::read_offer;
 use super::storage::{READ_BYTES, Storage};
 use super::transfer::{
-    self, Fetch, LISTED_BYTES, ReceiverMessage, SILENCE, SenderMessage, UNKNOWN_PROTOCOL, invalid,
-    read_frame, with_keep_alives, write_frame, write_message,
+    self, Fetch, LISTED_BYTES, ReceiverMessage, SILENCE, SenderMessage, invalid, read_frame,
+    with_keep_alives, write_frame, write_message,
 };
 use crate::seams::workers::{Workers, blocking};
 use crate::transport::link::Stream;
 use crate::transport::message::{Hello, PROTOCOL_OF_REPAIR, Purpose};
+use crate::transport::peer_error::PeerError;
 use crate::transport::peers::Peers;
 use crate::types::EntryPayload;
 use crate::types::payload::{decode_batch, decode_entry};
@@ -185,7 +186,7 @@ impl Search {
                 break;
             }
             let asked = match self.ask(peers, addr).await {
-                Err(error) if error.to_string().starts_with(UNKNOWN_PROTOCOL) => {
+                Err(error) if matches!(PeerError::of(&error), Some(PeerError::UnknownProtocol(_))) => {
                     self.take_from_checkpoint(peers, addr, index).await
                 }
                 asked => asked,

@@ -22,6 +22,7 @@ use crate::retry;
 use crate::seams::workers::{Workers, blocking};
 use crate::transport::link::Stream;
 use crate::transport::message::Purpose;
+use crate::transport::peer_error::PeerError;
 use crate::transport::peers::Peers;
 use crate::types::Vote;
 
@@ -119,7 +120,7 @@ impl Push<'_> {
 
 /// True if the receiver reported that it cannot store the checkpoint.
 pub(crate) fn is_rejection(error: &io::Error) -> bool {
-    error.to_string().starts_with(transfer::CANNOT_STORE)
+    matches!(PeerError::of(error), Some(PeerError::CannotStore(_)))
 }
 
 /// Returns the steps of an incremental checkpoint, or `None` for a full one.
@@ -214,7 +215,7 @@ async fn read_response<R: AsyncRead + Unpin>(
             }
             ReceiverMessage::Installed(vote) => return Ok(Response::Installed(vote.into())),
             ReceiverMessage::Resume(records) => return Ok(Response::Resume(records)),
-            ReceiverMessage::Failed(reason) => return Err(io::Error::other(reason)),
+            ReceiverMessage::Failed(reason) => return Err(PeerError::decode(reason, io::ErrorKind::Other)),
             ReceiverMessage::Working => {}
         }
     }

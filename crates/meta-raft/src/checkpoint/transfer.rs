@@ -31,7 +31,7 @@
 //! when it writes another checkpoint. The transfer continues with the same checkpoint even if a newer one exists, and
 //! the leader keeps the log after it: see `maintenance::checkpoints`.
 //!
-//! After a failure that starts with [`CANNOT_STORE`], the leader backs off, and then offers its newest checkpoint.
+//! After [`PeerError::CannotStore`], the leader backs off, and then offers its newest checkpoint.
 //!
 //! A peer that rejects [`PROTOCOL_OF_RESUME`] is served with protocol 1: `Start` replaces `Offer`, there is no
 //! `Resume`, a fetch request is only the index, and a replica that fetches sends no keep-alives.
@@ -50,6 +50,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
 use crate::transport::frame::{self, Frame, Outgoing};
 use crate::transport::message::{Hello, PROTOCOL_OF_RESUME, Purpose};
+use crate::transport::peer_error::PeerError;
 use crate::transport::peers::Peers;
 use crate::transport::wire::WireVote;
 use crate::transport::{idle, link};
@@ -61,11 +62,6 @@ const KEEP_ALIVE: Duration = Duration::from_secs(1);
 pub(crate) const SILENCE: Duration = Duration::from_secs(5);
 /// How long an interrupted transfer can be resumed.
 pub(crate) const RESUME_WINDOW: Duration = Duration::from_secs(600);
-/// Prefix of the rejection of a hello with an unknown protocol. Replicas of all releases must keep this text.
-pub(super) const UNKNOWN_PROTOCOL: &str = "peer protocol ";
-/// Prefix of the reason in `Failed` if the receiver itself is at fault, for example because its disk is full. Replicas of
-/// all releases must keep this text.
-pub(crate) const CANNOT_STORE: &str = "cannot store the checkpoint: ";
 /// Bytes of the two lengths before each record.
 pub(crate) const RECORD_PREFIX_BYTES: usize = 8;
 /// Bytes of one record in a list.
@@ -263,9 +259,8 @@ pub(crate) async fn connect(
     let legacy = peers.me.hello(purpose, to);
     let hello = Hello { protocol: PROTOCOL_OF_RESUME, ..legacy.clone() };
     match peers.open(&hello, addr).await {
-        // Only the text identifies the reason. Falling back on every rejection would disable resuming with a peer that
-        // was still starting.
-        Err(error) if error.to_string().starts_with(UNKNOWN_PROTOCOL) => {
+        // Falling back on every rejection would disable resuming with a peer that was still starting.
+        Err(error) if matches!(PeerError::of(&error), Some(PeerError::UnknownProtocol(_))) => {
             Ok((peers.open(&legacy, addr).await?, false))
         }
         opened => Ok((opened?, true)),

@@ -16,12 +16,13 @@ use crate::checkpoint::receive::{self, Receiver};
 use crate::checkpoint::send;
 use crate::checkpoint::store::{CheckpointData, Checkpoints};
 use crate::checkpoint::transfer::{
-    self, CANNOT_STORE, Fetch, Fingerprint, Offer, ReceiverMessage, SenderMessage, invalid, read_frame,
-    with_keep_alives, write_message,
+    self, Fetch, Fingerprint, Offer, ReceiverMessage, SenderMessage, invalid, read_frame, with_keep_alives,
+    write_message,
 };
 use crate::seams::workers::blocking;
 use crate::transport::link::Stream;
 use crate::transport::message::PROTOCOL_OF_RESUME;
+use crate::transport::peer_error::CANNOT_STORE;
 use crate::types::{SnapshotMeta, Vote, log_id};
 
 /// A replica that fetches with protocol 1 sends no keep-alives, and gives up after this long.

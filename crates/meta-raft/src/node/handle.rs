@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use meta_core::Core;
 use meta_store::Wal;
-use meta_types::{Command, LeaseStamp, Outcome};
+use meta_types::{Command, Outcome};
 use parking_lot::RwLock;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -130,13 +130,6 @@ impl RaftHandle {
     /// Subscribes to the index of the last applied entry.
     pub fn applied(&self) -> watch::Receiver<Option<u64>> {
         self.inner.state.applied()
-    }
-
-    /// Returns the current lease time with the leader's term. Returns `None` if this replica is not the leader, or has
-    /// not applied an entry of its term yet.
-    pub fn lease_stamp(&self) -> Option<LeaseStamp> {
-        let leader = self.inner.raft.as_leader().ok()?;
-        self.inner.lease_clock.stamp(leader.term())
     }
 
     /// Returns latency statistics of the log's syncs.

@@ -39,6 +39,7 @@ use crate::transport::message::{
     Forwarded, Hello, HelloReply, MAGIC, MembershipResponse, NotLeader, PROTOCOL, PROTOCOL_OF_ADMISSION,
     PROTOCOL_OF_FORMATION, PROTOCOL_OF_REPAIR, PROTOCOL_OF_RESUME, Purpose, Reply, Request,
 };
+use crate::transport::peer_error::UNKNOWN_PROTOCOL;
 use crate::types::{LogId, TypeConfig};
 
 /// A connection that is idle for this long is closed. A live peer reconnects.
@@ -188,9 +189,8 @@ impl PeerServer {
             && matches!(hello.purpose, Purpose::Checkpoint | Purpose::FetchCheckpoint);
         let is_repair = hello.protocol == PROTOCOL_OF_REPAIR && hello.purpose == Purpose::FetchCheckpoint;
         if hello.protocol != PROTOCOL && !is_discovery && !is_resumable && !is_repair {
-            // Peers match the prefix of this text: see `checkpoint::transfer::connect`.
             return Some(format!(
-                "peer protocol {} is not supported; this replica uses {PROTOCOL}",
+                "{UNKNOWN_PROTOCOL}{} is not supported; this replica uses {PROTOCOL}",
                 hello.protocol
             ));
         }

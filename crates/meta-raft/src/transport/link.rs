@@ -26,6 +26,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::frame::{self, Frame, Outgoing};
 use super::message::{Hello, HelloReply, Reply, Request};
 use super::meter::{Metered, PeerMeter};
+use super::peer_error::PeerError;
 use crate::retry;
 use crate::seams::net::{Connection, Net};
 
@@ -275,7 +276,9 @@ pub(crate) async fn open(net: &dyn Net, hello: &Hello, addr: &str, timeout: Dura
             None => Err(io::ErrorKind::UnexpectedEof.into()),
             Some(reply) => match reply.head::<HelloReply>()? {
                 HelloReply::Welcome => Ok(stream),
-                HelloReply::Rejected(reason) => Err(io::Error::new(io::ErrorKind::PermissionDenied, reason)),
+                HelloReply::Rejected(reason) => {
+                    Err(PeerError::decode(reason, io::ErrorKind::PermissionDenied))
+                }
             },
         }
     });

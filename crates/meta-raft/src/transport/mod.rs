@@ -11,5 +11,6 @@ pub(crate) mod idle;
 pub(crate) mod link;
 pub(crate) mod message;
 pub(crate) mod meter;
+pub(crate) mod peer_error;
 pub(crate) mod peers;
 pub(crate) mod wire;

@@ -1,0 +1,50 @@
+//! Decodes the errors that a peer reports.
+//!
+//! The wire format has only a text. Its prefix serves as the error code, so replicas of all releases must keep the prefixes.
+
+use std::io;
+
+/// Prefix of the rejection of a hello with an unknown protocol.
+pub(crate) const UNKNOWN_PROTOCOL: &str = "peer protocol ";
+/// Prefix of the failure of a checkpoint transfer if the receiver is at fault, for example because its disk is full.
+pub(crate) const CANNOT_STORE: &str = "cannot store the checkpoint: ";
+
+/// An error that a peer reported. It is the payload of an [`io::Error`].
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) enum PeerError {
+    UnknownProtocol(String),
+    CannotStore(String),
+    Other(String),
+}
+
+impl PeerError {
+    pub(crate) fn decode(reason: String, kind: io::ErrorKind) -> io::Error {
+        let error = match reason {
+            _ if reason.starts_with(UNKNOWN_PROTOCOL) => Self::UnknownProtocol(reason),
+            _ if reason.starts_with(CANNOT_STORE) => Self::CannotStore(reason),
+            _ => Self::Other(reason),
+        };
+        io::Error::new(kind, error)
+    }
+
+    pub(crate) fn of(error: &io::Error) -> Option<&Self> {
+        error.get_ref()?.downcast_ref()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_texts_of_earlier_releases_are_decoded() {
+        let decode = |reason: &str| PeerError::decode(reason.to_owned(), io::ErrorKind::Other);
+        let old = decode("peer protocol 2 is not supported; this replica uses 1");
+        assert!(matches!(PeerError::of(&old), Some(PeerError::UnknownProtocol(_))));
+        let full = decode("cannot store the checkpoint: no space");
+        assert!(matches!(PeerError::of(&full), Some(PeerError::CannotStore(_))));
+        assert_eq!(full.to_string(), "cannot store the checkpoint: no space");
+        assert!(matches!(PeerError::of(&decode("starting")), Some(PeerError::Other(_))));
+    }
+}
