@@ -11,11 +11,22 @@ pub(crate) mod policy;
 pub(crate) mod roles;
 pub(crate) mod tokens;
 
+use std::error::Error as _;
+use std::sync::Arc;
+
 use meta_api::status::refusal_to_status;
 use meta_types::{AuthRejection, Rejection};
 use tonic::Status;
 
 /// Returns etcd's status for an authentication or authorization error.
 pub(crate) fn auth_error(rejection: AuthRejection) -> Status {
-    refusal_to_status(&Rejection::Auth(rejection))
+    let rejection = Rejection::Auth(rejection);
+    let mut status = refusal_to_status(&rejection);
+    status.set_source(Arc::new(rejection));
+    status
+}
+
+/// Returns the rejection from which [`auth_error`] made `status`. Its code is ambiguous, as in etcd.
+pub(crate) fn rejection_of(status: &Status) -> Option<AuthRejection> {
+    if let Rejection::Auth(rejection) = status.source()?.downcast_ref()? { Some(*rejection) } else { None }
 }

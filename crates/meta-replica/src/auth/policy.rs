@@ -6,11 +6,11 @@ use meta_types::{AuthRejection, Identity, KeyRange};
 use tls_kit::Role;
 use tonic::{Code, Status};
 
-use super::auth_error;
 use super::caller::Caller;
 use super::need::Need;
 use super::roles::{DISPATCHER, NODE, Profile};
 use super::tokens::Tokens;
+use super::{auth_error, rejection_of};
 
 const NO_CREDENTIAL: &str = "metastore: this cluster is secured: present a client certificate";
 
@@ -42,7 +42,7 @@ impl From<Status> for Denial {
 /// True if `status` reports a missing or invalid credential, or a missing permission.
 pub(crate) fn is_denial(status: &Status) -> bool {
     matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated)
-        || status.message() == AuthRejection::NoUser.to_string()
+        || rejection_of(status) == Some(AuthRejection::NoUser)
 }
 
 /// Decides which credentials a replica accepts.

@@ -24,9 +24,6 @@ impl ConfigValue for SnapshotFormat {
     }
 
     fn show(&self) -> String {
-        match self {
-            Self::Native => "\"native\"".into(),
-            Self::Etcd => "\"etcd\"".into(),
-        }
+        format!("\"{self:?}\"").to_ascii_lowercase()
     }
 }

@@ -11,6 +11,7 @@ use crate::auth::auth_error;
 use crate::auth::caller::Caller;
 use crate::auth::login_limit::Source;
 use crate::auth::passwords;
+use crate::auth::rejection_of;
 use crate::auth::tokens::Grant;
 use crate::rpc::deadline::Deadline;
 
@@ -82,6 +83,6 @@ fn rate_limited(wait: Duration) -> Status {
 
 /// True if a login failed because of its credentials or the rate limit, not because the cluster is unavailable.
 fn is_rejection(status: &Status) -> bool {
-    let is = |rejection: AuthRejection| status.message() == rejection.to_string();
-    is(AuthRejection::Failed) || is(AuthRejection::NoPassword) || status.code() == Code::ResourceExhausted
+    matches!(rejection_of(status), Some(AuthRejection::Failed | AuthRejection::NoPassword))
+        || status.code() == Code::ResourceExhausted
 }

@@ -32,6 +32,7 @@ use self::consensus::Consensus;
 use self::quota::Quota;
 use self::space::{SpaceGate, growth};
 use self::values::read_disk;
+use crate::auth::auth_error;
 use crate::auth::caller::Caller;
 use crate::auth::login_limit::LoginLimit;
 use crate::auth::need::Need;
@@ -86,6 +87,16 @@ impl Context {
     /// Starts timing a call.
     pub(crate) fn begin(&self, rpc: Rpc) -> CallTimer<'_> {
         self.metrics.begin(&*self.clock, rpc)
+    }
+
+    /// Runs a call, and records its latency or failure.
+    pub(crate) async fn timed<T>(
+        &self,
+        rpc: Rpc,
+        call: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
+        let timer = self.begin(rpc);
+        timer.ended(call.await)
     }
 
     /// Returns the latest revision that this replica has applied.
@@ -148,6 +159,16 @@ impl Context {
         }
     }
 
+    /// Waits until the local state is recent enough for a read. Fails during a CORRUPT alarm.
+    pub(crate) async fn confirm_read(&self, is_local: bool, deadline: &Deadline) -> Result<(), Status> {
+        if is_local {
+            self.serving(deadline).await?;
+        } else {
+            self.read_index(deadline).await?;
+        }
+        self.check_alarms().map(drop)
+    }
+
     /// Returns true during a NOSPACE alarm, and fails during a CORRUPT alarm.
     pub(crate) fn check_alarms(&self) -> Result<bool, Status> {
         let core = self.core.read();
@@ -205,6 +226,7 @@ impl Context {
                 Ok(response) => Ok((outcome.revision, response)),
                 // Deduplication no longer tracks this sequence number, so an earlier copy may have been applied.
                 Err(Rejection::OriginRetired | Rejection::BelowLowWater) => Err(outcome_unknown()),
+                Err(Rejection::Auth(rejection)) => Err(auth_error(rejection)),
                 Err(rejection) => Err(refusal_to_status(&rejection)),
             }
         })

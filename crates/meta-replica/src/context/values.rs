@@ -7,7 +7,7 @@ use meta_api::status::refusal_to_status;
 use meta_core::{Found, LoadError, Loaded, Lookup, MAX_LOAD_BYTES, Needs, Snapshot};
 use meta_raft::{BoxFuture, Workers, blocking};
 use meta_types::limits::RequestLimits;
-use meta_types::{Command, Txn};
+use meta_types::{Command, Op, Txn};
 use tonic::Status;
 
 use super::Context;
@@ -137,4 +137,10 @@ impl Context {
         let (succeeded, lookups) = evaluated.map_err(|error| refusal_to_status(&error))?;
         Ok((succeeded, self.load_all(lookups, deadline).await?))
     }
+}
+
+/// True if a transaction consists only of serializable ranges.
+pub(crate) fn is_local(txn: &Txn) -> bool {
+    let mut ops = txn.ops().peekable();
+    ops.peek().is_some() && ops.all(|op| matches!(op, Op::Range(range) if range.serializable))
 }

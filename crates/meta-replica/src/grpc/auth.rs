@@ -17,6 +17,7 @@ use crate::auth::need::Need;
 use crate::auth::passwords::CLEARED;
 use crate::auth::policy::Principal;
 use crate::context::Context;
+use crate::rpc::Reply;
 
 /// etcd's error for a permission with an empty key or a range that contains no key.
 const INVALID_PERMISSION_RANGE: &str = "etcdserver: invalid auth management";
@@ -25,7 +26,6 @@ const INVALID_PERMISSION_RANGE: &str = "etcdserver: invalid auth management";
 #[derive(Clone)]
 pub(crate) struct AuthService(pub(crate) Arc<Context>);
 
-type RpcResult<T> = Result<Response<T>, Status>;
 type Header = Option<pb::ResponseHeader>;
 
 impl AuthService {
@@ -111,29 +111,20 @@ fn permissions(users: &Users, role: &str) -> Result<Vec<authpb::Permission>, Aut
 
 #[tonic::async_trait]
 impl Auth for AuthService {
-    async fn auth_enable(
-        &self,
-        request: Request<pb::AuthEnableRequest>,
-    ) -> RpcResult<pb::AuthEnableResponse> {
+    async fn auth_enable(&self, request: Request<pb::AuthEnableRequest>) -> Reply<pb::AuthEnableResponse> {
         let change = AuthChange::Enable { token_key: self.0.passwords.random() };
         let header = self.change(&request, change).await?;
         Ok(Response::new(pb::AuthEnableResponse { header }))
     }
 
-    async fn auth_disable(
-        &self,
-        request: Request<pb::AuthDisableRequest>,
-    ) -> RpcResult<pb::AuthDisableResponse> {
+    async fn auth_disable(&self, request: Request<pb::AuthDisableRequest>) -> Reply<pb::AuthDisableResponse> {
         let header = self.change(&request, AuthChange::Disable).await?;
         Ok(Response::new(pb::AuthDisableResponse { header }))
     }
 
     /// Needs no token unless the cluster is secured, so that a client can find out whether it must log in. An invalid
     /// token is rejected.
-    async fn auth_status(
-        &self,
-        request: Request<pb::AuthStatusRequest>,
-    ) -> RpcResult<pb::AuthStatusResponse> {
+    async fn auth_status(&self, request: Request<pb::AuthStatusRequest>) -> Reply<pb::AuthStatusResponse> {
         let context = &self.0;
         let deadline = context.admit(&request)?;
         context.read_index(&deadline).await?;
@@ -149,7 +140,7 @@ impl Auth for AuthService {
     async fn authenticate(
         &self,
         request: Request<pb::AuthenticateRequest>,
-    ) -> RpcResult<pb::AuthenticateResponse> {
+    ) -> Reply<pb::AuthenticateResponse> {
         let context = &self.0;
         let deadline = context.admit(&request)?;
         let caller = Caller::of(&request);
@@ -158,7 +149,7 @@ impl Auth for AuthService {
         Ok(Response::new(pb::AuthenticateResponse { header: context.header(context.revision()), token }))
     }
 
-    async fn user_add(&self, request: Request<pb::AuthUserAddRequest>) -> RpcResult<pb::AuthUserAddResponse> {
+    async fn user_add(&self, request: Request<pb::AuthUserAddRequest>) -> Reply<pb::AuthUserAddResponse> {
         self.admit_admin(&request, "UserAdd").await?;
         let pb::AuthUserAddRequest { name, password, options, hashed_password } = request.get_ref().clone();
         let password = match options {
@@ -173,7 +164,7 @@ impl Auth for AuthService {
         Ok(Response::new(pb::AuthUserAddResponse { header }))
     }
 
-    async fn user_get(&self, request: Request<pb::AuthUserGetRequest>) -> RpcResult<pb::AuthUserGetResponse> {
+    async fn user_get(&self, request: Request<pb::AuthUserGetRequest>) -> Reply<pb::AuthUserGetResponse> {
         let name = &request.get_ref().name;
         let roles = |users: &Users| {
             let user = users.users().get(name).ok_or(AuthRejection::UserNotFound)?;
@@ -183,10 +174,7 @@ impl Auth for AuthService {
         Ok(Response::new(pb::AuthUserGetResponse { header, roles }))
     }
 
-    async fn user_list(
-        &self,
-        request: Request<pb::AuthUserListRequest>,
-    ) -> RpcResult<pb::AuthUserListResponse> {
+    async fn user_list(&self, request: Request<pb::AuthUserListRequest>) -> Reply<pb::AuthUserListResponse> {
         let names = |users: &Users| Ok(users.users().keys().cloned().collect());
         let (header, users) = self.read(&request, "UserList", |_, _| false, names).await?;
         Ok(Response::new(pb::AuthUserListResponse { header, users }))
@@ -195,7 +183,7 @@ impl Auth for AuthService {
     async fn user_delete(
         &self,
         request: Request<pb::AuthUserDeleteRequest>,
-    ) -> RpcResult<pb::AuthUserDeleteResponse> {
+    ) -> Reply<pb::AuthUserDeleteResponse> {
         let name = request.get_ref().name.clone();
         let header = self.change(&request, AuthChange::DeleteUser { name }).await?;
         Ok(Response::new(pb::AuthUserDeleteResponse { header }))
@@ -204,7 +192,7 @@ impl Auth for AuthService {
     async fn user_change_password(
         &self,
         request: Request<pb::AuthUserChangePasswordRequest>,
-    ) -> RpcResult<pb::AuthUserChangePasswordResponse> {
+    ) -> Reply<pb::AuthUserChangePasswordResponse> {
         self.admit_admin(&request, "UserChangePassword").await?;
         let pb::AuthUserChangePasswordRequest { name, password, hashed_password } = request.get_ref().clone();
         // As in etcd, a request without a password disables login instead of setting the empty password.
@@ -217,7 +205,7 @@ impl Auth for AuthService {
     async fn user_grant_role(
         &self,
         request: Request<pb::AuthUserGrantRoleRequest>,
-    ) -> RpcResult<pb::AuthUserGrantRoleResponse> {
+    ) -> Reply<pb::AuthUserGrantRoleResponse> {
         let pb::AuthUserGrantRoleRequest { user, role } = request.get_ref().clone();
         let header = self.change(&request, AuthChange::GrantRole { user, role }).await?;
         Ok(Response::new(pb::AuthUserGrantRoleResponse { header }))
@@ -226,19 +214,19 @@ impl Auth for AuthService {
     async fn user_revoke_role(
         &self,
         request: Request<pb::AuthUserRevokeRoleRequest>,
-    ) -> RpcResult<pb::AuthUserRevokeRoleResponse> {
+    ) -> Reply<pb::AuthUserRevokeRoleResponse> {
         let pb::AuthUserRevokeRoleRequest { name: user, role } = request.get_ref().clone();
         let header = self.change(&request, AuthChange::RevokeRole { user, role }).await?;
         Ok(Response::new(pb::AuthUserRevokeRoleResponse { header }))
     }
 
-    async fn role_add(&self, request: Request<pb::AuthRoleAddRequest>) -> RpcResult<pb::AuthRoleAddResponse> {
+    async fn role_add(&self, request: Request<pb::AuthRoleAddRequest>) -> Reply<pb::AuthRoleAddResponse> {
         let name = request.get_ref().name.clone();
         let header = self.change(&request, AuthChange::AddRole { name }).await?;
         Ok(Response::new(pb::AuthRoleAddResponse { header }))
     }
 
-    async fn role_get(&self, request: Request<pb::AuthRoleGetRequest>) -> RpcResult<pb::AuthRoleGetResponse> {
+    async fn role_get(&self, request: Request<pb::AuthRoleGetRequest>) -> Reply<pb::AuthRoleGetResponse> {
         let role = &request.get_ref().role;
         let has_role =
             |users: &Users, who: &str| users.users().get(who).is_some_and(|user| user.roles.contains(role));
@@ -247,10 +235,7 @@ impl Auth for AuthService {
         Ok(Response::new(pb::AuthRoleGetResponse { header, perm }))
     }
 
-    async fn role_list(
-        &self,
-        request: Request<pb::AuthRoleListRequest>,
-    ) -> RpcResult<pb::AuthRoleListResponse> {
+    async fn role_list(&self, request: Request<pb::AuthRoleListRequest>) -> Reply<pb::AuthRoleListResponse> {
         let names = |users: &Users| Ok(users.roles().keys().cloned().collect());
         let (header, roles) = self.read(&request, "RoleList", |_, _| false, names).await?;
         Ok(Response::new(pb::AuthRoleListResponse { header, roles }))
@@ -259,7 +244,7 @@ impl Auth for AuthService {
     async fn role_delete(
         &self,
         request: Request<pb::AuthRoleDeleteRequest>,
-    ) -> RpcResult<pb::AuthRoleDeleteResponse> {
+    ) -> Reply<pb::AuthRoleDeleteResponse> {
         let name = request.get_ref().role.clone();
         let header = self.change(&request, AuthChange::DeleteRole { name }).await?;
         Ok(Response::new(pb::AuthRoleDeleteResponse { header }))
@@ -268,7 +253,7 @@ impl Auth for AuthService {
     async fn role_grant_permission(
         &self,
         request: Request<pb::AuthRoleGrantPermissionRequest>,
-    ) -> RpcResult<pb::AuthRoleGrantPermissionResponse> {
+    ) -> Reply<pb::AuthRoleGrantPermissionResponse> {
         self.admit_admin(&request, "RoleGrantPermission").await?;
         let pb::AuthRoleGrantPermissionRequest { name: role, perm } = request.get_ref().clone();
         let permission = permission(perm)?;
@@ -279,7 +264,7 @@ impl Auth for AuthService {
     async fn role_revoke_permission(
         &self,
         request: Request<pb::AuthRoleRevokePermissionRequest>,
-    ) -> RpcResult<pb::AuthRoleRevokePermissionResponse> {
+    ) -> Reply<pb::AuthRoleRevokePermissionResponse> {
         let pb::AuthRoleRevokePermissionRequest { role, key, range_end: end } = request.get_ref().clone();
         let change = AuthChange::RevokePermission { role, range: KeyRange { key, end } };
         let header = self.change(&request, change).await?;

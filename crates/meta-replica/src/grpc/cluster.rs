@@ -16,6 +16,7 @@ use tonic::{Request, Response, Status};
 use crate::auth::caller::Caller;
 use crate::context::Context;
 use crate::metrics::Rpc;
+use crate::rpc::Reply;
 use crate::rpc::deadline::{Deadline, outcome_unknown};
 use crate::security::ReplicaSecurity;
 
@@ -24,8 +25,6 @@ const BAD_URLS: &str = "etcdserver: given member URLs are invalid";
 /// Handles `etcdserverpb.Cluster`.
 #[derive(Clone)]
 pub(crate) struct ClusterService(pub(crate) Arc<Context>);
-
-type RpcResult<T> = Result<Response<T>, Status>;
 
 impl ClusterService {
     /// Applies and audits a membership change, and returns the resulting members.
@@ -158,13 +157,9 @@ fn change_error(error: &ChangeError) -> Status {
 
 #[tonic::async_trait]
 impl Cluster for ClusterService {
-    async fn member_list(
-        &self,
-        request: Request<pb::MemberListRequest>,
-    ) -> RpcResult<pb::MemberListResponse> {
+    async fn member_list(&self, request: Request<pb::MemberListRequest>) -> Reply<pb::MemberListResponse> {
         let context = &self.0;
-        let call = context.begin(Rpc::MemberList);
-        let result = async {
+        let call = async {
             let deadline = context.admit_local(&request)?;
             // Any user may list the members, because clients use the list to discover endpoints.
             context.admit_user(&request, "MemberList")?;
@@ -174,15 +169,13 @@ impl Cluster for ClusterService {
             let members = self.to_wire(context.consensus.members());
             // As in etcd, the header's revision is 0: members are not part of the keyspace.
             Ok(Response::new(pb::MemberListResponse { header: context.header(0), members }))
-        }
-        .await;
-        call.ended(result)
+        };
+        context.timed(Rpc::MemberList, call).await
     }
 
-    async fn member_add(&self, request: Request<pb::MemberAddRequest>) -> RpcResult<pb::MemberAddResponse> {
+    async fn member_add(&self, request: Request<pb::MemberAddRequest>) -> Reply<pb::MemberAddResponse> {
         let context = &self.0;
-        let call = context.begin(Rpc::MemberAdd);
-        let result = async {
+        let call = async {
             let deadline = context.admit(&request)?;
             let caller = context.admit_admin_when_serving(&request, "MemberAdd", &deadline).await?;
             let pb::MemberAddRequest { peer_ur_ls, is_learner } = request.into_inner();
@@ -200,35 +193,31 @@ impl Cluster for ClusterService {
                 member.clone()
             });
             Ok(Response::new(pb::MemberAddResponse { header: context.header(0), member, members }))
-        }
-        .await;
-        call.ended(result)
+        };
+        context.timed(Rpc::MemberAdd, call).await
     }
 
     async fn member_remove(
         &self,
         request: Request<pb::MemberRemoveRequest>,
-    ) -> RpcResult<pb::MemberRemoveResponse> {
+    ) -> Reply<pb::MemberRemoveResponse> {
         let context = &self.0;
-        let call = context.begin(Rpc::MemberRemove);
-        let result = async {
+        let call = async {
             let deadline = context.admit(&request)?;
             let caller = context.admit_admin_when_serving(&request, "MemberRemove", &deadline).await?;
             let id = request.into_inner().id;
             let members = self.change(&caller, MemberChange::Remove { id }, &deadline).await?;
             Ok(Response::new(pb::MemberRemoveResponse { header: context.header(0), members }))
-        }
-        .await;
-        call.ended(result)
+        };
+        context.timed(Rpc::MemberRemove, call).await
     }
 
     async fn member_update(
         &self,
         request: Request<pb::MemberUpdateRequest>,
-    ) -> RpcResult<pb::MemberUpdateResponse> {
+    ) -> Reply<pb::MemberUpdateResponse> {
         let context = &self.0;
-        let call = context.begin(Rpc::MemberUpdate);
-        let result = async {
+        let call = async {
             let deadline = context.admit(&request)?;
             let caller = context.admit_admin_when_serving(&request, "MemberUpdate", &deadline).await?;
             let pb::MemberUpdateRequest { id, peer_ur_ls } = request.into_inner();
@@ -240,26 +229,23 @@ impl Cluster for ClusterService {
             let change = MemberChange::Update { id, peer_addr: peer_addr(&peer_ur_ls, &context.security)? };
             let members = self.change(&caller, change, &deadline).await?;
             Ok(Response::new(pb::MemberUpdateResponse { header: context.header(0), members }))
-        }
-        .await;
-        call.ended(result)
+        };
+        context.timed(Rpc::MemberUpdate, call).await
     }
 
     async fn member_promote(
         &self,
         request: Request<pb::MemberPromoteRequest>,
-    ) -> RpcResult<pb::MemberPromoteResponse> {
+    ) -> Reply<pb::MemberPromoteResponse> {
         let context = &self.0;
-        let call = context.begin(Rpc::MemberPromote);
-        let result = async {
+        let call = async {
             let deadline = context.admit(&request)?;
             let caller = context.admit_admin_when_serving(&request, "MemberPromote", &deadline).await?;
             let change = MemberChange::Promote { id: request.into_inner().id };
             let members = self.change(&caller, change, &deadline).await?;
             Ok(Response::new(pb::MemberPromoteResponse { header: context.header(0), members }))
-        }
-        .await;
-        call.ended(result)
+        };
+        context.timed(Rpc::MemberPromote, call).await
     }
 }
 

@@ -14,6 +14,7 @@ use tokio_stream::wrappers::WatchStream;
 use tonic::{Request, Response, Status};
 
 use crate::context::Context;
+use crate::rpc::Reply;
 use crate::rpc::deadline::requires_leader;
 use crate::rpc::leader_loss::ResponseStream;
 
@@ -34,10 +35,7 @@ fn health_response(serving: bool) -> HealthCheckResponse {
 impl Health for HealthService {
     type WatchStream = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
 
-    async fn check(
-        &self,
-        request: Request<HealthCheckRequest>,
-    ) -> Result<Response<HealthCheckResponse>, Status> {
+    async fn check(&self, request: Request<HealthCheckRequest>) -> Reply<HealthCheckResponse> {
         self.0.admit_local(&request)?;
         if !request.get_ref().service.is_empty() {
             return Err(Status::not_found("unknown service"));
@@ -45,10 +43,7 @@ impl Health for HealthService {
         Ok(Response::new(health_response(is_serving(&self.0.status.borrow()))))
     }
 
-    async fn watch(
-        &self,
-        request: Request<HealthCheckRequest>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
+    async fn watch(&self, request: Request<HealthCheckRequest>) -> Reply<Self::WatchStream> {
         self.0.admit_local(&request)?;
         let statuses = if request.get_ref().service.is_empty() {
             self.changes()

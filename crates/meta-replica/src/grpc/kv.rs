@@ -25,8 +25,9 @@ use super::stored_range::StoredRange;
 use crate::auth::caller::Caller;
 use crate::auth::need::Need;
 use crate::context::Context;
-use crate::context::values::txn_in_memory;
+use crate::context::values::{is_local, txn_in_memory};
 use crate::metrics::Rpc;
+use crate::rpc::Reply;
 use crate::rpc::deadline::{Deadline, outcome_unknown, requires_leader};
 use crate::rpc::response_budget::{LARGE_RESPONSE_BYTES, with_permit};
 
@@ -41,8 +42,6 @@ const SWEEP_POLL: Duration = Duration::from_millis(10);
 #[derive(Clone)]
 pub(crate) struct KvService(pub(crate) Arc<Context>);
 
-type RpcResult<T> = Result<Response<T>, Status>;
-
 /// A range request that passed admission. It is not authorized yet.
 struct AdmittedRead {
     range: RangeRequest,
@@ -56,7 +55,7 @@ struct AdmittedRead {
 impl Kv for KvService {
     type RangeStreamStream = Pin<Box<dyn Stream<Item = Result<pb::RangeStreamResponse, Status>> + Send>>;
 
-    async fn range(&self, request: Request<pb::RangeRequest>) -> RpcResult<pb::RangeResponse> {
+    async fn range(&self, request: Request<pb::RangeRequest>) -> Reply<pb::RangeResponse> {
         let (slot, chunking) = BodySlot::of(&request);
         let response = self.range_response(request, chunking).await?;
         if chunking == Chunking::IfLarge && response.get_ref().bytes() >= LARGE_RESPONSE_BYTES {
@@ -65,14 +64,14 @@ impl Kv for KvService {
         self.visit(response.get_ref().keys(), move || response.map(LazyRangeResponse::into_message)).await
     }
 
-    async fn range_stream(&self, request: Request<pb::RangeRequest>) -> RpcResult<Self::RangeStreamStream> {
+    async fn range_stream(&self, request: Request<pb::RangeRequest>) -> Reply<Self::RangeStreamStream> {
         let call = self.0.begin(Rpc::RangeStream);
         let required = requires_leader(request.metadata());
         let response = call.ended(self.read_stream(request).await)?;
         Ok(response.map(|chunks| self.0.while_leader_is_known(required, chunks)))
     }
 
-    async fn put(&self, request: Request<pb::PutRequest>) -> RpcResult<pb::PutResponse> {
+    async fn put(&self, request: Request<pb::PutRequest>) -> Reply<pb::PutResponse> {
         let context = &self.0;
         let proposed = self.admit(&request).map(|(caller, deadline)| {
             let command = Command::Put(put_request_from_wire(request.into_inner()));
@@ -88,20 +87,17 @@ impl Kv for KvService {
         call.ended(response)
     }
 
-    async fn delete_range(
-        &self,
-        request: Request<pb::DeleteRangeRequest>,
-    ) -> RpcResult<pb::DeleteRangeResponse> {
+    async fn delete_range(&self, request: Request<pb::DeleteRangeRequest>) -> Reply<pb::DeleteRangeResponse> {
         let (slot, chunking) = BodySlot::of(&request);
         Ok(self.delete_response(request, chunking).await?.map(|response| slot.message(response)))
     }
 
-    async fn txn(&self, request: Request<pb::TxnRequest>) -> RpcResult<pb::TxnResponse> {
+    async fn txn(&self, request: Request<pb::TxnRequest>) -> Reply<pb::TxnResponse> {
         let (slot, chunking) = BodySlot::of(&request);
         Ok(self.txn_response(request, chunking).await?.map(|response| slot.message(response)))
     }
 
-    async fn compact(&self, request: Request<pb::CompactionRequest>) -> RpcResult<pb::CompactionResponse> {
+    async fn compact(&self, request: Request<pb::CompactionRequest>) -> Reply<pb::CompactionResponse> {
         let context = &self.0;
         let pb::CompactionRequest { revision, physical } = *request.get_ref();
         let proposed = self
@@ -126,7 +122,7 @@ impl KvService {
         &self,
         request: Request<pb::RangeRequest>,
         chunking: Chunking,
-    ) -> RpcResult<LazyRangeResponse> {
+    ) -> Reply<LazyRangeResponse> {
         let call = self.0.begin(Rpc::Range);
         let response = match self.admit_read(request) {
             Ok(admitted) => self.read(admitted, chunking).await,
@@ -140,7 +136,7 @@ impl KvService {
         &self,
         request: Request<pb::DeleteRangeRequest>,
         chunking: Chunking,
-    ) -> RpcResult<Encoded<pb::DeleteRangeResponse>> {
+    ) -> Reply<Encoded<pb::DeleteRangeResponse>> {
         let context = &self.0;
         let proposed = self.admit(&request).map(|(caller, deadline)| {
             let command = Command::DeleteRange(delete_request_from_wire(request.into_inner()));
@@ -163,7 +159,7 @@ impl KvService {
         &self,
         request: Request<pb::TxnRequest>,
         chunking: Chunking,
-    ) -> RpcResult<Encoded<pb::TxnResponse>> {
+    ) -> Reply<Encoded<pb::TxnResponse>> {
         let context = &self.0;
         let admitted = self.admit(&request).and_then(|(caller, deadline)| {
             Ok((caller, deadline, txn_from_wire(request.into_inner(), context.limits.txn_ops)?))
@@ -194,13 +190,13 @@ impl KvService {
         keys: usize,
         deadline: &Deadline,
         build: impl FnOnce() -> Encoded<M> + Send + 'static,
-    ) -> RpcResult<Encoded<M>> {
+    ) -> Reply<Encoded<M>> {
         let response = self.visit(keys, build).await.map_err(|_| outcome_unknown())?;
         self.charge(response, deadline).await.map_err(|_| outcome_unknown())
     }
 
     /// Waits for the response's share of the response budget.
-    async fn charge<M>(&self, response: Encoded<M>, deadline: &Deadline) -> RpcResult<Encoded<M>> {
+    async fn charge<M>(&self, response: Encoded<M>, deadline: &Deadline) -> Reply<Encoded<M>> {
         let permit = self.0.response_budget.take(response.charged_bytes(), deadline).await?;
         Ok(with_permit(response, permit))
     }
@@ -247,8 +243,8 @@ impl KvService {
         Ok(AdmittedRead { range: range_request_from_wire(request.into_inner())?, caller, deadline, is_local })
     }
 
-    async fn read(&self, admitted: AdmittedRead, chunking: Chunking) -> RpcResult<LazyRangeResponse> {
-        self.confirm(&admitted).await?;
+    async fn read(&self, admitted: AdmittedRead, chunking: Chunking) -> Reply<LazyRangeResponse> {
+        self.0.confirm_read(admitted.is_local, &admitted.deadline).await?;
         let AdmittedRead { range: request, caller, deadline, .. } = admitted;
         let response = if request.range.is_single() {
             let (revision, lookup) = {
@@ -268,16 +264,6 @@ impl KvService {
         Ok(with_permit(response, permit))
     }
 
-    /// Waits until the local state is recent enough for the read. Fails during a CORRUPT alarm.
-    async fn confirm(&self, admitted: &AdmittedRead) -> Result<(), Status> {
-        if admitted.is_local {
-            self.0.serving(&admitted.deadline).await?;
-        } else {
-            self.0.read_index(&admitted.deadline).await?;
-        }
-        self.0.check_alarms().map(drop)
-    }
-
     /// Reads a range from a snapshot, so that the read does not block writes.
     async fn read_many(
         &self,
@@ -294,7 +280,7 @@ impl KvService {
     async fn read_stream(
         &self,
         request: Request<pb::RangeRequest>,
-    ) -> RpcResult<<Self as Kv>::RangeStreamStream> {
+    ) -> Reply<<Self as Kv>::RangeStreamStream> {
         let range = request.get_ref();
         range_request_from_wire(range.clone())?;
         let by_key =
@@ -312,7 +298,7 @@ impl KvService {
             return Err(Status::unimplemented("RangeStream does not support revision filters"));
         }
         let admitted = self.admit_read(request)?;
-        self.confirm(&admitted).await?;
+        self.0.confirm_read(admitted.is_local, &admitted.deadline).await?;
         Ok(Response::new(match self.read_many(&admitted.caller, admitted.range).await? {
             Ok(response) => {
                 let (last, found) = response.into_parts();
@@ -329,12 +315,7 @@ impl KvService {
         deadline: &Deadline,
         chunking: Chunking,
     ) -> Result<Encoded<pb::TxnResponse>, Status> {
-        if is_local(&txn) {
-            self.0.serving(deadline).await?;
-        } else {
-            self.0.read_index(deadline).await?;
-        }
-        self.0.check_alarms()?;
+        self.0.confirm_read(is_local(&txn), deadline).await?;
         let snapshot = self.0.authorize(caller, "Txn", Need::Txn(&txn))?.snapshot();
         let keys = |op: &Op| if let Op::Range(range) = op { snapshot.keys_to_visit(range) } else { 0 };
         let (revision, keys, limits) = (snapshot.revision(), txn.ops().map(keys).sum(), self.0.limits);
@@ -353,12 +334,6 @@ impl KvService {
             }
         }
     }
-}
-
-/// True if a transaction consists only of serializable ranges.
-fn is_local(txn: &Txn) -> bool {
-    let mut ops = txn.ops().peekable();
-    ops.peek().is_some() && ops.all(|op| matches!(op, Op::Range(range) if range.serializable))
 }
 
 /// Splits the keys into chunks as the client reads them. The last chunk carries the header, `more` and `count`.

@@ -17,6 +17,7 @@ use crate::auth::caller::Caller;
 use crate::auth::need::Need;
 use crate::context::Context;
 use crate::metrics::Rpc;
+use crate::rpc::Reply;
 use crate::rpc::deadline::{Deadline, requires_leader};
 use crate::rpc::size_limit::too_large_in_stream;
 
@@ -39,8 +40,6 @@ struct Renewal {
     id: LeaseId,
     reply: oneshot::Sender<Result<(Revision, i64), Status>>,
 }
-
-type RpcResult<T> = Result<Response<T>, Status>;
 
 impl LeaseService {
     /// Creates the service and spawns the task that batches renewals until shutdown.
@@ -68,13 +67,9 @@ impl Lease for LeaseService {
     type LeaseKeepAliveStream =
         Pin<Box<dyn Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send>>;
 
-    async fn lease_grant(
-        &self,
-        request: Request<pb::LeaseGrantRequest>,
-    ) -> RpcResult<pb::LeaseGrantResponse> {
+    async fn lease_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Reply<pb::LeaseGrantResponse> {
         let context = &self.context;
-        let call = context.begin(Rpc::LeaseGrant);
-        let response = async {
+        let call = async {
             let deadline = context.admit(&request)?;
             let caller = Caller::of(&request);
             let pb::LeaseGrantRequest { ttl, id } = request.into_inner();
@@ -88,32 +83,26 @@ impl Lease for LeaseService {
             };
             let header = context.header(revision);
             Ok(Response::new(pb::LeaseGrantResponse { header, id, ttl, error: String::new() }))
-        }
-        .await;
-        call.ended(response)
+        };
+        context.timed(Rpc::LeaseGrant, call).await
     }
 
-    async fn lease_revoke(
-        &self,
-        request: Request<pb::LeaseRevokeRequest>,
-    ) -> RpcResult<pb::LeaseRevokeResponse> {
+    async fn lease_revoke(&self, request: Request<pb::LeaseRevokeRequest>) -> Reply<pb::LeaseRevokeResponse> {
         let context = &self.context;
-        let call = context.begin(Rpc::LeaseRevoke);
-        let response = async {
+        let call = async {
             let deadline = context.admit(&request)?;
             let caller = Caller::of(&request);
             let command = Command::LeaseRevoke { id: request.into_inner().id };
             let (revision, _) = context.propose_for(caller, command, deadline).await?;
             Ok(Response::new(pb::LeaseRevokeResponse { header: context.header(revision) }))
-        }
-        .await;
-        call.ended(response)
+        };
+        context.timed(Rpc::LeaseRevoke, call).await
     }
 
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
-    ) -> RpcResult<Self::LeaseKeepAliveStream> {
+    ) -> Reply<Self::LeaseKeepAliveStream> {
         self.context.admit(&request)?;
         // A lease with a long TTL is renewed less often than a token expires.
         let caller = self.context.long_running_caller(&request);
@@ -126,10 +115,9 @@ impl Lease for LeaseService {
     async fn lease_time_to_live(
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
-    ) -> RpcResult<pb::LeaseTimeToLiveResponse> {
+    ) -> Reply<pb::LeaseTimeToLiveResponse> {
         let context = &self.context;
-        let call = context.begin(Rpc::LeaseTimeToLive);
-        let response = async {
+        let call = async {
             let deadline = context.admit(&request)?;
             let caller = Caller::of(&request);
             let pb::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
@@ -148,26 +136,20 @@ impl Lease for LeaseService {
                 None => pb::LeaseTimeToLiveResponse { header, id, ttl: -1, granted_ttl: 0, keys: Vec::new() },
             };
             Ok(Response::new(response))
-        }
-        .await;
-        call.ended(response)
+        };
+        context.timed(Rpc::LeaseTimeToLive, call).await
     }
 
-    async fn lease_leases(
-        &self,
-        request: Request<pb::LeaseLeasesRequest>,
-    ) -> RpcResult<pb::LeaseLeasesResponse> {
+    async fn lease_leases(&self, request: Request<pb::LeaseLeasesRequest>) -> Reply<pb::LeaseLeasesResponse> {
         let context = &self.context;
-        let call = context.begin(Rpc::LeaseLeases);
-        let response = async {
+        let call = async {
             let deadline = context.admit(&request)?;
             context.read_index(&deadline).await?;
             let core = context.authorize(&Caller::of(&request), "LeaseLeases", Need::AllLeases)?;
             let leases = core.leases().into_iter().map(|id| pb::LeaseStatus { id }).collect();
             Ok(Response::new(pb::LeaseLeasesResponse { header: context.header(core.revision()), leases }))
-        }
-        .await;
-        call.ended(response)
+        };
+        context.timed(Rpc::LeaseLeases, call).await
     }
 }
 

@@ -19,6 +19,7 @@ use crate::ETCD_VERSION;
 use crate::auth::caller::Caller;
 use crate::context::Context;
 use crate::metrics::Rpc;
+use crate::rpc::Reply;
 use crate::rpc::deadline::{Deadline, requires_leader};
 
 /// Time that `MoveLeader` waits for the target to become the leader.
@@ -30,8 +31,6 @@ const RECHECK_TIMEOUT: Duration = Duration::from_millis(300);
 #[derive(Clone)]
 pub(crate) struct MaintenanceService(pub(crate) Arc<Context>);
 
-type RpcResult<T> = Result<Response<T>, Status>;
-
 impl MaintenanceService {
     /// Returns the replicated alarms, plus a NOSPACE alarm for this replica while its quota alarm is armed.
     fn alarms(&self) -> Vec<pb::AlarmMember> {
@@ -41,11 +40,7 @@ impl MaintenanceService {
         raised.into_iter().chain(own).collect()
     }
 
-    async fn change_alarm(
-        &self,
-        request: pb::AlarmRequest,
-        deadline: &Deadline,
-    ) -> RpcResult<pb::AlarmResponse> {
+    async fn change_alarm(&self, request: pb::AlarmRequest, deadline: &Deadline) -> Reply<pb::AlarmResponse> {
         let context = &self.0;
         let raised = request.action == i32::from(AlarmAction::Activate);
         let kind = match pb::AlarmType::try_from(request.alarm) {
@@ -160,10 +155,9 @@ fn format_alarm(alarm: &pb::AlarmMember) -> String {
 impl Maintenance for MaintenanceService {
     type SnapshotStream = Pin<Box<dyn Stream<Item = Result<pb::SnapshotResponse, Status>> + Send>>;
 
-    async fn alarm(&self, request: Request<pb::AlarmRequest>) -> RpcResult<pb::AlarmResponse> {
+    async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Reply<pb::AlarmResponse> {
         let context = &self.0;
-        let call = context.begin(Rpc::Alarm);
-        let response = async {
+        let call = async {
             let deadline = context.admit(&request)?;
             if request.get_ref().action == i32::from(AlarmAction::Get) {
                 context.admit_user(&request, "Alarm")?;
@@ -194,15 +188,13 @@ impl Maintenance for MaintenanceService {
                     "metastore: invalid alarm action: use GET, ACTIVATE or DEACTIVATE",
                 )),
             }
-        }
-        .await;
-        call.ended(response)
+        };
+        context.timed(Rpc::Alarm, call).await
     }
 
-    async fn status(&self, request: Request<pb::StatusRequest>) -> RpcResult<pb::StatusResponse> {
+    async fn status(&self, request: Request<pb::StatusRequest>) -> Reply<pb::StatusResponse> {
         let context = &self.0;
-        let call = context.begin(Rpc::Status);
-        let response = async {
+        let call = async {
             context.admit_local(&request)?;
             context.admit_user(&request, "Status")?;
             let (not_serving, reclaimable) =
@@ -244,13 +236,12 @@ impl Maintenance for MaintenanceService {
                 response.metadata_mut().insert("metastore-security", report);
             }
             Ok(response)
-        }
-        .await;
-        call.ended(response)
+        };
+        context.timed(Rpc::Status, call).await
     }
 
     /// Takes as long as it needs, or as the client waits.
-    async fn defragment(&self, request: Request<pb::DefragmentRequest>) -> RpcResult<pb::DefragmentResponse> {
+    async fn defragment(&self, request: Request<pb::DefragmentRequest>) -> Reply<pb::DefragmentResponse> {
         let deadline = self.0.admit_local(&request)?;
         self.admit_audited(&request, "Defragment")?;
         // A follower may not have applied the compaction that the client has just made. As in etcd, a replica without
@@ -265,17 +256,16 @@ impl Maintenance for MaintenanceService {
         Ok(Response::new(pb::DefragmentResponse { header: None }))
     }
 
-    async fn hash(&self, request: Request<pb::HashRequest>) -> RpcResult<pb::HashResponse> {
+    async fn hash(&self, request: Request<pb::HashRequest>) -> Reply<pb::HashResponse> {
         self.0.admit_local(&request)?;
         self.admit_audited(&request, "Hash")?;
         let header = self.0.header(self.0.revision());
         Ok(Response::new(pb::HashResponse { header, hash: self.state_hash() }))
     }
 
-    async fn hash_kv(&self, request: Request<pb::HashKvRequest>) -> RpcResult<pb::HashKvResponse> {
+    async fn hash_kv(&self, request: Request<pb::HashKvRequest>) -> Reply<pb::HashKvResponse> {
         let context = &self.0;
-        let call = context.begin(Rpc::HashKv);
-        let response = async {
+        let call = async {
             let requested = request.get_ref().revision;
             context.admit_local(&request)?;
             self.admit_audited(&request, "HashKV")?;
@@ -293,32 +283,25 @@ impl Maintenance for MaintenanceService {
             let hash = fold(hash.map_err(|rejection| refusal_to_status(&rejection))?);
             let header = context.header(revision);
             Ok(Response::new(pb::HashKvResponse { header, hash, compact_revision, hash_revision }))
-        }
-        .await;
-        call.ended(response)
+        };
+        context.timed(Rpc::HashKv, call).await
     }
 
-    async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> RpcResult<Self::SnapshotStream> {
+    async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Reply<Self::SnapshotStream> {
         let context = &self.0;
-        let call = context.begin(Rpc::Snapshot);
-        let response = async {
+        let call = async {
             let deadline = context.admit_local(&request)?;
             context.serving(&deadline).await?;
             self.admit_audited(&request, "Snapshot")?;
             let chunks = super::snapshot::stream(context, request.metadata())?;
             Ok(Response::new(context.while_leader_is_known(requires_leader(request.metadata()), chunks)))
-        }
-        .await;
-        call.ended(response)
+        };
+        context.timed(Rpc::Snapshot, call).await
     }
 
-    async fn move_leader(
-        &self,
-        request: Request<pb::MoveLeaderRequest>,
-    ) -> RpcResult<pb::MoveLeaderResponse> {
+    async fn move_leader(&self, request: Request<pb::MoveLeaderRequest>) -> Reply<pb::MoveLeaderResponse> {
         let context = &self.0;
-        let call = context.begin(Rpc::MoveLeader);
-        let response = async {
+        let call = async {
             let deadline = context.admit(&request)?;
             let caller = context.admit_admin(&request, "MoveLeader")?;
             let target = request.into_inner().target_id;
@@ -353,12 +336,11 @@ impl Maintenance for MaintenanceService {
             let header =
                 context.header(context.revision()).map(|header| pb::ResponseHeader { raft_term, ..header });
             Ok(Response::new(pb::MoveLeaderResponse { header }))
-        }
-        .await;
-        call.ended(response)
+        };
+        context.timed(Rpc::MoveLeader, call).await
     }
 
-    async fn downgrade(&self, request: Request<pb::DowngradeRequest>) -> RpcResult<pb::DowngradeResponse> {
+    async fn downgrade(&self, request: Request<pb::DowngradeRequest>) -> Reply<pb::DowngradeResponse> {
         self.0.admit_local(&request)?;
         self.admit_audited(&request, "Downgrade")?;
         let pb::DowngradeRequest { action, version } = request.into_inner();

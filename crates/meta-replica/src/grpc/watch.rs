@@ -5,10 +5,11 @@ use std::sync::Arc;
 use futures_util::TryStreamExt as _;
 use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::watch_server::Watch;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Streaming};
 
 use crate::auth::caller::Caller;
 use crate::context::Context;
+use crate::rpc::Reply;
 use crate::rpc::deadline::requires_leader;
 use crate::rpc::size_limit::too_large_in_stream;
 use crate::watch::{EmptyStream, stream_response};
@@ -21,10 +22,7 @@ pub(crate) struct WatchService(pub(crate) Arc<Context>);
 impl Watch for WatchService {
     type WatchStream = EmptyStream;
 
-    async fn watch(
-        &self,
-        request: Request<Streaming<pb::WatchRequest>>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
+    async fn watch(&self, request: Request<Streaming<pb::WatchRequest>>) -> Reply<Self::WatchStream> {
         let deadline = self.0.admit(&request)?;
         self.0.serving(&deadline).await?;
         let required = requires_leader(request.metadata());

@@ -53,12 +53,7 @@ pub(super) async fn read(
     let range = if prefix { KeyRange::prefix(key) } else { KeyRange::one(key) };
     let limit = query.limit.filter(|limit| (1..PAGE_KEYS).contains(limit)).unwrap_or(PAGE_KEYS);
     let request = RangeRequest { range, limit, ..RangeRequest::default() };
-    let waited = if is_set(&query.serializable) {
-        context.serving(&Deadline::SERVER).await
-    } else {
-        context.read_index(&Deadline::SERVER).await
-    };
-    if let Err(status) = waited.and_then(|()| context.check_alarms()) {
+    if let Err(status) = context.confirm_read(is_set(&query.serializable), &Deadline::SERVER).await {
         return problem(StatusCode::SERVICE_UNAVAILABLE, status.message());
     }
     let caller = match caller(&context, &headers, &extensions).await {

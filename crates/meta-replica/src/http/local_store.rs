@@ -22,7 +22,7 @@ use super::kv;
 use crate::auth::caller::Caller;
 use crate::auth::need::Need;
 use crate::context::Context;
-use crate::context::values::txn_in_memory;
+use crate::context::values::{is_local, txn_in_memory};
 use crate::rpc::deadline::Deadline;
 use crate::watch;
 
@@ -66,9 +66,7 @@ impl LocalStore {
         if !txn.is_read_only() {
             return Err(Status::permission_denied("metastore: an HTTP extension cannot write"));
         }
-        let is_serializable = |op: &Op| matches!(op, Op::Range(range) if range.serializable);
-        let is_local = txn.ops().next().is_some() && txn.ops().all(is_serializable);
-        let snapshot = self.snapshot(is_local).await?;
+        let snapshot = self.snapshot(is_local(txn)).await?;
         let revision = snapshot.revision();
         let (succeeded, found) = match txn_in_memory(&snapshot, txn, &self.context.limits)? {
             Some(found) => found,
@@ -134,12 +132,7 @@ impl LocalStore {
     async fn snapshot(&self, is_local: bool) -> Result<Snapshot, Status> {
         let context = self.context.clone();
         self.on_replica(async move {
-            if is_local {
-                context.serving(&Deadline::SERVER).await?;
-            } else {
-                context.read_index(&Deadline::SERVER).await?;
-            }
-            context.check_alarms()?;
+            context.confirm_read(is_local, &Deadline::SERVER).await?;
             Ok(context.core.read().snapshot())
         })
         .await

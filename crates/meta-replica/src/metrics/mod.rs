@@ -6,13 +6,12 @@ pub(crate) mod counters;
 pub(crate) mod slow_calls;
 pub(crate) mod traffic;
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use meta_types::seams::Clock;
 use process_kit::Metrics;
-use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
+use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
@@ -24,70 +23,27 @@ use self::slow_calls::SlowCalls;
 /// 99th percentile of 80 ms to 190 ms.
 const SLOW_ALERT_SECONDS: f64 = 0.15;
 
-/// A method of the client protocol.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Rpc {
-    Range,
-    RangeStream,
-    Put,
-    DeleteRange,
-    Txn,
-    Compact,
-    LeaseGrant,
-    LeaseRevoke,
-    LeaseKeepAlive,
-    LeaseTimeToLive,
-    LeaseLeases,
-    MemberList,
-    MemberAdd,
-    MemberRemove,
-    MemberUpdate,
-    MemberPromote,
-    Status,
-    Alarm,
-    HashKv,
-    MoveLeader,
-    Snapshot,
+/// Declares [`Rpc`] with the list of its variants.
+macro_rules! rpcs {
+    ($($method:ident),*) => {
+        /// A method of the client protocol.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
+        pub(crate) enum Rpc { $($method),* }
+
+        const RPCS: &[Rpc] = &[$(Rpc::$method),*];
+    };
 }
 
-impl Rpc {
-    const ALL: [Self; 21] = [
-        Self::Range,
-        Self::RangeStream,
-        Self::Put,
-        Self::DeleteRange,
-        Self::Txn,
-        Self::Compact,
-        Self::LeaseGrant,
-        Self::LeaseRevoke,
-        Self::LeaseKeepAlive,
-        Self::LeaseTimeToLive,
-        Self::LeaseLeases,
-        Self::MemberList,
-        Self::MemberAdd,
-        Self::MemberRemove,
-        Self::MemberUpdate,
-        Self::MemberPromote,
-        Self::Status,
-        Self::Alarm,
-        Self::HashKv,
-        Self::MoveLeader,
-        Self::Snapshot,
-    ];
+rpcs! {
+    Range, RangeStream, Put, DeleteRange, Txn, Compact,
+    LeaseGrant, LeaseRevoke, LeaseKeepAlive, LeaseTimeToLive, LeaseLeases,
+    MemberList, MemberAdd, MemberRemove, MemberUpdate, MemberPromote,
+    Status, Alarm, HashKv, MoveLeader, Snapshot
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Method {
-    method: MethodName,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct MethodName(Rpc);
-
-impl EncodeLabelValue for MethodName {
-    fn encode(&self, encoder: &mut LabelValueEncoder<'_>) -> Result<(), fmt::Error> {
-        fmt::Write::write_fmt(encoder, format_args!("{:?}", self.0))
-    }
+    method: Rpc,
 }
 
 /// The metrics that handlers and tasks update directly. Clones share their values.
@@ -117,10 +73,9 @@ impl ReplicaMetrics {
         };
         let seconds = Family::<Method, Histogram, fn() -> Histogram>::new_with_constructor(family);
         let failed = Family::<Method, Counter>::default();
-        let method = |rpc: &Rpc| Method { method: MethodName(*rpc) };
-        let calls = Rpc::ALL.iter().map(|rpc| Call {
-            seconds: seconds.get_or_create(&method(rpc)).clone(),
-            failed: failed.get_or_create(&method(rpc)).clone(),
+        let calls = RPCS.iter().map(|&method| Call {
+            seconds: seconds.get_or_create(&Method { method }).clone(),
+            failed: failed.get_or_create(&Method { method }).clone(),
         });
         let this = Self {
             calls: calls.collect(),
@@ -131,18 +86,10 @@ impl ReplicaMetrics {
         metrics.with(|registry| {
             registry.register("metastore_rpc_seconds", "Latency of successful client requests", seconds);
             registry.register("metastore_rpc_failed", "Client requests that returned an error", failed);
-            let expired = this.leases_expired.clone();
-            registry.register(
-                "metastore_leases_expired",
-                "Leases that this replica expired as the leader",
-                expired,
-            );
-            let compactions = this.compactions.clone();
-            registry.register(
-                "metastore_auto_compactions",
-                "Automatic compactions that this replica committed as the leader",
-                compactions,
-            );
+            let help = "Leases that this replica expired as the leader";
+            registry.register("metastore_leases_expired", help, this.leases_expired.clone());
+            let help = "Automatic compactions that this replica committed as the leader";
+            registry.register("metastore_auto_compactions", help, this.compactions.clone());
         });
         this
     }
@@ -154,7 +101,7 @@ impl ReplicaMetrics {
 
     /// Returns the latency histogram of a gRPC method, if it has one.
     pub(crate) fn seconds_of(&self, method: &str) -> Option<&Histogram> {
-        let index = Rpc::ALL.iter().position(|rpc| format!("{rpc:?}").eq_ignore_ascii_case(method))?;
+        let index = RPCS.iter().position(|rpc| format!("{rpc:?}").eq_ignore_ascii_case(method))?;
         Some(&self.calls[index].seconds)
     }
 }

@@ -12,6 +12,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use crate::rpc::framing::GRPC_STATUS;
+use crate::rpc::methods::METHODS;
 use crate::rpc::response_budget::BudgetPermit;
 
 /// The number of gRPC status codes.
@@ -26,73 +27,13 @@ const FAILURES: [Code; 7] = [
     Code::Unavailable,
     Code::DataLoss,
 ];
-/// The number of methods that are counted.
-const METHODS: usize = METHOD_NAMES.len();
-const UNARY: &str = "unary";
-const SERVER_STREAM: &str = "server_stream";
-const BIDI_STREAM: &str = "bidi_stream";
-
-/// Service, method and type of every call that is counted.
-const METHOD_NAMES: &[(&str, &str, &str)] = &[
-    ("etcdserverpb.KV", "Range", UNARY),
-    ("etcdserverpb.KV", "RangeStream", SERVER_STREAM),
-    ("etcdserverpb.KV", "Put", UNARY),
-    ("etcdserverpb.KV", "DeleteRange", UNARY),
-    ("etcdserverpb.KV", "Txn", UNARY),
-    ("etcdserverpb.KV", "Compact", UNARY),
-    ("etcdserverpb.Watch", "Watch", BIDI_STREAM),
-    ("etcdserverpb.Lease", "LeaseGrant", UNARY),
-    ("etcdserverpb.Lease", "LeaseRevoke", UNARY),
-    ("etcdserverpb.Lease", "LeaseKeepAlive", BIDI_STREAM),
-    ("etcdserverpb.Lease", "LeaseTimeToLive", UNARY),
-    ("etcdserverpb.Lease", "LeaseLeases", UNARY),
-    ("etcdserverpb.Cluster", "MemberAdd", UNARY),
-    ("etcdserverpb.Cluster", "MemberRemove", UNARY),
-    ("etcdserverpb.Cluster", "MemberUpdate", UNARY),
-    ("etcdserverpb.Cluster", "MemberList", UNARY),
-    ("etcdserverpb.Cluster", "MemberPromote", UNARY),
-    ("etcdserverpb.Maintenance", "Alarm", UNARY),
-    ("etcdserverpb.Maintenance", "Status", UNARY),
-    ("etcdserverpb.Maintenance", "Defragment", UNARY),
-    ("etcdserverpb.Maintenance", "Hash", UNARY),
-    ("etcdserverpb.Maintenance", "HashKV", UNARY),
-    ("etcdserverpb.Maintenance", "Snapshot", SERVER_STREAM),
-    ("etcdserverpb.Maintenance", "MoveLeader", UNARY),
-    ("etcdserverpb.Maintenance", "Downgrade", UNARY),
-    ("etcdserverpb.Auth", "AuthEnable", UNARY),
-    ("etcdserverpb.Auth", "AuthDisable", UNARY),
-    ("etcdserverpb.Auth", "AuthStatus", UNARY),
-    ("etcdserverpb.Auth", "Authenticate", UNARY),
-    ("etcdserverpb.Auth", "UserAdd", UNARY),
-    ("etcdserverpb.Auth", "UserGet", UNARY),
-    ("etcdserverpb.Auth", "UserList", UNARY),
-    ("etcdserverpb.Auth", "UserDelete", UNARY),
-    ("etcdserverpb.Auth", "UserChangePassword", UNARY),
-    ("etcdserverpb.Auth", "UserGrantRole", UNARY),
-    ("etcdserverpb.Auth", "UserRevokeRole", UNARY),
-    ("etcdserverpb.Auth", "RoleAdd", UNARY),
-    ("etcdserverpb.Auth", "RoleGet", UNARY),
-    ("etcdserverpb.Auth", "RoleList", UNARY),
-    ("etcdserverpb.Auth", "RoleDelete", UNARY),
-    ("etcdserverpb.Auth", "RoleGrantPermission", UNARY),
-    ("etcdserverpb.Auth", "RoleRevokePermission", UNARY),
-    ("v3lockpb.Lock", "Lock", UNARY),
-    ("v3lockpb.Lock", "Unlock", UNARY),
-    ("v3electionpb.Election", "Campaign", UNARY),
-    ("v3electionpb.Election", "Proclaim", UNARY),
-    ("v3electionpb.Election", "Leader", UNARY),
-    ("v3electionpb.Election", "Observe", SERVER_STREAM),
-    ("v3electionpb.Election", "Resign", UNARY),
-    ("grpc.health.v1.Health", "Check", UNARY),
-    ("grpc.health.v1.Health", "Watch", SERVER_STREAM),
-];
 
 /// A replica's gRPC byte and call counters since startup.
 #[derive(Debug)]
 pub(crate) struct Traffic {
     received: AtomicU64,
     sent: AtomicU64,
-    methods: [Method; METHODS],
+    methods: [Method; METHODS.len()],
 }
 
 impl Default for Traffic {
@@ -118,13 +59,6 @@ pub(crate) struct Calls {
     pub(crate) ended: Vec<(&'static str, u64)>,
 }
 
-/// Converts a row of [`METHOD_NAMES`] to metric labels.
-fn labels(
-    &(service, method, kind): &(&'static str, &'static str, &'static str),
-) -> [(&'static str, &'static str); 3] {
-    [("grpc_type", kind), ("grpc_service", service), ("grpc_method", method)]
-}
-
 impl Traffic {
     /// Returns the bytes received and sent, including each message's 5-byte prefix.
     pub(crate) fn bytes(&self) -> (u64, u64) {
@@ -133,13 +67,13 @@ impl Traffic {
 
     /// Returns the number of successful calls of a KV method.
     pub(crate) fn succeeded(&self, method: &str) -> u64 {
-        let index = METHOD_NAMES.iter().position(|names| names.1 == method);
+        let index = METHODS.iter().position(|names| names.1 == method);
         index.map_or(0, |index| self.methods[index].ended[Code::Ok as usize].load(Ordering::Relaxed))
     }
 
     /// Returns the current counts of every method.
     pub(crate) fn calls(&self) -> impl Iterator<Item = Calls> {
-        METHOD_NAMES.iter().zip(&self.methods).map(|(names, method)| {
+        METHODS.iter().zip(&self.methods).map(|(&(service, name, kind, _), method)| {
             let started = method.started.load(Ordering::Relaxed);
             let ended = method.ended.iter().map(|count| count.load(Ordering::Relaxed)).enumerate();
             let ended = ended.map(|(code, count)| (Code::from(code as i32), count));
@@ -147,7 +81,7 @@ impl Traffic {
                 *count > 0 || *code == Code::Ok || (started > 0 && FAILURES.contains(code))
             });
             Calls {
-                labels: labels(names),
+                labels: [("grpc_type", kind), ("grpc_service", service), ("grpc_method", name)],
                 started,
                 ended: ended.map(|(code, count)| (name_of(code), count)).collect(),
             }
@@ -157,7 +91,7 @@ impl Traffic {
     /// Counts the start of a call. Returns `None` if the path is not a known gRPC method.
     pub(crate) fn begin<B>(self: &Arc<Self>, request: &Request<B>) -> Option<Call> {
         let (service, method) = request.uri().path().strip_prefix('/')?.split_once('/')?;
-        let method = METHOD_NAMES.iter().position(|known| known.1 == method && known.0 == service)?;
+        let method = METHODS.iter().position(|known| known.1 == method && known.0 == service)?;
         self.methods[method].started.fetch_add(1, Ordering::Relaxed);
         Some(Call { traffic: self.clone(), method, ended: false })
     }
@@ -348,6 +282,7 @@ mod tests {
     use http_body_util::BodyExt as _;
 
     use super::*;
+    use crate::rpc::methods::{BIDI_STREAM, SERVER_STREAM, UNARY};
 
     /// Every method of the protocol's text, with its type.
     #[test]
@@ -376,8 +311,7 @@ mod tests {
                 }
             }
         }
-        let counted: Vec<_> =
-            METHOD_NAMES.iter().map(|names| (names.0.to_owned(), names.1, names.2)).collect();
+        let counted: Vec<_> = METHODS.iter().map(|names| (names.0.to_owned(), names.1, names.2)).collect();
         assert_eq!(counted, known);
     }
 

@@ -3,5 +3,9 @@
 pub(crate) mod deadline;
 pub(crate) mod framing;
 pub(crate) mod leader_loss;
+pub(crate) mod methods;
 pub(crate) mod response_budget;
 pub(crate) mod size_limit;
+
+/// The result of a gRPC method.
+pub(crate) type Reply<T> = Result<tonic::Response<T>, tonic::Status>;

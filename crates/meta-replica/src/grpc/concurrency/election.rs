@@ -19,6 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::wait_queue::{Call, WaitQueues, as_etcd, changes, prefix};
+use crate::rpc::Reply;
 use crate::rpc::deadline::requires_leader;
 
 const NOT_LEADER: &str = "election: not leader";
@@ -30,8 +31,6 @@ const OBSERVE_BUFFER: usize = 16;
 /// Handles `v3electionpb.Election`.
 #[derive(Clone)]
 pub(crate) struct ElectionService(pub(crate) WaitQueues);
-
-type RpcResult<T> = Result<Response<T>, Status>;
 
 impl ElectionService {
     async fn run_campaign(&self, request: Request<CampaignRequest>) -> Result<CampaignResponse, Status> {
@@ -111,11 +110,11 @@ async fn observe(
 impl Election for ElectionService {
     type ObserveStream = Pin<Box<dyn Stream<Item = Result<LeaderResponse, Status>> + Send>>;
 
-    async fn campaign(&self, request: Request<CampaignRequest>) -> RpcResult<CampaignResponse> {
+    async fn campaign(&self, request: Request<CampaignRequest>) -> Reply<CampaignResponse> {
         self.run_campaign(request).await.map(Response::new).map_err(as_etcd)
     }
 
-    async fn proclaim(&self, request: Request<ProclaimRequest>) -> RpcResult<ProclaimResponse> {
+    async fn proclaim(&self, request: Request<ProclaimRequest>) -> Reply<ProclaimResponse> {
         let (call, ProclaimRequest { leader, value }) = self.0.begin(request);
         let leader = leader.ok_or_else(|| Status::unknown(NO_KEY))?;
         let header =
@@ -123,14 +122,14 @@ impl Election for ElectionService {
         Ok(Response::new(ProclaimResponse { header }))
     }
 
-    async fn leader(&self, request: Request<LeaderRequest>) -> RpcResult<LeaderResponse> {
+    async fn leader(&self, request: Request<LeaderRequest>) -> Reply<LeaderResponse> {
         let (call, LeaderRequest { name }) = self.0.begin(request);
         let (header, kv) = self.0.first(&call, &name).await.map_err(as_etcd)?;
         let kv = Some(kv.ok_or_else(|| Status::unknown(NO_LEADER))?);
         Ok(Response::new(LeaderResponse { header, kv }))
     }
 
-    async fn observe(&self, request: Request<LeaderRequest>) -> RpcResult<Self::ObserveStream> {
+    async fn observe(&self, request: Request<LeaderRequest>) -> Reply<Self::ObserveStream> {
         let context = &self.0.context;
         context.admit(&request).map_err(as_etcd)?;
         let required = requires_leader(request.metadata());
@@ -148,7 +147,7 @@ impl Election for ElectionService {
         Ok(Response::new(context.while_leader_is_known(required, ReceiverStream::new(responses).boxed())))
     }
 
-    async fn resign(&self, request: Request<ResignRequest>) -> RpcResult<ResignResponse> {
+    async fn resign(&self, request: Request<ResignRequest>) -> Reply<ResignResponse> {
         let (call, ResignRequest { leader }) = self.0.begin(request);
         let LeaderKey { key, rev, .. } = leader.ok_or_else(|| Status::unknown(NO_KEY))?;
         let delete = Op::delete(key.clone());

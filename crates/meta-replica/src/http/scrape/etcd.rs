@@ -7,26 +7,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use meta_types::{KeyRange, RangeRequest};
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
-use prometheus_client::metrics::counter::ConstCounter;
-use prometheus_client::metrics::gauge::ConstGauge;
 
 use super::peers::{self, encode_latencies};
+use super::{Metric, encode_counters, encode_gauges};
 use crate::context::Context;
 use crate::{CLUSTER_VERSION, ETCD_VERSION};
 
-/// A metric's name, help text and value. The encoder appends `_total` to a counter's name.
-type Metric = (&'static str, &'static str, u64);
-
 /// Encodes all metrics that have etcd's names.
 pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, context: &Context) -> fmt::Result {
-    for (name, help, value) in gauges(context) {
-        let gauge = ConstGauge::new(value as i64);
-        gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
-    }
-    for (name, help, value) in counters(context) {
-        let counter = ConstCounter::new(value);
-        counter.encode(encoder.encode_descriptor(name, help, None, counter.metric_type())?)?;
-    }
+    encode_gauges(
+        encoder,
+        gauges(context).into_iter().map(|(name, help, value)| (name, help, value as i64)),
+    )?;
+    encode_counters(encoder, counters(context))?;
     labels(encoder, context)?;
     syncs(encoder, context)?;
     peers::encode(encoder, &context.consensus.peer_reports())?;
@@ -166,12 +159,8 @@ fn calls(encoder: &mut DescriptorEncoder<'_>, context: &Context) -> fmt::Result 
     for calls in context.traffic.calls() {
         count(&mut family.encode_family(&calls.labels)?, calls.started)?;
     }
-    let mut family = encoder.encode_descriptor(
-        "grpc_server_handled",
-        "gRPC calls completed, by status code",
-        None,
-        MetricType::Counter,
-    )?;
+    let (name, help) = ("grpc_server_handled", "gRPC calls completed, by status code");
+    let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
     for calls in context.traffic.calls() {
         let [kind, service, method] = calls.labels;
         for (code, ended) in calls.ended {

@@ -23,6 +23,27 @@ pub(crate) fn register(metrics: &Metrics, context: &Arc<Context>, feed: &Arc<Fee
     metrics.with(|registry| registry.register_collector(Box::new(collector)));
 }
 
+/// A metric's name, help text and value. The encoder appends `_total` to a counter's name.
+type Metric<T = u64> = (&'static str, &'static str, T);
+
+fn encode_gauges(
+    encoder: &mut DescriptorEncoder<'_>,
+    gauges: impl IntoIterator<Item = Metric<i64>>,
+) -> fmt::Result {
+    gauges.into_iter().try_for_each(|(name, help, value)| {
+        ConstGauge::new(value).encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)
+    })
+}
+
+fn encode_counters(
+    encoder: &mut DescriptorEncoder<'_>,
+    counters: impl IntoIterator<Item = Metric>,
+) -> fmt::Result {
+    counters.into_iter().try_for_each(|(name, help, value)| {
+        ConstCounter::new(value).encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)
+    })
+}
+
 struct StateCollector {
     /// Weak, so that a registry that outlives the replica does not keep its state in memory.
     context: Weak<Context>,
@@ -38,12 +59,9 @@ impl fmt::Debug for StateCollector {
 impl Collector for StateCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let Some(context) = self.context.upgrade() else { return Ok(()) };
-        for (name, help, value) in gauges(&context) {
-            let gauge = ConstGauge::new(value);
-            gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
-        }
+        encode_gauges(&mut encoder, gauges(&context))?;
         let (delivered, ended) = context.hub.totals();
-        for (name, help, value) in [
+        let counters = [
             ("metastore_watch_events", "Events queued for watch streams", delivered),
             ("metastore_watch_compacted", "Watches canceled because their history was compacted", ended),
             (
@@ -51,10 +69,8 @@ impl Collector for StateCollector {
                 "Event batches dropped by the full watch feed and recovered from history",
                 self.feed.dropped(),
             ),
-        ] {
-            let counter = ConstCounter::new(value);
-            counter.encode(encoder.encode_descriptor(name, help, None, counter.metric_type())?)?;
-        }
+        ];
+        encode_counters(&mut encoder, counters)?;
         alarms(&mut encoder, &context)?;
         damage(&mut encoder, &context)?;
         etcd::encode(&mut encoder, &context)
@@ -64,25 +80,12 @@ impl Collector for StateCollector {
 /// Encodes the damage to tables and the log, and its repairs.
 fn damage(encoder: &mut DescriptorEncoder<'_>, context: &Context) -> fmt::Result {
     let damage = context.consensus.damage_report();
-    for (name, help, value) in [
-        ("metastore_damaged_records", "Keys, values and logs that were found damaged on disk", damage.found),
-        (
-            "metastore_repaired_records",
-            "Damaged keys, values and logs that were replaced with a good copy",
-            damage.repaired,
-        ),
-    ] {
-        let counter = ConstCounter::new(value);
-        counter.encode(encoder.encode_descriptor(name, help, None, counter.metric_type())?)?;
-    }
+    let help = "Keys, values and logs that were found damaged on disk";
+    encode_counters(encoder, [("metastore_damaged_records", help, damage.found)])?;
+    let help = "Damaged keys, values and logs that were replaced with a good copy";
+    encode_counters(encoder, [("metastore_repaired_records", help, damage.repaired)])?;
     let help = "Keys, values and logs that are damaged on disk and have not been repaired";
-    let gauge = ConstGauge::new(damage.unrepaired as i64);
-    gauge.encode(encoder.encode_descriptor(
-        "metastore_unrepaired_records",
-        help,
-        None,
-        gauge.metric_type(),
-    )?)
+    encode_gauges(encoder, [("metastore_unrepaired_records", help, damage.unrepaired as i64)])
 }
 
 /// Encodes the number of active alarms, with the kinds that `metactl alarm list` shows.
@@ -102,7 +105,7 @@ fn alarms(encoder: &mut DescriptorEncoder<'_>, context: &Context) -> fmt::Result
     Ok(())
 }
 
-fn gauges(context: &Context) -> Vec<(&'static str, &'static str, i64)> {
+fn gauges(context: &Context) -> Vec<Metric<i64>> {
     let watches = context.hub.counts();
     let (revision, compacted, live, history, leases) = {
         let core = context.core.read();
