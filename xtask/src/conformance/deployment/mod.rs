@@ -6,6 +6,7 @@ pub mod api_server;
 mod certificates;
 pub mod chart;
 mod containers;
+mod control_plane;
 pub mod image;
 pub mod install;
 mod kubelet;

@@ -1,6 +1,5 @@
 //! Checks the Helm chart: its rendered objects, its pods, and its releases on a real control plane.
 
-mod control_plane;
 mod objects;
 mod pods;
 mod releases;

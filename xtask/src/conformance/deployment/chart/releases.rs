@@ -9,9 +9,9 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
-use super::control_plane::{ControlPlane, PORT, path};
 use super::rollout::with_functions;
 use crate::conformance::deployment::containers::SUBNET;
+use crate::conformance::deployment::control_plane::{ControlPlane, PORT, path};
 use crate::conformance::deployment::manifests::{CHART, RELEASE};
 use crate::conformance::deployment::{eventually, items, text};
 use crate::tools::{self, step};

@@ -8,9 +8,9 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::conformance::deployment::containers::{Network, Process, SUBNET};
-use crate::conformance::deployment::manifests::{NAMESPACE, RELEASE};
-use crate::conformance::deployment::{eventually, items, scratch};
+use super::containers::{Network, Process, SUBNET};
+use super::manifests::{NAMESPACE, RELEASE};
+use super::{eventually, items, scratch};
 use crate::tools;
 
 /// The server's port, in a network namespace of its own.
@@ -28,9 +28,9 @@ pub struct ControlPlane {
 }
 
 impl ControlPlane {
-    /// Starts it on `metastored etcd`, and waits until Helm's user may install a release.
-    pub fn start(binaries: &Path) -> anyhow::Result<Self> {
-        let dir = scratch("chart-control-plane")?;
+    /// Starts only the API server, on `metastored etcd`, with its files in the scratch directory `name`.
+    pub fn without_controllers(binaries: &Path, name: &str) -> anyhow::Result<Self> {
+        let dir = scratch(name)?;
         let mut plane = Self { processes: Vec::new(), network: Network::new(&dir, Path::new("/"))?, dir };
         plane.write_credentials()?;
         plane.spawn("store", &[&binaries.join("metastored").to_string_lossy(), "etcd"])?;
@@ -44,11 +44,17 @@ impl ControlPlane {
             fs::copy(plane.dir.join("apiserver.crt"), plane.dir.join("ca.crt"))?;
             tools::output(&mut plane.curl("/readyz"))
         })?;
+        plane.send("POST", "/api/v1/namespaces", &json!({"metadata": {"name": NAMESPACE}}))?;
+        Ok(plane)
+    }
+
+    /// Starts the server and the controllers, and waits until Helm's user may install a release.
+    pub fn start(binaries: &Path) -> anyhow::Result<Self> {
+        let mut plane = Self::without_controllers(binaries, "chart-control-plane")?;
         let manager = format!(
             "kube-controller-manager --kubeconfig=root --leader-elect=false --secure-port=0 --controllers={CONTROLLERS}"
         );
         plane.spawn("kube-controller-manager", &manager.split(' ').collect::<Vec<_>>())?;
-        plane.send("POST", "/api/v1/namespaces", &json!({"metadata": {"name": NAMESPACE}}))?;
         let binding = json!({
             "metadata": {"name": "installer"},
             "roleRef": {"kind": "ClusterRole", "name": "admin"},
@@ -97,11 +103,16 @@ impl ControlPlane {
         command
     }
 
+    /// Returns a command of kubectl or Helm that acts as `user`.
+    pub fn client(&self, user: &str, args: &[&str]) -> Command {
+        let mut command = self.command(args);
+        command.env("KUBECONFIG", self.dir.join(user)).env("KUBECACHEDIR", self.dir.join("cache"));
+        command
+    }
+
     /// Runs `helm VERB RELEASE ARGS` as the namespace's administrator.
     pub fn helm(&self, verb: &str, args: &[&str]) -> anyhow::Result<String> {
-        let mut helm = self.command(&["helm", verb, RELEASE]);
-        helm.env("KUBECONFIG", self.dir.join("installer")).env("KUBECACHEDIR", self.dir.join("cache"));
-        tools::output(helm.args(args))
+        tools::output(self.client("installer", &["helm", verb, RELEASE]).args(args))
     }
 
     fn curl(&self, path: &str) -> Command {
