@@ -311,10 +311,21 @@ pub mod register_report {
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod register_target {
-    pub use crate::packages::register::target::{
-        adopt_late, confirm, digest_of, is_due, register_roots, take_part,
-    };
+    pub use crate::packages::register::target::{adopt_late, confirm, is_due, register_roots, take_part};
     pub use crate::state::inspections::Inspections;
+
+    /// Returns the digest of the files in `from` on this node, without their modes.
+    pub async fn digest_of(
+        host: &crate::state::Host,
+        unit: &records::UnitId,
+        from: String,
+    ) -> Result<String, records::Rejection> {
+        let package = records::record::PackageRef { unit: unit.clone(), op: "compare".into() };
+        let found = crate::packages::register::target::inspect(host, &package, Some(from), false).await;
+        found
+            .map(|found| found.digest().to_string())
+            .map_err(|e| records::Rejection::bad_request(e.to_string()))
+    }
 }
 
 #[doc(hidden)]
@@ -334,7 +345,24 @@ pub mod session {
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod take_over {
-    pub use crate::supervisor::work_dir::{Leftover, WorkDir, attempts_below, attempts_of, kill_left};
+    use crate::guard::spec::AttemptDir;
+    use crate::node_error::NodeError;
+    use crate::supervisor::work_dir::each_attempt;
+    pub use crate::supervisor::work_dir::{Leftover, WorkDir, attempts_of, kill_left};
+
+    impl WorkDir {
+        /// Kills the processes of an earlier run, and returns its attempts. Blocks, usually for at most a few seconds.
+        #[deprecated(note = "a `Node` kills them when it starts")]
+        pub fn kill_leftovers(&self) -> Result<Vec<Leftover>, NodeError> {
+            self.kill_processes()?;
+            Ok(each_attempt(&self.jobs()).filter_map(|(job, dir)| Leftover::read(job, dir)).collect())
+        }
+    }
+
+    /// Every attempt's directory, by job and number.
+    pub fn attempts_below(jobs: &std::path::Path) -> Vec<(records::JobId, AttemptDir)> {
+        each_attempt(jobs).collect()
+    }
 }
 
 #[doc(hidden)]

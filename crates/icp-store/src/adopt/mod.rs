@@ -38,7 +38,6 @@ mod walk;
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -353,10 +352,7 @@ impl<'a> Release<'a> {
     pub(crate) fn delete_descriptor(&self) -> Result<(), StoreError> {
         let Descriptor { name, version, .. } = &self.descriptor;
         self.store.file_index().remove(name, version);
-        let path = self.store.layout().descriptor(name, version)?;
-        match fs::remove_file(&path) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => Err(fsx::context("delete", &path)(e)),
-            _ => fsx::sync_dir(&self.store.layout().descriptors()),
-        }
+        fsx::delete_file(&self.store.layout().descriptor(name, version)?)?;
+        fsx::sync_dir(&self.store.layout().descriptors())
     }
 }

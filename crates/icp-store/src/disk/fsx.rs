@@ -39,11 +39,7 @@ pub fn sync_dir(dir: &Path) -> Result<(), StoreError> {
 
 /// Syncs every directory of a tree, deepest first. Its files are synced when they are written.
 pub fn sync_dirs_below(dir: &Path) -> Result<(), StoreError> {
-    for entry in read_dir(dir)? {
-        if entry.file_type().map_err(context("inspect", &entry.path()))?.is_dir() {
-            sync_dirs_below(&entry.path())?;
-        }
-    }
+    for_each_subdir(dir, sync_dirs_below)?;
     sync_dir(dir)
 }
 
@@ -111,13 +107,7 @@ pub fn set_mode(path: &Path, mode: u32) -> Result<(), StoreError> {
 
 /// Sets the mode of every directory below `dir`, not of `dir` itself.
 pub fn set_dir_modes_below(dir: &Path, mode: u32) -> Result<(), StoreError> {
-    for entry in read_dir(dir)? {
-        if entry.file_type().map_err(context("inspect", &entry.path()))?.is_dir() {
-            set_dir_modes_below(&entry.path(), mode)?;
-            set_mode(&entry.path(), mode)?;
-        }
-    }
-    Ok(())
+    for_each_subdir(dir, |below| set_dir_modes_below(below, mode).and_then(|()| set_mode(below, mode)))
 }
 
 /// Deletes a tree that the store owns, including read-only directories.
@@ -125,20 +115,31 @@ pub fn delete_tree(dir: &Path) -> Result<(), StoreError> {
     if !exists(dir) {
         return Ok(());
     }
-    set_mode(dir, 0o755)?;
-    make_writable_below(dir)?;
+    make_writable(dir)?;
     fs::remove_dir_all(dir).map_err(context("delete", dir))
 }
 
 /// Works top down, because a directory must be writable before its entries can be deleted.
-fn make_writable_below(dir: &Path) -> Result<(), StoreError> {
+fn make_writable(dir: &Path) -> Result<(), StoreError> {
+    set_mode(dir, 0o755)?;
+    for_each_subdir(dir, make_writable)
+}
+
+fn for_each_subdir(dir: &Path, visit: impl Fn(&Path) -> Result<(), StoreError>) -> Result<(), StoreError> {
     for entry in read_dir(dir)? {
         if entry.file_type().map_err(context("inspect", &entry.path()))?.is_dir() {
-            set_mode(&entry.path(), 0o755)?;
-            make_writable_below(&entry.path())?;
+            visit(&entry.path())?;
         }
     }
     Ok(())
+}
+
+/// Deletes a file, if it exists.
+pub fn delete_file(path: &Path) -> Result<(), StoreError> {
+    match fs::remove_file(path) {
+        Err(e) if e.kind() != io::ErrorKind::NotFound => Err(context("delete", path)(e)),
+        _ => Ok(()),
+    }
 }
 
 /// Opens an untrusted path for reading, without following a symbolic link or blocking on a FIFO.

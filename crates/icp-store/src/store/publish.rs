@@ -218,13 +218,8 @@ impl Retire {
 impl PackageStore {
     /// Deletes the descriptor of a package whose directory is gone, and the name's directory if it is empty.
     pub(crate) fn forget(&self, name: &str, version: &str) -> Result<(), StoreError> {
-        let descriptor = self.layout().descriptor(name, version)?;
-        match fs::remove_file(&descriptor) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => {
-                return Err(fsx::context("delete", &descriptor)(e));
-            }
-            _ => fsx::sync_dir(&self.layout().descriptors())?,
-        }
+        fsx::delete_file(&self.layout().descriptor(name, version)?)?;
+        fsx::sync_dir(&self.layout().descriptors())?;
         self.file_index().remove(name, version);
         // Succeeds only if no other version is left.
         if fs::remove_dir(self.layout().packages().join(name)).is_ok() {

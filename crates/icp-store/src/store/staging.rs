@@ -158,10 +158,7 @@ impl Staging {
             fs::rename(&existing, &blob).map_err(fsx::context("rename into", &blob))?;
         }
         // Renaming one link of a file over another link of it does nothing and leaves both names.
-        match fs::remove_file(&existing) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => Err(fsx::context("delete", &existing)(e)),
-            _ => Ok(()),
-        }
+        fsx::delete_file(&existing)
     }
 
     /// Links the file into `blobs`. If that blob already exists, returns a new link to it instead.

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_util::StreamExt;
+use futures_util::{StreamExt, TryFutureExt};
 use reqwest::{Client, Response};
 use retry_policy::Policy;
 use thiserror::Error;
@@ -21,6 +21,10 @@ use crate::package::manifest::{FileEntry, Manifest};
 use crate::store::PackageStore;
 use crate::store::staging::{Sealed, Staging};
 use crate::transfer::peer::{Peer, PeerError, Peers};
+
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::transfer::download_part;
 
 #[doc(hidden)]
 pub use crate::compat::Wanted;
@@ -117,7 +121,7 @@ impl Fetcher {
     /// transfer and its outcome. A call after a failure starts a new transfer.
     pub async fn fetch(&self, wanted: &FetchRequest, sources: &[String]) -> Result<(), Arc<FetchError>> {
         let shared = self.transfers().entry(wanted.op.clone()).or_default().clone();
-        let outcome = shared.get_or_init(|| self.transfer(wanted, sources)).await.clone();
+        let outcome = shared.get_or_init(|| self.transfer(wanted, sources).map_err(Arc::new)).await.clone();
         let mut transfers = self.transfers();
         if transfers.get(&wanted.op).is_some_and(|current| Arc::ptr_eq(current, &shared)) {
             transfers.remove(&wanted.op);
@@ -129,11 +133,7 @@ impl Fetcher {
         self.transfers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn transfer(&self, wanted: &FetchRequest, sources: &[String]) -> Result<(), Arc<FetchError>> {
-        self.try_transfer(wanted, sources).await.map_err(Arc::new)
-    }
-
-    async fn try_transfer(&self, wanted: &FetchRequest, sources: &[String]) -> Result<(), FetchError> {
+    async fn transfer(&self, wanted: &FetchRequest, sources: &[String]) -> Result<(), FetchError> {
         let (store, w) = (self.store.clone(), wanted.clone());
         let is_installed =
             blocking(move || Ok(store.installed(&w.name, &w.version)?.is_some_and(|d| d.op == w.op))).await?;
@@ -157,12 +157,8 @@ impl Fetcher {
         let mut sources: Vec<Peer> = sources.iter().map(|s| self.downloads.at(s)).collect();
         for file in wanted.manifest.files() {
             let entry = file.clone();
-            let (back, reused) = blocking(move || {
-                let reused = staging.reuse(&entry)?;
-                Ok((staging, reused))
-            })
-            .await?;
-            staging = back;
+            let reused;
+            (reused, staging) = blocking(move || Ok((staging.reuse(&entry)?, staging))).await?;
             if !reused {
                 staging = fetch_file(staging, file, &self.downloads, &mut sources).await?;
             }
@@ -246,7 +242,8 @@ async fn fetch_file(
         let (at, source) = selector.next();
         let part = staging.part(file);
         let had = tokio::fs::metadata(&part).await.map_or(0, |m| m.len());
-        match download(&source, file, &part, had.min(file.size), selector.busy_timed_out()).await? {
+        let request = source.blob(&file.blake3, had.min(file.size), selector.busy_timed_out());
+        match append(&source, request, file, &part, had.min(file.size)).await? {
             Ok(()) => {}
             Err(PeerError::Busy { holders, .. }) => {
                 selector.busy(holders);
@@ -267,12 +264,8 @@ async fn fetch_file(
             }
         }
         let entry = file.clone();
-        let (back, added) = blocking(move || {
-            let added = staging.add_part(&entry);
-            Ok((staging, added))
-        })
-        .await?;
-        staging = back;
+        let added;
+        (added, staging) = blocking(move || Ok((staging.add_part(&entry), staging))).await?;
         match added {
             Ok(()) => return Ok(staging),
             Err(StoreError::Hash { .. }) if had > 0 => {
@@ -299,17 +292,6 @@ async fn fetch_file(
     Err(selector.failed(file))
 }
 
-/// Downloads a file into `part` from the first source that has it, resuming a partial download. The content is not
-/// verified. Returns false if no source has the file.
-pub async fn download_part(
-    client: &Client,
-    sources: &[String],
-    file: &FileEntry,
-    part: &Path,
-) -> Result<bool, StoreError> {
-    download_part_from(&client.clone().into(), sources, file, part).await
-}
-
 /// Like [`download_part`], with a client that supports TLS.
 pub async fn download_part_from(
     peers: &Peers,
@@ -318,8 +300,9 @@ pub async fn download_part_from(
     part: &Path,
 ) -> Result<bool, StoreError> {
     for source in sources {
-        let had = tokio::fs::metadata(part).await.map_or(0, |m| m.len());
-        match download(&peers.at(source), file, part, had.min(file.size), true).await? {
+        let (peer, had) =
+            (peers.at(source), tokio::fs::metadata(part).await.map_or(0, |m| m.len()).min(file.size));
+        match append(&peer, peer.blob(&file.blake3, had, true), file, part, had).await? {
             Ok(()) => return Ok(true),
             Err(error) => tracing::info!(%error, path = file.path, "failed to fetch a file from a peer"),
         }
@@ -346,18 +329,8 @@ pub async fn download_received(
     Ok(length().await >= available)
 }
 
-/// Appends the missing bytes to `part`. The outer error is a local one, and the inner error is the peer's.
-async fn download(
-    peer: &Peer,
-    file: &FileEntry,
-    part: &Path,
-    had: u64,
-    ignore_busy: bool,
-) -> Result<Result<(), PeerError>, StoreError> {
-    append(peer, peer.blob(&file.blake3, had, ignore_busy), file, part, had).await
-}
-
 /// Appends the response to `request`, which is sent only if bytes are missing.
+/// The outer error is a local one, and the inner error is the peer's.
 async fn append(
     peer: &Peer,
     request: impl Future<Output = Result<Response, PeerError>>,

@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::Stream;
-use reqwest::header::{self, HeaderMap, HeaderName, HeaderValue};
-use reqwest::{Body, Client, RequestBuilder, Response, StatusCode};
-use serde_json::Value;
+use reqwest::header::{self, HeaderMap, HeaderValue};
+use reqwest::{Client, RequestBuilder, Response, StatusCode};
+use serde::de::DeserializeOwned;
 use thiserror::Error;
 use tokio_util::sync::CancellationToken;
 
 use crate::adopt::inspect::Finding;
 use crate::package::digest::Digest;
-use crate::package::manifest::Manifest;
-use crate::store::OnDisk;
 use crate::transfer::transport::{Transport, describe};
+
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::transfer::client_of;
 
 /// How long a peer may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -75,14 +75,7 @@ pub fn client() -> Client {
     build(&Transport::plain(), HeaderMap::new())
 }
 
-/// Like [`client`], for a node that serves files at `address`. Busy peers redirect other nodes there.
-pub fn client_of(address: &str) -> Client {
-    let address = HeaderValue::from_str(address).ok();
-    let header = address.map(|address| (HeaderName::from_static(NODE_HEADER), address));
-    build(&Transport::plain(), header.into_iter().collect())
-}
-
-fn build(transport: &Transport, headers: HeaderMap) -> Client {
+pub(crate) fn build(transport: &Transport, headers: HeaderMap) -> Client {
     let builder = transport.client().connect_timeout(CONNECT_TIMEOUT).read_timeout(IDLE_TIMEOUT);
     builder.default_headers(headers).build().expect("a client with its own TLS config always builds")
 }
@@ -90,7 +83,7 @@ fn build(transport: &Transport, headers: HeaderMap) -> Client {
 /// A client for every peer. Clones share its connections.
 #[derive(Debug, Clone)]
 pub struct Peers {
-    client: Client,
+    pub(crate) client: Client,
     transport: Transport,
     /// The value of [`NODE_HEADER`].
     own_address: Option<HeaderValue>,
@@ -143,7 +136,7 @@ impl From<Client> for Peers {
 /// A client for one peer.
 #[derive(Debug, Clone)]
 pub struct Peer {
-    peers: Peers,
+    pub(crate) peers: Peers,
     address: String,
 }
 
@@ -158,11 +151,11 @@ impl Peer {
         &self.address
     }
 
-    fn url(&self, path: &str) -> String {
+    pub(crate) fn url(&self, path: &str) -> String {
         self.peers.transport.url(&self.address, path)
     }
 
-    fn unreachable(&self, error: &reqwest::Error) -> PeerError {
+    pub(crate) fn unreachable(&self, error: &reqwest::Error) -> PeerError {
         PeerError::Unreachable { peer: self.address.clone(), why: describe(error) }
     }
 
@@ -191,36 +184,19 @@ impl Peer {
         }
     }
 
-    async fn get(&self, path: &str) -> Result<Response, PeerError> {
+    pub(crate) async fn get(&self, path: &str) -> Result<Response, PeerError> {
         let response = self.send(self.peers.client.get(self.url(path))).await?;
         self.accept(response).await
     }
 
-    /// Fetches the manifest of a package on the peer.
-    pub async fn manifest(&self, name: &str, version: &str) -> Result<Manifest, PeerError> {
-        let response = self.get(&format!("/packages/{name}/{version}/manifest")).await?;
-        response
-            .json()
-            .await
-            .map_err(|e| PeerError::Nonsense { peer: self.address.clone(), why: e.to_string() })
-    }
-
-    /// Lists the package directories on the peer's disk.
-    pub async fn packages(&self) -> Result<Vec<OnDisk>, PeerError> {
-        let response = self.get("/packages").await?;
-        response
-            .json()
-            .await
-            .map_err(|e| PeerError::Nonsense { peer: self.address.clone(), why: e.to_string() })
+    pub(crate) async fn json<T: DeserializeOwned>(&self, response: Response) -> Result<T, PeerError> {
+        let nonsense = |why| PeerError::Nonsense { peer: self.address.clone(), why };
+        response.json().await.map_err(|error| nonsense(error.to_string()))
     }
 
     /// Fetches the result of the peer's inspection for the register operation `op`.
     pub async fn inspection(&self, name: &str, version: &str, op: &str) -> Result<Finding, PeerError> {
-        let response = self.get(&format!("/packages/{name}/{version}/inspection?op={op}")).await?;
-        response
-            .json()
-            .await
-            .map_err(|e| PeerError::Nonsense { peer: self.address.clone(), why: e.to_string() })
+        self.json(self.get(&format!("/packages/{name}/{version}/inspection?op={op}")).await?).await
     }
 
     /// Requests a blob's bytes from `offset` on. With `insist`, the peer sends them even if it is busy.
@@ -272,36 +248,6 @@ impl Peer {
         let sent =
             self.peers.client.post(self.url("/blobs/have")).timeout(HAVE_TIMEOUT).json(digests).send().await;
         let response = self.accept(sent.map_err(|e| self.unreachable(&e))?).await?;
-        response
-            .json()
-            .await
-            .map_err(|e| PeerError::Nonsense { peer: self.address.clone(), why: e.to_string() })
-    }
-
-    /// Uploads a package, which makes the peer its deploy coordinator. `query` is the node API's query string
-    /// (`origin=icp&nodes=all&timeout_ms=..`), and `files` has each file's path and content. Returns the peer's status
-    /// code and JSON body, also for an error status.
-    pub async fn put_package<S>(
-        &self,
-        name: &str,
-        version: &str,
-        query: &str,
-        files: Vec<(String, S)>,
-        timeout: Duration,
-    ) -> Result<(u16, Value), PeerError>
-    where
-        S: Stream<Item = Result<Bytes, std::io::Error>> + Send + 'static,
-    {
-        let mut form = reqwest::multipart::Form::new();
-        for (path, bytes) in files {
-            let part = reqwest::multipart::Part::stream(Body::wrap_stream(bytes)).file_name(path);
-            form = form.part("file", part);
-        }
-        let url = self.url(&format!("/packages/{name}/{version}?{query}"));
-        let sent = self.peers.client.put(url).timeout(timeout).multipart(form).send().await;
-        let response = sent.map_err(|e| self.unreachable(&e))?;
-        let status = response.status().as_u16();
-        let text = response.text().await.map_err(|e| self.unreachable(&e))?;
-        Ok((status, serde_json::from_str(&text).unwrap_or(Value::String(text))))
+        self.json(response).await
     }
 }

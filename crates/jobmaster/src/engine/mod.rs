@@ -8,9 +8,18 @@ mod launch;
 mod locale;
 pub mod process;
 
-use records::record::Exit;
+use records::record::{Exit, RestoreMode};
 
 /// Builds the `Exit` that a job's record stores for a failure without an exit code.
 pub fn failure(class: &str, text: impl Into<String>) -> Exit {
     Exit { code: None, signal: None, class: Some(class.into()), text: text.into() }
+}
+
+/// Returns Flink's name of a restore mode.
+fn restore_mode_name(mode: RestoreMode) -> &'static str {
+    match mode {
+        RestoreMode::Claim => "CLAIM",
+        RestoreMode::NoClaim => "NO_CLAIM",
+        RestoreMode::Legacy => "LEGACY",
+    }
 }

@@ -9,10 +9,10 @@ use cluster_member::CreatedBy;
 use icp_store::PackageStore;
 use process_kit::ByteSize;
 use records::JobId;
-use records::record::{Exit, Job, PackageRef, RestoreMode};
+use records::record::{Exit, Job, PackageRef};
 
-use super::failure;
 use super::java::{CommandError, JavaCommand, missing_entries_hint};
+use super::{failure, restore_mode_name};
 use crate::config::NodeOptions;
 use crate::config::limits::{ALIVE_AFTER, CAUSE_BYTES, CAUSE_LINES, CREATED_POLL, CREATED_POLL_MAX};
 use crate::guard::logs;
@@ -170,11 +170,7 @@ impl Start<'_> {
 
     fn environment(&self) -> BTreeMap<String, String> {
         let spec = &self.job.spec;
-        let restore_mode = spec.restore_mode.map(|mode| match mode {
-            RestoreMode::Claim => "CLAIM",
-            RestoreMode::NoClaim => "NO_CLAIM",
-            RestoreMode::Legacy => "LEGACY",
-        });
+
         let all = [
             (MARK, Some(self.dir.mark())),
             // The operation id is random, which tells this job from one with the same id in another cluster on this
@@ -185,7 +181,7 @@ impl Start<'_> {
             ("JOB_ATTEMPT", Some(self.attempt.to_string())),
             ("JOB_PARALLELISM", Some(spec.parallelism.to_string())),
             ("JOB_SAVEPOINT_PATH", spec.savepoint_path.clone()),
-            ("JOB_RESTORE_MODE", restore_mode.map(Into::into)),
+            ("JOB_RESTORE_MODE", spec.restore_mode.map(|mode| restore_mode_name(mode).into())),
             ("JOB_ALLOW_NON_RESTORED_STATE", Some(spec.allow_non_restored_state.to_string())),
             ("JOB_CREATED_FILE", Some(self.created_file().to_string_lossy().into_owned())),
         ];

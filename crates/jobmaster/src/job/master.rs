@@ -203,10 +203,7 @@ impl JobMaster {
     ) -> Result<u32, StopReason> {
         let packages: Vec<PackageRef> = job.packages().cloned().collect();
         let scope = Scope::start(&self.id, &packages, &self.session.me.node);
-        match self.host.commit(&self.session, &scope, planner).await {
-            Ok(number) => Ok(number),
-            Err(rejection) => Err(self.or_cancelled(rejection).await),
-        }
+        self.commit(&scope, planner).await
     }
 
     /// Waits until no earlier attempt can still be running, and this node's lease allows a start.
@@ -419,32 +416,33 @@ impl JobMaster {
             }
         }
         *is_created = true;
-        let written = self
-            .host
-            .commit(&self.session, &self.scope(), |view| created(view, &self.id, self.epoch, now_ms()))
-            .await;
-        match written {
-            Ok(()) => {
-                tracing::info!("job is running");
-                std::future::pending().await
-            }
-            Err(rejection) => self.or_cancelled(rejection).await,
+        if let Err(halt) =
+            self.commit(&self.scope(), |view| created(view, &self.id, self.epoch, now_ms())).await
+        {
+            return halt;
         }
+        tracing::info!("job is running");
+        std::future::pending().await
     }
 
-    /// Converts a rejected write to a stop reason. A pending cancellation is the reason if the job was in the wrong
-    /// state.
-    pub(crate) async fn or_cancelled(&self, rejection: Rejection) -> StopReason {
-        let intent = match View::load(&*self.host.kv, self.scope()).await {
-            Ok(view) => view.get(&JobCancelKey::new(&self.id)).ok().flatten(),
-            Err(_) => None,
+    /// Commits a plan, and converts a rejection to a stop reason. A pending cancellation is the reason if the job was in
+    /// the wrong state.
+    pub(crate) async fn commit<T: Send>(
+        &self,
+        scope: &Scope,
+        planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
+    ) -> Result<T, StopReason> {
+        let rejection = match self.host.commit(&self.session, scope, planner).await {
+            Ok(done) => return Ok(done),
+            Err(rejection) => rejection,
         };
-        match intent {
+        let view = View::load(&*self.host.kv, self.scope()).await.ok();
+        Err(match view.and_then(|view| view.get(&JobCancelKey::new(&self.id)).ok().flatten()) {
             Some(intent) if rejection.class == Class::WrongState => {
                 StopReason::Cancelled(intent.value.reason)
             }
             _ => rejection.into(),
-        }
+        })
     }
 
     /// Stops a running attempt, and returns when it has no live processes.

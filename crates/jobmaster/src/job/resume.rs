@@ -32,12 +32,7 @@ impl JobMaster {
             self.use_packages(job, attempt, progress).await?;
             let (me, packages) = (&self.session.me, job.packages().cloned().collect::<Vec<_>>());
             let scope = Scope::start(&self.id, &packages, &me.node).and_key(&NodeKey::new(&me.node));
-            let resumed =
-                self.host.commit(&self.session, &scope, |view| resume(view, &self.id, self.epoch, me));
-            match resumed.await {
-                Ok(()) => Ok(()),
-                Err(rejection) => Err(self.or_cancelled(rejection).await),
-            }
+            self.commit(&scope, |view| resume(view, &self.id, self.epoch, me)).await
         };
         match taken.await {
             Ok(()) => tracing::info!(attempt, "resumed the kept attempt"),

@@ -24,16 +24,18 @@ use crate::state::locks::OperationLock;
 use crate::state::metrics::End;
 
 /// Why this node's copy of a package could not be fetched or changed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
 pub enum EnsureError {
     /// The records do not allow it.
-    Refused(Rejection),
+    Refused(#[from] Rejection),
     /// The disk or the sources failed.
-    Failed(CopyError),
+    Failed(#[from] CopyError),
 }
 
 /// A failure of the disk or of the nodes to fetch from.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{why}")]
 pub struct CopyError {
     /// The error code: `ENOSPC`, `EIO`, `NO_SOURCE`, ...
     pub code: &'static str,
@@ -46,12 +48,6 @@ impl CopyError {
     pub fn plan(&self, view: &View, report: &CopyReport) -> Result<Plan<()>, Rejection> {
         let planner = if self.code == "ENOSPC" { disk_full } else { failed };
         planner(view, report, &self.why)
-    }
-}
-
-impl std::fmt::Display for CopyError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.why)
     }
 }
 
@@ -73,12 +69,6 @@ impl From<Rejection> for CopyError {
     }
 }
 
-impl From<CopyError> for EnsureError {
-    fn from(error: CopyError) -> Self {
-        Self::Failed(error)
-    }
-}
-
 /// Who needs a copy. A job may still use a package that is being removed.
 #[derive(Debug, Clone, Copy)]
 pub enum Requester<'a> {
@@ -88,12 +78,6 @@ pub enum Requester<'a> {
     Pin(&'a JobId),
     /// A job that is about to start, and already holds a usage count.
     Start(&'a JobId),
-}
-
-impl From<Rejection> for EnsureError {
-    fn from(rejection: Rejection) -> Self {
-        Self::Refused(rejection)
-    }
 }
 
 /// Converts a manifest on disk to its record in the store.
@@ -110,14 +94,10 @@ pub fn to_record(manifest: &DiskManifest) -> Manifest {
 
 /// Converts a manifest record to its form on disk, and checks its digest.
 fn from_record(record: &Manifest, digest: &str) -> Result<DiskManifest, String> {
-    let files: Result<Vec<FileEntry>, String> = record
-        .files
-        .iter()
-        .map(|file| {
-            let blake3 = file.hash.parse()?;
-            Ok(FileEntry { path: file.path.clone(), size: file.size, blake3 })
-        })
-        .collect();
+    let entry = |file: &ManifestFile| {
+        Ok(FileEntry { path: file.path.clone(), size: file.size, blake3: file.hash.parse()? })
+    };
+    let files: Result<Vec<FileEntry>, String> = record.files.iter().map(entry).collect();
     let executables = record.files.iter().filter(|file| file.executable).map(|file| file.path.clone());
     let modes = Modes::new(executables, record.directories());
     let manifest =

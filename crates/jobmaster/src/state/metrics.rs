@@ -36,36 +36,18 @@ impl NodeMetrics {
         let ours = Self::default();
         metrics.with(|registry| {
             let m = ours.clone();
-            registry.register(
-                "metastore_jobmaster_running_attempts",
-                "Job attempts running on this node",
-                m.running,
-            );
-            registry.register(
-                "metastore_jobmaster_attempts",
-                "Job attempts that ended on this node, by outcome",
-                m.attempts,
-            );
-            registry.register(
-                "metastore_icp_fetches",
-                "Package fetches from other nodes, by outcome",
-                m.fetches,
-            );
-            registry.register(
-                "metastore_icp_blob_bytes",
-                "Bytes of package files served by this node",
-                m.blob_bytes,
-            );
-            registry.register(
-                "metastore_icp_creates",
-                "Package creates coordinated by this node, by outcome",
-                m.creates,
-            );
-            registry.register(
-                "metastore_icp_registers",
-                "Package registrations coordinated by this node, by outcome",
-                m.registers,
-            );
+            let help = "Job attempts running on this node";
+            registry.register("metastore_jobmaster_running_attempts", help, m.running);
+            let help = "Job attempts that ended on this node, by outcome";
+            registry.register("metastore_jobmaster_attempts", help, m.attempts);
+            let help = "Package fetches from other nodes, by outcome";
+            registry.register("metastore_icp_fetches", help, m.fetches);
+            let help = "Bytes of package files served by this node";
+            registry.register("metastore_icp_blob_bytes", help, m.blob_bytes);
+            let help = "Package creates coordinated by this node, by outcome";
+            registry.register("metastore_icp_creates", help, m.creates);
+            let help = "Package registrations coordinated by this node, by outcome";
+            registry.register("metastore_icp_registers", help, m.registers);
         });
         ours
     }

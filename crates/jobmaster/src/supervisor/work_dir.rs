@@ -135,12 +135,6 @@ impl WorkDir {
         self.path.join("jobs")
     }
 
-    /// Kills the processes of an earlier run, and returns its attempts. Blocks, usually for at most a few seconds.
-    pub fn kill_leftovers(&self) -> Result<Vec<Leftover>, NodeError> {
-        self.kill_processes()?;
-        Ok(each_attempt(&self.jobs()).filter_map(|(job, dir)| Leftover::read(job, dir)).collect())
-    }
-
     /// Kills the processes of an earlier run. It needs neither memory nor a descriptor for an attempt that has ended.
     pub(crate) fn kill_processes(&self) -> Result<(), NodeError> {
         kill_attempts(&self.jobs(), each_attempt(&self.jobs()).map(|(_, dir)| dir))
@@ -212,12 +206,7 @@ pub fn kill_left(dir: &AttemptDir) -> Result<(), NodeError> {
     Ok(())
 }
 
-/// Every attempt's directory, by job and number.
-pub fn attempts_below(jobs: &Path) -> Vec<(JobId, AttemptDir)> {
-    each_attempt(jobs).collect()
-}
-
-fn each_attempt(jobs: &Path) -> impl Iterator<Item = (JobId, AttemptDir)> + use<> {
+pub(crate) fn each_attempt(jobs: &Path) -> impl Iterator<Item = (JobId, AttemptDir)> + use<> {
     job_dirs(jobs)
         .flat_map(|(job, path)| attempts_of(&path).into_iter().map(move |(_, dir)| (job.clone(), dir)))
 }

@@ -73,6 +73,7 @@ async fn a_node_without_space_fails_the_create_with_its_reason_and_nothing_stays
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[allow(deprecated, reason = "only tests upload a package as a form to a node")]
 async fn bad_uploads_are_refused_and_leave_nothing() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;

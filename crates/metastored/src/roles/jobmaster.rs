@@ -1,7 +1,9 @@
 //! Starts and stops `metastored jobmaster`.
 
+use std::sync::Arc;
+
 use jobmaster::{JobmasterConfig, Node};
-use meta_client::EtcdOptions;
+use meta_client::{EtcdOptions, Kv};
 use process_kit::{BootArgs, Shutdown, telemetry::LogConfig};
 use tls_kit::Role;
 
@@ -18,11 +20,7 @@ process_kit::config! {
 }
 
 fn check(config: &JobmasterRole) -> anyhow::Result<()> {
-    store(
-        &config.store,
-        &config.jobmaster.host.security.load(Role::Node)?,
-        EtcdOptions::default().call_timeout,
-    )?;
+    connect(config)?;
     Ok(Node::check(&config.jobmaster.node_options())?)
 }
 
@@ -31,11 +29,7 @@ pub async fn run(args: &BootArgs) -> anyhow::Result<()> {
     let Some(config) = super::boot_with_jobs(args, check, |config| &mut config.jobmaster.host)? else {
         return Ok(());
     };
-    let kv = store(
-        &config.store,
-        &config.jobmaster.host.security.load(Role::Node)?,
-        EtcdOptions::default().call_timeout,
-    )?;
+    let kv = connect(&config)?;
     let grace = grace_with_jobs(&config.jobmaster.host);
     let shutdown = Shutdown::on_signals(grace)?;
     let _supervisor = Supervisor::start();
@@ -46,4 +40,9 @@ pub async fn run(args: &BootArgs) -> anyhow::Result<()> {
     }
     until_stopped(&shutdown, grace).await;
     Ok(())
+}
+
+fn connect(config: &JobmasterRole) -> anyhow::Result<Arc<dyn Kv>> {
+    let security = config.jobmaster.host.security.load(Role::Node)?;
+    store(&config.store, &security, EtcdOptions::default().call_timeout)
 }

@@ -4,7 +4,9 @@
 //! keys with its flags or their defaults, so both forms must become flags.
 
 use flink_rest::run_request::SAVEPOINT_KEYS;
-use records::record::{JobSpec, RestoreMode};
+use records::record::JobSpec;
+
+use crate::engine::restore_mode_name;
 
 // Each setting has a key since Flink 1.20, and an older one.
 const IGNORE_KEYS: [&str; 2] =
@@ -26,11 +28,7 @@ impl<'a> Restore<'a> {
             let value = keys.iter().find_map(|key| spec.configuration.get(*key));
             value.map(|value| value.trim()).filter(|value| !value.is_empty())
         };
-        let mode = spec.restore_mode.map(|mode| match mode {
-            RestoreMode::Claim => "CLAIM",
-            RestoreMode::NoClaim => "NO_CLAIM",
-            RestoreMode::Legacy => "LEGACY",
-        });
+        let mode = spec.restore_mode.map(restore_mode_name);
         Self {
             path: spec.savepoint_path.as_deref().or_else(|| setting(SAVEPOINT_KEYS)),
             allows_non_restored_state: spec.allow_non_restored_state

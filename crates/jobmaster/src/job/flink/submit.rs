@@ -4,7 +4,6 @@ use cluster_member::now_ms;
 use flink_rest::cluster::ClusterError;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use records::View;
 use records::jobs::{adopt, created, main_ended, submit};
 use records::record::{Exit, Job};
 use rustix::process::Signal;
@@ -100,14 +99,9 @@ impl JobMaster {
                 (_, None) => {}
             }
         }
-        let write = |view: &View| created(view, &self.id, self.epoch, now_ms());
-        match self.host.commit(&self.session, &self.scope(), write).await {
-            Ok(()) => {
-                tracing::info!(flink = flink.cluster.address(), "job is running on the Flink cluster");
-                Ok(())
-            }
-            Err(rejection) => Err(self.or_cancelled(rejection).await),
-        }
+        self.commit(&self.scope(), |view| created(view, &self.id, self.epoch, now_ms())).await?;
+        tracing::info!(flink = flink.cluster.address(), "job is running on the Flink cluster");
+        Ok(())
     }
 
     /// Waits until main() ends, or until Flink has had the job for `engine.flink.main-grace`.

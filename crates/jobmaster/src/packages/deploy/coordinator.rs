@@ -188,10 +188,7 @@ impl Coordinator {
     async fn restore_from(&self, body: Form) -> Result<PackageStatus, CreateError> {
         let operation = &self.operation;
         let restored = async {
-            let received =
-                timeout_at(operation.deadline, receive(&operation.host.store, &operation.op, body)).await;
-            let received = received.map_err(|_| CreateError::TimedOut("the upload took too long".into()))?;
-            check_same_content(operation, &received.map_err(CreateError::Received)?.manifest, false).await?;
+            check_same_content(operation, &self.receive(body).await?.manifest, false).await?;
             restore(operation, true).await
         };
         let restored = restored.await;
@@ -258,13 +255,15 @@ impl Coordinator {
     ) -> Result<(), CreateError> {
         let enough = self.operation.host.on_disk(move |store| store.check_space(declared)).await;
         enough.map_err(|error| self.of_disk(&error))?;
-        let received = timeout_at(
-            self.operation.deadline,
-            receive(&self.operation.host.store, &self.operation.op, body),
-        )
-        .await;
-        let received = received.map_err(|_| CreateError::TimedOut("the upload took too long".into()))?;
-        self.publish_and_announce(targets, received.map_err(CreateError::Received)?).await
+        self.publish_and_announce(targets, self.receive(body).await?).await
+    }
+
+    async fn receive(&self, body: Form) -> Result<Sealed, CreateError> {
+        let Operation { host, op, deadline, .. } = &self.operation;
+        let received = timeout_at(*deadline, receive(&host.store, op, body)).await;
+        received
+            .map_err(|_| CreateError::TimedOut("the upload took too long".into()))?
+            .map_err(CreateError::Received)
     }
 
     fn of_disk(&self, error: &StoreError) -> CreateError {
@@ -272,6 +271,7 @@ impl Coordinator {
     }
 
     async fn publish_and_announce(&self, targets: &[String], sealed: Sealed) -> Result<(), CreateError> {
+        let Operation { unit, op, epoch, .. } = &self.operation;
         let manifest = sealed.manifest.clone();
         let is_target = targets.contains(&self.me.node);
         if is_target {
@@ -281,24 +281,11 @@ impl Coordinator {
         let record = to_record(&manifest);
         let scope = self.operation.scope().and_manifest(&digest);
         self.operation
-            .write(&scope, false, |view| {
-                announce(
-                    view,
-                    &self.operation.unit,
-                    &self.operation.op,
-                    self.operation.epoch,
-                    &digest,
-                    &record,
-                )
-            })
+            .write(&scope, false, |view| announce(view, unit, op, *epoch, &digest, &record))
             .await?;
         if is_target {
-            let report = CopyReport {
-                unit: self.operation.unit.clone(),
-                op: self.operation.op.clone(),
-                me: self.me.clone(),
-                for_job: None,
-            };
+            let report =
+                CopyReport { unit: unit.clone(), op: op.clone(), me: self.me.clone(), for_job: None };
             self.operation
                 .write(&self.operation.scope(), false, |view| present(view, &report, manifest.total_bytes()))
                 .await?;

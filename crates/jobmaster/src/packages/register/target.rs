@@ -17,7 +17,7 @@ use icp_store::{InspectError, Inspection, StoreError};
 use records::keys::{CopyKey, UnitKey};
 use records::packages::{adopted, failed, inspected, was_ready};
 use records::record::{CopyState, PackageRef, Unit, UnitOrigin, UnitState};
-use records::{Rejection, Scope, UnitId};
+use records::{Scope, UnitId};
 
 use crate::packages::copy::{CopyError, EnsureError, delete, installed, load, report};
 use crate::state::Host;
@@ -85,7 +85,7 @@ async fn clear_and_inspect(
     Ok(inspect(host, package, unit.from.clone(), unit.records_modes()).await)
 }
 
-pub(super) async fn inspect(
+pub(crate) async fn inspect(
     host: &Host,
     package: &PackageRef,
     from: Option<String>,
@@ -193,11 +193,4 @@ fn occupied(unit: &UnitId, reason: &str) -> CopyError {
         "the directory of {unit} holds files that the node will not replace: {reason}; move them away"
     );
     CopyError { code: "OCCUPIED", why: reason }
-}
-
-/// Returns the digest of the files in `from` on this node, without their modes.
-pub async fn digest_of(host: &Host, unit: &UnitId, from: String) -> Result<String, Rejection> {
-    let package = PackageRef { unit: unit.clone(), op: "compare".into() };
-    let found = inspect(host, &package, Some(from), false).await;
-    found.map(|found| found.digest().to_string()).map_err(|e| Rejection::bad_request(e.to_string()))
 }

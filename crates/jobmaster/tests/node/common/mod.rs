@@ -197,6 +197,7 @@ impl TestNode {
         format!("http://{}{path}", self.node.address())
     }
 
+    #[allow(deprecated, reason = "only tests upload a package as a form to a node")]
     pub async fn put(&self, unit: &UnitId, query: &str, files: &[(&str, &[u8])]) -> (u16, Value) {
         let files = files.iter().map(|(path, bytes)| {
             let chunk = Ok::<_, std::io::Error>(Bytes::copy_from_slice(bytes));

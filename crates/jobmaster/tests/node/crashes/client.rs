@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::judge::{BOUND, FILES};
 
 /// Creates the package on `nodes`; the answer's status, if there was one.
+#[allow(deprecated, reason = "only tests upload a package as a form to a node")]
 pub async fn create_on(unit: UnitId, address: String, nodes: &str) -> Option<u16> {
     let files = FILES
         .map(|(path, bytes)| (path.to_owned(), iter([Ok::<_, std::io::Error>(bytes::Bytes::from(bytes))])));

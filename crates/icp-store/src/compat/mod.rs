@@ -2,6 +2,8 @@
 
 #![allow(missing_docs)]
 
+pub(crate) mod transfer;
+
 #[deprecated(note = "renamed to `FetchRequest`")]
 pub use crate::transfer::fetch::FetchRequest as Wanted;
 
