@@ -113,6 +113,34 @@ mod tests {
         assert!(NODE.read_write.iter().all(|prefix| DISPATCHER.read_write.contains(prefix)));
     }
 
+    /// A change to this table changes what a certificate that is already issued may do.
+    #[test]
+    fn the_permissions_of_the_roles_are_pinned() {
+        let pinned = [
+            ("rw", "rw", "/icp/ /icp/unit/ /icp/other/ /node/ /node-seen/"),
+            ("rw", "rw", "/job/ /job-owner/ /job-cancel/ /job-live/ /job-assigned/ /job-index/ /job-output/"),
+            ("rw", "r", "/node-drain/ /job-index-status/"),
+            ("rw", "", "/run/ /run-owner/ /run-token/ /run-live/ /run-index/ /job-repeat/ /jar/"),
+            ("rw", "", "/flink-job/ /flink-operation/ /flink-disposal/"),
+            ("r", "r", "/cluster-frozen/"),
+            ("r", "", "/token/"),
+            ("", "", "/ /icp /job /job- /jobs/ /node-other/ /registry/"),
+        ];
+        for (dispatcher, node, prefixes) in pinned {
+            for prefix in prefixes.split(' ') {
+                for (profile, expected) in [(&DISPATCHER, dispatcher), (&NODE, node)] {
+                    let (read, write) = (expected.contains('r'), expected.contains('w'));
+                    for range in [KeyRange::prefix(prefix), KeyRange::one(format!("{prefix}a"))] {
+                        let allowed = [Access::Read, Access::Write, Access::ReadWrite]
+                            .map(|access| profile.allows(&range, access));
+                        assert_eq!(allowed, [read, write, write], "{prefix}");
+                        assert_eq!(profile.allows_filtered_watch(&range), read, "{prefix}");
+                    }
+                }
+            }
+        }
+    }
+
     #[test]
     fn a_range_must_stay_within_one_prefix() {
         for (key, end) in [("/job/a", ""), ("/job/", "/job0"), ("/job/a", "/job/b")] {
