@@ -1,19 +1,17 @@
 //! Converts a [`View`] to and from the body of `GET /records`, for clients that have no access to the store.
 //!
-//! Every user of the REST API may read the result. So only the listed kinds of records can be selected, and the fields
-//! in which a submitter may have put secrets are removed.
+//! Every user of the REST API may read the result. So only kinds with that [`Exposure`] can be selected, and the
+//! fields in which a submitter may have put secrets are removed.
 
 use std::sync::Arc;
 
 use meta_client::{Record as _, Snapshot, TypedKey as _};
 use meta_types::{KeyRange, KeyValue, LeaseId, Revision};
+use record_kinds::{Exposure, KINDS, prefixes};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::keys::{
-    CopyKey, JobCancelKey, JobKey, JobOwnerKey, JobRepeatKey, ManifestKey, NameKey, NodeDrainKey, NodeKey,
-    NodeSeenKey, PinKey, ReqKey, RunKey, RunOwnerKey, RunTokenKey, UnitKey, UseKey,
-};
+use crate::keys::{JobKey, RunKey, RunTokenKey};
 use crate::live::{self, Totals};
 use crate::record::{Job, Run, RunToken};
 use crate::refusal::{Class, Rejection};
@@ -21,28 +19,6 @@ use crate::view::{Scope, View};
 
 /// The most keys and prefixes in one selection.
 const MAX_SELECTED: usize = 16;
-
-/// Kinds that can be selected by key or by prefix.
-const LISTABLE: [&str; 14] = [
-    NodeKey::PREFIX,
-    NodeDrainKey::PREFIX,
-    NodeSeenKey::PREFIX,
-    UnitKey::PREFIX,
-    CopyKey::PREFIX,
-    UseKey::PREFIX,
-    PinKey::PREFIX,
-    NameKey::PREFIX,
-    RunKey::PREFIX,
-    RunOwnerKey::PREFIX,
-    RunTokenKey::PREFIX,
-    JobKey::PREFIX,
-    JobOwnerKey::PREFIX,
-    JobCancelKey::PREFIX,
-];
-
-/// Kinds that can be selected only by key: manifests are large, a request id is known only to its sender, and
-/// repeated requests are read with their job.
-const BY_KEY: [&str; 3] = [ManifestKey::PREFIX, ReqKey::PREFIX, JobRepeatKey::PREFIX];
 
 /// The fields of a job's `spec` that are exported. Arguments, configuration and the savepoint path are not.
 const SPEC_FIELDS: [&str; 9] = [
@@ -73,19 +49,21 @@ pub fn parse_selection(text: &str) -> Result<Scope, Rejection> {
     // Overlapping items would multiply the size of the store's response.
     items.sort_unstable();
     items.dedup_by(|item, kept| item == kept || (kept.ends_with('/') && item.starts_with(*kept)));
-    let range = |item: &str| {
-        let is_in = |kinds: &[&str]| kinds.iter().any(|kind| item.starts_with(kind));
-        match item.ends_with('/') {
-            true if is_in(&LISTABLE) => Ok(KeyRange::prefix(item.to_owned())),
-            false if is_in(&LISTABLE) || is_in(&BY_KEY) => Ok(KeyRange::one(item.to_owned())),
-            _ => Err(bad(format!(
-                "expected a key or prefix under {}, or a key under {}; found \"{item}\"",
-                LISTABLE.join(" "),
-                BY_KEY.join(" ")
-            ))),
-        }
+    let list = |exposure| prefixes(|kind| kind.rest == exposure).collect::<Vec<_>>().join(" ");
+    let range = |item: &str| match item.ends_with('/') {
+        true if is_exposed(item, Exposure::ByPrefix) => Ok(KeyRange::prefix(item.to_owned())),
+        false if is_exposed(item, Exposure::ByKey) => Ok(KeyRange::one(item.to_owned())),
+        _ => Err(bad(format!(
+            "expected a key or prefix under {}, or a key under {}; found \"{item}\"",
+            list(Exposure::ByPrefix),
+            list(Exposure::ByKey)
+        ))),
     };
     items.into_iter().map(range).collect::<Result<_, _>>().map(Scope::of_ranges)
+}
+
+fn is_exposed(key: &str, at_least: Exposure) -> bool {
+    KINDS.iter().any(|kind| kind.rest >= at_least && key.starts_with(kind.prefix))
 }
 
 /// Records as of one revision.
@@ -151,8 +129,7 @@ impl LiveExport {
     pub fn of(view: &View, totals: Totals) -> Self {
         let mut records = Export::of(view);
         // The view also has the status of the index.
-        let is_exported = |key: &str| LISTABLE.iter().chain(&BY_KEY).any(|kind| key.starts_with(kind));
-        records.records.retain(|entry| is_exported(&entry.key));
+        records.records.retain(|entry| is_exposed(&entry.key, Exposure::ByKey));
         Self { records, totals }
     }
 

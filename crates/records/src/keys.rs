@@ -1,20 +1,18 @@
-//! Defines the keys of the records. Their string forms are stored, so they must not change.
+//! Generates the typed keys of the records from the table in [`record_kinds`]. Their string forms are stored, so they must
+//! not change.
 //!
 //! Every segment is percent-encoded, so a trigger id that contains `/` is still one segment. Encoding leaves package,
 //! version and node names unchanged.
 
 use std::str::FromStr;
 
-use meta_client::TypedKey;
+use meta_client::{RecordError, Stored, TypedKey};
+use meta_types::KeyValue;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-use crate::index::{Facet, IndexStatus, NewestFirst};
+use crate::index::{self, Facet, NewestFirst};
 use crate::names::{JobId, TriggerId, UnitId};
-use crate::record::{
-    CancelIntent, Copy, FlinkJob, FlinkOperation, Frozen, IndexEntry, Jar, Job, JobOwner, Manifest,
-    NameHolder, Node, NodeDrain, NodeSeen, OutputTail, Pin, Repeats, Req, Run, RunOwner, RunToken, Token,
-    Unit, Use,
-};
+use crate::record;
 
 /// The characters to escape in a segment: all but RFC 3986's unreserved set and `+`, which versions contain.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'+');
@@ -84,8 +82,15 @@ impl Part for JobId {
     }
 }
 
+/// The type-erased parsers of one kind.
+pub(crate) struct Parser {
+    pub prefix: &'static str,
+    pub is_key: fn(&str) -> bool,
+    pub check_record: fn(&KeyValue) -> Result<(), RecordError>,
+}
+
 macro_rules! keys {
-    ($($(#[$doc:meta])* $name:ident($prefix:literal, $($field:ident: $part:ty),+) => $value:ty;)+) => {$(
+    ($($(#[$doc:meta])* $name:ident($prefix:literal, $($field:ident: $part:ty),+) => $value:ty { $($property:tt)+ })+) => {$(
         $(#[$doc])*
         #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[allow(missing_docs)]
@@ -119,71 +124,18 @@ macro_rules! keys {
                 segments.next().is_none().then_some(read)
             }
         }
-    )+};
+    )+
+
+        /// The parsers of every kind.
+        pub(crate) const PARSERS: &[Parser] = &[$(Parser {
+            prefix: $prefix,
+            is_key: |key| $name::decode(key).is_some(),
+            check_record: |kv| Stored::<$value>::read(kv).map(drop),
+        }),+];
+    };
 }
 
-keys! {
-    /// The registration of a live process. Its create revision is the node's incarnation.
-    NodeKey("/node/", node: String) => Node;
-    /// An operator's request to drain a node.
-    NodeDrainKey("/node-drain/", node: String) => NodeDrain;
-    /// The last registration under a node name, which outlives the process.
-    NodeSeenKey("/node-seen/", node: String) => NodeSeen;
-    /// A package in the cluster.
-    UnitKey("/icp/unit/", unit: UnitId) => Unit;
-    /// A node's copy of a package.
-    CopyKey("/icp/node/", unit: UnitId, node: String) => Copy;
-    /// A running use of a node's copy.
-    UseKey("/icp/use/", unit: UnitId, node: String, holder: String) => Use;
-    /// An admitted job's pin on a package, which delays the package's removal.
-    PinKey("/icp/pin/", unit: UnitId, job: JobId) => Pin;
-    /// The exact spelling of a package name, keyed by the name in lower case.
-    NameKey("/icp/name/", lower: String) => NameHolder;
-    /// A package's file list, keyed by its digest.
-    ManifestKey("/icp/manifest/", digest: String) => Manifest;
-    /// The outcome of a package request, keyed by the client's request id.
-    ReqKey("/icp/req/", request: String) => Req;
-    /// An uploaded JAR, keyed by Flink's JAR id.
-    JarKey("/jar/", jar: String) => Jar;
-    /// A run, keyed by its trigger id.
-    RunKey("/run/", trigger: TriggerId) => Run;
-    /// The dispatcher that owns a run. Its create revision is the epoch.
-    RunOwnerKey("/run-owner/", trigger: TriggerId) => RunOwner;
-    /// The outcome of a completed or deleted run, which keeps its trigger id in use.
-    RunTokenKey("/run-token/", trigger: TriggerId) => RunToken;
-    /// A job's specification, state and attempts.
-    JobKey("/job/", job: JobId) => Job;
-    /// The node that owns a job. Its create revision is the epoch.
-    JobOwnerKey("/job-owner/", job: JobId) => JobOwner;
-    /// A pending request to cancel a job.
-    JobCancelKey("/job-cancel/", job: JobId) => CancelIntent;
-    /// The requests that repeated a job's submission.
-    JobRepeatKey("/job-repeat/", job: JobId) => Repeats;
-    /// The end of the output of one of a job's failed attempts.
-    JobOutputKey("/job-output/", job: JobId, slot: String) => OutputTail;
-    /// Marks a job that has not ended. [`crate::index`] describes this key and the next five.
-    JobLiveKey("/job-live/", job: JobId) => IndexEntry;
-    /// Marks an active job that is placed on a node.
-    JobAssignedKey("/job-assigned/", node: String, job: JobId) => IndexEntry;
-    /// Lists an ended job under one facet, by its admission time.
-    JobIndexKey("/job-index/", facet: Facet, time: NewestFirst, job: JobId) => IndexEntry;
-    /// Marks a run in progress.
-    RunLiveKey("/run-live/", trigger: TriggerId) => IndexEntry;
-    /// Lists a completed run by its admission time.
-    RunIndexKey("/run-index/", time: NewestFirst, trigger: TriggerId) => IndexEntry;
-    /// Says that the indexes of one layout are complete.
-    IndexStatusKey("/job-index-status/", layout: String) => IndexStatus;
-    /// An asynchronous operation that was forwarded to a Flink cluster.
-    FlinkOperationKey("/flink-operation/", job: JobId, trigger: String) => FlinkOperation;
-    /// A savepoint that a Flink cluster is to delete.
-    FlinkDisposalKey("/flink-disposal/", trigger: String) => FlinkOperation;
-    /// The creator of a job that only a Flink cluster knows.
-    FlinkJobKey("/flink-job/", job: JobId) => FlinkJob;
-    /// A bearer token of the REST API. Server nodes never read this prefix.
-    TokenKey("/token/", id: String) => Token;
-    /// Marks a restored cluster that an operator has not yet unfrozen.
-    FrozenKey("/cluster-frozen/", cluster: String) => Frozen;
-}
+record_kinds::rows!(keys);
 
 impl IndexStatusKey {
     /// Returns the key for the layout that this release writes.

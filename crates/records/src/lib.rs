@@ -46,6 +46,7 @@ pub use names::{JobId, TriggerId, UnitId};
 pub use parsed::{Changes, Parsed, mod_revision};
 pub use plan::{Executed, Failure, Plan, Steps, carry_out};
 pub use reader::Reader;
+pub use record_kinds as kinds;
 pub use refusal::{Class, Rejection};
 pub use view::{Scope, View};
 

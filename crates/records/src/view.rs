@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use meta_client::{Kv, KvError, RecordError, Snapshot, Stored, TypedKey};
 use meta_types::{KeyRange, KeyValue, Revision};
+use record_kinds::{self as kinds, Kind, Process};
 
 use crate::keys::{
-    CopyKey, FrozenKey, IndexStatusKey, JarKey, JobCancelKey, JobKey, JobOwnerKey, JobRepeatKey, ManifestKey,
+    CopyKey, FrozenKey, IndexStatusKey, JobCancelKey, JobKey, JobOwnerKey, JobRepeatKey, ManifestKey,
     NameKey, NodeDrainKey, NodeKey, PinKey, ReqKey, RunKey, RunOwnerKey, RunTokenKey, UnitKey, UseKey, below,
     versions,
 };
@@ -144,21 +145,24 @@ impl Scope {
         Self { ranges }
     }
 
+    /// Selects the whole namespace of each kind that `wanted` accepts, including keys of no known kind.
+    pub fn namespaces(wanted: impl Fn(&Kind) -> bool) -> Self {
+        Self { ranges: kinds::namespaces(wanted).into_iter().map(KeyRange::prefix).collect() }
+    }
+
     /// Selects all package, JAR, run, job and node records, as the invariant checks need them.
     pub fn everything() -> Self {
-        let prefixes = [
-            NodeKey::PREFIX,
-            NodeDrainKey::PREFIX,
-            "/icp/",
-            JarKey::PREFIX,
-            RunKey::PREFIX,
-            RunOwnerKey::PREFIX,
-            RunTokenKey::PREFIX,
-            JobKey::PREFIX,
-            JobOwnerKey::PREFIX,
-            JobCancelKey::PREFIX,
-        ];
-        Self { ranges: prefixes.iter().map(|prefix| KeyRange::prefix(*prefix)).collect() }
+        Self::namespaces(|kind| kind.class == kinds::Class::State)
+    }
+
+    /// Selects the kinds that the watch cache of a process holds whole.
+    pub fn cached_by(process: Process) -> Self {
+        Self::default().and_kinds(|kind| kind.is_cached_by(process))
+    }
+
+    fn and_kinds(mut self, wanted: impl Fn(&Kind) -> bool) -> Self {
+        self.ranges.extend(kinds::prefixes(wanted).map(KeyRange::prefix));
+        self
     }
 
     /// Selects the live nodes and the drain requests.
@@ -177,10 +181,8 @@ impl Scope {
     }
 
     /// Adds the index entries and their status. [`crate::invariants()`] checks I19 only if the view has them.
-    pub fn and_indexes(mut self) -> Self {
-        let prefixes = crate::index::ENTRY_PREFIXES.into_iter().chain([IndexStatusKey::PREFIX]);
-        self.ranges.extend(prefixes.map(KeyRange::prefix));
-        self
+    pub fn and_indexes(self) -> Self {
+        self.and_kinds(|kind| matches!(kind.class, kinds::Class::Index | kinds::Class::IndexStatus))
     }
 
     /// Selects one package's records, the other versions of its name, and the nodes.

@@ -13,6 +13,7 @@ use std::time::Duration;
 use meta_client::{AllKeys, FollowOptions, Kv, Progress, Selection, Snapshot, follow_selected};
 use meta_types::{KeyRange, Revision};
 use process_kit::{Readiness, Shutdown};
+use records::kinds::{self, Class, Process};
 use records::{Scope, View};
 use retry_policy::Policy;
 use tokio::sync::watch;
@@ -32,7 +33,7 @@ const PROGRESS_REQUESTS: u32 = 5;
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct CacheOptions {
-    /// The ranges to cache. Defaults to every kind of record.
+    /// The ranges to cache. Defaults to [`Scope::everything`].
     pub kept: Vec<KeyRange>,
     /// One range that covers all of `kept`, so that a single watch sees the changes in order.
     pub watched: KeyRange,
@@ -51,14 +52,19 @@ impl Default for CacheOptions {
         Self {
             // Read prefix by prefix: a secured store denies a read that includes the other keys in between.
             kept: Scope::everything().ranges().to_vec(),
-            // From `/icp/` to the end of `/run/`.
-            watched: KeyRange::between("/icp/", "/run0"),
+            watched: watched_range(),
             coalesce: Duration::from_millis(2),
             notify_on_progress: false,
             retry: Policy::SESSION,
             back_off_after_end: false,
         }
     }
+}
+
+/// Returns the smallest range that covers the default ranges, the indexes, and whatever else a dispatcher caches.
+fn watched_range() -> KeyRange {
+    let all = kinds::namespaces(|kind| kind.class != Class::Detail || kind.is_cached_by(Process::Dispatcher));
+    KeyRange::between(all[0], KeyRange::prefix(all[all.len() - 1]).end)
 }
 
 /// A handle to the cached records. Clones share the cache.

@@ -9,7 +9,7 @@ use meta_client::Kv;
 use meta_types::KeyRange;
 use process_kit::{Metrics, Readiness, Shutdown};
 use records::Scope;
-use records::keys::{FlinkJobKey, JobOutputKey, JobRepeatKey, NodeSeenKey};
+use records::kinds::Exposure;
 use tokio::sync::watch;
 use tower::ServiceExt as _;
 
@@ -56,8 +56,7 @@ impl StatusService {
 
     /// Returns the key ranges whose content a response may show.
     pub fn ranges() -> Vec<KeyRange> {
-        let jobs = Scope::everything().and_indexes().and_all::<JobRepeatKey>().and_all::<JobOutputKey>();
-        jobs.and_all::<FlinkJobKey>().and_all::<NodeSeenKey>().ranges().to_vec()
+        Scope::namespaces(|kind| kind.rest >= Exposure::Status).ranges().to_vec()
     }
 
     /// Serves a request.

@@ -7,8 +7,8 @@ use meta_client::Kv;
 use meta_types::RangeRequest;
 use process_kit::{Metrics, Readiness, Shutdown};
 use records::Scope;
-use records::keys::{JarKey, ManifestKey};
-use records::live::{self, LiveWork};
+use records::kinds::Process;
+use records::live::LiveWork;
 use tokio::sync::OwnedRwLockReadGuard;
 
 use super::ended_jobs::CountEndedJobs;
@@ -25,9 +25,8 @@ pub(crate) fn start_cache(
     metrics: &Metrics,
     shutdown: &Shutdown,
 ) -> WatchCache {
-    let kept = live::scope(Scope::packages().and_all::<ManifestKey>().and_all::<JarKey>());
     let mut options = CacheOptions::default();
-    options.kept = kept.ranges().to_vec();
+    options.kept = Scope::cached_by(Process::Dispatcher).ranges().to_vec();
     let selection = metrics.with(|registry| CountEndedJobs::new(LiveWork::jobs_and_runs(), registry));
     WatchCache::start_selected(kv, options, selection, readiness, shutdown)
 }

@@ -107,7 +107,7 @@ impl Policy {
             }
             (Principal::Service(profile), _) => {
                 // Dispatchers attach thousands of records to one lease, so scanning it on each put would be quadratic.
-                let attached = std::ptr::eq(*profile, &NODE);
+                let attached = std::ptr::eq(*profile, &*NODE);
                 need.find(core, attached, &|range, access| !profile.allows(range, access))
             }
         };

@@ -1,65 +1,30 @@
-//! Lists the keys that the certificates of dispatchers and server nodes may access in a secured cluster.
-//!
-//! The prefixes are those of `records::keys`, which a replica cannot depend on. A test compares the two.
+//! Derives the keys that the certificates of dispatchers and server nodes may access in a secured cluster from the
+//! table in [`record_kinds`].
+
+use std::sync::LazyLock;
 
 use meta_types::{Access, KeyRange};
+use record_kinds::{Permission, Process, namespaces};
 
 /// The prefix of the REST API's tokens.
-pub(crate) const TOKENS: &str = "/token/";
+const TOKENS: &str = "/token/";
 
 /// The key prefixes of one role. Each ends with `/`.
 #[derive(Debug)]
 pub(crate) struct Profile {
-    read_write: &'static [&'static str],
-    read_only: &'static [&'static str],
+    read_write: Vec<&'static str>,
+    read_only: Vec<&'static str>,
 }
 
-/// A dispatcher can host a server node, so this includes [`NODE`].
-pub(crate) static DISPATCHER: Profile = Profile {
-    read_write: &[
-        "/icp/",
-        "/job/",
-        "/job-owner/",
-        "/job-cancel/",
-        "/job-live/",
-        "/job-assigned/",
-        "/job-index/",
-        "/job-index-status/",
-        "/job-output/",
-        "/job-repeat/",
-        "/node/",
-        "/node-drain/",
-        "/node-seen/",
-        "/run/",
-        "/run-owner/",
-        "/run-token/",
-        "/run-live/",
-        "/run-index/",
-        "/jar/",
-        "/flink-job/",
-        "/flink-operation/",
-        "/flink-disposal/",
-    ],
-    read_only: &["/cluster-frozen/", TOKENS],
-};
-
-pub(crate) static NODE: Profile = Profile {
-    read_write: &[
-        "/icp/",
-        "/job/",
-        "/job-owner/",
-        "/job-cancel/",
-        "/job-live/",
-        "/job-assigned/",
-        "/job-index/",
-        "/job-output/",
-        "/node/",
-        "/node-seen/",
-    ],
-    read_only: &["/node-drain/", "/cluster-frozen/", "/job-index-status/"],
-};
+pub(crate) static DISPATCHER: LazyLock<Profile> = LazyLock::new(|| Profile::of(Process::Dispatcher));
+pub(crate) static NODE: LazyLock<Profile> = LazyLock::new(|| Profile::of(Process::Node));
 
 impl Profile {
+    fn of(process: Process) -> Self {
+        let with = |permission| namespaces(|kind| kind.permission(process) == permission);
+        Self { read_write: with(Permission::Write), read_only: with(Permission::Read) }
+    }
+
     /// True if the range is contained in one prefix that allows `access`.
     pub(crate) fn allows(&self, range: &KeyRange, access: Access) -> bool {
         let covers = |prefix: &&str| {
@@ -80,7 +45,7 @@ impl Profile {
     }
 
     fn readable(&self) -> impl Iterator<Item = &'static str> {
-        self.read_write.iter().chain(self.read_only).copied()
+        self.read_write.iter().chain(&self.read_only).copied()
     }
 }
 
@@ -98,20 +63,6 @@ pub(crate) fn touches_tokens(range: &KeyRange) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_dispatcher_can_read_every_kind_of_record() {
-        let source = include_str!("../../../records/src/keys.rs");
-        let definitions = source.lines().filter(|line| line.contains(") => "));
-        let prefixes: Vec<_> =
-            definitions.filter_map(|line| line.split_once("Key(\"")?.1.split('"').next()).collect();
-        assert!(prefixes.len() >= 19, "{prefixes:?}");
-        for prefix in prefixes {
-            assert!(DISPATCHER.can_read(prefix.as_bytes()), "add {prefix} to the roles that need it");
-        }
-        assert!(DISPATCHER.readable().chain(NODE.readable()).all(|prefix| prefix.ends_with('/')));
-        assert!(NODE.read_write.iter().all(|prefix| DISPATCHER.read_write.contains(prefix)));
-    }
 
     /// A change to this table changes what a certificate that is already issued may do.
     #[test]

@@ -4,7 +4,9 @@ use clap::Args;
 use meta_api::convert::{range_reply_from_wire, range_request_to_wire};
 use meta_client::{Snapshot, TypedKey as _};
 use meta_types::{KeyRange, RangeRequest};
-use records::{Scope, View, Violation, health::Replica, invariants, keys::UnitKey, nodes::live_servers};
+use records::{
+    Scope, View, Violation, health::Replica, invariants, keys::UnitKey, kinds, nodes::live_servers,
+};
 use serde_json::json;
 
 use super::icp::{Copies, inspect_copies};
@@ -35,14 +37,13 @@ impl Doctor {
     pub async fn run(self, globals: &Globals) -> CommandResult {
         let view = load_in_pages(globals, &Scope::everything().and_indexes()).await?;
         let mut violations = invariants(&view);
-        // A store user that may not read the tokens still gets the other checks.
-        if let Ok(tokens) = view::load(globals, records::tokens::scope()).await {
-            violations.extend(records::invariants::unreadable(&tokens));
-        }
+        let (unreadable, unchecked) = check_details(globals).await?;
+        violations.extend(unreadable);
         let (lost, mut warnings) = match view::freeze_advice(globals).await {
             Some(advice) => (Vec::new(), vec![format!("the packages were not checked, because {advice}")]),
             None => check_packages(globals, &view).await?,
         };
+        warnings.extend(unchecked);
         let full = live_servers(&view)?.into_iter().filter_map(|(of, node)| {
             Some(format!("server node {} cannot store packages or output: {}", of.node, node.disk_problem()?))
         });
@@ -90,6 +91,22 @@ async fn load_in_pages(globals: &Globals, scope: &Scope) -> Result<View, Failure
         }
     }
     Ok(Snapshot::new(revision, scope.ranges().to_vec(), kvs).into())
+}
+
+/// Returns the unreadable records of the kinds that no other invariant needs, and a warning for each kind that the
+/// caller may not read. Such a store user still gets the other checks.
+async fn check_details(globals: &Globals) -> Result<(Vec<Violation>, Vec<String>), Failure> {
+    let (store, mut violations, mut warnings) = (Store::connect(globals).await?, Vec::new(), Vec::new());
+    for prefix in kinds::prefixes(|kind| kind.class == kinds::Class::Detail) {
+        match invariants::unreadable_under(&store, prefix).await {
+            Ok(found) => violations.extend(found),
+            Err(failure) if failure.is_about_access() => {
+                warnings.push(format!("the records under {prefix} were not checked: {failure}"));
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+    Ok((violations, warnings))
 }
 
 /// Returns the packages that are lost, and warnings about those that lack copies.

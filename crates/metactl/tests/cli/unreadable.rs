@@ -1,5 +1,7 @@
 //! Tests that an unreadable record hides no other, that a damaged one can be removed, and that a newer one stays.
 
+use meta_types::{Op, Txn, limits::MAX_TXN_OPS};
+use records::kinds::KINDS;
 use serde_json::Value;
 
 use crate::site::{Site, end, with_lib};
@@ -13,6 +15,31 @@ async fn admit(site: &Site, trigger: &str) -> String {
     let submitted = site.ctl(&format!("run submit --trigger-id {trigger} -p 9 -C lib:1.0 {jar}")).await;
     assert_eq!(submitted.code, 0, "{submitted:?}");
     site.json(&format!("run status {trigger}")).await["job"].as_str().unwrap().to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn doctor_reports_a_damaged_record_of_every_kind() {
+    let site = Site::start().await;
+    // Between them, these are a well-formed key of every kind. Under the other prefixes they are malformed keys.
+    let (job, time) = ("000000000000000000000000000000ab", "ffffffffff00");
+    let parts = ["0123456789abcdef", job, "a/1", "a/1/n", "a/1/n/h"].map(String::from);
+    let with_job =
+        ["a/1/J", "J/1", "n/J", "all/T/J", "T/t"].map(|form| form.replace('J', job).replace('T', time));
+    let mut puts = Vec::new();
+    for kind in KINDS {
+        let keys = parts.iter().chain(&with_job).map(|rest| format!("{}{rest}", kind.prefix));
+        puts.extend(keys.map(|key| Op::put(key, DAMAGED)));
+    }
+    for success in puts.chunks(MAX_TXN_OPS) {
+        site.kv.txn(Txn { success: success.to_vec(), ..Txn::default() }).await.unwrap();
+    }
+    let report = site.fails("doctor", 1, "").await;
+    for kind in KINDS {
+        let start = format!("I1 {}", kind.prefix);
+        let is_reported = |line: &str| line.starts_with(&start) && line.contains("not a readable record");
+        assert!(report.lines().any(is_reported), "no damaged record under {}: {report}", kind.prefix);
+    }
+    site.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

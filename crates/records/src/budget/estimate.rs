@@ -3,23 +3,22 @@
 use meta_client::{Kv, KvError, Stored, TypedKey};
 use meta_types::limits::MAX_TXN_OPS;
 use meta_types::{KeyRange, KeyValue};
+use record_kinds::Retention;
 
 use super::expire::{entry_bytes, excess_text_bytes, is_history};
 use crate::index::{job_entries, run_entries};
-use crate::keys::{JobKey, JobOutputKey, JobRepeatKey, RunKey, RunTokenKey};
+use crate::keys::{JobKey, RunKey, RunTokenKey};
 use crate::scan::{KeyScan, count};
 use crate::view::{Scope, View};
 
 /// The most records of one kind that are read. With no more than these, the result is exact.
 const SAMPLE: usize = 256;
 
-const PREFIXES: [&str; 5] =
-    [JobKey::PREFIX, RunKey::PREFIX, RunTokenKey::PREFIX, JobOutputKey::PREFIX, JobRepeatKey::PREFIX];
-
 /// Returns the estimated bytes of keys and values that expiry can free.
 pub(super) async fn history_bytes(kv: &dyn Kv) -> Result<u64, KvError> {
     let mut total = 0;
-    for (prefix, records) in PREFIXES.into_iter().zip(count(kv, PREFIXES).await?.value) {
+    for prefix in record_kinds::prefixes(|kind| kind.retention == Retention::History) {
+        let [records] = count(kv, [prefix]).await?.value;
         let (sample, listed) = sample(kv, prefix, records).await?;
         let mut bytes = 0;
         for keys in sample.chunks(MAX_TXN_OPS) {

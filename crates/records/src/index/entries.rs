@@ -12,15 +12,6 @@ use crate::record::{IndexEntry, Job, Phase, Run};
 use crate::refusal::Rejection;
 use crate::view::View;
 
-/// The prefixes of all index entries.
-pub(crate) const ENTRY_PREFIXES: [&str; 5] = [
-    JobLiveKey::PREFIX,
-    JobAssignedKey::PREFIX,
-    JobIndexKey::PREFIX,
-    RunLiveKey::PREFIX,
-    RunIndexKey::PREFIX,
-];
-
 /// The keys of a record's entries, each with its lease.
 pub(crate) type Entries = BTreeMap<RawKey, LeaseId>;
 

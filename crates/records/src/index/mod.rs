@@ -21,7 +21,7 @@ mod repair;
 mod status;
 mod write;
 
-pub(crate) use entries::{ENTRY_PREFIXES, Entries, RawKey, Subject, job_entries, run_entries};
+pub(crate) use entries::{Entries, RawKey, Subject, job_entries, run_entries};
 pub use indexer::{Checked, Indexer};
 pub use keys::{Facet, NewestFirst, assigned_to};
 pub use repair::{publish, repair, withdraw};

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use meta_client::TypedKey as _;
+use record_kinds::{Class, prefixes};
 
 use super::{Violation, note};
-use crate::index::{ENTRY_PREFIXES, Subject, is_trusted};
-use crate::keys::{IndexStatusKey, JobKey, RunKey};
+use crate::index::{Subject, is_trusted};
+use crate::keys::{JobKey, RunKey};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -14,7 +15,9 @@ use crate::view::View;
 pub(super) fn entries(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
     let snapshot = view.snapshot();
     let is_loaded = |prefix: &str| snapshot.covers_prefix(prefix.as_bytes());
-    if !ENTRY_PREFIXES.into_iter().chain([IndexStatusKey::PREFIX]).all(is_loaded) || !is_trusted(view)? {
+    if !prefixes(|kind| matches!(kind.class, Class::Index | Class::IndexStatus)).all(is_loaded)
+        || !is_trusted(view)?
+    {
         return Ok(());
     }
     let under = |prefix: &'static str| {
@@ -37,7 +40,8 @@ pub(super) fn entries(view: &View, found: &mut Vec<Violation>) -> Result<(), Rej
             expected.insert(&entry.key[..]);
         }
     }
-    for key in ENTRY_PREFIXES.into_iter().flat_map(under).filter(|key| !expected.contains(key.as_bytes())) {
+    let stored = prefixes(|kind| kind.class == Class::Index).flat_map(under);
+    for key in stored.filter(|key| !expected.contains(key.as_bytes())) {
         // I1 reports malformed keys and unreadable records.
         if let Some(subject) = Subject::of(key).filter(|subject| !unreadable.contains(subject)) {
             let record = subject.record_key().0;

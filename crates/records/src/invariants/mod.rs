@@ -48,6 +48,7 @@ use std::fmt;
 
 use crate::view::View;
 
+pub use shape::unreadable_under;
 pub use step::step_violations;
 
 /// A violation of an invariant by one record.

@@ -1,79 +1,51 @@
 //! Checks that keys and records can be parsed (I1).
 
-use meta_client::{Stored, TypedKey};
-use meta_types::KeyValue;
+use meta_client::TypedKey as _;
+use meta_types::{KeyRange, KeyValue};
 
 use super::{Violation, note};
-use crate::keys::{
-    CopyKey, FlinkDisposalKey, FlinkJobKey, FlinkOperationKey, IndexStatusKey, JarKey, JobAssignedKey,
-    JobCancelKey, JobIndexKey, JobKey, JobLiveKey, JobOutputKey, JobOwnerKey, JobRepeatKey, ManifestKey,
-    NameKey, NodeDrainKey, NodeKey, NodeSeenKey, PinKey, ReqKey, RunIndexKey, RunKey, RunLiveKey,
-    RunOwnerKey, RunTokenKey, TokenKey, UnitKey, UseKey,
-};
+use crate::keys::{PARSERS, TokenKey};
+use crate::reader::{RECORDS_PER_READ, Reader, Scan};
 use crate::refusal::Rejection;
 use crate::tokens::is_token_key;
 use crate::view::View;
 
 /// I1: every key under a known prefix is well formed, and its record is readable.
 pub(super) fn readable(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
-    for kv in view.snapshot().iter() {
-        if let Err(error) = read(kv) {
-            note(found, "I1", String::from_utf8_lossy(&kv.key), error);
-        }
-    }
+    view.snapshot().iter().for_each(|kv| check(kv, found));
     Ok(())
 }
 
-fn read(kv: &KeyValue) -> Result<(), String> {
-    let key = std::str::from_utf8(&kv.key).map_err(|_| "the key is not UTF-8".to_owned())?;
-    let readers = [
-        of::<NodeKey>,
-        of::<NodeDrainKey>,
-        of::<NodeSeenKey>,
-        of::<UnitKey>,
-        of::<CopyKey>,
-        of::<UseKey>,
-        of::<PinKey>,
-        of::<NameKey>,
-        of::<ManifestKey>,
-        of::<ReqKey>,
-        of::<JarKey>,
-        of::<RunKey>,
-        of::<RunOwnerKey>,
-        of::<RunTokenKey>,
-        of::<JobKey>,
-        of::<JobOwnerKey>,
-        of::<JobCancelKey>,
-        of::<JobLiveKey>,
-        of::<JobAssignedKey>,
-        of::<JobIndexKey>,
-        of::<RunLiveKey>,
-        of::<RunIndexKey>,
-        of::<IndexStatusKey>,
-        of::<JobRepeatKey>,
-        of::<JobOutputKey>,
-        of::<FlinkOperationKey>,
-        of::<FlinkDisposalKey>,
-        of::<FlinkJobKey>,
-        token,
-    ];
-    readers.iter().find_map(|reader| reader(key, kv)).unwrap_or_else(|| match key.starts_with("/icp/") {
-        true => Err("unknown kind of key".into()),
-        // Other applications may store their own keys in the same store.
-        false => Ok(()),
-    })
+/// Returns the records under a prefix that cannot be read (I1). It holds one page at a time, each at the latest revision.
+pub async fn unreadable_under<R: Reader>(
+    reader: &R,
+    prefix: &'static str,
+) -> Result<Vec<Violation>, R::Error> {
+    let (mut scan, mut found) = (Scan::records(KeyRange::prefix(prefix)), Vec::new());
+    while !scan.is_done() {
+        scan.next(reader, RECORDS_PER_READ).await?.iter().for_each(|kv| check(kv, &mut found));
+    }
+    Ok(found)
 }
 
-fn token(key: &str, kv: &KeyValue) -> Option<Result<(), String>> {
-    of::<TokenKey>(key, kv).filter(|_| is_token_key(key))
+fn check(kv: &KeyValue, found: &mut Vec<Violation>) {
+    if let Some(problem) = problem(kv) {
+        note(found, "I1", String::from_utf8_lossy(&kv.key), problem);
+    }
 }
 
-fn of<K: TypedKey>(key: &str, kv: &KeyValue) -> Option<Result<(), String>> {
-    if !key.starts_with(K::PREFIX) {
+fn problem(kv: &KeyValue) -> Option<String> {
+    // Other applications may store their own keys in the same store, also under the prefix of the tokens.
+    let text = std::str::from_utf8(&kv.key);
+    if kv.key.starts_with(TokenKey::PREFIX.as_bytes()) && !text.is_ok_and(is_token_key) {
         return None;
     }
-    if K::decode(key).is_none() {
-        return Some(Err(format!("malformed key under {}", K::PREFIX)));
+    let Ok(key) = text else { return Some("the key is not UTF-8".into()) };
+    match PARSERS.iter().find(|parser| key.starts_with(parser.prefix)) {
+        Some(parser) if (parser.is_key)(key) => {
+            (parser.check_record)(kv).err().map(|error| error.to_string())
+        }
+        Some(parser) => Some(format!("malformed key under {}", parser.prefix)),
+        None => key.starts_with("/icp/").then(|| "unknown kind of key".into()),
     }
-    Some(Stored::<K::Value>::read(kv).map(drop).map_err(|e| e.to_string()))
 }

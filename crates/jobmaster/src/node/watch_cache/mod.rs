@@ -26,7 +26,8 @@ use meta_client::{Kv, KvError, Snapshot, TypedKey};
 use meta_types::{KeyRange, RangeRequest, Revision};
 use process_kit::{Readiness, Shutdown};
 use records::index::is_trusted;
-use records::keys::{CopyKey, IndexStatusKey, NodeDrainKey, NodeKey, UnitKey};
+use records::keys::{IndexStatusKey, NodeDrainKey, NodeKey};
+use records::kinds::{self, Process};
 use records::{Scope, View};
 use retry_policy::{Backoff, Policy};
 use tokio::sync::watch;
@@ -66,8 +67,10 @@ pub(super) fn start(
 /// Returns the ranges of the shared records. Pins and uses sort between them, so they need several watches.
 fn shared_ranges() -> Vec<KeyRange> {
     let nodes = KeyRange::between(NodeDrainKey::PREFIX, KeyRange::prefix(NodeKey::PREFIX).end);
-    let others = [UnitKey::PREFIX, CopyKey::PREFIX, IndexStatusKey::PREFIX].map(KeyRange::prefix);
-    others.into_iter().chain([nodes]).collect()
+    let shared = kinds::prefixes(|kind| kind.is_cached_by(Process::Node)).map(KeyRange::prefix);
+    let mut ranges: Vec<_> = shared.filter(|range| !nodes.contains(&range.key)).collect();
+    ranges.push(nodes);
+    ranges
 }
 
 fn is_indexed(cached: &Cached) -> bool {
@@ -97,7 +100,7 @@ impl Updater {
 
     /// Loads the cache and updates it, until a watch fails or the indexes gain or lose trust.
     async fn follow(&mut self) -> Result<(), KvError> {
-        let scope = Scope::index_status().and_all::<UnitKey>().and_all::<CopyKey>();
+        let scope = Scope::cached_by(Process::Node);
         let mut cached = Cached::new(&Snapshot::load(&*self.kv, scope.ranges().to_vec()).await?);
         let (revision, indexed) = (cached.view().revision(), is_indexed(&cached));
         let mut watches =
