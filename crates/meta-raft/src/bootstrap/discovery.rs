@@ -311,18 +311,6 @@ pub(crate) async fn respond(
     stream.flush().await
 }
 
-/// The reason for which a replica of the cluster `own` rejects a hello that names the cluster `other`. Peers parse it.
-pub(crate) fn name_mismatch(own: &str, other: &str) -> String {
-    format!("this replica belongs to cluster {own:?}, not {other:?}")
-}
-
-/// Returns the cluster name of a peer that rejected a hello because it named the cluster `own`.
-pub(super) fn peer_cluster_name(error: &io::Error, own: &str) -> Option<String> {
-    let reason = error.to_string();
-    let name = reason.split('"').nth(1)?;
-    (name_mismatch(name, own) == reason).then(|| name.to_owned())
-}
-
 /// Sends discovery requests in this replica's name.
 #[derive(Clone, Copy)]
 pub(crate) struct Client<'a> {

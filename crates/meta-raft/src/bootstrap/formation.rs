@@ -27,13 +27,14 @@ use tokio::time::Instant;
 
 use self::round::{Majority, Round, Views, conclude};
 use super::data_dir::DataDir;
-use super::discovery::{Client, Discovery, DiscoveryResponse, PeerView, peer_cluster_name};
+use super::discovery::{Client, Discovery, DiscoveryResponse, PeerView};
 use super::paxos::{Ballot, Formation, Founder, Proposal, Reply, Request};
 use super::restore::random_id;
 use crate::config::{InitialMember, JoinOptions, RaftOptions, Seams, check_initial_members};
 use crate::error::StartError;
 use crate::membership::admission::{self, AdmissionRequest, AdmissionResponse};
 use crate::transport::message::PROTOCOL;
+use crate::transport::peer_error::PeerError;
 use crate::types::member_record::MemberV1;
 
 /// Interval between rounds of probes.
@@ -116,10 +117,12 @@ pub(super) async fn claim(
     }))
 }
 
-/// Returns a peer whose cluster name is not `own`, with that name. `attempt` rotates through such peers.
-fn of_other_cluster<'a>(views: &Views<'a>, own: &str, attempt: usize) -> Option<(&'a InitialMember, String)> {
-    let named =
-        views.iter().filter_map(|(peer, view)| Some((*peer, peer_cluster_name(view.as_ref().err()?, own)?)));
+/// Returns a peer that has another cluster name, with that name. `attempt` rotates through such peers.
+fn of_other_cluster<'a>(views: &Views<'a>, attempt: usize) -> Option<(&'a InitialMember, String)> {
+    let named = views.iter().filter_map(|(peer, view)| match PeerError::of(view.as_ref().err()?)? {
+        PeerError::OtherCluster(_, name) => Some((*peer, name.clone())),
+        _ => None,
+    });
     let mut named: Vec<_> = named.collect();
     attempt.checked_rem(named.len()).map(|index| named.swap_remove(index))
 }
@@ -174,7 +177,7 @@ impl<'a> Forming<'a> {
             if !matches!(round, Round::Propose(_)) {
                 self.propose_at = None;
             }
-            let other = of_other_cluster(&views, cluster_name, attempt);
+            let other = of_other_cluster(&views, attempt);
             let progress = match (&other, round) {
                 (Some((peer, name)), Round::Wait(_)) if self.adopts_name => {
                     self.claim_in(name, peer).await?.inspect(|_| cluster_name.clone_from(name))

@@ -39,7 +39,7 @@ use crate::transport::message::{
     Forwarded, Hello, HelloReply, MAGIC, MembershipResponse, NotLeader, PROTOCOL, PROTOCOL_OF_ADMISSION,
     PROTOCOL_OF_FORMATION, PROTOCOL_OF_REPAIR, PROTOCOL_OF_RESUME, Purpose, Reply, Request,
 };
-use crate::transport::peer_error::UNKNOWN_PROTOCOL;
+use crate::transport::peer_error::{OTHER_CLUSTER, UNKNOWN_PROTOCOL};
 use crate::types::{LogId, TypeConfig};
 
 /// A connection that is idle for this long is closed. A live peer reconnects.
@@ -196,7 +196,7 @@ impl PeerServer {
         }
         let cluster_name = self.cluster_name.read();
         if hello.cluster_name != *cluster_name {
-            return Some(discovery::name_mismatch(&cluster_name, &hello.cluster_name));
+            return Some(format!("{OTHER_CLUSTER}{:?}, not {:?}", *cluster_name, hello.cluster_name));
         }
         if hello.purpose == Purpose::Discovery {
             return None;

@@ -8,6 +8,8 @@ use std::io;
 pub(crate) const UNKNOWN_PROTOCOL: &str = "peer protocol ";
 /// Prefix of the failure of a checkpoint transfer if the receiver is at fault, for example because its disk is full.
 pub(crate) const CANNOT_STORE: &str = "cannot store the checkpoint: ";
+/// Prefix of the rejection of a hello that names another cluster. The peer's own cluster name follows, in quotes.
+pub(crate) const OTHER_CLUSTER: &str = "this replica belongs to cluster ";
 
 /// An error that a peer reported. It is the payload of an [`io::Error`].
 #[derive(Debug, thiserror::Error)]
@@ -15,15 +17,18 @@ pub(crate) const CANNOT_STORE: &str = "cannot store the checkpoint: ";
 pub(crate) enum PeerError {
     UnknownProtocol(String),
     CannotStore(String),
+    /// The text, and the name of the peer's cluster.
+    OtherCluster(String, String),
     Other(String),
 }
 
 impl PeerError {
     pub(crate) fn decode(reason: String, kind: io::ErrorKind) -> io::Error {
-        let error = match reason {
-            _ if reason.starts_with(UNKNOWN_PROTOCOL) => Self::UnknownProtocol(reason),
-            _ if reason.starts_with(CANNOT_STORE) => Self::CannotStore(reason),
-            _ => Self::Other(reason),
+        let error = match cluster_name(&reason) {
+            Some(name) => Self::OtherCluster(reason, name),
+            None if reason.starts_with(UNKNOWN_PROTOCOL) => Self::UnknownProtocol(reason),
+            None if reason.starts_with(CANNOT_STORE) => Self::CannotStore(reason),
+            None => Self::Other(reason),
         };
         io::Error::new(kind, error)
     }
@@ -31,6 +36,13 @@ impl PeerError {
     pub(crate) fn of(error: &io::Error) -> Option<&Self> {
         error.get_ref()?.downcast_ref()
     }
+}
+
+/// Returns the cluster name after [`OTHER_CLUSTER`], unless it has escapes.
+fn cluster_name(reason: &str) -> Option<String> {
+    let rest = reason.strip_prefix(OTHER_CLUSTER)?;
+    let name = rest.split('"').nth(1)?;
+    rest.starts_with(&format!("{name:?}, not ")).then(|| name.to_owned())
 }
 
 #[cfg(test)]
@@ -45,6 +57,10 @@ mod tests {
         let full = decode("cannot store the checkpoint: no space");
         assert!(matches!(PeerError::of(&full), Some(PeerError::CannotStore(_))));
         assert_eq!(full.to_string(), "cannot store the checkpoint: no space");
-        assert!(matches!(PeerError::of(&decode("starting")), Some(PeerError::Other(_))));
+        let other = decode(r#"this replica belongs to cluster "blue", not "green""#);
+        assert!(matches!(PeerError::of(&other), Some(PeerError::OtherCluster(_, name)) if name == "blue"));
+        for reason in ["starting", r#"this replica belongs to cluster "a\"b", not "green""#] {
+            assert!(matches!(PeerError::of(&decode(reason)), Some(PeerError::Other(_))), "{reason}");
+        }
     }
 }
