@@ -14,7 +14,7 @@ use crate::transfer::peer::{NODE_HEADER, Peer, PeerError, build};
 use crate::transfer::transport::Transport;
 use crate::{FileEntry, Manifest, OnDisk, StoreError};
 
-/// Like [`client`], for a node that serves files at `address`. Busy peers redirect other nodes there.
+/// Like [`client`](crate::peer::client), for a node that serves files at `address`. Busy peers redirect other nodes there.
 #[deprecated(note = "use `Peers::serving_at`")]
 pub fn client_of(address: &str) -> Client {
     let address = HeaderValue::from_str(address).ok();
@@ -22,8 +22,7 @@ pub fn client_of(address: &str) -> Client {
     build(&Transport::plain(), header.into_iter().collect())
 }
 
-/// Downloads a file into `part` from the first source that has it, resuming a partial download. The content is not
-/// verified. Returns false if no source has the file.
+/// Like [`download_part_from`], with a client that has no TLS.
 #[deprecated(note = "use `download_part_from`")]
 pub async fn download_part(
     client: &Client,

@@ -292,7 +292,8 @@ async fn fetch_file(
     Err(selector.failed(file))
 }
 
-/// Like [`download_part`], with a client that supports TLS.
+/// Downloads a file into `part` from the first source that has it, resuming a partial download. The content is not
+/// verified. Returns false if no source has the file.
 pub async fn download_part_from(
     peers: &Peers,
     sources: &[String],

@@ -11,13 +11,13 @@ use jobmaster::guard::spec::{ATTEMPT_VERSION, AttemptDir, Cause, Isolation, Limi
 use meta_client::TypedKey;
 use records::jobs::{claim, start_attempt};
 use records::keys::{JobKey, JobOwnerKey, PinKey, UseKey, below};
-use records::nodes::{Register, register};
 use records::packages::{BeginUse, CopyReport, begin_use, present};
-use records::record::{JobState, Node as NodeRecord, PackageRef, RestartStrategy, Role};
+use records::record::{JobState, Node as NodeRecord, PackageRef, RestartStrategy};
 use records::{Scope, carry_out};
 
 use crate::common;
 use crate::common::flaky::FlakyKv;
+use crate::common::wishes::{register_record, server_record};
 use crate::common::{BOUND, Cluster, deploy, spec, until_guard_is_gone};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -280,27 +280,8 @@ async fn a_returning_node_reports_how_the_job_ended_and_takes_its_name_back_at_o
     let program = deploy(&cluster, &b, "app", "").await;
     b.stop().await;
     let lease = cluster.kv.grant(Duration::from_secs(15)).id;
-    let node = NodeRecord {
-        roles: vec![Role::Jobmaster],
-        rest_address: None,
-        node_address: Some("127.0.0.1:1".into()),
-        slots: 4,
-        version: String::new(),
-        java: None,
-        single_enable: None,
-        boot: "the-boot-before".into(),
-        started_at_ms: 0,
-        work_dir: None,
-        flink: None,
-        flink_home: None,
-        stopping: false,
-        extra: Default::default(),
-    };
-    let request = Register { name: "a".into(), node, lease };
-    let me = carry_out(&*cluster.kv, &Scope::registration(), |view| register(view, &request))
-        .await
-        .unwrap()
-        .answer;
+    let node = NodeRecord { slots: 4, ..server_record("the-boot-before", Some("127.0.0.1:1".into())) };
+    let me = register_record(&*cluster.kv, "a", node, lease).await.unwrap();
     let job = cluster.admit(spec(&program, "finish", &[])).await;
     cluster.until_job(&job, "the placement", |job| job.placed.is_some()).await;
     let claimed =

@@ -8,12 +8,12 @@ use futures_util::future::join_all;
 use icp_store::peer;
 use meta_client::Stored;
 use records::keys::CopyKey;
-use records::nodes::{Register, register};
 use records::packages::{CopyReport, dead_copy, present};
-use records::record::{Copy, CopyState, JobState, Node as NodeRecord, PackageRef, Role};
+use records::record::{Copy, CopyState, JobState, PackageRef};
 use records::{Scope, UnitId, View, carry_out};
 use serde_json::{Value, json};
 
+use crate::common::wishes::{register_record, server_record};
 use crate::common::{BOUND, Cluster, TestNode, deploy, spec, unit};
 
 async fn post(node: &TestNode, path: &str) -> (u16, Value) {
@@ -253,27 +253,8 @@ async fn what_makes_no_sense_is_refused_with_its_reason() {
 async fn ghost(cluster: &Cluster, package: &PackageRef) -> std::net::TcpListener {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let lease = cluster.kv.grant(Duration::from_secs(3600)).id;
-    let node = NodeRecord {
-        roles: vec![Role::Jobmaster],
-        rest_address: None,
-        node_address: Some(silent.local_addr().unwrap().to_string()),
-        slots: 0,
-        version: String::new(),
-        java: None,
-        single_enable: None,
-        boot: "ghost".into(),
-        started_at_ms: 0,
-        work_dir: None,
-        flink: None,
-        flink_home: None,
-        stopping: false,
-        extra: Default::default(),
-    };
-    let request = Register { name: "ghost".into(), node, lease };
-    let me = carry_out(&*cluster.kv, &Scope::registration(), |view| register(view, &request))
-        .await
-        .unwrap()
-        .answer;
+    let node = server_record("ghost", Some(silent.local_addr().unwrap().to_string()));
+    let me = register_record(&*cluster.kv, "ghost", node, lease).await.unwrap();
     let report = CopyReport { unit: package.unit.clone(), op: package.op.clone(), me, for_job: None };
     let scope = Scope::package(&package.unit);
     carry_out(&*cluster.kv, &scope, |view| present(view, &report, 11)).await.unwrap();

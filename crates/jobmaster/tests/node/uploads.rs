@@ -7,7 +7,6 @@ use std::time::Duration;
 use icp_store::{Digest, FileEntry, Manifest, peer};
 use process_kit::ByteSize;
 use records::keys::{CopyKey, ReqKey, UnitKey};
-use records::nodes::{Register, register};
 use records::packages::{Reserve, Targets, reserve};
 use records::record::{CopyState, Node as NodeRecord, Policy, ReqOutcome, Role, UnitOrigin, UnitState};
 use records::{Scope, UnitId, carry_out};
@@ -15,6 +14,7 @@ use serde_json::{Value, json};
 use testkit::eventually_async;
 
 use crate::common::flaky::{Fate, FlakyKv};
+use crate::common::wishes::{register_record, server_record};
 use crate::common::{BOUND, Cluster, TestNode, unit};
 
 /// One client of one node.
@@ -258,25 +258,8 @@ async fn a_package_spreads_as_a_tree() {
 async fn announce_from_unreachable_node(cluster: &Cluster, content: (&str, &[u8])) -> meta_types::LeaseId {
     let lease = cluster.kv.grant(Duration::from_secs(3600)).id;
     let kept = cluster.kv.grant(Duration::from_secs(3600)).id;
-    let node = NodeRecord {
-        roles: vec![Role::Jobmaster],
-        rest_address: None,
-        node_address: Some("127.0.0.1:1".into()),
-        slots: 0,
-        version: String::new(),
-        java: None,
-        single_enable: None,
-        boot: "x".into(),
-        started_at_ms: 0,
-        work_dir: None,
-        flink: None,
-        flink_home: None,
-        stopping: false,
-        extra: Default::default(),
-    };
-    let wish = Register { name: "x".into(), node, lease };
-    let lost =
-        carry_out(&*cluster.kv, &Scope::registration(), |view| register(view, &wish)).await.unwrap().answer;
+    let node = server_record("x", Some("127.0.0.1:1".into()));
+    let lost = register_record(&*cluster.kv, "x", node, lease).await.unwrap();
     let entry =
         FileEntry { path: content.0.into(), size: content.1.len() as u64, blake3: Digest::of(content.1) };
     let manifest = Manifest::new(vec![entry]).unwrap();
@@ -374,24 +357,9 @@ async fn a_reservation_whose_answer_is_slow_is_not_undone() {
             }
             // Something of its own changes, so that it looks.
             let lease = cluster.kv.grant(BOUND).id;
-            let other = records::record::Node {
-                roles: vec![Role::Dispatcher],
-                rest_address: None,
-                node_address: None,
-                slots: 0,
-                version: String::new(),
-                java: None,
-                single_enable: None,
-                boot: format!("x{lease}"),
-                started_at_ms: 0,
-                work_dir: None,
-                flink: None,
-                flink_home: None,
-                stopping: false,
-                extra: Default::default(),
-            };
-            let request = Register { name: format!("x{lease}"), node: other, lease };
-            carry_out(&*cluster.kv, &Scope::registration(), |view| register(view, &request)).await.unwrap();
+            let name = format!("x{lease}");
+            let other = NodeRecord { roles: vec![Role::Dispatcher], ..server_record(&name, None) };
+            register_record(&*cluster.kv, &name, other, lease).await.unwrap();
             Err("not yet".to_owned())
         })
         .await;

@@ -30,20 +30,39 @@ pub async fn register_as(
     let mut node = Node {
         roles: vec![Role::Dispatcher],
         rest_address: Some("127.0.0.1:1".into()),
-        node_address: None,
+        single_enable: Some(true),
+        ..server_record(name, None)
+    };
+    node.advertise(capabilities);
+    register_record(kv, name, node, lease).await
+}
+
+/// The record of a server node that has no process and no slots.
+pub fn server_record(boot: &str, node_address: Option<String>) -> Node {
+    Node {
+        roles: vec![Role::Jobmaster],
+        rest_address: None,
+        node_address,
         slots: 0,
         version: String::new(),
         java: None,
-        single_enable: Some(true),
-        boot: name.into(),
+        single_enable: None,
+        boot: boot.into(),
         started_at_ms: 0,
         work_dir: None,
         flink: None,
         flink_home: None,
         stopping: false,
         extra: Default::default(),
-    };
-    node.advertise(capabilities);
+    }
+}
+
+pub async fn register_record(
+    kv: &dyn Kv,
+    name: &str,
+    node: Node,
+    lease: LeaseId,
+) -> Result<NodeRef, Failure> {
     let request = Register { name: name.into(), node, lease };
     Ok(carry_out(kv, &Scope::registration(), |view| register(view, &request)).await?.answer)
 }
