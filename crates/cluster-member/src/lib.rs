@@ -12,6 +12,7 @@
 
 pub mod body;
 mod clock;
+mod compat;
 mod job_settings;
 pub mod node_api;
 pub mod port;

@@ -42,9 +42,30 @@ pub mod container_runner {
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod deploy_coordinator {
-    pub use crate::packages::deploy::{Create, Listed, create, create_listed, take_over};
+    use std::sync::Arc;
+
+    use icp_store::Manifest;
+    use process_kit::Form;
+    use records::{ownership::Actor, packages::PackageStatus};
+
+    pub use crate::packages::deploy::{Create, Listed, take_over};
+    use crate::packages::deploy::{create_from_form, create_from_list};
+    use crate::state::Host;
     pub use crate::transfer::error::{CreateError, reason_of};
     pub use crate::transfer::upload::{MissingFile, Upload, UploadError, Uploads};
+
+    pub async fn create(host: Arc<Host>, params: Create, body: Form) -> Result<PackageStatus, CreateError> {
+        create_from_form(host, params, body, Actor::ANONYMOUS).await
+    }
+
+    pub async fn create_listed(
+        host: Arc<Host>,
+        params: Create,
+        manifest: Manifest,
+    ) -> Result<Listed, CreateError> {
+        let records_modes = !manifest.modes().is_empty();
+        create_from_list(host, params, manifest, records_modes, Actor::ANONYMOUS).await
+    }
 }
 
 #[doc(hidden)]
@@ -130,8 +151,9 @@ pub mod job_master {
     impl JobMaster {
         pub async fn run(self, left: Option<super::kept::Running>) -> bool {
             let Self { host, tenure, id, epoch, stop } = self;
+            let retention = cluster_member::retention::Retention::new(host.options.job_retention);
             let master = crate::job::master::JobMaster { host, session: tenure, id, epoch, stop };
-            Box::pin(master.run(left)).await
+            Box::pin(master.run(left, None, retention.into())).await
         }
     }
 }
@@ -297,7 +319,17 @@ pub mod receive {
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod register_coordinator {
-    pub use crate::packages::register::coordinator::{Register, RegisterError, Registered, register};
+    use std::sync::Arc;
+
+    use records::ownership::Actor;
+
+    use crate::packages::register::coordinator::register_package;
+    pub use crate::packages::register::coordinator::{Register, RegisterError, Registered};
+    use crate::state::Host;
+
+    pub async fn register(host: Arc<Host>, params: Register) -> Result<Registered, RegisterError> {
+        register_package(host, params, Actor::ANONYMOUS).await
+    }
 }
 
 #[doc(hidden)]
@@ -373,3 +405,19 @@ pub mod upload_api {
 
 #[deprecated(note = "renamed to `LogChunk`")]
 pub use crate::guard::logs::LogChunk as LogPiece;
+
+/// No public call returns a `Host`, so a program can depend only on the signatures of these adapters.
+#[cfg(test)]
+#[test]
+fn the_package_adapters_keep_their_signatures() {
+    use std::sync::Arc;
+
+    use deploy_coordinator::{Create, CreateError, Listed, create, create_listed};
+    use register_coordinator::{Register, RegisterError, Registered, register};
+
+    fn creates<Body, T>(_: impl AsyncFn(Arc<host::Host>, Create, Body) -> Result<T, CreateError>) {}
+    fn registers(_: impl AsyncFn(Arc<host::Host>, Register) -> Result<Registered, RegisterError>) {}
+    creates::<process_kit::Form, records::packages::PackageStatus>(create);
+    creates::<icp_store::Manifest, Listed>(create_listed);
+    registers(register);
+}

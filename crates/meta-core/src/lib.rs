@@ -34,6 +34,7 @@ mod apply;
 mod auth;
 mod builder;
 mod checkpoint;
+mod compat;
 mod core;
 mod dedup;
 mod found;

@@ -11,12 +11,7 @@ use crate::writes::Writes;
 const OP_BYTES: usize = 16;
 
 impl Core {
-    /// Runs the checks that need no state, with the default limits. Call it before proposing a command.
-    pub fn validate(command: &Command) -> Result<(), Rejection> {
-        Self::validate_within(command, &RequestLimits::default())
-    }
-
-    /// Like [`Core::validate`], with the given limits.
+    /// Runs the checks that need no state. Call it before proposing a command.
     pub fn validate_within(command: &Command, limits: &RequestLimits) -> Result<(), Rejection> {
         check(command)?;
         let inner = if let Command::AsUser { command, .. } = command { command } else { command };

@@ -51,7 +51,7 @@ pub use bootstrap::wal_dir::restore::RestoreWalDir;
 pub use checkpoint::damage::DamageReport;
 pub use checkpoint::storage::TableUsage;
 #[allow(deprecated)]
-pub use compat::DiskRoom;
+pub use compat::{DiskRoom, start, start_with, start_with_wal_dir};
 pub use config::{
     CheckpointKind, CheckpointOptions, InitialMember, JoinOptions, ProposerOptions, RaftOptions, Seams,
     Timing,
@@ -60,7 +60,7 @@ pub use error::{DefragmentError, NotSent, ProposeError, ReadError, StartError};
 pub use monitor::disk_space::DiskSpace;
 pub use node::handle::{FlushReport, RaftHandle};
 pub use node::inspect::{Inspection, LoggedEntry};
-pub use node::{start, start_with, start_with_wal_dir};
+pub use node::{Startup, start_member};
 pub use seams::net::{
     BoxFuture, Connection, Handshake, Incoming, Listener, MemberCertificate, Net, Secured, TcpNet,
 };

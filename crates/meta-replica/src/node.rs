@@ -150,10 +150,10 @@ impl Replica {
         };
         let client = open(ListenerKind::Client, client, &security.client_port);
         let metrics_port = metrics_port.map(|port| open(ListenerKind::Metrics, port, &security.metrics_port));
-        let (wal_dir, join) = (options.separate_wal_dir().map(Into::into), options.join());
+        let mut startup = meta_raft::Startup::new(raft_options, seams.clone(), peer, hook);
+        (startup.wal_dir, startup.join) = (options.separate_wal_dir().map(Into::into), options.join());
         // Boxed, because the future holds the options and the disk by value and would enlarge every caller's future.
-        let raft =
-            Box::pin(meta_raft::start_with_wal_dir(raft_options, wal_dir, join, seams.clone(), peer, hook));
+        let raft = Box::pin(meta_raft::start_member(startup));
         let raft = tokio::select! {
             raft = raft => raft.map_err(StartError::from),
             () = shutdown.begun() => Err(StartError::Stopped),

@@ -32,11 +32,11 @@ pub use boot::BootArgs;
 pub use config::{ByteSize, Config, ConfigError, Loaded, Row};
 pub use form::{Form, FormError, Part};
 pub use metrics::{Metrics, Readiness, ops_routes};
-pub use net::{BindError, bind};
+pub use net::BindError;
 pub use rounds::{LastResult, RoundReport, Rounds};
 pub use seams::{SystemClock, SystemRng};
-pub use serve::serve;
 pub use shutdown::Shutdown;
 
 #[doc(hidden)]
-pub use crate::compat::Did;
+#[allow(deprecated)]
+pub use crate::compat::{Did, bind, serve};

@@ -5,6 +5,10 @@ use std::{io, net::SocketAddr};
 use thiserror::Error;
 use tokio::net::{TcpListener, TcpSocket};
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::{bind, bind_protected, bind_range, bind_range_protected, bind_reusing};
+
 /// Length of the listen backlog of a shared port.
 const BACKLOG: u32 = 1024;
 
@@ -61,7 +65,7 @@ pub struct Listen {
 }
 
 impl Listen {
-    /// Applies the loopback rule of [`bind`] without binding the port.
+    /// Applies the loopback rule of [`Binding::bind`] without binding the port.
     pub fn check(&self) -> Result<(), BindError> {
         let Self { addr, key, exposes, insecure } = *self;
         if insecure || addr.ip().is_loopback() {
@@ -72,35 +76,64 @@ impl Listen {
     }
 }
 
-/// Binds a port. Anything but loopback needs `security.insecure = true` and is logged as a warning.
-///
-/// The first call derives the process's connection limits from its file descriptor limit.
-pub async fn bind(listen: Listen) -> Result<TcpListener, BindError> {
-    bind_protected(listen, false).await
-}
-
-/// Like [`bind`]. If the port `is_protected` by authentication, any address is allowed without a warning.
-pub async fn bind_protected(listen: Listen, is_protected: bool) -> Result<TcpListener, BindError> {
-    bind_reusing(listen, is_protected, false).await
-}
-
-/// Like [`bind_protected`]. With `reuse_port`, other sockets of this user that set `SO_REUSEPORT` share the port.
-pub async fn bind_reusing(
+/// A request to bind a port.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct Binding {
     listen: Listen,
+    last_port: u16,
     is_protected: bool,
     reuse_port: bool,
-) -> Result<TcpListener, BindError> {
-    let Listen { addr, key, exposes, .. } = listen;
-    if !is_protected && !addr.ip().is_loopback() {
-        listen.check()?;
-        tracing::warn!(%addr, key, "port is open to other machines without authentication: {exposes}");
+}
+
+impl Binding {
+    /// Asks for exactly the port of `listen`, without authentication. Port 0 selects any free port.
+    pub fn new(listen: Listen) -> Self {
+        Self { listen, last_port: 0, is_protected: false, reuse_port: false }
     }
-    connection_limits::enforce_descriptor_limit();
-    let bound = if reuse_port { bind_shared(addr) } else { TcpListener::bind(addr).await };
-    bound.map_err(|source| match source.kind() {
-        io::ErrorKind::AddrInUse => BindError::InUse { addr, key },
-        _ => BindError::Refused { addr, key, source },
-    })
+
+    /// Accepts the first free port up to and including `last_port`.
+    pub fn up_to(self, last_port: u16) -> Self {
+        Self { last_port, ..self }
+    }
+
+    /// Sets whether authentication protects the port, which allows any address without a warning.
+    pub fn protected(self, is_protected: bool) -> Self {
+        Self { is_protected, ..self }
+    }
+
+    /// Sets whether other sockets of this user that set `SO_REUSEPORT` share the port.
+    pub fn reuse_port(self, reuse_port: bool) -> Self {
+        Self { reuse_port, ..self }
+    }
+
+    /// Binds the port. Unless it is protected, anything but loopback needs `security.insecure = true` and is logged as a
+    /// warning. The first call derives the process's connection limits from its file descriptor limit.
+    pub async fn bind(mut self) -> Result<TcpListener, BindError> {
+        loop {
+            let port = self.listen.addr.port();
+            match self.bind_once().await {
+                Err(BindError::InUse { .. }) if port != 0 && port < self.last_port => {
+                    self.listen.addr.set_port(port + 1)
+                }
+                other => return other,
+            }
+        }
+    }
+
+    async fn bind_once(self) -> Result<TcpListener, BindError> {
+        let Listen { addr, key, exposes, .. } = self.listen;
+        if !self.is_protected && !addr.ip().is_loopback() {
+            self.listen.check()?;
+            tracing::warn!(%addr, key, "port is open to other machines without authentication: {exposes}");
+        }
+        connection_limits::enforce_descriptor_limit();
+        let bound = if self.reuse_port { bind_shared(addr) } else { TcpListener::bind(addr).await };
+        bound.map_err(|source| match source.kind() {
+            io::ErrorKind::AddrInUse => BindError::InUse { addr, key },
+            _ => BindError::Refused { addr, key, source },
+        })
+    }
 }
 
 fn bind_shared(addr: SocketAddr) -> io::Result<TcpListener> {
@@ -111,31 +144,13 @@ fn bind_shared(addr: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// Binds the first free port of `addr.port()..=last`. Port 0 selects any free port.
-pub async fn bind_range(listen: Listen, last: u16) -> Result<TcpListener, BindError> {
-    bind_range_protected(listen, last, false).await
-}
-
-/// Like [`bind_range`], with the rule of [`bind_protected`].
-pub async fn bind_range_protected(
-    listen: Listen,
-    last: u16,
-    is_protected: bool,
-) -> Result<TcpListener, BindError> {
-    let mut at = listen;
-    loop {
-        match bind_protected(at, is_protected).await {
-            Err(BindError::InUse { .. }) if at.addr.port() != 0 && at.addr.port() < last => {
-                at.addr.set_port(at.addr.port() + 1);
-            }
-            other => return other,
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    async fn bind(listen: Listen) -> Result<TcpListener, BindError> {
+        Binding::new(listen).bind().await
+    }
 
     fn listen(addr: &str) -> Listen {
         Listen {
@@ -167,7 +182,7 @@ mod tests {
         let held = bind(listen("127.0.0.1:0")).await.unwrap();
         let addr = held.local_addr().unwrap();
         let last = addr.port().saturating_add(200);
-        let next = bind_range(Listen { addr, ..listen("127.0.0.1:0") }, last).await.unwrap();
+        let next = Binding::new(Listen { addr, ..listen("127.0.0.1:0") }).up_to(last).bind().await.unwrap();
         assert!(next.local_addr().unwrap().port() > addr.port());
     }
 }

@@ -30,6 +30,10 @@ use tower::{Service, ServiceExt as _};
 use crate::http_activity::{track_preface, track_requests};
 use crate::outgoing::{Buffered, drive};
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::{serve, serve_as};
+
 /// Time from an HTTP/1 response to the end of the next request head. The first request has [`HANDSHAKE_TIMEOUT`].
 ///
 /// Load balancers reuse an idle connection for 60 s to 600 s, and respond with 502 if the server closes it first. An
@@ -49,24 +53,9 @@ const BACKLOG_POLL_TIMEOUT: Duration = Duration::from_millis(5);
 
 /// Serves until `end` is cancelled, then stops accepting connections and completes the requests in flight. The caller
 /// must bound the time for that.
-pub async fn serve<S>(listener: TcpListener, service: S, end: CancellationToken)
-where
-    S: Service<Request, Response = Response, Error = Infallible> + Clone + Send + 'static,
-    S::Future: Send,
-{
-    serve_as(ListenerKind::Rest, listener, service, end).await;
-}
-
-/// Like [`serve`], and counts the connections as those of `kind`.
-pub async fn serve_as<S>(kind: ListenerKind, listener: TcpListener, service: S, end: CancellationToken)
-where
-    S: Service<Request, Response = Response, Error = Infallible> + Clone + Send + 'static,
-    S::Future: Send,
-{
-    serve_with(kind, listener, None, service, end).await;
-}
-
-/// Like [`serve_as`], over TLS if there is an `acceptor`. Every request has a [`Peer`] among its extensions.
+///
+/// The connections count as those of `kind`, and use TLS if there is an `acceptor`. Every request has a [`Peer`] among its
+/// extensions.
 pub async fn serve_with<S>(
     kind: ListenerKind,
     listener: TcpListener,

@@ -32,11 +32,11 @@ fn ready_without_its_guard_brings_a_package_back() {
         let world = World::default();
         let node = world.server("n1");
         let wish = reserve("p:1", "p", &node);
-        world.must(|view| packages::reserve(view, &wish));
+        world.must(|view| packages::reserve_package(view, &wish));
         world.must(|view| packages::present(view, &report(&wish.unit, &wish.op, &node), 3));
         let ready = packages::ready(&world.view(), &wish.unit, &wish.op, 1).expect("it is on enough nodes");
         let removal = Remove { unit: wish.unit.clone(), op: None, reason: "by force".into() };
-        world.must(|view| packages::force_remove(view, &removal));
+        world.must(|view| packages::force_remove_as(view, &removal, &records::ownership::Actor::ANONYMOUS));
         let before = world.view();
         let reply = world.kv.apply_txn(ready.txn()).expect("carried out or refused");
         (reply.value.succeeded, step_violations(&before, &world.view()).len())

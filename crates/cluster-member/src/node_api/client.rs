@@ -135,18 +135,6 @@ impl NodeClient {
     }
 
     /// Makes the node the coordinator of a package that consists of one file.
-    pub async fn put_file(
-        &self,
-        address: &str,
-        unit: &UnitId,
-        deploy: &Deploy,
-        file: &SpooledFile,
-        path: &str,
-    ) -> Result<NodeResponse, NodeError> {
-        self.put_file_as(address, unit, deploy, file, path, &Actor::ANONYMOUS).await
-    }
-
-    /// Like [`Self::put_file`], on behalf of a user.
     pub async fn put_file_as(
         &self,
         address: &str,

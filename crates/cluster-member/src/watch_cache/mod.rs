@@ -10,7 +10,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use meta_client::{AllKeys, FollowOptions, Kv, Progress, Selection, Snapshot, follow_selected};
+use meta_client::{FollowOptions, Kv, Progress, Selection, Snapshot, follow_selected};
 use meta_types::{KeyRange, Revision};
 use process_kit::{Readiness, Shutdown};
 use records::kinds::{self, Class, Process};
@@ -78,23 +78,10 @@ pub struct WatchCache {
 }
 
 impl WatchCache {
-    /// Starts a cache of all records, with the default [`CacheOptions`].
-    pub fn start(kv: Arc<dyn Kv>, readiness: Readiness, shutdown: &Shutdown) -> Self {
-        Self::start_with(kv, CacheOptions::default(), readiness, shutdown)
-    }
-
     /// Starts a cache that runs until `shutdown`. Its first view is empty and has revision 0. The process reports that
     /// it is not ready while the store cannot be read or watched.
-    pub fn start_with(
-        kv: Arc<dyn Kv>,
-        options: CacheOptions,
-        readiness: Readiness,
-        shutdown: &Shutdown,
-    ) -> Self {
-        Self::start_selected(kv, options, AllKeys, readiness, shutdown)
-    }
-
-    /// Like [`Self::start_with`], for a cache that holds the keys of `selection`, such as [`records::live::LiveWork`].
+    ///
+    /// `selection` picks the keys to hold, such as [`meta_client::AllKeys`] or [`records::live::LiveWork`].
     pub fn start_selected(
         kv: Arc<dyn Kv>,
         options: CacheOptions,

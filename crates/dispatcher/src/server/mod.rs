@@ -17,7 +17,7 @@ use connection_limits::ListenerKind;
 use flink_rest::cluster::Cluster;
 use jobmaster::{HostConfig, WorkDir};
 use meta_client::Kv;
-use process_kit::net::{BindError, Listen, bind_protected};
+use process_kit::net::{BindError, Binding, Listen};
 use process_kit::serve::serve_with;
 use process_kit::{ConfigError, Metrics, Readiness, Rounds, Shutdown};
 use thiserror::Error;
@@ -117,7 +117,7 @@ impl Dispatcher {
         shutdown: Shutdown,
     ) -> Result<Self, StartError> {
         let (port, flink) = prepare(&options, &host)?;
-        let listener = bind_protected(listen_of(&options), host.security.enable).await?;
+        let listener = Binding::new(listen_of(&options)).protected(host.security.enable).bind().await?;
         let rest_address = listener.local_addr().map_err(|source| BindError::Refused {
             addr: options.listen_rest,
             key: "listen.rest",

@@ -35,7 +35,14 @@ async fn a_stalled_cache_neither_admits_a_deleted_jar_nor_rejects_a_new_one() {
 #[tokio::test]
 async fn a_waiter_is_woken_by_its_own_key_only() {
     let cluster = Cluster::start(0).await;
-    let cache = WatchCache::start(Arc::new(cluster.kv.clone()), Readiness::new(), &cluster.shutdown);
+    let kv = Arc::new(cluster.kv.clone());
+    let cache = WatchCache::start_selected(
+        kv,
+        Default::default(),
+        meta_client::AllKeys,
+        Readiness::new(),
+        &cluster.shutdown,
+    );
     let put = async |key: &'static str| {
         let revision =
             cluster.kv.put(PutRequest { key: key.into(), ..PutRequest::default() }).await.unwrap().revision;

@@ -1,7 +1,7 @@
 //! Tests the placement of a job whose package no live node has.
 
 use meta_client::Kv as _;
-use records::jobs::{claim, claimable, release_unstarted};
+use records::jobs::{Release, claim, claimable, release_job};
 use records::keys::{CopyKey, JobKey, NodeKey};
 use records::packages::{CopyReport, failed, present};
 use records::{Scope, View, carry_out};
@@ -28,7 +28,11 @@ async fn a_job_waits_until_its_lost_package_has_a_copy_again() {
     let all = Scope::everything();
     let epoch = carry_out(kv, &all, |view| claim(view, &job, &me, lease)).await.unwrap().answer;
     carry_out(kv, &all, |view| failed(view, &report, "no source")).await.unwrap();
-    carry_out(kv, &all, |view| release_unstarted(view, &job, epoch, "no source", Some(1))).await.unwrap();
+    carry_out(kv, &all, |view| {
+        release_job(view, Release::new(&job, epoch, "no source", 0).unstarted(Some(1)))
+    })
+    .await
+    .unwrap();
 
     let reason = format!("no live node has package {}", report.unit);
     let waiting = cluster.until(|| async {

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::api::create_query::PutQuery;
 use crate::api::error::{ApiError, bad_request, disk_failed, not_found};
-use crate::packages::deploy::create_as;
+use crate::packages::deploy::create_from_form;
 use crate::packages::repair::quick_damage;
 use crate::state::Host;
 
@@ -28,7 +28,7 @@ pub(super) async fn put_package(
     let actor = query.actor();
     let params = query.create(unit, declared_length(request.headers()).unwrap_or(0))?;
     let body = Form::of(request).await.map_err(|e| bad_request(e.to_string()))?;
-    let status = create_as(host, params, body, actor).await?;
+    let status = create_from_form(host, params, body, actor).await?;
     Ok(axum::Json(status).into_response())
 }
 

@@ -18,7 +18,7 @@ use serde_json::json;
 
 use crate::api::error::{ApiError, bad_request, not_found};
 use crate::config::limits::{CREATE_DEADLINE, CREATE_DEADLINE_MAX};
-use crate::packages::register::coordinator::{Register, RegisterError, register_as};
+use crate::packages::register::coordinator::{Register, RegisterError, register_package};
 use crate::packages::register::report::{FailureKind, Report};
 use crate::state::Host;
 
@@ -81,7 +81,7 @@ pub(crate) async fn post(
     let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
     let actor = actor_from_query(query.user.as_deref(), query.admin);
     let params = query.register(unit)?;
-    match register_as(host, params, actor).await {
+    match register_package(host, params, actor).await {
         Ok(done) => {
             let mut body = json!(done.status);
             body["rows"] = json!(done.rows);

@@ -199,7 +199,7 @@ impl<'a> Claims<'a> {
     fn start(&mut self, id: JobId, epoch: Revision, left: Option<RunningAttempt>, claimed: Option<View>) {
         let (host, session, stop) = (self.host.clone(), self.session.clone(), self.stop.clone());
         let master = JobMaster { host, session, id: id.clone(), epoch, stop };
-        let task = self.masters.spawn(master.run_with(left, claimed, self.retention.clone()));
+        let task = self.masters.spawn(master.run(left, claimed, self.retention.clone()));
         self.running.insert(task.id(), (id, epoch));
     }
 }

@@ -8,7 +8,7 @@ use cluster_member::session::LEASE_NOT_FOUND;
 use meta_client::KvError;
 use meta_types::LeaseId;
 use records::history::with_output;
-use records::jobs::{AfterFailure, Ending, MainFailed, ended, main_failed, release_at, release_unstarted_at};
+use records::jobs::{AfterFailure, Ending, MainFailed, Release, ended, main_failed, release_job};
 use records::packages::end_use;
 use records::record::{Exit, JobState, PackageRef};
 use records::{Class, Executed, Failure, Plan, Rejection, Scope, View, carry_out_from};
@@ -58,14 +58,17 @@ impl JobMaster {
                 Ok(())
             }
             StopReason::Released(reason) if progress.main_started => {
-                self.write_last(progress, |view, _| release_at(view, id, epoch, &reason, now_ms())).await
+                self.write_last(progress, |view, _| {
+                    release_job(view, Release::new(id, epoch, &reason, now_ms()))
+                })
+                .await
             }
             StopReason::Released(reason) => {
                 // If this node is stopping, the next node may well be able to start the job, so there is no delay.
                 let pauses = progress.cannot_start && !self.stop.is_cancelled();
                 let pause_ms = pauses.then_some(RELEASE_PAUSE.as_millis() as u64);
                 self.write_last(progress, |view, _| {
-                    release_unstarted_at(view, id, epoch, &reason, pause_ms, now_ms())
+                    release_job(view, Release::new(id, epoch, &reason, now_ms()).unstarted(pause_ms))
                 })
                 .await
             }

@@ -80,13 +80,9 @@ pub(crate) struct JobProgress {
 impl JobMaster {
     /// Supervises the job until it ends or leaves this node. `left` is a kept attempt of an earlier JobMaster to
     /// resume. Returns true if the epoch has ended. Every log line has the job, the trigger id and the node.
-    pub async fn run(self, left: Option<RunningAttempt>) -> bool {
-        let retention = Arc::new(Retention::new(self.host.options.job_retention));
-        self.run_with(left, None, retention).await
-    }
-
-    /// Like [`Self::run`], with the view that the claim left and a retention lease that other jobs share.
-    pub(crate) async fn run_with(
+    ///
+    /// `known` is the view that the claim left. Other jobs share `retention`.
+    pub(crate) async fn run(
         self,
         left: Option<RunningAttempt>,
         known: Option<View>,

@@ -9,7 +9,7 @@ use cluster_member::session::ActiveSession;
 use meta_client::Kv;
 use meta_types::Revision;
 use records::history::with_output;
-use records::jobs::{AfterFailure, Ending, MainFailed, ended, main_failed, release_at};
+use records::jobs::{AfterFailure, Ending, MainFailed, Release, ended, main_failed, release_job};
 use records::keys::JobOwnerKey;
 use records::record::JobState;
 use records::{Failure, JobId, Scope, View, carry_out};
@@ -88,7 +88,10 @@ pub async fn report_kept_attempt(host: &Host, session: &ActiveSession, job: &Job
     let reason =
         format!("node {} registered again, and the job has no live processes there", host.options.name);
     let scope = Scope::default().and_job(job);
-    match host.commit(session, &scope, |view| release_at(view, job, epoch, &reason, now_ms())).await {
+    match host
+        .commit(session, &scope, |view| release_job(view, Release::new(job, epoch, &reason, now_ms())))
+        .await
+    {
         Ok(()) => tracing::info!(%job, epoch, "kept attempt has no live processes; released the job"),
         Err(rejection) => tracing::info!(%job, epoch, %rejection, "release of a kept attempt was rejected"),
     }

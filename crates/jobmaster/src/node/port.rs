@@ -3,7 +3,7 @@
 use axum::{Router, middleware};
 use cluster_member::port::PortSecurity;
 use connection_limits::ListenerKind;
-use process_kit::net::{Listen, bind_range_protected};
+use process_kit::net::{Binding, Listen};
 use process_kit::serve::serve_with;
 use process_kit::{BindError, Shutdown};
 use records::record::Role;
@@ -45,7 +45,11 @@ impl NodePort {
     }
 
     pub async fn bind(&self) -> Result<TcpListener, BindError> {
-        bind_range_protected(self.listen, self.last_port, self.protection.security.is_enabled()).await
+        Binding::new(self.listen)
+            .up_to(self.last_port)
+            .protected(self.protection.security.is_enabled())
+            .bind()
+            .await
     }
 
     /// Serves `app` until the shutdown.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use icp_store::{Digest, FileEntry, Manifest, peer};
 use process_kit::ByteSize;
 use records::keys::{CopyKey, ReqKey, UnitKey};
-use records::packages::{Reserve, Targets, reserve};
+use records::packages::{Reserve, Targets, reserve_package};
 use records::record::{CopyState, Node as NodeRecord, Policy, ReqOutcome, Role, UnitOrigin, UnitState};
 use records::{Scope, UnitId, carry_out};
 use serde_json::{Value, json};
@@ -279,7 +279,7 @@ async fn announce_from_unreachable_node(cluster: &Cluster, content: (&str, &[u8]
         from: None,
     };
     let scope = Scope::package(&app).and_manifest(&digest).and_request("r");
-    carry_out(&*cluster.kv, &scope, |view| reserve(view, &wish)).await.unwrap();
+    carry_out(&*cluster.kv, &scope, |view| reserve_package(view, &wish)).await.unwrap();
     lease
 }
 

@@ -10,6 +10,10 @@ use meta_types::{
 
 use crate::rig::Rig;
 
+fn validate(command: &Command) -> Result<(), Rejection> {
+    Core::validate_within(command, &Default::default())
+}
+
 fn put(key: &'static str, value: &'static str) -> Command {
     Command::Put(PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() })
 }
@@ -70,7 +74,7 @@ fn an_empty_key_is_refused_everywhere() {
         txn(Op::Range(empty.clone())),
         Command::Txn(Txn { compare: vec![Compare::absent("")], ..Txn::default() }),
     ] {
-        assert_eq!(Core::validate(&command), Err(Rejection::EmptyKey));
+        assert_eq!(validate(&command), Err(Rejection::EmptyKey));
         assert_eq!(rig.ask(command), Err(Rejection::EmptyKey));
     }
     assert_eq!(rig.core.range(&empty), Err(Rejection::EmptyKey));
@@ -128,7 +132,7 @@ fn ignore_value_and_ignore_lease_need_the_key_and_nothing_else() {
     assert_eq!(rig.ask(Command::Txn(just(vec![Op::Put(neither)]))), Err(Rejection::LeaseNotFound));
     assert_eq!(rig.core.revision(), 1, "a refused transaction leaves nothing");
     let with_value = PutRequest { value: "x".into(), ..ignore_value.clone() };
-    assert_eq!(Core::validate(&Command::Put(with_value.clone())), Err(Rejection::ValueProvided));
+    assert_eq!(validate(&Command::Put(with_value.clone())), Err(Rejection::ValueProvided));
     assert_eq!(rig.ask(Command::Put(with_value)), Err(Rejection::ValueProvided));
     let with_lease = PutRequest { lease: 5, ..ignore_lease.clone() };
     assert_eq!(rig.ask(Command::Put(with_lease)), Err(Rejection::LeaseProvided));
@@ -146,16 +150,16 @@ fn sizes_are_refused_before_the_log() {
     for txn in
         [just(ops.clone()), Txn { failure: ops[1..].to_vec(), compare: compare.clone(), ..Txn::default() }]
     {
-        assert_eq!(Core::validate(&Command::Txn(txn.clone())), Err(Rejection::TooManyOps));
+        assert_eq!(validate(&Command::Txn(txn.clone())), Err(Rejection::TooManyOps));
         assert_eq!(Core::new().read_txn(&txn), Err(Rejection::TooManyOps));
     }
-    assert_eq!(Core::validate(&Command::Txn(just(ops[1..].to_vec()))), Ok(()));
+    assert_eq!(validate(&Command::Txn(just(ops[1..].to_vec()))), Ok(()));
     let value = Bytes::from(vec![7; MAX_REQUEST_BYTES]);
     let large = PutRequest { key: "k".into(), value: value.clone(), ..PutRequest::default() };
-    assert_eq!(Core::validate(&Command::Put(large)), Err(Rejection::RequestTooLarge));
+    assert_eq!(validate(&Command::Put(large)), Err(Rejection::RequestTooLarge));
     let half = Op::put("k", value.slice(..MAX_REQUEST_BYTES / 2));
     let other = Op::put("l", value.slice(..MAX_REQUEST_BYTES / 2));
-    assert_eq!(Core::validate(&Command::Txn(just(vec![half, other]))), Err(Rejection::RequestTooLarge));
+    assert_eq!(validate(&Command::Txn(just(vec![half, other]))), Err(Rejection::RequestTooLarge));
 }
 
 #[test]
@@ -176,7 +180,7 @@ fn a_key_is_written_once_in_a_transaction() {
     ] {
         let other = Txn { failure: branch.clone(), ..Txn::default() };
         for txn in [just(branch), other] {
-            assert_eq!(Core::validate(&Command::Txn(txn.clone())), Err(Rejection::DuplicateKey), "{txn:?}");
+            assert_eq!(validate(&Command::Txn(txn.clone())), Err(Rejection::DuplicateKey), "{txn:?}");
             assert_eq!(rig.ask(Command::Txn(txn)), Err(Rejection::DuplicateKey));
         }
     }

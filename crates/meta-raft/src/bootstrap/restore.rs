@@ -21,7 +21,7 @@ use super::data_dir::LOG_DIR;
 use super::ownership;
 use super::staging::{Staging, first_file};
 use crate::checkpoint::increment::write_at_once;
-use crate::config::{CheckpointOptions, InitialMember};
+use crate::config::InitialMember;
 use crate::error::StartError;
 use crate::types::member::Member;
 use crate::types::{Membership, StoredMembership, log_id};
@@ -65,16 +65,7 @@ impl Restore {
     /// Creates the data directory atomically from the records of a checkpoint. Blocks.
     ///
     /// `first` receives the restored state and the new cluster id, and returns the first commands to apply.
-    pub fn run(
-        &self,
-        rng: &dyn Rng,
-        records: impl Iterator<Item = (Vec<u8>, Vec<u8>)>,
-        first: impl FnOnce(&Core, u64) -> Vec<Command>,
-    ) -> Result<Restored, StartError> {
-        self.run_in(Staging::new(&self.data_dir, CheckpointOptions::default()), rng, records, first)
-    }
-
-    /// Like [`Restore::run`], with the checkpoint options of `staging`, which must be for the same data directory.
+    /// `staging` must be for the same data directory.
     pub fn run_in(
         &self,
         mut staging: Staging,

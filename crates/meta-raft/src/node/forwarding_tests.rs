@@ -16,7 +16,7 @@ use crate::transport::peers::{LocalIdentity, Peers};
 use crate::types::payload;
 use crate::{
     CheckpointKind, CheckpointOptions, InitialMember, Listener, Net, NoHook, RaftHandle, RaftOptions, Seams,
-    TcpNet, start,
+    Startup, TcpNet, start_member,
 };
 
 pub(super) const SOON: Duration = Duration::from_secs(30);
@@ -65,7 +65,7 @@ pub(super) async fn alone_on(port: Box<dyn Listener>) -> (RaftHandle, String) {
         net: Arc::new(TcpNet),
         workers: Arc::new(Threads),
     };
-    let handle = start(options, seams, port, Arc::new(NoHook)).await.unwrap();
+    let handle = start_member(Startup::new(options, seams, port, Arc::new(NoHook))).await.unwrap();
     tokio::time::timeout(SOON, handle.status().wait_for(|s| s.serving && s.is_leader()))
         .await
         .unwrap()

@@ -91,7 +91,7 @@ impl std::fmt::Debug for RaftHandle {
 
 impl RaftHandle {
     /// Proposes a command and returns its outcome once this replica has applied it. Waits for a leader and retries
-    /// across leader changes, for at most `timeout`. The command must have passed [`Core::validate`].
+    /// across leader changes, for at most `timeout`. The command must have passed [`Core::validate_within`].
     ///
     /// Nothing is sent until the future is polled. Dropping the future does not cancel a command that was already sent.
     pub fn propose<'a>(

@@ -87,40 +87,37 @@ impl Tasks {
     }
 }
 
+/// The inputs of [`start_member`].
+#[non_exhaustive]
+pub struct Startup {
+    pub(crate) options: RaftOptions,
+    pub(crate) seams: Seams,
+    pub(crate) listener: Box<dyn Listener>,
+    pub(crate) hook: Arc<dyn ApplyHook>,
+    /// How the replica forms and rejoins the cluster.
+    pub join: JoinOptions,
+    /// Keeps the log outside the data directory. Later starts need the same log: without it they fail.
+    pub wal_dir: Option<PathBuf>,
+}
+
+impl Startup {
+    /// Uses the default [`JoinOptions`], and keeps the log in the data directory. `listener` is the peer port.
+    pub fn new(
+        options: RaftOptions,
+        seams: Seams,
+        listener: Box<dyn Listener>,
+        hook: Arc<dyn ApplyHook>,
+    ) -> Self {
+        Self { options, seams, listener, hook, join: JoinOptions::default(), wal_dir: None }
+    }
+}
+
 /// Starts a replica's Raft layer, and returns once the replica is a running member. While it waits to form or join a
 /// cluster, it logs what is missing. Dropping the future cancels the start.
-pub async fn start(
-    options: RaftOptions,
-    seams: Seams,
-    listener: Box<dyn Listener>,
-    hook: Arc<dyn ApplyHook>,
-) -> Result<RaftHandle, StartError> {
-    start_with(options, JoinOptions::default(), seams, listener, hook).await
-}
-
-/// Like [`start`], with options for forming and rejoining the cluster.
-pub async fn start_with(
-    options: RaftOptions,
-    join: JoinOptions,
-    seams: Seams,
-    listener: Box<dyn Listener>,
-    hook: Arc<dyn ApplyHook>,
-) -> Result<RaftHandle, StartError> {
-    start_with_wal_dir(options, None, join, seams, listener, hook).await
-}
-
-/// Like [`start_with`], with the log in `wal_dir` if that is given. Later starts need the same log: without it they fail.
-pub async fn start_with_wal_dir(
-    options: RaftOptions,
-    wal_dir: Option<PathBuf>,
-    join: JoinOptions,
-    seams: Seams,
-    listener: Box<dyn Listener>,
-    hook: Arc<dyn ApplyHook>,
-) -> Result<RaftHandle, StartError> {
+pub async fn start_member(startup: Startup) -> Result<RaftHandle, StartError> {
     let mut tasks = JoinSet::new();
     // Boxed, because this large future would otherwise inflate the future of every caller.
-    match Box::pin(launch(options, wal_dir, join, seams, listener, hook, &mut tasks)).await {
+    match Box::pin(launch(startup, &mut tasks)).await {
         Ok((launch, raft, flusher, log)) => Ok(launch.run(raft, tasks, flusher, log)),
         Err(error) => {
             // Close the peer port, so that the caller can retry.
@@ -131,14 +128,10 @@ pub async fn start_with_wal_dir(
 }
 
 async fn launch(
-    mut options: RaftOptions,
-    wal_dir: Option<PathBuf>,
-    join: JoinOptions,
-    seams: Seams,
-    listener: Box<dyn Listener>,
-    hook: Arc<dyn ApplyHook>,
+    startup: Startup,
     tasks: &mut JoinSet<()>,
 ) -> Result<(Launch, Raft, Flusher, LogStore), StartError> {
+    let Startup { mut options, seams, listener, hook, join, wal_dir } = startup;
     let mut config = openraft_config(&options)?;
     let mut disk = DataDir::open(&options, wal_dir, &seams).await?;
     if options.force_new_cluster {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::select_all;
 use meta_raft::{
     ApplyHook, CheckpointOptions, InitialMember, JoinOptions, NoHook, ProposeError, RaftHandle, RaftOptions,
-    RaftStatus, Seams, StartError, TcpNet, Threads, Timing, start, start_with,
+    RaftStatus, Seams, StartError, Startup, TcpNet, Threads, Timing, start_member,
 };
 use meta_raft::{CheckpointKind, Listener, Net};
 use meta_store::{MemDisk, RealDisk, WalOptions};
@@ -227,7 +227,9 @@ impl Node {
             Some(port) => port,
             None => TcpNet.bind(&self.options.peer_addr).await.expect("its own port is free again"),
         };
-        let starting = start_with(self.options.clone(), self.join, self.seams.clone(), port, hook);
+        let mut startup = Startup::new(self.options.clone(), self.seams.clone(), port, hook);
+        startup.join = self.join;
+        let starting = start_member(startup);
         let handle = tokio::time::timeout(SOON, starting).await.expect("it starts in time")?;
         self.handle = Some(handle);
         Ok(())
@@ -236,7 +238,7 @@ impl Node {
     /// A second process on the same directory.
     pub async fn try_start_beside(&self) -> Result<RaftHandle, StartError> {
         let port = TcpNet.bind("127.0.0.1:0").await.unwrap();
-        start(self.options.clone(), self.seams.clone(), port, Arc::new(NoHook)).await
+        start_member(Startup::new(self.options.clone(), self.seams.clone(), port, Arc::new(NoHook))).await
     }
 
     /// Puts it behind a network that can be cut. Before it starts.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use meta_raft::{InitialMember, MemberChange, REVISION_BUMP, Restore};
+use meta_raft::{InitialMember, MemberChange, REVISION_BUMP, Restore, Staging};
 use meta_types::{Command, Op, Txn};
 
 use crate::common::*;
@@ -33,10 +33,11 @@ async fn a_snapshot_on_one_replica_is_enough_for_three() {
     };
     let records = std::iter::from_fn(|| Some(frozen.step(9_999)).filter(|step| !step.is_empty())).flatten();
     let first = Txn { success: vec![Op::put("first", "of the new cluster")], ..Txn::default() };
-    let restored =
-        restore.run(&*cluster.nodes[0].seams.rng, records, |_, _| vec![Command::Txn(first)]).unwrap();
+    let (staging, rng) =
+        (|| Staging::new(&restore.data_dir, Default::default()), &*cluster.nodes[0].seams.rng);
+    let restored = restore.run_in(staging(), rng, records, |_, _| vec![Command::Txn(first)]).unwrap();
     assert_eq!(restored.revision, revision + REVISION_BUMP + 1);
-    let again = restore.run(&*cluster.nodes[0].seams.rng, std::iter::empty(), |_, _| vec![]).unwrap_err();
+    let again = restore.run_in(staging(), rng, std::iter::empty(), |_, _| vec![]).unwrap_err();
     assert!(again.to_string().contains("not empty"), "{again}");
 
     futures_util::future::join_all(cluster.nodes.iter_mut().map(Node::start)).await;
@@ -97,4 +98,32 @@ async fn the_last_of_three_goes_on_alone_and_grows_again() {
     let again = wait_for(cluster.at(2), |status| status.serving).await;
     assert_eq!((again.members.len(), again.cluster_id), (2, status.cluster_id));
     cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[allow(deprecated)]
+async fn the_deprecated_adapters_restore_and_start_a_replica() {
+    use meta_raft::{Net as _, NoHook, TcpNet};
+
+    let mut old = Cluster::start(1, |_| {}).await;
+    let records = old.at(0).core().read().freeze().step(usize::MAX);
+    old.stop().await;
+    let (mut options, seams) = (old.nodes[0].options.clone(), old.nodes[0].seams.clone());
+    let dir = tempfile::tempdir().unwrap();
+    options.data_dir = dir.path().join("restored");
+    let restore = Restore {
+        data_dir: options.data_dir.clone(),
+        cluster_name: options.cluster_name.clone(),
+        me: options.initial[0].clone(),
+        client_addr: options.client_addr.clone(),
+        others: Vec::new(),
+        revision_bump: REVISION_BUMP,
+    };
+    let restored = restore.run(&*seams.rng, records.into_iter(), |_, _| vec![]).unwrap();
+    let port = TcpNet.bind("127.0.0.1:0").await.unwrap();
+    let starting = meta_raft::start(options, seams, port, std::sync::Arc::new(NoHook));
+    let handle = tokio::time::timeout(SOON, starting).await.unwrap().unwrap();
+    write(&handle, "k", "v").await;
+    assert_eq!(handle.core().read().revision(), restored.revision + 1);
+    handle.shutdown().await;
 }

@@ -91,7 +91,7 @@ impl LocalStore {
             let events = response.ok().filter(|response| !response.canceled)?.events;
             events.into_iter().map(|event| event_from_wire(event).ok()).collect::<Option<Vec<_>>>()
         };
-        watch::serve(env, stream::iter([Ok(create)]), false)
+        watch::serve_filtered(env, None, stream::iter([Ok(create)]), false)
             .scan((), move |_, response| ready(events(response)))
             .filter(|events| ready(!events.is_empty()))
             .boxed()

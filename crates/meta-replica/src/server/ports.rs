@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use futures_util::future::select_all;
 use meta_raft::{BoxFuture, Connection, Incoming, Listener};
-use process_kit::net::{BindError, Listen, bind_reusing};
+use process_kit::net::{BindError, Binding, Listen};
 use process_kit::security::TlsMode;
 
 use super::unix_socket::UnixSocket;
@@ -59,7 +59,8 @@ async fn bind_all(
     let mut open: Vec<Box<dyn Listener>> = Vec::new();
     for listen in wanted {
         let is_protected = options.security.enable || is_mutual && !plaintext.contains(&listen.addr);
-        open.push(Box::new(bind_reusing(listen, is_protected, options.connections.reuse_port).await?));
+        let binding = Binding::new(listen).protected(is_protected).reuse_port(options.connections.reuse_port);
+        open.push(Box::new(binding.bind().await?));
     }
     Ok(open)
 }

@@ -33,5 +33,9 @@ pub(crate) use frames::{EmptyStream, stream_response, with_frames};
 pub use hub::{History, Hub};
 pub(crate) use outbox::KeyFilter;
 pub use outbox::{Outbox, Responses};
-pub use stream::{Headers, StreamEnv, serve};
+pub use stream::{Headers, StreamEnv};
 pub(crate) use stream::{MayWatch, serve_filtered};
+
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::serve;

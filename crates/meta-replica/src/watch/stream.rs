@@ -79,15 +79,8 @@ pub struct StreamEnv {
 
 /// Spawns the control task of one stream and returns the stream's responses. The task runs until the client
 /// disconnects or the stream ends with an error.
-pub fn serve(
-    env: StreamEnv,
-    requests: impl Stream<Item = Result<pb::WatchRequest, Status>> + Send + Unpin + 'static,
-    require_leader: bool,
-) -> Responses {
-    serve_filtered(env, None, requests, require_leader)
-}
-
-/// Like [`serve`], but drops the events of keys that `filter` hides.
+///
+/// The events of keys that `filter` hides are dropped.
 pub(crate) fn serve_filtered(
     env: StreamEnv,
     filter: Option<KeyFilter>,

@@ -111,7 +111,8 @@ impl Rig {
 
     fn open(&self, require_leader: bool) -> Client {
         let (requests, rest) = mpsc::unbounded_channel();
-        let responses = serve(self.env.clone(), UnboundedReceiverStream::new(rest), require_leader);
+        let responses =
+            serve_filtered(self.env.clone(), None, UnboundedReceiverStream::new(rest), require_leader);
         Client { requests, responses }
     }
 }
@@ -181,6 +182,18 @@ async fn from_now_on_delivers_what_comes_and_nothing_before() {
     rig.write(&["b"]);
     rig.write(&["a"]);
     assert_eq!(client.revisions_until(4).await, [4]);
+}
+
+#[tokio::test]
+#[allow(deprecated)]
+async fn the_deprecated_serve_hides_no_key() {
+    let (rig, (requests, rest)) = (Rig::new(), mpsc::unbounded_channel());
+    let mut client =
+        Client { requests, responses: serve(rig.env.clone(), UnboundedReceiverStream::new(rest), false) };
+    client.create(on("/token/a", "", 0));
+    assert!(client.next().await.created);
+    rig.write(&["/token/a"]);
+    assert_eq!(client.revisions_until(2).await, [2]);
 }
 
 #[tokio::test]

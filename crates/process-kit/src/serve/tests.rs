@@ -132,7 +132,7 @@ async fn who_has_connected_before_the_end_is_answered() {
     let end = CancellationToken::new();
     end.cancel();
     let app = Router::new().route("/hello", get(|| async { "hello" }));
-    let served = tokio::spawn(serve(listener, app, end));
+    let served = tokio::spawn(serve_with(ListenerKind::Rest, listener, None, app, end));
     assert!(reply(asked).await.ends_with("hello"));
     about_to_ask.write_all(REQUEST).await.unwrap();
     assert!(reply(about_to_ask).await.ends_with("hello"));

@@ -2,6 +2,8 @@
 
 #![allow(deprecated, missing_docs)]
 
+pub(crate) mod jobs;
+pub(crate) mod packages;
 pub(crate) mod runs;
 
 #[deprecated(note = "renamed to `Rejection`")]

@@ -41,17 +41,6 @@ pub fn main_ended(
 
 /// Records whether Flink is restarting the job, and what the job waits for. Only a job that is RUNNING or RESTARTING
 /// changes its state. Scope: the job ([`crate::Scope::and_job`]).
-pub fn report_health(
-    view: &View,
-    job: &JobId,
-    epoch: Revision,
-    is_restarting: bool,
-    waiting: Option<&str>,
-) -> Result<Plan<()>, Rejection> {
-    report_health_at(view, job, epoch, is_restarting, waiting, 0)
-}
-
-/// Like [`report_health`], with the wall-clock time for the job's history.
 pub fn report_health_at(
     view: &View,
     job: &JobId,

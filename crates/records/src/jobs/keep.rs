@@ -3,7 +3,7 @@
 //! Once main() has started, the owner key of such a job has no lease. It names the node and keeps its epoch through an
 //! outage of any length, so the job is neither placed nor claimed. Only the same node on the same work directory can
 //! report that the attempt is still running ([`resume`]), has ended ([`super::ended`], [`super::main_failed`]) or was
-//! lost ([`super::release`]). An operator can end the job without the node ([`cancel_by_force`]).
+//! lost ([`super::release_job`]). An operator can end the job without the node ([`cancel_by_force`]).
 
 use std::collections::BTreeMap;
 

@@ -39,15 +39,14 @@ pub use cancel::{Cancel, CancelResponse, request_cancel};
 pub use capable::capable_nodes;
 pub use claim::{claim, claim_beside, claimable, is_claimable, used_slots};
 pub use drive::{Drive, Driven, Step, drive, drive_among, ownerless};
-pub use flink::{main_ended, report_health, report_health_at};
+pub use flink::{main_ended, report_health_at};
 pub use id_prefix::JobIdPrefix;
 pub use keep::{ON_LOST_STORE, cancel_by_force, is_kept, lost_host, on_lost_store, resume};
 pub use launch_settings::LaunchSettings;
 pub use list::{JobView, job, jobs, jobs_among, readable_job};
 pub use lost_package::wait_for_lost_package;
 pub use owner::{
-    Ending, adopt, cancelling, created, ended, release, release_at, release_unstarted, release_unstarted_at,
-    say_waiting, say_waiting_at, start_attempt, submit,
+    Ending, Release, adopt, cancelling, created, ended, release_job, say_waiting_at, start_attempt, submit,
 };
 pub use restart::{AfterFailure, MainFailed, main_failed};
 pub use restart_settings::{STRATEGY_TYPE, restart_strategy};
@@ -55,5 +54,5 @@ pub use slots::{NodeSlots, count_slots, free_slots};
 pub use start::start_with_uses;
 
 #[doc(hidden)]
-pub use crate::compat::CancelAnswer;
+pub use crate::compat::{CancelAnswer, jobs::*};
 pub(crate) use terminal::{End, terminate};

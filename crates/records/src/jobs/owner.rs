@@ -127,16 +127,6 @@ pub fn created(view: &View, job: &JobId, epoch: Revision, now_ms: u64) -> Result
 }
 
 /// Records what the owner is waiting for. `None` clears the reason. Scope: the job ([`crate::Scope::and_job`]).
-pub fn say_waiting(
-    view: &View,
-    job: &JobId,
-    epoch: Revision,
-    reason: Option<&str>,
-) -> Result<Plan<()>, Rejection> {
-    say_waiting_at(view, job, epoch, reason, 0)
-}
-
-/// Like [`say_waiting`], with the wall-clock time for the job's history.
 pub fn say_waiting_at(
     view: &View,
     job: &JobId,
@@ -197,20 +187,36 @@ pub fn ended(
     Ok(terminate_as_owner(steps, job, &owned.found, end).delete(&owned.owner_key).answer(state))
 }
 
+/// An owner's request to release its job.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct Release<'a> {
+    job: &'a JobId,
+    epoch: Revision,
+    reason: &'a str,
+    now_ms: u64,
+    is_unstarted: bool,
+    pause_ms: Option<u64>,
+}
+
+impl<'a> Release<'a> {
+    /// The job shows `reason` while it waits. `now_ms` is the wall-clock time for its history.
+    pub fn new(job: &'a JobId, epoch: Revision, reason: &'a str, now_ms: u64) -> Self {
+        Self { job, epoch, reason, now_ms, is_unstarted: false, pause_ms: None }
+    }
+
+    /// States that the owner is certain that it did not start main(). An attempt that it has recorded does not count
+    /// against strategy `none`, and placement prefers other nodes from now on. The job is placed again after
+    /// `pause_ms`; until then it takes no slots.
+    pub fn unstarted(self, pause_ms: Option<u64>) -> Self {
+        Self { is_unstarted: true, pause_ms, ..self }
+    }
+}
+
 /// Releases a job that has no process left, so that another node can claim it, and ends its uses. The owner does this
 /// at shutdown, for a drain, or if it cannot fetch a package. Scope: the job ([`crate::Scope::and_job`]).
-pub fn release(view: &View, job: &JobId, epoch: Revision, reason: &str) -> Result<Plan<()>, Rejection> {
-    release_at(view, job, epoch, reason, 0)
-}
-
-/// Like [`release`], with the wall-clock time for the job's history.
-pub fn release_at(
-    view: &View,
-    job: &JobId,
-    epoch: Revision,
-    reason: &str,
-    now_ms: u64,
-) -> Result<Plan<()>, Rejection> {
+pub fn release_job(view: &View, request: Release<'_>) -> Result<Plan<()>, Rejection> {
+    let Release { job, epoch, reason, now_ms, is_unstarted, pause_ms } = request;
     match view.get(&JobOwnerKey::new(job))? {
         Some(owner) if owner.create_revision == epoch => {}
         _ => return Ok(Plan::already(())),
@@ -218,48 +224,18 @@ pub fn release_at(
     let owned = owned(view, job, epoch)?;
     let mut record = owned.released_record(epoch);
     record.waiting = Some(reason.into());
-    Ok(owned.release_steps(job, record, now_ms).answer(()))
-}
-
-/// Like [`release`], for an owner that is certain that it did not start main(). An attempt that it has recorded does
-/// not count against strategy `none`, and placement prefers other nodes from now on. The job is placed again after
-/// `pause_ms`; until then it takes no slots and shows the reason. Scope: the job ([`crate::Scope::and_job`]).
-pub fn release_unstarted(
-    view: &View,
-    job: &JobId,
-    epoch: Revision,
-    reason: &str,
-    pause_ms: Option<u64>,
-) -> Result<Plan<()>, Rejection> {
-    release_unstarted_at(view, job, epoch, reason, pause_ms, 0)
-}
-
-/// Like [`release_unstarted`], with the wall-clock time for the job's history.
-pub fn release_unstarted_at(
-    view: &View,
-    job: &JobId,
-    epoch: Revision,
-    reason: &str,
-    pause_ms: Option<u64>,
-    now_ms: u64,
-) -> Result<Plan<()>, Rejection> {
-    match view.get(&JobOwnerKey::new(job))? {
-        Some(owner) if owner.create_revision == epoch => {}
-        _ => return Ok(Plan::already(())),
+    if is_unstarted {
+        record.pause_ms = pause_ms;
+        if let Some(last) = record.attempts.last_mut().filter(|last| last.epoch == epoch) {
+            last.not_started = true;
+        }
+        let here = NodeRef { node: owned.owner.node.clone(), incarnation: owned.owner.incarnation };
+        if !record.unfit.contains(&here) {
+            record.unfit.push(here);
+        }
+        let surplus = record.unfit.len().saturating_sub(Job::MAX_UNFIT_KEPT);
+        record.unfit.drain(..surplus);
     }
-    let owned = owned(view, job, epoch)?;
-    let mut record = owned.released_record(epoch);
-    record.waiting = Some(reason.into());
-    record.pause_ms = pause_ms;
-    if let Some(last) = record.attempts.last_mut().filter(|last| last.epoch == epoch) {
-        last.not_started = true;
-    }
-    let here = NodeRef { node: owned.owner.node.clone(), incarnation: owned.owner.incarnation };
-    if !record.unfit.contains(&here) {
-        record.unfit.push(here);
-    }
-    let surplus = record.unfit.len().saturating_sub(Job::MAX_UNFIT_KEPT);
-    record.unfit.drain(..surplus);
     Ok(owned.release_steps(job, record, now_ms).answer(()))
 }
 

@@ -44,9 +44,9 @@ pub use orphan_manifest::{collect_manifest, manifest_scope, unreferenced_manifes
 pub use publish::{Progress, abort, announce, progress, ready};
 pub use refs::{JobHold, NodeHold, Refs, UseHold, refs};
 pub use register::{Inspections, adopted, inspected, inspections, was_ready};
-pub use remove::{Preview, Removal, Remove, check_abortable, force_remove, force_remove_as, preview, remove};
+pub use remove::{Preview, Removal, Remove, check_abortable, force_remove_as, preview, remove};
 pub use replicate::{stand_in, substitutes};
-pub use reserve::{Reserve, Reserved, Targets, check_create, reserve, reserve_as, reserve_with_modes};
+pub use reserve::{Reservation, Reserve, Reserved, Targets, check_create, reserve_package};
 pub(crate) use resolve::guard_ready;
 pub use resolve::{ready_package, resolve};
 pub use resume::{is_coordinated, is_repeated, resume, stalled, standby};
@@ -64,7 +64,7 @@ use crate::refusal::Rejection;
 use crate::view::View;
 
 #[doc(hidden)]
-pub use crate::compat::{Standing, Wanted};
+pub use crate::compat::{Standing, Wanted, packages::*};
 
 /// Reads the package's record. Fails with `Fenced` unless it has the operation id `op`.
 fn unit_of_op(view: &View, unit: &UnitId, op: &str) -> Result<(UnitKey, Stored<Unit>), Rejection> {

@@ -90,12 +90,8 @@ pub fn remove(view: &View, request: &Remove) -> Result<Plan<Removal>, Rejection>
 
 /// T6: makes the nodes delete their copies immediately, even if jobs run on them. A coordinator that is still creating
 /// the package is fenced. Scope: [`crate::Scope::package`] and the request.
-pub fn force_remove(view: &View, request: &Remove) -> Result<Plan<Removal>, Rejection> {
-    force_remove_as(view, request, &Actor::ANONYMOUS)
-}
-
-/// Like [`force_remove`], on behalf of a user. A restricted user must own the package, and no job may have pinned it:
-/// the removal would kill that job.
+///
+/// A restricted user must own the package, and no job may have pinned it: the removal would kill that job.
 pub fn force_remove_as(view: &View, request: &Remove, actor: &Actor) -> Result<Plan<Removal>, Rejection> {
     let (key, found) = find(view, request)?;
     actor.check_force_remove(view, &request.unit)?;
@@ -118,7 +114,7 @@ pub fn force_remove_as(view: &View, request: &Remove, actor: &Actor) -> Result<P
     Ok(steps.put(&key, &record).delete_prefix(&pins).answer(outcome))
 }
 
-/// Fails if the package has been READY. Followed by [`force_remove`] on the same view, it aborts a create operation
+/// Fails if the package has been READY. Followed by [`force_remove_as`] on the same view, it aborts a create operation
 /// without ever removing a package that jobs may use. Scope: [`crate::Scope::package`].
 pub fn check_abortable(view: &View, request: &Remove) -> Result<(), Rejection> {
     let (_, found) = find(view, request)?;
@@ -131,10 +127,11 @@ pub fn check_abortable(view: &View, request: &Remove) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Returns what [`remove`] or [`force_remove`] would do, or the error that it would return, without writing.
+/// Returns what [`remove`] or [`force_remove_as`] would do, or the error that it would return, without writing.
 /// Scope: [`crate::Scope::package`].
 pub fn preview(view: &View, request: &Remove, forced: bool) -> Result<Preview, Rejection> {
-    let plan = if forced { force_remove(view, request)? } else { remove(view, request)? };
+    let plan =
+        if forced { force_remove_as(view, request, &Actor::ANONYMOUS)? } else { remove(view, request)? };
     let Removal { op, state, .. } = plan.answer(view.revision());
     let refs = refs(view, &request.unit)?;
     let running = refs.uses.iter().map(|hold| format!("{} on {}", hold.holder, hold.node)).collect();

@@ -80,16 +80,6 @@ pub enum Reserved {
     },
 }
 
-/// Reserves name and version. Scope: [`crate::Scope::package`], the manifest, the request.
-pub fn reserve(view: &View, request: &Reserve) -> Result<Plan<Reserved>, Rejection> {
-    reserve_as(view, request, false, &Actor::ANONYMOUS)
-}
-
-/// Like [`reserve`], for a package that records executable bits and empty directories ([`Unit::records_modes`]).
-pub fn reserve_with_modes(view: &View, request: &Reserve) -> Result<Plan<Reserved>, Rejection> {
-    reserve_as(view, request, true, &Actor::ANONYMOUS)
-}
-
 /// Checks that the actor may create `unit`. A new version requires owning the name, because it could become the `latest`
 /// that other users' jobs run. Offering an existing package again changes nothing. Scope: [`crate::Scope::package`].
 pub fn check_create(view: &View, unit: &UnitId, actor: &Actor) -> Result<(), Rejection> {
@@ -99,13 +89,39 @@ pub fn check_create(view: &View, unit: &UnitId, actor: &Actor) -> Result<(), Rej
     actor.check(view, &NameKey::of(&unit.name))
 }
 
-/// Reserves on behalf of a user, who becomes the owner of the package, and of its name if that is new.
-pub fn reserve_as(
-    view: &View,
-    request: &Reserve,
+/// A [`Reserve`], which cannot gain fields, with its optional inputs.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct Reservation<'a> {
+    request: &'a Reserve,
+    actor: &'a Actor,
     records_modes: bool,
-    actor: &Actor,
+}
+
+impl<'a> From<&'a Reserve> for Reservation<'a> {
+    fn from(request: &'a Reserve) -> Self {
+        Self { request, actor: &Actor::ANONYMOUS, records_modes: false }
+    }
+}
+
+impl<'a> Reservation<'a> {
+    /// Makes a user the owner of the package, and of its name if that is new.
+    pub fn by(self, actor: &'a Actor) -> Self {
+        Self { actor, ..self }
+    }
+
+    /// Sets whether the package records executable bits and empty directories ([`Unit::records_modes`]).
+    pub fn recording_modes(self, records_modes: bool) -> Self {
+        Self { records_modes, ..self }
+    }
+}
+
+/// Reserves name and version. Scope: [`crate::Scope::package`], the manifest, the request.
+pub fn reserve_package<'a>(
+    view: &View,
+    reservation: impl Into<Reservation<'a>>,
 ) -> Result<Plan<Reserved>, Rejection> {
+    let Reservation { request, actor, records_modes } = reservation.into();
     let key = UnitKey::new(&request.unit);
     let found = view.get(&key)?;
     if let Some(found) = &found

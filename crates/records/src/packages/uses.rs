@@ -117,7 +117,7 @@ pub fn begin_use(view: &View, request: &BeginUse) -> Result<Plan<()>, Rejection>
 }
 
 /// Ends a use by this incarnation of the node, once its processes are gone. This is for holders other than jobs, whose
-/// uses end with [`crate::jobs::ended`] or [`crate::jobs::release`]. Scope: [`crate::Scope::package`].
+/// uses end with [`crate::jobs::ended`] or [`crate::jobs::release_job`]. Scope: [`crate::Scope::package`].
 pub fn end_use(view: &View, unit: &UnitId, me: &NodeRef, holder: &str) -> Result<Plan<()>, Rejection> {
     let key = UseKey::new(unit, &me.node, &holder.to_owned());
     match view.get(&key)? {

@@ -62,7 +62,9 @@ fn a_job_waits_for_a_capable_node_and_is_held_through_its_whole_life() {
     let epoch = world.must(|view| jobs::claim(view, &job(1), &new.me, new.lease));
     assert!(stored_pause(&world) > A_CENTURY_MS, "the owner can be lost at any time");
 
-    world.must(|view| jobs::release_unstarted(view, &job(1), epoch, "no package", Some(2000)));
+    world.must(|view| {
+        jobs::release_job(view, jobs::Release::new(&job(1), epoch, "no package", 0).unstarted(Some(2000)))
+    });
     assert_eq!((record(&world).pause_ms, drive(&world)), (Some(2000), Driven::Pausing));
     assert!(stored_pause(&world) > A_CENTURY_MS);
 }

@@ -23,7 +23,7 @@ fn what_is_being_uploaded_is_nobodys_to_fetch() {
     let world = World::default();
     let (a, b) = (world.server("a"), world.server("b"));
     let wish = Reserve { uploading: true, targets: Targets::Live, ..reserve("p:1", "x", &a) };
-    world.must(|view| packages::reserve(view, &wish));
+    world.must(|view| packages::reserve_package(view, &wish));
     for node in [&a, &b] {
         let report = report(&wish.unit, &wish.op, node);
         assert_eq!(world.refused(|view| packages::present(view, &report, 3)).class, Class::NotYet);
@@ -53,7 +53,7 @@ fn a_lost_copy_is_made_good_by_as_many_nodes_as_lack() {
         policy: Policy::Copies(2),
         ..reserve("p:1", "x", &nodes[0])
     };
-    world.must(|view| packages::reserve(view, &wish));
+    world.must(|view| packages::reserve_package(view, &wish));
     assert!(who(&world, "p:1").is_empty(), "targets see to a create");
     hold(&world, &wish, &nodes[0]);
     hold(&world, &wish, &nodes[1]);
@@ -87,7 +87,7 @@ fn another_node_takes_the_place_of_a_target_that_failed() {
     let nodes: Vec<Proc> = ["a", "b", "c", "d"].iter().map(|name| world.server(name)).collect();
     let wish =
         Reserve { targets: Targets::Some(2), policy: Policy::Copies(2), ..reserve("p:1", "x", &nodes[0]) };
-    world.must(|view| packages::reserve(view, &wish));
+    world.must(|view| packages::reserve_package(view, &wish));
     hold(&world, &wish, &nodes[0]);
     let (unit, op) = (&wish.unit, wish.op.as_str());
     let last = || {
@@ -106,7 +106,7 @@ fn another_node_takes_the_place_of_a_target_that_failed() {
 
     // Named nodes, or all: nobody stands in for them.
     let wish = reserve("q:1", "y", &nodes[0]);
-    world.must(|view| packages::reserve(view, &wish));
+    world.must(|view| packages::reserve_package(view, &wish));
     assert!(!world.must(|view| packages::stand_in(view, &wish.unit, &wish.op, 1)));
 }
 
@@ -121,7 +121,7 @@ fn different_packages_go_to_different_nodes() {
             policy: Policy::Copies(2),
             ..reserve(&format!("p:{number}"), &format!("x{number}"), &nodes[0])
         };
-        world.must(|view| packages::reserve(view, &wish));
+        world.must(|view| packages::reserve_package(view, &wish));
         let targets = world.view().get(&UnitKey::new(&wish.unit)).unwrap().unwrap().targets.clone();
         for node in nodes.iter().filter(|node| targets.contains(&node.me.node)) {
             hold(&world, &wish, node);
@@ -142,7 +142,7 @@ fn a_holder_that_died_before_the_decision_is_written_does_not_count() {
     let world = World::default();
     let (a, b) = (world.server("a"), world.server("b"));
     let wish = Reserve { targets: Targets::Live, policy: Policy::Majority, ..reserve("p:1", "x", &a) };
-    world.must(|view| packages::reserve(view, &wish));
+    world.must(|view| packages::reserve_package(view, &wish));
     hold(&world, &wish, &a);
     hold(&world, &wish, &b);
     let decided = packages::ready(&world.view(), &wish.unit, &wish.op, 1).unwrap();

@@ -21,12 +21,12 @@ fn create_two_coordinators_that_both_read_none() {
     let (a, b) = (world.server("a"), world.server("b"));
     let (wish_a, wish_b) = (reserve("p:1", "x", &a), reserve("p:1", "y", &b));
     let read_none = world.view();
-    let plan_a = packages::reserve(&read_none, &wish_a).unwrap();
-    let plan_b = packages::reserve(&read_none, &wish_b).unwrap();
+    let plan_a = packages::reserve_package(&read_none, &wish_a).unwrap();
+    let plan_b = packages::reserve_package(&read_none, &wish_b).unwrap();
 
     assert!(matches!(world.commit(plan_a), Some(Reserved::Started { .. })));
     assert!(world.commit(plan_b).is_none(), "the key is no longer absent");
-    assert_eq!(world.refused(|view| packages::reserve(view, &wish_b)).class, Class::InProgress);
+    assert_eq!(world.refused(|view| packages::reserve_package(view, &wish_b)).class, Class::InProgress);
     world.must(|view| packages::present(view, &report(&wish_a.unit, "op-x", &a), 3));
     let fenced = world.refused(|view| packages::present(view, &report(&wish_a.unit, "op-y", &b), 3));
     assert_eq!(fenced.class, Class::Fenced);
@@ -40,7 +40,7 @@ fn a_create_that_nobody_carries_is_found_by_its_coordinator() {
     let world = World::default();
     let (a, b) = (world.server("a"), world.server("b"));
     for (id, name) in [("p:1", "x"), ("p:2", "y")] {
-        world.must(|view| packages::reserve(view, &reserve(id, name, &a)));
+        world.must(|view| packages::reserve_package(view, &reserve(id, name, &a)));
     }
     let refusal = world.refused(|view| packages::coordinator_lost(view, &unit("p:1"), "op-x"));
     assert_eq!(refusal.class, Class::WrongState, "it lives, nobody else may end it");
@@ -58,7 +58,7 @@ fn a_live_node_takes_a_create_over() {
     let world = World::default();
     let (a, b) = (world.server("a"), world.server("b"));
     let wish = packages::Reserve { targets: packages::Targets::Live, ..reserve("p:1", "x", &a) };
-    world.must(|view| packages::reserve(view, &wish));
+    world.must(|view| packages::reserve_package(view, &wish));
     let refusal = world.refused(|view| packages::take_over(view, &wish.unit, "op-x", &b.me));
     assert_eq!(refusal.class, Class::WrongState, "its coordinator lives");
     for node in [&a, &b] {
@@ -83,9 +83,12 @@ fn create_with_other_content_is_told_so() {
     let world = World::default();
     let (a, b) = (world.server("a"), world.server("b"));
     world.package("p:1", &a, "x");
-    assert_eq!(world.refused(|view| packages::reserve(view, &reserve("p:1", "y", &b))).class, Class::Exists);
+    assert_eq!(
+        world.refused(|view| packages::reserve_package(view, &reserve("p:1", "y", &b))).class,
+        Class::Exists
+    );
     let same = packages::Reserve { op: "op-z".into(), ..reserve("p:1", "x", &b) };
-    let answer = world.must(|view| packages::reserve(view, &same));
+    let answer = world.must(|view| packages::reserve_package(view, &same));
     assert_eq!(answer, Reserved::Ready { op: "op-x".into(), digest: Some(content("x").0) });
 }
 
@@ -95,7 +98,7 @@ fn create_suspected_coordinator_was_done() {
     let world = World::default();
     let (a, _b) = (world.server("a"), world.server("b"));
     let wish = reserve("p:1", "x", &a);
-    world.must(|view| packages::reserve(view, &wish));
+    world.must(|view| packages::reserve_package(view, &wish));
     world.must(|view| packages::present(view, &report(&wish.unit, "op-x", &a), 3));
     // B planned when it saw A's registration gone: a view in which A does not live.
     let suspicious = {
@@ -151,7 +154,7 @@ fn a_use_that_begins_after_the_job_was_given_back() {
     let epoch = world.must(|view| jobs::claim(view, &job(1), &a.me, a.lease));
     let wish = packages::BeginUse { epoch: Some(epoch), ..begin(&package, &job(1), &a) };
     let late = packages::begin_use(&world.view(), &wish).unwrap();
-    world.must(|view| jobs::release(view, &job(1), epoch, "the node stops"));
+    world.must(|view| jobs::release_job(view, jobs::Release::new(&job(1), epoch, "the node stops", 0)));
     assert!(world.commit(late).is_none(), "nobody would end it");
     assert_eq!(world.refused(|view| packages::begin_use(view, &wish)).class, Class::Fenced);
 }
@@ -323,12 +326,12 @@ fn names_that_differ_in_case() {
     let world = World::default();
     let a = world.server("a");
     let first = world.package("Lib:1", &a, "x");
-    let refusal = world.refused(|view| packages::reserve(view, &reserve("lib:2", "y", &a)));
+    let refusal = world.refused(|view| packages::reserve_package(view, &reserve("lib:2", "y", &a)));
     assert_eq!(refusal.class, Class::NameCase);
     let second = world.package("Lib:2", &a, "z");
     for package in [first, second] {
         assert_eq!(
-            world.refused(|view| packages::reserve(view, &reserve("lib:3", "y", &a))).class,
+            world.refused(|view| packages::reserve_package(view, &reserve("lib:3", "y", &a))).class,
             Class::NameCase
         );
         world.must(|view| {
@@ -346,7 +349,7 @@ fn status_is_derived() {
     let world = World::default();
     let (a, b) = (world.server("a"), world.server("b"));
     let wish = packages::Reserve { targets: packages::Targets::Live, ..reserve("p:1", "x", &a) };
-    world.must(|view| packages::reserve(view, &wish));
+    world.must(|view| packages::reserve_package(view, &wish));
     world.must(|view| packages::present(view, &report(&wish.unit, &wish.op, &a), 3));
     assert_eq!(
         packages::progress(&world.view(), &wish.unit, &wish.op).unwrap(),

@@ -47,7 +47,8 @@ fn a_job_that_leaves_the_only_node_waits() {
     let epoch = s.world.launch(&job(1), &node);
     s.world.must(|view| jobs::created(view, &job(1), epoch, 1));
     s.drain(&node);
-    s.world.must(|view| jobs::release(view, &job(1), epoch, "node is being drained"));
+    s.world
+        .must(|view| jobs::release_job(view, jobs::Release::new(&job(1), epoch, "node is being drained", 0)));
     let drive = || s.world.must(|view| jobs::drive(view, &drive_wish(&job(1))));
     assert!(matches!(drive(), Driven::Waiting(_)));
     assert_eq!(s.state(), JobState::Restarting);
@@ -88,7 +89,7 @@ fn what_a_stopping_node_gives_back_is_not_placed_on_it_again() {
     let epoch = s.world.launch(&job(1), &node);
     s.world.must(|view| nodes::say_stopping(view, &node.me));
     s.world.must(|view| nodes::say_stopping(view, &node.me));
-    s.world.must(|view| jobs::release(view, &job(1), epoch, "node is stopping"));
+    s.world.must(|view| jobs::release_job(view, jobs::Release::new(&job(1), epoch, "node is stopping", 0)));
     let other = s.other(&node).clone();
     assert_eq!(s.place().me, other.me, "the stopping one is as free, and stands for a while");
     // The registration kept its lease and goes with it; the next boot is not stopping.

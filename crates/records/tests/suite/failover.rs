@@ -88,7 +88,8 @@ fn what_a_dead_owner_sent_late_is_refused() {
     let s = setup(|_| {});
     let first = s.place().clone();
     let claim = s.world.must(|view| jobs::claim(view, &job(1), &first.me, first.lease));
-    let late_release = jobs::release(&s.world.view(), &job(1), claim, "bye").unwrap();
+    let late_release =
+        jobs::release_job(&s.world.view(), jobs::Release::new(&job(1), claim, "bye", 0)).unwrap();
     let epoch = s.world.launch(&job(1), &first);
     assert_eq!(epoch, claim, "claiming again answers the same");
     let view = s.world.view();

@@ -100,7 +100,9 @@ fn each_attempt_keeps_its_cause() {
     let s = restarting();
     fail(&s, start(&s, 10).1, 15);
     let (_, epoch) = start(&s, 20);
-    s.world.must(|view| jobs::release_at(view, &job(1), epoch, "node x is being drained", 25));
+    s.world.must(|view| {
+        jobs::release_job(view, jobs::Release::new(&job(1), epoch, "node x is being drained", 25))
+    });
     let (lost, _) = start(&s, 30);
     s.world.kill(lost);
     assert_eq!(timeline(&s).attempts[2].outcome, AttemptOutcome::Lost, "before any write");

@@ -90,7 +90,7 @@ fn it_goes_nowhere_while_its_node_is_away_and_on_when_that_is_back() {
 #[test]
 fn when_nothing_of_it_is_left_it_moves_and_that_is_no_failure() {
     let (s, first, _, epoch) = lost();
-    s.world.must(|view| jobs::release(view, &job(1), epoch, "nothing is left"));
+    s.world.must(|view| jobs::release_job(view, jobs::Release::new(&job(1), epoch, "nothing is left", 0)));
     let next = s.place().clone();
     assert_ne!(next.me, first.me);
     let second = s.world.launch(&job(1), &next);

@@ -15,7 +15,7 @@ fn latest_is_the_newest_release_that_is_ready() {
     }
     world.package("library:9.0.0", &node, "u");
     // A newer one that is not READY yet.
-    world.must(|view| packages::reserve(view, &reserve("lib:3.0.0", "t", &node)));
+    world.must(|view| packages::reserve_package(view, &reserve("lib:3.0.0", "t", &node)));
     for text in ["lib", "lib:latest"] {
         assert_eq!(resolve(&world.view(), text).unwrap().unit.to_string(), "lib:1.10.0", "{text}");
     }

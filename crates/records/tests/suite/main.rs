@@ -4,6 +4,7 @@
 mod budget;
 mod cancel;
 mod capabilities;
+mod compat;
 mod copies;
 mod counterexamples;
 mod drain;

@@ -46,7 +46,7 @@ fn what_no_package_names_is_found_and_collected_once() {
 }
 
 fn world_create(world: &World, node: &Proc, id: &str, name: &str) -> Plan<packages::Reserved> {
-    packages::reserve(&world.view(), &reserve(id, name, node)).unwrap()
+    packages::reserve_package(&world.view(), &reserve(id, name, node)).unwrap()
 }
 
 #[test]

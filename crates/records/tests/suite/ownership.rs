@@ -4,7 +4,7 @@ use meta_client::record::from_bytes;
 use records::jobs::{self, Cancel};
 use records::keys::{JobKey, RunOwnerKey, RunTokenKey, UnitKey};
 use records::ownership::{Actor, Owned};
-use records::packages::{self, Remove, content_version, force_remove_as, reserve_as};
+use records::packages::{self, Remove, Reservation, content_version, force_remove_as, reserve_package};
 use records::record::{FlinkJob, PackageRef, Unit};
 use records::runs::{self, Advance, Delete};
 
@@ -16,7 +16,7 @@ fn users() -> (Actor, Actor) {
 
 fn package_of(world: &World, actor: &Actor, id: &str, node: &Proc) -> PackageRef {
     let request = reserve(id, "x", node);
-    world.must(|view| reserve_as(view, &request, false, actor));
+    world.must(|view| reserve_package(view, Reservation::from(&request).by(actor)));
     world.must(|view| packages::present(view, &report(&request.unit, &request.op, node), 3));
     world.must(|view| packages::ready(view, &request.unit, &request.op, 1));
     PackageRef { unit: request.unit, op: request.op }
@@ -58,7 +58,8 @@ fn a_record_without_a_creator_needs_an_admin() {
     let node = world.server("n");
     let key = UnitKey::new(&world.package("p:1", &node, "x").unit);
     assert!(users().0.check(&world.view(), &key).unwrap_err().text.contains("no recorded owner"));
-    world.refused(|view| reserve_as(view, &reserve("p:2", "y", &node), false, &users().0));
+    world
+        .refused(|view| reserve_package(view, Reservation::from(&reserve("p:2", "y", &node)).by(&users().0)));
     assert_eq!(Actor::admin("root").check(&world.view(), &key), Ok(()));
 }
 
@@ -66,10 +67,12 @@ fn a_record_without_a_creator_needs_an_admin() {
 fn two_users_cannot_both_get_a_version_of_a_new_name() {
     let (world, (alice, bob)) = (World::default(), users());
     let node = world.server("n");
-    let racing = reserve_as(&world.view(), &reserve("p:9.0.0", "y", &node), false, &bob).unwrap();
+    let racing =
+        reserve_package(&world.view(), Reservation::from(&reserve("p:9.0.0", "y", &node)).by(&bob)).unwrap();
     package_of(&world, &alice, "p:1.0.0", &node);
     assert_eq!(world.commit(racing), None);
-    let refusal = world.refused(|view| reserve_as(view, &reserve("p:9.0.0", "y", &node), false, &bob));
+    let refusal = world
+        .refused(|view| reserve_package(view, Reservation::from(&reserve("p:9.0.0", "y", &node)).by(&bob)));
     assert!(refusal.text.contains("name p belongs to user alice"), "{refusal}");
 }
 
@@ -79,9 +82,10 @@ fn users_share_a_name_whose_versions_hash_their_content() {
     let node = world.server("n");
     let id = |content| format!("cp-app.jar:{}", content_version("app.jar", content));
     package_of(&world, &alice, &id("x"), &node);
-    let forged = world.refused(|view| reserve_as(view, &reserve(&id("y"), "z", &node), false, &bob));
+    let forged = world
+        .refused(|view| reserve_package(view, Reservation::from(&reserve(&id("y"), "z", &node)).by(&bob)));
     assert!(forged.text.contains("is reserved"), "{forged}");
-    world.must(|view| reserve_as(view, &reserve(&id("y"), "y", &node), false, &bob));
+    world.must(|view| reserve_package(view, Reservation::from(&reserve(&id("y"), "y", &node)).by(&bob)));
 }
 
 #[test]

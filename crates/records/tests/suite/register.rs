@@ -14,7 +14,7 @@ fn begin(world: &World, coordinator: &Proc) -> (UnitId, String) {
         from: Some("/opt/libs".into()),
         ..reserve("p:1", "x", coordinator)
     };
-    world.must(|view| packages::reserve(view, &wish));
+    world.must(|view| packages::reserve_package(view, &wish));
     assert_eq!(stored(world, &wish.unit).from.as_deref(), Some("/opt/libs"), "carried to the targets");
     (wish.unit, wish.op)
 }
@@ -95,7 +95,7 @@ fn only_targets_of_a_register_that_goes_on_report_about_it() {
     let world = World::default();
     let (a, b) = (world.server("a"), world.server("b"));
     let created = reserve("q:1", "y", &a);
-    world.must(|view| packages::reserve(view, &created));
+    world.must(|view| packages::reserve_package(view, &created));
     let refusal =
         world.refused(|view| packages::inspected(view, &report(&created.unit, &created.op, &a), "d", 3));
     assert_eq!(refusal.class, Class::UnitNotReady, "a create is no register");
@@ -122,7 +122,7 @@ fn only_a_package_that_was_ready_lets_nodes_delete_its_files() {
     let (id, op) = begin(&world, &a);
     assert!(!was_ready(&stored(&world, &id)), "CREATING");
     let forced = World::clone(&world);
-    forced.must(|view| packages::force_remove(view, &removal(&id)));
+    forced.must(|view| packages::force_remove_as(view, &removal(&id), &records::ownership::Actor::ANONYMOUS));
     assert_eq!(stored(&forced, &id).state, UnitState::Purging);
     assert!(!was_ready(&stored(&forced, &id)), "forced away while CREATING");
     forced.must(|view| packages::finish(view, &id, &op));
@@ -141,7 +141,7 @@ fn only_a_package_that_was_ready_lets_nodes_delete_its_files() {
     assert!(was_ready(&stored(&world, &id)), "READY");
     world.must(|view| packages::remove(view, &removal(&id)));
     assert!(was_ready(&stored(&world, &id)), "REMOVING");
-    world.must(|view| packages::force_remove(view, &removal(&id)));
+    world.must(|view| packages::force_remove_as(view, &removal(&id), &records::ownership::Actor::ANONYMOUS));
     assert!(was_ready(&stored(&world, &id)), "PURGING after READY");
 }
 

@@ -171,7 +171,9 @@ fn a_growing_pause_is_forgotten_after_a_good_run() {
 fn a_start_that_came_to_nothing_is_not_a_start_of_main() {
     let s = with(RestartStrategy::None);
     let (node, epoch) = s.run();
-    s.world.must(|view| jobs::release_unstarted(view, &job(1), epoch, "no guard", None));
+    s.world.must(|view| {
+        jobs::release_job(view, jobs::Release::new(&job(1), epoch, "no guard", 0).unstarted(None))
+    });
     let record = s.record();
     assert_eq!((record.attempt, record.main_starts(), record.false_starts()), (1, 0, 1));
     assert!(record.ended_cleanly());
@@ -179,11 +181,13 @@ fn a_start_that_came_to_nothing_is_not_a_start_of_main() {
     let (other, epoch) = s.run();
     assert_ne!(node.me, other.me);
     s.world.kill(if other.me == s.a.me { &s.b } else { &s.a });
-    s.world.must(|view| jobs::release_unstarted(view, &job(1), epoch, "no guard", None));
+    s.world.must(|view| {
+        jobs::release_job(view, jobs::Release::new(&job(1), epoch, "no guard", 0).unstarted(None))
+    });
     let (again, epoch) = s.run();
     assert_eq!((again.me, s.record().main_starts()), (other.me.clone(), 1));
     // This one started: given back, it may not start again.
-    s.world.must(|view| jobs::release(view, &job(1), epoch, "node b is stopping"));
+    s.world.must(|view| jobs::release_job(view, jobs::Release::new(&job(1), epoch, "node b is stopping", 0)));
     assert_eq!(s.drive_after(0), Driven::Ended(JobState::Failed));
     let exit = s.record().exit.unwrap();
     assert_eq!(exit.class.as_deref(), Some("OWNER_LOST"));
@@ -201,8 +205,12 @@ fn nodes_that_gave_it_back_unstarted_come_last_and_each_in_turn() {
         tried.push(node.clone());
         let lease = [&s.a, &s.b, &c].into_iter().find(|proc| proc.me == node).unwrap().lease;
         let epoch = s.world.must(|view| jobs::claim(view, &job(1), &node, lease));
-        s.world
-            .must(|view| jobs::release_unstarted(view, &job(1), epoch, "it cannot have the package", None));
+        s.world.must(|view| {
+            jobs::release_job(
+                view,
+                jobs::Release::new(&job(1), epoch, "it cannot have the package", 0).unstarted(None),
+            )
+        });
         assert!(s.record().unfit.contains(&node));
     }
     let mut first = tried[..3].to_vec();
@@ -218,12 +226,12 @@ fn nodes_that_gave_it_back_unstarted_come_last_and_each_in_turn() {
 fn a_job_that_was_given_back_says_so_to_its_successor() {
     let s = with(RestartStrategy::OnContainerLoss);
     let (_, epoch) = s.run();
-    s.world.must(|view| jobs::release(view, &job(1), epoch, "node a is stopping"));
+    s.world.must(|view| jobs::release_job(view, jobs::Release::new(&job(1), epoch, "node a is stopping", 0)));
     assert!(s.record().ended_cleanly());
     // Claimed and given back without a start: what ran last ended cleanly.
     let node = s.place().clone();
     let claim = s.world.must(|view| jobs::claim(view, &job(1), &node.me, node.lease));
-    s.world.must(|view| jobs::release(view, &job(1), claim, "no package"));
+    s.world.must(|view| jobs::release_job(view, jobs::Release::new(&job(1), claim, "no package", 0)));
     let (node, _) = s.run();
     s.world.kill(&node);
     assert!(!s.record().ended_cleanly());

@@ -13,7 +13,7 @@ fn a_resumed_create_fences_its_old_coordinator_and_forgets_failed_fetches() {
     let (a, b, c) = (world.server("a"), world.server("b"), world.server("c"));
     let request = Reserve { targets: Targets::Live, ..reserve("p:1", "x", &a) };
     let unit = &request.unit;
-    world.must(|view| packages::reserve(view, &request));
+    world.must(|view| packages::reserve_package(view, &request));
     world.must(|view| packages::present(view, &report(unit, "op-x", &a), 3));
     world.must(|view| packages::failed(view, &report(unit, "op-x", &c), "no source"));
     assert_eq!(world.refused(|view| packages::resume(view, unit, "op-x", &b.me)).class, Class::WrongState);
@@ -50,7 +50,7 @@ fn only_the_same_request_is_a_repetition() {
     let on_all = Reserve { targets: Targets::Live, ..reserve("q:1", "y", &a) };
     let register = Reserve { origin: UnitOrigin::Register, manifest: None, ..on_all };
     let repeats = |first: &Reserve, second: Reserve, id| {
-        world.must(|view| packages::reserve(view, first));
+        world.must(|view| packages::reserve_package(view, first));
         let view = world.view();
         packages::is_repeated(&view, &view.get(&UnitKey::new(&first.unit)).unwrap().unwrap(), &second, id)
             .unwrap()

@@ -175,7 +175,12 @@ impl Sim {
                 // What the process knows is not old: nothing of it runs here, or it was given back already.
                 None => {
                     self.given_up.insert((job.clone(), epoch));
-                    self.send("give back", node, jobs::release(view, &job, epoch, "gone"), Effect::None);
+                    self.send(
+                        "give back",
+                        node,
+                        jobs::release_job(view, jobs::Release::new(&job, epoch, "gone", 0)),
+                        Effect::None,
+                    );
                 }
             }
         }
@@ -289,7 +294,12 @@ impl Sim {
             let row = view.get(&CopyKey::new(&program.unit, &node.me.node)).unwrap();
             if row.is_some_and(|row| row.state == CopyState::Failed) && self.roll(2) == 0 {
                 self.given_up.insert((job.clone(), epoch));
-                return self.send("release", node, jobs::release(view, job, epoch, "not here"), Effect::None);
+                return self.send(
+                    "release",
+                    node,
+                    jobs::release_job(view, jobs::Release::new(job, epoch, "not here", 0)),
+                    Effect::None,
+                );
             }
             return self.ensure(node, &program.unit, &program.op, Some(job.clone()));
         }
@@ -305,7 +315,7 @@ impl Sim {
         }
         if self.is_leaving(view, node) {
             self.given_up.insert((job.clone(), epoch));
-            let plan = jobs::release_unstarted(view, job, epoch, "leaving", None);
+            let plan = jobs::release_job(view, jobs::Release::new(job, epoch, "leaving", 0).unstarted(None));
             return self.send("release_unstarted", node, plan, Effect::None);
         }
         if !self.literal.remove && self.roll(3) == 0 {
@@ -323,7 +333,10 @@ impl Sim {
         };
         if begun.is_err() || self.roll(12) == 0 {
             self.given_up.insert((job.clone(), epoch));
-            let plan = jobs::release_unstarted(view, job, epoch, "not here", Some(PAUSE_MS));
+            let plan = jobs::release_job(
+                view,
+                jobs::Release::new(job, epoch, "not here", 0).unstarted(Some(PAUSE_MS)),
+            );
             return self.send("release_unstarted", node, plan, Effect::None);
         }
         if self.roll(8) == 0 {
@@ -368,7 +381,12 @@ impl Sim {
             return;
         };
         if over == GIVEN_BACK {
-            return self.send("release", node, jobs::release(view, job, epoch, "leaving"), Effect::None);
+            return self.send(
+                "release",
+                node,
+                jobs::release_job(view, jobs::Release::new(job, epoch, "leaving", 0)),
+                Effect::None,
+            );
         }
         let created = over == JobState::Finished;
         if over == JobState::Failed {

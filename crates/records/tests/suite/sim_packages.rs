@@ -30,7 +30,7 @@ impl Sim {
         wish.request = Some((format!("r{}", self.roll(30)), 0)).filter(|_| self.roll(2) == 0);
         let plan = match self.literal.create {
             true => Ok(crate::sim_literal::create(&view, wish.clone(), &files)),
-            false => packages::reserve(&view, &wish).map(|plan| plan.map(drop)),
+            false => packages::reserve_package(&view, &wish).map(|plan| plan.map(drop)),
         };
         self.send("reserve", &node, plan, Effect::Carry(wish.op, files));
     }
@@ -264,7 +264,12 @@ impl Sim {
         let id = self.units[self.roll(self.units.len())];
         let wish = Remove { unit: unit(id), op: None, reason: "removed".into() };
         if self.roll(4) == 0 {
-            self.send("force_remove", &dispatcher, packages::force_remove(&view, &wish), Effect::None);
+            self.send(
+                "force_remove",
+                &dispatcher,
+                packages::force_remove_as(&view, &wish, &records::ownership::Actor::ANONYMOUS),
+                Effect::None,
+            );
         } else {
             self.send("remove", &dispatcher, packages::remove(&view, &wish), Effect::None);
         }

@@ -42,7 +42,7 @@ impl Sim {
         wish.targets =
             if self.roll(3) == 0 { Targets::Named(vec!["n1".into(), "n2".into()]) } else { Targets::Live };
         let carried = Effect::Carry(wish.op.clone(), String::new());
-        self.send("register", &node, packages::reserve(&view, &wish), carried);
+        self.send("register", &node, packages::reserve_package(&view, &wish), carried);
     }
 
     /// The coordinator compares what the nodes found.

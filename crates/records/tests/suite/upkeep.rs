@@ -83,7 +83,7 @@ fn a_preview_says_what_the_removal_does_and_changes_nothing() {
 
     // What it would be refused for it is refused for; what is said is what then happens.
     let creating = reserve("q:1", "q", &at);
-    world.must(|view| packages::reserve(view, &creating));
+    world.must(|view| packages::reserve_package(view, &creating));
     assert_eq!(preview(&world.view(), &wish("q:1"), false).unwrap_err().class, Class::InProgress);
     assert_eq!(preview(&world.view(), &wish("r:1"), false).unwrap_err().class, Class::NotFound);
     let removal = world.must(|view| packages::remove(view, &wish("p:1")));
@@ -182,7 +182,7 @@ fn waiting_ends_when_enough_live_nodes_have_it() {
     let mut create = reserve("p:1", "x", &a);
     create.targets = packages::Targets::Live;
     create.policy = records::record::Policy::Majority;
-    world.must(|view| packages::reserve(view, &create));
+    world.must(|view| packages::reserve_package(view, &create));
     let Availability::Waiting { state, present, needed, missing, .. } = stands(&NodeSelector::All) else {
         panic!("nobody has it")
     };
@@ -224,10 +224,10 @@ fn waiting_is_over_when_the_package_goes() {
     };
     world.must(|view| packages::remove(view, &wish("p:1")));
     assert_eq!(over("p:1"), "p:1 is being removed: removed");
-    world.must(|view| packages::force_remove(view, &wish("p:1")));
+    world.must(|view| packages::force_remove_as(view, &wish("p:1"), &records::ownership::Actor::ANONYMOUS));
     assert!(over("p:1").starts_with("p:1 is being removed"));
     let create = reserve("q:1", "q", &a);
-    world.must(|view| packages::reserve(view, &create));
+    world.must(|view| packages::reserve_package(view, &create));
     world.must(|view| packages::abort(view, &create.unit, &create.op, 1, "node a failed: disk full"));
     assert_eq!(over("q:1"), "creating q:1 failed: node a failed: disk full");
     // Which names mean nothing.

@@ -156,7 +156,7 @@ impl World {
     /// Creates a package on one node, READY.
     pub fn package(&self, id: &str, coordinator: &Proc, name: &str) -> PackageRef {
         let wish = reserve(id, name, coordinator);
-        self.must(|view| packages::reserve(view, &wish));
+        self.must(|view| packages::reserve_package(view, &wish));
         self.must(|view| packages::present(view, &report(&wish.unit, &wish.op, coordinator), 3));
         self.must(|view| packages::ready(view, &wish.unit, &wish.op, 1));
         PackageRef { unit: wish.unit, op: wish.op }

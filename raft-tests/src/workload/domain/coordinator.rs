@@ -79,7 +79,8 @@ pub async fn create(session: &Session, truth: &Truth, mut chance: Chance, create
     let scope = Scope::package(&create.unit)
         .and_manifest(&digest)
         .and_request(create.request.as_deref().unwrap_or("none"));
-    let reserved = session.carry("package reserved", &scope, |view| packages::reserve(view, &wish)).await;
+    let reserved =
+        session.carry("package reserved", &scope, |view| packages::reserve_package(view, &wish)).await;
     let Ok(Reserved::Started { .. }) = reserved else { return };
     let mine = PackageRef { unit: create.unit.clone(), op: create.op.clone() };
     truth.publish(&session.me.node, &mine, &digest);

@@ -56,7 +56,9 @@ pub async fn own(node: &Node, mut chance: Chance, job: JobId, epoch: Revision) {
         Err(Unfit::Over) => return,
         Err(Unfit::End(state)) => return end(node, &job, epoch, state, false).await,
         Err(Unfit::Elsewhere) => {
-            let release = |view: &View| jobs::release_unstarted_at(view, &job, epoch, "not here", None, 0);
+            let release = |view: &View| {
+                jobs::release_job(view, jobs::Release::new(&job, epoch, "not here", 0).unstarted(None))
+            };
             // Refused: the epoch is over anyhow.
             let _ = session.carry("job released unstarted", &scope, release).await;
             return;
@@ -145,7 +147,8 @@ async fn attend(node: &Node, chance: &mut Chance, mut hold: Hold<'_>) {
             Ok(())
         }
         Left::GivenBack => {
-            let release = |view: &View| jobs::release_at(view, &job, epoch, "drained", 0);
+            let release =
+                |view: &View| jobs::release_job(view, jobs::Release::new(&job, epoch, "drained", 0));
             session.carry("job released", &scope, release).await
         }
         Left::MainFailed(created) => {

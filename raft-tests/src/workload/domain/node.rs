@@ -196,7 +196,9 @@ impl Node {
             return;
         }
         let scope = Scope::default().and_job(&job);
-        let release = |view: &View| jobs::release_at(view, &job, epoch, "nothing of it is left", 0);
+        let release = |view: &View| {
+            jobs::release_job(view, jobs::Release::new(&job, epoch, "nothing of it is left", 0))
+        };
         // Refused: the epoch is over.
         let _ = self.session.carry("kept job given back", &scope, release).await;
     }

@@ -30,7 +30,8 @@ pub async fn register(session: &Session, truth: &Truth, mut chance: Chance, crea
         from: None,
     };
     let scope = Scope::package(&create.unit);
-    let reserved = session.carry("register reserved", &scope, |view| packages::reserve(view, &wish)).await;
+    let reserved =
+        session.carry("register reserved", &scope, |view| packages::reserve_package(view, &wish)).await;
     let Ok(Reserved::Started { .. }) = reserved else { return };
     session.may_die(&mut chance, 5).await;
     let mine = PackageRef { unit: create.unit, op: create.op };

@@ -278,7 +278,13 @@ async fn remove(client: &Client, view: &View, unit: UnitId, forced: bool) {
     let session = Session::of(client, nobody, 0);
     let wish = Remove { unit, op: None, reason: "removed".into() };
     if forced {
-        session.act("package removed by force", view, packages::force_remove(view, &wish)).await;
+        session
+            .act(
+                "package removed by force",
+                view,
+                packages::force_remove_as(view, &wish, &records::ownership::Actor::ANONYMOUS),
+            )
+            .await;
     } else {
         session.act("package removed", view, packages::remove(view, &wish)).await;
     }

@@ -10,7 +10,7 @@ use process_kit::Form;
 use records::keys::UnitKey;
 use records::ownership::Actor;
 use records::packages::{
-    CopyReport, PackageStatus, Reserve, Reserved, announce, present, reserve_as, take_over,
+    CopyReport, PackageStatus, Reservation, Reserve, Reserved, announce, present, reserve_package, take_over,
 };
 use records::record::{NodeRef, PackageRef, UnitState};
 use records::{Failure, Rejection, Scope, View, carry_out};
@@ -158,7 +158,12 @@ impl Coordinator {
                 lease = Some(self.request_lease().await?);
                 params.request = lease.map(|lease| (request.clone(), lease));
             }
-            let planner = |view: &View| reserve_as(view, &params, records_modes, &self.actor);
+            let planner = |view: &View| {
+                reserve_package(
+                    view,
+                    Reservation::from(&params).by(&self.actor).recording_modes(records_modes),
+                )
+            };
             match carry_out(&*self.operation.host.kv, &scope, planner).await {
                 Err(Failure::Refused(rejection))
                     if rejection.transient && Instant::now() < self.operation.deadline =>

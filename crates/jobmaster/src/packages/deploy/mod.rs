@@ -56,12 +56,7 @@ pub struct Create {
 /// Creates a package from a multipart body. It runs in a separate task, so that it finishes or rolls back even if the
 /// client disconnects.
 #[doc(alias("UploadNewICP", "UploadNewICPDone"))]
-pub async fn create(host: Arc<Host>, params: Create, body: Form) -> Result<PackageStatus, CreateError> {
-    create_as(host, params, body, Actor::ANONYMOUS).await
-}
-
-/// Like [`create`], on behalf of a user.
-pub(crate) async fn create_as(
+pub(crate) async fn create_from_form(
     host: Arc<Host>,
     params: Create,
     body: Form,
@@ -90,17 +85,8 @@ pub enum Listed {
 
 /// Reserves a package from its file list, and returns the files that the client must send. The create continues in a
 /// separate task.
-pub async fn create_listed(
-    host: Arc<Host>,
-    params: Create,
-    manifest: Manifest,
-) -> Result<Listed, CreateError> {
-    let records_modes = !manifest.modes().is_empty();
-    create_from_list(host, params, manifest, records_modes, Actor::ANONYMOUS).await
-}
-
-/// Like [`create_listed`], on behalf of a user. `records_modes` means that the client listed executable bits and empty
-/// directories, even if there are none.
+///
+/// `records_modes` means that the client listed executable bits and empty directories, even if there are none.
 pub(crate) async fn create_from_list(
     host: Arc<Host>,
     params: Create,

@@ -22,7 +22,8 @@ use icp_store::{Digest, Finding, Manifest};
 use records::keys::NodeKey;
 use records::ownership::Actor;
 use records::packages::{
-    Inspections, PackageStatus, Reserve, Reserved, Targets, announce, inspections, reserve_as,
+    Inspections, PackageStatus, Reservation, Reserve, Reserved, Targets, announce, inspections,
+    reserve_package,
 };
 use records::record::{Capability, PackageRef, Policy, UnitOrigin};
 use records::{Class, Rejection, UnitId, View};
@@ -80,12 +81,7 @@ impl<E: Into<CreateError>> From<E> for RegisterError {
 /// Registers files that are stored on the nodes. It runs in a separate task, so that it finishes or rolls back even if
 /// the client disconnects.
 #[doc(alias("RegisterNewICP", "RegisterNewICPDone"))]
-pub async fn register(host: Arc<Host>, params: Register) -> Result<Registered, RegisterError> {
-    register_as(host, params, Actor::ANONYMOUS).await
-}
-
-/// Like [`register`], on behalf of a user.
-pub(crate) async fn register_as(
+pub(crate) async fn register_package(
     host: Arc<Host>,
     params: Register,
     actor: Actor,
@@ -130,7 +126,13 @@ impl Coordinator {
             return Self { operation, ..self }.execute().await;
         }
         let scope = self.operation.scope();
-        match self.operation.write(&scope, true, |view| reserve_as(view, &params, true, actor)).await? {
+        match self
+            .operation
+            .write(&scope, true, |view| {
+                reserve_package(view, Reservation::from(&params).by(actor).recording_modes(true))
+            })
+            .await?
+        {
             Reserved::Started { targets } => {
                 tracing::info!(package = %unit, op, ?targets, from = params.from, "started registering a package");
                 self.execute().await

@@ -6,7 +6,8 @@ use records::index::IndexStatus;
 use records::jobs::{Cancel, request_cancel};
 use records::keys::{IndexStatusKey, UnitKey};
 use records::nodes::{Register, register};
-use records::packages::{Remove, force_remove, remove as remove_safely};
+use records::ownership::Actor;
+use records::packages::{Remove, force_remove_as, remove as remove_safely};
 use records::record::{
     Capabilities, Capability, JobSpec, Node, NodeRef, PackageRef, RestartStrategy, Role, StatedRequest,
 };
@@ -93,8 +94,11 @@ pub async fn cancel(kv: &dyn Kv, id: &JobId) -> Result<(), Failure> {
 
 pub async fn remove(kv: &dyn Kv, unit: &UnitId, force: bool) -> Result<(), Failure> {
     let wish = Remove { unit: unit.clone(), op: None, reason: "removed".into() };
-    let planner = if force { force_remove } else { remove_safely };
-    carry_out(kv, &Scope::package(unit), |view| planner(view, &wish)).await.map(drop)
+    let planner = |view: &records::View| match force {
+        true => force_remove_as(view, &wish, &Actor::ANONYMOUS),
+        false => remove_safely(view, &wish),
+    };
+    carry_out(kv, &Scope::package(unit), planner).await.map(drop)
 }
 
 pub fn spec(program: &PackageRef, class: &str, args: &[&str]) -> JobSpec {

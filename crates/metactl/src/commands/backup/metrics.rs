@@ -8,7 +8,7 @@ use std::{
 
 use axum::{http::StatusCode, response::IntoResponse as _};
 use connection_limits::ListenerKind;
-use process_kit::{Metrics, Readiness, browser::BrowserGuard, ops_routes, serve::serve_as};
+use process_kit::{Metrics, Readiness, browser::BrowserGuard, ops_routes, serve::serve_with};
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 use tokio_util::sync::CancellationToken;
 
@@ -75,7 +75,13 @@ impl BackupMetrics {
                 tokio::net::TcpListener::from_std(listener)?
             };
             std::thread::spawn(move || {
-                runtime.block_on(serve_as(ListenerKind::Metrics, listener, routes, CancellationToken::new()));
+                runtime.block_on(serve_with(
+                    ListenerKind::Metrics,
+                    listener,
+                    None,
+                    routes,
+                    CancellationToken::new(),
+                ));
             });
             Ok(bound)
         };
