@@ -203,12 +203,12 @@ impl Expected<'_> {
             None if found.is_some() => {
                 Some("its path holds a directory that the node did not publish".into())
             }
-            None => Some(format!("the record says {}, but the copy is not on disk", state_name(row.state))),
+            None => Some(format!("the record says {}, but the copy is not on disk", row.state.as_str())),
             Some(published) if published.op != row.op => {
                 Some(format!("the record has operation {}, but the disk has {}", row.op, published.op))
             }
             Some(_) if matches!(row.state, CopyState::Fetching | CopyState::Failed) => {
-                Some(format!("the record says {}, but the copy is on disk", state_name(row.state)))
+                Some(format!("the record says {}, but the copy is on disk", row.state.as_str()))
             }
             Some(published) => {
                 let digest = self.unit.filter(|unit| unit.op == published.op)?.manifest.as_ref()?;
@@ -217,15 +217,5 @@ impl Expected<'_> {
                 })
             }
         }
-    }
-}
-
-const fn state_name(state: CopyState) -> &'static str {
-    match state {
-        CopyState::Fetching => "FETCHING",
-        CopyState::Present => "PRESENT",
-        CopyState::Failed => "FAILED",
-        CopyState::Draining => "DRAINING",
-        CopyState::Corrupt => "CORRUPT",
     }
 }

@@ -11,7 +11,7 @@ use super::publish::required;
 use crate::keys::{CopyKey, PinKey, UnitKey, UseKey, below, versions};
 use crate::names::UnitId;
 use crate::nodes;
-use crate::record::{Copy, CopyState, NodeRef, Unit, UnitState};
+use crate::record::{Copy, NodeRef, Unit, UnitState};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -136,13 +136,7 @@ pub(super) fn copy_status(
     };
     Ok(CopyStatus {
         node: node.into(),
-        status: row.map_or("WAITING", |row| match row.state {
-            CopyState::Fetching => "FETCHING",
-            CopyState::Present => "PRESENT",
-            CopyState::Failed => "FAILED",
-            CopyState::Draining => "DRAINING",
-            CopyState::Corrupt => "CORRUPT",
-        }),
+        status: row.map_or("WAITING", |row| row.state.as_str()),
         usage_count: holders.len(),
         holders,
         bytes: row.map_or(0, |row| row.bytes_done),

@@ -20,6 +20,19 @@ pub enum CopyState {
     Corrupt,
 }
 
+impl CopyState {
+    /// Returns the name that is stored and displayed.
+    pub(crate) const fn as_str(self) -> &'static str {
+        match self {
+            Self::Fetching => "FETCHING",
+            Self::Present => "PRESENT",
+            Self::Failed => "FAILED",
+            Self::Draining => "DRAINING",
+            Self::Corrupt => "CORRUPT",
+        }
+    }
+}
+
 /// One node's copy of a package.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Copy {
