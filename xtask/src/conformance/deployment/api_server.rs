@@ -12,7 +12,7 @@ use crate::tools::{self, step};
 
 /// Submits each variant of the chart, then installs and upgrades a release.
 pub fn run() -> anyhow::Result<Ended> {
-    if let Some(lacks) = containers::unavailable(&["curl", "helm", "kube-apiserver", "kubectl", "openssl"]) {
+    if let Some(lacks) = containers::unavailable(&["helm", "kube-apiserver", "kubectl", "openssl"]) {
         return Ok(lacks);
     }
     let binaries = binaries()?;
