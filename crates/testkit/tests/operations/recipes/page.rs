@@ -62,8 +62,10 @@ pub fn procedures() -> Vec<String> {
         let entries = std::fs::read_dir(manual().join(folder)).unwrap();
         entries.map(move |entry| format!("{folder}/{}", entry.unwrap().file_name().to_string_lossy()))
     });
-    let is_marked =
-        |block: &Block| [SEE, SEE_SOON].contains(&block.lead.as_str()) || !machines(&block.lead).is_empty();
+    let is_marked = |block: &Block| match block.kind.as_str() {
+        "sh" => !machines(&block.lead).is_empty(),
+        _ => [SEE, SEE_SOON].contains(&block.lead.as_str()),
+    };
     let sections = pages.flat_map(|page| sections(&page));
     sections.filter(|(_, text)| blocks(text).iter().any(is_marked)).map(|(link, _)| link).collect()
 }
