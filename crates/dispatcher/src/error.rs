@@ -2,9 +2,10 @@
 
 use flink_rest::RestError;
 use flink_rest::path::RawPath;
-use http::{HeaderValue, Method, StatusCode, header};
+use http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use meta_client::{KvError, RecordError};
 use records::{Class, Failure, Rejection};
+use rest_model::ErrorCode;
 use thiserror::Error;
 
 /// The error of a handler or reconciler.
@@ -66,8 +67,18 @@ pub fn of_refusal(rejection: &Rejection) -> RestError {
         Class::BadRequest | Class::NotFound => rejection.text.clone(),
         class => format!("{}: {}", class.code(), rejection.text),
     };
-    let error = RestError::new(status, text);
+    let error = with_code(RestError::new(status, text), rejection.class.code());
     if status == StatusCode::SERVICE_UNAVAILABLE { retry_later(error) } else { error }
+}
+
+/// Adds the header with an error's code.
+pub(crate) fn with_code(error: RestError, code: &'static str) -> RestError {
+    error.with_header(HeaderName::from_static(ErrorCode::HEADER), HeaderValue::from_static(code))
+}
+
+/// True if [`with_code`] has added this code.
+pub(crate) fn has_code(error: &RestError, code: ErrorCode) -> bool {
+    error.header(ErrorCode::HEADER).is_some_and(|found| found == code.code())
 }
 
 /// Maps the failure of an ownership check to 403.

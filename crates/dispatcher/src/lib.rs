@@ -36,8 +36,9 @@ mod server;
 mod services;
 mod state;
 
-pub use api::openapi::{FileList, ListedFile};
 pub use api::router::{RestService, openapi_json};
+#[doc(hidden)]
+pub use compat::schemas::{FileList, ListedFile};
 #[doc(hidden)]
 pub use compat::*;
 pub use config::{DispatcherOptions, JobDefaults};

@@ -1,6 +1,6 @@
 //! Defines the bodies of Flink's REST responses, with the same fields in the same order.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 /// The states of a Flink job, in the order of Flink's enum.
@@ -39,7 +39,7 @@ impl JarUploaded {
 pub const UPLOAD_DIRECTORY: &str = "/flink-web-upload";
 
 /// The response to `GET /jars`.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct JarList {
     /// The base URL of this server.
     pub address: String,
@@ -48,7 +48,7 @@ pub struct JarList {
 }
 
 /// One JAR of [`JarList`].
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct JarFile {
     /// The id that other `/jars` routes take.
     pub id: String,
@@ -61,7 +61,7 @@ pub struct JarFile {
 }
 
 /// An entry class of a [`JarFile`].
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct JarEntry {
     /// The fully qualified class name.
     pub name: String,

@@ -111,6 +111,11 @@ impl RestError {
         self
     }
 
+    /// Returns the value of a header that [`Self::with_header`] added.
+    pub fn header(&self, name: &str) -> Option<&HeaderValue> {
+        self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value)
+    }
+
     /// Returns the HTTP status.
     pub fn status(&self) -> StatusCode {
         self.status

@@ -139,7 +139,6 @@ pub mod host {
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod job_master {
-
     pub struct JobMaster {
         pub host: std::sync::Arc<crate::state::Host>,
         pub tenure: super::session::Tenure,
@@ -201,7 +200,6 @@ pub mod metrics {
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod mirror {
-
     pub async fn run(
         kv: std::sync::Arc<dyn meta_client::Kv>,
         views: tokio::sync::watch::Sender<records::View>,
@@ -400,7 +398,8 @@ pub mod take_over {
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod upload_api {
-    pub use crate::api::uploads::{FileList, UploadQuery, begin, have, missing, put_file};
+    pub use crate::api::uploads::{UploadQuery, begin, have, missing, put_file};
+    pub use rest_model::FileList;
 }
 
 #[deprecated(note = "renamed to `LogChunk`")]

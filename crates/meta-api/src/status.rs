@@ -29,6 +29,9 @@ pub const WATCH_CANCELED: &str = "etcdserver: watch canceled";
 /// The replica has not caught up since it started. The request was not executed.
 pub const NOT_SERVING: &str = "metastore: the replica is still catching up";
 
+/// A secured cluster received a request without a credential.
+pub const NO_CREDENTIAL: &str = "metastore: this cluster is secured: present a client certificate";
+
 /// The gRPC metadata key that carries the caller's token.
 pub const TOKEN: &str = "token";
 

@@ -21,7 +21,7 @@ use crate::context::{
     Layer, Settings,
     address::{is_tls, store_endpoint, with_tls, without_scheme},
 };
-use crate::{exit::Failure, rest::Dispatchers, tls::Credentials};
+use crate::{client::Dispatchers, exit::Failure, tls::Credentials};
 
 /// Longer timeouts are reduced to this, so that deadlines computed from them cannot overflow.
 const MAX_DURATION: Duration = Duration::from_secs(100 * 365 * 24 * 3600);

@@ -2,9 +2,10 @@
 
 use std::{error::Error as _, fmt, io, path::Path};
 
-use meta_api::status::{ErrorClass, classify};
+use meta_api::status::{ErrorClass, NO_CREDENTIAL, classify};
 use meta_client::{KvError, etcd::requires_tls};
 use meta_types::AuthRejection;
+use rest_model::ErrorCode;
 use tonic::Code;
 
 /// The command succeeded.
@@ -45,6 +46,8 @@ pub struct Failure {
     /// Whether the request was sent and its outcome is unknown.
     is_unknown: bool,
     kind: Kind,
+    /// The error code in the response of a dispatcher or a node.
+    error_code: Option<String>,
 }
 
 /// What a caller may do about a failure, beyond its exit code.
@@ -76,7 +79,7 @@ impl std::error::Error for Failure {}
 impl Failure {
     /// Creates a failure with the given exit code.
     pub fn new(code: u8, text: impl Into<String>) -> Self {
-        Self { code, text: text.into(), is_unknown: false, kind: Kind::Other }
+        Self { code, text: text.into(), is_unknown: false, kind: Kind::Other, error_code: None }
     }
 
     /// Creates a failure that exits with [`FAILED`].
@@ -140,9 +143,19 @@ impl Failure {
         self.is_unknown
     }
 
-    /// Whether a dispatcher forwarded the request to a node that did not respond. Every release words that the same way.
+    /// Sets the error code of the response.
+    pub fn with_error_code(self, error_code: Option<String>) -> Self {
+        Self { error_code, ..self }
+    }
+
+    /// Whether the response had this error code.
+    pub fn has_code(&self, code: &str) -> bool {
+        self.error_code.as_deref() == Some(code)
+    }
+
+    /// Whether a dispatcher forwarded the request to a node that did not respond.
     pub fn is_node_lost(&self) -> bool {
-        self.code == UNAVAILABLE && self.text.contains("; outcome unknown: check GET /icp/")
+        self.has_code(ErrorCode::CoordinatorLost.code())
     }
 
     /// Whether the connection to a replica broke for an unknown reason.
@@ -221,7 +234,7 @@ impl Failure {
                 format!("{endpoint} requires authentication: pass --user, --cert and --key, or --context");
             return Self::new(of_grpc(code), text).of_kind(Kind::Denied);
         }
-        if message.ends_with("present a client certificate") {
+        if message == NO_CREDENTIAL {
             let text = format!("{message} with --cert and --key, or --context");
             return Self::new(of_grpc(code), text).of_kind(Kind::Denied);
         }

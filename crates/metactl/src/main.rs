@@ -1,26 +1,24 @@
 //! Implements `metactl`, the command-line client. Given one replica's address, it discovers the rest of the cluster.
 //!
 //! Results go to stdout; progress and errors go to stderr. `exit` defines the exit codes, and `commands` has one module
-//! per command.
+//! per command. Commands reach packages, runs, jobs, nodes and tokens through `client`.
 
 // `println!` panics on a closed pipe, so all output goes through `show`.
 #![warn(clippy::print_stdout)]
 
-mod changes;
 mod cli;
+mod client;
 mod commands;
 mod context;
 mod empty_flags;
 mod errors;
 mod exit;
 mod help;
-mod rest;
 mod show;
 mod signals;
 mod store;
 mod tls;
 mod txn_text;
-mod view;
 
 use std::process::ExitCode;
 

@@ -4,7 +4,7 @@ use std::{error::Error, io, path::PathBuf};
 
 use meta_api::socket_url::SocketUrl;
 use process_kit::address::strip_https;
-use tls_kit::{ALPN_GRPC, Connector, Identity, Role, Setting, Tls, TlsOptions};
+use tls_kit::{ALPN_GRPC, Connector, Identity, Remedy, Role, Setting, Tls, TlsOptions};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
@@ -71,12 +71,10 @@ impl Credentials {
     /// Returns the failure for a TLS error among the causes of `error`, if there is one.
     pub fn failure(&self, address: &str, error: &(dyn Error + 'static)) -> Option<Failure> {
         let (reason, from) = (tls_kit::explain(error)?, self.flag_prefix);
-        let flags = if reason.ends_with("CA file of this server") {
-            format!(" (--{from}cacert, or ca-file in a context)")
-        } else if reason.ends_with("certificate and its key") {
-            format!(" (--{from}cert and --{from}key, or a context)")
-        } else {
-            String::new()
+        let flags = match Remedy::of(error) {
+            Some(Remedy::CaFile) => format!(" (--{from}cacert, or ca-file in a context)"),
+            Some(Remedy::ClientCertificate) => format!(" (--{from}cert and --{from}key, or a context)"),
+            _ => String::new(),
         };
         Some(Failure::tls(format!("{address}: {reason}{flags}")))
     }
@@ -107,7 +105,7 @@ impl Credentials {
         // Nothing is sent over this connection, so the server need not be verified.
         let handshake = Connector::system().without_verification().connect(host, ALPN_GRPC, stream).await;
         if handshake.is_err_and(|error| {
-            tls_kit::explain(&error).is_none_or(|reason| reason.contains("not speak TLS"))
+            tls_kit::explain(&error).is_none() || Remedy::of(&error) == Some(Remedy::PlainText)
         }) {
             return None;
         }

@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 #[doc(hidden)]
 pub use crate::compat::{Did, RoundsOf};
@@ -51,7 +52,7 @@ impl RoundReport {
 }
 
 /// The status of one reconciler, as the node API reports it.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub struct LastResult {
     /// The reconciler's name.
@@ -74,7 +75,8 @@ pub struct LastResult {
 }
 
 /// The actions of one round.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = RoundDone)]
 pub struct WorkDone {
     /// End of the round, in milliseconds since the Unix epoch.
     pub at: u64,
@@ -83,7 +85,8 @@ pub struct WorkDone {
 }
 
 /// An error of a reconciler.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = RoundError)]
 pub struct LastError {
     /// Time of the error, in milliseconds since the Unix epoch.
     pub at: u64,

@@ -10,6 +10,7 @@ use meta_types::{KeyRange, KeyValue, LeaseId, Revision};
 use record_kinds::{Exposure, KINDS, prefixes};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use utoipa::ToSchema;
 
 use crate::keys::{JobKey, RunKey, RunTokenKey};
 use crate::live::{self, Totals};
@@ -66,21 +67,33 @@ fn is_exposed(key: &str, at_least: Exposure) -> bool {
     KINDS.iter().any(|kind| kind.rest >= at_least && key.starts_with(kind.prefix))
 }
 
-/// Records as of one revision.
-#[derive(Debug, Serialize, Deserialize)]
+/// Records as of one revision of the store.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[schema(as = Records)]
 pub struct Export {
+    /// The store revision at which the records were read. No record of a list's page is older.
+    #[schema(value_type = i64)]
     revision: Revision,
+    /// The records, ordered by key.
+    #[schema(inline)]
     records: Vec<Entry>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+/// A key and its record.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 struct Entry {
+    /// The record's key in the store.
     key: String,
+    /// The record in its stored format `v`, without a run's arguments, configuration and savepoint path.
     value: Value,
+    /// The revision that created the key.
+    #[schema(value_type = i64)]
     create_revision: Revision,
+    /// The revision that last changed the key.
+    #[schema(value_type = i64)]
     mod_revision: Revision,
-    /// Lease ids are not exported.
+    /// Whether the key is attached to a lease.
     leased: bool,
 }
 
@@ -117,10 +130,12 @@ impl Export {
 }
 
 /// The body of `GET /records/live`: live work as of one revision, and the number of all runs and jobs.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[schema(as = LiveRecords)]
 pub struct LiveExport {
     #[serde(flatten)]
     records: Export,
+    #[schema(inline)]
     totals: Totals,
 }
 

@@ -7,21 +7,46 @@ use rustls::{AlertDescription as Alert, CertificateError, Error};
 
 use crate::error::TlsError;
 
+/// What a client can do about a TLS failure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Remedy {
+    /// Trust the server's CA.
+    CaFile,
+    /// Connect by a name in the server's certificate.
+    ServerName,
+    /// Present a client certificate.
+    ClientCertificate,
+    /// Connect without TLS, which the server does not speak.
+    PlainText,
+}
+
+impl Remedy {
+    /// Returns the remedy for the TLS failure among the causes of a client's `error`, if one is known.
+    pub fn of(error: &(dyn StdError + 'static)) -> Option<Self> {
+        match find(error)? {
+            Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
+                Some(Self::CaFile)
+            }
+            Error::InvalidCertificate(
+                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+            ) => Some(Self::ServerName),
+            Error::AlertReceived(Alert::CertificateRequired) => Some(Self::ClientCertificate),
+            Error::InvalidMessage(_) => Some(Self::PlainText),
+            _ => None,
+        }
+    }
+}
+
 /// Describes the TLS failure among the causes of a client's `error`, with its remedy. `None` if there is none.
 pub fn explain(error: &(dyn StdError + 'static)) -> Option<String> {
-    let error = find(error)?;
-    let remedy = match error {
-        Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
-            "; configure the CA file of this server"
-        }
-        Error::InvalidCertificate(
-            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-        ) => "; connect by a name in the certificate, or issue it again",
-        Error::AlertReceived(Alert::CertificateRequired) => "; configure a client certificate and its key",
-        Error::InvalidMessage(_) => "; use http://, or enable TLS on the server",
-        _ => "",
-    };
-    Some(format!("TLS handshake failed: {}{remedy}", cause(error)))
+    let remedy = Remedy::of(error).map_or("", |remedy| match remedy {
+        Remedy::CaFile => "; configure the CA file of this server",
+        Remedy::ServerName => "; connect by a name in the certificate, or issue it again",
+        Remedy::ClientCertificate => "; configure a client certificate and its key",
+        Remedy::PlainText => "; use http://, or enable TLS on the server",
+    });
+    Some(format!("TLS handshake failed: {}{remedy}", cause(find(error)?)))
 }
 
 pub(crate) fn find<'a>(mut error: &'a (dyn StdError + 'static)) -> Option<&'a Error> {

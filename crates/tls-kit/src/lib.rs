@@ -41,7 +41,7 @@ mod verify;
 pub use accept::{AcceptPolicy, Accepted, Acceptor, ClientAuth};
 pub use connect::Connector;
 pub use error::TlsError;
-pub use explain::explain;
+pub use explain::{Remedy, explain};
 pub use failures::{handshake_failures, log_rejection};
 pub use identity::{Identity, Role};
 pub use java::JAVA_STORE_PASSWORD;

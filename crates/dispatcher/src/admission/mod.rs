@@ -22,15 +22,18 @@ use records::keys::{JarKey, NodeKey, RunOwnerKey, UnitKey};
 use records::ownership::Actor;
 use records::packages::{resolve, sweep_private};
 use records::record::{
-    Capabilities, Engine, Jar, JobSpec, Labels, OnLostStore, PackageRef, RestartStrategy, RunOptions,
-    StatedRequest,
+    Capabilities, Engine, Jar, JobSpec, OnLostStore, PackageRef, RestartStrategy, RunOptions, StatedRequest,
 };
 use records::runs::{self, Admission, Admitted, Lookup, find_admitted};
 use records::{Class, Failure, JobId, Scope, TriggerId, View};
+use rest_model::ErrorCode;
 
-use crate::admission::submission::Submission;
+use crate::admission::submission::{AdmissionRequest, Submission};
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::adapters::admit_run;
 use crate::config::engine;
-use crate::error::{ApiError, not_owner, of_failure, retry_later};
+use crate::error::{ApiError, not_owner, of_failure, retry_later, with_code};
 use crate::flink_proxy::owners::check_stated_id;
 use crate::limits::{MAX_STATED_BYTES, WRITE_DEADLINE};
 use crate::services::jar_deploy;
@@ -61,40 +64,44 @@ struct Program {
 /// How many times admission is attempted while this dispatcher keeps losing its session.
 const SESSION_TRIES: usize = 3;
 
-/// Admits a submission. `hidden` marks the internal run of `POST /jars/:jarid/run`, which is not listed.
-pub async fn admit_run(app: &AppState, submission: Submission, hidden: bool) -> Result<Accepted, ApiError> {
-    admit_run_as(app, submission, hidden, &Actor::ANONYMOUS, &Labels::default()).await
+/// Admits a run, even if the client disconnects. `permit` is held until then.
+pub(crate) async fn admit_detached(
+    app: &AppState,
+    request: AdmissionRequest,
+    permit: impl Send + 'static,
+) -> Result<Accepted, ApiError> {
+    let app = app.clone();
+    detached(async move {
+        let _permit = permit;
+        admit(&app, request).await
+    })
+    .await
 }
 
-/// Admits a submission on behalf of a user.
-pub(crate) async fn admit_run_as(
-    app: &AppState,
-    submission: Submission,
-    hidden: bool,
-    actor: &Actor,
-    labels: &Labels,
-) -> Result<Accepted, ApiError> {
+/// Admits a run, or finds the equal one that was admitted before.
+pub(crate) async fn admit(app: &AppState, request: AdmissionRequest) -> Result<Accepted, ApiError> {
+    let AdmissionRequest { submission, options, actor, hidden } = request;
     let accepted =
-        admit_or_find(app, submission, hidden, &Origin { actor, options: &labels.clone().into() }).await?;
+        admit_or_find(app, submission, &Origin { actor: &actor, options: &options, hidden }).await?;
     if !accepted.admitted.new {
-        repeats::record(app, &accepted.trigger, &accepted.admitted.job, actor).await;
+        repeats::record(app, &accepted.trigger, &accepted.admitted.job, &actor).await;
     }
     Ok(accepted)
 }
 
-/// Who submits a run, and how they label it.
+/// The parts of an [`AdmissionRequest`] that every step borrows.
 struct Origin<'a> {
     actor: &'a Actor,
     options: &'a RunOptions,
+    hidden: bool,
 }
 
 async fn admit_or_find(
     app: &AppState,
     submission: Submission,
-    hidden: bool,
     origin: &Origin<'_>,
 ) -> Result<Accepted, ApiError> {
-    let Origin { actor, options } = *origin;
+    let Origin { actor, options, .. } = *origin;
     let Submission { trigger, mut stated, jar } = submission;
     let trigger = trigger.unwrap_or_else(|| TriggerId::from_random(rand::random()));
     let preflight = Preflight::read(app, &trigger, stated.jar_id.as_deref()).await?;
@@ -129,9 +136,7 @@ async fn admit_or_find(
     };
     let spec = job_spec(&stated, program, class_path, settings);
     let admitted = match acquire_permit(app, &trigger, &stated, &preflight.counted, origin).await {
-        Ok(Queued::Permit(_permit)) => {
-            commit_admission(app, &trigger, stated, spec, &requires, hidden, origin).await
-        }
+        Ok(Queued::Permit(_permit)) => commit_admission(app, &trigger, stated, spec, &requires, origin).await,
         Ok(Queued::Earlier(earlier)) => Ok(earlier),
         Err(error) => Err(error),
     };
@@ -249,7 +254,7 @@ async fn private_program(
         return Err(bad(&format!("{} is not a JAR", file.name)).into());
     }
     check_entry_class(stated, &file.name, &info.entry_classes)?;
-    let package = jar_deploy::deploy_jar_as(app, "private", file, actor).await?.package;
+    let package = jar_deploy::deploy_jar(app, "private", file, actor).await?.package;
     Ok(Program {
         package,
         file_name: file.name.clone(),
@@ -281,10 +286,11 @@ fn check_entry_class(stated: &StatedRequest, file: &str, found: &[String]) -> Re
     if stated.entry_class.is_some() || !found.is_empty() {
         return Ok(());
     }
-    Err(bad(&format!(
+    let text = format!(
         "{file} names no entry class: it is not a JAR, or its manifest has neither Main-Class nor \
          program-class; set entryClass"
-    )))
+    );
+    Err(with_code(bad(&text), ErrorCode::NoEntryClass.code()))
 }
 
 /// The job's settings from the request's configuration, with this dispatcher's defaults applied.
@@ -369,7 +375,6 @@ async fn commit_admission(
     stated: StatedRequest,
     spec: JobSpec,
     requires: &Capabilities,
-    hidden: bool,
     origin: &Origin<'_>,
 ) -> Result<Admitted, ApiError> {
     let job = stated.job_id.clone().unwrap_or_else(|| JobId::from_random(rand::random()));
@@ -387,7 +392,7 @@ async fn commit_admission(
         let (me, lease) = (session.me.clone(), session.lease);
         let mut intent =
             Admission::new(trigger.clone(), stated.clone(), job.clone(), spec.clone(), me, lease);
-        (intent.hidden, intent.now_ms, intent.requires) = (hidden, now_ms(), requires.clone());
+        (intent.hidden, intent.now_ms, intent.requires) = (origin.hidden, now_ms(), requires.clone());
         (intent.actor, intent.options) = (origin.actor.clone(), origin.options.clone());
         match app.carry_from_cache(&scope, |view| runs::admit_run(view, &intent)).await {
             // After a lost response, replanning finds the run already stored. If it has this request's random job id,

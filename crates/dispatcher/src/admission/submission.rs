@@ -6,11 +6,13 @@ use flink_rest::{RestError, RestoreMode, Route, RunRequest, query, upload};
 use http::{HeaderMap, StatusCode};
 use process_kit::Form;
 use records::TriggerId;
-use records::record::{Labels, RestoreMode as RecordedRestoreMode, StatedRequest};
+use records::ownership::Actor;
+use records::record::{RestoreMode as RecordedRestoreMode, RunOptions, StatedRequest};
 
 use crate::admission::fields::Fields;
 use crate::body::{json_body, text_part};
 use crate::limits::MAX_PARTS;
+use crate::params::actor_of;
 
 /// The header that can carry the trigger id.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
@@ -26,18 +28,20 @@ pub struct Submission {
     pub jar: Option<SpooledFile>,
 }
 
-impl Submission {
-    /// Reads a request to `/run-async` that has no labels.
-    pub async fn of_run_async(spool: &Spool, request: Request) -> Result<Self, RestError> {
-        let (submission, labels) = Self::with_labels(spool, request).await?;
-        if !labels.as_map().is_empty() {
-            return Err(bad("labels: this server does not support them"));
-        }
-        Ok(submission)
-    }
+/// A submission with everything else that its admission depends on.
+#[derive(Debug)]
+pub(crate) struct AdmissionRequest {
+    pub submission: Submission,
+    pub options: RunOptions,
+    pub actor: Actor,
+    /// True for the internal run of `POST /jars/:jarid/run`, which is not listed.
+    pub hidden: bool,
+}
 
-    /// Reads a request to `/run-async`, and its labels.
-    pub(crate) async fn with_labels(spool: &Spool, request: Request) -> Result<(Self, Labels), RestError> {
+impl AdmissionRequest {
+    /// Reads a request to `/run-async`.
+    pub async fn of_run_async(spool: &Spool, request: Request) -> Result<Self, RestError> {
+        let actor = actor_of(&request);
         let query = Fields::of_pairs(Route::RunAsync, query::pairs(request.uri().query())?)?;
         let header = idempotency_key(request.headers())?;
         let (body, jar) = if is_multipart(&request) {
@@ -46,7 +50,7 @@ impl Submission {
         } else {
             (Fields::of_body(Route::RunAsync, &json_body(request).await?)?, None)
         };
-        let (request, labels) = query.merge(body)?.checked(Route::RunAsync)?;
+        let (request, options) = query.merge(body)?.checked(Route::RunAsync)?;
         let trigger = trigger_of(request.trigger_id.as_deref(), header.as_deref())?;
         match (&jar, &request.jar_id) {
             (Some(_), Some(_)) => {
@@ -60,7 +64,8 @@ impl Submission {
             }
             _ => {}
         }
-        Ok((Self { trigger, stated: stated_of(request)?, jar }, labels))
+        let submission = Submission { trigger, stated: stated_of(request)?, jar };
+        Ok(Self { submission, options, actor, hidden: false })
     }
 }
 

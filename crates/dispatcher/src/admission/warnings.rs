@@ -6,13 +6,11 @@
 use std::collections::BTreeMap;
 
 use axum::response::Response;
-use flink_rest::respond;
 use flink_rest::run_request::nearest;
 use jobmaster::HostConfig;
 use process_kit::Config;
 use records::jobs::LaunchSettings;
 use records::record::{Engine, StatedRequest};
-use serde_json::{Value, json};
 
 use crate::config::{JobDefaults, engine};
 use crate::services::warning::add_warning;
@@ -83,12 +81,8 @@ fn misspelling_of<'a>(key: &str, known: &[&'a str]) -> Option<&'a str> {
     candidates.min().map(|(_, candidate)| candidate)
 }
 
-/// Builds the 200 of a submission. Warnings, if any, are in the field `warnings` and in `Warning` headers.
-pub fn respond_with(mut body: Value, warnings: &[String]) -> Response {
-    if !warnings.is_empty() {
-        body["warnings"] = json!(warnings);
-    }
-    let mut response = respond::ok(&body);
+/// Adds a `Warning` header for each of `warnings`.
+pub fn with_warnings(mut response: Response, warnings: &[String]) -> Response {
     warnings.iter().for_each(|text| add_warning(&mut response, text));
     response
 }

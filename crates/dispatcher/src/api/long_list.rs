@@ -7,7 +7,7 @@ use axum::response::Response;
 use flink_rest::respond;
 use futures_util::stream::once;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
-use serde_json::Value;
+use serde::Serialize;
 
 use crate::error::ApiError;
 
@@ -18,16 +18,17 @@ const BUFFERED_BYTES: usize = 256 << 10;
 ///
 /// A long list is streamed. If a read fails after the response has started, the connection is closed before the end of
 /// the body, so that the client cannot take the list for complete.
-pub(crate) async fn send(
+pub(crate) async fn send<T: Serialize>(
     (open, close): (&'static str, &'static str),
-    batches: impl Stream<Item = Result<Vec<Value>, ApiError>> + Send + 'static,
+    batches: impl Stream<Item = Result<Vec<T>, ApiError>> + Send + 'static,
 ) -> Result<Response, ApiError> {
     let mut separator = "";
     let texts = batches.map_ok(move |rows| {
         let mut text = String::new();
         for row in rows {
             text += std::mem::replace(&mut separator, ",");
-            text += &row.to_string();
+            // Rows are structs and maps with string keys, which always serialize.
+            text += &serde_json::to_string(&row).unwrap_or_default();
         }
         text
     });

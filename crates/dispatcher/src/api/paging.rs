@@ -1,15 +1,13 @@
-//! Parses the query of a filtered list of runs or jobs, and builds the parts of a response that these lists share.
+//! Parses the query of a filtered list of runs or jobs, and links each page to the next.
 
 use axum::extract::Request;
 use axum::response::Response;
 use flink_rest::query::Query as Parameters;
 use flink_rest::{RestError, respond};
 use http::{HeaderValue, header};
-use records::View;
-use records::listing::{self, Kind, Order, Page, Query, Row};
-use serde_json::{Value, json};
+use records::listing::{self, Kind, Order, Page, Query};
+use serde::Serialize;
 
-use crate::api::creator::with_creator;
 use crate::error::ApiError;
 use crate::params::{known_parameters, stale_of};
 use crate::public_url::PublicUrl;
@@ -67,7 +65,7 @@ impl PageRequest {
     }
 
     /// Responds with `body`, and with a `Link` header if `page` is not the last.
-    pub(crate) fn respond(mut self, page: &Page, body: &Value) -> Response {
+    pub(crate) fn respond(mut self, page: &Page, body: &impl Serialize) -> Response {
         let mut response = respond::ok(body);
         if page.next.is_some() {
             self.query.cursor.clone_from(&page.next);
@@ -82,22 +80,5 @@ impl PageRequest {
 pub(crate) fn link_next(response: &mut Response, url: &str) {
     if let Ok(link) = HeaderValue::from_str(&format!("<{url}>; rel=\"next\"")) {
         response.headers_mut().insert(header::LINK, link);
-    }
-}
-
-/// Adds to `object` the fields that the rows of runs and of jobs have in common.
-pub(crate) fn with_summary(mut object: Value, row: &Row, view: &View, now_ms: u64) -> Value {
-    let job = row.job.as_ref().map(|job| &job.job.value);
-    object["request-id"] = json!(row.trigger);
-    object["name"] = json!(job.map(|job| &job.spec.name));
-    object["node"] = json!(row.node());
-    object["attempts"] = json!(job.map(|job| job.attempt).or(row.run.as_ref().map(|run| run.attempts)));
-    object["labels"] = json!(row.labels());
-    object["accepted-at"] = json!(row.admitted_at_ms());
-    object["ended-at"] = json!(job.and_then(|job| job.ended_at_ms));
-    object["reason"] = json!(row.reason(view, now_ms));
-    match job {
-        Some(job) => with_creator(object, job),
-        None => object,
     }
 }

@@ -10,7 +10,7 @@ use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderValue, Method, StatusCode};
 use maud::html;
 use records::keys::encode_value;
-use serde_json::Value;
+use rest_model::ErrorResponse;
 
 use super::context::Context;
 use super::html::{Page, Section, Tone, callout};
@@ -85,8 +85,8 @@ pub(super) async fn render_errors(context: Context, request: Request, next: Next
         return Redirect::to(&Params::default().with("next", next).on("/ui/login")).into_response();
     }
     let body = axum::body::to_bytes(response.into_body(), MAX_ERROR_BYTES).await.unwrap_or_default();
-    let message = match serde_json::from_slice::<Value>(&body) {
-        Ok(json) => json["errors"][0].as_str().unwrap_or_default().to_owned(),
+    let message = match serde_json::from_slice::<ErrorResponse>(&body) {
+        Ok(error) => error.errors.into_iter().next().unwrap_or_default(),
         Err(_) => String::from_utf8_lossy(&body).into_owned(),
     };
     let page = error_page(&context, status, &message);

@@ -30,7 +30,7 @@ pub struct Hosting {
 
 /// What a registration can use beyond the configuration. A hosted server node brings its own.
 #[derive(Default)]
-pub(super) struct Identity {
+pub(crate) struct Identity {
     /// The TLS settings, whose state is kept in the node record.
     pub security: Option<Security>,
     /// The locked directory that has the boot ids of this process and of its predecessors.
@@ -39,19 +39,7 @@ pub(super) struct Identity {
 
 /// Registers this process in the configured mode. `drained` is cancelled at shutdown, once the REST server has finished
 /// its requests.
-pub async fn start(
-    kv: Arc<dyn Kv>,
-    options: &DispatcherOptions,
-    host: HostConfig,
-    advertised: &str,
-    shutdown: &Shutdown,
-    drained: CancellationToken,
-) -> Result<Hosting, jobmaster::NodeError> {
-    start_as(kv, options, host, advertised, shutdown, drained, Identity::default()).await
-}
-
-/// Like [`start`], with an [`Identity`].
-pub(super) async fn start_as(
+pub(crate) async fn start(
     kv: Arc<dyn Kv>,
     options: &DispatcherOptions,
     host: HostConfig,

@@ -132,7 +132,7 @@ impl Dispatcher {
         let is_secured = host.security.enable;
         let identity = Identity { security: Some(port.protection.security.clone()), directory };
         let Hosting { session, node } =
-            hosting::start_as(kv.clone(), &options, host, &advertised, &shutdown, drained, identity).await?;
+            hosting::start(kv.clone(), &options, host, &advertised, &shutdown, drained, identity).await?;
         let watch_cache = start_cache(kv.clone(), readiness.clone(), &metrics, &shutdown);
         let mut app = app_state(kv, options, &advertised, session.clone(), &metrics, watch_cache, &shutdown)?;
         app.nodes = NodeClient::with_transport(app.mirror.views(), port.protection.transport())?;
@@ -140,7 +140,7 @@ impl Dispatcher {
         let gate = is_secured.then(|| Gate::start(app.clone(), &shutdown));
         let with_console = |rest| console::attach(rest, &app, gate.clone());
         let service =
-            router::service_with(app.clone(), metrics.clone(), readiness.clone(), gate.clone(), with_console);
+            router::service(app.clone(), metrics.clone(), readiness.clone(), gate.clone(), with_console);
         let service = port.guard(service);
         spawn_reconcilers(&app, &shutdown);
         spawn_maintenance(&app, &metrics, &shutdown);

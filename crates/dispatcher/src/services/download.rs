@@ -13,18 +13,9 @@ use crate::error::ApiError;
 use crate::state::AppState;
 
 /// Streams the file, or the requested `range` of it, from the first node that can provide it.
-pub async fn file_of(
-    app: &AppState,
-    unit: &UnitId,
-    digest: &str,
-    range: HeaderMap,
-) -> Result<Response, ApiError> {
-    file_of_op(app, unit, None, digest, range).await
-}
-
-/// Like [`file_of`]. With the package's operation id `op`, the package may also be REMOVING, because the jobs that pin
+/// With the package's operation id `op`, the package may also be REMOVING, because the jobs that pin
 /// it still need its files.
-pub(crate) async fn file_of_op(
+pub(crate) async fn file_of(
     app: &AppState,
     unit: &UnitId,
     op: Option<&str>,

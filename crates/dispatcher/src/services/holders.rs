@@ -1,26 +1,11 @@
-//! Lists the nodes that hold a package, and adds a `Warning` header (RFC 7234) if there are fewer than two.
+//! Adds a `Warning` header (RFC 7234) if fewer than two nodes hold a package.
 
 use axum::response::Response;
-use records::packages::PackageStatus;
-use serde_json::Value;
 
 use crate::services::warning::add_warning;
 
 /// The number of copies below which a response has a warning.
 const COPIES: usize = 2;
-
-/// Returns the live nodes that hold a package, from its status.
-pub fn holders_of(status: &PackageStatus) -> Vec<String> {
-    let present = status.nodes.iter().filter(|row| row.alive && row.status == "PRESENT");
-    present.map(|row| row.node.clone()).collect()
-}
-
-/// Like [`holders_of`], for the JSON status that a node returned.
-pub fn holders_in(status: &Value) -> Vec<String> {
-    let rows = status["nodes"].as_array().into_iter().flatten();
-    let present = rows.filter(|row| row["alive"] == true && row["status"] == "PRESENT");
-    present.filter_map(|row| row["node"].as_str().map(str::to_owned)).collect()
-}
 
 /// Adds the header if fewer than two nodes hold `what`.
 pub fn warn_if_under_replicated(mut response: Response, what: &str, holders: &[String]) -> Response {

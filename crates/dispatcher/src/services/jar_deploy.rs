@@ -17,7 +17,6 @@ use tokio::time::Instant;
 
 use crate::error;
 use crate::error::ApiError;
-use crate::services::holders::holders_of;
 use crate::state::AppState;
 
 /// The path of the JAR in its package. It is fixed, because a user's file name may not be valid in a class path.
@@ -55,16 +54,7 @@ pub fn jar_unit(uuid: &str) -> Result<UnitId, ApiError> {
 }
 
 /// Deploys a JAR as a package of its own; `origin` is `jar` or `private`. Nodes are tried in random order.
-pub async fn deploy_jar(
-    app: &AppState,
-    origin: &'static str,
-    file: &SpooledFile,
-) -> Result<JarPackage, ApiError> {
-    deploy_jar_as(app, origin, file, &Actor::ANONYMOUS).await
-}
-
-/// Like [`deploy_jar`], on behalf of a user.
-pub(crate) async fn deploy_jar_as(
+pub(crate) async fn deploy_jar(
     app: &AppState,
     origin: &'static str,
     file: &SpooledFile,
@@ -125,7 +115,7 @@ async fn deploy_copies(
 async fn find_ready(app: &AppState, uuid: &str, unit: &UnitId) -> Result<JarPackage, ApiError> {
     let view = app.fresh(Scope::package(unit)).await?;
     let package = ready_package(&view, unit)?;
-    Ok(JarPackage { uuid: uuid.to_owned(), package, holders: holders_of(&package_status(&view, unit)?) })
+    Ok(JarPackage { uuid: uuid.to_owned(), package, holders: package_status(&view, unit)?.holders() })
 }
 
 /// Polls the package's record after the connection to its coordinator was lost, because the create may still complete.

@@ -6,10 +6,11 @@ use std::path::Path;
 const PAGE: &str = include_str!("../../../../docs/reference/error-codes.md");
 
 /// The crates that define codes. They are string literals, so the test searches the source for them.
-const CRATES: [&str; 4] = ["dispatcher", "icp-store", "jobmaster", "records"];
+const CRATES: [&str; 5] = ["dispatcher", "icp-store", "jobmaster", "records", "rest-model"];
 
 /// The source text that precedes a code.
-const MARKERS: [&str; 6] = ["failure(", "class: Some(", "class = Some(", "class:", "code:", "\"reason\":"];
+const MARKERS: [&str; 6] =
+    ["failure(", "class: Some(", "class = Some(", "class:", "code:", "ErrorResponse::new("];
 
 fn is_code_char(c: char) -> bool {
     c.is_ascii_uppercase() || c == '_'
@@ -54,7 +55,7 @@ fn the_page_lists_every_code() {
     for name in CRATES {
         collect_codes(&Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name).join("src"), &mut codes);
     }
-    for code in ["JOB_ID_IN_USE", "OFFSET", "NO_ENTRY_CLASS", "OWNER_LOST"] {
+    for code in ["BUSY", "NO_SUCH_JAR", "JOB_ID_IN_USE", "OFFSET", "NO_ENTRY_CLASS", "OWNER_LOST"] {
         assert!(codes.contains(code), "the search of the source missed {code}: update its patterns");
     }
     let first_cells = PAGE.lines().filter_map(|line| line.strip_prefix("| ")?.split('|').next());

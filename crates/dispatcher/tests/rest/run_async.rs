@@ -96,6 +96,8 @@ async fn a_different_request_is_409_and_names_the_fields() {
     let other = json!({ "triggerId": "T1", "jarId": jar, "parallelism": 2, "entryClass": "X" }).to_string();
     let answer = cluster.post(1, "/run-async", &other).await;
     assert_eq!(answer.status, 409);
+    assert_eq!(answer.headers["x-error-code"], "DIFFERENT");
+    assert_eq!(cluster.delete(1, "/jars/gone.jar").await.headers["x-error-code"], "NO_SUCH_JAR");
     assert!(
         answer.error().contains("parallelism") && answer.error().contains("entryClass"),
         "{}",

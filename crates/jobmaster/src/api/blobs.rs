@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::TryStreamExt;
 use icp_store::Digest;
 use icp_store::peer::HOLDERS_HEADER;
-use serde_json::json;
+use rest_model::ErrorResponse;
 use tokio::fs::File;
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio_util::io::ReaderStream;
@@ -26,7 +26,7 @@ const FAN_OUT_MIN_BYTES: u64 = 1 << 20;
 fn busy(holders: &[String]) -> Response {
     let text = format!("the file is being served to {}: fetch it from there", holders.join(", "));
     let headers = [(HOLDERS_HEADER, holders.join(",")), (header::RETRY_AFTER.as_str(), "1".to_owned())];
-    let body = axum::Json(json!({ "errors": [text], "reason": "BUSY" }));
+    let body = axum::Json(ErrorResponse::new("BUSY", text));
     (StatusCode::SERVICE_UNAVAILABLE, headers, body).into_response()
 }
 

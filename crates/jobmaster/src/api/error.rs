@@ -4,7 +4,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use cluster_member::body::form_error_status;
 use records::Rejection;
-use serde_json::json;
+use rest_model::ErrorResponse;
 
 use crate::packages::copy::{CopyError, EnsureError};
 use crate::transfer::error::{CreateError, reason_of};
@@ -39,7 +39,7 @@ impl ApiError {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        (self.0, axum::Json(json!({ "errors": [self.2], "reason": self.1 }))).into_response()
+        (self.0, axum::Json(ErrorResponse::new(self.1, self.2))).into_response()
     }
 }
 

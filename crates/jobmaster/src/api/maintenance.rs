@@ -18,8 +18,8 @@ use records::keys::UnitKey;
 use records::packages::ready_package;
 use records::record::{PackageRef, Unit};
 use records::{Rejection, Scope, UnitId};
+use rest_model::Pulled;
 use serde::Deserialize;
-use serde_json::json;
 use tokio::sync::oneshot;
 
 use crate::api::error::{ApiError, bad_request};
@@ -160,11 +160,7 @@ pub async fn pull(
         let text = format!("{unit} is not on node {node} after {limit:?}; the node keeps fetching it");
         Err(ApiError::new(StatusCode::GATEWAY_TIMEOUT, "TIMEOUT", text))
     })?;
-    Ok(axum::Json(json!({
-        "name": unit.name, "version": unit.version, "node": host.options.name, "status": "PRESENT",
-        "op": found.op, "bytes": found.bytes, "files": found.files,
-    }))
-    .into_response())
+    Ok(axum::Json(Pulled::new(unit, found, &host.options.name)).into_response())
 }
 
 async fn pull_now(host: &Arc<Host>, unit: &UnitId) -> Result<Unit, ApiError> {

@@ -37,7 +37,7 @@ use axum::routing::{get, post, put};
 use axum::{Router, middleware};
 use cluster_member::body::check_length;
 use cluster_member::node_api::MAX_FILE_LIST_BYTES;
-use serde_json::json;
+use rest_model::Reconcilers;
 
 use crate::api::error::ApiError;
 use crate::state::Host;
@@ -85,5 +85,5 @@ async fn reconcilers(State(host): State<Arc<Host>>) -> Response {
     if let Some(flink) = &host.flink {
         flink.probe(&host.rounds).await;
     }
-    axum::Json(json!({ "reconcilers": host.rounds.all() })).into_response()
+    axum::Json(Reconcilers::local(host.rounds.all())).into_response()
 }

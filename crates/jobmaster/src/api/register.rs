@@ -13,13 +13,13 @@ use cluster_member::node_api::actor_from_query;
 use icp_store::Finding;
 use records::UnitId;
 use records::packages::Targets;
+use rest_model::{ErrorResponse, FileRow, Registered};
 use serde::Deserialize;
-use serde_json::json;
 
 use crate::api::error::{ApiError, bad_request, not_found};
 use crate::config::limits::{CREATE_DEADLINE, CREATE_DEADLINE_MAX};
 use crate::packages::register::coordinator::{Register, RegisterError, register_package};
-use crate::packages::register::report::{FailureKind, Report};
+use crate::packages::register::report::{FailureKind, Report, Row};
 use crate::state::Host;
 
 /// Maximum length of the `from` path.
@@ -82,14 +82,14 @@ pub(crate) async fn post(
     let actor = actor_from_query(query.user.as_deref(), query.admin);
     let params = query.register(unit)?;
     match register_package(host, params, actor).await {
-        Ok(done) => {
-            let mut body = json!(done.status);
-            body["rows"] = json!(done.rows);
-            Ok(Json(body).into_response())
-        }
+        Ok(done) => Ok(Json(Registered::new(done.status, rows_of(&done.rows))).into_response()),
         Err(RegisterError::Create(error)) => Err(error.into()),
         Err(RegisterError::Files(report)) => Ok(report_response(&report)),
     }
+}
+
+fn rows_of(rows: &[Row]) -> Vec<FileRow> {
+    rows.iter().map(|row| FileRow::new(&row.node, &row.file, &row.state, None)).collect()
 }
 
 fn report_response(report: &Report) -> Response {
@@ -99,9 +99,8 @@ fn report_response(report: &Report) -> Response {
         FailureKind::Unusable => (StatusCode::CONFLICT, "UNUSABLE"),
         FailureKind::NotEqual => (StatusCode::CONFLICT, "NOT_EQUAL"),
     };
-    let body = json!({
-        "errors": [report.text], "reason": reason, "rows": report.rows, "rows-left-out": report.left_out,
-    });
+    let mut body = ErrorResponse::new(reason, report.text.clone());
+    (body.rows, body.rows_left_out) = (Some(rows_of(&report.rows)), Some(report.left_out));
     (status, Json(body)).into_response()
 }
 

@@ -10,8 +10,8 @@ use axum::response::{IntoResponse, Response};
 use cluster_member::body::declared_length;
 use icp_store::{Digest, FileEntry, Manifest, Modes, StoreError};
 use records::UnitId;
+use rest_model::{Begun, FileList, ListedFile, Missing, Received};
 use serde::Deserialize;
-use serde_json::json;
 
 use crate::api::create_query::PutQuery;
 use crate::api::error::{ApiError, bad_request, no_upload};
@@ -19,35 +19,11 @@ use crate::packages::deploy::{Listed, create_from_list};
 use crate::state::Host;
 use crate::transfer::upload::Upload;
 
-/// The files of a package, as a client lists them.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct FileList {
-    files: Vec<ListedFile>,
-    /// Empty directories.
-    directories: Option<Vec<String>>,
-}
-
-#[derive(Debug, Deserialize)]
-struct ListedFile {
-    path: String,
-    size: u64,
-    blake3: Digest,
-    executable: Option<bool>,
-}
-
-impl FileList {
-    fn records_modes(&self) -> bool {
-        self.directories.is_some() || self.files.iter().any(|file| file.executable.is_some())
-    }
-
-    fn into_manifest(self) -> Result<Manifest, StoreError> {
-        let executables = self.files.iter().filter(|file| file.executable == Some(true));
-        let modes =
-            Modes::new(executables.map(|file| file.path.clone()), self.directories.unwrap_or_default());
-        let entry = |ListedFile { path, size, blake3, .. }| FileEntry { path, size, blake3 };
-        Manifest::new(self.files.into_iter().map(entry).collect())?.with_modes(modes)
-    }
+fn manifest_of(list: FileList) -> Result<Manifest, StoreError> {
+    let executables = list.files.iter().filter(|file| file.executable == Some(true));
+    let modes = Modes::new(executables.map(|file| file.path.clone()), list.directories.unwrap_or_default());
+    let entry = |ListedFile { path, size, blake3, .. }| FileEntry { path, size, blake3 };
+    Manifest::new(list.files.into_iter().map(entry).collect())?.with_modes(modes)
 }
 
 /// Handles `POST /packages/{name}/{version}`: reserves the package and lists the files that the client must send.
@@ -60,19 +36,15 @@ pub async fn begin(
     let unit = UnitId::new(&name, &version)?;
     let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
     let Json(list) = list.map_err(|e| bad_request(format!("invalid file list: {}", e.body_text())))?;
-    let records_modes = list.records_modes();
-    let manifest = list.into_manifest().map_err(|e| bad_request(e.to_string()))?;
+    let records_modes = list.directories.is_some() || list.files.iter().any(|file| file.executable.is_some());
+    let manifest = manifest_of(list).map_err(|e| bad_request(e.to_string()))?;
     let digest = manifest.digest();
     let actor = query.actor();
-    let params = query.create(unit, 0)?;
+    let params = query.create(unit.clone(), 0)?;
     Ok(match create_from_list(host.clone(), params, manifest, records_modes, actor).await? {
         Listed::Ready(status) => Json(status).into_response(),
         Listed::Begun { op, missing } => {
-            let coordinator = &host.options.name;
-            let body = json!({
-                "name": name, "version": version, "status": "CREATING", "op": op, "digest": digest,
-                "coordinator": coordinator, "missing": missing,
-            });
+            let body = Begun::new(unit, digest, &host.options.name, Missing::new(op, missing));
             (StatusCode::ACCEPTED, Json(body)).into_response()
         }
     })
@@ -98,7 +70,7 @@ pub async fn missing(
 ) -> Result<Response, ApiError> {
     let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
     let upload = upload_of(&host, &query.op)?;
-    Ok(Json(json!({ "op": query.op, "missing": upload.missing() })).into_response())
+    Ok(Json(Missing::new(query.op, upload.missing())).into_response())
 }
 
 /// Handles `PUT /packages/{name}/{version}/files/{digest}?op=&offset=`: receives one file, starting at `offset`.
@@ -114,7 +86,7 @@ pub async fn put_file(
     upload.check_length(&digest, declared_length(request.headers()).unwrap_or(0))?;
     let body = request.into_body().into_data_stream();
     let received = upload.receive(&host.options.name, digest, query.offset, body).await?;
-    Ok(Json(json!({ "blake3": digest, "received": received })).into_response())
+    Ok(Json(Received::new(digest, received)).into_response())
 }
 
 /// Handles `POST /blobs/have`: returns those of the given hashes that this node stores.

@@ -1,5 +1,6 @@
 //! Resolves a caller's credentials to a principal, and checks the principal's permissions.
 
+use meta_api::status::NO_CREDENTIAL;
 use meta_core::{Auth, Core};
 use meta_types::auth::ROOT;
 use meta_types::{AuthRejection, Identity, KeyRange};
@@ -11,8 +12,6 @@ use super::need::Need;
 use super::roles::{DISPATCHER, NODE, Profile};
 use super::tokens::Tokens;
 use super::{auth_error, rejection_of};
-
-const NO_CREDENTIAL: &str = "metastore: this cluster is secured: present a client certificate";
 
 /// The identity under which a request runs.
 pub(crate) enum Principal {

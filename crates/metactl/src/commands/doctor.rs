@@ -9,14 +9,13 @@ use records::{
 };
 use serde_json::json;
 
-use super::icp::{Copies, inspect_copies};
 use super::quorum::Census;
 use crate::{
     cli::Globals,
+    client::packages::Copies,
     exit::{CommandResult, FAILED, Failure, OK},
     show,
     store::Store,
-    view,
 };
 
 const EXAMPLES: &str = "Example:
@@ -39,7 +38,7 @@ impl Doctor {
         let mut violations = invariants(&view);
         let (unreadable, unchecked) = check_details(globals).await?;
         violations.extend(unreadable);
-        let (lost, mut warnings) = match view::freeze_advice(globals).await {
+        let (lost, mut warnings) = match globals.client().freeze_advice().await {
             Some(advice) => (Vec::new(), vec![format!("the packages were not checked, because {advice}")]),
             None => check_packages(globals, &view).await?,
         };
@@ -76,7 +75,7 @@ impl Doctor {
 /// Reads a scope at one revision. A long history does not fit into one response.
 async fn load_in_pages(globals: &Globals, scope: &Scope) -> Result<View, Failure> {
     // A linearizable read that fails over between the endpoints.
-    let revision = view::load(globals, Scope::nodes()).await?.revision();
+    let revision = globals.client().load(Scope::nodes()).await?.revision();
     let (store, mut kvs) = (Store::connect(globals).await?, Vec::new());
     for range in scope.ranges() {
         let mut rest = Some(range.clone());
@@ -113,7 +112,7 @@ async fn check_details(globals: &Globals) -> Result<(Vec<Violation>, Vec<String>
 async fn check_packages(globals: &Globals, view: &View) -> Result<(Vec<Violation>, Vec<String>), Failure> {
     let has_servers = !live_servers(view)?.is_empty();
     let (mut lost, mut warnings) = (Vec::new(), Vec::new());
-    for (unit, Copies { status, intact, offline, problems }) in inspect_copies(globals, view).await? {
+    for (unit, Copies { status, intact, offline, problems }) in globals.client().copies(view).await? {
         let details: String = problems.iter().map(|problem| format!("; {problem}")).collect();
         if status == "LOST" && offline == 0 && has_servers {
             let text = format!(

@@ -1,4 +1,4 @@
-//! Implements what `run list` and `job list` share: their flags, reading the pages, and the choice of rows and order.
+//! Implements what `run list` and `job list` share: their flags, and the choice of rows and order.
 
 use std::{
     collections::BTreeSet,
@@ -8,18 +8,15 @@ use std::{
 use clap::Args;
 use records::{
     View,
-    listing::{
-        self, Filter, Kind, MAX_ROWS, Order, Page, Position, Query, Row, parse_label, parse_state, parse_time,
-    },
+    listing::{Filter, Kind, Order, Query, Row, parse_label, parse_state, parse_time},
     record::JobState,
 };
 use serde_json::Value;
 
 use crate::{
     cli::{Globals, duration},
-    exit::{CommandResult, Failure},
+    exit::CommandResult,
     show::{self, Frame, Table, Watch},
-    view,
 };
 
 /// The number of rows that a table on a terminal shows without `--limit`.
@@ -108,14 +105,14 @@ impl ListOptions {
                 // Text takes a fraction of the memory of a `Value`.
                 let text =
                     |view: &View, row: &Row| (layout.object)(view, row).map(|object| object.to_string());
-                let mut found = read_list(globals, &query, limit, &text, &mut warned).await?;
+                let mut found = globals.client().list(&query, limit, &text, &mut warned).await?;
                 // Without these flags the list is by id, as scripts expect.
                 if self.limit.is_some() || query.filter != Filter::default() {
                     found.sort_newest_first();
                 }
                 return Ok(Frame::JsonText(format!("[{}]", found.into_rows().join(","))));
             }
-            let mut found = read_list(globals, &query, limit, &layout.cells, &mut warned).await?;
+            let mut found = globals.client().list(&query, limit, &layout.cells, &mut warned).await?;
             found.sort_newest_first();
             let note = (found.has_more && is_terminal).then(|| {
                 let (count, noun) = (found.rows.len(), layout.kind.as_str());
@@ -139,77 +136,8 @@ impl ListOptions {
     }
 }
 
-/// The rows of a list in their printed form.
-struct Found<T> {
-    rows: Vec<(Position, T)>,
-    /// True if the limit ended the list.
-    has_more: bool,
-    /// The warnings about unreadable records.
-    warnings: BTreeSet<String>,
-}
-
-impl<T> Found<T> {
-    fn sort_newest_first(&mut self) {
-        self.rows.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-    }
-
-    fn into_rows(self) -> Vec<T> {
-        self.rows.into_iter().map(|(_, row)| row).collect()
-    }
-}
-
-/// Reads a list from a dispatcher or a replica, and prints the warnings that are not in `warned`.
-async fn read_list<T>(
-    globals: &Globals,
-    query: &Query,
-    limit: Option<usize>,
-    convert: &impl Fn(&View, &Row) -> Option<T>,
-    warned: &mut BTreeSet<String>,
-) -> Result<Found<T>, Failure> {
-    let found = view::read(
-        globals,
-        |dispatchers| async move {
-            let page = async |query: &Query| dispatchers.read_page(query, globals.command_timeout).await;
-            read_pages(query.clone(), limit, convert, page).await
-        },
-        |store| async move {
-            let page = async |query: &Query| listing::page(&store, query).await;
-            read_pages(query.clone(), limit, convert, page).await
-        },
-    )
-    .await?;
-    for warning in &found.warnings {
-        if warned.insert(warning.clone()) {
-            eprintln!("{warning}");
-        }
-    }
-    Ok(found)
-}
-
-/// Follows the cursors until the list ends or has `limit` rows. Only one page of records is held at a time.
-async fn read_pages<T>(
-    mut query: Query,
-    limit: Option<usize>,
-    convert: &impl Fn(&View, &Row) -> Option<T>,
-    read_page: impl AsyncFn(&Query) -> Result<Page, Failure>,
-) -> Result<Found<T>, Failure> {
-    let limit = limit.unwrap_or(usize::MAX);
-    let mut found = Found { rows: Vec::new(), has_more: true, warnings: BTreeSet::new() };
-    while found.has_more && found.rows.len() < limit {
-        query.limit = MAX_ROWS.min(limit - found.rows.len());
-        let page = read_page(&query).await?;
-        found.warnings.extend(page.unreadable().iter().map(view::unreadable_warning));
-        found.rows.extend(
-            page.rows.iter().filter_map(|row| Some((row.position.clone(), convert(&page.view, row)?))),
-        );
-        found.has_more = page.next.is_some();
-        query.cursor = page.next;
-    }
-    Ok(found)
-}
-
 /// Returns the last cells of both tables: the age, the labels and the reason.
 pub fn common_cells(view: &View, row: &Row) -> [String; 3] {
-    let labels: Vec<_> = row.labels().iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let labels = super::report::pairs(&row.labels());
     [show::age(row.admitted_at_ms()), labels.join(","), row.reason(view, show::now_ms()).unwrap_or_default()]
 }

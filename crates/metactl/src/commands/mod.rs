@@ -14,7 +14,6 @@ pub mod get;
 pub mod icp;
 pub mod jar;
 pub mod job;
-mod job_name;
 mod keys;
 pub mod lease;
 mod listing;

@@ -5,12 +5,11 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use records::record::UserRole;
 use records::tokens::{self, NewToken, Secret};
-use records::{View, carry_out};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::cli::{Globals, duration};
 use crate::exit::{CommandResult, Failure, OK};
-use crate::{changes, show, view};
+use crate::{client::TokenSummary, show};
 
 const EXAMPLES: &str = "Examples:
   metactl token create alice --role submitter --ttl 90d > alice.token
@@ -79,18 +78,12 @@ impl Create {
         let mut request = NewToken::new(secret.clone(), &self.name, self.role, now_ms);
         request.expires_at_ms = self.ttl.map(|ttl| now_ms + ttl.as_millis() as u64);
         (request.created_by, request.is_additional) = (creator(globals), self.add);
-        let kv = changes::kv(globals)?;
-        let created = carry_out(&kv, &tokens::scope(), |view| tokens::create(view, &request)).await;
-        created.map_err(|failure| Failure::of_plan(failure, "token list"))?;
-        if globals.json() {
-            show::json_line(&json!({
-                "token": secret.expose(), "id": secret.key().id, "name": self.name, "role": self.role,
-                "expiresAt": request.expires_at_ms.map(show::time),
-            }))?;
-        } else {
-            show::line(secret.expose())?;
-        }
-        Ok(OK)
+        globals.client().create_token(&request).await?;
+        let created = json!({
+            "token": secret.expose(), "id": secret.key().id, "name": self.name, "role": self.role,
+            "expiresAt": request.expires_at_ms.map(show::time),
+        });
+        show::result(globals, &created, secret.expose())
     }
 }
 
@@ -102,51 +95,22 @@ fn creator(globals: &Globals) -> String {
 }
 
 async fn list(globals: &Globals) -> CommandResult {
-    let view = view::load(globals, tokens::scope()).await?;
-    view::warn_unreadable(&view);
-    let objects = describe(&view)?;
+    let tokens = globals.client().tokens().await?;
     if globals.json() {
-        show::json_line(&Value::Array(objects))?;
+        show::json_line(&tokens)?;
         return Ok(OK);
     }
-    let fields = ["name", "id", "role", "status", "expiresAt", "createdAt", "createdBy"];
-    let row =
-        |object: &Value| fields.map(|field| object[field].as_str().unwrap_or_default().to_owned()).to_vec();
-    let rows: Vec<_> = objects.iter().map(row).collect();
+    let row = |TokenSummary { name, id, role, status, expires_at, created_at, created_by }| {
+        let expires = expires_at.map(|at| show::time(at.0)).unwrap_or_default();
+        vec![name, id, show::word(&role), status.to_owned(), expires, show::time(created_at.0), created_by]
+    };
+    let rows: Vec<_> = tokens.into_iter().map(row).collect();
     show::table(&["name", "id", "role", "status", "expires", "created", "created-by"], &rows)?;
     Ok(OK)
 }
 
-fn describe(view: &View) -> Result<Vec<Value>, Failure> {
-    let now_ms = show::now_ms();
-    let objects = tokens::list(view)?.into_iter().map(|(key, token)| {
-        json!({
-            "name": token.name, "id": key.id, "role": token.role,
-            "status": if token.is_expired(now_ms) { "EXPIRED" } else { "VALID" },
-            "expiresAt": token.expires_at_ms.map(show::time), "createdAt": show::time(token.created_at_ms),
-            "createdBy": token.created_by,
-        })
-    });
-    Ok(objects.collect())
-}
-
 async fn revoke(globals: &Globals, name: &str, id: Option<&str>) -> CommandResult {
-    tokens::check_user_name(name)?;
-    let kv = changes::kv(globals)?;
-    let planner = |view: &View| tokens::revoke(view, name, id);
-    // Decided before the write: after a lost response, the planner finds the tokens already deleted.
-    let before = view::load(globals, tokens::scope()).await?;
-    let ids = planner(&before)?.answer(before.revision());
-    if ids.is_empty() {
-        let which = if id.is_some() { " with this id" } else { "" };
-        return Err(Failure::not_found(format!("user {name} has no token{which}; see metactl token list")));
-    }
-    let revoked = carry_out(&kv, &tokens::scope(), planner).await;
-    revoked.map_err(|failure| Failure::of_plan(failure, "token list"))?;
-    if globals.json() {
-        show::json_line(&json!({ "name": name, "revoked": ids }))?;
-    } else {
-        show::line(format_args!("revoked the tokens of user {name}: {}", ids.join(", ")))?;
-    }
-    Ok(OK)
+    let ids = globals.client().revoke_tokens(name, id).await?;
+    let text = format!("revoked the tokens of user {name}: {}", ids.join(", "));
+    show::result(globals, &json!({ "name": name, "revoked": ids }), text)
 }

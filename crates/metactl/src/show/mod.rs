@@ -17,6 +17,7 @@ use std::io::{self, Write};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use meta_api::pb::{etcdserverpb as pb, mvccpb};
 pub use records::time::rfc3339 as time;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use self::style::Terminal;
@@ -54,14 +55,19 @@ pub fn line(text: impl Display) -> io::Result<()> {
     batch::write(format!("{}\n", plain(&text.to_string())).as_bytes())
 }
 
-/// Prints the confirmation of a change, as a line or as `{"done": ...}`.
-pub fn done(globals: &Globals, message: String) -> CommandResult {
+/// Prints the result of a command, as one line or as JSON.
+pub fn result(globals: &Globals, value: &impl Serialize, text: impl Display) -> CommandResult {
     if globals.json() {
-        json_line(&json!({ "done": message }))?;
+        json_line(value)?;
     } else {
-        line(message)?;
+        line(text)?;
     }
     Ok(OK)
+}
+
+/// Prints the confirmation of a change, as a line or as `{"done": ...}`.
+pub fn done(globals: &Globals, message: String) -> CommandResult {
+    result(globals, &json!({ "done": message }), &message)
 }
 
 /// Prints one name per line, or a JSON object with the list in the field `of`.
@@ -75,8 +81,28 @@ pub fn names(globals: &Globals, of: &str, names: &[String]) -> CommandResult {
 }
 
 /// Prints one JSON value on one line.
-pub fn json_line(value: &Value) -> io::Result<()> {
-    writeln!(io::stdout().lock(), "{value}")
+pub fn json_line(value: &impl Serialize) -> io::Result<()> {
+    writeln!(io::stdout().lock(), "{}", json(value))
+}
+
+/// Converts a result to JSON.
+pub fn json(value: &impl Serialize) -> Value {
+    json!(value)
+}
+
+/// Returns the name that an enum value has in JSON.
+pub fn word(value: &impl Serialize) -> String {
+    json(value).as_str().unwrap_or_default().to_owned()
+}
+
+/// A time in milliseconds since the Unix epoch, which JSON shows as RFC 3339.
+#[derive(Debug, Clone, Copy)]
+pub struct Timestamp(pub u64);
+
+impl Serialize for Timestamp {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&time(self.0))
+    }
 }
 
 /// Prints raw bytes and a newline.

@@ -2,6 +2,7 @@
 
 #![allow(deprecated, missing_docs)]
 
+mod health;
 pub(crate) mod jobs;
 pub(crate) mod packages;
 pub(crate) mod runs;

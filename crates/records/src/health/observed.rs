@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
-
 /// The row of `GET /reconcilers` in which a server node reports whether its Flink cluster responds.
 pub const FLINK_PROBE: &str = "flink-probe";
 
@@ -17,19 +15,6 @@ pub struct Observed {
     pub alarms: Vec<(Alarm, String)>,
     /// Why a server node cannot reach its Flink cluster, by node name.
     pub flink_errors: BTreeMap<String, String>,
-}
-
-impl Observed {
-    /// Takes the failed Flink probes from the rows of a dispatcher's `GET /reconcilers`.
-    pub fn add_reconcilers(&mut self, rows: &[Value]) {
-        // The last error stays in a row after later rounds have succeeded.
-        let has_failed =
-            |row: &&Value| row["name"] == FLINK_PROBE && row["last-error"]["at"] == row["last-run"];
-        let error = |row: &Value| {
-            Some((row["node"].as_str()?.to_owned(), row["last-error"]["text"].as_str()?.to_owned()))
-        };
-        self.flink_errors.extend(rows.iter().filter(has_failed).filter_map(error));
-    }
 }
 
 /// One member of the store.

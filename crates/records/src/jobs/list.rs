@@ -37,6 +37,12 @@ impl JobView {
             self.job.state
         }
     }
+
+    /// Returns what the job waits for, including an unreachable host. If the node's record is unreadable, the job's own
+    /// reason is used. Scope: the nodes, if the job is kept.
+    pub fn waits_for(&self, view: &View, now_ms: u64) -> Option<String> {
+        super::lost_host(view, self).ok().flatten().or_else(|| self.wait_reason(now_ms))
+    }
 }
 
 /// Returns one job, or `None` if it does not exist. Scope: the job ([`crate::Scope::and_job`]).

@@ -51,10 +51,12 @@ impl Page {
 }
 
 /// A page as a dispatcher sends it to a client that has no access to the store.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
+#[schema(as = RecordPage)]
 pub struct ExportedPage {
     #[serde(flatten)]
     records: Export,
+    /// The cursor of the next page, or null on the last page.
     cursor: Option<String>,
 }
 

@@ -11,10 +11,11 @@ use super::cursor::Position;
 use super::filter::Filter;
 use super::query::Kind;
 use super::record_set::key_of;
-use crate::jobs::{JobView, lost_host, readable_job};
+use crate::jobs::{JobView, readable_job};
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, RunKey};
 use crate::names::{JobId, TriggerId};
 use crate::record::{Exit, JobState, Run, RunResult, display_wait_reason};
+use crate::runs::RunState;
 use crate::view::View;
 
 /// The most characters of a failure's text in [`Row::reason`].
@@ -93,6 +94,11 @@ impl Row {
         self.job.as_ref().map(|job| job.job.labels()).unwrap_or_default()
     }
 
+    /// Returns the state of the row's run. `view` is the page's [`super::Page::view`].
+    pub fn run_state(&self, view: &View, now_ms: u64) -> RunState {
+        RunState::join(view, &self.job_id, self.run.clone(), self.job.clone(), now_ms)
+    }
+
     /// Explains what the job waits for, or in one line why it failed. `view` is the page's [`super::Page::view`].
     pub fn reason(&self, view: &View, now_ms: u64) -> Option<String> {
         let Some(job) = &self.job else {
@@ -105,8 +111,7 @@ impl Row {
             };
         };
         let failure = job.job.exit.as_ref().filter(|_| job.job.state == JobState::Failed);
-        let waiting = lost_host(view, job).ok().flatten().or_else(|| job.wait_reason(now_ms));
-        waiting.or_else(|| failure.or(job.job.main_failure()).map(describe))
+        job.waits_for(view, now_ms).or_else(|| failure.or(job.job.main_failure()).map(describe))
     }
 }
 

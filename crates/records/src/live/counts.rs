@@ -12,7 +12,7 @@ use crate::record::JobState;
 use crate::view::Scope;
 
 /// The number of stored records, live or finished.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[non_exhaustive]
 pub struct Totals {
     /// All runs, including those of synchronous requests.

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use meta_client::Stored;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::drains;
-use super::status::{CopyStatus, copy_status};
+use super::status::{CopyStatus, Word, copy_status, optional_word, word};
 use crate::keys::{CopyKey, UnitKey};
 use crate::names::UnitId;
 use crate::record::{Copy, CopyState, Unit, UnitState};
@@ -39,7 +39,7 @@ pub struct Published {
 }
 
 /// One package on one node, as `/nodes/{node}/icp` shows it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NodePackage {
     /// The package name.
@@ -50,7 +50,9 @@ pub struct NodePackage {
     pub package: Option<UnitState>,
     /// The recorded state of the node's copy: FETCHING, PRESENT, FAILED, DRAINING or CORRUPT. Null if there is no
     /// record.
-    pub status: Option<&'static str>,
+    #[serde(deserialize_with = "optional_word")]
+    #[schema(value_type = Option<String>)]
+    pub status: Option<Word>,
     /// The operation id in the copy's record.
     pub op: Option<String>,
     /// The number of running uses on this node.
@@ -73,11 +75,13 @@ pub struct NodePackage {
 }
 
 /// A package as a node finds it on its disk.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct OnDisk {
     /// PRESENT, UNREGISTERED (a directory that the node did not create), ABSENT, or UNKNOWN if the node does not
     /// respond.
-    pub state: &'static str,
+    #[serde(deserialize_with = "word")]
+    #[schema(value_type = String)]
+    pub state: Word,
     /// The id of the operation that published the copy.
     pub op: Option<String>,
     /// The digest of the copy's manifest.

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use meta_client::TypedKey;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::keys::{CopyKey, PinKey, UnitKey, UseKey, below};
@@ -16,7 +16,7 @@ use crate::refusal::Rejection;
 use crate::view::View;
 
 /// The jobs, running uses and nodes that refer to one package.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Refs {
     /// The package name.
     pub name: String,
@@ -35,7 +35,7 @@ pub struct Refs {
 }
 
 /// A job that has pinned the package.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct JobHold {
     /// The job id.
     #[schema(value_type = String)]
@@ -46,7 +46,7 @@ pub struct JobHold {
 }
 
 /// A running use of the package on one node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct UseHold {
     /// The node's name.
@@ -63,7 +63,7 @@ pub struct UseHold {
 }
 
 /// A node's copy of the package.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeHold {
     /// The node's name.
     pub node: String,

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use meta_client::{Stored, TypedKey};
-use serde::Serialize;
+use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
 use super::publish::required;
@@ -15,15 +15,34 @@ use crate::record::{Copy, NodeRef, Unit, UnitState};
 use crate::refusal::Rejection;
 use crate::view::View;
 
+/// A status name. The alias keeps serde from borrowing it from the input.
+pub(super) type Word = &'static str;
+
+/// Every status of a package, a copy or a disk entry.
+const WORDS: &str = "CREATING READY DEGRADED LOST REMOVING PURGING WAITING FETCHING PRESENT FAILED DRAINING CORRUPT \
+                     UNREGISTERED ABSENT";
+
+/// Parses a status. One that only a later release knows becomes UNKNOWN.
+pub(super) fn optional_word<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Word>, D::Error> {
+    let text = Option::<String>::deserialize(input)?;
+    Ok(text.map(|text| WORDS.split(' ').find(|word| *word == text).unwrap_or("UNKNOWN")))
+}
+
+pub(super) fn word<'de, D: Deserializer<'de>>(input: D) -> Result<Word, D::Error> {
+    Ok(optional_word(input)?.unwrap_or("UNKNOWN"))
+}
+
 /// One package in the cluster, as `/icp` shows it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PackageStatus {
     /// The package name.
     pub name: String,
     /// The package version.
     pub version: String,
     /// CREATING, READY, DEGRADED, LOST, REMOVING or PURGING.
-    pub status: &'static str,
+    #[serde(deserialize_with = "word")]
+    #[schema(value_type = String)]
+    pub status: Word,
     /// The node that coordinates or coordinated the package's creation.
     pub coordinator: String,
     /// One entry for each node that has a copy or, while the package is CREATING, is a target.
@@ -43,13 +62,15 @@ pub struct PackageStatus {
 }
 
 /// One node's copy, as `/icp` shows it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CopyStatus {
     /// The node's name.
     pub node: String,
     /// FETCHING, PRESENT, FAILED, DRAINING, CORRUPT, or WAITING for a target that has not reported yet.
-    pub status: &'static str,
+    #[serde(deserialize_with = "word")]
+    #[schema(value_type = String)]
+    pub status: Word,
     /// The number of running uses on this node.
     pub usage_count: usize,
     /// The holders of those uses, usually job ids.
@@ -60,6 +81,14 @@ pub struct CopyStatus {
     pub error: Option<String>,
     /// Whether the node is still registered as the incarnation that reported this status.
     pub alive: bool,
+}
+
+impl PackageStatus {
+    /// Returns the live nodes that have an intact copy.
+    pub fn holders(&self) -> Vec<String> {
+        let present = self.nodes.iter().filter(|copy| copy.alive && copy.status == "PRESENT");
+        present.map(|copy| copy.node.clone()).collect()
+    }
 }
 
 /// Returns the status of one package. Scope: [`crate::Scope::package`].

@@ -60,6 +60,11 @@ impl Capabilities {
         self.0.is_empty()
     }
 
+    /// Returns the names in ascending order.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(String::as_str)
+    }
+
     /// Adds one capability.
     pub fn insert(&mut self, capability: Capability) {
         self.0.insert(capability.as_str().to_owned());

@@ -87,7 +87,7 @@ pub enum Phase {
 }
 
 /// Why a run failed, in the form of Flink's `failure-cause`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub struct FailureCause {
     /// Class of the error.
@@ -97,7 +97,7 @@ pub struct FailureCause {
 }
 
 /// How a run ended.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum RunResult {
     /// The job was created.

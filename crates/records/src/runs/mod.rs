@@ -17,6 +17,7 @@ mod delete;
 mod hold;
 mod list;
 mod request;
+mod state;
 
 pub use admit::{Admission, Admitted, Lookup, admit_run, find_admitted};
 pub use adopt::{adopt, mine, orphans};
@@ -25,6 +26,7 @@ pub use delete::{Delete, Deleted, delete, is_settled};
 pub use hold::{hold, release, tokens_written_after};
 pub use list::{RunView, run, runs};
 pub use request::differing_fields;
+pub use state::{RunState, job_of};
 
 #[doc(hidden)]
 pub use crate::compat::runs::*;

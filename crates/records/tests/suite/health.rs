@@ -160,6 +160,7 @@ fn only_a_current_failure_of_the_flink_probe_is_a_reason() {
         rows.push(json!({ "node": name, "name": "flink-probe", "last-run": 9, "last-error": error }));
     }
     let mut observed = store(3);
+    #[allow(deprecated)]
     observed.add_reconcilers(&rows);
     let reasons = assess(&observed, Some(&world.view())).unwrap().reasons;
     let texts: Vec<_> = reasons.iter().map(|reason| reason.text.as_str()).collect();

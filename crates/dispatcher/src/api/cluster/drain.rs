@@ -7,8 +7,8 @@ use flink_rest::respond;
 use http::StatusCode;
 use records::names::check_node;
 use records::{Plan, Rejection, Scope, View, nodes};
+use rest_model::ErrorResponse;
 
-use crate::api::openapi::Refused;
 use crate::error::{ApiError, of_failure};
 use crate::params::parameters_of;
 use crate::state::AppState;
@@ -20,8 +20,8 @@ use crate::state::AppState;
 #[utoipa::path(put, path = "/nodes/{node}/drain", tag = "nodes", operation_id = "node_drain",
     params(("node" = String, Path, description = "The node's name")),
     responses((status = 200, description = "The drain is requested", body = Object),
-        (status = 404, description = "No live node has this name", body = Refused),
-        (status = 409, description = "The process is not a server node", body = Refused)))]
+        (status = 404, description = "No live node has this name", body = ErrorResponse),
+        (status = 409, description = "The process is not a server node", body = ErrorResponse)))]
 pub(crate) async fn drain(
     State(app): State<AppState>,
     Path(node): Path<String>,

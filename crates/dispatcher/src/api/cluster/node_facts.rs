@@ -3,7 +3,8 @@
 use meta_client::Stored;
 use records::Rejection;
 use records::nodes::{is_draining, live};
-use records::record::Node;
+use records::record::{Node, NodeRef};
+use rest_model::NodeRow;
 use serde_json::{Value, json};
 
 use crate::state::job_cache::JobSnapshot;
@@ -31,24 +32,9 @@ impl NodeFacts {
         u64::from(self.node.slots)
     }
 
-    pub(super) fn to_json(&self) -> Value {
-        json!({
-            "node": self.name,
-            "roles": self.node.roles,
-            "alive": true,
-            "draining": self.draining,
-            "incarnation": self.node.create_revision,
-            "rest-address": self.node.rest_address,
-            "rest-url": self.node.rest_url(),
-            "node-address": self.node.node_address,
-            "slots": self.slots(),
-            "free-slots": self.free,
-            "version": self.node.version,
-            "capabilities": self.node.capabilities(),
-            "java": self.node.java,
-            "single-enable": self.node.single_enable,
-            "started-at": self.node.started_at_ms,
-        })
+    pub(super) fn into_row(self) -> NodeRow {
+        let of = NodeRef { node: self.name, incarnation: self.node.create_revision };
+        NodeRow::new(of, self.node.value, self.draining, self.free)
     }
 
     /// Describes the node as a Flink task manager. JVM measurements are zero.

@@ -6,11 +6,11 @@ use flink_rest::answers::{Config, Features, Overview};
 use flink_rest::respond;
 use records::live::count_jobs;
 use records::record::JobState;
+use rest_model::Nodes;
 use serde_json::{Value, json};
 
 use crate::api::cluster::node_facts::NodeFacts;
 use crate::api::cluster::version::{COMMIT, VERSION};
-use crate::api::openapi::Nodes;
 use crate::error::ApiError;
 use crate::flink_proxy::merge_overview;
 use crate::params::{freshness_of, parameters_of, stale_of};
@@ -80,6 +80,6 @@ pub async fn task_managers(State(app): State<AppState>, request: Request) -> Res
 pub async fn nodes(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
     let known = app.live_jobs(freshness).await?;
-    let nodes: Vec<Value> = NodeFacts::all(&known)?.iter().map(NodeFacts::to_json).collect();
-    Ok(respond::ok(&json!({ "nodes": nodes })))
+    let nodes: Vec<_> = NodeFacts::all(&known)?.into_iter().map(NodeFacts::into_row).collect();
+    Ok(respond::ok(&Nodes::from(nodes)))
 }

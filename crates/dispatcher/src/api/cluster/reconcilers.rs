@@ -8,26 +8,17 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use flink_rest::respond;
 use futures_util::future::join_all;
-use process_kit::LastResult;
 use records::Scope;
 use records::keys::NodeKey;
 use records::record::Node;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use rest_model::Reconcilers;
 
-use crate::api::openapi::Reconcilers;
 use crate::error::ApiError;
 use crate::params::{flag_of, parameters_of};
 use crate::state::AppState;
 
 /// The timeout for each process. All are queried concurrently, and a status report must not hang on one of them.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The response of one process about its own reconcilers.
-#[derive(Debug, Deserialize)]
-struct LocalResults {
-    reconcilers: Vec<LastResult>,
-}
 
 /// A process to query.
 struct Target {
@@ -49,7 +40,7 @@ struct Target {
 pub async fn reconcilers(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let query = parameters_of(&request, &["local"])?;
     if flag_of(&query, "local")? {
-        return Ok(respond::ok(&json!({ "reconcilers": app.rounds.all() })));
+        return Ok(respond::ok(&Reconcilers::local(app.rounds.all())));
     }
     let nodes = app.fresh(Scope::nodes()).await?.all::<NodeKey>()?;
     let asked: Vec<Target> = nodes.iter().flat_map(|(key, node)| targets_of(&app, key, node)).collect();
@@ -64,16 +55,12 @@ pub async fn reconcilers(State(app): State<AppState>, request: Request) -> Resul
         None => fetch_results(&app, asked).await,
     }}))
     .await;
-    let (mut rows, mut unreachable) = (Vec::new(), Vec::new());
-    for (asked, response) in asked.iter().zip(answers) {
-        match response {
-            Ok(results) => rows.extend(results.iter().map(|result| row(&asked.node, result))),
-            Err(error) => {
-                unreachable.push(json!({ "node": asked.node, "role": asked.role, "error": error }));
-            }
-        }
+    let mut all = Reconcilers::default();
+    all.unreachable = Some(Vec::new());
+    for (asked, report) in asked.iter().zip(answers) {
+        all.add(&asked.node, asked.role, report);
     }
-    Ok(respond::ok(&json!({ "reconcilers": rows, "unreachable": unreachable })))
+    Ok(respond::ok(&all))
 }
 
 /// Lists the ports to query for a process. A dispatcher that hosts JobMasters has one port for each role.
@@ -91,8 +78,8 @@ fn targets_of(app: &AppState, key: &NodeKey, node: &Node) -> Vec<Target> {
     asked
 }
 
-async fn fetch_results(app: &AppState, asked: &Target) -> Result<Vec<LastResult>, String> {
-    let Some(address) = &asked.address else { return Ok(app.rounds.all()) };
+async fn fetch_results(app: &AppState, asked: &Target) -> Result<Reconcilers, String> {
+    let Some(address) = &asked.address else { return Ok(Reconcilers::local(app.rounds.all())) };
     let request = async {
         match &asked.url {
             Some(url) => app.nodes.get_json_from(address, url).await,
@@ -101,15 +88,7 @@ async fn fetch_results(app: &AppState, asked: &Target) -> Result<Vec<LastResult>
     };
     let response = tokio::time::timeout(QUERY_TIMEOUT, request).await;
     let response = response.map_err(|_| format!("no response from {address} within {QUERY_TIMEOUT:?}"))?;
-    let local: LocalResults =
-        serde_json::from_value(response.map_err(|error| error.to_string())?).map_err(|error| {
-            format!("failed to parse the response of {address}: {error}; it may run a different version")
-        })?;
-    Ok(local.reconcilers)
-}
-
-fn row(node: &str, result: &LastResult) -> Value {
-    let mut row = json!(result);
-    row["node"] = json!(node);
-    row
+    serde_json::from_value(response.map_err(|error| error.to_string())?).map_err(|error| {
+        format!("failed to parse the response of {address}: {error}; it may run a different version")
+    })
 }

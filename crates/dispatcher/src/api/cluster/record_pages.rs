@@ -3,32 +3,17 @@
 use axum::extract::{Request, State};
 use axum::response::Response;
 use flink_rest::respond;
-use records::listing::{Kind, Order};
-use utoipa::ToSchema;
+use records::listing::{ExportedPage, Kind, Order};
 
-use crate::api::cluster::stored_records::StoredRecord;
 use crate::api::openapi::list_parameters::{ListParameters, RunListParameters};
 use crate::api::paging::PageRequest;
 use crate::error::ApiError;
 use crate::state::AppState;
 
-/// The records of one page of a list.
-#[derive(ToSchema)]
-#[allow(dead_code, reason = "only describes the response")]
-struct RecordPage {
-    /// No record is older than this store revision.
-    revision: i64,
-    /// The records of the rows and of the nodes, and the unreadable records that were found, ordered by key.
-    #[schema(inline)]
-    records: Vec<StoredRecord>,
-    /// The cursor of the next page, or null on the last page.
-    cursor: Option<String>,
-}
-
 /// Reads the stored records of one page of runs and of their jobs.
 #[utoipa::path(get, path = "/records/runs", tag = "about", operation_id = "run_records",
     params(ListParameters, RunListParameters),
-    responses((status = 200, description = "The records", body = RecordPage)))]
+    responses((status = 200, description = "The records", body = ExportedPage)))]
 pub(crate) async fn runs(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     serve(&app, request, Kind::Runs).await
 }
@@ -36,7 +21,7 @@ pub(crate) async fn runs(State(app): State<AppState>, request: Request) -> Resul
 /// Reads the stored records of one page of jobs.
 #[utoipa::path(get, path = "/records/jobs", tag = "about", operation_id = "job_records",
     params(ListParameters),
-    responses((status = 200, description = "The records", body = RecordPage)))]
+    responses((status = 200, description = "The records", body = ExportedPage)))]
 pub(crate) async fn jobs(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     serve(&app, request, Kind::Jobs).await
 }

@@ -11,8 +11,7 @@ use records::Scope;
 use records::export::{Export, LiveExport, parse_selection};
 use records::jobs::JobIdPrefix;
 use records::live;
-use serde_json::{Value, json};
-use utoipa::ToSchema;
+use rest_model::{MatchingJobIds, RecordChanges};
 
 use crate::error::ApiError;
 use crate::limits::LONGEST_WAIT;
@@ -20,80 +19,12 @@ use crate::params::{number_of, parameters_of, wait_of};
 use crate::state::reader::StoreReader;
 use crate::state::{AppState, Freshness};
 
-/// Records as of one revision of the store.
-#[derive(ToSchema)]
-#[allow(dead_code, reason = "only describes the response")]
-struct Records {
-    /// The store revision at which the records were read.
-    revision: i64,
-    /// The selected records, ordered by key.
-    #[schema(inline)]
-    records: Vec<StoredRecord>,
-}
-
-/// A key and its record.
-#[derive(ToSchema)]
-#[schema(rename_all = "kebab-case")]
-#[allow(dead_code, reason = "only describes the response")]
-pub(super) struct StoredRecord {
-    /// The record's key in the store.
-    key: String,
-    /// The record in its stored format `v`, without a run's arguments, configuration and savepoint path.
-    value: Value,
-    /// The revision that created the key.
-    create_revision: i64,
-    /// The revision that last changed the key.
-    mod_revision: i64,
-    /// Whether the key is attached to a lease.
-    leased: bool,
-}
-
-/// Live work as of one revision of the store.
-#[derive(ToSchema)]
-#[allow(dead_code, reason = "only describes the response")]
-struct LiveRecords {
-    /// The store revision at which the records were read.
-    revision: i64,
-    /// The records, ordered by key.
-    #[schema(inline)]
-    records: Vec<StoredRecord>,
-    /// The number of stored records, including finished ones.
-    #[schema(inline)]
-    totals: RecordTotals,
-}
-
-/// The number of stored records.
-#[derive(ToSchema)]
-#[allow(dead_code, reason = "only describes the response")]
-struct RecordTotals {
-    /// All runs, including those of synchronous requests.
-    runs: u64,
-    /// All jobs.
-    jobs: u64,
-}
-
-/// The outcome of a wait.
-#[derive(ToSchema)]
-#[allow(dead_code, reason = "only describes the response")]
-struct RecordChanges {
-    /// True if a selected record may have changed; false if the wait timed out.
-    changed: bool,
-}
-
-/// The jobs whose id has a prefix.
-#[derive(ToSchema)]
-#[allow(dead_code, reason = "only describes the response")]
-struct MatchingJobIds {
-    /// The lowest ten ids, in ascending order.
-    jobids: Vec<String>,
-}
-
 /// Reads the stored records of runs, jobs, packages and nodes.
 ///
 /// The read is linearizable, and all records are from one revision.
 #[utoipa::path(get, path = "/records", tag = "about", operation_id = "records",
     params(("select" = String, Query, description = "Up to 16 keys and prefixes, separated by commas; a prefix ends with a slash")),
-    responses((status = 200, description = "The records", body = Records)))]
+    responses((status = 200, description = "The records", body = Export)))]
 pub async fn read(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let scope = scope_of(&parameters_of(&request, &["select"])?)?;
     Ok(respond::ok(&Export::of(&app.fresh(scope).await?)))
@@ -105,7 +36,7 @@ pub async fn read(State(app): State<AppState>, request: Request) -> Result<Respo
 /// and the nodes. Its cost does not grow with the number of finished runs.
 #[utoipa::path(get, path = "/records/live", tag = "about", operation_id = "live_records",
     params(("select" = Option<String>, Query, description = "Further keys and prefixes, as for /records")),
-    responses((status = 200, description = "The records", body = LiveRecords)))]
+    responses((status = 200, description = "The records", body = LiveExport)))]
 pub async fn read_live(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let query = parameters_of(&request, &["select"])?;
     let extra = if query.get("select").is_some() { scope_of(&query)? } else { Scope::default() };
@@ -133,7 +64,7 @@ pub async fn changes(State(app): State<AppState>, request: Request) -> Result<Re
         () = app.ending.cancelled() => true,
         waited = tokio::time::timeout(wait, change_after(&*app.kv, &scope, after)) => waited.is_ok(),
     };
-    Ok(respond::ok(&json!({ "changed": changed })))
+    Ok(respond::ok(&RecordChanges::from(changed)))
 }
 
 /// Finds jobs by a prefix of their id.
@@ -143,7 +74,7 @@ pub async fn changes(State(app): State<AppState>, request: Request) -> Result<Re
 pub async fn job_ids(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let prefix: JobIdPrefix =
         parameters_of(&request, &["prefix"])?.get("prefix").unwrap_or_default().parse()?;
-    Ok(respond::ok(&json!({ "jobids": prefix.find(&*app.kv).await? })))
+    Ok(respond::ok(&MatchingJobIds::from(prefix.find(&*app.kv).await?)))
 }
 
 fn scope_of(query: &Query) -> Result<Scope, ApiError> {

@@ -45,7 +45,7 @@ pub async fn run_application(
     }
     let key = JarKey { jar: id.clone() };
     let jar = app.fresh(Scope::default().and_key(&key)).await?.get(&key)?.ok_or_else(|| missing_jar(&id))?;
-    let file = file_of(&app, &jar.unit, &jar.digest, HeaderMap::new()).await?;
+    let file = file_of(&app, &jar.unit, None, &jar.digest, HeaderMap::new()).await?;
     let submitted = flink.run_application(&name_on_flink(&id), file.into_body(), &query, body).await;
     Ok(submitted.unwrap_or_else(failed))
 }

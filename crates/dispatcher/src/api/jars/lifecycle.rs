@@ -14,10 +14,11 @@ use records::keys::JarKey;
 use records::packages::{AddJar, add_jar, delete_jar, jars};
 use records::record::Jar;
 use records::{Failure, Scope};
+use rest_model::ErrorCode;
 
 use crate::api::jars::errors::missing_jar;
 use crate::body::json_body;
-use crate::error::{ApiError, needs_flink, of_failure};
+use crate::error::{ApiError, needs_flink, of_failure, with_code};
 use crate::flink_proxy;
 use crate::params::{actor_of, freshness_of, jar_id_in_path, raw_path};
 use crate::public_url::PublicUrl;
@@ -35,7 +36,7 @@ pub async fn upload(State(app): State<AppState>, request: Request) -> Result<Res
     let actor = actor_of(&request);
     let file = receive_jar(&app, request).await?;
     let info = inspect(&file).await;
-    let JarPackage { uuid, package, holders } = jar_deploy::deploy_jar_as(&app, "jar", &file, &actor).await?;
+    let JarPackage { uuid, package, holders } = jar_deploy::deploy_jar(&app, "jar", &file, &actor).await?;
     let id = format!("{uuid}_{}", file.name);
     let mut jar = Jar {
         unit: package.unit.clone(),
@@ -131,7 +132,11 @@ pub async fn delete(
     }
     let Some(jar) = view.get(&key)? else {
         let text = format!("File {id} does not exist in flink-web-upload.");
-        return Err(RestError::handler(StatusCode::BAD_REQUEST, text).into());
+        return Err(with_code(
+            RestError::handler(StatusCode::BAD_REQUEST, text),
+            ErrorCode::NoSuchJar.code(),
+        )
+        .into());
     };
     let scope = Scope::package(&jar.unit).and_key(&key);
     let deleted = app
@@ -169,7 +174,7 @@ pub async fn plan(
     let flink = app.flink.clone().ok_or_else(|| needs_flink(request.method(), &raw))?;
     let query = request.uri().query().unwrap_or_default().to_owned();
     let request = json_body(request).await?;
-    let file = file_of(&app, &jar.unit, &jar.digest, HeaderMap::new()).await?;
+    let file = file_of(&app, &jar.unit, None, &jar.digest, HeaderMap::new()).await?;
     if !file.status().is_success() {
         return Ok(file);
     }

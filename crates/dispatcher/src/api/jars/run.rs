@@ -6,21 +6,22 @@ use axum::extract::{Path, Request, State};
 use axum::response::{IntoResponse as _, Response};
 use cluster_member::body::is_multipart;
 use flink_rest::answers::JarRun;
-use flink_rest::{RestError, Route, query};
+use flink_rest::{RestError, Route, query, respond};
 use http::StatusCode;
 use records::keys::RunKey;
-use records::record::{FailureCause, Labels, RunResult};
+use records::record::{FailureCause, RunResult};
 use records::{Class, JobId, Scope, TriggerId};
-use serde_json::json;
+use rest_model::ErrorCode;
+use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::admission::fields::Fields;
-use crate::admission::submission::{Submission, stated_of};
-use crate::admission::warnings::{respond_with, warnings_of};
-use crate::admission::{Accepted, admit_run_as, detached};
+use crate::admission::submission::{AdmissionRequest, Submission, stated_of};
+use crate::admission::warnings::{warnings_of, with_warnings};
+use crate::admission::{Accepted, admit_detached};
 use crate::api::jars::errors::{COMPLETION, missing_jar};
 use crate::body::json_body;
-use crate::error::ApiError;
+use crate::error::{ApiError, has_code};
 use crate::limits::SYNC_RUN_WAIT;
 use crate::params::{actor_of, jar_id_in_path, raw_path};
 use crate::services::created::with_created;
@@ -28,6 +29,15 @@ use crate::services::wait::wait_until;
 use crate::state::AppState;
 
 const NOT_EXECUTED: &str = "Could not execute application.";
+
+/// Flink's response, with our warnings if there are any.
+#[derive(Serialize)]
+struct Created<'a> {
+    #[serde(flatten)]
+    run: JarRun,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    warnings: &'a [String],
+}
 
 /// Handles the request. The run continues if the client disconnects.
 pub async fn run(
@@ -38,17 +48,10 @@ pub async fn run(
     app.check_submit_enabled()?;
     let jar_id = jar_id_in_path(path, &raw_path(&request), request.method())?;
     let permit = app.room_for_a_run()?;
-    let actor = actor_of(&request);
-    let (submission, labels) = read(jar_id.clone(), request).await?;
-    let warnings = warnings_of(&submission.stated);
-    let admitting = app.clone();
-    let accepted = detached(async move {
-        let admitted = admit_run_as(&admitting, submission, true, &actor, &labels).await;
-        drop(permit);
-        admitted
-    });
-    let accepted = accepted.await;
-    let accepted = accepted.map_err(|error| to_flink_error(error, &jar_id))?;
+    let request = read(jar_id.clone(), request).await?;
+    let warnings = warnings_of(&request.submission.stated);
+    let accepted =
+        admit_detached(&app, request, permit).await.map_err(|error| to_flink_error(error, &jar_id))?;
     let response = respond_when_created(&app, &accepted, &warnings).await.into_response();
     Ok(with_created(response, format!("job {}", accepted.admitted.job)))
 }
@@ -60,7 +63,10 @@ async fn respond_when_created(
 ) -> Result<Response, ApiError> {
     let job = &accepted.admitted.job;
     match await_result(app, accepted).await? {
-        Some(RunResult::Jobid(job)) => Ok(respond_with(json!(JarRun { jobid: job.to_string() }), warnings)),
+        Some(RunResult::Jobid(job)) => {
+            let body = Created { run: JarRun { jobid: job.to_string() }, warnings };
+            Ok(with_warnings(respond::ok(&body), warnings))
+        }
         Some(RunResult::FailureCause(cause)) => Err(main_failed(job, &cause).into()),
         None => {
             let text = format!(
@@ -71,16 +77,18 @@ async fn respond_when_created(
     }
 }
 
-async fn read(jar_id: String, request: Request) -> Result<(Submission, Labels), RestError> {
+async fn read(jar_id: String, request: Request) -> Result<AdmissionRequest, RestError> {
+    let actor = actor_of(&request);
     if is_multipart(&request) {
         return Err(RestError::new(StatusCode::BAD_REQUEST, "File upload not allowed"));
     }
     let query = Fields::of_pairs(Route::JarsRun, query::pairs(request.uri().query())?)?;
     let body = Fields::of_body(Route::JarsRun, &json_body(request).await?)?;
-    let (request, labels) = query.merge(body)?.checked(Route::JarsRun)?;
+    let (request, options) = query.merge(body)?.checked(Route::JarsRun)?;
     let mut stated = stated_of(request)?;
     stated.jar_id = Some(jar_id);
-    Ok((Submission { trigger: None, stated, jar: None }, labels))
+    let submission = Submission { trigger: None, stated, jar: None };
+    Ok(AdmissionRequest { submission, options, actor, hidden: true })
 }
 
 /// Waits for the result of the hidden run. Returns `None` on timeout or shutdown.
@@ -99,7 +107,7 @@ fn to_flink_error(error: ApiError, jar_id: &str) -> ApiError {
     const INVOCATION: &str = "org.apache.flink.client.program.ProgramInvocationException: ";
     match error {
         ApiError::Rest(rest) if rest.status() == StatusCode::NOT_FOUND => missing_jar(jar_id).into(),
-        ApiError::Rest(rest) if rest.errors().iter().any(|text| text.contains("names no entry class")) => {
+        ApiError::Rest(rest) if has_code(&rest, ErrorCode::NoEntryClass) => {
             RestError::internal(format!(
                 "{COMPLETION}{INVOCATION}Neither a 'Main-Class', nor a 'program-class' entry was found in the jar \
                  file."

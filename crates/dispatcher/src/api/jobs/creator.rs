@@ -6,27 +6,17 @@ use flink_rest::{RestError, respond};
 use http::StatusCode;
 use records::keys::{FlinkJobKey, JobKey};
 use records::ownership::job_scope;
-use serde_json::{Value, json};
-use utoipa::ToSchema;
+use rest_model::{ErrorResponse, JobCreator};
 
-use crate::api::creator::with_creator;
-use crate::api::openapi::Refused;
 use crate::error::ApiError;
 use crate::params::{job_id_in_path, parameters_of};
 use crate::state::AppState;
-
-/// A job and its creator.
-#[derive(Debug, serde::Serialize, ToSchema)]
-struct JobCreator {
-    /// The job id.
-    jobid: String,
-}
 
 /// Returns the user who created a job.
 #[utoipa::path(get, path = "/jobs/{jobid}/creator", tag = "runs", operation_id = "job_creator",
     params(("jobid" = String, Path, description = "The job id: 32 hexadecimal digits")),
     responses((status = 200, description = "The job and its creator", body = JobCreator),
-        (status = 404, description = "The store has no record of the job", body = Refused)))]
+        (status = 404, description = "The store has no record of the job", body = ErrorResponse)))]
 pub(crate) async fn creator(
     State(app): State<AppState>,
     Path(id): Path<String>,
@@ -35,10 +25,9 @@ pub(crate) async fn creator(
     let id = job_id_in_path(&id).map_err(RestError::in_own_words)?;
     parameters_of(&request, &[])?;
     let view = app.fresh(job_scope(&id)).await?;
-    let object: Value = json!(JobCreator { jobid: id.to_string() });
     match (view.get(&JobKey::new(&id))?, view.get(&FlinkJobKey::new(&id))?) {
-        (Some(job), _) => Ok(respond::ok(&with_creator(object, &job.value))),
-        (None, Some(job)) => Ok(respond::ok(&with_creator(object, &job.value))),
+        (Some(job), _) => Ok(respond::ok(&JobCreator::new(id, &job.value))),
+        (None, Some(job)) => Ok(respond::ok(&JobCreator::new(id, &job.value))),
         (None, None) => Err(RestError::new(StatusCode::NOT_FOUND, format!("there is no job {id}")).into()),
     }
 }

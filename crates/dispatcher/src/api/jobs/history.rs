@@ -5,9 +5,8 @@ use axum::response::Response;
 use flink_rest::{RestError, respond};
 use http::StatusCode;
 use records::history::Timeline;
-use serde_json::json;
+use rest_model::ErrorResponse;
 
-use crate::api::openapi::Refused;
 use crate::error::ApiError;
 use crate::params::{job_id_in_path, parameters_of, stale_of};
 use crate::services::history::of_job;
@@ -18,7 +17,7 @@ use crate::state::AppState;
     params(("jobid" = String, Path, description = "The job id: 32 hexadecimal digits"),
         ("stale" = Option<bool>, Query, description = "Allow any replica to serve the read, which may return stale data")),
     responses((status = 200, description = "The job's timeline", body = Timeline),
-        (status = 404, description = "The job does not exist, has expired, or was not submitted as a run", body = Refused)))]
+        (status = 404, description = "The job does not exist, has expired, or was not submitted as a run", body = ErrorResponse)))]
 pub(crate) async fn history(
     State(app): State<AppState>,
     Path(id): Path<String>,
@@ -28,5 +27,5 @@ pub(crate) async fn history(
     let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
     let missing = || RestError::new(StatusCode::NOT_FOUND, format!("there is no job {id}"));
     let timeline = of_job(&app, &id, freshness).await?.ok_or_else(missing)?;
-    Ok(respond::ok(&json!(timeline)))
+    Ok(respond::ok(&timeline))
 }

@@ -8,12 +8,16 @@ use axum::response::Response;
 use cluster_member::now_ms;
 use flink_rest::answers::JobFacts;
 use futures_util::stream::try_unfold;
+use records::TriggerId;
 use records::listing::{AllJobs, Kind, Order, Row};
+use records::ownership::Owned as _;
+use rest_model::JobSummary;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::api::jobs::lookup::facts;
 use crate::api::long_list;
-use crate::api::paging::{FILTER_PARAMETERS, PageRequest, has_parameter, with_summary};
+use crate::api::paging::{FILTER_PARAMETERS, PageRequest, has_parameter};
 use crate::error::ApiError;
 use crate::flink_proxy::FlinkJobs;
 use crate::params::freshness_of;
@@ -28,6 +32,19 @@ struct Format {
     id: &'static str,
     /// Builds a row, given the current time.
     row: fn(&JobFacts, u64) -> Value,
+}
+
+/// A row in Flink's format, with the fields that a filtered list adds.
+#[derive(Serialize)]
+#[serde(rename_all = "kebab-case")]
+struct FilteredRow<'a> {
+    #[serde(flatten)]
+    flink: Value,
+    request_id: &'a TriggerId,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    created_by: Option<&'a str>,
+    #[serde(flatten)]
+    summary: JobSummary,
 }
 
 /// Handles `GET /jobs`, which lists the id and state of each job.
@@ -48,8 +65,17 @@ async fn serve(app: &AppState, request: Request, format: Format) -> Result<Respo
     let wanted = PageRequest::parse(&request, Kind::Jobs, Order::Newest)?;
     let page = wanted.read(app).await?;
     let now = now_ms();
-    let row =
-        |row: &Row| Some(with_summary((format.row)(&facts(row.job.as_ref()?), now), row, &page.view, now));
+    let row = |row: &Row| {
+        let job = row.job.as_ref()?;
+        let (flink, summary) = ((format.row)(&facts(job), now), JobSummary::of(row, &page.view, now));
+        // As a `Value`, a row has `name` once although both parts may have it.
+        Some(json!(FilteredRow {
+            flink,
+            request_id: &row.trigger,
+            created_by: job.job.created_by(),
+            summary
+        }))
+    };
     let jobs: Vec<Value> = page.rows.iter().filter_map(row).collect();
     Ok(wanted.respond(&page, &json!({ "jobs": jobs })))
 }

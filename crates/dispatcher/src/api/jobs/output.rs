@@ -3,8 +3,8 @@
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use flink_rest::RestError;
+use rest_model::ErrorResponse;
 
-use crate::api::openapi::Refused;
 use crate::error::ApiError;
 use crate::params::{job_id_in_path, number_of, parameters_of};
 use crate::services;
@@ -25,8 +25,8 @@ use crate::state::AppState;
             ("x-log-offset" = u64, description = "The offset at which the response starts. It is higher than requested if that part was dropped"),
             ("x-log-size" = u64, description = "The current length of the stream in bytes"),
             ("x-log-tail-only" = String, description = "`true` if the node could not serve the output, and the response is from its stored last 4 KiB"))),
-        (status = 404, description = "The job or the attempt does not exist", body = Refused),
-        (status = 503, description = "The node that has the output is down, and no tail is stored", body = Refused)))]
+        (status = 404, description = "The job or the attempt does not exist", body = ErrorResponse),
+        (status = 503, description = "The node that has the output is down, and no tail is stored", body = ErrorResponse)))]
 pub async fn output(
     State(app): State<AppState>,
     Path((id, attempt, stream)): Path<(String, String, String)>,

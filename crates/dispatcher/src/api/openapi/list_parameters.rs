@@ -1,8 +1,6 @@
-//! Describes the parameters of the filtered lists, and the fields that they add to a row.
+//! Describes the parameters of the filtered lists.
 
-use std::collections::BTreeMap;
-
-use utoipa::{IntoParams, ToSchema};
+use utoipa::IntoParams;
 
 /// The parameters of a list of runs or jobs.
 #[derive(IntoParams)]
@@ -38,33 +36,4 @@ pub(crate) struct ListParameters {
 pub(crate) struct RunListParameters {
     /// Return only IN_PROGRESS or only COMPLETED runs
     status: Option<String>,
-}
-
-/// The fields that a filtered list adds to [`super::RunRow`].
-#[derive(ToSchema)]
-#[schema(rename_all = "kebab-case")]
-#[allow(dead_code, reason = "only describes the response")]
-pub(super) struct RunSummary {
-    /// In a filtered list: ACCEPTED, STAGING, LAUNCHING, SUBMITTED or COMPLETED.
-    phase: String,
-    /// In a filtered list: the id of the run's job.
-    jobid: String,
-    /// In a filtered list: the job's state, or null if its record has expired.
-    job_state: Option<String>,
-    /// In a filtered list: the job's name.
-    name: Option<String>,
-    /// In a filtered list: the node that owns the job or, once the job has ended, the node of its last attempt.
-    node: Option<String>,
-    /// In a filtered list: the number of attempts so far.
-    attempts: u32,
-    /// In a filtered list: the job's labels.
-    labels: BTreeMap<String, String>,
-    /// In a filtered list: the admission time, in milliseconds since the Unix epoch.
-    accepted_at: u64,
-    /// In a filtered list: when the run completed, in milliseconds since the Unix epoch.
-    completed_at: Option<u64>,
-    /// In a filtered list: when the job ended, in milliseconds since the Unix epoch.
-    ended_at: Option<u64>,
-    /// In a filtered list: what the job waits for, or why it failed.
-    reason: Option<String>,
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
-use cluster_member::node_api::{Verified, WHOLE};
+use cluster_member::node_api::{Verified, VerifiedFile, WHOLE};
 use flink_rest::respond;
 use futures_util::future::join_all;
 use http::StatusCode;
@@ -20,24 +20,14 @@ use records::keys::{CopyKey, NodeKey, UnitKey, below, encode_segment, encode_val
 use records::packages::ready_package;
 use records::record::Unit;
 use records::{Class, Rejection, Scope, UnitId, View};
-use serde::Serialize;
-use serde_json::{Value, json};
+use rest_model::{Checked, ErrorResponse, FileRow, RepairRow};
 
-use crate::api::openapi::{Checked, Refused, UnitPath};
+use crate::api::openapi::inputs::UnitPath;
 use crate::error::ApiError;
 use crate::limits::{CHECK_ANSWER, CHECK_BYTES_PER_SECOND, CHECK_LONGEST};
 use crate::params::{flag_of, parameters_of, timeout_of};
+use crate::services::jar_deploy::text_of;
 use crate::state::AppState;
-
-/// A finding for one file on one node. An intact copy has a single row with the file `*`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-struct Row {
-    node: String,
-    file: String,
-    state: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    detail: Option<String>,
-}
 
 /// A node that has a record of a copy of the package.
 struct Holder {
@@ -50,8 +40,8 @@ struct Holder {
 
 /// The findings of one node.
 struct NodeReport {
-    rows: Vec<Row>,
-    repair: Option<Value>,
+    rows: Vec<FileRow>,
+    repair: Option<RepairRow>,
 }
 
 /// Verifies a package's checksums on every node.
@@ -62,8 +52,8 @@ struct NodeReport {
     params(UnitPath, ("repair" = Option<bool>, Query, description = "Replace damaged copies"),
         ("timeout_ms" = Option<u64>, Query, description = "The timeout for each node. Defaults to 30 seconds plus one second for every 16 MiB")),
     responses((status = 200, description = "The findings for each copy", body = Checked),
-        (status = 404, description = "The package does not exist", body = Refused),
-        (status = 409, description = "UNIT_NOT_READY or CHANGED_DURING_CHECK", body = Refused)))]
+        (status = 404, description = "The package does not exist", body = ErrorResponse),
+        (status = 409, description = "UNIT_NOT_READY or CHANGED_DURING_CHECK", body = ErrorResponse)))]
 pub async fn check(
     State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
@@ -84,18 +74,11 @@ pub async fn check(
     let reports = join_all(requests).await;
     let after = app.fresh(Scope::package(&unit)).await?;
     unchanged(&unit, &found, after.get(&UnitKey::new(&unit))?.as_ref())?;
-    let repairs: Vec<&Value> = reports.iter().filter_map(|response| response.repair.as_ref()).collect();
-    let rows: Vec<&Row> = reports.iter().flat_map(|response| &response.rows).collect();
-    let clean = !rows.is_empty() && rows.iter().all(|row| row.state == "OK");
-    tracing::info!(package = %unit, clean, nodes = holders.len(), repair, "verified the package's copies");
-    let mut body = json!({
-        "name": name, "version": version, "op": package.op, "digest": found.manifest, "files": found.files,
-        "bytes": found.bytes, "clean": clean, "rows": rows,
-    });
-    if repair {
-        body["repair"] = json!(repairs);
-    }
-    Ok(respond::ok(&body))
+    let repairs = repair.then(|| reports.iter().filter_map(|report| report.repair.clone()).collect());
+    let rows = reports.into_iter().flat_map(|report| report.rows).collect();
+    let checked = Checked::new(unit.clone(), found.value, rows, repairs);
+    tracing::info!(package = %unit, clean = checked.clean, nodes = holders.len(), repair, "verified the package's copies");
+    Ok(respond::ok(&checked))
 }
 
 /// Returns the default timeout for a node to verify a package of this size.
@@ -136,8 +119,7 @@ async fn verify_copy(
     repair: bool,
     limit: Duration,
 ) -> NodeReport {
-    let whole =
-        |state, detail: Option<String>| Row { node: holder.node.clone(), file: WHOLE.into(), state, detail };
+    let whole = |state: &str, detail| FileRow::new(&holder.node, WHOLE, state, detail);
     let only = |row| NodeReport { rows: vec![row], repair: None };
     let Some(address) = &holder.address else {
         return only(whole("UNREACHABLE", Some("the node is not alive".into())));
@@ -147,8 +129,7 @@ async fn verify_copy(
     let response = match app.nodes.post(address, &path, limit).await {
         Ok(response) if response.status == StatusCode::OK => response.body,
         Ok(response) => {
-            let text = response.body["errors"][0].as_str().map(str::to_owned);
-            let text = text.unwrap_or_else(|| response.body.to_string());
+            let text = text_of(&response.body);
             return only(whole(
                 "UNREACHABLE",
                 Some(format!("the node responded with {}: {text}", response.status.as_u16())),
@@ -162,20 +143,12 @@ async fn verify_copy(
             return only(whole("UNREACHABLE", Some(format!("failed to parse the node's response: {error}"))));
         }
     };
-    let mut rows: Vec<Row> = verified
-        .rows
-        .into_iter()
-        .map(|row| Row {
-            node: holder.node.clone(),
-            file: row.file,
-            state: row.state.as_str(),
-            detail: row.detail,
-        })
-        .collect();
+    let row = |row: VerifiedFile| FileRow::new(&holder.node, &row.file, row.state.as_str(), row.detail);
+    let mut rows: Vec<_> = verified.rows.into_iter().map(row).collect();
     if verified.left_off > 0
         && let Some(last) = rows.last()
     {
-        rows.push(whole(last.state, Some(format!("and {} more files", verified.left_off))));
+        rows.push(whole(&last.state, Some(format!("and {} more files", verified.left_off))));
     }
     if rows.is_empty() {
         rows.push(whole("OK", None));
@@ -185,8 +158,6 @@ async fn verify_copy(
             row.detail = Some(format!("the copy is recorded as {recorded_state}"));
         });
     }
-    let repair = verified
-        .repair
-        .map(|repair| json!({ "node": holder.node, "state": repair.state, "uses": repair.uses }));
+    let repair = verified.repair.map(|repair| RepairRow::new(&holder.node, repair.state, repair.uses));
     NodeReport { rows, repair }
 }

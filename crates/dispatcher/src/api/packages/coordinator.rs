@@ -6,13 +6,15 @@ use cluster_member::node_api::{MAX_FILE_LIST_BYTES, NodeError, NodeResponse};
 use flink_rest::{RestError, respond};
 use http::StatusCode;
 use records::keys::encode_segment;
-use records::packages::{stalled, standby};
+use records::packages::{PackageStatus, stalled, standby};
 use records::{Scope, UnitId};
+use rest_model::ErrorCode;
+use serde::Deserialize as _;
 
 use crate::body::text_body;
 use crate::error;
 use crate::error::ApiError;
-use crate::services::holders::{holders_in, warn_if_under_replicated};
+use crate::services::holders::warn_if_under_replicated;
 use crate::state::AppState;
 
 /// Returns the address of a server node that responds to a probe. The probe is needed because a streamed body cannot be
@@ -53,8 +55,10 @@ async fn first_reachable(app: &AppState, preferred: Option<String>) -> Result<St
 /// nodes.
 pub fn created(unit: &UnitId, reply: &NodeResponse) -> Response {
     let response = respond::json(reply.status, &reply.body);
-    match reply.status {
-        StatusCode::OK => warn_if_under_replicated(response, &unit.to_string(), &holders_in(&reply.body)),
+    match PackageStatus::deserialize(&reply.body) {
+        Ok(status) if reply.status == StatusCode::OK => {
+            warn_if_under_replicated(response, &unit.to_string(), &status.holders())
+        }
         _ => response,
     }
 }
@@ -76,7 +80,7 @@ pub async fn begin(
 /// Returns the 502 for a change that a node did not respond to, whose outcome is unknown.
 pub fn unknown(error: &NodeError, unit: &UnitId) -> RestError {
     let text = format!("{error}; outcome unknown: check GET /icp/{}/{}", unit.name, unit.version);
-    RestError::new(StatusCode::BAD_GATEWAY, text)
+    error::with_code(RestError::new(StatusCode::BAD_GATEWAY, text), ErrorCode::CoordinatorLost.code())
 }
 
 /// Returns the package's path in the node API.

@@ -11,10 +11,11 @@ use records::nodes::servers_line;
 use records::packages::{Found, Published, Refs, node_packages, refs as plan_refs};
 use records::record::Capability;
 use records::{Rejection, Scope, UnitId, View};
+use rest_model::{ErrorResponse, NodePackages, Pulled};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::api::openapi::{NodePackages, Pulled, Refused, UnitPath};
+use crate::api::openapi::inputs::UnitPath;
 use crate::error::ApiError;
 use crate::limits::{DEPLOY_DEADLINE, NODE_ANSWER};
 use crate::params::{parameters_of, stale_of, timeout_of};
@@ -24,7 +25,7 @@ use crate::state::AppState;
 #[utoipa::path(get, path = "/icp/{name}/{version}/refs", tag = "packages", operation_id = "icp_refs",
     params(UnitPath, ("stale" = Option<bool>, Query, description = "Allow any replica to serve the read, which may return stale data")),
     responses((status = 200, description = "The package's references", body = Refs),
-        (status = 404, description = "The package does not exist", body = Refused)))]
+        (status = 404, description = "The package does not exist", body = ErrorResponse)))]
 pub async fn refs(
     State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
@@ -43,10 +44,10 @@ pub async fn refs(
     params(UnitPath, ("node" = String, Query, description = "The server node that fetches the package"),
         ("timeout_ms" = Option<u64>, Query, description = "The timeout in milliseconds. Defaults to 5 minutes")),
     responses((status = 200, description = "The node holds the package", body = Pulled),
-        (status = 404, description = "The package or the node does not exist", body = Refused),
-        (status = 409, description = "UNIT_NOT_READY or OCCUPIED", body = Refused),
-        (status = 502, description = "NO_SOURCE: no live node could provide the files", body = Refused),
-        (status = 504, description = "TIMEOUT: the node continues the transfer in the background", body = Refused)))]
+        (status = 404, description = "The package or the node does not exist", body = ErrorResponse),
+        (status = 409, description = "UNIT_NOT_READY or OCCUPIED", body = ErrorResponse),
+        (status = 502, description = "NO_SOURCE: no live node could provide the files", body = ErrorResponse),
+        (status = 504, description = "TIMEOUT: the node continues the transfer in the background", body = ErrorResponse)))]
 pub async fn pull(
     State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
@@ -113,7 +114,7 @@ fn server_address(view: &View, name: &str) -> Result<String, ApiError> {
 #[utoipa::path(get, path = "/nodes/{node}/icp", tag = "nodes", operation_id = "node_icp",
     params(("node" = String, Path, description = "The node's name"), ("stale" = Option<bool>, Query, description = "Allow any replica to serve the read, which may return stale data")),
     responses((status = 200, description = "The node's packages", body = NodePackages),
-        (status = 404, description = "The node does not exist", body = Refused)))]
+        (status = 404, description = "The node does not exist", body = ErrorResponse)))]
 pub async fn on_node(
     State(app): State<AppState>,
     Path(node): Path<String>,
@@ -150,9 +151,10 @@ pub async fn on_node(
         let text = format!("there is no node {node}; {}", servers_line(&view)?);
         return Err(Rejection::not_found(text).into());
     }
-    Ok(respond::ok(&json!({
-        "node": node, "status": status, "packages": packages, "disk-error": disk_error,
-    })))
+    let mut body = NodePackages::default();
+    (body.node, body.status, body.packages, body.disk_error) =
+        (node, status.to_owned(), packages, disk_error);
+    Ok(respond::ok(&body))
 }
 
 /// One entry of a node's `GET /packages`.

@@ -4,11 +4,12 @@ use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use http::header;
 use records::UnitId;
+use rest_model::ErrorResponse;
 
-use crate::api::openapi::{Refused, UnitPath};
+use crate::api::openapi::inputs::UnitPath;
 use crate::error::ApiError;
 use crate::params::parameters_of;
-use crate::services::download::file_of_op;
+use crate::services::download::file_of;
 use crate::state::AppState;
 
 /// Downloads one file of a package.
@@ -20,10 +21,10 @@ use crate::state::AppState;
         ("range" = Option<String>, Header, description = "`bytes=N-` starts the download at offset N")),
     responses((status = 200, description = "The file's content", content_type = "application/octet-stream", body = Vec<u8>),
         (status = 206, description = "The file's content from the requested offset", content_type = "application/octet-stream", body = Vec<u8>),
-        (status = 404, description = "The package does not exist or does not contain the file", body = Refused),
-        (status = 409, description = "UNIT_NOT_READY", body = Refused),
-        (status = 416, description = "RANGE: the offset is beyond the end of the file", body = Refused),
-        (status = 502, description = "No live node could provide the file", body = Refused)))]
+        (status = 404, description = "The package does not exist or does not contain the file", body = ErrorResponse),
+        (status = 409, description = "UNIT_NOT_READY", body = ErrorResponse),
+        (status = 416, description = "RANGE: the offset is beyond the end of the file", body = ErrorResponse),
+        (status = 502, description = "No live node could provide the file", body = ErrorResponse)))]
 pub async fn file(
     State(app): State<AppState>,
     Path((name, version, digest)): Path<(String, String, String)>,
@@ -37,5 +38,5 @@ pub async fn file(
         .map(|range| (header::RANGE, range.clone()))
         .into_iter()
         .collect();
-    file_of_op(&app, &unit, query.get("op"), &digest, range).await
+    file_of(&app, &unit, query.get("op"), &digest, range).await
 }

@@ -11,15 +11,15 @@ use http::{StatusCode, header};
 use records::damaged::salvage_package;
 use records::keys::{UnitKey, encode_value};
 use records::names::LATEST;
+use records::ownership::Owned as _;
 use records::packages::{
     PackageStatus, Remove, check_abortable, force_remove_as, package_status, packages, preview,
     remove as plan_remove, resolve, versions_status,
 };
 use records::{Rejection, Scope, UnitId, View};
-use serde_json::{Value, json};
+use rest_model::{Begun, ErrorResponse, FileList, Package, Packages, Removed};
 
-use crate::api::creator::with_creator;
-use crate::api::openapi::{Begun, FileListWithModes, FilesForm, Packages, Refused, Removed, UnitPath};
+use crate::api::openapi::inputs::{FilesForm, UnitPath};
 use crate::api::packages::coordinator;
 use crate::api::packages::coordinator::{created, reachable_server};
 use crate::error::{ApiError, not_owner, of_failure};
@@ -39,13 +39,13 @@ const CREATE_PARAMETERS: &[&str] = &["nodes", "timeout_ms", "request", "private"
         ("timeout_ms" = Option<u64>, Query, description = "The timeout in milliseconds. Defaults to 5 minutes"),
         ("request" = Option<String>, Query, description = "An idempotency key: a retry with the same key refers to the same create, and resumes it if its coordinator was lost"),
         ("private" = Option<bool>, Query, description = "Remove the package automatically once no job uses it")),
-    request_body(content((FilesForm = "multipart/form-data"), (FileListWithModes = "application/json"))),
+    request_body(content((FilesForm = "multipart/form-data"), (FileList = "application/json"))),
     responses((status = 200, description = "The package is READY. If it already existed with the same content, its copies were verified and repaired", body = PackageStatus),
         (status = 202, description = "The file list was accepted; upload the files in `missing`", body = Begun),
-        (status = 400, description = "An invalid name, version or path, an exceeded limit, or a malformed body", body = Refused),
-        (status = 409, description = "EXISTS (with different content), IN_PROGRESS, REMOVING or NAME_CASE. UNIT_NOT_READY: the package exists but has no intact copy; send the files as a form", body = Refused),
-        (status = 503, description = "No server node is available, or the outcome is unknown", body = Refused),
-        (status = 507, description = "ENOSPC: a node's disk is full, and the create was rolled back on every node", body = Refused)))]
+        (status = 400, description = "An invalid name, version or path, an exceeded limit, or a malformed body", body = ErrorResponse),
+        (status = 409, description = "EXISTS (with different content), IN_PROGRESS, REMOVING or NAME_CASE. UNIT_NOT_READY: the package exists but has no intact copy; send the files as a form", body = ErrorResponse),
+        (status = 503, description = "No server node is available, or the outcome is unknown", body = ErrorResponse),
+        (status = 507, description = "ENOSPC: a node's disk is full, and the create was rolled back on every node", body = ErrorResponse)))]
 pub async fn create(
     State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
@@ -86,7 +86,7 @@ pub async fn create(
 pub async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
     let view = app.view(Scope::packages(), freshness).await?;
-    Ok(respond::ok(&json!({ "packages": describe_all(&view, &packages(&view)?)? })))
+    Ok(respond::ok(&describe_all(&view, packages(&view)?)?))
 }
 
 /// Lists the versions of a package.
@@ -101,14 +101,14 @@ pub async fn versions(
     records::names::check_name(&name)?;
     let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
     let view = app.view(Scope::packages(), freshness).await?;
-    Ok(respond::ok(&json!({ "packages": describe_all(&view, &versions_status(&view, &name)?)? })))
+    Ok(respond::ok(&describe_all(&view, versions_status(&view, &name)?)?))
 }
 
 /// Returns the status of a package.
 #[utoipa::path(get, path = "/icp/{name}/{version}", tag = "packages", operation_id = "icp_status",
     params(UnitPath, ("stale" = Option<bool>, Query, description = "Allow any replica to serve the read, which may return stale data")),
-    responses((status = 200, description = "The package's status, with the state of its copy on each node", body = PackageStatus),
-        (status = 404, description = "The package does not exist", body = Refused)))]
+    responses((status = 200, description = "The package's status, with the state of its copy on each node", body = Package),
+        (status = 404, description = "The package does not exist", body = ErrorResponse)))]
 pub async fn status(
     State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
@@ -122,16 +122,20 @@ pub async fn status(
         UnitId::new(&name, &version)?
     };
     let view = app.view(Scope::package(&unit), freshness).await?;
-    Ok(respond::ok(&describe(&view, &package_status(&view, &unit)?)?))
+    Ok(respond::ok(&describe(&view, package_status(&view, &unit)?)?))
 }
 
-fn describe(view: &View, package: &PackageStatus) -> Result<Value, Rejection> {
-    let record = view.get(&UnitKey::new(&UnitId::new(&package.name, &package.version)?))?;
-    Ok(record.iter().fold(json!(package), |object, record| with_creator(object, &record.value)))
+fn describe(view: &View, status: PackageStatus) -> Result<Package, Rejection> {
+    let record = view.get(&UnitKey::new(&UnitId::new(&status.name, &status.version)?))?;
+    Ok(Package::new(status, record.as_ref().and_then(|record| record.created_by())))
 }
 
-fn describe_all(view: &View, packages: &[PackageStatus]) -> Result<Vec<Value>, Rejection> {
-    packages.iter().map(|package| describe(view, package)).collect()
+fn describe_all(view: &View, packages: Vec<PackageStatus>) -> Result<Packages, Rejection> {
+    packages
+        .into_iter()
+        .map(|status| describe(view, status))
+        .collect::<Result<Vec<_>, _>>()
+        .map(Packages::from)
 }
 
 /// Removes a package.
@@ -144,8 +148,8 @@ fn describe_all(view: &View, packages: &[PackageStatus]) -> Result<Vec<Value>, R
         ("op" = Option<String>, Query, description = "Remove the package only if this operation created it"),
         ("dry-run" = Option<bool>, Query, description = "Report the effects without changing anything")),
     responses((status = 200, description = "The removal has started, or its preview with `dry-run`", body = Removed),
-        (status = 404, description = "The package does not exist", body = Refused),
-        (status = 409, description = "IN_PROGRESS, or `op` does not match. WRONG_STATE: `abort` came too late", body = Refused)))]
+        (status = 404, description = "The package does not exist", body = ErrorResponse),
+        (status = 409, description = "IN_PROGRESS, or `op` does not match. WRONG_STATE: `abort` came too late", body = ErrorResponse)))]
 pub async fn remove(
     State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
@@ -171,7 +175,7 @@ pub async fn remove(
     if flag_of(&query, "dry-run")? {
         let view = app.fresh(Scope::package(&unit)).await?;
         check_mode(&view)?;
-        return Ok(respond::ok(&preview(&view, &intent, forced)?));
+        return Ok(respond::ok(&Removed::DryRun(preview(&view, &intent, forced)?)));
     }
     let status_route = format!("GET /icp/{name}/{version}");
     let (actor, key) = (actor_of(&request), UnitKey::new(&unit));
@@ -201,8 +205,5 @@ pub async fn remove(
     };
     let removal = removal.map_err(|failure| of_failure(failure, &status_route))?.answer;
     tracing::info!(package = %unit, forced, "package removal started");
-    Ok(respond::ok(&json!({
-        "name": name, "version": version, "status": removal.state, "op": removal.op,
-        "holders": removal.refs.holders(), "refs": removal.refs,
-    })))
+    Ok(respond::ok(&Removed::Begun(removal.into())))
 }

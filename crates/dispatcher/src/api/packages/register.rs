@@ -13,9 +13,10 @@ use http::StatusCode;
 use records::keys::encode_value;
 use records::packages::is_coordinated;
 use records::{Scope, UnitId};
+use rest_model::{ErrorResponse, Registered};
 use tokio::time::{Instant, sleep};
 
-use crate::api::openapi::{Refused, Registered, UnitPath};
+use crate::api::openapi::inputs::UnitPath;
 use crate::api::packages::coordinator::unknown;
 use crate::error;
 use crate::error::ApiError;
@@ -43,8 +44,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
         ("expect" = Option<String>, Query, description = "The manifest digest that the files must have"),
         ("timeout_ms" = Option<u64>, Query, description = "The timeout in milliseconds. Defaults to 5 minutes")),
     responses((status = 200, description = "The package is READY", body = Registered),
-        (status = 404, description = "CONTENT_MISSING: no node has any file", body = Refused),
-        (status = 409, description = "NOT_EQUAL or UNUSABLE, with `rows`; EXISTS, IN_PROGRESS or REMOVING", body = Refused)))]
+        (status = 404, description = "CONTENT_MISSING: no node has any file", body = ErrorResponse),
+        (status = 409, description = "NOT_EQUAL or UNUSABLE, with `rows`; EXISTS, IN_PROGRESS or REMOVING", body = ErrorResponse)))]
 pub async fn register(
     State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,

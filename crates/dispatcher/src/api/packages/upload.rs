@@ -9,8 +9,9 @@ use http::StatusCode;
 use records::keys::{NodeKey, UnitKey, encode_segment, encode_value};
 use records::record::{Unit, UnitState};
 use records::{Scope, UnitId, nodes};
+use rest_model::{ErrorResponse, Missing, Received};
 
-use crate::api::openapi::{Missing, Received, Refused, UnitPath};
+use crate::api::openapi::inputs::UnitPath;
 use crate::api::packages::coordinator::path_of;
 use crate::error::{self, ApiError};
 use crate::params::{number_of, parameters_of};
@@ -20,9 +21,9 @@ use crate::state::AppState;
 #[utoipa::path(get, path = "/icp/{name}/{version}/upload", tag = "packages", operation_id = "icp_upload",
     params(UnitPath, ("op" = String, Query, description = "The operation id from the create's response")),
     responses((status = 200, description = "The files that remain to be uploaded", body = Missing),
-        (status = 404, description = "The operation is unknown or has ended; repeat the create with its request id to get the outcome", body = Refused),
-        (status = 409, description = "The package is no longer being created", body = Refused),
-        (status = 503, description = "The coordinator was lost; repeat the create with its request id to continue on another node", body = Refused)))]
+        (status = 404, description = "The operation is unknown or has ended; repeat the create with its request id to get the outcome", body = ErrorResponse),
+        (status = 409, description = "The package is no longer being created", body = ErrorResponse),
+        (status = 503, description = "The coordinator was lost; repeat the create with its request id to continue on another node", body = ErrorResponse)))]
 pub async fn missing(
     State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
@@ -44,10 +45,10 @@ pub async fn missing(
         ("offset" = Option<u64>, Query, description = "The offset of the body's first byte. It must equal `received`, and defaults to 0")),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
     responses((status = 200, description = "The bytes were stored", body = Received),
-        (status = 400, description = "The body exceeds the listed size, or was interrupted (BROKEN); resume at `received`", body = Refused),
-        (status = 404, description = "The operation is unknown, or the hash is not in its file list", body = Refused),
-        (status = 409, description = "OFFSET: resume at the offset in the message. OVER: the create has ended, or another upload of the file replaced this one", body = Refused),
-        (status = 422, description = "HASH: the content does not match the hash and was discarded", body = Refused)))]
+        (status = 400, description = "The body exceeds the listed size, or was interrupted (BROKEN); resume at `received`", body = ErrorResponse),
+        (status = 404, description = "The operation is unknown, or the hash is not in its file list", body = ErrorResponse),
+        (status = 409, description = "OFFSET: resume at the offset in the message. OVER: the create has ended, or another upload of the file replaced this one", body = ErrorResponse),
+        (status = 422, description = "HASH: the content does not match the hash and was discarded", body = ErrorResponse)))]
 pub async fn put_file(
     State(app): State<AppState>,
     Path((name, version, digest)): Path<(String, String, String)>,

@@ -26,14 +26,9 @@ use crate::state::AppState;
 #[doc(alias = "RestEndpoint")]
 pub type RestService = BoxCloneSyncService<Request, Response, std::convert::Infallible>;
 
-/// Builds the REST service without authentication.
-pub fn service(app: AppState, metrics: Metrics, readiness: Readiness) -> RestService {
-    service_with(app, metrics, readiness, None, |router| router)
-}
-
 /// Builds the REST service. A `gate` decides on every request, including those that match no route. `extend`
 /// adds routes that enforce access control themselves.
-pub(crate) fn service_with(
+pub(crate) fn service(
     app: AppState,
     metrics: Metrics,
     readiness: Readiness,

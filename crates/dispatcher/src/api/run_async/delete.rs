@@ -10,17 +10,16 @@ use cluster_member::now_ms;
 use flink_rest::respond;
 use http::StatusCode;
 use records::damaged::{is_job_damaged, is_run_damaged, run_scope, salvage_run};
-use records::keys::{JobOwnerKey, PinKey, RunKey, RunTokenKey};
+use records::keys::{JobOwnerKey, PinKey, RunKey};
 use records::ownership::Actor;
 use records::record::Phase;
-use records::runs::{Delete, Deleted, delete as plan_delete, is_settled};
+use records::runs::{Delete, Deleted, delete as plan_delete, is_settled, job_of};
 use records::{JobId, Scope, TriggerId};
-use serde_json::json;
+use rest_model::{Cancelling, ErrorResponse};
 use tokio::time::Instant;
 
 use crate::admission::detached;
 use crate::admission::submission::parse_trigger;
-use crate::api::openapi::{Cancelling, Refused};
 use crate::api::run_async::response::not_found;
 use crate::error::{ApiError, of_failure};
 use crate::limits::CANCEL_WAIT;
@@ -38,7 +37,7 @@ use crate::state::AppState;
         ("timeout_ms" = Option<u64>, Query, description = "How long to wait for the job to stop, in milliseconds. The default and maximum is 20 seconds")),
     responses((status = 200, description = "The run is deleted, and any cancellation is complete", body = Object),
         (status = 202, description = "The run is deleted, and its job is still being cancelled", body = Cancelling),
-        (status = 404, description = "The run does not exist", body = Refused)))]
+        (status = 404, description = "The run does not exist", body = ErrorResponse)))]
 pub async fn delete(
     State(app): State<AppState>,
     Path(trigger): Path<String>,
@@ -56,7 +55,7 @@ pub async fn delete(
     if deleted.settled || wait_until_stopped(&app, &deleted.job, deadline).await? {
         return Ok(respond::empty(StatusCode::OK));
     }
-    Ok(respond::json(StatusCode::ACCEPTED, &json!({ "status": "cancelling", "jobid": deleted.job })))
+    Ok(respond::json(StatusCode::ACCEPTED, &Cancelling::from(deleted.job)))
 }
 
 async fn commit_delete(app: &AppState, trigger: &TriggerId, actor: &Actor) -> Result<Deleted, ApiError> {
@@ -79,12 +78,8 @@ async fn commit_delete(app: &AppState, trigger: &TriggerId, actor: &Actor) -> Re
         tracing::warn!(%trigger, "replaced the damaged records of a run with a tombstone");
         view = app.fresh(Scope::run(trigger)).await?;
     }
-    let run = view.get(&RunKey::new(trigger))?;
-    let in_progress = run.as_ref().is_some_and(|run| run.phase != Phase::Completed);
-    let of_token = view.get(&RunTokenKey::new(trigger))?.map(|token| token.value.job);
-    let Some(job) = run.map(|run| run.value.job).or(of_token) else {
-        return Err(not_found(trigger, "there is no such run").into());
-    };
+    let in_progress = view.get(&RunKey::new(trigger))?.is_some_and(|run| run.phase != Phase::Completed);
+    let job = job_of(&view, trigger)?.ok_or_else(|| not_found(trigger, "there is no such run"))?;
     let scope = Scope::run(trigger).and_job(&job);
     if is_job_damaged(&app.fresh(scope.clone()).await?, &job)?
         && (in_progress || has_ended(app, &job).await?)

@@ -8,10 +8,9 @@ use records::Scope;
 use records::history::Timeline;
 use records::keys::{RunKey, RunTokenKey};
 use records::record::TokenEnd;
-use serde_json::json;
+use rest_model::ErrorResponse;
 
 use crate::admission::submission::parse_trigger;
-use crate::api::openapi::Refused;
 use crate::api::run_async::response::not_found;
 use crate::error::ApiError;
 use crate::params::{parameters_of, stale_of};
@@ -25,8 +24,8 @@ use crate::state::AppState;
     params(("triggerid" = String, Path, description = "The trigger id, percent-encoded"),
         ("stale" = Option<bool>, Query, description = "Allow any replica to serve the read, which may return stale data")),
     responses((status = 200, description = "The run's timeline", body = Timeline),
-        (status = 404, description = "The run does not exist or was deleted", body = Refused),
-        (status = 410, description = "The record of the run's job has expired", body = Refused)))]
+        (status = 404, description = "The run does not exist or was deleted", body = ErrorResponse),
+        (status = 410, description = "The record of the run's job has expired", body = ErrorResponse)))]
 pub(crate) async fn history(
     State(app): State<AppState>,
     Path(trigger): Path<String>,
@@ -50,5 +49,5 @@ pub(crate) async fn history(
         RestError::new(StatusCode::GONE, format!("run \"{trigger}\": its history expired with its job {job}"))
     };
     let timeline = of_run(&app, &trigger, &job, freshness).await?.ok_or_else(expired)?;
-    Ok(respond::ok(&json!(timeline)))
+    Ok(respond::ok(&timeline))
 }

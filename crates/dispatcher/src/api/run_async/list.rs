@@ -5,14 +5,11 @@ use axum::response::Response;
 use cluster_member::now_ms;
 use flink_rest::RestError;
 use http::StatusCode;
-use records::View;
-use records::listing::{Kind, Order, Row};
-use records::runs::shown_phase;
-use serde_json::{Value, json};
+use records::listing::{Kind, Order};
+use rest_model::{ErrorResponse, RunRow};
 
 use crate::api::openapi::list_parameters::{ListParameters, RunListParameters};
-use crate::api::openapi::{Refused, RunRow};
-use crate::api::paging::{FILTER_PARAMETERS, PageRequest, has_parameter, with_summary};
+use crate::api::paging::{FILTER_PARAMETERS, PageRequest, has_parameter};
 use crate::api::run_async::plain_list;
 use crate::error::ApiError;
 use crate::state::AppState;
@@ -28,7 +25,7 @@ use crate::state::AppState;
         ("revision" = Option<i64>, Query, description = "Read the plain list at this store revision. The `Link` header sets it, so that pages are consistent")),
     responses((status = 200, description = "The runs", body = [RunRow], headers(
             ("link" = String, description = "The URL of the next page, if there is one"))),
-        (status = 410, description = "The revision has been compacted; restart from the first page", body = Refused)))]
+        (status = 410, description = "The revision has been compacted; restart from the first page", body = ErrorResponse)))]
 pub async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     if !has_parameter(&request, &FILTER_PARAMETERS) {
         return plain_list::serve(app, request).await;
@@ -43,16 +40,7 @@ pub async fn list(State(app): State<AppState>, request: Request) -> Result<Respo
     let wanted = PageRequest::parse(&request, Kind::Runs, Order::Id)?;
     let page = wanted.read(&app).await?;
     let now = now_ms();
-    let rows: Value = page.rows.iter().filter_map(|row| describe(row, &page.view, now)).collect();
+    let rows: Vec<_> =
+        page.rows.iter().filter_map(|row| RunRow::with_summary(row, &page.view, now)).collect();
     Ok(wanted.respond(&page, &rows))
-}
-
-fn describe(row: &Row, view: &View, now_ms: u64) -> Option<Value> {
-    let run = row.run.as_ref()?;
-    let mut object = with_summary(plain_list::row(&row.trigger, run), row, view, now_ms);
-    object["phase"] = json!(shown_phase(run, row.job.as_ref().map(|job| &job.job.value)));
-    object["jobid"] = json!(row.job_id);
-    object["job-state"] = json!(row.state());
-    object["completed-at"] = json!(run.completed_at_ms);
-    Some(object)
 }

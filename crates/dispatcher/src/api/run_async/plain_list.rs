@@ -14,12 +14,10 @@ use records::TriggerId;
 use records::keys::{RunKey, encode_segment, encode_value};
 use records::listing::{Filter, Kind, Order, Query};
 use records::record::{Phase, Run};
-use serde_json::{Value, json};
+use rest_model::RunRow;
 
-use crate::api::creator::with_creator;
 use crate::api::long_list;
 use crate::api::paging::{FILTER_PARAMETERS, link_next};
-use crate::api::run_async::response::queue_status;
 use crate::error::ApiError;
 use crate::limits::LIST_PIECE;
 use crate::params::{above_zero, parameters_of, revision_of, stale_of};
@@ -32,10 +30,7 @@ pub(super) async fn serve(app: AppState, request: Request) -> Result<Response, A
     let (mut scan, limit) = RunScan::parse(app, &request)?;
     let Some(limit) = limit else {
         let batches = try_unfold(scan, |mut scan| async move {
-            let runs = scan.next(LIST_PIECE).await?;
-            Ok::<_, ApiError>(
-                runs.map(|runs| (runs.into_iter().map(|(_, row)| row).collect::<Vec<_>>(), scan)),
-            )
+            Ok::<_, ApiError>(scan.next(LIST_PIECE).await?.map(|rows| (rows, scan)))
         });
         return long_list::send(("[", "]"), batches).await;
     };
@@ -45,10 +40,9 @@ pub(super) async fn serve(app: AppState, request: Request) -> Result<Response, A
         let Some(batch) = scan.next((limit - runs.len()).saturating_add(1)).await? else { break };
         runs.extend(batch);
     }
-    let rows: Vec<&Value> = runs.iter().take(limit).map(|(_, row)| row).collect();
-    let mut response = respond::ok(&rows);
+    let mut response = respond::ok(&&runs[..limit.min(runs.len())]);
     if runs.len() > limit {
-        let query = scan.next_query(&runs[limit - 1].0, limit);
+        let query = scan.next_query(&runs[limit - 1].request_id, limit);
         link_next(&mut response, &format!("{}/run-async?{query}", PublicUrl::of(&request).prefix()));
     }
     Ok(response)
@@ -92,7 +86,7 @@ impl RunScan {
     }
 
     /// Returns the rows of the next batch, or `None` at the end. Without a filter it reads at most `wanted` runs.
-    async fn next(&mut self, wanted: usize) -> Result<Option<Vec<(TriggerId, Value)>>, ApiError> {
+    async fn next(&mut self, wanted: usize) -> Result<Option<Vec<RunRow>>, ApiError> {
         let Some(rest) = self.rest.take() else { return Ok(None) };
         let end = self.batch_end(&rest).await?;
         let limit = if self.filter == Filter::default() { wanted.min(LIST_PIECE) } else { LIST_PIECE };
@@ -112,7 +106,7 @@ impl RunScan {
             batch.value.kvs.last().filter(|_| batch.value.more).map_or(end, |last| key_after(&last.key));
         self.rest = (start < rest.end).then(|| KeyRange::between(start, rest.end));
         let runs = batch.value.kvs.iter().filter_map(|kv| read(kv)).filter(|(_, run)| self.matches(run));
-        Ok(Some(runs.map(|(trigger, run)| (trigger.clone(), row(&trigger, &run))).collect()))
+        Ok(Some(runs.map(|(trigger, run)| RunRow::new(trigger, &run)).collect()))
     }
 
     /// A read at a past revision walks its whole range, whatever its limit. So the range is cut to about one batch.
@@ -155,10 +149,6 @@ fn key_after(key: &[u8]) -> Bytes {
 fn read(kv: &KeyValue) -> Option<(TriggerId, Run)> {
     let key = RunKey::decode(std::str::from_utf8(&kv.key).ok()?)?;
     Some((key.trigger, Stored::<Run>::read(kv).ok()?.value))
-}
-
-pub(super) fn row(trigger: &TriggerId, run: &Run) -> Value {
-    with_creator(json!({ "request-id": trigger.as_str(), "status": queue_status(run).to_json() }), run)
 }
 
 fn bad(text: String) -> RestError {

@@ -3,25 +3,21 @@
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use cluster_member::now_ms;
-use flink_rest::answers::{QueueStatus, failure_cause};
 use flink_rest::query::Query;
 use flink_rest::{RestError, respond};
 use http::StatusCode;
-use meta_client::Stored;
 use meta_types::Revision;
-use records::jobs::{JobView, lost_host, readable_job as job_view};
-use records::keys::{JobKey, RunKey, RunOwnerKey, RunTokenKey};
-use records::record::{Phase, Run, RunOwner, RunResult, RunToken, TokenEnd, display_wait_reason};
-use records::runs::{main_failure, shown_phase};
+use records::jobs::is_kept;
+use records::keys::{JobOwnerKey, RunKey, RunOwnerKey, RunTokenKey};
+use records::record::{Phase, RunResult, RunToken, TokenEnd};
+use records::runs::RunState;
 use records::time::rfc3339;
 use records::{Rejection, Scope, TriggerId, View};
-use serde_json::{Value, json};
+use rest_model::{ErrorResponse, RunGone, RunStatus};
 use tokio::time::Instant;
 
 use crate::admission::submission::parse_trigger;
-use crate::api::creator::with_creator;
-use crate::api::openapi::{Refused, RunGone, RunStatus};
-use crate::api::run_async::response::{not_found, queue_status};
+use crate::api::run_async::response::not_found;
 use crate::error::ApiError;
 use crate::params::{parameters_of, revision_of, stale_of, wait_of};
 use crate::public_url::PublicUrl;
@@ -38,7 +34,7 @@ use crate::state::AppState;
         ("revision" = Option<i64>, Query, description = "With `wait`: wait instead for any change of the run or its job after this revision. Pass `run.revision` from the previous response"),
         ("stale" = Option<bool>, Query, description = "Allow any replica to serve the read, which may return stale data")),
     responses((status = 200, description = "The run's status", body = RunStatus),
-        (status = 404, description = "The run does not exist or was deleted", body = Refused),
+        (status = 404, description = "The run does not exist or was deleted", body = ErrorResponse),
         (status = 410, description = "The run completed and its details have expired. The body still has its result", body = RunGone)))]
 pub async fn status(
     State(app): State<AppState>,
@@ -55,49 +51,29 @@ pub async fn status(
         Some(_) | None => None,
     };
     // The job id never changes once a run is admitted, so the job can be read in a second step.
-    let (view, run) = loop {
+    let (mut view, id) = loop {
         let scope = job.iter().fold(Scope::run(&trigger), Scope::and_job);
         let view = match wait.as_ref().filter(|_| job.is_some()) {
             Some(wait) => wait.until_due(&app, scope, &trigger).await?,
             None => app.view(scope, freshness).await?,
         };
         let Some(run) = view.get(&RunKey::new(&trigger))? else {
-            return status_response(&view, &trigger, None, &public);
+            return of_token(&trigger, view.get(&RunTokenKey::new(&trigger))?.as_deref());
         };
         if job.replace(run.job.clone()).as_ref() == Some(&run.job) {
-            break (view, run);
+            break (view, run.value.job);
         }
     };
-    let waits = match job_view(&view, &run.job)?.filter(|job| job.is_kept) {
-        Some(job) => lost_host(&app.view(Scope::nodes(), freshness).await?, &job)?,
-        None => None,
-    };
-    status_response(&view, &trigger, waits, &public)
-}
-
-/// Builds the response from the run's record, or from its token if the record is gone. `waits` is set while the job
-/// waits for an unreachable host.
-fn status_response(
-    view: &View,
-    trigger: &TriggerId,
-    waits: Option<String>,
-    public: &PublicUrl,
-) -> Result<Response, ApiError> {
-    let Some(run) = view.get(&RunKey::new(trigger))? else {
-        return of_token(trigger, view.get(&RunTokenKey::new(trigger))?.as_deref());
-    };
-    let unreadable = view.read_error(&JobKey::new(&run.job))?;
-    let waits =
-        unreadable.map(|error| format!("the record of job {} is unreadable: {error}", run.job)).or(waits);
-    let facts = RunFacts {
-        run: &run,
-        owner: view.readable(&RunOwnerKey::new(trigger))?,
-        job: job_view(view, &run.job)?,
-        waits,
-        revision: view.revision(),
-        public,
-    };
-    Ok(respond::ok(&facts.to_json()))
+    // Only a kept job can wait for an unreachable host, so no other needs the nodes.
+    if view.readable(&JobOwnerKey::new(&id))?.as_ref().is_some_and(is_kept) {
+        view = app.view(Scope::run(&trigger).and_job(&id).and_nodes(), freshness).await?;
+    }
+    let state = RunState::read(&view, &id, Some(&trigger), now_ms())?;
+    let owner = view.readable(&RunOwnerKey::new(&trigger))?.map(|owner| owner.value.node);
+    match RunStatus::of(&state, owner, view.revision(), public.prefix()) {
+        Some(status) => Ok(respond::ok(&status)),
+        None => of_token(&trigger, state.token.as_ref()),
+    }
 }
 
 /// The parameters of a long poll.
@@ -143,74 +119,6 @@ impl Wait {
     }
 }
 
-struct RunFacts<'a> {
-    run: &'a Stored<Run>,
-    owner: Option<Stored<RunOwner>>,
-    job: Option<JobView>,
-    waits: Option<String>,
-    revision: Revision,
-    public: &'a PublicUrl,
-}
-
-impl RunFacts<'_> {
-    fn to_json(&self) -> Value {
-        json!({
-            "status": queue_status(self.run).to_json(),
-            "operation": operation(self.run.result.as_ref()),
-            "run": self.extras(),
-        })
-    }
-
-    fn extras(&self) -> Value {
-        let run = self.run;
-        let job = self.job.as_ref();
-        let attempts = job.map_or(run.attempts, |job| job.job.attempt);
-        let waiting = match job {
-            _ if self.waits.is_some() => self.waits.clone(),
-            Some(job) => job.wait_reason(now_ms()),
-            None => run.waiting.as_deref().map(display_wait_reason),
-        };
-        let failure = job.and_then(|job| main_failure(&job.job));
-        let facts = json!({
-            "phase": shown_phase(run, job.map(|job| &job.job.value)),
-            "jobid": run.job,
-            "revision": self.revision,
-            "program": run.program.unit.to_string(),
-            "packages": run.class_path.iter().map(|package| package.unit.to_string()).collect::<Vec<_>>(),
-            "owner": self.owner.as_ref().map(|owner| &owner.node),
-            "job-state": job.map(|job| job.state().as_str()),
-            "job-node": job.and_then(|job| job.owner.as_ref()).map(|owner| &owner.node),
-            "job-epoch": job.and_then(|job| job.epoch),
-            "attempts": attempts,
-            "waiting": waiting,
-            "main-failure": failure,
-            "labels": run.labels(),
-            "accepted-at": run.accepted_at_ms,
-            "accepted-by": (!run.accepted_by.is_empty()).then_some(&run.accepted_by),
-            "completed-at": run.completed_at_ms,
-            "output": output(run, attempts, self.public),
-        });
-        with_creator(facts, &run.value)
-    }
-}
-
-/// Returns the paths of the latest attempt's output.
-fn output(run: &Run, attempts: u32, public: &PublicUrl) -> Value {
-    if attempts == 0 {
-        return Value::Null;
-    }
-    let at = |stream: &str| public.path(&format!("/jobs/{}/attempts/{attempts}/{stream}", run.job));
-    json!({ "stdout": at("stdout"), "stderr": at("stderr") })
-}
-
-fn operation(result: Option<&RunResult>) -> Value {
-    match result {
-        None => Value::Null,
-        Some(RunResult::Jobid(job)) => json!({ "jobid": job }),
-        Some(RunResult::FailureCause(cause)) => failure_cause(&cause.class, &cause.stack_trace),
-    }
-}
-
 /// Builds the response for a run without a record. Its token may still hold the result.
 fn of_token(trigger: &TriggerId, token: Option<&RunToken>) -> Result<Response, ApiError> {
     match token.map(|token| (token, &token.end)) {
@@ -234,12 +142,5 @@ fn gone(trigger: &TriggerId, token: &RunToken, result: &RunResult) -> Response {
     let at = rfc3339(token.ended_at_ms);
     let text =
         format!("run \"{trigger}\" completed at {at}: {outcome}; its details have expired (run.retention)");
-    let facts = json!({ "phase": Phase::Completed, "jobid": token.job, "completed-at": token.ended_at_ms });
-    let body = json!({
-        "errors": [text],
-        "status": QueueStatus::Completed.to_json(),
-        "operation": operation(Some(result)),
-        "run": with_creator(facts, token),
-    });
-    respond::json(StatusCode::GONE, &body)
+    respond::json(StatusCode::GONE, &RunGone::new(text, token, result.clone()))
 }

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use meta_client::inspect::Member;
 use records::health::{self, Alarm, Health, Observed, Replica};
 use records::keys::NodeKey;
-use serde_json::Value;
+use rest_model::Reconcilers;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
@@ -86,12 +86,12 @@ async fn assess(app: &AppState) -> Result<Report, ApiError> {
         })
         .collect();
     observed.alarms = alarms.iter().flatten().map(|alarm| named(alarm, known)).collect();
-    observed.add_reconcilers(&probes);
+    observed.flink_errors = probes.flink_errors();
     Ok(Report { health: health::assess(&observed, view.as_ref())?, members, is_readable: view.is_some() })
 }
 
 /// Returns the reconciler rows of one node for each Flink cluster. Asking every node would grow with the cluster.
-async fn flink_probes(app: &AppState) -> Vec<Value> {
+async fn flink_probes(app: &AppState) -> Reconcilers {
     let view = app.mirror.views().borrow().clone();
     let nodes = view.all::<NodeKey>().unwrap_or_default().into_iter();
     let by_cluster: BTreeMap<_, _> = nodes
@@ -99,12 +99,11 @@ async fn flink_probes(app: &AppState) -> Vec<Value> {
         .collect();
     let ask = async |(node, address): &(String, String)| {
         let response = timeout(PROBE_TIMEOUT, app.nodes.get_json(address, "/reconcilers")).await;
-        let response: Value = response.ok()?.ok()?;
-        let mut rows = response["reconcilers"].as_array()?.clone();
-        for row in rows.iter_mut().filter_map(Value::as_object_mut) {
-            row.insert("node".to_owned(), node.as_str().into());
-        }
-        Some(rows)
+        Some((node.clone(), serde_json::from_value(response.ok()?.ok()?).ok()?))
     };
-    join_all(by_cluster.values().map(ask)).await.into_iter().flatten().flatten().collect()
+    let mut all = Reconcilers::default();
+    for (node, report) in join_all(by_cluster.values().map(ask)).await.into_iter().flatten() {
+        all.add(&node, "server", Ok(report));
+    }
+    all
 }

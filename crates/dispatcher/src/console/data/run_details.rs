@@ -3,9 +3,9 @@
 use flink_rest::RestError;
 use http::StatusCode;
 use records::history::Timeline;
-use records::jobs::{JobView, job, lost_host};
-use records::keys::{RunKey, RunTokenKey};
-use records::record::{StatedRequest, TokenEnd};
+use records::jobs::JobView;
+use records::record::StatedRequest;
+use records::runs::{self, RunState};
 use records::{JobId, Scope, TriggerId};
 
 use crate::error::ApiError;
@@ -25,9 +25,7 @@ pub(in crate::console) struct RunDetails {
 
 /// Returns the job of a trigger id.
 pub(in crate::console) async fn job_of(app: &AppState, trigger: &TriggerId) -> Result<JobId, ApiError> {
-    let view = app.fresh(Scope::run(trigger)).await?;
-    let of_token = view.get(&RunTokenKey::new(trigger))?.map(|token| token.value.job);
-    let found = view.get(&RunKey::new(trigger))?.map(|run| run.value.job).or(of_token);
+    let found = runs::job_of(&app.fresh(Scope::run(trigger)).await?, trigger)?;
     Ok(found.ok_or_else(|| not_found(format!("there is no run \"{trigger}\", or it has expired")))?)
 }
 
@@ -39,16 +37,13 @@ pub(in crate::console) async fn read(
     let missing = || not_found(format!("there is no job {id}, or it has expired"));
     let timeline = of_job(app, id, Freshness::Linearizable).await?.ok_or_else(missing)?;
     let trigger = &timeline.trigger;
-    let view = app.fresh(Scope::run(trigger).and_job(id)).await?;
-    let job = job(&view, id)?.ok_or_else(missing)?;
-    let lost = if job.is_kept { lost_host(&app.fresh(Scope::nodes()).await?, &job)? } else { None };
-    // Another run may have reused an expired trigger id.
-    let run = view.readable(&RunKey::new(trigger))?.filter(|run| run.job == *id);
-    let token = view.readable(&RunTokenKey::new(trigger))?.filter(|token| token.job == *id);
+    let view = app.fresh(Scope::run(trigger).and_job(id).and_nodes()).await?;
+    let state = RunState::read(&view, id, Some(trigger), now_ms)?;
+    let (is_deleted, job) = (state.is_deleted(), state.job.ok_or_else(missing)?);
     Ok(RunDetails {
-        waiting: lost.or_else(|| job.wait_reason(now_ms)).filter(|_| !job.state().is_terminal()),
-        is_deleted: token.as_ref().is_some_and(|token| token.end == TokenEnd::Deleted),
-        stated: run.map(|run| run.value.stated).or(token.map(|token| token.value.stated)),
+        waiting: state.waiting.filter(|_| !job.state().is_terminal()),
+        is_deleted,
+        stated: state.run.map(|run| run.stated).or(state.token.map(|token| token.stated)),
         job,
         timeline,
     })

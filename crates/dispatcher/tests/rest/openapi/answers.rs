@@ -185,15 +185,14 @@ async fn forgotten(asking: &Asking) {
 #[test]
 fn a_run_is_asked_for_as_described() {
     let document = document();
-    let described = document["components"]["schemas"]["RunRequest"]["properties"].as_object().unwrap();
-    let described: BTreeSet<&str> = described.keys().map(String::as_str).collect();
+    let schema = &document["components"]["schemas"]["RunRequest"];
+    let described: BTreeSet<&str> = schema::members(&document, schema).0.into_keys().collect();
     assert_eq!(described, BTreeSet::from_iter(BODY_FIELDS.iter().copied()));
     let body = json!({
         "triggerId": "T1", "jarId": "x.jar", "entryClass": "Main", "programArgsList": ["a"], "parallelism": 1,
         "jobId": "a".repeat(32), "packages": ["lib:1.0.0"], "savepointPath": "file:///s", "claimMode": "CLAIM",
         "allowNonRestoredState": true, "flinkConfiguration": { "k": "v" },
     });
-    let schema = &document["components"]["schemas"]["RunRequest"];
     schema::conforms(&document, schema, &body).unwrap();
     let read = RunRequest::from_body(Route::RunAsync, body.to_string().as_bytes()).unwrap();
     assert!(read.packages.is_some() && read.flink_configuration.is_some());

@@ -51,7 +51,10 @@ pub fn check(document: &Value, at: &str, schema: &Value) {
 }
 
 /// What an object may and must have, all parts taken together.
-fn members<'a>(document: &'a Value, schema: &'a Value) -> (BTreeMap<&'a str, &'a Value>, BTreeSet<&'a str>) {
+pub fn members<'a>(
+    document: &'a Value,
+    schema: &'a Value,
+) -> (BTreeMap<&'a str, &'a Value>, BTreeSet<&'a str>) {
     let schema = resolve(document, schema);
     let (mut known, mut required) = (BTreeMap::new(), BTreeSet::new());
     for part in combined(schema, "allOf").into_iter().flatten() {

@@ -15,7 +15,6 @@ use icp_store::peer::Peers;
 use icp_store::{Digest, FileEntry, Manifest, PackageStore, Sealed, Staging, StoreError};
 use parking_lot::Mutex;
 use records::{View, nodes};
-use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -24,6 +23,8 @@ use self::file::Sender;
 use crate::blocking::blocking;
 use crate::config::limits::UPLOAD_ABANDONED;
 use crate::transfer::error::CreateError;
+
+pub use rest_model::MissingFile;
 
 pub use self::file::UploadError;
 
@@ -48,17 +49,6 @@ impl Uploads {
             upload.end.cancel();
         }
     }
-}
-
-/// A file that the client must send.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MissingFile {
-    /// The file's BLAKE3 hash.
-    pub blake3: Digest,
-    /// The file's size in bytes.
-    pub size: u64,
-    /// The number of bytes received so far, which is the offset to resume from.
-    pub received: u64,
 }
 
 /// Which nodes have which of the missing files.

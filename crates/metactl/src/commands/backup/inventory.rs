@@ -12,7 +12,7 @@ use records::{
 };
 
 use super::format::{Missing, Package, manifest_path, write_file};
-use crate::{exit::Failure, store::Store, view};
+use crate::{exit::Failure, store::Store};
 
 /// The packages at one revision.
 #[derive(Default)]
@@ -27,7 +27,7 @@ impl Inventory {
     /// Reads the packages at `revision`, and writes their manifests into `backup`.
     pub async fn collect(store: &Store, revision: Revision, backup: &Path) -> Result<Self, Failure> {
         let scope = Scope::default().and_all::<UnitKey>().and_all::<PinKey>();
-        let view = view::load_at(store, scope, revision).await?;
+        let view = crate::client::load_at(store, scope, revision).await?;
         let mut inventory = Self::default();
         for key in view.keys::<UnitKey>()? {
             if let Some(error) = view.read_error(&key)? {
@@ -47,7 +47,7 @@ impl Inventory {
             let path = manifest_path(backup, &digest);
             if !path.exists() {
                 let key = ManifestKey { digest: digest.to_string() };
-                let stored = view::load_at(store, Scope::default().and_key(&key), revision).await?;
+                let stored = crate::client::load_at(store, Scope::default().and_key(&key), revision).await?;
                 let manifest = stored.readable(&key)?.and_then(|stored| convert(&stored));
                 let Some(manifest) = manifest.filter(|manifest| manifest.digest() == digest) else {
                     inventory.add_unreadable(&unit, format!("{} is missing or damaged", key.encode()));
@@ -77,7 +77,7 @@ fn is_needed(view: &View, unit: &UnitId, found: &Unit) -> Result<bool, Failure> 
 
 /// True if a snapshot that is taken now would no longer need the package.
 pub async fn is_obsolete(store: &Store, package: &Package) -> Result<bool, Failure> {
-    let view = view::load_from(store, Scope::package(&package.unit)).await?;
+    let view = crate::client::load_from(store, Scope::package(&package.unit)).await?;
     match view.readable(&UnitKey::new(&package.unit))? {
         Some(found) if found.op == package.op => Ok(!is_needed(&view, &package.unit, &found)?),
         _ => Ok(true),

@@ -21,12 +21,11 @@ use super::{
 };
 use crate::{
     cli::Globals,
+    client::{Dispatchers, PackageFile},
     commands::snapshot,
     exit::{CONFLICT, CommandResult, Failure, OK},
-    rest::{Dispatchers, PackageFile},
     show,
     store::Store,
-    view,
 };
 
 const ABOUT: &str = "\
@@ -122,7 +121,7 @@ impl Attempt<'_> {
     async fn run(mut self, scheduled: bool) -> Result<Outcome, Failure> {
         let created_ms = show::now_ms();
         // A replica serves snapshots from its local state. This linearizable read ensures that the state is current.
-        view::load_from(&self.store, Scope::default().and_all::<FrozenKey>()).await?;
+        crate::client::load_from(&self.store, Scope::default().and_all::<FrozenKey>()).await?;
         let path = self.staged.join(SNAPSHOT);
         let mut file = create_file(&path)?;
         snapshot::receive(&self.store, Some(snapshot::Format::Native), &mut file, &path).await?;
@@ -205,7 +204,7 @@ impl Attempt<'_> {
     async fn download(&mut self, package: &Package, file: &FileEntry, to: &Path) -> Result<(), Failure> {
         let dispatchers = match &self.dispatchers {
             Some(dispatchers) => dispatchers,
-            None => self.dispatchers.insert(Dispatchers::find(self.globals).await?),
+            None => self.dispatchers.insert(self.globals.client().dispatchers().await?),
         };
         create_file(to)?;
         let hash = file.blake3.to_string();

@@ -22,9 +22,9 @@ use super::{
 };
 use crate::{
     cli::Globals,
+    client::Live,
     exit::{CommandResult, DEGRADED, Failure, OK, UNAVAILABLE},
     show::{self, Table, Tone},
-    view::{self, Live},
 };
 
 const EXAMPLES: &str = "Examples:
@@ -54,7 +54,7 @@ impl Status {
             }
             members => members?,
         };
-        let live = match view::load_live(globals, health::scope()).await {
+        let live = match globals.client().load_live(health::scope()).await {
             // A CORRUPT alarm makes the store reject reads. It still lists its members and alarms.
             Err(failure) if failure.code == UNAVAILABLE => {
                 return without_reads(globals, failure, alarms(&members).await.unwrap_or_default()).await;
@@ -94,7 +94,7 @@ struct Page {
     quorum: Quorum,
     revision: i64,
     replicas: Vec<Value>,
-    reconcilers: Vec<Value>,
+    reconcilers: Vec<rest_model::ReconcilerRow>,
     flink: Vec<Value>,
     counts: Value,
     security: Summary,
@@ -113,7 +113,8 @@ impl Page {
         let mut warnings = Vec::from_iter(differing_modes(view)?);
         warnings.extend(security.warnings((show::now_ms() / 1000).cast_signed()));
         let reconcilers = reconcilers(globals, view, &mut warnings).await?;
-        observed.add_reconcilers(&reconcilers);
+        observed.flink_errors = reconcilers.flink_errors();
+        let reconcilers = reconcilers.reconcilers;
         let health = health::assess(&observed, Some(view))?;
 
         let no_server =

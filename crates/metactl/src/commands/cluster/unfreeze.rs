@@ -1,7 +1,7 @@
 //! Implements `metactl cluster unfreeze`: lists the runs and jobs that were unfinished in a restored snapshot, and
 //! resumes or fails them as the operator chooses.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use clap::Args;
 use meta_client::Kv as _;
@@ -15,10 +15,9 @@ use records::{
 use serde_json::{Value, json};
 
 use crate::{
-    changes,
     cli::{Globals, duration},
     exit::{CONFLICT, CommandResult, Failure, OK},
-    show, view,
+    show,
 };
 
 const ABOUT: &str = "\
@@ -52,7 +51,9 @@ struct Unfinished {
 
 impl Unfreeze {
     pub async fn run(self, globals: &Globals) -> CommandResult {
-        let view = view::load_live(globals, Scope::default().and_all::<UnitKey>().and_all::<FrozenKey>())
+        let view = globals
+            .client()
+            .load_live(Scope::default().and_all::<UnitKey>().and_all::<FrozenKey>())
             .await?
             .view;
         let Some((_, frozen)) = frozen::frozen(&view)? else {
@@ -72,7 +73,7 @@ impl Unfreeze {
                 ),
             ));
         }
-        let kv = changes::kv(globals)?;
+        let kv = globals.client().kv()?;
         let revision = frozen.snapshot_revision;
         let mut reason =
             format!("the job was unfinished at revision {revision}, to which the store was restored");
@@ -100,10 +101,9 @@ impl Unfreeze {
             Duration::ZERO => 0,
             keep => kv.lease_grant(0, keep).await.map_err(of_store)?.id,
         };
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now_ms = show::now_ms();
         for (JobKey { job }, _) in jobs {
             let scope = Scope::default().and_job(&job).and_nodes();
-            let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
             let request = Cancel { job, reason: reason.to_owned(), retention, now_ms };
             let ended = carry_out(kv, &scope, |view| frozen::give_up(view, &request)).await;
             ended.map_err(|failure| Failure::of_plan(failure, check_command))?;
@@ -114,7 +114,7 @@ impl Unfreeze {
 
 async fn warn_of_tokens(globals: &Globals) {
     // A store user may lack the right to read them.
-    let Ok(view) = view::load(globals, tokens::scope()).await else { return };
+    let Ok(view) = globals.client().load(tokens::scope()).await else { return };
     if let count @ 1.. = tokens::list(&view).unwrap_or_default().len() {
         eprintln!(
             "warning: the snapshot has {count} tokens, and those that were revoked after it are valid again: review \
@@ -127,7 +127,7 @@ async fn warn_of_tokens(globals: &Globals) {
 fn unfinished(view: &View) -> Result<Vec<Unfinished>, Failure> {
     let mut found = Vec::new();
     for (key, run) in view.all::<RunKey>()?.into_iter().filter(|(_, run)| run.phase != Phase::Completed) {
-        let state = json!(run.phase).as_str().unwrap_or_default().to_owned();
+        let state = show::word(&run.phase);
         found.push(Unfinished { kind: "run", id: key.trigger.to_string(), state, note: run.job.to_string() });
     }
     for (key, _) in view.all::<JobKey>()?.into_iter().filter(|(_, job)| !job.state.is_terminal()) {

@@ -12,7 +12,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use tar::EntryType;
 
-use super::files::{Content, ListedFile};
+use crate::client::packages::{Content, ListedFile};
 use crate::exit::Failure;
 
 /// Name of the first entry.

@@ -4,20 +4,17 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::future::join_all;
-use records::{
-    Scope, UnitId,
-    keys::{encode_value, uses_on},
-};
-use reqwest::{Method, StatusCode};
-use serde_json::Value;
+use records::UnitId;
+use rest_model::{Checked, FileRow};
+use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::path_of;
+use super::register::print;
 use crate::{
     cli::{Globals, duration},
+    client::Client,
     exit::{CommandResult, FAILED, Failure, OK},
-    rest::{Dispatchers, json as response_json, success},
-    show, view,
+    show,
 };
 
 const EXAMPLES: &str = "Examples:
@@ -28,9 +25,6 @@ const EXAMPLES: &str = "Examples:
 States: OK, MISSING, EXTRA, CORRUPT, UNREADABLE, UNREACHABLE (the node did not respond).
 Exits 0 if all copies are OK (with --repair, after the repair), 1 if not, and 4 if the package is not READY or changed
 during the check.";
-
-/// Added to the request timeout, so that the dispatcher can report a node's timeout itself.
-const RESPONSE_GRACE: Duration = Duration::from_secs(5);
 
 /// Interval between two reads of the jobs that use a damaged copy.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -50,96 +44,70 @@ pub struct Check {
     timeout: Duration,
 }
 
+/// The last check and, after a repair, what the first one found.
+#[derive(Serialize)]
+struct Report {
+    #[serde(flatten)]
+    checked: Checked,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    damage: Option<Vec<FileRow>>,
+}
+
 impl Check {
     pub async fn run(self, globals: &Globals) -> CommandResult {
-        let dispatchers = Dispatchers::find(globals).await?;
-        let deadline = Instant::now() + self.timeout;
-        let mut report = self.check(&dispatchers, self.repair).await?;
-        if self.repair && self.await_repairs(globals, &dispatchers, &report, deadline).await {
-            let found = std::mem::replace(&mut report, self.check(&dispatchers, false).await?);
-            report["repair"] = found["repair"].clone();
-            report["damage"] = items(&found["rows"]).filter(|row| row["state"] != "OK").cloned().collect();
+        let (client, deadline) = (globals.client(), Instant::now() + self.timeout);
+        let mut report = Report {
+            checked: client.check_package(&self.unit, self.repair, self.timeout).await?,
+            damage: None,
+        };
+        if self.await_repairs(client, &report.checked, deadline).await {
+            let mut checked = client.check_package(&self.unit, false, self.timeout).await?;
+            checked.repair = report.checked.repair;
+            report = Report {
+                checked,
+                damage: Some(report.checked.rows.into_iter().filter(|row| !row.is_ok()).collect()),
+            };
         }
-        if globals.json() {
-            show::json_line(&report)?;
-        } else {
-            show::table(&["node", "file", "state"], &rows(&report))?;
-        }
-        if items(&report["rows"]).next().is_none() {
+        let rows = &report.checked.rows;
+        print(globals, &report, Some(rows))?;
+        if rows.is_empty() {
             eprintln!("no node holds {}: restore it with metactl icp create or import", self.unit);
         }
-        for row in items(&report["rows"]) {
-            if let Some(detail) = row["detail"].as_str() {
-                eprintln!("{}: {}", text(&row["node"]), show::plain(detail));
-            }
+        for (node, detail) in rows.iter().filter_map(|row| Some((&row.node, row.detail.as_ref()?))) {
+            eprintln!("{node}: {}", show::plain(detail));
         }
-        Ok(if report["clean"] == true { OK } else { FAILED })
+        Ok(if report.checked.clean { OK } else { FAILED })
     }
 
-    async fn check(&self, dispatchers: &Dispatchers, repair: bool) -> Result<Value, Failure> {
-        let path =
-            format!("{}/check?repair={repair}&timeout_ms={}", path_of(&self.unit), self.timeout.as_millis());
-        let limit = self.timeout + RESPONSE_GRACE;
-        // The check is idempotent, so it can be retried on another dispatcher.
-        response_json(dispatchers.call(Method::POST, &path, true, async |it| Ok(it.timeout(limit))).await?)
-            .await
-    }
-
-    /// Waits until each repair of `report` has succeeded or failed, and prints how it ended. False if there is none.
-    async fn await_repairs(
-        &self,
-        globals: &Globals,
-        dispatchers: &Dispatchers,
-        report: &Value,
-        deadline: Instant,
-    ) -> bool {
-        let nodes: Vec<String> = items(&report["repair"]).map(|repair| text(&repair["node"])).collect();
-        let repair = async |node: &String| self.await_repair(globals, dispatchers, node, deadline).await;
-        let outcomes = join_all(nodes.iter().map(&repair)).await;
+    /// Waits until each repair of `found` has succeeded or failed, and prints how it ended. False if there is none.
+    async fn await_repairs(&self, client: Client<'_>, found: &Checked, deadline: Instant) -> bool {
+        let nodes: Vec<_> = found.repair.iter().flatten().map(|repair| &repair.node).collect();
+        let outcomes = join_all(nodes.iter().map(|node| self.await_repair(client, node, deadline))).await;
         let has_new_source = outcomes.iter().any(Result::is_ok);
-        for (node, mut outcome) in nodes.iter().zip(outcomes) {
+        for (&node, mut outcome) in nodes.iter().zip(outcomes) {
             if outcome.is_err() && has_new_source && Instant::now() < deadline {
-                outcome = repair(node).await;
+                outcome = self.await_repair(client, node, deadline).await;
             }
-            let damage = rows(report).into_iter().filter(|row| row[0] == *node).map(|row| row[1..].join(" "));
+            let rows = found.rows.iter().filter(|row| row.node == *node);
+            let damage: Vec<_> = rows.map(|row| format!("{} {}", row.file, row.state)).collect();
             match outcome {
-                Ok(()) => {
-                    eprintln!("{node}: repaired {}", show::plain(&damage.collect::<Vec<_>>().join(", ")))
-                }
+                Ok(()) => eprintln!("{node}: repaired {}", show::plain(&damage.join(", "))),
                 Err(failure) => eprintln!("{node}: not repaired: {}", show::plain(&failure.to_string())),
             }
         }
         !nodes.is_empty()
     }
 
-    async fn await_repair(
-        &self,
-        globals: &Globals,
-        dispatchers: &Dispatchers,
-        node: &str,
-        deadline: Instant,
-    ) -> Result<(), Failure> {
-        let unit = &self.unit;
-        let mut is_announced = false;
+    async fn await_repair(&self, client: Client<'_>, node: &str, deadline: Instant) -> Result<(), Failure> {
+        let (unit, mut is_announced) = (&self.unit, false);
         loop {
             let left = deadline.saturating_duration_since(Instant::now()).max(POLL_INTERVAL);
-            let uses = view::load(globals, Scope::package(unit)).await?.count(&uses_on(unit, node))?;
-            if uses == 0 {
-                // A pull returns when the copy is intact, and does not wait for the node's retry backoff.
-                let path = format!(
-                    "{}/pull?node={}&timeout_ms={}",
-                    path_of(unit),
-                    encode_value(node),
-                    left.as_millis()
-                );
-                let pulled = dispatchers
-                    .send(Method::POST, &path, true, async |it| Ok(it.timeout(left + RESPONSE_GRACE)))
-                    .await?;
-                // 503: a job that has just ended still holds the copy.
-                if pulled.status() != StatusCode::SERVICE_UNAVAILABLE {
-                    return success(pulled).await.map(drop);
-                }
-            } else if !std::mem::replace(&mut is_announced, true) {
+            let uses = client.uses(unit, node).await?;
+            // A pull returns when the copy is intact, and does not wait for the node's retry backoff.
+            if uses == 0 && client.try_repair(unit, node, left).await? {
+                return Ok(());
+            }
+            if uses > 0 && !std::mem::replace(&mut is_announced, true) {
                 eprintln!(
                     "{node}: waiting for {uses} jobs that use the damaged copy: metactl icp refs {unit}"
                 );
@@ -154,17 +122,4 @@ impl Check {
             sleep(POLL_INTERVAL).await;
         }
     }
-}
-
-fn items(array: &Value) -> impl Iterator<Item = &Value> {
-    array.as_array().into_iter().flatten()
-}
-
-fn rows(response: &Value) -> Vec<Vec<String>> {
-    let rows = response["rows"].as_array().map(Vec::as_slice).unwrap_or_default();
-    rows.iter().map(|row| ["node", "file", "state"].map(|name| text(&row[name])).to_vec()).collect()
-}
-
-fn text(value: &Value) -> String {
-    value.as_str().unwrap_or_default().to_owned()
 }

@@ -5,11 +5,8 @@ use std::path::PathBuf;
 use clap::Args;
 use records::UnitId;
 
-use super::{
-    deploy::{DeployOptions, Deployment},
-    files,
-};
-use crate::{cli::Globals, exit::CommandResult};
+use super::deploy::DeployOptions;
+use crate::{cli::Globals, client::packages::read_files, exit::CommandResult};
 
 /// The flags of `icp create`.
 #[derive(Debug, Args)]
@@ -26,7 +23,6 @@ pub struct Create {
 
 impl Create {
     pub async fn run(self, globals: &Globals) -> CommandResult {
-        let content = files::read(&self.paths).await?;
-        Deployment { unit: self.unit, content, options: self.options }.run(globals).await
+        self.options.run(globals, self.unit, read_files(&self.paths).await?).await
     }
 }

@@ -7,22 +7,20 @@ use std::{
 
 use clap::Args;
 use records::{
-    Rejection, Scope, UnitId,
-    keys::{ManifestKey, UnitKey},
-    packages::ready_package,
+    UnitId,
     record::{Manifest, ManifestFile},
 };
 use serde_json::json;
 
-use super::{
-    archive::{List, Writer},
-    files::{Content, ListedFile},
-};
+use super::archive::{List, Writer};
 use crate::{
     cli::{Globals, duration},
-    exit::{CommandResult, Failure, OK},
-    rest::{Dispatchers, PackageFile},
-    show, view,
+    client::{
+        Dispatchers, PackageFile,
+        packages::{Content, ListedFile},
+    },
+    exit::{CommandResult, Failure},
+    show,
 };
 
 const EXAMPLES: &str = "Examples:
@@ -48,36 +46,19 @@ pub struct Export {
 
 impl Export {
     pub async fn run(self, globals: &Globals) -> CommandResult {
-        let dispatchers = Dispatchers::find(globals).await?;
-        let view = view::load(globals, Scope::package(&self.unit)).await?;
-        ready_package(&view, &self.unit)?;
-        let found = view.get(&UnitKey::new(&self.unit))?;
-        let gone =
-            || Failure::from(Rejection::not_found(format!("the manifest of {} no longer exists", self.unit)));
-        let digest = found.and_then(|found| found.manifest.clone()).ok_or_else(gone)?;
-        let key = ManifestKey { digest: digest.clone() };
-        let manifests = view::load(globals, Scope::default().and_key(&key)).await?;
-        let manifest = manifests.get(&key)?.ok_or_else(gone)?.value;
+        let dispatchers = globals.client().dispatchers().await?;
+        let (digest, manifest) = globals.client().manifest(&self.unit).await?;
         let files = &manifest.files;
         let work = self.write(&dispatchers, &digest, &manifest);
         let timed_out = || Failure::unavailable(format!("the export timed out after {:?}", self.timeout));
         tokio::time::timeout(self.timeout, work).await.map_err(|_| timed_out())??;
         let bytes: u64 = files.iter().map(|file| file.size).sum();
-        if globals.json() {
-            let UnitId { name, version } = &self.unit;
-            show::json_line(&json!({
-                "name": name, "version": version, "digest": digest, "files": files.len(), "bytes": bytes,
-                "file": self.file.display().to_string(),
-            }))?;
-        } else {
-            show::line(format_args!(
-                "{}: {} files, {bytes} bytes, in {}",
-                self.unit,
-                files.len(),
-                self.file.display()
-            ))?;
-        }
-        Ok(OK)
+        let (UnitId { name, version }, count, file) =
+            (&self.unit, files.len(), self.file.display().to_string());
+        let exported = json!({
+            "name": name, "version": version, "digest": digest, "files": count, "bytes": bytes, "file": file,
+        });
+        show::result(globals, &exported, format!("{}: {count} files, {bytes} bytes, in {file}", self.unit))
     }
 
     async fn write(

@@ -5,10 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use records::UnitId;
 
-use super::{
-    archive,
-    deploy::{DeployOptions, Deployment},
-};
+use super::{archive, deploy::DeployOptions};
 use crate::{
     cli::Globals,
     exit::{CommandResult, Failure},
@@ -47,6 +44,6 @@ impl Import {
                 ))
             })?,
         };
-        Deployment { unit, content: list.content, options: self.options }.run(globals).await
+        self.options.run(globals, unit, list.content).await
     }
 }

@@ -1,40 +1,25 @@
 //! Implements `metactl icp`: the commands that manage packages.
 
-mod abort;
 mod archive;
 mod check;
-mod class_path;
-mod copies;
 mod create;
 mod deploy;
 mod export;
-mod failover;
-mod files;
 mod import;
 mod list;
-mod modes;
 mod node_status;
-mod progress;
 mod pull;
 mod refs;
 mod register;
 mod remove;
-mod request;
-mod restore;
 mod status;
-mod upload;
 mod wait;
 
 use clap::Subcommand;
-use records::{UnitId, keys::encode_segment};
 
 use self::{
     check::Check, create::Create, export::Export, import::Import, list::List, pull::Pull, refs::Refs,
     register::Register, remove::Remove, status::Status, wait::Wait,
-};
-pub use self::{
-    class_path::deploy_file,
-    copies::{Copies, inspect as inspect_copies},
 };
 use crate::{cli::Globals, exit::CommandResult};
 
@@ -98,13 +83,4 @@ impl Icp {
             Self::Remove(remove) => remove.run(globals).await,
         }
     }
-}
-
-fn path_of(unit: &UnitId) -> String {
-    format!("/icp/{}/{}", encode_segment(&unit.name), encode_segment(&unit.version))
-}
-
-/// Returns the name that an enum value has in JSON.
-fn word(state: &impl serde::Serialize) -> String {
-    serde_json::to_value(state).ok().and_then(|value| value.as_str().map(str::to_owned)).unwrap_or_default()
 }

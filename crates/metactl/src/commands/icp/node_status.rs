@@ -1,64 +1,45 @@
 //! Implements `metactl icp status --node`: compares a node's package records with its disk.
 
-use records::keys::encode_segment;
-use reqwest::Method;
-use serde_json::{Value, json};
+use records::packages::NodePackage;
 
 use super::status::PackageSelector;
 use crate::{
     cli::Globals,
     exit::{CommandResult, Failure, OK},
-    rest::{Dispatchers, json as response_json},
     show,
 };
 
 /// Prints the packages of `node`, optionally only those that `selector` matches.
 pub async fn show(globals: &Globals, selector: Option<&PackageSelector>, node: &str) -> CommandResult {
-    let dispatchers = Dispatchers::find(globals).await?;
-    let path = format!("/nodes/{}/icp", encode_segment(node));
-    let response = dispatchers.simple(Method::GET, &path, globals.command_timeout).await?;
-    let mut response = response_json(response).await?;
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let mut response = globals.client().node_packages(node).await?;
     if let Some(selector) = selector {
-        let packages = response["packages"].as_array().cloned().unwrap_or_default();
-        let is_selected = |row: &Value| selector.matches(&text(&row["name"]), &text(&row["version"]));
-        let left: Vec<Value> = packages.into_iter().filter(is_selected).collect();
-        if left.is_empty() {
+        response.packages.retain(|row| selector.matches(&row.name, &row.version));
+        if response.packages.is_empty() {
             return Err(Failure::not_found(format!(
                 "node {node} has no {selector}, on its disk or in its records"
             )));
         }
-        response["packages"] = json!(left);
     }
-    if globals.json() {
-        show::json_line(&response)?;
-        return Ok(OK);
+    let reason = response.disk_error.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+    show::result(globals, &response, format!("{node} {}{reason}", response.status))?;
+    if !globals.json() {
+        let rows: Vec<_> = response.packages.into_iter().map(row).collect();
+        show::table(&["package", "status", "disk", "op", "uses", "bytes", "drift", "error"], &rows)?;
     }
-    let reason = response["disk-error"].as_str().map(|reason| format!(": {reason}")).unwrap_or_default();
-    show::line(format_args!("{node} {}{reason}", text(&response["status"])))?;
-    let rows: Vec<_> =
-        response["packages"].as_array().map(|rows| rows.iter().map(row).collect()).unwrap_or_default();
-    show::table(&["package", "status", "disk", "op", "uses", "bytes", "drift", "error"], &rows)?;
     Ok(OK)
 }
 
-fn row(found: &Value) -> Vec<String> {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let disk = &found["disk"];
-    let known =
-        |at: &Value, name: &str| at[name].as_u64().filter(|number| *number > 0).map(|it| it.to_string());
-    let package = [text(&found["name"]), text(&found["version"])];
-    let op = disk["op"].as_str().or(found["op"].as_str()).unwrap_or_default();
-    let error = [&found["why"], &found["error"]].into_iter().filter_map(Value::as_str).collect::<Vec<_>>();
+fn row(found: NodePackage) -> Vec<String> {
+    let NodePackage { name, version, disk, .. } = found;
     vec![
-        package.iter().filter(|part| !part.is_empty()).cloned().collect::<Vec<_>>().join(":"),
-        text(&found["status"]),
-        text(&disk["state"]),
-        op.chars().take(8).collect(),
-        found["usageCount"].as_u64().unwrap_or(0).to_string(),
-        known(disk, "bytes").or_else(|| known(found, "bytes")).unwrap_or_else(|| "0".to_owned()),
-        if found["drift"] == true { "yes" } else { "no" }.to_owned(),
-        error.join("; "),
+        if version.is_empty() { name } else { format!("{name}:{version}") },
+        found.status.unwrap_or_default().to_owned(),
+        disk.state.to_owned(),
+        disk.op.or(found.op).unwrap_or_default().chars().take(8).collect(),
+        found.usage_count.to_string(),
+        if disk.bytes > 0 { disk.bytes } else { found.bytes }.to_string(),
+        if found.drift { "yes" } else { "no" }.to_owned(),
+        [found.why, found.error].into_iter().flatten().collect::<Vec<_>>().join("; "),
     ]
 }
 
@@ -68,16 +49,17 @@ mod tests {
 
     #[test]
     fn a_row_shows_the_disk_and_falls_back_on_the_record() {
-        let found = json!({
+        let mut found = serde_json::json!({
             "name": "lib", "version": "1", "status": "PRESENT", "op": "0123456789abcdef", "usageCount": 2, "bytes": 7,
-            "error": null, "drift": true, "why": "it is not on disk",
+            "error": null, "holders": [], "alive": true, "drift": true, "why": "it is not on disk",
             "disk": { "state": "ABSENT", "op": null, "bytes": 0, "files": 0 },
         });
         assert_eq!(
-            row(&found),
+            row(serde_json::from_value(found.clone()).unwrap()),
             ["lib:1", "PRESENT", "ABSENT", "01234567", "2", "7", "yes", "it is not on disk"]
         );
-        let file = json!({ "name": "notes.txt", "version": "", "disk": { "state": "UNREGISTERED" } });
-        assert_eq!(row(&file), ["notes.txt", "", "UNREGISTERED", "", "0", "0", "no", ""]);
+        (found["version"], found["status"], found["disk"]["state"]) =
+            ("".into(), ().into(), "OF_A_LATER_RELEASE".into());
+        assert_eq!(row(serde_json::from_value(found).unwrap())[..3], ["lib", "", "UNKNOWN"]);
     }
 }

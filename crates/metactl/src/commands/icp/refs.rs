@@ -1,17 +1,12 @@
 //! Implements `metactl icp refs`: lists the references to a package. `icp remove` prints the same list.
 
 use clap::Args;
-use records::{
-    Scope, UnitId,
-    packages::{Refs as PackageRefs, refs},
-};
-use serde_json::json;
+use records::{UnitId, packages::Refs as PackageRefs};
 
-use super::word;
 use crate::{
     cli::Globals,
     exit::{CommandResult, Failure, OK},
-    show, view,
+    show::{self, word},
 };
 
 const EXAMPLES: &str = "Examples:
@@ -31,10 +26,10 @@ pub struct Refs {
 
 impl Refs {
     pub async fn run(self, globals: &Globals) -> CommandResult {
-        let view = view::load(globals, Scope::package(&self.unit)).await?;
-        let held = refs(&view, &self.unit)?;
+        let held = globals.client().refs(&self.unit).await?;
+        let held = held.ok_or_else(|| Failure::not_found(format!("there is no package {}", self.unit)))?;
         if globals.json() {
-            show::json_line(&json!(held))?;
+            show::json_line(&held)?;
         } else {
             print(&held)?;
         }
@@ -57,14 +52,4 @@ pub fn print(held: &PackageRefs) -> std::io::Result<()> {
         vec!["copy".to_owned(), String::new(), String::new(), hold.node.clone(), state]
     });
     show::table(&["kind", "job", "run", "node", "state"], &jobs.chain(uses).chain(nodes).collect::<Vec<_>>())
-}
-
-/// Reads the current references to a package. Returns `None` if the package does not exist.
-pub async fn find(globals: &Globals, unit: &UnitId) -> Result<Option<PackageRefs>, Failure> {
-    let view = view::load(globals, Scope::package(unit)).await?;
-    match refs(&view, unit) {
-        Ok(held) => Ok(Some(held)),
-        Err(rejection) if rejection.class == records::Class::NotFound => Ok(None),
-        Err(rejection) => Err(rejection.into()),
-    }
 }

@@ -3,20 +3,14 @@
 use std::time::Duration;
 
 use clap::Args;
-use records::{
-    Scope, UnitId,
-    keys::UnitKey,
-    packages::{Preview, Remove as RemoveRequest, preview},
-};
-use reqwest::Method;
-use serde_json::{Value, json};
+use records::{UnitId, packages::Preview};
+use serde_json::json;
 
-use super::{path_of, refs, word};
+use super::refs;
 use crate::{
     cli::{Globals, duration},
     exit::{CONFLICT, CommandResult, Failure, OK},
-    rest::Dispatchers,
-    show, view,
+    show::{self, word},
 };
 
 const EXAMPLES: &str = "Examples:
@@ -56,42 +50,25 @@ impl Remove {
         if self.dry_run {
             return self.print_preview(globals).await;
         }
-        let dispatchers = Dispatchers::find(globals).await?;
-        let mode = if self.force { "force" } else { "safe" };
-        let path = format!("{}?mode={mode}", path_of(&self.unit));
-        let response = match dispatchers.simple(Method::DELETE, &path, globals.command_timeout).await {
-            Ok(response) => response,
-            Err(failure) if failure.code == CONFLICT => return self.rejected(globals, failure).await,
-            Err(failure) => return Err(failure),
+        let removal = match globals.client().remove_package(&self.unit, self.force).await {
+            Ok(removal) => removal,
+            Err(failure) => return self.rejected(globals, failure).await,
         };
-        let response: Value = response.json().await.unwrap_or(Value::Null);
-        if globals.json() {
-            show::json_line(&response)?;
-        } else {
-            show::line(format_args!("{} {}", self.unit, response["status"].as_str().unwrap_or("REMOVING")))?;
-            self.print_holders(globals).await?;
-        }
+        show::result(globals, &removal, format!("{} {}", self.unit, word(&removal.status)))?;
+        self.print_holders(globals).await?;
         if self.wait {
-            return self.wait_until_gone(globals, response["op"].as_str()).await;
+            return self.wait_until_gone(globals, &removal.op).await;
         }
         Ok(OK)
     }
 
     async fn print_preview(&self, globals: &Globals) -> CommandResult {
-        let view = view::load(globals, Scope::package(&self.unit)).await?;
-        let request = RemoveRequest { unit: self.unit.clone(), op: None, reason: String::new() };
-        let found = match preview(&view, &request, self.force) {
+        let found = match globals.client().preview_removal(&self.unit, self.force).await {
             Ok(found) => found,
-            Err(rejection) => {
-                let failure = Failure::from(rejection);
-                if failure.code == CONFLICT {
-                    return self.rejected(globals, failure).await;
-                }
-                return Err(failure);
-            }
+            Err(failure) => return self.rejected(globals, failure).await,
         };
         if globals.json() {
-            show::json_line(&json!(found))?;
+            show::json_line(&found)?;
             return Ok(OK);
         }
         for line in describe_preview(&self.unit, &found) {
@@ -101,9 +78,11 @@ impl Remove {
         Ok(OK)
     }
 
-    /// Prints the references that block the removal, and returns `failure`.
+    /// Returns `failure`. After a conflict, it first prints the references that block the removal.
     async fn rejected(&self, globals: &Globals, failure: Failure) -> CommandResult {
-        if let Some(held) = refs::find(globals, &self.unit).await? {
+        if failure.code == CONFLICT
+            && let Some(held) = globals.client().refs(&self.unit).await?
+        {
             if globals.json() {
                 show::json_line(&json!({ "refused": failure.to_string(), "refs": held }))?;
             } else {
@@ -113,9 +92,12 @@ impl Remove {
         Err(failure)
     }
 
-    /// Prints the remaining references, unless the package is already deleted.
+    /// Prints the remaining references, unless the output is JSON or the package is already deleted.
     async fn print_holders(&self, globals: &Globals) -> Result<(), Failure> {
-        let Some(held) = refs::find(globals, &self.unit).await? else { return Ok(()) };
+        if globals.json() {
+            return Ok(());
+        }
+        let Some(held) = globals.client().refs(&self.unit).await? else { return Ok(()) };
         refs::print(&held)?;
         let holders = held.holders();
         if !holders.is_empty() && !self.force {
@@ -124,26 +106,20 @@ impl Remove {
         Ok(())
     }
 
-    async fn wait_until_gone(&self, globals: &Globals, op: Option<&str>) -> CommandResult {
+    async fn wait_until_gone(&self, globals: &Globals, op: &str) -> CommandResult {
         let start = std::time::Instant::now();
-        loop {
-            let view = view::load(globals, Scope::package(&self.unit)).await?;
-            let found = view.get(&UnitKey::new(&self.unit))?;
-            // A different operation id means that the package was removed and then created again.
-            if found.is_none_or(|found| op.is_some_and(|op| op != found.op)) {
-                return Ok(OK);
-            }
+        // The package may be created again meanwhile, with another operation id.
+        while globals.client().package_record(&self.unit, op).await?.is_some() {
             if start.elapsed() >= self.timeout {
                 let unit = &self.unit;
-                if !globals.json() {
-                    self.print_holders(globals).await?;
-                }
+                self.print_holders(globals).await?;
                 return Err(Failure::unavailable(format!(
                     "timed out waiting for the removal of {unit}: check with metactl icp status {unit}"
                 )));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+        Ok(OK)
     }
 }
 

@@ -3,20 +3,15 @@
 use std::str::FromStr;
 
 use clap::Args;
-use records::{
-    Rejection, Scope, UnitId,
-    keys::UnitKey,
-    names::check_name,
-    ownership::Owned as _,
-    packages::{PackageStatus, package_status, versions_status},
-};
+use records::{Rejection, UnitId, names::check_name};
+use rest_model::Package;
 use serde_json::json;
 
-use super::{copies::check_disks, node_status, pull::node_name};
+use super::{node_status, pull::node_name};
 use crate::{
     cli::Globals,
     exit::{CommandResult, OK},
-    show, view,
+    show,
 };
 
 const EXAMPLES: &str = "Examples:
@@ -91,10 +86,7 @@ impl Status {
 }
 
 async fn versions(globals: &Globals, name: &str) -> CommandResult {
-    let view = view::load(globals, Scope::packages()).await?;
-    view::warn_unreadable(&view);
-    let mut found = versions_status(&view, name)?;
-    check_disks(globals, &mut found).await;
+    let found = globals.client().versions(name).await?;
     if globals.json() {
         show::json_line(&json!({ "packages": found }))?;
         return Ok(OK);
@@ -102,7 +94,7 @@ async fn versions(globals: &Globals, name: &str) -> CommandResult {
     let rows: Vec<_> = found
         .into_iter()
         .map(|package| {
-            let present = package.nodes.iter().filter(|node| node.alive && node.status == "PRESENT").count();
+            let present = package.holders().len();
             let uses: usize = package.nodes.iter().map(|node| node.usage_count).sum();
             vec![
                 package.version,
@@ -121,11 +113,7 @@ async fn versions(globals: &Globals, name: &str) -> CommandResult {
 }
 
 async fn one(globals: &Globals, id: &UnitId) -> CommandResult {
-    let view = view::load(globals, Scope::package(id)).await?;
-    let mut found: PackageStatus = package_status(&view, id)?;
-    check_disks(globals, std::slice::from_mut(&mut found)).await;
-    let record = view.get(&UnitKey::new(id))?;
-    let creator = record.as_ref().and_then(|record| record.created_by());
+    let Package { status: found, created_by: creator, .. } = globals.client().package(id).await?;
     if globals.json() {
         let mut object = json!(found);
         if let Some(creator) = creator {
@@ -143,7 +131,7 @@ async fn one(globals: &Globals, id: &UnitId) -> CommandResult {
         show::line(format_args!("digest {digest}, {} files, {} bytes", found.files, found.bytes))?;
     }
     if let Some(creator) = creator {
-        show::line(format_args!("created by {}", show::one_line(creator)))?;
+        show::line(format_args!("created by {}", show::one_line(&creator)))?;
     }
     let rows: Vec<_> = found
         .nodes

@@ -8,7 +8,10 @@ use records::{
 
 use crate::{
     cli::Globals,
-    commands::listing::{Layout, ListOptions, common_cells},
+    commands::{
+        listing::{Layout, ListOptions, common_cells},
+        report::JobSummary,
+    },
     exit::CommandResult,
     show,
 };
@@ -22,7 +25,9 @@ const LAYOUT: Layout = Layout {
     columns: &["job", "state", "attempt", "node", "admitted", "name", "age", "labels", "reason"],
     optional: &["admitted", "labels", "attempt", "name", "node"],
     cells,
-    object: |view, row| Some(super::object(view, row.job.as_ref()?)),
+    object: |view, row| {
+        row.job.as_ref().map(|job| show::json(&JobSummary::new(job, job.waits_for(view, show::now_ms()))))
+    },
 };
 
 /// The flags of `job list`.

@@ -8,14 +8,14 @@ use records::{
     record::{Attempt, Job},
 };
 
-use super::stream::{Source, Stream};
 use crate::{
-    changes::{Changes, load_with_retry},
     cli::Globals,
-    commands::job_name::find_job,
+    client::{
+        find_job,
+        output::{Source, Stream},
+    },
     exit::{Failure, NOT_FOUND, PIPE_CLOSED, UNAVAILABLE},
-    rest::Dispatchers,
-    show, view,
+    show,
 };
 
 /// Interval between polls for new output. There is no notification when a job writes.
@@ -32,8 +32,8 @@ pub enum Follow {
 
 /// Prints output as it appears, until no more will come.
 pub async fn follow(globals: &Globals, id: &JobId, what: Follow) -> Result<(), Failure> {
-    let (scope, changes) = (Scope::default().and_key(&JobKey::new(id)), Changes::new(globals)?);
-    let mut view = view::load(globals, scope.clone()).await?;
+    let (scope, changes) = (Scope::default().and_key(&JobKey::new(id)), globals.client().changes()?);
+    let mut view = globals.client().load(scope.clone()).await?;
     let mut follower = Follower { globals, id, what, attempt: None, streams: Vec::new() };
     loop {
         let job = find_job(&view, id)?;
@@ -41,7 +41,7 @@ pub async fn follow(globals: &Globals, id: &JobId, what: Follow) -> Result<(), F
         loop {
             if follower.print_available(&job).await?.is_break() {
                 if let [only] = follower.streams.as_slice() {
-                    only.point_to_stderr(globals).await;
+                    only.point_to_stderr(globals.client()).await;
                 }
                 return Ok(());
             }
@@ -50,7 +50,7 @@ pub async fn follow(globals: &Globals, id: &JobId, what: Follow) -> Result<(), F
                 () = tokio::time::sleep(POLL_INTERVAL), if follower.attempt.is_some() => {}
             }
         }
-        view = load_with_retry(globals, &scope).await?;
+        view = globals.client().load_with_retry(&scope).await?;
     }
 }
 
@@ -105,9 +105,8 @@ impl Follower<'_> {
     }
 
     async fn read(&mut self) -> Result<(), Failure> {
-        let dispatchers = Dispatchers::find(self.globals).await?;
         for stream in &mut self.streams {
-            stream.print_available(&dispatchers, self.globals.command_timeout).await?;
+            stream.print_available(self.globals.client()).await?;
         }
         Ok(())
     }

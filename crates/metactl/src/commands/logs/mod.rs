@@ -1,19 +1,18 @@
 //! Prints job output for `job logs`, `run logs` and `run submit --follow`. The output is read through a dispatcher.
 
 mod follow;
-mod stream;
 
 use clap::Args;
 use records::{JobId, Scope, keys::JobKey};
 
-pub use self::stream::{Source, Tail, tail};
-use self::{follow::Follow, stream::Stream};
-use super::job_name::find_job;
+use self::follow::Follow;
 use crate::{
     cli::Globals,
+    client::{
+        find_job,
+        output::{Source, Stream},
+    },
     exit::{CommandResult, Failure, OK},
-    rest::Dispatchers,
-    view,
 };
 
 /// The flags that `job logs` and `run logs` share.
@@ -41,14 +40,14 @@ pub async fn print(globals: &Globals, id: &JobId, options: &LogOptions) -> Comma
     let number = match options.attempt {
         Some(number) => Some(number),
         None => {
-            let view = view::load(globals, Scope::default().and_key(&JobKey::new(id))).await?;
+            let view = globals.client().load(Scope::default().and_key(&JobKey::new(id))).await?;
             find_job(&view, id)?.attempts.last().map(|last| last.number)
         }
     };
     let attempt = number.map_or_else(|| "latest".to_owned(), |number| number.to_string());
     let mut stream = Stream::new(id, &attempt, source, Source::Stdout);
-    stream.print_available(&Dispatchers::find(globals).await?, globals.command_timeout).await?;
-    stream.point_to_stderr(globals).await;
+    stream.print_available(globals.client()).await?;
+    stream.point_to_stderr(globals.client()).await;
     Ok(OK)
 }
 

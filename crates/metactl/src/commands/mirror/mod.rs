@@ -18,7 +18,6 @@ use tokio::time::{Instant, interval, timeout};
 
 use self::{fault::Fault, leases::Leases, pages::Content, source::Source, writes::Writes};
 use crate::{
-    changes,
     cli::Globals,
     exit::{CONFLICT, CommandResult, Failure, OK},
     show,
@@ -70,13 +69,13 @@ struct Copy {
 impl Mirror {
     pub async fn run(self, globals: &Globals) -> CommandResult {
         let from = self.source.connect(globals).await?;
-        let source = changes::kv(&from)?;
+        let source = from.client().kv()?;
         let range = if self.prefix.is_empty() {
             KeyRange::between("\0", "\0")
         } else {
             KeyRange::prefix(self.prefix.clone())
         };
-        let target = changes::kv(globals)?;
+        let target = globals.client().kv()?;
         let held = pages::count(&target, &range).await.map_err(Fault::Target)?;
         if held > 0 && !self.overwrite {
             let message =

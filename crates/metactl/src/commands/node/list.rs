@@ -2,19 +2,13 @@
 
 use std::num::NonZeroUsize;
 
-use clap::{Args, ValueEnum};
-use records::{
-    View,
-    keys::{JobKey, JobOwnerKey, NodeKey},
-    nodes,
-};
-use serde_json::{Value, json};
+use clap::Args;
 
 use crate::{
     cli::Globals,
+    client::{NodeState, NodeSummary, Presence},
     exit::{CommandResult, Failure},
     show::{self, Frame, Table},
-    view,
 };
 
 const COLUMNS: [&str; 11] =
@@ -29,7 +23,7 @@ pub struct List {
     all: bool,
     /// List only the nodes in these comma-separated states.
     #[arg(long, value_enum, value_delimiter = ',', ignore_case = true)]
-    state: Vec<State>,
+    state: Vec<NodeState>,
     /// List only the nodes with this role.
     #[arg(long, value_parser = ["dispatcher", "jobmaster"])]
     role: Option<String>,
@@ -40,147 +34,56 @@ pub struct List {
     watch: show::Watch,
 }
 
-// The variants have no doc comments, which would switch `--help` to its long layout.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum State {
-    Alive,
-    Draining,
-    Stopping,
-    Stopped,
-    Lost,
-}
-
-impl State {
-    fn as_str(self) -> &'static str {
-        match self {
-            Self::Alive => "alive",
-            Self::Draining => "draining",
-            Self::Stopping => "stopping",
-            Self::Stopped => "stopped",
-            Self::Lost => "lost",
-        }
-    }
-}
-
-/// One node, as JSON and as what the table needs besides.
-struct Row {
-    object: Value,
-    state: State,
-    /// When the node started or, if it has left, when it left.
-    since_ms: Option<u64>,
-}
-
 impl List {
     pub async fn run(self, globals: &Globals) -> CommandResult {
         self.watch.run(globals, async || self.frame(globals).await).await
     }
 
     async fn frame(&self, globals: &Globals) -> Result<Frame, Failure> {
-        let view = view::load_nodes(globals).await?;
-        view::warn_unreadable(&view);
-        let mut rows = registered(&view)?;
-        if self.all || self.state.iter().any(|state| matches!(state, State::Stopped | State::Lost)) {
-            // This is a later revision, at which a listed node may have left.
-            let mut departed = departed(&view::load(globals, nodes::departures_scope()).await?)?;
-            rows.retain(|row| departed.iter().all(|left| left.object["node"] != row.object["node"]));
-            rows.append(&mut departed);
-        }
+        let has_left = |state: &NodeState| matches!(state, NodeState::Stopped | NodeState::Lost);
+        let mut rows = globals.client().nodes(self.all || self.state.iter().any(has_left)).await?;
         rows.retain(|row| self.selects(row));
         let omitted = self.limit.map_or(0, |limit| rows.len().saturating_sub(limit.get()));
         rows.truncate(rows.len() - omitted);
         if globals.json() {
-            return Ok(Frame::Json(rows.into_iter().map(|row| row.object).collect()));
+            return Ok(Frame::Json(show::json(&rows)));
         }
-        let table = Table::new(&COLUMNS, rows.iter().map(cells).collect()).optional(&OPTIONAL);
+        let table = Table::new(&COLUMNS, rows.into_iter().map(cells).collect()).optional(&OPTIONAL);
         Ok(Frame::Table(match omitted {
             0 => table,
             _ => table.note(format!("{omitted} more not shown: raise --limit")),
         }))
     }
 
-    fn selects(&self, row: &Row) -> bool {
-        let has_role =
-            |role: &String| row.object["roles"].as_array().is_some_and(|all| all.contains(&json!(role)));
+    fn selects(&self, row: &NodeSummary) -> bool {
+        let has_role = |role: &String| row.roles.iter().any(|known| show::word(known) == *role);
         (self.state.is_empty() || self.state.contains(&row.state)) && self.role.as_ref().is_none_or(has_role)
     }
 }
 
-fn registered(view: &View) -> Result<Vec<Row>, Failure> {
-    let mut rows = Vec::new();
-    for (key, node) in view.all::<NodeKey>()? {
-        let draining = nodes::is_draining(view, &key.node)?;
-        let state = match (node.stopping, draining) {
-            (true, _) => State::Stopping,
-            (false, true) => State::Draining,
-            (false, false) => State::Alive,
-        };
-        let used = slots_used(view, &key.node)?;
-        let object = json!({
-            "node": key.node, "incarnation": node.create_revision, "roles": node.roles,
-            "restAddress": node.rest_address, "nodeAddress": node.node_address, "slots": node.slots,
-            "slotsUsed": used, "draining": draining, "java": node.java, "singleEnable": node.single_enable,
-            "version": node.version, "startedAt": show::time(node.started_at_ms),
-            "capabilities": node.capabilities(), "state": state.as_str(),
-        });
-        rows.push(Row { object, state, since_ms: Some(node.started_at_ms).filter(|at| *at > 0) });
-    }
-    Ok(rows)
-}
-
-fn departed(view: &View) -> Result<Vec<Row>, Failure> {
-    let mut rows = Vec::new();
-    for (name, seen) in nodes::departed(view)? {
-        let state = if seen.stopped { State::Stopped } else { State::Lost };
-        let object = json!({
-            "node": name, "roles": seen.roles, "restAddress": seen.rest_address, "nodeAddress": seen.node_address,
-            "draining": nodes::is_draining(view, &name)?, "version": seen.version,
-            "startedAt": show::time(seen.started_at_ms), "leftAt": seen.left_at_ms.map(show::time),
-            "state": state.as_str(),
-        });
-        rows.push(Row { object, state, since_ms: seen.left_at_ms });
-    }
-    Ok(rows)
-}
-
-fn cells(row: &Row) -> Vec<String> {
-    let fields = [
-        "node",
-        "roles",
-        "restAddress",
-        "nodeAddress",
-        "slots",
-        "slotsUsed",
-        "draining",
-        "version",
-        "capabilities",
-        "state",
-    ];
-    let cells = fields.iter().map(|field| cell(&row.object[*field]));
-    cells.chain([row.since_ms.map(show::age).unwrap_or_default()]).collect()
-}
-
-fn cell(value: &Value) -> String {
-    match value {
-        Value::Null => String::new(),
-        Value::Bool(flag) => if *flag { "yes" } else { "no" }.to_owned(),
-        Value::String(text) => text.clone(),
-        Value::Array(items) => items.iter().map(cell).collect::<Vec<_>>().join(","),
-        Value::Number(_) | Value::Object(_) => value.to_string(),
-    }
-}
-
-/// Counts the slots that unfinished jobs occupy on `node`.
-fn slots_used(view: &View, node: &str) -> Result<u32, Failure> {
-    let mut used = 0;
-    for (owner_key, owner) in view.all::<JobOwnerKey>()? {
-        if owner.node != node {
-            continue;
+fn cells(row: NodeSummary) -> Vec<String> {
+    // The age counts from the node's start or, if it has left, from then.
+    let ([slots, used, capabilities], since) = match &row.presence {
+        Presence::Registered { slots, slots_used, capabilities, .. } => {
+            let names: Vec<_> = capabilities.names().collect();
+            (
+                [slots.to_string(), slots_used.to_string(), names.join(",")],
+                Some(row.started_at).filter(|at| at.0 > 0),
+            )
         }
-        used += match view.readable(&JobKey::new(&owner_key.job))? {
-            Some(job) if job.state.is_terminal() => 0,
-            Some(job) => job.spec.parallelism,
-            None => owner.slots,
-        };
-    }
-    Ok(used)
+        Presence::Departed { left_at } => (Default::default(), *left_at),
+    };
+    vec![
+        row.node,
+        row.roles.iter().map(show::word).collect::<Vec<_>>().join(","),
+        row.rest_address.unwrap_or_default(),
+        row.node_address.unwrap_or_default(),
+        slots,
+        used,
+        if row.draining { "yes" } else { "no" }.to_owned(),
+        row.version,
+        capabilities,
+        show::word(&row.state),
+        since.map(|at| show::age(at.0)).unwrap_or_default(),
+    ]
 }

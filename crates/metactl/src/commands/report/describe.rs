@@ -3,23 +3,21 @@
 use std::io;
 
 use records::{
-    JobId, Scope, TriggerId,
+    JobId, TriggerId,
     history::{AttemptOutcome, AttemptSummary, Event, EventKind, Timeline},
-    keys::JobKey,
     record::JobState,
 };
 use serde_json::json;
 
-use super::{Cause, Report, fields::print_indented, submission::Submission};
+use super::{Cause, fields::print_indented, submission::Submission};
 use crate::{
     cli::Globals,
-    commands::{
-        job_name::no_job,
-        logs::{Source, Tail, tail},
+    client::{
+        Report,
+        output::{Source, Tail, tail},
     },
     exit::{CommandResult, Failure, OK},
     show::{self, Table, Tone},
-    view,
 };
 
 /// The number of lines that are shown of each stream.
@@ -27,17 +25,7 @@ const TAIL_LINES: usize = 15;
 
 /// Describes a job and its run. `name` is the trigger id to use if the job's record is gone.
 pub async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) -> CommandResult {
-    let key = JobKey::new(id);
-    let job = view::load(globals, Scope::default().and_key(&key)).await?;
-    let trigger = job.readable(&key)?.map_or_else(|| name.clone(), |job| job.value.trigger);
-    let view = view::load(globals, Report::scope(id, Some(&trigger))).await?;
-    let report = Report::of(&view, id, Some(&trigger))?;
-    if report.job.is_none() && report.run.is_none() && report.token.is_none() {
-        // An unreadable record is reported as such.
-        view.get(&key)?;
-        return Err(no_job(id));
-    }
-    view::warn_unreadable(&view);
+    let (trigger, report) = globals.client().job_with_run(id, name).await?;
     let submission = Submission::of(&report, globals.reads_through_dispatchers);
     let failed = LastFailure::of(&report);
     if globals.json() {
@@ -145,7 +133,7 @@ struct LastFailure {
 impl LastFailure {
     fn of(report: &Report) -> Option<Self> {
         let mut attempts = report.timeline.iter().flat_map(|timeline| &timeline.attempts);
-        if let Some(cause) = report.failure() {
+        if let Some(cause) = report.cause() {
             return Some(Self { title: "Failure", cause, attempt: attempts.next_back().map(|it| it.number) });
         }
         let job = &report.job.as_ref()?.job;
@@ -156,7 +144,7 @@ impl LastFailure {
 
     /// Reads the end of the attempt's stdout and stderr.
     async fn tails(&self, globals: &Globals, id: &JobId) -> [Option<Result<Tail, Failure>>; 2] {
-        let read = async |source| Some(tail(globals, id, &self.attempt?.to_string(), source).await);
+        let read = async |source| Some(tail(globals.client(), id, &self.attempt?.to_string(), source).await);
         tokio::join!(read(Source::Stdout), read(Source::Stderr)).into()
     }
 

@@ -4,8 +4,8 @@ use std::io;
 
 use records::record::{Exit, JobState, RunResult};
 
-use super::{Report, fields::print_indented};
-use crate::show;
+use super::fields::print_indented;
+use crate::{client::Report, show};
 
 /// Why a job or an attempt ended.
 pub struct Cause {
@@ -35,7 +35,7 @@ impl Cause {
 
 impl Report {
     /// Returns why the job or its main() failed. A cancellation is not a failure.
-    pub fn failure(&self) -> Option<Cause> {
+    pub fn cause(&self) -> Option<Cause> {
         if let Some(job) = self.job.as_ref().map(|job| &job.job) {
             let exit = job.exit.as_ref().filter(|_| job.state == JobState::Failed);
             return exit.or_else(|| job.main_failure()).map(Cause::of);

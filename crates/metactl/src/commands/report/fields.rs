@@ -1,6 +1,6 @@
 //! Prints named values and blocks of text.
 
-use std::io;
+use std::{collections::BTreeMap, io};
 
 use serde_json::Value;
 
@@ -16,6 +16,11 @@ pub fn print_fields(object: &Value, names: &[&str]) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Returns each entry as `KEY=VALUE`.
+pub fn pairs(map: &BTreeMap<String, String>) -> Vec<String> {
+    map.iter().map(|(key, value)| format!("{key}={value}")).collect()
 }
 
 /// Formats a scalar without quotes, and a list with commas.

@@ -6,21 +6,24 @@ use flink_rest::sensitive;
 use records::{
     TriggerId,
     ownership::Owned as _,
-    record::{Job, PackageRef, RestartStrategy, StatedRequest},
+    record::{Job, PackageRef, RestartStrategy, RunOptions, StatedRequest},
 };
 use serde::Serialize;
 
-use super::{Report, fields::quoted};
-use crate::show;
+use super::{pairs, quoted};
+use crate::{
+    client::Report,
+    show::{self, Timestamp},
+};
 
 /// The first section of `describe`.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Submission {
     created_by: Option<String>,
-    #[serde(serialize_with = "time")]
-    accepted_at: Option<u64>,
-    labels: BTreeMap<String, String>,
+    accepted_at: Option<Timestamp>,
+    #[serde(flatten)]
+    options: RunOptions,
     jar: Option<String>,
     program: Option<String>,
     entry_class: Option<String>,
@@ -35,27 +38,22 @@ pub struct Submission {
     savepoint: Option<String>,
 }
 
-fn time<S: serde::Serializer>(ms: &Option<u64>, serializer: S) -> Result<S::Ok, S::Error> {
-    ms.map(show::time).serialize(serializer)
-}
-
 impl Submission {
     /// `is_redacted` says that the records came through a dispatcher.
     pub fn of(report: &Report, is_redacted: bool) -> Self {
         let mut submission = match (&report.job, &report.run, &report.token) {
             (Some(job), _, _) => Self::of_job(&job.job),
             (None, Some(run), _) => Self {
-                labels: run.labels(),
                 program: Some(run.program.unit.to_string()),
                 packages: names(&run.class_path),
                 ..Self::of_request(&run.stated, run.created_by(), run.accepted_at_ms)
             },
-            (None, None, Some(token)) => Self {
-                labels: token.labels().unwrap_or_default(),
-                ..Self::of_request(&token.stated, token.created_by(), token.accepted_at_ms)
-            },
+            (None, None, Some(token)) => {
+                Self::of_request(&token.stated, token.created_by(), token.accepted_at_ms)
+            }
             (None, None, None) => Self::default(),
         };
+        submission.options = report.options();
         submission.arguments.take_if(|arguments| is_redacted && arguments.is_empty());
         for (key, value) in &mut submission.configuration {
             *value = sensitive::shown(key, value).to_owned();
@@ -67,8 +65,8 @@ impl Submission {
         let spec = &job.spec;
         Self {
             created_by: job.created_by().map(str::to_owned),
-            accepted_at: Some(job.admitted_at_ms),
-            labels: job.labels(),
+            accepted_at: Some(Timestamp(job.admitted_at_ms)),
+            options: RunOptions::default(),
             jar: Some(spec.jar_file.clone()),
             program: Some(spec.program.unit.to_string()),
             entry_class: spec.entry_class.clone(),
@@ -86,7 +84,7 @@ impl Submission {
     fn of_request(request: &StatedRequest, user: Option<&str>, accepted_at_ms: u64) -> Self {
         Self {
             created_by: user.map(str::to_owned),
-            accepted_at: Some(accepted_at_ms).filter(|at| *at > 0),
+            accepted_at: Some(Timestamp(accepted_at_ms)).filter(|at| at.0 > 0),
             jar: request.jar_id.clone(),
             entry_class: request.entry_class.clone(),
             packages: request.packages.clone().unwrap_or_default(),
@@ -101,9 +99,6 @@ impl Submission {
     /// Prints the fields that have a value, aligned. Each item of a list gets a line.
     pub fn print(&self, trigger: &TriggerId, report: &Report) -> io::Result<()> {
         let one = |value: Option<String>| Vec::from_iter(value);
-        let pairs = |map: &BTreeMap<String, String>| {
-            map.iter().map(|(key, value)| format!("{key}={value}")).collect()
-        };
         let when = |at: u64| format!("{} ({} ago)", show::time(at), show::age(at));
         let jar = match (&self.jar, &self.program) {
             // Every uploaded JAR is stored under this name, whatever its file was called.
@@ -118,11 +113,11 @@ impl Submission {
         let deleted = if report.is_deleted() { " (the run is deleted)" } else { "" };
         let fields = [
             ("Trigger id", vec![format!("{trigger}{deleted}")]),
-            ("Job id", vec![report.id.to_string()]),
-            ("Submitted", one(self.accepted_at.map(when))),
+            ("Job id", vec![report.job_id.to_string()]),
+            ("Submitted", one(self.accepted_at.map(|at| when(at.0)))),
             ("Ended", one(report.job.as_ref().and_then(|job| job.job.ended_at_ms).map(when))),
             ("User", one(self.created_by.clone())),
-            ("Labels", pairs(&self.labels)),
+            ("Labels", pairs(&self.options.labels)),
             ("JAR", one(jar)),
             ("Entry class", one(self.entry_class.clone())),
             ("Arguments", one(Some(arguments).filter(|text| !text.is_empty()))),

@@ -9,8 +9,10 @@ use records::{
 };
 use serde::Serialize;
 
-use super::Report;
-use crate::show::{self, Tone};
+use crate::{
+    client::Report,
+    show::{self, Tone},
+};
 
 /// The first line of `status` and `describe`. It holds no age, so it changes only when the records do.
 #[derive(Debug, Serialize)]
@@ -43,7 +45,7 @@ impl Report {
             (Some(job), Some(timeline)) => (job.state().as_str(), self.reason(job, timeline)),
             _ => self.without_job(),
         };
-        Verdict { state, reason: show::one_line(&reason), is_failure: self.failure().is_some() }
+        Verdict { state, reason: show::one_line(&reason), is_failure: self.cause().is_some() }
     }
 
     fn reason(&self, job: &JobView, timeline: &Timeline) -> String {
@@ -76,9 +78,9 @@ impl Report {
     }
 
     fn without_job(&self) -> (&'static str, String) {
-        let id = &self.id;
+        let id = &self.job_id;
         match self.result() {
-            _ if self.is_unreadable => {
+            _ if self.job_error.is_some() => {
                 ("UNREADABLE", format!("cannot read the record of job {id}: run metactl doctor"))
             }
             Some(RunResult::FailureCause(cause)) => {

@@ -5,13 +5,16 @@ use records::{
     View,
     listing::{Kind, Row},
 };
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use super::{RunEntry, phase, status_word};
 use crate::{
     cli::Globals,
-    commands::listing::{Layout, ListOptions, common_cells},
+    commands::{
+        listing::{Layout, ListOptions, common_cells},
+        report::RunSummary,
+    },
     exit::CommandResult,
+    show,
 };
 
 const EXAMPLES: &str = "Examples:
@@ -46,13 +49,13 @@ impl List {
 }
 
 fn cells(view: &View, row: &Row) -> Option<Vec<String>> {
-    let run = row.run.as_ref()?;
+    let state = row.run_state(view, show::now_ms());
     let mut cells = vec![
         row.trigger.to_string(),
-        status_word(run).to_owned(),
-        json!(phase(run, row.job.as_ref())).as_str().unwrap_or_default().to_owned(),
+        state.status().to_owned(),
+        show::word(&state.phase()),
         row.job_id.to_string(),
-        row.state().unwrap_or_default().to_owned(),
+        state.job_state().unwrap_or_default().to_owned(),
         row.node().unwrap_or_default().to_owned(),
     ];
     cells.extend(common_cells(view, row));
@@ -60,5 +63,5 @@ fn cells(view: &View, row: &Row) -> Option<Vec<String>> {
 }
 
 fn object(view: &View, row: &Row) -> Option<Value> {
-    Some(RunEntry::Run(Box::new(row.run.clone()?), None).object(view, &row.trigger, row.job.as_ref()))
+    Some(show::json(&RunSummary::new(&row.trigger, &row.run_state(view, show::now_ms()), None)))
 }

@@ -6,7 +6,7 @@ use records::history::{Event, EventKind};
 use tokio::{sync::watch, time::timeout};
 
 use crate::{
-    commands::report::Report,
+    client::Report,
     show::{self, Progress},
 };
 

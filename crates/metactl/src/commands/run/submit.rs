@@ -3,19 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use records::{
-    TriggerId,
-    jobs::LaunchSettings,
-    record::{Capability, Labels},
-};
-use reqwest::{
-    Method, Response,
-    multipart::{Form, Part},
-};
-use serde_json::{Value, json};
+use records::{TriggerId, record::Labels};
+use rest_model::RunRequest;
 
 use super::{
-    super::icp::deploy_file,
     EXAMPLES,
     progress::Events,
     settings::Settings,
@@ -23,13 +14,9 @@ use super::{
 };
 use crate::{
     cli::Globals,
-    exit::{CommandResult, Failure, OK},
-    rest::{self, Dispatchers, JarUpload},
+    exit::{CommandResult, Failure},
     show,
 };
-
-/// The response header that marks a request which an earlier, equal one has already admitted.
-const REPLAYED: &str = "idempotency-replayed";
 
 /// The flags of `run submit`.
 #[derive(Debug, Args)]
@@ -81,35 +68,13 @@ impl Submit {
     pub async fn run(self, globals: &Globals) -> CommandResult {
         let trigger = self.trigger_id.clone().unwrap_or_else(|| TriggerId::from_random(rand::random()));
         let file = file_of(&self.jar)?;
-        let configuration = self.settings.configuration()?;
-        let labels = Labels::parse(&self.labels)?;
-        let packages = self.packages(globals).await?;
-        let mut body = self.body(&trigger, file.is_none(), &packages);
-        let dispatchers = if !self.labels.is_empty() {
-            // Every dispatcher with this capability also has `placement`.
-            Dispatchers::find_upgraded(globals, Capability::INDEXES, "labels").await?
-        } else if configuration.keys().any(|key| LaunchSettings::is_key(key)) {
-            Dispatchers::find_upgraded(
-                globals,
-                Capability::PLACEMENT,
-                "JVM options and environment variables",
-            )
-            .await?
-        } else {
-            Dispatchers::find(globals).await?
-        };
-        if !configuration.is_empty() {
-            body["flinkConfiguration"] = json!(configuration);
-        }
-        if !self.labels.is_empty() {
-            body["labels"] = json!(labels.as_map());
-        }
-        let sent = send(globals, &dispatchers, &body, file.as_deref()).await;
-        let response =
+        let mut request = self.request(&trigger, file.is_none())?;
+        request.packages = Some(self.packages(globals).await?).filter(|packages| !packages.is_empty());
+        let sent = globals.client().submit(&request, file.as_deref()).await;
+        let (response, is_replay) =
             sent.map_err(|failure| failure.with_check_command(&format!("run status {trigger}")))?;
         // A random trigger id can only have been repeated by this command's own retry.
-        let is_replay = self.trigger_id.is_some() && response.headers().contains_key(REPLAYED);
-        let response = rest::json(response).await?;
+        let is_replay = is_replay && self.trigger_id.is_some();
         if is_replay {
             eprintln!("run {trigger} was already submitted; this request is a replay and starts no new job");
         } else if self.wait || self.follow {
@@ -121,12 +86,7 @@ impl Submit {
         if self.wait {
             return wait(globals, &trigger, None, if is_replay { Events::New } else { Events::All }).await;
         }
-        if globals.json() {
-            show::json_line(&response)?;
-        } else {
-            show::line(trigger)?;
-        }
-        Ok(OK)
+        show::result(globals, &response, trigger)
     }
 
     /// Returns the packages of the class path. All entries are checked before any file is deployed.
@@ -135,38 +95,26 @@ impl Submit {
         let mut packages = Vec::new();
         for (text, file) in self.class_path.iter().zip(files) {
             packages.push(match file {
-                Some(file) => deploy_file(globals, &file).await?.to_string(),
+                Some(file) => globals.client().deploy_file(&file).await?.to_string(),
                 None => text.clone(),
             });
         }
         Ok(packages)
     }
 
-    fn body(&self, trigger: &TriggerId, by_id: bool, packages: &[String]) -> Value {
-        let mut body = json!({ "triggerId": trigger });
-        let mut state = |name: &str, value: Value| body[name] = value;
-        if by_id {
-            state("jarId", json!(self.jar));
-        }
-        if !self.args.is_empty() {
-            state("programArgsList", json!(self.args));
-        }
-        if let Some(class) = &self.class {
-            state("entryClass", json!(class));
-        }
-        if !packages.is_empty() {
-            state("packages", json!(packages));
-        }
-        if let Some(parallelism) = self.parallelism {
-            state("parallelism", json!(parallelism));
-        }
-        if let Some(savepoint) = &self.savepoint {
-            state("savepointPath", json!(savepoint));
-        }
-        if self.allow_non_restored_state {
-            state("allowNonRestoredState", json!(true));
-        }
-        body
+    /// Returns the request without its class path, which has to be deployed first.
+    fn request(&self, trigger: &TriggerId, is_uploaded: bool) -> Result<RunRequest, Failure> {
+        let mut request = RunRequest::default();
+        request.trigger_id = Some(trigger.to_string());
+        request.jar_id = is_uploaded.then(|| self.jar.clone());
+        request.program_args_list = Some(self.args.clone()).filter(|args| !args.is_empty());
+        request.entry_class = self.class.clone();
+        request.parallelism = self.parallelism;
+        request.savepoint_path = self.savepoint.clone();
+        request.allow_non_restored_state = self.allow_non_restored_state.then_some(true);
+        request.flink_configuration = Some(self.settings.configuration()?).filter(|keys| !keys.is_empty());
+        request.options.labels = Labels::parse(&self.labels)?.into();
+        Ok(request)
     }
 }
 
@@ -180,26 +128,4 @@ fn file_of(text: &str) -> Result<Option<PathBuf>, Failure> {
         return Err(Failure::usage(format!("there is no file {text}")));
     }
     Ok(None)
-}
-
-/// Sends the request, with the JAR if it is a file. The trigger id makes it idempotent, so it can be retried on another
-/// dispatcher.
-async fn send(
-    globals: &Globals,
-    dispatchers: &Dispatchers,
-    body: &Value,
-    file: Option<&Path>,
-) -> Result<Response, Failure> {
-    let Some(upload) = file.map(JarUpload::new) else {
-        let with_body =
-            async |request: reqwest::RequestBuilder| Ok(request.timeout(globals.command_timeout).json(body));
-        return dispatchers.call(Method::POST, "/run-async", true, with_body).await;
-    };
-    dispatchers.check_access(globals.command_timeout).await?;
-    let sent = dispatchers.call(Method::POST, "/run-async", true, async |request| {
-        let fields = Part::text(body.to_string()).mime_str("application/json");
-        let fields = fields.map_err(|error| Failure::failed(error.to_string()))?;
-        Ok(request.multipart(Form::new().part("request", fields).part("jarfile", upload.part().await?)))
-    });
-    upload.supervise(sent).await
 }

@@ -2,21 +2,20 @@
 
 use std::{ops::ControlFlow, time::Duration};
 
-use records::{JobId, Scope, TriggerId, record::Phase};
+use records::{
+    JobId, TriggerId,
+    record::{JobState, RunResult},
+};
 
 use super::{
-    RunEntry, job_id,
     progress::{Events, RunProgress},
     status,
 };
 use crate::{
-    changes,
     cli::Globals,
-    commands::{
-        logs,
-        report::{Report, quoted},
-    },
-    exit::{CommandResult, Failure, JOB_FAILED, PIPE_CLOSED},
+    client::Report,
+    commands::{logs, report::quoted},
+    exit::{CommandResult, Failure, JOB_CANCELLED, JOB_FAILED, OK, PIPE_CLOSED},
     show,
 };
 
@@ -27,23 +26,15 @@ pub async fn wait(
     timeout: Option<Duration>,
     events: Events,
 ) -> CommandResult {
-    let id = job_id(globals, trigger).await?;
+    let id = globals.client().job_id(trigger).await?;
     let (code, report) = job_end(globals, trigger, &id, timeout, events).await?;
-    // A dispatcher completes the run after its job ends. Wait briefly for that, but the exit code is already known.
-    changes::until(globals, &Scope::run(trigger), Some(globals.command_timeout), |view| {
-        let completed = match RunEntry::find(view, trigger)? {
-            RunEntry::Run(run, _) => run.phase == Phase::Completed,
-            RunEntry::Token(_) => true,
-        };
-        Ok(if completed { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-    })
-    .await?;
+    globals.client().await_completion(trigger).await?;
     status(globals, trigger).await?;
     if code == JOB_FAILED {
         // The JSON has no cause for a job that failed after it was created.
         if globals.json() {
             eprintln!("{}", report.verdict());
-            let text = report.failure().map(|cause| cause.text).unwrap_or_default();
+            let text = report.cause().map(|cause| cause.text).unwrap_or_default();
             text.lines().for_each(|line| eprintln!("  {}", show::one_line(line)));
         }
         point_to_describe(trigger);
@@ -53,7 +44,7 @@ pub async fn wait(
 
 /// Waits while it copies the job's output. The verdict goes to stderr, because stdout is the job's.
 pub async fn follow(globals: &Globals, trigger: &TriggerId) -> CommandResult {
-    let id = job_id(globals, trigger).await?;
+    let id = globals.client().job_id(trigger).await?;
     let output = async {
         match logs::attach(globals, &id).await {
             // The exit code is the job's, even if some of its output is missing.
@@ -80,15 +71,10 @@ async fn job_end(
     timeout: Option<Duration>,
     events: Events,
 ) -> Result<(u8, Report), Failure> {
-    let (scope, progress) = (Report::scope(id, Some(trigger)), RunProgress::new(events));
-    let ended = changes::until(globals, &scope, timeout, |view| {
-        let job = records::jobs::job(view, id)?;
-        let report = Report::of(view, id, Some(trigger))?;
+    let progress = RunProgress::new(events);
+    let ended = globals.client().watch_run(trigger, id, timeout, |report| {
         progress.update(&report);
-        Ok(match RunEntry::find(view, trigger)?.end(job.as_ref())? {
-            Some(code) => ControlFlow::Break((code, report)),
-            None => ControlFlow::Continue(()),
-        })
+        Ok(exit_code(&report)?.map_or(ControlFlow::Continue(()), |code| ControlFlow::Break((code, report))))
     });
     let ended = tokio::select! {
         ended = ended => ended?,
@@ -99,6 +85,28 @@ async fn job_end(
             "run {trigger} has not ended yet: check with metactl run status {trigger}"
         ))
     })
+}
+
+/// Returns the exit code of a wait, or `None` while the job has not ended. Deleting a run after its job was created
+/// leaves the job running, so the wait continues.
+fn exit_code(report: &Report) -> Result<Option<u8>, Failure> {
+    let job = report.job.as_ref().map(|job| &job.job);
+    Ok(Some(match (job.map(|job| job.state), report.result(), &report.token) {
+        // The job may never end, so the failure is reported at once.
+        _ if job.is_some_and(|job| job.main_failure().is_some()) => JOB_FAILED,
+        (Some(JobState::Canceled), ..) => JOB_CANCELLED,
+        // A job that is cancelled before main() creates it is recorded as a failure of the run.
+        (_, Some(RunResult::FailureCause(cause)), _) if cause.class == "CANCELED" => JOB_CANCELLED,
+        (_, Some(RunResult::FailureCause(_)), _) | (Some(JobState::Failed), ..) => JOB_FAILED,
+        (Some(JobState::Finished), ..) => OK,
+        (None, ..) if report.is_deleted() => JOB_CANCELLED,
+        (None, _, Some(token)) if report.run.is_none() => {
+            let (id, ended) = (&token.job, show::time(token.ended_at_ms));
+            let text = format!("the final state of job {id} is no longer retained; its run ended at {ended}");
+            return Err(Failure::not_found(text));
+        }
+        _ => return Ok(None),
+    }))
 }
 
 fn point_to_describe(trigger: &TriggerId) {

@@ -89,7 +89,7 @@ fn list(globals: &Globals, state: &State) -> CommandResult {
     let listed = state.certificates.iter().filter(|certificate| state.trusted.contains(&certificate.ca));
     if globals.json() {
         let object = |it: &Certificate| json!({ "name": it.name, "role": it.role, "status": status(it), "notAfter": it.not_after, "ca": it.ca, "serial": it.serial });
-        show::json_line(&listed.map(object).collect())?;
+        show::json_line(&listed.map(object).collect::<Vec<_>>())?;
         return Ok(OK);
     }
     let row = |it: &Certificate| {

@@ -1,0 +1,37 @@
+//! Describes the inputs that are not JSON: a package's path, and the multipart forms.
+
+use rest_model::RunRequest;
+use utoipa::{IntoParams, ToSchema};
+
+/// The path parameters that identify a package.
+#[derive(Debug, IntoParams)]
+#[into_params(parameter_in = Path)]
+pub struct UnitPath {
+    /// The package name: a letter or digit, then up to 127 letters, digits, dots, dashes or underscores.
+    #[param(example = "mylib")]
+    pub name: String,
+    /// The package version. `GET /icp/{name}/{version}` also accepts `latest` for the newest SemVer release.
+    #[param(example = "1.0.0")]
+    pub version: String,
+}
+
+/// The files of a package as a multipart form. Each part's file name is its path in the package.
+#[derive(Debug, ToSchema)]
+pub struct FilesForm {
+    /// One part for each file, with any field name.
+    #[schema(value_type = Vec<String>, content_media_type = "application/octet-stream")]
+    pub file: Vec<Vec<u8>>,
+}
+
+/// A run request with an attached JAR. The JAR is the only file part and can have any field name. The other fields are
+/// JSON in the part `request`, or text parts named after them.
+#[derive(Debug, ToSchema)]
+#[expect(dead_code, reason = "the form is parsed as a stream")]
+pub(crate) struct RunForm {
+    /// The JAR to run.
+    #[schema(value_type = String, content_media_type = "application/java-archive", required = false)]
+    pub jarfile: Vec<u8>,
+    /// The fields of the run request.
+    #[schema(required = false)]
+    pub request: Option<RunRequest>,
+}

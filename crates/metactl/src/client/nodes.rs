@@ -1,0 +1,209 @@
+//! Lists, drains and forgets nodes, and reads the status of their reconcilers.
+
+use std::{ops::ControlFlow, time::Duration};
+
+use meta_client::Stored;
+use records::{
+    JobId, Rejection, Scope, View,
+    keys::{JobKey, JobOwnerKey, NodeDrainKey, NodeKey},
+    nodes,
+    record::{Capabilities, Node, NodeSeen, Role},
+};
+use reqwest::Method;
+use rest_model::Reconcilers;
+use serde::Serialize;
+
+use super::{Client, source::warn_unreadable};
+use crate::{
+    exit::{CONFLICT, Failure},
+    show::{self, Timestamp},
+};
+
+// The variants have no doc comments, which would switch `--help` to its long layout.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum NodeState {
+    Alive,
+    Draining,
+    Stopping,
+    Stopped,
+    Lost,
+}
+
+/// A node that is registered or has left.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct NodeSummary {
+    pub node: String,
+    pub roles: Vec<Role>,
+    pub rest_address: Option<String>,
+    pub node_address: Option<String>,
+    pub draining: bool,
+    pub version: String,
+    pub started_at: Timestamp,
+    pub state: NodeState,
+    #[serde(flatten)]
+    pub presence: Presence,
+}
+
+/// The fields that depend on whether a node is registered.
+#[derive(Serialize)]
+#[serde(untagged, rename_all_fields = "camelCase")]
+pub enum Presence {
+    Registered {
+        incarnation: i64,
+        slots: u32,
+        slots_used: u32,
+        java: Option<String>,
+        single_enable: Option<bool>,
+        capabilities: Capabilities,
+    },
+    Departed {
+        left_at: Option<Timestamp>,
+    },
+}
+
+impl Client<'_> {
+    /// Returns the registered nodes and then, on request, those that have left.
+    pub async fn nodes(self, with_departed: bool) -> Result<Vec<NodeSummary>, Failure> {
+        let view = self.load_live(Scope::default()).await?.view;
+        warn_unreadable(&view);
+        let mut all = registered(&view)?;
+        if with_departed {
+            // This is a later revision, at which a listed node may have left.
+            let mut departed = departed(&self.load(nodes::departures_scope()).await?)?;
+            all.retain(|row| departed.iter().all(|left| left.node != row.node));
+            all.append(&mut departed);
+        }
+        Ok(all)
+    }
+
+    /// Deletes the record of a node that has left.
+    pub async fn forget_node(self, name: &str) -> Result<(), Failure> {
+        let forget = |view: &View| nodes::forget(view, name);
+        match self.commit(&nodes::departures_scope(), "node list --all", forget).await? {
+            true => Ok(()),
+            false => Err(Failure::not_found(format!(
+                "no node named {name} has left the cluster: see metactl node list --all"
+            ))),
+        }
+    }
+
+    /// Drains a node, and reports the jobs that are left on it after each change. Returns false after `timeout`.
+    pub async fn drain(
+        self,
+        node: &str,
+        timeout: Duration,
+        mut report: impl FnMut(Vec<JobId>),
+    ) -> Result<bool, Failure> {
+        let now_ms = show::now_ms();
+        let drain = |view: &View| {
+            if view.get(&NodeKey { node: node.into() })?.is_some_and(|found| !found.is_server()) {
+                let reason = format!("{node} is a dispatcher without JobMasters, so it has no jobs to drain");
+                return Err(Rejection::wrong_state(reason));
+            }
+            nodes::drain(view, node, now_ms)
+        };
+        self.commit(&Scope::nodes(), "node list", drain).await?;
+        let check = |view: &View| {
+            if view.created_at(&NodeDrainKey { node: node.into() })?.is_none() {
+                return Err(Failure::new(CONFLICT, format!("the drain of node {node} was cancelled")));
+            }
+            let owners = view.all::<JobOwnerKey>()?.into_iter().filter(|(_, owner)| owner.node == node);
+            let jobs: Vec<_> = owners.map(|(key, _)| key.job).collect();
+            if jobs.is_empty() {
+                return Ok(ControlFlow::Break(()));
+            }
+            report(jobs);
+            Ok(ControlFlow::Continue(()))
+        };
+        Ok(self.until(&Scope::nodes().and_all::<JobOwnerKey>(), Some(timeout), check).await?.is_some())
+    }
+
+    /// Lets a drained node accept jobs again.
+    pub async fn cancel_drain(self, node: &str) -> Result<(), Failure> {
+        let cancel = |view: &View| {
+            if view.get(&NodeKey { node: node.into() })?.is_none()
+                && view.created_at(&NodeDrainKey { node: node.into() })?.is_none()
+            {
+                return Err(Rejection::not_found(format!(
+                    "there is no node {node}, and no drain for that name"
+                )));
+            }
+            nodes::cancel_drain(view, node)
+        };
+        self.commit(&Scope::nodes(), "node list", cancel).await
+    }
+
+    /// Returns the status of every reconciler, which one dispatcher collects from all processes.
+    pub async fn reconcilers(self) -> Result<Reconcilers, Failure> {
+        self.fetch(Method::GET, "/reconcilers").await
+    }
+}
+
+fn registered(view: &View) -> Result<Vec<NodeSummary>, Failure> {
+    let mut rows = Vec::new();
+    for (NodeKey { node: name }, stored) in view.all::<NodeKey>()? {
+        let (node, draining) = (stored.value, nodes::is_draining(view, &name)?);
+        let state = match (node.stopping, draining) {
+            (true, _) => NodeState::Stopping,
+            (false, true) => NodeState::Draining,
+            (false, false) => NodeState::Alive,
+        };
+        let presence = Presence::Registered {
+            incarnation: stored.create_revision,
+            slots: node.slots,
+            slots_used: slots_used(view, &name)?,
+            capabilities: node.capabilities(),
+            java: node.java,
+            single_enable: node.single_enable,
+        };
+        let Node { roles, rest_address, node_address, version, started_at_ms, .. } = node;
+        let started_at = Timestamp(started_at_ms);
+        rows.push(NodeSummary {
+            node: name,
+            roles,
+            rest_address,
+            node_address,
+            draining,
+            version,
+            started_at,
+            state,
+            presence,
+        });
+    }
+    Ok(rows)
+}
+
+fn departed(view: &View) -> Result<Vec<NodeSummary>, Failure> {
+    let summary = |(node, Stored { value: seen, .. }): (String, Stored<NodeSeen>)| {
+        Ok(NodeSummary {
+            draining: nodes::is_draining(view, &node)?,
+            node,
+            roles: seen.roles,
+            rest_address: seen.rest_address,
+            node_address: seen.node_address,
+            version: seen.version,
+            started_at: Timestamp(seen.started_at_ms),
+            state: if seen.stopped { NodeState::Stopped } else { NodeState::Lost },
+            presence: Presence::Departed { left_at: seen.left_at_ms.map(Timestamp) },
+        })
+    };
+    nodes::departed(view)?.into_iter().map(summary).collect()
+}
+
+/// Counts the slots that unfinished jobs occupy on `node`.
+fn slots_used(view: &View, node: &str) -> Result<u32, Failure> {
+    let mut used = 0;
+    for (owner_key, owner) in view.all::<JobOwnerKey>()? {
+        if owner.node != node {
+            continue;
+        }
+        used += match view.readable(&JobKey::new(&owner_key.job))? {
+            Some(job) if job.state.is_terminal() => 0,
+            Some(job) => job.spec.parallelism,
+            None => owner.slots,
+        };
+    }
+    Ok(used)
+}

@@ -1,0 +1,66 @@
+//! Rolls back a create that failed or was interrupted, and waits until its name is free.
+
+use std::time::Duration;
+
+use records::{
+    Scope, UnitId,
+    keys::{ReqKey, encode_value},
+};
+use reqwest::Method;
+use tokio::time::{sleep, timeout};
+
+use super::path_of;
+use crate::{
+    client::Client,
+    client::rest::Dispatchers,
+    exit::{CONFLICT, NOT_FOUND, USAGE},
+};
+
+/// How long to wait for a reservation that was in flight when the command was interrupted.
+const RESERVATION_WAIT: Duration = Duration::from_secs(1);
+/// How long to wait for the nodes to delete their copies.
+const ROLLBACK_WAIT: Duration = Duration::from_secs(5);
+/// Interval between reads of the records.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Aborts the operation `op`, and returns a sentence about the result.
+pub async fn abort(client: Client<'_>, dispatchers: &Dispatchers, unit: &UnitId, op: &str) -> String {
+    let delete = async |mode: &str| {
+        let path = format!("{}?mode={mode}&op={}", path_of(unit), encode_value(op));
+        dispatchers.simple(Method::DELETE, &path, client.timeout()).await.map(drop)
+    };
+    let mut deleted = delete("abort").await;
+    // An older dispatcher can only force the removal, which is safe while the package lacks its files.
+    if deleted.as_ref().is_err_and(|failure| failure.code == USAGE)
+        && client.package_record(unit, op).await.is_ok_and(|found| found.is_none_or(|found| found.uploading))
+    {
+        deleted = delete("force").await;
+    }
+    match deleted {
+        Err(failure) if failure.code == CONFLICT => return format!("{unit} had already been created"),
+        Err(failure) if failure.code != NOT_FOUND => {
+            return format!("failed to roll back {unit}: {failure}; check with metactl icp status {unit}");
+        }
+        _ => {}
+    }
+    let until_gone = async {
+        while let Ok(Some(_)) = client.package_record(unit, op).await {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    match timeout(ROLLBACK_WAIT, until_gone).await {
+        Ok(()) => format!("{unit} was not created, and its upload was rolled back"),
+        Err(_) => format!("{unit} was not created, and the nodes are still deleting its files"),
+    }
+}
+
+/// Returns the operation that a request started, if its response has not arrived.
+pub async fn operation_of(client: Client<'_>, request: &str) -> Option<String> {
+    let key = ReqKey { request: request.to_owned() };
+    let read = async || client.load(Scope::default().and_request(request)).await.ok()?.get(&key).ok()?;
+    if let Some(found) = read().await {
+        return Some(found.value.op);
+    }
+    sleep(RESERVATION_WAIT).await;
+    Some(read().await?.value.op)
+}

@@ -1,0 +1,163 @@
+//! Deploys local files as a package.
+//!
+//! The file list reserves the package. Only the files that no node has are then uploaded, and the records are polled
+//! until the request has an outcome. A failed upload and a signal roll the create back.
+
+use std::time::Duration;
+
+use records::{
+    UnitId, View,
+    keys::{NodeKey, UnitKey, encode_value},
+    packages::{PackageStatus, package_status},
+    record::UnitState,
+};
+use serde::Serialize;
+use tokio::time::Instant;
+
+use super::{
+    abort::{abort, operation_of},
+    files::Content,
+    modes,
+    progress::Progress,
+    request::{End, Listed, Request, status_hint},
+    restore::restore,
+};
+use crate::{client::Client, exit::Failure, show, signals::Signals};
+
+/// A request to deploy local files as a package.
+pub struct Deployment {
+    /// The package to create.
+    pub unit: UnitId,
+    /// The local files and empty directories.
+    pub content: Content,
+    /// The nodes that must store it: all, majority, or a comma-separated list of names.
+    pub nodes: String,
+    /// The timeout for the whole deployment.
+    pub timeout: Duration,
+    /// Whether to wait, after the upload, until the nodes have fetched the package.
+    pub waits: bool,
+    /// Whether the package is removed once no job needs it.
+    pub is_private: bool,
+}
+
+/// The result of a deployment.
+#[derive(Serialize)]
+#[serde(untagged)]
+pub enum Deployed {
+    Complete(PackageStatus),
+    /// The coordinator has every file, and the caller does not wait for the other nodes.
+    Uploaded {
+        status: &'static str,
+        op: String,
+    },
+}
+
+impl Deployed {
+    /// Returns the package's status, such as READY.
+    pub fn status(&self) -> &'static str {
+        match self {
+            Self::Complete(PackageStatus { status, .. }) | Self::Uploaded { status, .. } => status,
+        }
+    }
+}
+
+impl Deployment {
+    /// Deploys the package and returns its status. SIGINT and SIGTERM roll the create back.
+    pub async fn deploy(&self, client: Client<'_>) -> Result<Deployed, Failure> {
+        let nodes = encode_value(&self.nodes).replace("%2C", ",");
+        let mut request = Request {
+            client,
+            dispatchers: client.dispatchers().await?,
+            unit: &self.unit,
+            files: &self.content.files,
+            list: modes::file_list(client, &self.unit, &self.content, &self.nodes).await?,
+            query: format!("nodes={nodes}&private={}", self.is_private),
+            id: format!("{:032x}", rand::random::<u128>()),
+            deadline: Instant::now() + self.timeout,
+            progress: Progress::new(&self.unit),
+        };
+        let mut signals = Signals::listen()?;
+        let mut op = None;
+        let code = tokio::select! {
+            outcome = Box::pin(self.create(&mut request, &mut op)) => return outcome,
+            code = signals.next() => code,
+        };
+        request.progress.end();
+        request.progress.note("rolling back; interrupt again to exit at once".to_owned());
+        let rollback = async {
+            let op = match op {
+                Some(op) => op,
+                None => operation_of(client, &request.id).await?,
+            };
+            Some(abort(client, &request.dispatchers, &self.unit, &op).await)
+        };
+        let result = tokio::select! {
+            result = rollback => result,
+            _ = signals.next() => None,
+        };
+        Err(Failure::new(code, format!("interrupted; {}", result.unwrap_or_else(|| status_hint(&self.unit)))))
+    }
+
+    /// Runs the request to its end. Sets `op` as soon as the package is reserved.
+    async fn create(&self, request: &mut Request<'_>, op: &mut Option<String>) -> Result<Deployed, Failure> {
+        let (unit, client) = (&self.unit, request.client);
+        let begun = match request.begin().await? {
+            Listed::Begun(begun) => begun,
+            Listed::Exists(status) => return Ok(existing(status)),
+            Listed::Lost => {
+                let (query, limit) = (request.query_with_timeout(), self.timeout + client.timeout());
+                return restore(&request.dispatchers, unit, request.files, &query, limit).await.map(existing);
+            }
+        };
+        let op = &*op.insert(begun.op.clone());
+        let end = request.finish(begun, self.waits).await;
+        request.progress.end();
+        match end? {
+            End::Ready(view) => Ok(Deployed::Complete(self.ready(&view, &mut request.progress)?)),
+            End::Uploaded => Ok(Deployed::Uploaded { status: "CREATING", op: op.clone() }),
+            End::UploadFailed(failure) => {
+                Err(failure.with_note(&abort(client, &request.dispatchers, unit, op).await))
+            }
+            End::TimedOut => {
+                let timeout = self.timeout;
+                Err(Failure::unavailable(format!(
+                    "{unit} is not READY after {timeout:?}; {}",
+                    status_hint(unit)
+                )))
+            }
+        }
+    }
+
+    /// Returns the status of a READY package, and warns about targets that were dropped or are still fetching it.
+    fn ready(&self, view: &View, progress: &mut Progress) -> Result<PackageStatus, Failure> {
+        let status = package_status(view, &self.unit)?;
+        progress.nodes(&status);
+        progress.end();
+        if let Some(found) =
+            view.get(&UnitKey::new(&self.unit))?.filter(|found| found.state == UnitState::Ready)
+        {
+            progress.coordinator(&found.coordinator.node, found.epoch);
+            let holders = status.holders();
+            for node in found.targets.iter().filter(|node| !holders.contains(node)) {
+                let alive = view.get(&NodeKey::new(node))?.is_some();
+                eprintln!("warning: node {node} {}", if alive { STILL_FETCHING } else { DROPPED });
+            }
+            if let [only] = holders.as_slice() {
+                eprintln!("warning: only node {only} holds {}: {SINGLE_COPY}", self.unit);
+            }
+        }
+        Ok(status)
+    }
+}
+
+/// Reports a package that existed before, and warns about its copies that could not be repaired.
+fn existing(status: PackageStatus) -> Deployed {
+    for (node, error) in status.nodes.iter().filter_map(|copy| Some((&copy.node, copy.error.as_ref()?))) {
+        eprintln!("warning: node {node} has no intact copy: {}", show::plain(error));
+    }
+    Deployed::Complete(status)
+}
+
+const SINGLE_COPY: &str = "the package is lost if that node fails before another has a copy";
+const STILL_FETCHING: &str = "does not have the package yet and is fetching it in the background";
+const DROPPED: &str = "went down during the deployment; it will fetch the package when it returns";

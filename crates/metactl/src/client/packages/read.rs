@@ -1,0 +1,119 @@
+//! Reads packages from the records: their status, references and manifests.
+
+use meta_client::TypedKey as _;
+use records::{
+    Class, Scope, UnitId,
+    keys::{ManifestKey, UnitKey, UseKey, below, uses_on},
+    nodes::live_servers,
+    ownership::Owned as _,
+    packages::{
+        PackageStatus, Preview, Refs, Remove, package_status, preview, ready_package, refs, versions_status,
+    },
+    record::{Manifest, Unit, UnitOrigin},
+};
+use rest_model::Package;
+use serde::Serialize;
+
+use crate::{client::Client, exit::Failure};
+
+/// A row of the list of packages. Only intact copies on live nodes count.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PackageSummary {
+    pub name: String,
+    pub version: String,
+    pub status: &'static str,
+    pub copies: usize,
+    pub usage_count: usize,
+    pub files: u64,
+    pub bytes: u64,
+    pub origin: UnitOrigin,
+    created_by: Option<String>,
+    #[serde(skip)]
+    pub created_at_ms: u64,
+}
+
+impl Client<'_> {
+    /// Returns every readable package.
+    pub async fn packages(self) -> Result<Vec<PackageSummary>, Failure> {
+        let view = self.load_to_list(Scope::packages()).await?;
+        if live_servers(&view)?.is_empty()
+            && let Some(advice) = self.freeze_advice().await
+        {
+            eprintln!("note: packages show as LOST until a node registers; {advice}");
+        }
+        let (found, mut rows) = (self.copies(&view).await?, Vec::new());
+        for (UnitKey { unit: id }, unit) in view.all::<UnitKey>()? {
+            let Some(copies) = found.get(&id) else { continue };
+            rows.push(PackageSummary {
+                usage_count: view.count(&below(UseKey::PREFIX, &id))?,
+                name: id.name,
+                version: id.version,
+                status: copies.status,
+                copies: copies.intact,
+                files: unit.files,
+                bytes: unit.bytes,
+                origin: unit.origin,
+                created_by: unit.created_by().map(str::to_owned),
+                created_at_ms: unit.created_at_ms,
+            });
+        }
+        Ok(rows)
+    }
+
+    /// Returns the status of every version of a name, according to the records and the nodes' disks.
+    pub async fn versions(self, name: &str) -> Result<Vec<PackageStatus>, Failure> {
+        let mut found = versions_status(&self.load_to_list(Scope::packages()).await?, name)?;
+        self.check_disks(&mut found).await;
+        Ok(found)
+    }
+
+    /// Returns the status of a package, according to the records and the nodes' disks.
+    pub async fn package(self, unit: &UnitId) -> Result<Package, Failure> {
+        let view = self.load(Scope::package(unit)).await?;
+        let mut status = package_status(&view, unit)?;
+        self.check_disks(std::slice::from_mut(&mut status)).await;
+        Ok(Package::new(
+            status,
+            view.get(&UnitKey::new(unit))?.as_ref().and_then(|record| record.created_by()),
+        ))
+    }
+
+    /// Returns the record of the package that the operation `op` created, or `None` once that is gone.
+    pub async fn package_record(self, unit: &UnitId, op: &str) -> Result<Option<Unit>, Failure> {
+        let key = UnitKey::new(unit);
+        let found = self.load(Scope::default().and_key(&key)).await?.get(&key)?;
+        Ok(found.map(|found| found.value).filter(|found| found.op == op))
+    }
+
+    /// Returns the references to a package, or `None` if it does not exist.
+    pub async fn refs(self, unit: &UnitId) -> Result<Option<Refs>, Failure> {
+        match refs(&self.load(Scope::package(unit)).await?, unit) {
+            Err(rejection) if rejection.class == Class::NotFound => Ok(None),
+            found => Ok(Some(found?)),
+        }
+    }
+
+    /// Returns the number of jobs that use a node's copy.
+    pub async fn uses(self, unit: &UnitId, node: &str) -> Result<usize, Failure> {
+        Ok(self.load(Scope::package(unit)).await?.count(&uses_on(unit, node))?)
+    }
+
+    /// Returns what a removal would do, or why it would be rejected.
+    pub async fn preview_removal(self, unit: &UnitId, force: bool) -> Result<Preview, Failure> {
+        let request = Remove { unit: unit.clone(), op: None, reason: String::new() };
+        Ok(preview(&self.load(Scope::package(unit)).await?, &request, force)?)
+    }
+
+    /// Returns the manifest of a READY package, with its digest.
+    pub async fn manifest(self, unit: &UnitId) -> Result<(String, Manifest), Failure> {
+        let view = self.load(Scope::package(unit)).await?;
+        ready_package(&view, unit)?;
+        let gone = || Failure::not_found(format!("the manifest of {unit} no longer exists"));
+        let digest =
+            view.get(&UnitKey::new(unit))?.and_then(|found| found.value.manifest).ok_or_else(gone)?;
+        let key = ManifestKey { digest };
+        let manifest = self.load(Scope::default().and_key(&key)).await?.get(&key)?.ok_or_else(gone)?.value;
+        Ok((key.digest, manifest))
+    }
+}

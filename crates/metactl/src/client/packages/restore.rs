@@ -1,0 +1,51 @@
+//! Sends all files of a package that exists in the records but has no intact copy left.
+
+use std::time::Duration;
+
+use futures_util::{TryStreamExt as _, stream};
+use records::{UnitId, packages::PackageStatus};
+use reqwest::{
+    Body, Method,
+    multipart::{Form, Part},
+};
+use tokio_util::io::ReaderStream;
+
+use super::{files::ListedFile, path_of};
+use crate::{
+    client::rest::{Dispatchers, parse},
+    exit::Failure,
+};
+
+/// Restores the package from `files` and returns its status.
+pub async fn restore(
+    dispatchers: &Dispatchers,
+    unit: &UnitId,
+    files: &[ListedFile],
+    query: &str,
+    timeout: Duration,
+) -> Result<PackageStatus, Failure> {
+    eprintln!("no node has an intact copy of {unit}; restoring it from the local files");
+    let path = format!("{}?{query}", path_of(unit));
+    let response = dispatchers
+        .call(Method::PUT, &path, true, async |request| Ok(request.multipart(form(files)).timeout(timeout)));
+    let status: PackageStatus = parse(response.await?).await?;
+    if status.status == "LOST" {
+        return Err(Failure::failed(format!(
+            "{unit} is LOST, and the coordinating node is too old to restore it: upgrade the nodes, or remove the \
+             package and create it again"
+        )));
+    }
+    Ok(status)
+}
+
+/// Builds the upload form. Files are opened lazily, because a package may have more files than the open file limit.
+fn form(files: &[ListedFile]) -> Form {
+    files.iter().fold(Form::new(), |form, file| {
+        let chunks =
+            stream::once(tokio::fs::File::open(file.at.clone())).map_ok(ReaderStream::new).try_flatten();
+        form.part(
+            "file",
+            Part::stream_with_length(Body::wrap_stream(chunks), file.size).file_name(file.path.clone()),
+        )
+    })
+}

@@ -1,0 +1,117 @@
+//! Chooses the dispatchers to call: those that are configured, or else the live ones that the store lists.
+
+use std::{sync::Arc, time::Duration};
+
+use records::{
+    Scope,
+    keys::NodeKey,
+    record::{Capability, Node},
+};
+
+use super::{Dispatchers, proxy};
+use crate::{
+    cli::Globals,
+    client::Client,
+    context::address::{protects_token, without_scheme},
+    exit::Failure,
+};
+
+/// Timeout for connecting to a dispatcher. It is doubled for TLS.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Client<'_> {
+    /// Returns the configured dispatchers, or else the live ones.
+    pub async fn dispatchers(self) -> Result<Dispatchers, Failure> {
+        let globals = self.globals;
+        if !globals.dispatchers.is_empty() {
+            return Dispatchers::configured(globals);
+        }
+        let (upgraded, others) = live(globals, Capability::PLACEMENT).await?;
+        if upgraded.is_empty() && others.is_empty() {
+            return Err(Failure::unavailable("no dispatcher is alive: start one with metastored dispatcher"));
+        }
+        // Upgraded dispatchers come first: only they record what a job or a package requires of its node.
+        Dispatchers::new(globals, [upgraded, others].concat())
+    }
+
+    /// Like [`Self::dispatchers`], without the dispatchers that lack `capability`, which would ignore or reject `what`.
+    pub async fn upgraded_dispatchers(
+        self,
+        capability: Capability,
+        what: &str,
+    ) -> Result<Dispatchers, Failure> {
+        let globals = self.globals;
+        let (mut upgraded, others) = live(globals, capability).await?;
+        if !globals.dispatchers.is_empty() {
+            let configured = Dispatchers::configured(globals)?;
+            if others.is_empty() {
+                return Ok(configured);
+            }
+            // Any other URL may be a load balancer in front of an older dispatcher.
+            let is_upgraded =
+                |url: &String| upgraded.iter().any(|it| without_scheme(it) == without_scheme(url));
+            upgraded = configured.urls.into_iter().filter(is_upgraded).collect();
+        }
+        if upgraded.is_empty() {
+            return Err(Failure::unavailable(format!(
+                "{what} need a dispatcher with the capability {}: upgrade one (see metactl node list)",
+                capability.as_str()
+            )));
+        }
+        Dispatchers::new(globals, upgraded)
+    }
+}
+
+impl Dispatchers {
+    /// Returns the dispatchers of the flags, the variables or the context. All callers share their connections.
+    pub fn configured(globals: &Globals) -> Result<Self, Failure> {
+        let exposed = globals.dispatchers.iter().find(|url| globals.token.is_some() && !protects_token(url));
+        if let Some(url) = exposed {
+            return Err(Failure::usage(format!(
+                "refusing to send a token over plain HTTP to {url}: use https://, or a tunnel on localhost"
+            )));
+        }
+        if let Some(shared) = globals.rest.get() {
+            return Ok(shared.clone());
+        }
+        let created = Self::new(globals, globals.dispatchers.clone())?;
+        Ok(globals.rest.get_or_init(|| created).clone())
+    }
+
+    pub(super) fn new(globals: &Globals, urls: Vec<String>) -> Result<Self, Failure> {
+        let uses_tls = urls.iter().any(|url| url.starts_with("https://"));
+        let http = reqwest::Client::builder()
+            .connect_timeout(if uses_tls { 2 * CONNECT_TIMEOUT } else { CONNECT_TIMEOUT })
+            .no_proxy()
+            .redirect(proxy::redirects(globals.token.is_some()))
+            .tls_backend_preconfigured(globals.tls.connector().config(&[]))
+            .build()
+            .map_err(|error| Failure::failed(error.to_string()))?;
+        Ok(Self { urls, first: Arc::default(), http, token: globals.token.clone(), tls: globals.tls.clone() })
+    }
+}
+
+/// Returns the URLs of the live dispatchers that have `capability`, and those of the others.
+async fn live(globals: &Globals, capability: Capability) -> Result<(Vec<String>, Vec<String>), Failure> {
+    let (mut upgraded, mut others) = (Vec::new(), Vec::new());
+    for (_, node) in globals.client().load(Scope::nodes()).await?.all::<NodeKey>()? {
+        let is_upgraded = node.capabilities().contains(capability);
+        if is_upgraded { &mut upgraded } else { &mut others }.extend(url_of(globals, &node));
+    }
+    if upgraded.is_empty()
+        && others.is_empty()
+        && let Some(advice) = globals.client().freeze_advice().await
+    {
+        return Err(Failure::unavailable(advice));
+    }
+    Ok((upgraded, others))
+}
+
+fn url_of(globals: &Globals, node: &Node) -> Option<String> {
+    let url = node.rest_url()?;
+    // While a cluster moves to TLS, a client that has not moved yet keeps working.
+    let stays_plain = node.security().tls.as_deref() == Some("prefer")
+        && !globals.tls.is_configured()
+        && !globals.store_uses_tls();
+    Some(if stays_plain { format!("http://{}", without_scheme(&url)) } else { url })
+}

@@ -1,0 +1,282 @@
+//! Sends requests to dispatchers, with the user's credential and with failover.
+
+mod discovery;
+mod download;
+mod proxy;
+mod reply;
+mod stored_records;
+mod upload;
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use reqwest::{
+    Method, RequestBuilder, Response, StatusCode,
+    header::{AUTHORIZATION, HeaderValue},
+};
+
+pub use self::{
+    download::PackageFile,
+    reply::{Reply, parse, success},
+    upload::JarUpload,
+};
+use crate::{
+    context::address::{protects_token, without_scheme},
+    exit::Failure,
+    show,
+    tls::Credentials,
+};
+
+/// The route that serves records. Dispatchers of earlier releases do not have it.
+const RECORDS: &str = "/records";
+
+/// The dispatchers of one cluster.
+#[derive(Debug, Clone)]
+pub struct Dispatchers {
+    urls: Vec<String>,
+    /// The index of the URL that responded last, so that a dead dispatcher delays only one request.
+    first: Arc<AtomicUsize>,
+    http: reqwest::Client,
+    token: Option<HeaderValue>,
+    tls: Credentials,
+}
+
+impl Dispatchers {
+    /// Sends a request with failover, like [`Self::send`], and turns an error status into a failure.
+    pub async fn call<F>(
+        &self,
+        method: Method,
+        path: &str,
+        repeatable: bool,
+        make: F,
+    ) -> Result<Response, Failure>
+    where
+        F: AsyncFn(RequestBuilder) -> Result<RequestBuilder, Failure>,
+    {
+        success(self.send(method, path, repeatable, make).await?).await
+    }
+
+    /// Sends a request to the first reachable dispatcher and returns its response, even with an error status. `make`
+    /// builds the request for each attempt. Only a `repeatable` request is retried on another dispatcher after a 503 or
+    /// after it was sent without a response.
+    pub async fn send<F>(
+        &self,
+        method: Method,
+        path: &str,
+        repeatable: bool,
+        make: F,
+    ) -> Result<Response, Failure>
+    where
+        F: AsyncFn(RequestBuilder) -> Result<RequestBuilder, Failure>,
+    {
+        let (mut failures, mut was_sent, mut declined) = (Vec::new(), false, None);
+        let (first, count) = (self.first.load(Ordering::Relaxed), self.urls.len());
+        for index in (first..first + count).map(|index| index % count) {
+            let url = &self.urls[index];
+            let address = url.trim_start_matches("http://");
+            let mut request = self.http.request(method.clone(), format!("{url}{path}"));
+            if let Some(token) = self.token.as_ref().filter(|_| protects_token(url)) {
+                request = request.header(AUTHORIZATION, token);
+            }
+            match make(request).await?.send().await {
+                Ok(response) if response.status() == StatusCode::SERVICE_UNAVAILABLE && repeatable => {
+                    declined =
+                        declined.filter(|it: &Response| it.status().is_server_error()).or(Some(response));
+                }
+                Ok(response) if response.status() == StatusCode::NOT_FOUND && path.starts_with(RECORDS) => {
+                    declined.get_or_insert(response);
+                }
+                Ok(response) if proxy::is_gateway_failure(&response) => {
+                    let reason = format!("{address}: the proxy returned {}", response.status());
+                    if !repeatable {
+                        return Err(Failure::unknown(reason));
+                    }
+                    was_sent = true;
+                    failures.push(Failure::unavailable(reason));
+                }
+                Ok(response) if response.status() == StatusCode::UNAUTHORIZED => {
+                    return Err(self.unauthorized(url, response).await);
+                }
+                Ok(response) => {
+                    self.first.store(index, Ordering::Relaxed);
+                    warnings(&response).iter().for_each(|text| eprintln!("warning: {}", show::plain(text)));
+                    return Ok(response);
+                }
+                Err(error) => match self.tls.failure(address, &error) {
+                    Some(failure) if error.is_connect() || method == Method::GET => failures.push(failure),
+                    tls => {
+                        let reason = tls.map_or_else(
+                            || format!("{address}: {}", root_cause(&error)),
+                            |it| it.to_string(),
+                        );
+                        if !error.is_connect() && !repeatable {
+                            return Err(Failure::unknown(reason));
+                        }
+                        was_sent |= !error.is_connect();
+                        failures.push(Failure::unavailable(reason));
+                    }
+                },
+            }
+        }
+        let failure = Failure::of_all("no dispatcher responds: ", &failures);
+        match declined {
+            Some(response) if !was_sent => Ok(response),
+            _ if was_sent && method != Method::GET => Err(Failure::unknown(failure.to_string())),
+            _ => Err(failure),
+        }
+    }
+
+    /// Fails if TLS or the credential is rejected. A server that rejects a large upload may close the connection before
+    /// its response can be read.
+    pub async fn check_access(&self, timeout: Duration) -> Result<(), Failure> {
+        if self.token.is_none() && !self.tls.is_configured() {
+            return Ok(());
+        }
+        match self.simple(Method::GET, &format!("{RECORDS}?select=/node/"), timeout).await {
+            Err(failure) if failure.is_about_access() => Err(failure),
+            _ => Ok(()),
+        }
+    }
+
+    /// Describes a 401, with the remedy that fits the credential that was sent.
+    async fn unauthorized(&self, url: &str, response: Response) -> Failure {
+        let remedy = match &self.token {
+            None => "set METACTL_TOKEN, or pass --token-file or --context",
+            Some(_) if protects_token(url) => {
+                "an administrator can issue a new one with metactl token create"
+            }
+            Some(_) => "the token was not sent, because this address does not use TLS",
+        };
+        let error = Reply::read(response).await.failure();
+        Failure::of_http(401, format!("{}: {error}; {remedy}", without_scheme(url)))
+    }
+
+    /// Calls a route without a request body. `GET` and `DELETE` count as repeatable.
+    pub async fn simple(&self, method: Method, path: &str, timeout: Duration) -> Result<Response, Failure> {
+        let repeatable = method == Method::GET || method == Method::DELETE;
+        self.call(method, path, repeatable, async |request| Ok(request.timeout(timeout))).await
+    }
+}
+
+/// Returns the texts of a response's `Warning` headers.
+fn warnings(response: &Response) -> Vec<String> {
+    let values = response.headers().get_all(reqwest::header::WARNING).iter();
+    values.filter_map(|value| warning_text(value.to_str().ok()?)).collect()
+}
+
+/// Extracts the text of `CODE AGENT "TEXT"`, and ignores anything after it.
+fn warning_text(value: &str) -> Option<String> {
+    let quoted = value.split_once('"')?.1;
+    let (mut text, mut escaped) = (String::new(), false);
+    for c in quoted.chars() {
+        match c {
+            _ if escaped => {
+                text.push(c);
+                escaped = false;
+            }
+            '\\' => escaped = true,
+            '"' => return Some(text),
+            _ => text.push(c),
+        }
+    }
+    None
+}
+
+/// Describes the innermost cause of a failed request.
+fn root_cause(error: &reqwest::Error) -> String {
+    if error.is_timeout() {
+        return "timed out".to_owned();
+    }
+    let mut at: &dyn std::error::Error = error;
+    while let Some(next) = at.source() {
+        at = next;
+    }
+    at.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::Globals;
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        net::TcpListener,
+    };
+
+    /// A server that reads a request and answers `status`, or nothing at all; its address.
+    async fn server(status: Option<&'static str>) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            assert_ne!(stream.read(&mut [0; 4096]).await.unwrap(), 0);
+            if let Some(status) = status {
+                let raw = format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
+                stream.write_all(raw.as_bytes()).await.unwrap();
+            }
+        });
+        address
+    }
+
+    async fn post(addresses: Vec<String>) -> Result<u16, Failure> {
+        let urls = addresses.iter().map(|address| format!("http://{address}")).collect();
+        let dispatchers = Dispatchers::new(&Globals::offline(None, Duration::from_secs(5)), urls)?;
+        let sent = dispatchers.send(Method::POST, "/run-async", true, async |request| Ok(request)).await;
+        sent.map(|response| response.status().as_u16())
+    }
+
+    #[tokio::test]
+    async fn one_that_cannot_take_it_now_is_passed_over() {
+        let (busy, ready) = (server(Some("503 Service Unavailable")).await, server(Some("200 OK")).await);
+        assert_eq!(post(vec![busy, ready]).await.unwrap(), 200);
+        assert_eq!(post(vec![server(Some("503 Service Unavailable")).await]).await.unwrap(), 503);
+        // Others may have answered otherwise, but nobody else was asked.
+        let (full, ready) = (server(Some("429 Too Many Requests")).await, server(Some("200 OK")).await);
+        assert_eq!(post(vec![full, ready]).await.unwrap(), 429);
+    }
+
+    #[tokio::test]
+    async fn a_dispatcher_that_its_proxy_cannot_reach_is_skipped() {
+        let (dead, ready) = (server(Some("502 Bad Gateway")).await, server(Some("200 OK")).await);
+        assert_eq!(post(vec![format!("{dead}/prefix"), ready]).await.unwrap(), 200);
+    }
+
+    #[tokio::test]
+    async fn the_redirect_or_error_page_of_a_proxy_is_an_error() {
+        let http = reqwest::Client::builder().no_proxy().redirect(proxy::redirects(false)).build().unwrap();
+        for (head, advice) in [
+            ("301 Moved Permanently\r\nlocation: /run-async/", "to /run-async/; set advertise.rest"),
+            ("413 Too Large\r\ncontent-type: text/html", "raise its limit"),
+        ] {
+            let response = http.post(format!("http://{}", server(Some(head)).await)).send().await.unwrap();
+            let error = success(response).await.unwrap_err().to_string();
+            assert!(error.contains(advice), "{error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn only_what_was_sent_may_have_been_carried_out() {
+        let listener = TcpListener::bind((testkit::own_address(), 0)).await.unwrap();
+        let nobody = listener.local_addr().unwrap().to_string();
+        drop(listener);
+        let ask = |failure: Failure| failure.with_check_command("run status t1").to_string();
+        let refused = ask(post(vec![nobody]).await.unwrap_err());
+        assert!(!refused.contains("outcome is unknown"), "{refused}");
+        let lost = ask(post(vec![server(None).await]).await.unwrap_err());
+        assert!(lost.ends_with("the outcome is unknown: check with metactl run status t1"), "{lost}");
+    }
+
+    #[test]
+    fn the_text_of_a_warning_is_its_quoted_part() {
+        let text = |value| warning_text(value).unwrap();
+        assert_eq!(text("199 metastore \"only \\\"a\\\" holds it\""), "only \"a\" holds it");
+        assert_eq!(text("199 - \"x\" \"Sun, 06 Nov 1994 08:49:37 GMT\""), "x");
+        assert_eq!(warning_text("199 metastore x"), None);
+        assert_eq!(warning_text("199 metastore \"x"), None);
+    }
+}

@@ -1,0 +1,109 @@
+//! Reads a dispatcher's response as the expected body, or as a failure with its error code.
+
+use reqwest::{Response, StatusCode};
+use rest_model::{ErrorCode, ErrorResponse};
+use serde::de::DeserializeOwned;
+
+use super::{proxy, root_cause};
+use crate::{client::compat, exit::Failure};
+
+/// A response that was read completely, for a caller that needs the body of an error too.
+pub struct Reply {
+    pub status: StatusCode,
+    /// The value of the header [`ErrorCode::HEADER`].
+    code: Option<String>,
+    body: String,
+    /// Why the body could not be read.
+    pub broken: Option<String>,
+}
+
+impl Reply {
+    pub async fn read(response: Response) -> Self {
+        let status = response.status();
+        let code =
+            response.headers().get(ErrorCode::HEADER).and_then(|it| it.to_str().ok()).map(str::to_owned);
+        let body = response.text().await;
+        Self {
+            status,
+            code,
+            broken: body.as_ref().err().map(ToString::to_string),
+            body: body.unwrap_or_default(),
+        }
+    }
+
+    /// Parses the body, whatever the status is.
+    pub fn parse<T: DeserializeOwned>(&self) -> Result<T, Failure> {
+        serde_json::from_str(&self.body).map_err(|error| invalid(&error.to_string()))
+    }
+
+    /// Converts an error response.
+    pub fn failure(&self) -> Failure {
+        // A TLS port responds to plain text with this hint, and Go's servers with the second one.
+        let hints = ["this port requires TLS", "Client sent an HTTP request"];
+        if self.status == StatusCode::BAD_REQUEST && hints.iter().any(|hint| self.body.starts_with(hint)) {
+            return Failure::tls(
+                "the dispatcher requires TLS: pass --context FILE, or use its https:// URL and --cacert",
+            );
+        }
+        let (text, reason) = match self.parse::<ErrorResponse>() {
+            Ok(error) => (error.errors.join(" "), error.reason),
+            Err(_) => (compat::single_error(&self.body).unwrap_or_else(|| self.body.clone()), None),
+        };
+        let code = self.code.clone().or(reason).or_else(|| compat::code_of(&text).map(str::to_owned));
+        let (status, text) = (self.status.as_u16(), text.trim());
+        let text = if text.is_empty() { format!("HTTP status {status}") } else { text.to_owned() };
+        Failure::of_http(status, text).with_error_code(code)
+    }
+}
+
+/// Reads a response's body as the JSON form of `T`.
+pub async fn parse<T: DeserializeOwned>(response: Response) -> Result<T, Failure> {
+    response.json().await.map_err(|error| invalid(&root_cause(&error)))
+}
+
+fn invalid(cause: &str) -> Failure {
+    Failure::failed(format!("invalid response from the dispatcher: {cause}"))
+}
+
+/// Returns a successful response, and converts any other into a failure.
+pub async fn success(response: Response) -> Result<Response, Failure> {
+    if response.status().is_success() {
+        return Ok(response);
+    }
+    match (proxy::describe(&response), response.status().as_u16()) {
+        // A proxy's 404 says nothing about a run or a package, so it must not get the exit code for "not found".
+        (Some(text), 404) => Err(Failure::failed(text)),
+        (Some(text), status) => Err(Failure::of_http(status, text)),
+        (None, _) => Err(Reply::read(response).await.failure()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn failure(code: Option<&str>, body: &str) -> Failure {
+        let (code, body) = (code.map(str::to_owned), body.to_owned());
+        Reply { status: StatusCode::BAD_GATEWAY, code, body, broken: None }.failure()
+    }
+
+    #[test]
+    fn the_message_is_found_in_every_form() {
+        for (body, text) in [
+            (r#"{"errors": ["a", "b"]}"#, "a b"),
+            (r#"{"error": "c"}"#, "c"),
+            ("d\n", "d"),
+            ("", "HTTP status 502"),
+        ] {
+            assert_eq!(failure(None, body).to_string(), text);
+        }
+    }
+
+    #[test]
+    fn the_code_comes_from_the_header_the_body_or_a_released_text() {
+        assert!(failure(Some("COORDINATOR_LOST"), r#"{"errors": ["reworded"]}"#).is_node_lost());
+        assert!(failure(None, r#"{"errors": ["x"], "reason": "NO_SOURCE"}"#).has_code("NO_SOURCE"));
+        assert!(failure(None, r#"{"errors": ["x; outcome unknown: check GET /icp/a/1"]}"#).is_node_lost());
+        assert!(!failure(None, r#"{"errors": ["x"]}"#).is_node_lost());
+    }
+}

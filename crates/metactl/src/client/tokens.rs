@@ -1,0 +1,67 @@
+//! Creates, lists and revokes the bearer tokens of the REST API.
+
+use records::{
+    View,
+    record::UserRole,
+    tokens::{self, NewToken},
+};
+use serde::Serialize;
+
+use super::Client;
+use crate::{
+    exit::Failure,
+    show::{self, Timestamp},
+};
+
+/// A token without its secret.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct TokenSummary {
+    pub name: String,
+    pub id: String,
+    pub role: UserRole,
+    /// VALID or EXPIRED.
+    pub status: &'static str,
+    pub expires_at: Option<Timestamp>,
+    pub created_at: Timestamp,
+    pub created_by: String,
+}
+
+impl Client<'_> {
+    /// Stores the hash of a new token.
+    pub async fn create_token(self, request: &NewToken) -> Result<(), Failure> {
+        self.commit(&tokens::scope(), "token list", |view| tokens::create(view, request)).await.map(drop)
+    }
+
+    /// Returns every token.
+    pub async fn tokens(self) -> Result<Vec<TokenSummary>, Failure> {
+        let (view, now_ms) = (self.load_to_list(tokens::scope()).await?, show::now_ms());
+        let summaries = tokens::list(&view)?.into_iter().map(|(key, token)| TokenSummary {
+            name: token.name.clone(),
+            id: key.id,
+            role: token.role,
+            status: if token.is_expired(now_ms) { "EXPIRED" } else { "VALID" },
+            expires_at: token.expires_at_ms.map(Timestamp),
+            created_at: Timestamp(token.created_at_ms),
+            created_by: token.created_by.clone(),
+        });
+        Ok(summaries.collect())
+    }
+
+    /// Revokes a user's tokens, or only the one with `id`. Returns their ids.
+    pub async fn revoke_tokens(self, name: &str, id: Option<&str>) -> Result<Vec<String>, Failure> {
+        tokens::check_user_name(name)?;
+        let planner = |view: &View| tokens::revoke(view, name, id);
+        // Decided before the write: after a lost response, the planner finds the tokens already deleted.
+        let before = self.load(tokens::scope()).await?;
+        let ids = planner(&before)?.answer(before.revision());
+        if ids.is_empty() {
+            let which = if id.is_some() { " with this id" } else { "" };
+            return Err(Failure::not_found(format!(
+                "user {name} has no token{which}; see metactl token list"
+            )));
+        }
+        self.commit(&tokens::scope(), "token list", planner).await?;
+        Ok(ids)
+    }
+}

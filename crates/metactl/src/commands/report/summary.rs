@@ -1,0 +1,124 @@
+//! Defines what `status` and `list` print about a run or a job with `--output json`.
+
+use records::{
+    JobId, TriggerId,
+    jobs::JobView,
+    ownership::Owned as _,
+    record::{Engine, Exit, JobState, OnLostStore, Phase},
+    runs::RunState,
+};
+use serde::Serialize;
+
+use crate::show::Timestamp;
+
+/// A run.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RunSummary<'a> {
+    trigger: &'a TriggerId,
+    status: &'static str,
+    job: &'a JobId,
+    job_state: Option<&'static str>,
+    failure: Option<RunFailure>,
+    created_by: Option<&'a str>,
+    #[serde(flatten)]
+    details: Details<'a>,
+}
+
+#[derive(Serialize)]
+struct RunFailure {
+    class: String,
+    text: String,
+}
+
+/// The fields that depend on whether the run still has its record.
+#[derive(Serialize)]
+#[serde(untagged, rename_all_fields = "camelCase")]
+enum Details<'a> {
+    Retained {
+        phase: Phase,
+        owner: Option<&'a str>,
+        waiting: Option<&'a str>,
+        program: String,
+        packages: Vec<String>,
+        accepted_at: Timestamp,
+        completed_at: Option<Timestamp>,
+    },
+    Gone {
+        ended_at: Option<Timestamp>,
+    },
+}
+
+impl<'a> RunSummary<'a> {
+    pub fn new(trigger: &'a TriggerId, state: &'a RunState, owner: Option<&'a str>) -> Self {
+        let details = match &state.run {
+            Some(run) => Details::Retained {
+                phase: state.phase(),
+                owner,
+                waiting: state.waiting.as_deref(),
+                program: run.program.unit.to_string(),
+                packages: run.class_path.iter().map(|package| package.unit.to_string()).collect(),
+                accepted_at: Timestamp(run.accepted_at_ms),
+                completed_at: run.completed_at_ms.map(Timestamp),
+            },
+            None => {
+                Details::Gone { ended_at: state.token.as_ref().map(|token| Timestamp(token.ended_at_ms)) }
+            }
+        };
+        Self {
+            trigger,
+            status: state.status(),
+            job: &state.job_id,
+            job_state: state.job_state(),
+            failure: state.failure().map(|cause| RunFailure { class: cause.class, text: cause.stack_trace }),
+            created_by: state.created_by(),
+            details,
+        }
+    }
+}
+
+/// A job.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct JobSummary<'a> {
+    job: &'a JobId,
+    name: &'a str,
+    state: JobState,
+    trigger: &'a TriggerId,
+    attempt: u32,
+    node: Option<&'a str>,
+    waiting: Option<String>,
+    engine: Engine,
+    parallelism: u32,
+    on_lost_store: OnLostStore,
+    packages: Vec<String>,
+    pub exit: Option<&'a Exit>,
+    pub main_failure: Option<&'a Exit>,
+    created_by: Option<&'a str>,
+    admitted_at: Timestamp,
+    ended_at: Option<Timestamp>,
+}
+
+impl<'a> JobSummary<'a> {
+    pub fn new(seen: &'a JobView, waiting: Option<String>) -> Self {
+        let job = &seen.job.value;
+        Self {
+            job: &seen.id,
+            name: &job.spec.name,
+            state: seen.state(),
+            trigger: &job.trigger,
+            attempt: job.attempt,
+            node: seen.owner.as_ref().map(|owner| owner.node.as_str()),
+            waiting,
+            engine: job.spec.engine,
+            parallelism: job.spec.parallelism,
+            on_lost_store: job.spec.on_lost_store,
+            packages: job.packages().map(|package| package.unit.to_string()).collect(),
+            exit: job.exit.as_ref(),
+            main_failure: job.main_failure(),
+            created_by: job.created_by(),
+            admitted_at: Timestamp(job.admitted_at_ms),
+            ended_at: job.ended_at_ms.map(Timestamp),
+        }
+    }
+}

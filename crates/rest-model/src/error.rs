@@ -1,0 +1,58 @@
+//! Defines the body of an error, and the codes on which programs decide.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::FileRow;
+
+/// An error response. The header `x-error-code` has the code of an error from the dispatcher, if it has one.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[schema(as = Refused)]
+#[non_exhaustive]
+pub struct ErrorResponse {
+    /// The error messages. Show the first one to the user.
+    pub errors: Vec<String>,
+    /// A stable error code, such as `EXISTS` or `NOT_EQUAL`, in errors from a server node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// For a failed register, the findings for each node and file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rows: Option<Vec<FileRow>>,
+    /// The number of findings that were omitted from `rows`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rows_left_out: Option<usize>,
+}
+
+impl ErrorResponse {
+    /// Creates the error of a server node.
+    pub fn new(code: &str, text: String) -> Self {
+        Self { errors: vec![text], reason: Some(code.to_owned()), ..Self::default() }
+    }
+}
+
+/// The error codes of a dispatcher that are not a planner's [`records::Class`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ErrorCode {
+    /// The node that coordinates a package operation did not respond, so the outcome is unknown.
+    CoordinatorLost,
+    /// The JAR names no entry class, and neither does the request.
+    NoEntryClass,
+    /// The JAR to delete does not exist.
+    NoSuchJar,
+}
+
+impl ErrorCode {
+    /// The response header with the code. Flink's clients reject an error body that has a field besides `errors`.
+    pub const HEADER: &str = "x-error-code";
+
+    /// Returns the value of the header.
+    pub fn code(self) -> &'static str {
+        match self {
+            Self::CoordinatorLost => "COORDINATOR_LOST",
+            Self::NoEntryClass => "NO_ENTRY_CLASS",
+            Self::NoSuchJar => "NO_SUCH_JAR",
+        }
+    }
+}

@@ -1,0 +1,21 @@
+//! Defines the bodies of Metastore's own REST routes. Flink's are in `flink-rest`.
+//!
+//! Dispatchers and server nodes send these types, `metactl` parses them, and the OpenAPI document is generated from
+//! them. A type's name and doc comments are those of its schema. A body that only shows what `records` derives, such as a
+//! timeline or the references to a package, is that crate's type.
+
+mod error;
+mod lists;
+mod nodes;
+mod packages;
+mod run_request;
+mod runs;
+mod uploads;
+
+pub use error::{ErrorCode, ErrorResponse};
+pub use lists::{JobSummary, MatchingJobIds, RecordChanges, RunRow, RunSummary};
+pub use nodes::{NodePackages, NodeRow, Nodes, ReconcilerRow, Reconcilers, Unreachable};
+pub use packages::{Checked, FileRow, Package, Packages, Pulled, Registered, Removal, Removed, RepairRow};
+pub use run_request::{RunRequest, Triggered};
+pub use runs::{Cancelling, ExpiredRun, JobCreator, OutputPaths, QueueStatus, RunFacts, RunGone, RunStatus};
+pub use uploads::{Begun, FileList, ListedFile, Missing, MissingFile, Received};
