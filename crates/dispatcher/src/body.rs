@@ -7,6 +7,7 @@ use flink_rest::RestError;
 use http::StatusCode;
 use process_kit::Part;
 
+use crate::error::bad_request;
 use crate::limits::{MAX_JSON_BYTES, MAX_TEXT_PART_BYTES, UPLOAD_IDLE};
 
 /// Reads a text part of a form.
@@ -46,5 +47,5 @@ pub(crate) async fn text_body(request: Request, limit: usize, what: &str) -> Res
 
 fn decode(bytes: &[u8], what: &str) -> Result<String, RestError> {
     let text = process_kit::text::decode(bytes);
-    text.map(Into::into).map_err(|error| RestError::new(StatusCode::BAD_REQUEST, format!("{what}: {error}")))
+    text.map(Into::into).map_err(|error| bad_request(format!("{what}: {error}")))
 }

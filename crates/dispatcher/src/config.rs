@@ -187,12 +187,4 @@ impl DispatcherOptions {
         }
         Ok(())
     }
-
-    /// Returns the number of slots that this process offers when it hosts JobMasters.
-    pub fn hosted_slots(&self) -> u32 {
-        match self.slots {
-            0 => std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32),
-            slots => slots,
-        }
-    }
 }

@@ -4,7 +4,7 @@ use flink_rest::RestError;
 use flink_rest::path::RawPath;
 use http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use meta_client::{KvError, RecordError};
-use records::{Class, Failure, Rejection};
+use records::{Class, Failure, JobId, Rejection};
 use rest_model::ErrorCode;
 use thiserror::Error;
 
@@ -92,12 +92,9 @@ pub(crate) fn not_owner(rejection: Rejection) -> ApiError {
 /// Converts the error of a read, or of a write that was certainly not applied.
 pub fn of_store(error: &KvError) -> RestError {
     match error {
-        KvError::NotSent(reason) | KvError::Unknown(reason) => retry_later(RestError::new(
-            StatusCode::SERVICE_UNAVAILABLE,
-            format!(
-                "the metastore is unavailable ({reason}); check with metactl endpoint health that a majority of \
-                 its replicas is running, and try again"
-            ),
+        KvError::NotSent(reason) | KvError::Unknown(reason) => unavailable(format!(
+            "the metastore is unavailable ({reason}); check with metactl endpoint health that a majority of \
+             its replicas is running, and try again"
         )),
         KvError::Rejected { .. } | KvError::Compacted { .. } => {
             RestError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())
@@ -108,11 +105,8 @@ pub fn of_store(error: &KvError) -> RestError {
 /// Converts the error of a write whose outcome may be unknown. `status_route` is the request that reveals the outcome.
 pub fn outcome_unknown(error: &KvError, status_route: &str) -> RestError {
     match error {
-        KvError::Unknown(_) => retry_later(RestError::new(
-            StatusCode::SERVICE_UNAVAILABLE,
-            format!(
-                "no response from the metastore; the request may have been accepted; check {status_route}"
-            ),
+        KvError::Unknown(_) => unavailable(format!(
+            "no response from the metastore; the request may have been accepted; check {status_route}"
         )),
         _ => of_store(error),
     }
@@ -125,10 +119,9 @@ pub fn retry_later(error: RestError) -> RestError {
 
 /// Returns the 503 for an upload while no server node is alive.
 pub fn no_server_node() -> RestError {
-    retry_later(RestError::new(
-        StatusCode::SERVICE_UNAVAILABLE,
+    unavailable(
         "no server node is alive; start a JobMaster process, or set jobmanager.jobmaster.single.enable = false",
-    ))
+    )
 }
 
 /// Converts the failure of a planned transaction. `status_route` is the request that reveals an unknown outcome.
@@ -150,4 +143,19 @@ pub fn needs_flink(method: &Method, raw: &RawPath) -> RestError {
         raw.0
     );
     RestError::new(StatusCode::NOT_IMPLEMENTED, text)
+}
+
+/// Returns a 400 response.
+pub(crate) fn bad_request(text: impl AsRef<str>) -> RestError {
+    RestError::new(StatusCode::BAD_REQUEST, text)
+}
+
+/// Returns a 503 response that asks the client to retry.
+pub(crate) fn unavailable(text: impl AsRef<str>) -> RestError {
+    retry_later(RestError::new(StatusCode::SERVICE_UNAVAILABLE, text))
+}
+
+/// Returns the 404 response of this API's own job routes. Flink's routes use Flink's wording.
+pub(crate) fn no_job(id: &JobId) -> RestError {
+    RestError::new(StatusCode::NOT_FOUND, format!("there is no job {id}"))
 }

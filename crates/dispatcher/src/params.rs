@@ -8,13 +8,13 @@ use axum::response::{IntoResponse, Response};
 use flink_rest::path::RawPath;
 use flink_rest::query::Query;
 use flink_rest::{RestError, job_id, upload};
-use http::request::Parts;
-use http::{Method, StatusCode};
+use http::Method;
 use meta_types::Revision;
 use process_kit::config::ConfigValue;
 use records::JobId;
 use records::ownership::Actor;
 
+use crate::error::bad_request;
 use crate::limits::{LONGEST_TIMEOUT, LONGEST_WAIT};
 use crate::state::Freshness;
 
@@ -48,7 +48,7 @@ fn unknown_parameter(name: &str, known: &[&str]) -> RestError {
         [] => "this route takes no parameters".to_owned(),
         _ => format!("did you mean \"{}\"?", flink_rest::run_request::nearest(name, known)),
     };
-    bad(format!("unknown query parameter \"{name}\"; {hint}"))
+    bad_request(format!("unknown query parameter \"{name}\"; {hint}"))
 }
 
 /// Parses a boolean parameter. It is true if it has no value, and false if it is absent.
@@ -57,7 +57,7 @@ pub fn flag_of(query: &Query, name: &str) -> Result<bool, RestError> {
         None => Ok(false),
         Some(text) if text.eq_ignore_ascii_case("false") => Ok(false),
         Some(_) if query.flag(name) => Ok(true),
-        Some(other) => Err(bad(format!("{name}: expected true or false, found \"{other}\""))),
+        Some(other) => Err(bad_request(format!("{name}: expected true or false, found \"{other}\""))),
     }
 }
 
@@ -66,7 +66,9 @@ pub fn timeout_of(query: &Query) -> Result<Option<Duration>, RestError> {
     let Some(text) = query.get("timeout_ms") else { return Ok(None) };
     match text.parse::<u64>() {
         Ok(ms) if ms > 0 => Ok(Some(Duration::from_millis(ms).min(LONGEST_TIMEOUT))),
-        _ => Err(bad(format!("timeout_ms: expected a number of milliseconds above 0, found \"{text}\""))),
+        _ => Err(bad_request(format!(
+            "timeout_ms: expected a number of milliseconds above 0, found \"{text}\""
+        ))),
     }
 }
 
@@ -75,7 +77,7 @@ pub fn wait_of(query: &Query) -> Result<Option<Duration>, RestError> {
     let Some(text) = query.non_empty("wait") else { return Ok(None) };
     match Duration::from_text(text) {
         Some(wait) => Ok(Some(wait.min(LONGEST_WAIT))),
-        None => Err(bad(format!("wait: expected {}, found \"{text}\"", Duration::WANTS))),
+        None => Err(bad_request(format!("wait: expected {}, found \"{text}\"", Duration::WANTS))),
     }
 }
 
@@ -87,7 +89,7 @@ pub fn revision_of(query: &Query) -> Result<Option<Revision>, RestError> {
 /// Parses a numeric parameter. `expected` describes a valid value in the error.
 pub fn number_of<N: FromStr>(query: &Query, name: &str, expected: &str) -> Result<Option<N>, RestError> {
     let Some(text) = query.non_empty(name) else { return Ok(None) };
-    text.parse().map(Some).map_err(|_| bad(format!("{name}: expected {expected}, found \"{text}\"")))
+    text.parse().map(Some).map_err(|_| bad_request(format!("{name}: expected {expected}, found \"{text}\"")))
 }
 
 /// Parses a numeric parameter that must be above 0.
@@ -98,12 +100,8 @@ pub fn above_zero<N: FromStr + PartialOrd + Default>(
     let Some(text) = query.non_empty(name) else { return Ok(None) };
     match text.parse() {
         Ok(number) if number > N::default() => Ok(Some(number)),
-        _ => Err(bad(format!("{name}: expected a number above 0, found \"{text}\""))),
+        _ => Err(bad_request(format!("{name}: expected a number above 0, found \"{text}\""))),
     }
-}
-
-fn bad(text: String) -> RestError {
-    RestError::new(StatusCode::BAD_REQUEST, text)
 }
 
 /// Parses the parameter `stale` on one of Flink's routes, where an invalid value counts as false.
@@ -160,7 +158,7 @@ pub async fn fallback(request: Request) -> Response {
     no_route(request.method(), &raw_path(&request).0).into_response()
 }
 
-/// Returns a header's value, if it is present and is visible ASCII.
-pub fn header_of<'a>(parts: &'a Parts, name: &str) -> Option<&'a str> {
-    parts.headers.get(name).and_then(|value| value.to_str().ok())
+/// Returns a path parameter's value, which is empty if the route has no such parameter.
+pub(crate) fn path_parameter<'a>(parameters: &'a RawPathParams, wanted: &str) -> &'a str {
+    parameters.iter().find(|(name, _)| *name == wanted).map_or("", |(_, value)| value)
 }

@@ -7,7 +7,7 @@ use http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderValue, StatusCode};
 use records::time::rfc3339;
 
-use crate::error::retry_later;
+use crate::error::unavailable;
 
 /// A denied request. No text contains a credential.
 #[derive(Debug, Clone)]
@@ -44,10 +44,7 @@ impl Denial {
     /// 503, not 401: a client must not discard a token that may be valid.
     pub fn unverifiable(cause: String) -> Self {
         let text = "cannot verify the token, because this server cannot read the metastore; try again";
-        Self {
-            error: retry_later(RestError::new(StatusCode::SERVICE_UNAVAILABLE, text)),
-            detail: Some(cause),
-        }
+        Self { error: unavailable(text), detail: Some(cause) }
     }
 
     pub fn forbidden(text: String) -> Self {

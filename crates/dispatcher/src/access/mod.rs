@@ -36,6 +36,7 @@ use self::in_flight::Bearer;
 use self::policy::{Access, Rule};
 use self::throttle::Throttle;
 use self::tokens::TokenCache;
+use crate::error::bad_request;
 use crate::flink_proxy;
 use crate::state::AppState;
 
@@ -160,7 +161,7 @@ impl Gate {
         }
         if policy::is_ambiguous(route_of(head), head.uri.path()) {
             let text = "the path has an empty or dot segment, or a reserved character in a segment";
-            return Err(RestError::new(StatusCode::BAD_REQUEST, text).into());
+            return Err(bad_request(text).into());
         }
         caller.authorize(access, head.uri.query(), &audit.action())?;
         let actor = caller.actor();

@@ -13,8 +13,8 @@ use records::packages::check_create;
 use records::{JobId, Scope, TriggerId, UnitId};
 
 use super::policy::Object;
-use crate::error::{ApiError, not_owner};
-use crate::params::job_id_in_path;
+use crate::error::{ApiError, bad_request, not_owner};
+use crate::params::{job_id_in_path, path_parameter};
 use crate::state::AppState;
 
 /// Fails with 403 unless the object is the actor's or does not exist.
@@ -25,10 +25,8 @@ pub(super) async fn check(
     head: &mut Parts,
 ) -> Result<(), ApiError> {
     let parameters = RawPathParams::from_request_parts(head, &()).await;
-    let parameters =
-        parameters.map_err(|_| RestError::new(StatusCode::BAD_REQUEST, "the path is not UTF-8"))?;
-    let parameter =
-        |wanted: &str| parameters.iter().find(|(name, _)| *name == wanted).map_or("", |(_, value)| value);
+    let parameters = parameters.map_err(|_| bad_request("the path is not UTF-8"))?;
+    let parameter = |wanted: &str| path_parameter(&parameters, wanted);
     let checked = match object {
         Object::Job => return check_job(app, actor, &job_id_in_path(parameter("jobid"))?).await,
         Object::Run => {

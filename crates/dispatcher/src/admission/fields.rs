@@ -1,9 +1,10 @@
 //! Parses the fields of a run request, including its options, from a query, a form or a JSON body.
 
 use flink_rest::{RestError, Route, RunRequest, labels};
-use http::StatusCode;
 use records::Rejection;
 use records::record::{Labels, RunOptions};
+
+use crate::error::bad_request;
 
 /// The fields that one or more parts of a request set.
 #[derive(Debug, Default)]
@@ -44,5 +45,5 @@ impl Fields {
 }
 
 fn invalid(rejection: Rejection) -> RestError {
-    RestError::new(StatusCode::BAD_REQUEST, rejection.text)
+    bad_request(rejection.text)
 }

@@ -33,7 +33,7 @@ use crate::admission::submission::{AdmissionRequest, Submission};
 #[allow(deprecated)]
 pub use crate::compat::adapters::admit_run;
 use crate::config::engine;
-use crate::error::{ApiError, not_owner, of_failure, retry_later, with_code};
+use crate::error::{ApiError, bad_request, not_owner, of_failure, unavailable, with_code};
 use crate::flink_proxy::owners::check_stated_id;
 use crate::limits::{MAX_STATED_BYTES, WRITE_DEADLINE};
 use crate::services::jar_deploy;
@@ -251,7 +251,7 @@ async fn private_program(
 ) -> Result<Program, ApiError> {
     let info = inspect(file).await;
     if !info.is_archive {
-        return Err(bad(&format!("{} is not a JAR", file.name)).into());
+        return Err(bad_request(format!("{} is not a JAR", file.name)).into());
     }
     check_entry_class(stated, &file.name, &info.entry_classes)?;
     let package = jar_deploy::deploy_jar(app, "private", file, actor).await?.package;
@@ -290,7 +290,7 @@ fn check_entry_class(stated: &StatedRequest, file: &str, found: &[String]) -> Re
         "{file} names no entry class: it is not a JAR, or its manifest has neither Main-Class nor \
          program-class; set entryClass"
     );
-    Err(with_code(bad(&text), ErrorCode::NoEntryClass.code()))
+    Err(with_code(bad_request(text), ErrorCode::NoEntryClass.code()))
 }
 
 /// The job's settings from the request's configuration, with this dispatcher's defaults applied.
@@ -305,7 +305,7 @@ impl Settings {
     fn of(app: &AppState, stated: &StatedRequest) -> Result<Self, RestError> {
         let none = BTreeMap::new();
         let configuration = stated.flink_configuration.as_ref().unwrap_or(&none);
-        let invalid = |reason: &str| bad(&format!("flinkConfiguration: {reason}"));
+        let invalid = |reason: &str| bad_request(format!("flinkConfiguration: {reason}"));
         let setting = |key: &str| configuration.get(key).map(String::as_str);
         let parallelism = match (stated.parallelism, setting("parallelism.default")) {
             (Some(stated), _) => stated,
@@ -408,7 +408,7 @@ async fn commit_admission(
                 app.metrics.run("refused");
                 let text = "the run was not accepted: this dispatcher is shutting down or lost its lease; retry on \
                      another dispatcher";
-                return Err(retry_later(RestError::new(StatusCode::SERVICE_UNAVAILABLE, text)).into());
+                return Err(unavailable(text).into());
             }
             Err(failure) => {
                 let status_route =
@@ -456,10 +456,6 @@ async fn remove_unused_upload(
     if let Err(failure) = dropped {
         tracing::warn!(package = %package.unit, %failure, "failed to remove an unused upload; the package reconciler will remove it");
     }
-}
-
-fn bad(text: &str) -> RestError {
-    RestError::new(StatusCode::BAD_REQUEST, text)
 }
 
 /// Runs `work` to completion even if the client disconnects.

@@ -3,7 +3,7 @@
 use axum::extract::Request;
 use cluster_member::body::{Spool, SpooledFile, form_error, is_multipart};
 use flink_rest::{RestError, RestoreMode, Route, RunRequest, query, upload};
-use http::{HeaderMap, StatusCode};
+use http::HeaderMap;
 use process_kit::Form;
 use records::TriggerId;
 use records::ownership::Actor;
@@ -11,6 +11,7 @@ use records::record::{RestoreMode as RecordedRestoreMode, RunOptions, StatedRequ
 
 use crate::admission::fields::Fields;
 use crate::body::{json_body, text_part};
+use crate::error::bad_request;
 use crate::limits::MAX_PARTS;
 use crate::params::actor_of;
 
@@ -54,10 +55,12 @@ impl AdmissionRequest {
         let trigger = trigger_of(request.trigger_id.as_deref(), header.as_deref())?;
         match (&jar, &request.jar_id) {
             (Some(_), Some(_)) => {
-                return Err(bad("the request has both an attached JAR and a jarId; send one of them"));
+                return Err(bad_request(
+                    "the request has both an attached JAR and a jarId; send one of them",
+                ));
             }
             (None, None) => {
-                return Err(bad(
+                return Err(bad_request(
                     "the request has neither an attached JAR nor a jarId; upload a JAR with POST /jars/upload \
                      and set jarId, or attach it as multipart/form-data",
                 ));
@@ -79,19 +82,19 @@ async fn read_parts(spool: &Spool, mut form: Form) -> Result<(Fields, Option<Spo
     while let Some(part) = form.next_part().await.map_err(form_error)? {
         seen += 1;
         if seen > MAX_PARTS {
-            return Err(bad(&format!("the form has more than {MAX_PARTS} parts")));
+            return Err(bad_request(format!("the form has more than {MAX_PARTS} parts")));
         }
         let name = part.name().unwrap_or_default().to_owned();
         let file_name = part.file_name().map(|name| upload::base_name(name).to_owned());
         match file_name {
             _ if name == "request" && json.is_some() => {
-                return Err(bad("two parts named request were sent; send one"));
+                return Err(bad_request("two parts named request were sent; send one"));
             }
             _ if name == "request" => {
                 let text = text_part(part).await?;
                 json = Some(Fields::of_body(Route::RunAsync, text.as_bytes())?);
             }
-            Some(_) if jar.is_some() => return Err(bad("two files were sent; send exactly one JAR")),
+            Some(_) if jar.is_some() => return Err(bad_request("two files were sent; send exactly one JAR")),
             Some(file_name) => jar = Some(spool.store(upload::check_name(file_name)?, part).await?),
             None => pairs.push((name, text_part(part).await?)),
         }
@@ -105,10 +108,12 @@ fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, RestError> {
     let mut values = headers.get_all(IDEMPOTENCY_KEY).iter();
     let Some(value) = values.next() else { return Ok(None) };
     if values.any(|other| other != value) {
-        return Err(bad("the request has two different Idempotency-Key headers"));
+        return Err(bad_request("the request has two different Idempotency-Key headers"));
     }
-    let text =
-        value.to_str().map_err(|_| bad("Idempotency-Key: expected 1 to 64 visible ASCII characters"))?.trim();
+    let text = value
+        .to_str()
+        .map_err(|_| bad_request("Idempotency-Key: expected 1 to 64 visible ASCII characters"))?
+        .trim();
     let bare = text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(text);
     Ok(Some(bare.to_owned()))
 }
@@ -117,7 +122,7 @@ fn trigger_of(stated: Option<&str>, header: Option<&str>) -> Result<Option<Trigg
     if let (Some(stated), Some(header)) = (stated, header)
         && stated != header
     {
-        return Err(bad(&format!(
+        return Err(bad_request(format!(
             "triggerId is \"{stated}\" in the request and \"{header}\" in the Idempotency-Key header; send one of them"
         )));
     }
@@ -126,9 +131,10 @@ fn trigger_of(stated: Option<&str>, header: Option<&str>) -> Result<Option<Trigg
 
 /// Parses a trigger id. It must be safe in a path, so no segment may be `.` or `..`.
 pub fn parse_trigger(text: &str) -> Result<TriggerId, RestError> {
-    let trigger: TriggerId = text.parse().map_err(|rejection: records::Rejection| bad(&rejection.text))?;
+    let trigger: TriggerId =
+        text.parse().map_err(|rejection: records::Rejection| bad_request(rejection.text))?;
     if text.split('/').any(|step| step == "." || step == "..") {
-        return Err(bad(&format!(
+        return Err(bad_request(format!(
             "triggerId \"{text}\" has \".\" or \"..\" between slashes; choose another"
         )));
     }
@@ -144,7 +150,7 @@ pub fn stated_of(request: RunRequest) -> Result<StatedRequest, RestError> {
         entry_class: request.entry_class,
         program_args: request.program_args,
         parallelism: request.parallelism.and_then(|p| u32::try_from(p).ok()),
-        job_id: job_id.map_err(|rejection: records::Rejection| bad(&rejection.text))?,
+        job_id: job_id.map_err(|rejection: records::Rejection| bad_request(rejection.text))?,
         allow_non_restored_state: request.allow_non_restored_state,
         savepoint_path: request.savepoint_path,
         restore_mode: request.restore_mode.map(recorded),
@@ -159,10 +165,6 @@ fn recorded(mode: RestoreMode) -> RecordedRestoreMode {
         RestoreMode::NoClaim => RecordedRestoreMode::NoClaim,
         RestoreMode::Legacy => RecordedRestoreMode::Legacy,
     }
-}
-
-fn bad(text: &str) -> RestError {
-    RestError::new(StatusCode::BAD_REQUEST, text)
 }
 
 #[cfg(test)]

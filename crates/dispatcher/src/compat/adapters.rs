@@ -1,23 +1,28 @@
-//! Keeps the functions of earlier releases whose signatures have changed.
+//! Keeps the functions of earlier releases whose signatures have changed, or that the dispatcher no longer calls.
 
 #![allow(missing_docs)]
 
 use std::sync::Arc;
 
+use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
+use bytes::Bytes;
 use cluster_member::body::{Spool, SpooledFile};
+use cluster_member::session::Session;
 use flink_rest::RestError;
 use flink_rest::answers::QueueStatus;
+use http::request::Parts;
 use http::{HeaderMap, StatusCode};
 use jobmaster::{HostConfig, NodeError};
-use meta_client::Kv;
+use meta_client::{Kv, KvError};
 use process_kit::{Metrics, Readiness, Shutdown};
-use records::UnitId;
 use records::ownership::Actor;
 use records::packages::PackageStatus;
 use records::record::{Phase, Run, RunOptions};
+use records::{Scope, UnitId};
 use serde_json::Value;
+use tokio::sync::{OwnedRwLockReadGuard, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::admission::submission::{AdmissionRequest, Submission};
@@ -25,10 +30,14 @@ use crate::admission::{Accepted, admit};
 use crate::api::router::{self, RestService};
 use crate::config::DispatcherOptions;
 use crate::error::ApiError;
+use crate::flink_proxy::FlinkJobs;
+use crate::flink_proxy::journal::buffer;
 use crate::server::hosting::{self, Hosting, Identity};
+use crate::server::registrar::Registrar;
 use crate::services::download;
 use crate::services::jar_deploy::{self, JarPackage};
-use crate::state::AppState;
+use crate::state::job_cache::{JobCache, JobSnapshot};
+use crate::state::{AppState, Freshness};
 
 #[deprecated(note = "internal to the dispatcher")]
 pub async fn admit_run(app: &AppState, submission: Submission, hidden: bool) -> Result<Accepted, ApiError> {
@@ -98,4 +107,46 @@ pub fn holders_in(status: &Value) -> Vec<String> {
 
 pub fn queue_status(run: &Run) -> QueueStatus {
     if run.phase == Phase::Completed { QueueStatus::Completed } else { QueueStatus::InProgress }
+}
+
+/// Returns a header's value, if it is present and is visible ASCII.
+pub fn header_of<'a>(parts: &'a Parts, name: &str) -> Option<&'a str> {
+    parts.headers.get(name).and_then(|value| value.to_str().ok())
+}
+
+/// Reads a request's body as UTF-8, or returns the error response.
+pub async fn whole_request(body: Body) -> Result<Bytes, Response> {
+    Ok(buffer(Request::new(body)).await?.1)
+}
+
+/// Appends the jobs that only the cluster knows to a job list. For a job in both lists, the cluster's entry wins.
+pub async fn merge_job_list(app: &AppState, path: &str, id: &str, local: Vec<Value>) -> Vec<Value> {
+    let mut flink = FlinkJobs::fetch(app, path, id).await;
+    let mut all: Vec<Value> = local.into_iter().map(|row| flink.replace(row)).collect();
+    all.extend(flink.into_rest());
+    all
+}
+
+impl AppState {
+    /// Reads all jobs and the live nodes from the store. Its cost grows with the history, so no route uses it.
+    pub async fn all_jobs(&self, freshness: Freshness) -> Result<OwnedRwLockReadGuard<JobSnapshot>, KvError> {
+        let view = self.view(Scope::jobs(), freshness).await?;
+        Ok(JobCache::default().at(view).await)
+    }
+}
+
+impl Registrar {
+    pub async fn run(self, session: watch::Sender<Option<Session>>, shutdown: Shutdown) {
+        self.run_on(None, session, shutdown).await;
+    }
+}
+
+impl DispatcherOptions {
+    /// Returns the number of slots that this process offers when it hosts JobMasters.
+    pub fn hosted_slots(&self) -> u32 {
+        match self.slots {
+            0 => std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32),
+            slots => slots,
+        }
+    }
 }

@@ -56,17 +56,15 @@ pub mod flink_disposal {
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod flink_front {
-    pub use crate::flink_proxy::{
-        fallback, merge_job_list as with_flinks, merge_overview as with_flinks_overview, refused, route,
-    };
+    pub use super::adapters::merge_job_list as with_flinks;
+    pub use crate::flink_proxy::{fallback, merge_overview as with_flinks_overview, refused, route};
 }
 
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod flink_notes {
-    pub use crate::flink_proxy::journal::{
-        in_progress, kept, note, noted, put, repeat, whole_answer, whole_request,
-    };
+    pub use super::adapters::whole_request;
+    pub use crate::flink_proxy::journal::{in_progress, kept, note, noted, put, repeat, whole_answer};
 }
 
 #[doc(hidden)]
@@ -361,9 +359,10 @@ pub mod reconciler_handlers {
 #[doc(hidden)]
 #[deprecated(note = "internal to the dispatcher")]
 pub mod request {
+    pub use super::adapters::header_of;
     pub use crate::params::{
-        above_zero, check_ids, fallback, flag_of, freshness_of, header_of, jar_id_in_path, job_id_in_path,
-        no_route, number_of, parameters_of, query_of, raw_path, revision_of, stale_of, timeout_of, wait_of,
+        above_zero, check_ids, fallback, flag_of, freshness_of, jar_id_in_path, job_id_in_path, no_route,
+        number_of, parameters_of, query_of, raw_path, revision_of, stale_of, timeout_of, wait_of,
     };
 }
 

@@ -15,7 +15,7 @@ use rest_model::ErrorResponse;
 use super::context::Context;
 use super::html::{Page, Section, Tone, callout};
 use super::params::Params;
-use crate::error::retry_later;
+use crate::error::unavailable;
 
 /// Shorter than the store's deadline, so that a page reports an outage while the user is still looking.
 const PAGE_DEADLINE: Duration = Duration::from_secs(5);
@@ -62,7 +62,7 @@ pub(super) async fn limit_time(request: Request, next: Next) -> Response {
         let text = format!(
             "the store or a node did not respond within {PAGE_DEADLINE:?}; the store may have lost its quorum"
         );
-        retry_later(RestError::new(StatusCode::SERVICE_UNAVAILABLE, text)).into_response()
+        unavailable(text).into_response()
     })
 }
 

@@ -71,11 +71,6 @@ pub async fn repeat(flink: &Cluster, operation: &FlinkOperation) -> Result<Respo
     flink.pass_on(request.map_err(|error| ClusterError::Silent(error.to_string()))?).await
 }
 
-/// Reads a request's body as UTF-8, or returns the error response.
-pub async fn whole_request(body: Body) -> Result<Bytes, Response> {
-    Ok(buffer(Request::new(body)).await?.1)
-}
-
 /// Reads a request's body as UTF-8 and adjusts its `Content-Length`, or returns the error response.
 pub(crate) async fn buffer(request: Request) -> Result<(Parts, Bytes), Response> {
     let (mut head, body) = request.into_parts();

@@ -35,7 +35,7 @@ use records::{JobId, Scope};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use crate::error::{of_store, retry_later};
+use crate::error::of_store;
 use crate::flink_proxy::journal::whole_answer;
 use crate::flink_proxy::operations::Operation;
 use crate::params::{actor_of, fallback as no_route, raw_path};
@@ -196,7 +196,7 @@ async fn pass_on(flink: &Cluster, request: Request) -> Response {
 
 fn unavailable(path: &str, error: &ClusterError) -> Response {
     let text = format!("failed to forward {path} to the Flink cluster: {error}");
-    retry_later(RestError::new(StatusCode::SERVICE_UNAVAILABLE, text)).into_response()
+    crate::error::unavailable(text).into_response()
 }
 
 /// Converts the failure of a call to the cluster to the response for the client.
@@ -274,14 +274,6 @@ fn job_of(head: &[u8]) -> Option<String> {
     let text = String::from_utf8_lossy(head);
     let (_, rest) = JOB_FILES.iter().find_map(|name| text.split_once(name))?;
     flink_rest::job_id::parse(rest.get(..32)?)
-}
-
-/// Appends the jobs that only the cluster knows to a job list. For a job in both lists, the cluster's entry wins.
-pub async fn merge_job_list(app: &AppState, path: &str, id: &str, local: Vec<Value>) -> Vec<Value> {
-    let mut flink = FlinkJobs::fetch(app, path, id).await;
-    let mut all: Vec<Value> = local.into_iter().map(|row| flink.replace(row)).collect();
-    all.extend(flink.into_rest());
-    all
 }
 
 /// The cluster's rows of a job list, which are merged into the local list one by one.

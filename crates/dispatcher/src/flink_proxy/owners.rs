@@ -16,7 +16,7 @@ use records::ownership::{Actor, is_job_recorded, job_scope};
 use records::record::FlinkJob;
 use records::{JobId, Plan, Scope, Steps, View};
 
-use crate::error::{ApiError, not_owner, of_failure, retry_later};
+use crate::error::{ApiError, not_owner, unavailable};
 use crate::state::AppState;
 
 /// How often the records are compared with Flink's list of jobs.
@@ -46,10 +46,10 @@ pub(super) async fn check_resubmission(app: &AppState, actor: &Actor, job: &JobI
 /// Rejects a submitter's run that states the id of a job on the Flink cluster, because the run would own that job.
 pub(crate) async fn check_stated_id(app: &AppState, actor: &Actor, job: &JobId) -> Result<(), ApiError> {
     let Some(flink) = app.flink.as_ref().filter(|_| actor.is_restricted()) else { return Ok(()) };
-    let jobs = flink.jobs().await.map_err(|error| {
-        let text = format!("cannot verify that job id {job} is unused: {error}");
-        retry_later(RestError::new(StatusCode::SERVICE_UNAVAILABLE, text))
-    })?;
+    let jobs = flink
+        .jobs()
+        .await
+        .map_err(|error| unavailable(format!("cannot verify that job id {job} is unused: {error}")))?;
     let view = app.fresh(job_scope(job)).await?;
     actor.check_job(&view, job).map_err(not_owner)?;
     // A recorded job is the actor's own, perhaps from a concurrent retry of this run.
@@ -90,8 +90,7 @@ async fn sweep(app: &AppState, flink: &Cluster) -> Result<(), ApiError> {
             }
             Ok(Steps::new().unchanged(&key, &record).put_leased(&key, &record.value, lease).answer(()))
         };
-        let updated = app.carry(&Scope::default().and_key(&key), planner).await;
-        updated.map_err(|failure| of_failure(failure, "GET /jobs"))?;
+        app.commit(&Scope::default().and_key(&key), "GET /jobs", planner).await?;
     }
     Ok(())
 }

@@ -34,12 +34,8 @@ const REVOKE_WITHIN: Duration = Duration::from_secs(2);
 impl Registrar {
     /// Registers, renews the lease, and registers again after losing it. At shutdown it waits a bounded time for
     /// requests in flight, then revokes the lease so that other dispatchers take over immediately.
-    pub async fn run(self, session: watch::Sender<Option<Session>>, shutdown: Shutdown) {
-        self.run_on(None, session, shutdown).await;
-    }
-
-    /// Like [`Self::run`]. It first revokes the lease of an earlier process on `directory`, whose lock it holds.
-    pub(super) async fn run_on(
+    /// It first revokes the lease of an earlier process on `directory`, whose lock it holds.
+    pub(crate) async fn run_on(
         self,
         directory: Option<WorkDir>,
         session: watch::Sender<Option<Session>>,

@@ -7,7 +7,7 @@ use records::damaged::{is_job_damaged, job_scope, salvage_job};
 use records::jobs::{Cancel, cancel_by_force, request_cancel};
 use records::keys::JobKey;
 use records::ownership::Actor;
-use records::{Class, Failure, JobId, Scope};
+use records::{Class, Failure, JobId, Scope, View};
 
 use crate::error::{ApiError, of_failure};
 use crate::state::AppState;
@@ -26,29 +26,18 @@ pub(crate) async fn cancel_job(
         now_ms: now_ms(),
     };
     let scope = Scope::default().and_job(id).and_nodes();
-    let key = JobKey::new(id);
+    let (key, status_route) = (JobKey::new(id), format!("GET /jobs/{id}/status"));
     let view = app.fresh(scope.clone()).await?;
     if view.is_damaged(&key)? {
         intent.reason += "; its record was damaged, so its earlier state is unknown";
     }
     if is_job_damaged(&view, id)? {
-        let salvaged = app
-            .carry(&job_scope(id), |view| {
-                actor.check(view, &key)?;
-                salvage_job(view, &intent)
-            })
-            .await;
-        salvaged.map_err(|failure| of_failure(failure, &format!("GET /jobs/{id}/status")))?;
+        let salvage = |view: &View| actor.check(view, &key).and_then(|()| salvage_job(view, &intent));
+        app.commit(&job_scope(id), &status_route, salvage).await?;
         tracing::warn!(job = %id, "replaced the damaged records of a job in order to cancel it");
     }
     let planner = if force { cancel_by_force } else { request_cancel };
-    match app
-        .carry(&scope, |view| {
-            actor.check(view, &key)?;
-            planner(view, &intent)
-        })
-        .await
-    {
+    match app.carry(&scope, |view| actor.check(view, &key).and_then(|()| planner(view, &intent))).await {
         Ok(_) => Ok(()),
         Err(Failure::Refused(rejection)) if rejection.class == Class::NotFound => {
             Err(RestError::handler(StatusCode::NOT_FOUND, "Job could not be found.").into())
@@ -57,6 +46,6 @@ pub(crate) async fn cancel_job(
             let text = "Job cancellation failed because the job has already reached another terminal state";
             Err(RestError::handler(StatusCode::CONFLICT, format!("{text}: {rejection}.")).into())
         }
-        Err(failure) => Err(of_failure(failure, &format!("GET /jobs/{id}/status"))),
+        Err(failure) => Err(of_failure(failure, &status_route)),
     }
 }

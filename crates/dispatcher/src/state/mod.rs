@@ -27,14 +27,13 @@ use records::keys::FrozenKey;
 use records::nodes::{is_draining, live_servers};
 use records::record::{Capability, Node};
 use records::{Executed, Failure, Plan, Rejection, Scope, View, carry_out, carry_out_from};
-use tokio::sync::{OwnedRwLockReadGuard, OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::DispatcherOptions;
-use crate::error;
-use crate::error::ApiError;
+use crate::error::{self, ApiError, unavailable};
 use crate::limits::{SESSION_WAIT, STORE_DEADLINE, WRITE_DEADLINE};
-use crate::state::job_cache::{JobCache, JobSnapshot};
+use crate::state::job_cache::JobCache;
 use crate::state::metrics::DispatcherMetrics;
 use crate::state::retention::Retentions;
 use crate::state::run_queue::RunQueue;
@@ -101,12 +100,6 @@ impl AppState {
         self.read(scope, Freshness::Linearizable, Some(counted)).await
     }
 
-    /// Reads all jobs and the live nodes from the store. Its cost grows with the history, so no route uses it.
-    pub async fn all_jobs(&self, freshness: Freshness) -> Result<OwnedRwLockReadGuard<JobSnapshot>, KvError> {
-        let view = self.view(Scope::jobs(), freshness).await?;
-        Ok(JobCache::default().at(view).await)
-    }
-
     /// Reads one batch of a long range.
     pub async fn piece(&self, request: RangeRequest) -> Result<Revisioned<RangeReply>, KvError> {
         with_deadline(self.kv.range(request)).await
@@ -149,6 +142,17 @@ impl AppState {
         planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
     ) -> Result<Executed<T>, Failure> {
         with_write_deadline(carry_out(&*self.kv, scope, planner)).await
+    }
+
+    /// Commits a plan for a request. If the outcome is unknown, the error tells the client to check `status_route`.
+    pub(crate) async fn commit<T: Send>(
+        &self,
+        scope: &Scope,
+        status_route: &str,
+        planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
+    ) -> Result<T, ApiError> {
+        let done = self.carry(scope, planner).await;
+        Ok(done.map_err(|failure| error::of_failure(failure, status_route))?.answer)
     }
 
     /// Like [`Self::carry`], but plans on the watch cache first, and guesses that the keys it lacks are absent.
@@ -215,13 +219,10 @@ impl AppState {
     pub fn room_for_a_run(&self) -> Result<OwnedSemaphorePermit, RestError> {
         self.submits.clone().try_acquire_owned().map_err(|_| {
             self.metrics.run("limited");
-            error::retry_later(RestError::new(
-                http::StatusCode::SERVICE_UNAVAILABLE,
-                format!(
-                    "this dispatcher is already handling {} submissions (run.submit.concurrent); try again, \
-                     or use another dispatcher",
-                    self.options.run_submit_concurrent
-                ),
+            unavailable(format!(
+                "this dispatcher is already handling {} submissions (run.submit.concurrent); try again, \
+                 or use another dispatcher",
+                self.options.run_submit_concurrent
             ))
         })
     }

@@ -9,7 +9,7 @@ use records::names::check_node;
 use records::{Plan, Rejection, Scope, View, nodes};
 use rest_model::ErrorResponse;
 
-use crate::error::{ApiError, of_failure};
+use crate::error::ApiError;
 use crate::params::parameters_of;
 use crate::state::AppState;
 
@@ -51,6 +51,6 @@ async fn commit(
     planner: impl Fn(&View) -> Result<Plan<()>, Rejection> + Send + Sync,
 ) -> Result<Response, ApiError> {
     check_node(node)?;
-    app.carry(&Scope::nodes(), planner).await.map_err(|failure| of_failure(failure, "GET /nodes"))?;
+    app.commit(&Scope::nodes(), "GET /nodes", planner).await?;
     Ok(respond::empty(StatusCode::OK))
 }

@@ -39,10 +39,7 @@ impl NodeFacts {
 
     /// Describes the node as a Flink task manager. JVM measurements are zero.
     pub(super) fn to_task_manager(&self) -> Value {
-        let resource = json!({
-            "cpuCores": self.slots() as f64, "taskHeapMemory": 0, "taskOffHeapMemory": 0,
-            "managedMemory": 0, "networkMemory": 0, "extendedResources": {},
-        });
+        let resource = resource_profile(self.node.slots);
         let port = self.node.node_address.as_deref().and_then(|a| a.rsplit(':').next()?.parse::<u16>().ok());
         json!({
             "id": self.name,
@@ -69,4 +66,12 @@ impl NodeFacts {
 pub(crate) fn task_manager_of(jobs: &JobSnapshot, id: &str) -> Result<Option<Value>, Rejection> {
     let node = NodeFacts::all(jobs)?.into_iter().find(|node| node.name == id && node.node.is_server());
     Ok(node.map(|node| node.to_task_manager()))
+}
+
+/// Returns Flink's resource profile, with one CPU core for each slot.
+pub(super) fn resource_profile(slots: u32) -> Value {
+    json!({
+        "cpuCores": f64::from(slots), "taskHeapMemory": 0, "taskOffHeapMemory": 0, "managedMemory": 0,
+        "networkMemory": 0, "extendedResources": {},
+    })
 }

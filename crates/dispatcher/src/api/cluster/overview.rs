@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use crate::api::cluster::node_facts::NodeFacts;
 use crate::api::cluster::version::{COMMIT, VERSION};
+use crate::api::openapi::inputs::Stale;
 use crate::error::ApiError;
 use crate::flink_proxy::merge_overview;
 use crate::params::{freshness_of, parameters_of, stale_of};
@@ -75,7 +76,7 @@ pub async fn task_managers(State(app): State<AppState>, request: Request) -> Res
 }
 
 /// Lists the live dispatchers and server nodes.
-#[utoipa::path(get, path = "/nodes", tag = "nodes", operation_id = "nodes", params(("stale" = Option<bool>, Query, description = "Allow any replica to serve the read, which may return stale data")),
+#[utoipa::path(get, path = "/nodes", tag = "nodes", operation_id = "nodes", params(Stale),
     responses((status = 200, description = "The live processes", body = Nodes)))]
 pub async fn nodes(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;

@@ -4,8 +4,7 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use cluster_member::watch_cache::change_after;
 use flink_rest::query::Query;
-use flink_rest::{RestError, respond};
-use http::StatusCode;
+use flink_rest::respond;
 use meta_types::Revision;
 use records::Scope;
 use records::export::{Export, LiveExport, parse_selection};
@@ -13,7 +12,7 @@ use records::jobs::JobIdPrefix;
 use records::live;
 use rest_model::{MatchingJobIds, RecordChanges};
 
-use crate::error::ApiError;
+use crate::error::{ApiError, bad_request};
 use crate::limits::LONGEST_WAIT;
 use crate::params::{number_of, parameters_of, wait_of};
 use crate::state::reader::StoreReader;
@@ -58,7 +57,7 @@ pub async fn changes(State(app): State<AppState>, request: Request) -> Result<Re
     let after = number_of::<Revision>(&query, "after", "a revision")?;
     let after = Some(after.unwrap_or(0))
         .filter(|after| (0..Revision::MAX).contains(after))
-        .ok_or_else(|| RestError::new(StatusCode::BAD_REQUEST, "after: expected a revision"))?;
+        .ok_or_else(|| bad_request("after: expected a revision"))?;
     let scope = scope_of(&query)?;
     let changed = tokio::select! {
         () = app.ending.cancelled() => true,

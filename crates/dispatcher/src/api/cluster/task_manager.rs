@@ -8,7 +8,7 @@ use records::keys::{JobKey, JobOwnerKey};
 use records::{Rejection, View};
 use serde_json::{Map, Value, json};
 
-use crate::api::cluster::node_facts::task_manager_of;
+use crate::api::cluster::node_facts::{resource_profile, task_manager_of};
 use crate::error::ApiError;
 use crate::params::freshness_of;
 use crate::state::AppState;
@@ -63,10 +63,7 @@ fn allocated(view: &View, node: &str) -> Result<Vec<Value>, Rejection> {
     let jobs = of_node.map(|(key, _)| Ok((key.job.clone(), view.readable(&JobKey { job: key.job })?)));
     let jobs: Vec<_> = jobs.collect::<Result<_, Rejection>>()?;
     let slots = jobs.into_iter().filter_map(|(id, job)| {
-        let resource = json!({
-            "cpuCores": f64::from(job?.spec.parallelism), "taskHeapMemory": 0, "taskOffHeapMemory": 0,
-            "managedMemory": 0, "networkMemory": 0, "extendedResources": {},
-        });
+        let resource = resource_profile(job?.spec.parallelism);
         Some(json!({ "jobId": id.as_str(), "resource": resource, "assignedTasks": 1 }))
     });
     Ok(slots.collect())

@@ -13,7 +13,7 @@ use process_kit::{Form, FormError};
 use records::keys::JarKey;
 use records::packages::{AddJar, add_jar, delete_jar, jars};
 use records::record::Jar;
-use records::{Failure, Scope};
+use records::{Failure, Scope, View, damaged};
 use rest_model::ErrorCode;
 
 use crate::api::jars::errors::missing_jar;
@@ -50,8 +50,7 @@ pub async fn upload(State(app): State<AppState>, request: Request) -> Result<Res
     jar.require(jar_deploy::requirements(&file).await);
     let intent = AddJar { id: id.clone(), jar };
     let scope = Scope::package(&package.unit).and_key(&JarKey { jar: id.clone() });
-    let added = app.carry(&scope, |view| add_jar(view, &intent)).await;
-    added.map_err(|failure| of_failure(failure, "GET /jars"))?;
+    app.commit(&scope, "GET /jars", |view| add_jar(view, &intent)).await?;
     app.metrics.uploads.inc();
     tracing::info!(jar = id, package = %package.unit, bytes = file.bytes, "JAR uploaded");
     let response = warn_if_under_replicated(respond::ok(&JarUploaded::of(&id)), &id, &holders);
@@ -121,13 +120,8 @@ pub async fn delete(
     let view = app.fresh(Scope::default().and_key(&key)).await?;
     if view.is_damaged(&key)? {
         // The package reconciler removes a JAR's package once no id refers to it.
-        let discarded = app
-            .carry(&Scope::default().and_key(&key), |view| {
-                actor.check(view, &key)?;
-                records::damaged::discard(view, &key)
-            })
-            .await;
-        discarded.map_err(|failure| of_failure(failure, "GET /jars"))?;
+        let discard = |view: &View| actor.check(view, &key).and_then(|()| damaged::discard(view, &key));
+        app.commit(&Scope::default().and_key(&key), "GET /jars", discard).await?;
         return Ok(respond::empty(StatusCode::OK));
     }
     let Some(jar) = view.get(&key)? else {
@@ -139,13 +133,7 @@ pub async fn delete(
         .into());
     };
     let scope = Scope::package(&jar.unit).and_key(&key);
-    let deleted = app
-        .carry(&scope, |view| {
-            actor.check(view, &key)?;
-            delete_jar(view, &id)
-        })
-        .await;
-    match deleted {
+    match app.carry(&scope, |view| actor.check(view, &key).and_then(|()| delete_jar(view, &id))).await {
         Ok(_) => {
             flink_proxy::jars::delete_copies(&app, &id);
             Ok(respond::empty(StatusCode::OK))

@@ -21,7 +21,7 @@ use crate::admission::warnings::{warnings_of, with_warnings};
 use crate::admission::{Accepted, admit_detached};
 use crate::api::jars::errors::{COMPLETION, missing_jar};
 use crate::body::json_body;
-use crate::error::{ApiError, has_code};
+use crate::error::{ApiError, bad_request, has_code};
 use crate::limits::SYNC_RUN_WAIT;
 use crate::params::{actor_of, jar_id_in_path, raw_path};
 use crate::services::created::with_created;
@@ -80,7 +80,7 @@ async fn respond_when_created(
 async fn read(jar_id: String, request: Request) -> Result<AdmissionRequest, RestError> {
     let actor = actor_of(&request);
     if is_multipart(&request) {
-        return Err(RestError::new(StatusCode::BAD_REQUEST, "File upload not allowed"));
+        return Err(bad_request("File upload not allowed"));
     }
     let query = Fields::of_pairs(Route::JarsRun, query::pairs(request.uri().query())?)?;
     let body = Fields::of_body(Route::JarsRun, &json_body(request).await?)?;

@@ -7,7 +7,7 @@ use http::StatusCode;
 
 use crate::api::jobs::lookup::job_in_path;
 use crate::error::ApiError;
-use crate::params::{check_ids, freshness_of};
+use crate::params::{check_ids, freshness_of, path_parameter};
 use crate::state::AppState;
 
 /// Handles `GET /jobs/:jobid/checkpoints`, which returns empty statistics.
@@ -38,18 +38,11 @@ pub async fn details(
     request: Request,
 ) -> Result<Response, ApiError> {
     check_ids(&parameters)?;
-    let (mut job, mut checkpoint) = (String::new(), String::new());
-    for (name, value) in &parameters {
-        match name {
-            "jobid" => job = value.to_owned(),
-            "checkpointid" => checkpoint = value.to_owned(),
-            _ => {}
-        }
-    }
+    let checkpoint = path_parameter(&parameters, "checkpointid");
     if checkpoint.parse::<i64>().is_err() {
-        return Err(RestError::bad_path_parameter("checkpointid", &checkpoint).into());
+        return Err(RestError::bad_path_parameter("checkpointid", checkpoint).into());
     }
-    job_in_path(&app, &job, freshness_of(&request)?).await?;
+    job_in_path(&app, path_parameter(&parameters, "jobid"), freshness_of(&request)?).await?;
     let text = format!("Could not find checkpointing statistics for checkpoint {checkpoint}.");
     Err(RestError::handler(StatusCode::NOT_FOUND, text).into())
 }

@@ -3,12 +3,11 @@
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use flink_rest::{RestError, respond};
-use http::StatusCode;
 use records::keys::{FlinkJobKey, JobKey};
 use records::ownership::job_scope;
 use rest_model::{ErrorResponse, JobCreator};
 
-use crate::error::ApiError;
+use crate::error::{ApiError, no_job};
 use crate::params::{job_id_in_path, parameters_of};
 use crate::state::AppState;
 
@@ -28,6 +27,6 @@ pub(crate) async fn creator(
     match (view.get(&JobKey::new(&id))?, view.get(&FlinkJobKey::new(&id))?) {
         (Some(job), _) => Ok(respond::ok(&JobCreator::new(id, &job.value))),
         (None, Some(job)) => Ok(respond::ok(&JobCreator::new(id, &job.value))),
-        (None, None) => Err(RestError::new(StatusCode::NOT_FOUND, format!("there is no job {id}")).into()),
+        (None, None) => Err(no_job(&id).into()),
     }
 }

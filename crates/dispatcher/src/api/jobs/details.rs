@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 use crate::api::jobs::lookup::{cause_of, facts, job_in_path};
 use crate::api::settings::pairs;
 use crate::error::ApiError;
-use crate::params::{check_ids, freshness_of, query_of};
+use crate::params::{check_ids, freshness_of, path_parameter, query_of};
 use crate::state::AppState;
 
 /// Handles `GET /jobs/:jobid/exceptions`, which returns the job's recorded failures.
@@ -178,11 +178,7 @@ pub async fn no_vertex(
     request: Request,
 ) -> Result<Response, ApiError> {
     check_ids(&parameters)?;
-    let of = |wanted: &str| {
-        let found = parameters.iter().find(|(name, _)| *name == wanted);
-        found.map(|(_, value)| value.to_owned()).unwrap_or_default()
-    };
-    let (job, vertex) = (of("jobid"), of("vertexid"));
-    job_in_path(&app, &job, freshness_of(&request)?).await?;
+    let vertex = path_parameter(&parameters, "vertexid");
+    job_in_path(&app, path_parameter(&parameters, "jobid"), freshness_of(&request)?).await?;
     Err(RestError::not_found(format!("JobVertex {vertex} not found")).into())
 }

@@ -3,19 +3,18 @@
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use flink_rest::{RestError, respond};
-use http::StatusCode;
 use records::history::Timeline;
 use rest_model::ErrorResponse;
 
-use crate::error::ApiError;
+use crate::api::openapi::inputs::Stale;
+use crate::error::{ApiError, no_job};
 use crate::params::{job_id_in_path, parameters_of, stale_of};
 use crate::services::history::of_job;
 use crate::state::AppState;
 
 /// Returns the timeline of a job: its events, its attempts and its failure.
 #[utoipa::path(get, path = "/jobs/{jobid}/history", tag = "runs", operation_id = "job_history",
-    params(("jobid" = String, Path, description = "The job id: 32 hexadecimal digits"),
-        ("stale" = Option<bool>, Query, description = "Allow any replica to serve the read, which may return stale data")),
+    params(("jobid" = String, Path, description = "The job id: 32 hexadecimal digits"), Stale),
     responses((status = 200, description = "The job's timeline", body = Timeline),
         (status = 404, description = "The job does not exist, has expired, or was not submitted as a run", body = ErrorResponse)))]
 pub(crate) async fn history(
@@ -25,7 +24,6 @@ pub(crate) async fn history(
 ) -> Result<Response, ApiError> {
     let id = job_id_in_path(&id).map_err(RestError::in_own_words)?;
     let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
-    let missing = || RestError::new(StatusCode::NOT_FOUND, format!("there is no job {id}"));
-    let timeline = of_job(&app, &id, freshness).await?.ok_or_else(missing)?;
+    let timeline = of_job(&app, &id, freshness).await?.ok_or_else(|| no_job(&id))?;
     Ok(respond::ok(&timeline))
 }

@@ -1,4 +1,4 @@
-//! Describes the inputs that are not JSON: a package's path, and the multipart forms.
+//! Describes the inputs that are not JSON: shared parameters and the multipart forms.
 
 use rest_model::RunRequest;
 use utoipa::{IntoParams, ToSchema};
@@ -13,6 +13,15 @@ pub struct UnitPath {
     /// The package version. `GET /icp/{name}/{version}` also accepts `latest` for the newest SemVer release.
     #[param(example = "1.0.0")]
     pub version: String,
+}
+
+/// The query parameter that permits a serializable read.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+#[allow(dead_code, reason = "only describes the request")]
+pub(crate) struct Stale {
+    /// Allow any replica to serve the read, which may return stale data
+    stale: Option<bool>,
 }
 
 /// The files of a package as a multipart form. Each part's file name is its path in the package.

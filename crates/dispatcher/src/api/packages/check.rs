@@ -16,13 +16,14 @@ use flink_rest::respond;
 use futures_util::future::join_all;
 use http::StatusCode;
 use meta_client::{Stored, TypedKey};
-use records::keys::{CopyKey, NodeKey, UnitKey, below, encode_segment, encode_value};
+use records::keys::{CopyKey, NodeKey, UnitKey, below, encode_value};
 use records::packages::ready_package;
 use records::record::Unit;
 use records::{Class, Rejection, Scope, UnitId, View};
 use rest_model::{Checked, ErrorResponse, FileRow, RepairRow};
 
 use crate::api::openapi::inputs::UnitPath;
+use crate::api::packages::coordinator::path_of;
 use crate::error::ApiError;
 use crate::limits::{CHECK_ANSWER, CHECK_BYTES_PER_SECOND, CHECK_LONGEST};
 use crate::params::{flag_of, parameters_of, timeout_of};
@@ -120,28 +121,20 @@ async fn verify_copy(
     limit: Duration,
 ) -> NodeReport {
     let whole = |state: &str, detail| FileRow::new(&holder.node, WHOLE, state, detail);
-    let only = |row| NodeReport { rows: vec![row], repair: None };
-    let Some(address) = &holder.address else {
-        return only(whole("UNREACHABLE", Some("the node is not alive".into())));
-    };
-    let (name, version) = (encode_segment(&unit.name), encode_segment(&unit.version));
-    let path = format!("/packages/{name}/{version}/verify?op={}&repair={repair}", encode_value(op));
+    let unreachable = |reason| NodeReport { rows: vec![whole("UNREACHABLE", Some(reason))], repair: None };
+    let Some(address) = &holder.address else { return unreachable("the node is not alive".into()) };
+    let path = format!("{}/verify?op={}&repair={repair}", path_of(unit), encode_value(op));
     let response = match app.nodes.post(address, &path, limit).await {
         Ok(response) if response.status == StatusCode::OK => response.body,
         Ok(response) => {
             let text = text_of(&response.body);
-            return only(whole(
-                "UNREACHABLE",
-                Some(format!("the node responded with {}: {text}", response.status.as_u16())),
-            ));
+            return unreachable(format!("the node responded with {}: {text}", response.status.as_u16()));
         }
-        Err(error) => return only(whole("UNREACHABLE", Some(error.to_string()))),
+        Err(error) => return unreachable(error.to_string()),
     };
     let verified: Verified = match serde_json::from_value(response) {
         Ok(verified) => verified,
-        Err(error) => {
-            return only(whole("UNREACHABLE", Some(format!("failed to parse the node's response: {error}"))));
-        }
+        Err(error) => return unreachable(format!("failed to parse the node's response: {error}")),
     };
     let row = |row: VerifiedFile| FileRow::new(&holder.node, &row.file, row.state.as_str(), row.detail);
     let mut rows: Vec<_> = verified.rows.into_iter().map(row).collect();

@@ -5,7 +5,7 @@ use axum::response::Response;
 use flink_rest::{RestError, respond};
 use http::StatusCode;
 use icp_store::{DiskState, OnDisk};
-use records::keys::{NodeKey, UnitKey, encode_segment};
+use records::keys::{NodeKey, UnitKey};
 use records::names::check_node;
 use records::nodes::servers_line;
 use records::packages::{Found, Published, Refs, node_packages, refs as plan_refs};
@@ -15,15 +15,16 @@ use rest_model::{ErrorResponse, NodePackages, Pulled};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::api::openapi::inputs::UnitPath;
-use crate::error::ApiError;
+use crate::api::openapi::inputs::{Stale, UnitPath};
+use crate::api::packages::coordinator::path_of;
+use crate::error::{ApiError, bad_request};
 use crate::limits::{DEPLOY_DEADLINE, NODE_ANSWER};
 use crate::params::{parameters_of, stale_of, timeout_of};
 use crate::state::AppState;
 
 /// Lists the runs, jobs and nodes that hold a package.
 #[utoipa::path(get, path = "/icp/{name}/{version}/refs", tag = "packages", operation_id = "icp_refs",
-    params(UnitPath, ("stale" = Option<bool>, Query, description = "Allow any replica to serve the read, which may return stale data")),
+    params(UnitPath, Stale),
     responses((status = 200, description = "The package's references", body = Refs),
         (status = 404, description = "The package does not exist", body = ErrorResponse)))]
 pub async fn refs(
@@ -59,16 +60,11 @@ pub async fn pull(
     let view = app.fresh(Scope::nodes().and_key(&UnitKey::new(&unit))).await?;
     let Some(node) = query.non_empty("node") else {
         let text = format!("node is required: name the node to pull {unit} to; {}", servers_line(&view)?);
-        return Err(RestError::new(StatusCode::BAD_REQUEST, text).into());
+        return Err(bad_request(text).into());
     };
     let address = server_address(&view, node)?;
     check_supports_modes(&view, &unit, node)?;
-    let path = format!(
-        "/packages/{}/{}/pull?timeout_ms={}",
-        encode_segment(&unit.name),
-        encode_segment(&unit.version),
-        limit.as_millis()
-    );
+    let path = format!("{}/pull?timeout_ms={}", path_of(&unit), limit.as_millis());
     let response = app.nodes.post(&address, &path, limit + NODE_ANSWER).await.map_err(|error| {
         let text = format!("node {node}: {error}; outcome unknown: check GET /nodes/{node}/icp");
         RestError::new(StatusCode::BAD_GATEWAY, text)
@@ -103,7 +99,7 @@ fn server_address(view: &View, name: &str) -> Result<String, ApiError> {
         Some(address) if node.is_server() => Ok(address),
         _ => {
             let text = format!("{name} is not a server node and holds no packages; {}", servers_line(view)?);
-            Err(RestError::new(StatusCode::BAD_REQUEST, text).into())
+            Err(bad_request(text).into())
         }
     }
 }
@@ -112,7 +108,7 @@ fn server_address(view: &View, name: &str) -> Result<String, ApiError> {
 ///
 /// The response compares the store's records with the node's disk. `drift` marks each package for which they disagree.
 #[utoipa::path(get, path = "/nodes/{node}/icp", tag = "nodes", operation_id = "node_icp",
-    params(("node" = String, Path, description = "The node's name"), ("stale" = Option<bool>, Query, description = "Allow any replica to serve the read, which may return stale data")),
+    params(("node" = String, Path, description = "The node's name"), Stale),
     responses((status = 200, description = "The node's packages", body = NodePackages),
         (status = 404, description = "The node does not exist", body = ErrorResponse)))]
 pub async fn on_node(

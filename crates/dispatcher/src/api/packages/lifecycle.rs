@@ -19,10 +19,10 @@ use records::packages::{
 use records::{Rejection, Scope, UnitId, View};
 use rest_model::{Begun, ErrorResponse, FileList, Package, Packages, Removed};
 
-use crate::api::openapi::inputs::{FilesForm, UnitPath};
+use crate::api::openapi::inputs::{FilesForm, Stale, UnitPath};
 use crate::api::packages::coordinator;
 use crate::api::packages::coordinator::{created, reachable_server};
-use crate::error::{ApiError, not_owner, of_failure};
+use crate::error::{ApiError, bad_request, not_owner};
 use crate::params::{actor_of, flag_of, parameters_of, stale_of};
 use crate::state::AppState;
 
@@ -81,7 +81,7 @@ pub async fn create(
 }
 
 /// Lists all packages.
-#[utoipa::path(get, path = "/icp", tag = "packages", operation_id = "icp_list", params(("stale" = Option<bool>, Query, description = "Allow any replica to serve the read, which may return stale data")),
+#[utoipa::path(get, path = "/icp", tag = "packages", operation_id = "icp_list", params(Stale),
     responses((status = 200, description = "The status of every package", body = Packages)))]
 pub async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
@@ -91,7 +91,7 @@ pub async fn list(State(app): State<AppState>, request: Request) -> Result<Respo
 
 /// Lists the versions of a package.
 #[utoipa::path(get, path = "/icp/{name}", tag = "packages", operation_id = "icp_versions",
-    params(("name" = String, Path, description = "The package name"), ("stale" = Option<bool>, Query, description = "Allow any replica to serve the read, which may return stale data")),
+    params(("name" = String, Path, description = "The package name"), Stale),
     responses((status = 200, description = "The status of every version", body = Packages)))]
 pub async fn versions(
     State(app): State<AppState>,
@@ -106,7 +106,7 @@ pub async fn versions(
 
 /// Returns the status of a package.
 #[utoipa::path(get, path = "/icp/{name}/{version}", tag = "packages", operation_id = "icp_status",
-    params(UnitPath, ("stale" = Option<bool>, Query, description = "Allow any replica to serve the read, which may return stale data")),
+    params(UnitPath, Stale),
     responses((status = 200, description = "The package's status, with the state of its copy on each node", body = Package),
         (status = 404, description = "The package does not exist", body = ErrorResponse)))]
 pub async fn status(
@@ -163,7 +163,7 @@ pub async fn remove(
         Some("abort") => (true, true, "the create was aborted"),
         Some(other) => {
             let text = format!("mode: expected safe, force or abort, found \"{other}\"");
-            return Err(RestError::new(StatusCode::BAD_REQUEST, text).into());
+            return Err(bad_request(text).into());
         }
     };
     let intent = Remove {
@@ -180,13 +180,8 @@ pub async fn remove(
     let status_route = format!("GET /icp/{name}/{version}");
     let (actor, key) = (actor_of(&request), UnitKey::new(&unit));
     if intent.op.is_none() && !aborts {
-        let salvaged = app
-            .carry(&Scope::package(&unit), |view| {
-                actor.check(view, &key)?;
-                salvage_package(view, &unit)
-            })
-            .await;
-        salvaged.map_err(|failure| of_failure(failure, &status_route))?;
+        let salvage = |view: &View| actor.check(view, &key).and_then(|()| salvage_package(view, &unit));
+        app.commit(&Scope::package(&unit), &status_route, salvage).await?;
     }
     let removal = if forced {
         // Force-removing a package that is being created also records the outcome of its create request.
@@ -195,15 +190,12 @@ pub async fn remove(
         let found = view.get(&key)?;
         let request = found.and_then(|found| found.value.request);
         let scope = Scope::package(&unit).and_request(request.as_deref().unwrap_or_default());
-        app.carry(&scope, |view| check_mode(view).and_then(|()| force_remove_as(view, &intent, &actor))).await
+        let remove = |view: &View| check_mode(view).and_then(|()| force_remove_as(view, &intent, &actor));
+        app.commit(&scope, &status_route, remove).await?
     } else {
-        app.carry(&Scope::package(&unit), |view| {
-            actor.check(view, &key)?;
-            plan_remove(view, &intent)
-        })
-        .await
+        let remove = |view: &View| actor.check(view, &key).and_then(|()| plan_remove(view, &intent));
+        app.commit(&Scope::package(&unit), &status_route, remove).await?
     };
-    let removal = removal.map_err(|failure| of_failure(failure, &status_route))?.answer;
     tracing::info!(package = %unit, forced, "package removal started");
     Ok(respond::ok(&Removed::Begun(removal.into())))
 }

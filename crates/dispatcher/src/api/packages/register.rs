@@ -8,8 +8,7 @@ use std::time::Duration;
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use cluster_member::node_api::{NodeError, NodeResponse, actor_query};
-use flink_rest::{RestError, respond};
-use http::StatusCode;
+use flink_rest::respond;
 use records::keys::encode_value;
 use records::packages::is_coordinated;
 use records::{Scope, UnitId};
@@ -19,7 +18,7 @@ use tokio::time::{Instant, sleep};
 use crate::api::openapi::inputs::UnitPath;
 use crate::api::packages::coordinator::unknown;
 use crate::error;
-use crate::error::ApiError;
+use crate::error::{ApiError, bad_request};
 use crate::limits::DEPLOY_DEADLINE;
 use crate::params::{actor_of, parameters_of};
 use crate::services::warning::add_warning;
@@ -58,10 +57,7 @@ pub async fn register(
     let mut within = DEPLOY_DEADLINE;
     for (parameter, value) in query.iter() {
         if parameter == "timeout_ms" {
-            let wrong = || {
-                let text = format!("timeout_ms: expected milliseconds, found \"{value}\"");
-                RestError::new(StatusCode::BAD_REQUEST, text)
-            };
+            let wrong = || bad_request(format!("timeout_ms: expected milliseconds, found \"{value}\""));
             within = Duration::from_millis(value.parse().map_err(|_| wrong())?);
         } else {
             passed.push(format!("&{parameter}={}", encode_value(value)));

@@ -13,7 +13,7 @@ use rest_model::{ErrorResponse, Missing, Received};
 
 use crate::api::openapi::inputs::UnitPath;
 use crate::api::packages::coordinator::path_of;
-use crate::error::{self, ApiError};
+use crate::error::{ApiError, bad_request, unavailable};
 use crate::params::{number_of, parameters_of};
 use crate::state::AppState;
 
@@ -69,7 +69,7 @@ pub async fn put_file(
 fn op_and_offset(request: &Request, known: &[&str]) -> Result<(String, u64), ApiError> {
     let query = parameters_of(request, known)?;
     let missing = "op is required: pass the operation id from the create's response";
-    let op = query.non_empty("op").ok_or_else(|| RestError::new(StatusCode::BAD_REQUEST, missing))?;
+    let op = query.non_empty("op").ok_or_else(|| bad_request(missing))?;
     Ok((op.to_owned(), number_of(&query, "offset", "a number of bytes")?.unwrap_or(0)))
 }
 
@@ -96,7 +96,7 @@ async fn coordinator_of(app: &AppState, unit: &UnitId, op: &str) -> Result<Strin
                 "lost node {coordinator}, which coordinates the create of {unit}; repeat the create with its \
                  request id to continue on another node"
             );
-            Err(error::retry_later(RestError::new(StatusCode::SERVICE_UNAVAILABLE, text)).into())
+            Err(unavailable(text).into())
         }
     }
 }

@@ -9,7 +9,7 @@ use axum::extract::{DefaultBodyLimit, Request};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use flink_rest::RestError;
-use http::{Method, StatusCode};
+use http::Method;
 use process_kit::{Metrics, Readiness};
 use tower::util::BoxCloneSyncService;
 use utoipa::openapi::OpenApi;
@@ -18,6 +18,7 @@ use utoipa_axum::routes;
 
 use crate::access::{self, Gate};
 use crate::api::{cluster, flink_routes, jobs, openapi, packages, run_async};
+use crate::error::bad_request;
 use crate::flink_proxy;
 use crate::params;
 use crate::state::AppState;
@@ -102,7 +103,7 @@ async fn reject_unroutable(request: Request, next: Next) -> Response {
         return RestError::no_route(&params::raw_path(&request).0).into_response();
     }
     if percent_encoding::percent_decode_str(request.uri().path()).decode_utf8().is_err() {
-        return RestError::new(StatusCode::BAD_REQUEST, "the path is not UTF-8").into_response();
+        return bad_request("the path is not UTF-8").into_response();
     }
     next.run(request).await
 }

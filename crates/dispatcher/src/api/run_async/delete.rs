@@ -14,14 +14,14 @@ use records::keys::{JobOwnerKey, PinKey, RunKey};
 use records::ownership::Actor;
 use records::record::Phase;
 use records::runs::{Delete, Deleted, delete as plan_delete, is_settled, job_of};
-use records::{JobId, Scope, TriggerId};
+use records::{JobId, Scope, TriggerId, View};
 use rest_model::{Cancelling, ErrorResponse};
 use tokio::time::Instant;
 
 use crate::admission::detached;
 use crate::admission::submission::parse_trigger;
 use crate::api::run_async::response::not_found;
-use crate::error::{ApiError, of_failure};
+use crate::error::ApiError;
 use crate::limits::CANCEL_WAIT;
 use crate::params::{actor_of, number_of, parameters_of};
 use crate::services::cancel::cancel_job;
@@ -68,13 +68,8 @@ async fn commit_delete(app: &AppState, trigger: &TriggerId, actor: &Actor) -> Re
     };
     let mut view = app.fresh(Scope::run(trigger)).await?;
     if is_run_damaged(&view, trigger)? {
-        let salvaged = app
-            .carry(&run_scope(trigger), |view| {
-                actor.check_run(view, trigger)?;
-                salvage_run(view, &intent)
-            })
-            .await;
-        salvaged.map_err(|failure| of_failure(failure, &status_route))?;
+        let salvage = |view: &View| actor.check_run(view, trigger).and_then(|()| salvage_run(view, &intent));
+        app.commit(&run_scope(trigger), &status_route, salvage).await?;
         tracing::warn!(%trigger, "replaced the damaged records of a run with a tombstone");
         view = app.fresh(Scope::run(trigger)).await?;
     }
@@ -90,13 +85,8 @@ async fn commit_delete(app: &AppState, trigger: &TriggerId, actor: &Actor) -> Re
             cancelled => cancelled?,
         }
     }
-    let done = app
-        .carry(&scope, |view| {
-            actor.check_run(view, trigger)?;
-            plan_delete(view, &intent)
-        })
-        .await;
-    Ok(done.map_err(|failure| of_failure(failure, &status_route))?.answer)
+    let delete = |view: &View| actor.check_run(view, trigger).and_then(|()| plan_delete(view, &intent));
+    app.commit(&scope, &status_route, delete).await
 }
 
 /// True if the job has neither an owner nor a pin. Deleting a completed run must leave a live job running.

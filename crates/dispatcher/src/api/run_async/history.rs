@@ -11,6 +11,7 @@ use records::record::TokenEnd;
 use rest_model::ErrorResponse;
 
 use crate::admission::submission::parse_trigger;
+use crate::api::openapi::inputs::Stale;
 use crate::api::run_async::response::not_found;
 use crate::error::ApiError;
 use crate::params::{parameters_of, stale_of};
@@ -21,8 +22,7 @@ use crate::state::AppState;
 ///
 /// It is available as long as the job's record, even after the run's details have expired.
 #[utoipa::path(get, path = "/run-async/{triggerid}/history", tag = "runs", operation_id = "run_history",
-    params(("triggerid" = String, Path, description = "The trigger id, percent-encoded"),
-        ("stale" = Option<bool>, Query, description = "Allow any replica to serve the read, which may return stale data")),
+    params(("triggerid" = String, Path, description = "The trigger id, percent-encoded"), Stale),
     responses((status = 200, description = "The run's timeline", body = Timeline),
         (status = 404, description = "The run does not exist or was deleted", body = ErrorResponse),
         (status = 410, description = "The record of the run's job has expired", body = ErrorResponse)))]

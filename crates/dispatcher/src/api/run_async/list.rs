@@ -3,15 +3,13 @@
 use axum::extract::{Request, State};
 use axum::response::Response;
 use cluster_member::now_ms;
-use flink_rest::RestError;
-use http::StatusCode;
 use records::listing::{Kind, Order};
 use rest_model::{ErrorResponse, RunRow};
 
 use crate::api::openapi::list_parameters::{ListParameters, RunListParameters};
 use crate::api::paging::{FILTER_PARAMETERS, PageRequest, has_parameter};
 use crate::api::run_async::plain_list;
-use crate::error::ApiError;
+use crate::error::{ApiError, bad_request};
 use crate::state::AppState;
 
 /// Lists runs.
@@ -35,7 +33,7 @@ pub async fn list(State(app): State<AppState>, request: Request) -> Result<Respo
             "after and revision cannot be combined with {}; follow the Link header to get the next page",
             FILTER_PARAMETERS.join(", ")
         );
-        return Err(RestError::new(StatusCode::BAD_REQUEST, text).into());
+        return Err(bad_request(text).into());
     }
     let wanted = PageRequest::parse(&request, Kind::Runs, Order::Id)?;
     let page = wanted.read(&app).await?;

@@ -18,7 +18,7 @@ use rest_model::RunRow;
 
 use crate::api::long_list;
 use crate::api::paging::{FILTER_PARAMETERS, link_next};
-use crate::error::ApiError;
+use crate::error::{ApiError, bad_request};
 use crate::limits::LIST_PIECE;
 use crate::params::{above_zero, parameters_of, revision_of, stale_of};
 use crate::public_url::PublicUrl;
@@ -151,10 +151,6 @@ fn read(kv: &KeyValue) -> Option<(TriggerId, Run)> {
     Some((key.trigger, Stored::<Run>::read(kv).ok()?.value))
 }
 
-fn bad(text: String) -> RestError {
-    RestError::new(StatusCode::BAD_REQUEST, text)
-}
-
 /// The gRPC code with which the store rejects a future revision.
 const OUT_OF_RANGE: i32 = 11;
 
@@ -168,7 +164,7 @@ fn revision_error(error: KvError) -> ApiError {
         )
         .into(),
         KvError::Rejected { code: OUT_OF_RANGE, .. } => {
-            bad("revision: the store has not reached this revision; use the one from the Link header".to_owned()).into()
+            bad_request("revision: the store has not reached this revision; use the one from the Link header").into()
         }
         error => error.into(),
     }

@@ -17,8 +17,9 @@ use rest_model::{ErrorResponse, RunGone, RunStatus};
 use tokio::time::Instant;
 
 use crate::admission::submission::parse_trigger;
+use crate::api::openapi::inputs::Stale;
 use crate::api::run_async::response::not_found;
-use crate::error::ApiError;
+use crate::error::{ApiError, bad_request};
 use crate::params::{parameters_of, revision_of, stale_of, wait_of};
 use crate::public_url::PublicUrl;
 use crate::services::wait::{wait_until_watching, while_cached_in_progress};
@@ -32,7 +33,7 @@ use crate::state::AppState;
     params(("triggerid" = String, Path, description = "The trigger id, percent-encoded"),
         ("wait" = Option<String>, Query, description = "Wait up to this long for the run to complete, such as `30s` or `500ms`. The maximum is 5 minutes"),
         ("revision" = Option<i64>, Query, description = "With `wait`: wait instead for any change of the run or its job after this revision. Pass `run.revision` from the previous response"),
-        ("stale" = Option<bool>, Query, description = "Allow any replica to serve the read, which may return stale data")),
+        Stale),
     responses((status = 200, description = "The run's status", body = RunStatus),
         (status = 404, description = "The run does not exist or was deleted", body = ErrorResponse),
         (status = 410, description = "The run completed and its details have expired. The body still has its result", body = RunGone)))]
@@ -89,10 +90,7 @@ impl Wait {
         match (wait_of(query)?, seen_revision) {
             (Some(wait), seen_revision) => Ok(Some(Self { until: Instant::now() + wait, seen_revision })),
             (None, None) => Ok(None),
-            (None, Some(_)) => {
-                let text = "revision requires wait=DURATION, such as wait=30s";
-                Err(RestError::new(StatusCode::BAD_REQUEST, text))
-            }
+            (None, Some(_)) => Err(bad_request("revision requires wait=DURATION, such as wait=30s")),
         }
     }
 

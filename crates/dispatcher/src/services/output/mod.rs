@@ -12,7 +12,7 @@ use records::keys::{JobKey, NodeKey};
 use records::record::{Attempt, Job, NodeRef, display_wait_reason};
 use records::{JobId, Scope, View};
 
-use crate::error::ApiError;
+use crate::error::{ApiError, bad_request, no_job};
 use crate::state::AppState;
 
 /// Reads `stream` of an attempt, which is a number or `latest`. A negative `offset` counts from the end.
@@ -53,17 +53,12 @@ pub(crate) async fn read(
     Ok(tail::respond(if stream == "stdout" { &stored.stdout } else { &stored.stderr }, offset, limit))
 }
 
-fn no_job(id: &JobId) -> RestError {
-    RestError::new(StatusCode::NOT_FOUND, format!("there is no job {id}"))
-}
-
 fn find_attempt<'a>(id: &JobId, job: &'a Job, wanted: &str) -> Result<&'a Attempt, RestError> {
     let found = match wanted {
         "latest" => job.attempts.last(),
         number => {
             let number: u32 = number.parse().map_err(|_| {
-                let text = format!("attempt: expected its number or latest, found \"{number}\"");
-                RestError::new(StatusCode::BAD_REQUEST, text)
+                bad_request(format!("attempt: expected its number or latest, found \"{number}\""))
             })?;
             job.attempts.iter().find(|attempt| attempt.number == number)
         }

@@ -1,7 +1,5 @@
 //! Renders a key's versions, newest first, back to its creation or to the compacted revision.
 
-use flink_rest::RestError;
-use http::StatusCode;
 use maud::{Markup, html};
 use meta_client::KvError;
 use meta_types::{KeyValue, RangeRequest};
@@ -12,6 +10,7 @@ use crate::console::context::Context;
 use crate::console::html::format::{bytes, indented, key_text, printable};
 use crate::console::html::{card, cursor_links, empty};
 use crate::console::pages::PageResult;
+use crate::error::bad_request;
 
 /// gRPC's status for a revision in the future.
 const OUT_OF_RANGE: i32 = 11;
@@ -23,7 +22,7 @@ const MAX_VALUE_BYTES: usize = 16 << 10;
 pub(in crate::console) async fn show(context: Context) -> PageResult {
     check_access(&context)?;
     let key = context.params.bytes("key");
-    let key = key.ok_or_else(|| RestError::new(StatusCode::BAD_REQUEST, "the parameter key is missing"))?;
+    let key = key.ok_or_else(|| bad_request("the parameter key is missing"))?;
     // The revision to read next, or `None` once the history has ended.
     let mut revision = Some(context.params.text("cursor").and_then(|text| text.parse().ok()).unwrap_or(0));
     let (mut versions, mut end) = (Vec::new(), None);
