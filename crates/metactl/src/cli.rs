@@ -155,7 +155,7 @@ impl GlobalFlags {
 }
 
 /// The resolved settings of a command: the addresses of one cluster, the credentials and the output format.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Globals {
     /// Client addresses of replicas. Those that use TLS start with `https://`. Empty if only dispatchers are known.
     pub endpoints: Vec<String>,
@@ -193,19 +193,7 @@ pub enum Output {
 impl Globals {
     /// Settings without any address or credential.
     pub fn offline(output: Option<Output>, command_timeout: Duration) -> Self {
-        Self {
-            endpoints: Vec::new(),
-            dispatchers: Vec::new(),
-            reads_through_dispatchers: false,
-            is_one_cluster: false,
-            tls: Credentials::default(),
-            token: None,
-            user: None,
-            unused_context: None,
-            rest: Arc::default(),
-            output,
-            command_timeout,
-        }
+        Self { output, command_timeout, ..Self::default() }
     }
 
     /// Whether every endpoint uses TLS.

@@ -116,6 +116,15 @@ impl Store {
         MaintenanceClient::new(self.line.clone())
     }
 
+    /// Awaits a call to this replica and returns its message. An error is converted by [`Self::failure`].
+    pub async fn call<T>(
+        &self,
+        check_command: &str,
+        call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+    ) -> Result<T, Failure> {
+        call.await.map(tonic::Response::into_inner).map_err(|status| self.failure(&status, check_command))
+    }
+
     /// Converts an error of this replica with [`Failure::of_status`].
     pub fn failure(&self, status: &tonic::Status, check_command: &str) -> Failure {
         Failure::of_status(&self.endpoint, status, check_command)
@@ -166,7 +175,7 @@ pub async fn diagnose_all(globals: &Globals, endpoints: &[impl AsRef<str>]) -> O
 }
 
 /// Returns the root cause, which is the most specific: "Connection refused (os error 111)".
-fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
+pub fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
     let mut at = error;
     while let Some(next) = at.source() {
         at = next;

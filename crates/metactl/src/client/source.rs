@@ -171,8 +171,7 @@ impl Reader for Store {
     type Error = Failure;
 
     async fn read_txn(&self, txn: Txn) -> Result<Revisioned<TxnReply>, Failure> {
-        let reply =
-            self.kv().txn(txn_to_wire(txn)).await.map_err(|status| self.failure(&status, ""))?.into_inner();
+        let reply = self.call("", self.kv().txn(txn_to_wire(txn))).await?;
         let revision = reply.header.as_ref().map_or(0, |header| header.revision);
         let value = txn_reply_from_wire(reply).map_err(|error| Failure::failed(error.to_string()))?;
         Ok(Revisioned { revision, value })

@@ -49,8 +49,7 @@ pub async fn send(
     alarm: &pb::AlarmMember,
 ) -> Result<Vec<pb::AlarmMember>, crate::exit::Failure> {
     let request = pb::AlarmRequest { action: action.into(), member_id: alarm.member_id, alarm: alarm.alarm };
-    let reply = store.maintenance().alarm(request).await;
-    Ok(reply.map_err(|status| store.failure(&status, "alarm list"))?.into_inner().alarms)
+    Ok(store.call("alarm list", store.maintenance().alarm(request)).await?.alarms)
 }
 
 fn print(globals: &Globals, alarms: &[pb::AlarmMember]) -> CommandResult {

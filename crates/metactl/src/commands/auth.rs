@@ -4,12 +4,7 @@ use clap::Subcommand;
 use meta_api::pb::etcdserverpb as pb;
 use serde_json::json;
 
-use crate::{
-    cli::Globals,
-    exit::{CommandResult, OK},
-    show,
-    store::Store,
-};
+use crate::{cli::Globals, exit::CommandResult, show, store::Store};
 
 const EXAMPLES: &str = "Examples:
   metactl user add root
@@ -34,26 +29,20 @@ pub enum Auth {
 impl Auth {
     pub async fn run(self, globals: &Globals) -> CommandResult {
         let store = Store::connect(globals).await?;
-        let failure = |status: tonic::Status| store.failure(&status, "auth status");
         let enabled = match self {
             Self::Enable => {
-                store.auth().auth_enable(pb::AuthEnableRequest {}).await.map_err(failure)?;
+                store.call("auth status", store.auth().auth_enable(pb::AuthEnableRequest {})).await?;
                 true
             }
             Self::Disable => {
-                store.auth().auth_disable(pb::AuthDisableRequest {}).await.map_err(failure)?;
+                store.call("auth status", store.auth().auth_disable(pb::AuthDisableRequest {})).await?;
                 false
             }
             Self::Status => {
-                let status = store.auth().auth_status(pb::AuthStatusRequest {}).await;
-                status.map_err(failure)?.into_inner().enabled
+                store.call("auth status", store.auth().auth_status(pb::AuthStatusRequest {})).await?.enabled
             }
         };
-        if globals.json() {
-            show::json_line(&json!({ "enabled": enabled }))?;
-        } else {
-            show::line(format_args!("authentication is {}", if enabled { "on" } else { "off" }))?;
-        }
-        Ok(OK)
+        let text = format!("authentication is {}", if enabled { "on" } else { "off" });
+        show::result(globals, &json!({ "enabled": enabled }), text)
     }
 }

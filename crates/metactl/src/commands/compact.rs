@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::{
     cli::Globals,
-    exit::{CommandResult, Failure, OK},
+    exit::{CommandResult, Failure},
     show,
     store::Store,
 };
@@ -30,19 +30,13 @@ impl Compact {
             None => newest(&store).await?,
         };
         let request = pb::CompactionRequest { revision, physical: false };
-        let reply = store.kv().compact(request).await;
-        let reply = reply.map_err(|status| store.failure(&status, "endpoint hashkv"))?.into_inner();
-        if globals.json() {
-            show::json_line(&json!({ "header": show::header(reply.header.as_ref()) }))?;
-        } else {
-            show::line(format_args!("compacted revision {revision}"))?;
-        }
-        Ok(OK)
+        let reply = store.call("endpoint hashkv", store.kv().compact(request)).await?;
+        let header = show::header(reply.header.as_ref());
+        show::result(globals, &json!({ "header": header }), format!("compacted revision {revision}"))
     }
 }
 
 async fn newest(store: &Store) -> Result<i64, Failure> {
     let any = range_request_to_wire(RangeRequest { limit: 1, ..RangeRequest::get("any") });
-    let reply = store.kv().range(any).await.map_err(|status| store.failure(&status, ""))?;
-    Ok(reply.into_inner().header.unwrap_or_default().revision)
+    Ok(store.call("", store.kv().range(any)).await?.header.unwrap_or_default().revision)
 }

@@ -39,8 +39,7 @@ impl Del {
         let range = self.keys.range();
         let request = delete_request_to_wire(DeleteRangeRequest { range, prev_kv: self.prev_kv });
         let check_command = format!("get {}", self.keys.key);
-        let reply = store.kv().delete_range(request).await;
-        let reply = reply.map_err(|status| store.failure(&status, &check_command))?.into_inner();
+        let reply = store.call(&check_command, store.kv().delete_range(request)).await?;
         print(globals, &reply)?;
         Ok(if self.fail && reply.deleted == 0 { NOT_FOUND } else { OK })
     }

@@ -81,9 +81,8 @@ async fn load_in_pages(globals: &Globals, scope: &Scope) -> Result<View, Failure
         let mut rest = Some(range.clone());
         while let Some(from) = rest {
             let request = RangeRequest { range: from, revision, limit: PAGE_KEYS, ..RangeRequest::default() };
-            let reply = store.kv().range(range_request_to_wire(request)).await;
-            let page =
-                range_reply_from_wire(reply.map_err(|status| store.failure(&status, ""))?.into_inner());
+            let reply = store.call("", store.kv().range(range_request_to_wire(request))).await?;
+            let page = range_reply_from_wire(reply);
             let last = page.kvs.last().filter(|_| page.more);
             rest = last.map(|last| KeyRange::between([&last.key[..], b"\0"].concat(), range.end.clone()));
             kvs.extend(page.kvs);

@@ -241,8 +241,7 @@ async fn hash_kv(globals: &Globals, endpoints: &[String], revision: i64) -> Comm
     let (mut rows, mut objects) = (Vec::new(), Vec::new());
     for endpoint in endpoints {
         let store = Store::connect_to(endpoint, globals).await?;
-        let reply = store.maintenance().hash_kv(pb::HashKvRequest { revision }).await;
-        let mut reply = reply.map_err(|status| store.failure(&status, ""))?.into_inner();
+        let mut reply = store.call("", store.maintenance().hash_kv(pb::HashKvRequest { revision })).await?;
         // Before the first compaction, replicas of earlier releases return 0 and later ones -1.
         reply.compact_revision = reply.compact_revision.max(0);
         let numbers = [i64::from(reply.hash), reply.compact_revision, reply.hash_revision];
@@ -255,10 +254,5 @@ async fn hash_kv(globals: &Globals, endpoints: &[String], revision: i64) -> Comm
             },
         }));
     }
-    if globals.json() {
-        show::json_line(&Value::Array(objects))?;
-    } else {
-        show::table(&["endpoint", "hash", "compacted", "revision"], &rows)?;
-    }
-    Ok(OK)
+    show::rows(globals, &objects, &["endpoint", "hash", "compacted", "revision"], &rows)
 }

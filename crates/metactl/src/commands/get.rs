@@ -81,8 +81,7 @@ impl Get {
     pub async fn run(self, globals: &Globals) -> CommandResult {
         let store = Store::connect(globals).await?;
         let request = range_request_to_wire(self.request());
-        let reply =
-            store.kv().range(request).await.map_err(|status| store.failure(&status, ""))?.into_inner();
+        let reply = store.call("", store.kv().range(request)).await?;
         self.print(globals, &reply)?;
         Ok(if self.fail && reply.count == 0 { NOT_FOUND } else { OK })
     }

@@ -73,32 +73,22 @@ impl Lease {
 }
 
 async fn grant(globals: &Globals, store: &Store, ttl: i64) -> CommandResult {
-    let reply = store.lease().lease_grant(pb::LeaseGrantRequest { ttl, id: 0 }).await;
-    let reply = reply.map_err(|status| store.failure(&status, "lease list"))?.into_inner();
-    if globals.json() {
-        let header = show::header(reply.header.as_ref());
-        show::json_line(&json!({ "header": header, "id": reply.id, "ttl": reply.ttl }))?;
-    } else {
-        show::line(format_args!("lease {:016x} granted with TTL({}s)", reply.id, reply.ttl))?;
-    }
-    Ok(OK)
+    let request = pb::LeaseGrantRequest { ttl, id: 0 };
+    let reply = store.call("lease list", store.lease().lease_grant(request)).await?;
+    let granted = json!({ "header": show::header(reply.header.as_ref()), "id": reply.id, "ttl": reply.ttl });
+    show::result(globals, &granted, format!("lease {:016x} granted with TTL({}s)", reply.id, reply.ttl))
 }
 
 async fn revoke(globals: &Globals, store: &Store, id: i64) -> CommandResult {
-    let reply = store.lease().lease_revoke(pb::LeaseRevokeRequest { id }).await;
-    let reply =
-        reply.map_err(|status| store.failure(&status, &format!("lease timetolive {id:x}")))?.into_inner();
-    if globals.json() {
-        show::json_line(&json!({ "header": show::header(reply.header.as_ref()) }))?;
-    } else {
-        show::line(format_args!("lease {id:016x} revoked"))?;
-    }
-    Ok(OK)
+    let request = pb::LeaseRevokeRequest { id };
+    let reply = store.call(&format!("lease timetolive {id:x}"), store.lease().lease_revoke(request)).await?;
+    let header = show::header(reply.header.as_ref());
+    show::result(globals, &json!({ "header": header }), format!("lease {id:016x} revoked"))
 }
 
 async fn time_to_live(globals: &Globals, store: &Store, id: i64, keys: bool) -> CommandResult {
-    let reply = store.lease().lease_time_to_live(pb::LeaseTimeToLiveRequest { id, keys }).await;
-    let reply = reply.map_err(|status| store.failure(&status, ""))?.into_inner();
+    let request = pb::LeaseTimeToLiveRequest { id, keys };
+    let reply = store.call("", store.lease().lease_time_to_live(request)).await?;
     if globals.json() {
         let keys: Vec<_> = reply.keys.iter().map(|key| show::base64(key)).collect();
         show::json_line(&json!({
@@ -134,11 +124,8 @@ async fn keep_alive(globals: &Globals, store: &Store, id: i64, once: bool) -> Co
         if response.ttl <= 0 {
             return Err(Failure::new(NOT_FOUND, format!("lease {id:016x} expired or revoked")));
         }
-        if globals.json() {
-            show::json_line(&json!({ "id": response.id, "ttl": response.ttl }))?;
-        } else {
-            show::line(format_args!("lease {id:016x} keepalived with TTL({})", response.ttl))?;
-        }
+        let text = format!("lease {id:016x} keepalived with TTL({})", response.ttl);
+        show::result(globals, &json!({ "id": response.id, "ttl": response.ttl }), text)?;
         if once {
             return Ok(OK);
         }
@@ -149,8 +136,7 @@ async fn keep_alive(globals: &Globals, store: &Store, id: i64, once: bool) -> Co
 }
 
 async fn list(globals: &Globals, store: &Store) -> CommandResult {
-    let reply = store.lease().lease_leases(pb::LeaseLeasesRequest {}).await;
-    let reply = reply.map_err(|status| store.failure(&status, ""))?.into_inner();
+    let reply = store.call("", store.lease().lease_leases(pb::LeaseLeasesRequest {})).await?;
     if globals.json() {
         let ids: Vec<_> = reply.leases.iter().map(|lease| json!({ "id": lease.id })).collect();
         show::json_line(&json!({ "header": show::header(reply.header.as_ref()), "leases": ids }))?;

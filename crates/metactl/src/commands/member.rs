@@ -65,37 +65,30 @@ impl Member {
     pub async fn run(self, globals: &Globals) -> CommandResult {
         let members = Members::load(globals).await?;
         let store = &members.store;
-        let failure = |status: tonic::Status| store.failure(&status, "member list");
         let (message, left) = match self {
             Self::List => return members.print(globals),
             Self::Add(add) => return add.run(globals, &members).await,
             Self::Remove { member } => {
                 let member = members.find(&member)?;
-                let removed = store.cluster().member_remove(pb::MemberRemoveRequest { id: member.id }).await;
-                (format!("member {} removed", named(member)), removed.map_err(failure)?.into_inner().members)
+                let request = pb::MemberRemoveRequest { id: member.id };
+                let removed = store.call("member list", store.cluster().member_remove(request)).await?;
+                (format!("member {} removed", named(member)), removed.members)
             }
             Self::Update { member, peer } => {
                 let member = members.find(&member)?;
                 let request = pb::MemberUpdateRequest { id: member.id, peer_ur_ls: vec![peer_url(&peer)?] };
-                let updated = store.cluster().member_update(request).await;
-                (format!("member {} updated", named(member)), updated.map_err(failure)?.into_inner().members)
+                let updated = store.call("member list", store.cluster().member_update(request)).await?;
+                (format!("member {} updated", named(member)), updated.members)
             }
             Self::Promote { member } => {
                 let member = members.find(&member)?;
-                let promoted =
-                    store.cluster().member_promote(pb::MemberPromoteRequest { id: member.id }).await;
-                (
-                    format!("member {} promoted", named(member)),
-                    promoted.map_err(failure)?.into_inner().members,
-                )
+                let request = pb::MemberPromoteRequest { id: member.id };
+                let promoted = store.call("member list", store.cluster().member_promote(request)).await?;
+                (format!("member {} promoted", named(member)), promoted.members)
             }
         };
-        if globals.json() {
-            show::json_line(&json!({ "members": left.iter().map(member_json).collect::<Vec<_>>() }))?;
-        } else {
-            show::line(message)?;
-        }
-        Ok(OK)
+        let left: Vec<_> = left.iter().map(member_json).collect();
+        show::result(globals, &json!({ "members": left }), message)
     }
 }
 
@@ -110,8 +103,7 @@ impl Add {
         let url = peer_url(&self.peer)?;
         let peer = without_scheme(&url);
         let request = pb::MemberAddRequest { peer_ur_ls: vec![url.clone()], is_learner: self.learner };
-        let added = members.store.cluster().member_add(request).await;
-        let added = added.map_err(|status| members.store.failure(&status, "member list"))?.into_inner();
+        let added = members.store.call("member list", members.store.cluster().member_add(request)).await?;
         let member = added.member.unwrap_or_default();
         if globals.json() {
             show::json_line(&json!({ "member": member_json(&member) }))?;
@@ -146,10 +138,9 @@ impl Members {
     /// Reads the member list linearizably, which needs a quorum.
     pub async fn load(globals: &Globals) -> Result<Self, Failure> {
         let store = Store::connect(globals).await?;
-        let reply = store.cluster().member_list(pb::MemberListRequest { linearizable: true }).await;
-        let pb::MemberListResponse { header, members } =
-            reply.map_err(|status| store.failure(&status, ""))?.into_inner();
-        Ok(Self { store, all: members, header })
+        let request = pb::MemberListRequest { linearizable: true };
+        let reply = store.call("", store.cluster().member_list(request)).await?;
+        Ok(Self { store, all: reply.members, header: reply.header })
     }
 
     /// Finds a member by name or by hexadecimal id.
@@ -164,11 +155,8 @@ impl Members {
     }
 
     fn print(&self, globals: &Globals) -> CommandResult {
-        if globals.json() {
-            let members: Vec<_> = self.all.iter().map(member_json).collect();
-            show::json_line(&json!({ "header": show::header(self.header.as_ref()), "members": members }))?;
-            return Ok(OK);
-        }
+        let members: Vec<_> = self.all.iter().map(member_json).collect();
+        let list = json!({ "header": show::header(self.header.as_ref()), "members": members });
         let row = |member: &pb::Member| {
             let status = if member.name.is_empty() { "unstarted" } else { "started" };
             vec![
@@ -181,8 +169,7 @@ impl Members {
             ]
         };
         let rows: Vec<_> = self.all.iter().map(row).collect();
-        show::table(&["id", "status", "name", "peer-urls", "client-urls", "learner"], &rows)?;
-        Ok(OK)
+        show::rows(globals, &list, &["id", "status", "name", "peer-urls", "client-urls", "learner"], &rows)
     }
 }
 

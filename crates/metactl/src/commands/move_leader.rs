@@ -8,7 +8,7 @@ use serde_json::json;
 use super::{member::Members, quorum::status_of};
 use crate::{
     cli::Globals,
-    exit::{CommandResult, Failure, OK},
+    exit::{CommandResult, Failure},
     show,
     store::Store,
 };
@@ -33,13 +33,9 @@ impl MoveLeader {
             ));
         };
         let store = Store::connect_to(&globals.member_endpoint(address), globals).await?;
-        let moved = store.maintenance().move_leader(pb::MoveLeaderRequest { target_id: to.id }).await;
-        moved.map_err(|status| store.failure(&status, "endpoint status --cluster"))?;
-        if globals.json() {
-            show::json_line(&json!({ "from": status_response.leader, "to": to.id }))?;
-        } else {
-            show::line(format_args!("leadership moved from {:x} to {:x}", status_response.leader, to.id))?;
-        }
-        Ok(OK)
+        let request = pb::MoveLeaderRequest { target_id: to.id };
+        store.call("endpoint status --cluster", store.maintenance().move_leader(request)).await?;
+        let text = format!("leadership moved from {:x} to {:x}", status_response.leader, to.id);
+        show::result(globals, &json!({ "from": status_response.leader, "to": to.id }), text)
     }
 }

@@ -98,6 +98,6 @@ fn security_of(response: &Response<pb::StatusResponse>) -> Option<SecurityStatus
 /// Returns one replica's local member list, which needs no quorum and may be stale.
 pub async fn local_members(globals: &Globals) -> Result<Vec<pb::Member>, Failure> {
     let store = Store::connect(globals).await?;
-    let reply = store.cluster().member_list(pb::MemberListRequest { linearizable: false }).await;
-    Ok(reply.map_err(|status| store.failure(&status, ""))?.into_inner().members)
+    let request = pb::MemberListRequest { linearizable: false };
+    Ok(store.call("", store.cluster().member_list(request)).await?.members)
 }

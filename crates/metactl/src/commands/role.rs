@@ -6,12 +6,7 @@ use meta_types::KeyRange;
 use serde_json::json;
 
 use super::keys::Keys;
-use crate::{
-    cli::Globals,
-    exit::{CommandResult, OK},
-    show,
-    store::Store,
-};
+use crate::{cli::Globals, exit::CommandResult, show, store::Store};
 
 const EXAMPLES: &str = "Examples:
   metactl role add scheduler
@@ -76,25 +71,22 @@ impl Role {
     pub async fn run(self, globals: &Globals) -> CommandResult {
         let store = Store::connect(globals).await?;
         let mut auth = store.auth();
-        let failure = |check_command: &str, status: &tonic::Status| store.failure(status, check_command);
         let message = match self {
             Self::List => {
-                let reply = auth.role_list(pb::AuthRoleListRequest {}).await;
-                let roles = reply.map_err(|status| failure("", &status))?.into_inner().roles;
+                let roles = store.call("", auth.role_list(pb::AuthRoleListRequest {})).await?.roles;
                 return show::names(globals, "roles", &roles);
             }
             Self::Get { name } => {
-                let reply = auth.role_get(pb::AuthRoleGetRequest { role: name }).await;
-                return print(globals, &reply.map_err(|status| failure("", &status))?.into_inner().perm);
+                let reply = store.call("", auth.role_get(pb::AuthRoleGetRequest { role: name })).await?;
+                return print(globals, &reply.perm);
             }
             Self::Add { name } => {
-                let added = auth.role_add(pb::AuthRoleAddRequest { name: name.clone() }).await;
-                added.map_err(|status| failure("role list", &status))?;
+                store.call("role list", auth.role_add(pb::AuthRoleAddRequest { name: name.clone() })).await?;
                 format!("role {name} added")
             }
             Self::Delete { name } => {
-                let deleted = auth.role_delete(pb::AuthRoleDeleteRequest { role: name.clone() }).await;
-                deleted.map_err(|status| failure("role list", &status))?;
+                let request = pb::AuthRoleDeleteRequest { role: name.clone() };
+                store.call("role list", auth.role_delete(request)).await?;
                 format!("role {name} deleted")
             }
             Self::GrantPermission(Grant { name, access, keys }) => {
@@ -106,15 +98,13 @@ impl Role {
                 };
                 let perm = Some(authpb::Permission { perm_type: perm_type.into(), key, range_end });
                 let request = pb::AuthRoleGrantPermissionRequest { name: name.clone(), perm };
-                let granted = auth.role_grant_permission(request).await;
-                granted.map_err(|status| failure(&format!("role get {name}"), &status))?;
+                store.call(&format!("role get {name}"), auth.role_grant_permission(request)).await?;
                 format!("permission granted to role {name}")
             }
             Self::RevokePermission { name, keys } => {
                 let KeyRange { key, end: range_end } = keys.range();
                 let request = pb::AuthRoleRevokePermissionRequest { role: name.clone(), key, range_end };
-                let revoked = auth.role_revoke_permission(request).await;
-                revoked.map_err(|status| failure(&format!("role get {name}"), &status))?;
+                store.call(&format!("role get {name}"), auth.role_revoke_permission(request)).await?;
                 format!("permission revoked from role {name}")
             }
         };
@@ -128,21 +118,14 @@ fn print(globals: &Globals, permissions: &[authpb::Permission]) -> CommandResult
         Type::Write => "write",
         Type::Readwrite => "readwrite",
     };
-    if globals.json() {
-        let permissions: Vec<_> = permissions
-            .iter()
-            .map(|it| {
-                let (key, range_end) = (show::base64(&it.key), show::base64(&it.range_end));
-                json!({ "access": access(it), "key": key, "range_end": range_end })
-            })
-            .collect();
-        show::json_line(&json!({ "permissions": permissions }))?;
-        return Ok(OK);
-    }
+    let object = |it: &authpb::Permission| {
+        let (key, range_end) = (show::base64(&it.key), show::base64(&it.range_end));
+        json!({ "access": access(it), "key": key, "range_end": range_end })
+    };
+    let objects: Vec<_> = permissions.iter().map(object).collect();
     let rows: Vec<_> =
         permissions.iter().map(|it| vec![access(it).to_owned(), keys(&it.key, &it.range_end)]).collect();
-    show::table(&["access", "keys"], &rows)?;
-    Ok(OK)
+    show::rows(globals, &json!({ "permissions": objects }), &["access", "keys"], &rows)
 }
 
 /// Formats a range as the arguments that would select it.

@@ -14,7 +14,7 @@ use tonic::metadata::MetadataValue;
 
 use crate::{
     cli::Globals,
-    exit::{CommandResult, Failure, OK},
+    exit::{CommandResult, Failure},
     show,
     store::Store,
 };
@@ -130,7 +130,7 @@ async fn save(globals: &Globals, file: &Path, format: Option<Format>) -> Command
     let mut unfinished = file.as_os_str().to_owned();
     unfinished.push(".part");
     let unfinished = PathBuf::from(unfinished);
-    let failed = |error: std::io::Error| Failure::failed(format!("{}: {error}", unfinished.display()));
+    let failed = |error: std::io::Error| Failure::of_file(&unfinished, error);
     let mut out = File::create(&unfinished).map_err(failed)?;
     let received = receive(&store, format, &mut out, &unfinished).await;
     if let Err(failure) = received.and_then(|()| out.sync_all().map_err(failed)) {
@@ -178,7 +178,7 @@ pub async fn receive(
 
 /// Verifies a snapshot file of either format, and returns its summary. etcd's format names no cluster or member.
 pub fn read(file: &Path) -> Result<Summary, Failure> {
-    let failed = |error: &dyn std::fmt::Display| Failure::failed(format!("{}: {error}", file.display()));
+    let failed = |error: &dyn std::fmt::Display| Failure::of_file(file, error);
     if !etcd_snapshot::is_etcd(file) {
         let opened = File::open(file).map_err(|error| failed(&error))?;
         let length = opened.metadata().map_err(|error| failed(&error))?.len();
@@ -201,12 +201,8 @@ pub fn read(file: &Path) -> Result<Summary, Failure> {
 
 fn print(globals: &Globals, file: &Path, summary: &Summary) -> CommandResult {
     let bytes = std::fs::metadata(file)?.len();
-    if globals.json() {
-        let mut object = json!(summary);
-        object["bytes"] = json!(bytes);
-        show::json_line(&object)?;
-        return Ok(OK);
-    }
+    let mut object = json!(summary);
+    object["bytes"] = json!(bytes);
     let row = vec![
         file.display().to_string(),
         summary.revision.to_string(),
@@ -216,8 +212,8 @@ fn print(globals: &Globals, file: &Path, summary: &Summary) -> CommandResult {
         summary.member.clone(),
         summary.version.clone(),
     ];
-    show::table(&["file", "revision", "keys", "bytes", "cluster", "member", "version"], &[row])?;
-    Ok(OK)
+    let columns = ["file", "revision", "keys", "bytes", "cluster", "member", "version"];
+    show::rows(globals, &object, &columns, &[row])
 }
 
 impl Restore {

@@ -38,9 +38,8 @@ impl TxnCommand {
         let txn = txn_text::parse(&text).map_err(Failure::usage)?;
         let store = Store::connect(globals).await?;
         let check_command = if txn.is_read_only() { "" } else { "get KEY" };
-        let reply =
-            store.kv().txn(txn_to_wire(txn)).await.map_err(|status| store.failure(&status, check_command))?;
-        print(globals, &reply.into_inner())?;
+        let reply = store.call(check_command, store.kv().txn(txn_to_wire(txn))).await?;
+        print(globals, &reply)?;
         Ok(OK)
     }
 }

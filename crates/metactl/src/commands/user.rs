@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::{
     cli::Globals,
-    exit::{CommandResult, Failure, OK},
+    exit::{CommandResult, Failure},
     show,
     store::Store,
 };
@@ -79,23 +79,20 @@ impl User {
             Self::Passwd { name } => set_password(globals, name).await?,
             Self::Delete { name } => {
                 let store = Store::connect(globals).await?;
-                let deleted =
-                    store.auth().user_delete(pb::AuthUserDeleteRequest { name: name.clone() }).await;
-                deleted.map_err(|status| store.failure(&status, "user list"))?;
+                let request = pb::AuthUserDeleteRequest { name: name.clone() };
+                store.call("user list", store.auth().user_delete(request)).await?;
                 format!("user {name} deleted")
             }
             Self::GrantRole { name, role } => {
                 let store = Store::connect(globals).await?;
                 let request = pb::AuthUserGrantRoleRequest { user: name.clone(), role: role.clone() };
-                let granted = store.auth().user_grant_role(request).await;
-                granted.map_err(|status| store.failure(&status, &format!("user get {name}")))?;
+                store.call(&format!("user get {name}"), store.auth().user_grant_role(request)).await?;
                 format!("role {role} granted to user {name}")
             }
             Self::RevokeRole { name, role } => {
                 let store = Store::connect(globals).await?;
                 let request = pb::AuthUserRevokeRoleRequest { name: name.clone(), role: role.clone() };
-                let revoked = store.auth().user_revoke_role(request).await;
-                revoked.map_err(|status| store.failure(&status, &format!("user get {name}")))?;
+                store.call(&format!("user get {name}"), store.auth().user_revoke_role(request)).await?;
                 format!("role {role} revoked from user {name}")
             }
         };
@@ -110,8 +107,7 @@ impl Add {
         let store = Store::connect(globals).await?;
         let options = Some(authpb::UserAddOptions { no_password });
         let request = pb::AuthUserAddRequest { name: name.clone(), password, options, ..Default::default() };
-        let added = store.auth().user_add(request).await;
-        added.map_err(|status| store.failure(&status, "user list"))?;
+        store.call("user list", store.auth().user_add(request)).await?;
         Ok(format!("user {name} added"))
     }
 }
@@ -120,8 +116,7 @@ async fn set_password(globals: &Globals, name: String) -> Result<String, Failure
     let password = ask_password(&name)?;
     let store = Store::connect(globals).await?;
     let request = pb::AuthUserChangePasswordRequest { name: name.clone(), password, ..Default::default() };
-    let changed = store.auth().user_change_password(request).await;
-    changed.map_err(|status| store.failure(&status, "auth status"))?;
+    store.call("auth status", store.auth().user_change_password(request)).await?;
     Ok(format!("password of user {name} changed"))
 }
 
@@ -163,19 +158,14 @@ fn first_line(mut input: impl BufRead) -> Result<String, Failure> {
 
 async fn get(globals: &Globals, name: String) -> CommandResult {
     let store = Store::connect(globals).await?;
-    let reply = store.auth().user_get(pb::AuthUserGetRequest { name: name.clone() }).await;
-    let roles = reply.map_err(|status| store.failure(&status, ""))?.into_inner().roles;
-    if globals.json() {
-        show::json_line(&json!({ "user": name, "roles": roles }))?;
-    } else {
-        show::table(&["user", "roles"], &[vec![name, roles.join(",")]])?;
-    }
-    Ok(OK)
+    let request = pb::AuthUserGetRequest { name: name.clone() };
+    let roles = store.call("", store.auth().user_get(request)).await?.roles;
+    let user = json!({ "user": name, "roles": roles });
+    show::rows(globals, &user, &["user", "roles"], &[vec![name, roles.join(",")]])
 }
 
 async fn list(globals: &Globals) -> CommandResult {
     let store = Store::connect(globals).await?;
-    let reply = store.auth().user_list(pb::AuthUserListRequest {}).await;
-    let users = reply.map_err(|status| store.failure(&status, ""))?.into_inner().users;
+    let users = store.call("", store.auth().user_list(pb::AuthUserListRequest {})).await?.users;
     show::names(globals, "users", &users)
 }

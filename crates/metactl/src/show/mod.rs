@@ -65,6 +65,21 @@ pub fn result(globals: &Globals, value: &impl Serialize, text: impl Display) -> 
     Ok(OK)
 }
 
+/// Prints the result of a command, as a table or as JSON.
+pub fn rows(
+    globals: &Globals,
+    value: &impl Serialize,
+    columns: &[&str],
+    rows: &[Vec<String>],
+) -> CommandResult {
+    if globals.json() {
+        json_line(value)?;
+    } else {
+        table(columns, rows)?;
+    }
+    Ok(OK)
+}
+
 /// Prints the confirmation of a change, as a line or as `{"done": ...}`.
 pub fn done(globals: &Globals, message: String) -> CommandResult {
     result(globals, &json!({ "done": message }), &message)

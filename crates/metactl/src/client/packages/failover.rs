@@ -26,11 +26,11 @@ impl<'a> CoordinatorWatch<'a> {
         Self { client, unit, reported: None }
     }
 
-    /// Runs `request`, or abandons it and returns the coordinator's name if that node is lost first.
-    pub async fn unless_lost<T>(&mut self, request: impl Future<Output = T>) -> Result<T, String> {
+    /// Runs `request`, or abandons it and returns the coordinator if that node is lost first.
+    pub async fn unless_lost<T>(&mut self, request: impl Future<Output = T>) -> Result<T, NodeRef> {
         tokio::select! {
             done = request => Ok(done),
-            lost = Box::pin(self.until_lost()) => Err(self.reported.insert(lost).node.clone()),
+            lost = Box::pin(self.until_lost()) => Err(self.reported.insert(lost).clone()),
         }
     }
 

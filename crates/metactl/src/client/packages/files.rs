@@ -3,7 +3,6 @@
 use std::{
     collections::BTreeMap,
     fs::File,
-    io::Read as _,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
@@ -11,9 +10,6 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::exit::Failure;
-
-/// Size of the read buffer.
-const CHUNK_BYTES: usize = 256 * 1024;
 
 /// The only permission bit that a package records.
 const OWNER_EXECUTE: u32 = 0o100;
@@ -69,18 +65,11 @@ pub async fn read(paths: &[PathBuf]) -> Result<Content, Failure> {
 
 /// Hashes a file, and fails if it changes meanwhile. Tests use `after` to change it before the second `stat`.
 fn hash(path: &str, at: &Path, after: impl FnOnce()) -> Result<ListedFile, Failure> {
-    let failed = |error: std::io::Error| Failure::failed(format!("{}: {error}", at.display()));
+    let failed = |error: std::io::Error| Failure::of_file(at, error);
     let mut file = File::open(at).map_err(failed)?;
     let before = file.metadata().map_err(failed)?;
-    let (mut hasher, mut size, mut chunk) = (blake3::Hasher::new(), 0, vec![0; CHUNK_BYTES]);
-    loop {
-        let read = file.read(&mut chunk).map_err(failed)?;
-        if read == 0 {
-            break;
-        }
-        hasher.update(&chunk[..read]);
-        size += read as u64;
-    }
+    let mut hasher = blake3::Hasher::new();
+    let size = hasher.update_reader(&mut file).map_err(failed)?.count();
     after();
     let now = file.metadata().map_err(failed)?;
     let state = |of: &std::fs::Metadata| (of.len(), of.mtime(), of.mtime_nsec(), of.ctime(), of.ctime_nsec());

@@ -82,7 +82,7 @@ impl Client<'_> {
     }
 }
 
-fn path_of(unit: &UnitId) -> String {
+pub(super) fn path_of(unit: &UnitId) -> String {
     format!("/icp/{}/{}", encode_segment(&unit.name), encode_segment(&unit.version))
 }
 

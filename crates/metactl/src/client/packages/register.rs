@@ -59,7 +59,7 @@ impl Registration {
                     return Err(failure.with_note(&format!("check with metactl {check}")));
                 }
                 Ok(Err(failure)) => return Err(failure),
-                Err(node) => Failure::unknown(format!("coordinator {node} was lost")),
+                Err(lost) => Failure::unknown(format!("coordinator {} was lost", lost.node)),
             };
             repeats += 1;
             if repeats > MAX_REPEATS {

@@ -81,7 +81,7 @@ impl Request<'_> {
                     sleep(POLL_INTERVAL).await;
                 }
                 Ok(response) => return response,
-                Err(node) => self.coordinator_lost(&node).await,
+                Err(lost) => self.coordinator_lost(&lost.node).await,
             }
         }
     }

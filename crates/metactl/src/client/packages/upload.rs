@@ -93,7 +93,7 @@ impl<'a> Upload<'a> {
         let (op, offset) = (encode_value(&self.op), missing.received);
         let path = format!("{}/files/{}?op={op}&offset={offset}", self.path, missing.blake3);
         let response = dispatchers.call(Method::PUT, &path, false, async |request| {
-            let failed = |error: std::io::Error| Failure::failed(format!("{}: {error}", file.at.display()));
+            let failed = |error: std::io::Error| Failure::of_file(&file.at, error);
             let mut bytes = tokio::fs::File::open(&file.at).await.map_err(failed)?;
             bytes.seek(std::io::SeekFrom::Start(offset)).await.map_err(failed)?;
             let count = count.clone();

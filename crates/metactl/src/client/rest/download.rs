@@ -3,10 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use futures_util::TryStreamExt as _;
-use records::{
-    UnitId,
-    keys::{encode_segment, encode_value},
-};
+use records::{UnitId, keys::encode_value};
 use reqwest::{Method, StatusCode, header};
 use tokio::{
     fs::File,
@@ -15,6 +12,7 @@ use tokio::{
 };
 
 use super::Dispatchers;
+use crate::client::packages::path_of;
 use crate::exit::Failure;
 
 /// Maximum number of requests for one file.
@@ -40,8 +38,7 @@ impl Dispatchers {
     pub async fn download(&self, file: &PackageFile<'_>, to: &Path) -> Result<(), Failure> {
         let PackageFile { unit, path, .. } = file;
         let query = file.op.map(|op| format!("?op={}", encode_value(op))).unwrap_or_default();
-        let (name, version) = (encode_segment(&unit.name), encode_segment(&unit.version));
-        let route = format!("/icp/{name}/{version}/files/{}{query}", file.hash);
+        let route = format!("{}/files/{}{query}", path_of(unit), file.hash);
         let of_disk = |error| Failure::of_file(to, error);
         let stalled = || Failure::unavailable(format!("{path}: no data received for {STALL_TIMEOUT:?}"));
         let mut local = File::create(to).await.map_err(of_disk)?;

@@ -48,32 +48,26 @@ pub struct Dispatchers {
 
 impl Dispatchers {
     /// Sends a request with failover, like [`Self::send`], and turns an error status into a failure.
-    pub async fn call<F>(
+    pub async fn call(
         &self,
         method: Method,
         path: &str,
         repeatable: bool,
-        make: F,
-    ) -> Result<Response, Failure>
-    where
-        F: AsyncFn(RequestBuilder) -> Result<RequestBuilder, Failure>,
-    {
+        make: impl AsyncFn(RequestBuilder) -> Result<RequestBuilder, Failure>,
+    ) -> Result<Response, Failure> {
         success(self.send(method, path, repeatable, make).await?).await
     }
 
     /// Sends a request to the first reachable dispatcher and returns its response, even with an error status. `make`
     /// builds the request for each attempt. Only a `repeatable` request is retried on another dispatcher after a 503 or
     /// after it was sent without a response.
-    pub async fn send<F>(
+    pub async fn send(
         &self,
         method: Method,
         path: &str,
         repeatable: bool,
-        make: F,
-    ) -> Result<Response, Failure>
-    where
-        F: AsyncFn(RequestBuilder) -> Result<RequestBuilder, Failure>,
-    {
+        make: impl AsyncFn(RequestBuilder) -> Result<RequestBuilder, Failure>,
+    ) -> Result<Response, Failure> {
         let (mut failures, mut was_sent, mut declined) = (Vec::new(), false, None);
         let (first, count) = (self.first.load(Ordering::Relaxed), self.urls.len());
         for index in (first..first + count).map(|index| index % count) {
@@ -189,14 +183,7 @@ fn warning_text(value: &str) -> Option<String> {
 
 /// Describes the innermost cause of a failed request.
 fn root_cause(error: &reqwest::Error) -> String {
-    if error.is_timeout() {
-        return "timed out".to_owned();
-    }
-    let mut at: &dyn std::error::Error = error;
-    while let Some(next) = at.source() {
-        at = next;
-    }
-    at.to_string()
+    if error.is_timeout() { "timed out".to_owned() } else { crate::store::innermost(error) }
 }
 
 #[cfg(test)]

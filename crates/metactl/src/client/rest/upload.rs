@@ -7,6 +7,7 @@ use std::{
 
 use futures_util::TryStreamExt as _;
 use reqwest::multipart::Part;
+use tokio::fs::File;
 use tokio::{sync::watch, time::timeout};
 use tokio_util::io::ReaderStream;
 
@@ -35,8 +36,7 @@ impl JarUpload {
 
     /// Creates a form part that streams the file from disk, so that a large JAR is never held in memory.
     pub async fn part(&self) -> Result<Part, Failure> {
-        let file = tokio::fs::File::open(&self.path).await;
-        let file = file.map_err(|error| Failure::failed(format!("{}: {error}", self.path.display())))?;
+        let file = File::open(&self.path).await.map_err(|error| Failure::of_file(&self.path, error))?;
         let length = file.metadata().await?.len();
         let sent = self.sent.clone();
         sent.send_replace((0, length));

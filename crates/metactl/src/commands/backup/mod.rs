@@ -20,7 +20,6 @@ mod work_dir;
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
-use serde_json::json;
 
 use self::{directory::Entry, restore::Restore, save::Save, schedule::Schedule};
 use crate::{
@@ -103,10 +102,6 @@ fn list(globals: &Globals, directory: &Path) -> CommandResult {
             show::size(index.snapshot_bytes.saturating_add(index.package_bytes)),
         ]);
     }
-    if globals.json() {
-        show::json_line(&json!(objects))?;
-    } else {
-        show::table(&["backup", "age", "by", "cluster", "revision", "packages", "missing", "size"], &rows)?;
-    }
-    Ok(OK)
+    let columns = ["backup", "age", "by", "cluster", "revision", "packages", "missing", "size"];
+    show::rows(globals, &objects, &columns, &rows)
 }

@@ -68,7 +68,7 @@ impl Writer {
         let mut name = target.as_os_str().to_owned();
         name.push(".partial");
         let partial = PathBuf::from(name);
-        let file = File::create(&partial).map_err(|error| io_failure(&partial, &error))?;
+        let file = File::create(&partial).map_err(|error| Failure::of_file(&partial, error))?;
         let mut writer = Self { builder: Some(tar::Builder::new(file)), partial, target: target.to_owned() };
         let text = serde_json::to_vec_pretty(list).expect("the file list serializes to JSON");
         writer.append(LIST, (EntryType::Regular, 0o644), text.len() as u64, text.as_slice())?;
@@ -85,7 +85,7 @@ impl Writer {
 
     /// Appends a local file.
     pub fn add(&mut self, file: &ListedFile) -> Result<(), Failure> {
-        let bytes = File::open(&file.at).map_err(|error| io_failure(&file.at, &error))?;
+        let bytes = File::open(&file.at).map_err(|error| Failure::of_file(&file.at, error))?;
         let mode = if file.executable == Some(true) { 0o755 } else { 0o644 };
         self.append(
             &format!("{FILES}{}", file.path),
@@ -97,7 +97,7 @@ impl Writer {
 
     /// Syncs the archive and renames it to its target.
     pub fn finish(mut self) -> Result<(), Failure> {
-        let failed = |error: std::io::Error| io_failure(&self.partial, &error);
+        let failed = |error: std::io::Error| Failure::of_file(&self.partial, error);
         let builder = self.builder.take().expect("an archive is finished only once");
         let mut file = builder.into_inner().map_err(failed)?;
         file.flush().and_then(|()| file.sync_all()).map_err(failed)?;
@@ -117,7 +117,7 @@ impl Writer {
         header.set_entry_type(kind);
         let builder = self.builder.as_mut().expect("nothing is appended to a finished archive");
         // `append_data` sets the checksum and supports names that do not fit in a tar header.
-        builder.append_data(&mut header, name, bytes).map_err(|error| io_failure(&self.partial, &error))
+        builder.append_data(&mut header, name, bytes).map_err(|error| Failure::of_file(&self.partial, error))
     }
 }
 
@@ -126,10 +126,6 @@ impl Drop for Writer {
         // This fails harmlessly after `finish`, which has renamed the file.
         let _ = std::fs::remove_file(&self.partial);
     }
-}
-
-fn io_failure(path: &Path, error: &std::io::Error) -> Failure {
-    Failure::failed(format!("{}: {error}", path.display()))
 }
 
 /// Extracts an archive into the directory `into`, and verifies each file's size and hash. Files are named by number,

@@ -8,7 +8,7 @@ use super::directory::{Directory, Location};
 use super::issuer::{Issuer, Validity, unknown_name};
 use super::state::{Certificate, State, User, UserRole};
 use crate::cli::Globals;
-use crate::exit::{CommandResult, Failure, OK};
+use crate::exit::{CommandResult, Failure};
 use crate::show;
 
 const EXAMPLES: &str = "Examples:
@@ -87,11 +87,8 @@ fn list(globals: &Globals, state: &State) -> CommandResult {
         _ => "current",
     };
     let listed = state.certificates.iter().filter(|certificate| state.trusted.contains(&certificate.ca));
-    if globals.json() {
-        let object = |it: &Certificate| json!({ "name": it.name, "role": it.role, "status": status(it), "notAfter": it.not_after, "ca": it.ca, "serial": it.serial });
-        show::json_line(&listed.map(object).collect::<Vec<_>>())?;
-        return Ok(OK);
-    }
+    let object = |it: &Certificate| json!({ "name": it.name, "role": it.role, "status": status(it), "notAfter": it.not_after, "ca": it.ca, "serial": it.serial });
+    let objects: Vec<_> = listed.clone().map(object).collect();
     let row = |it: &Certificate| {
         let days = (it.not_after.saturating_sub(now) / 86_400).to_string();
         vec![
@@ -103,11 +100,8 @@ fn list(globals: &Globals, state: &State) -> CommandResult {
             it.serial.clone(),
         ]
     };
-    show::table(
-        &["name", "role", "status", "days-left", "ca", "serial"],
-        &listed.map(row).collect::<Vec<_>>(),
-    )?;
-    Ok(OK)
+    let columns = ["name", "role", "status", "days-left", "ca", "serial"];
+    show::rows(globals, &objects, &columns, &listed.map(row).collect::<Vec<_>>())
 }
 
 fn issue(globals: &Globals, user: &User, validity: Validity, location: &Location) -> CommandResult {
@@ -120,11 +114,8 @@ fn issue(globals: &Globals, user: &User, validity: Validity, location: &Location
     let (directory, mut issuer) = Issuer::open(location)?;
     let context = directory.path().join(issuer.add_user(user, validity)?);
     issuer.save(&directory)?;
-    match globals.json() {
-        true => show::json_line(&json!({ "context": context.to_string_lossy() }))?,
-        false => show::line(format!("context={}", context.display()))?,
-    }
-    Ok(OK)
+    let text = format!("context={}", context.display());
+    show::result(globals, &json!({ "context": context.to_string_lossy() }), text)
 }
 
 fn renew(

@@ -28,7 +28,7 @@ pub struct Location {
 impl Location {
     fn path(&self) -> Result<PathBuf, Failure> {
         let path = self.dir.clone().unwrap_or_else(|| home().join("secure"));
-        std::path::absolute(&path).map_err(|error| failed(&path, &error))
+        std::path::absolute(&path).map_err(|error| Failure::of_file(&path, error))
     }
 }
 
@@ -59,9 +59,9 @@ impl Directory {
     /// Creates the directory, or accepts an empty one.
     pub fn create(location: &Location) -> Result<Self, Failure> {
         let path = location.path()?;
-        create_private(&path).map_err(|error| failed(&path, &error))?;
-        let directory = Self::lock(&path).map_err(|error| failed(&path, &error))?;
-        let mut entries = fs::read_dir(&path).map_err(|error| failed(&path, &error))?;
+        create_private(&path).map_err(|error| Failure::of_file(&path, error))?;
+        let directory = Self::lock(&path).map_err(|error| Failure::of_file(&path, error))?;
+        let mut entries = fs::read_dir(&path).map_err(|error| Failure::of_file(&path, error))?;
         if entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found")) {
             return Ok(directory);
         }
@@ -84,9 +84,10 @@ impl Directory {
                 "{} is not a cluster directory: name it with --dir, or run 'metactl cluster init'",
                 path.display()
             )),
-            _ => failed(&path, &error),
+            _ => Failure::of_file(&path, error),
         })?;
-        let state = State::parse(&bytes).map_err(|reason| failed(&path.join(state::FILE), &reason))?;
+        let state =
+            State::parse(&bytes).map_err(|reason| Failure::of_file(&path.join(state::FILE), reason))?;
         Ok((directory, state))
     }
 
@@ -110,15 +111,15 @@ impl Directory {
 
     pub fn read(&self, file: &str) -> Result<String, Failure> {
         let path = self.path.join(file);
-        fs::read_to_string(&path).map_err(|error| failed(&path, &error))
+        fs::read_to_string(&path).map_err(|error| Failure::of_file(&path, error))
     }
 
     /// Writes `files`, which include [`state::FILE`].
     pub fn commit(&self, files: &[NewFile]) -> Result<(), Failure> {
         self.stage(files).and_then(|()| self.decide()).and_then(|()| self.complete()).map_err(|error| {
-            failed(
+            Failure::of_file(
                 &self.path,
-                &format!("{error}; correct this, then check the result with 'cluster cert list'"),
+                format!("{error}; correct this, then check the result with 'cluster cert list'"),
             )
         })
     }
@@ -169,10 +170,6 @@ fn merge(from: &Path, to: &Path) -> io::Result<()> {
     }
     File::open(to)?.sync_all()?;
     fs::remove_dir(from)
-}
-
-fn failed(path: &Path, reason: &dyn std::fmt::Display) -> Failure {
-    Failure::failed(format!("{}: {reason}", path.display()))
 }
 
 #[cfg(test)]

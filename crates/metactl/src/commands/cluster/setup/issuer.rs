@@ -49,9 +49,8 @@ impl Issuer {
         let mut issuer = Self::new(state);
         for &number in &issuer.state.trusted {
             let (cert, key) = (directory.read(&ca_file(number, "crt"))?, ca_file(number, "key"));
-            let ca = Ca::load(cert.as_bytes(), directory.read(&key)?.as_bytes()).map_err(|error| {
-                Failure::failed(format!("{}: {error}", directory.path().join(key).display()))
-            })?;
+            let ca = Ca::load(cert.as_bytes(), directory.read(&key)?.as_bytes())
+                .map_err(|error| Failure::of_file(&directory.path().join(key), error))?;
             issuer.authorities.insert(number, (ca, cert));
         }
         Ok((directory, issuer))
