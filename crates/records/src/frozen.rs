@@ -5,10 +5,10 @@
 
 use meta_client::{Stored, TypedKey as _};
 
-use crate::jobs::{self, Cancel, CancelResponse, End, terminate};
+use crate::jobs::{self, Cancel, CancelResponse, Ending, terminate};
 use crate::keys::{FrozenKey, JobKey, JobOwnerKey};
 use crate::plan::{Plan, Steps};
-use crate::record::{Exit, Frozen, Job, JobState};
+use crate::record::{Frozen, Job, JobState};
 use crate::refusal::{Class, Rejection};
 use crate::view::View;
 
@@ -67,14 +67,6 @@ pub fn give_up(view: &View, request: &Cancel) -> Result<Plan<JobState>, Rejectio
         };
         return Ok(jobs::cancel_by_force(view, request)?.map(canceled));
     }
-    let exit =
-        Exit { class: Some("RESTORED".into()), text: request.reason.clone(), code: None, signal: None };
-    let end = End {
-        state: JobState::Failed,
-        exit,
-        created: false,
-        retention: request.retention,
-        now_ms: request.now_ms,
-    };
+    let end = Ending::failed("RESTORED", request.reason.clone(), request.retention, request.now_ms);
     Ok(terminate(Steps::new().absent(&owner), &request.job, &found, end).answer(JobState::Failed))
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use meta_client::{Kv, Revisioned};
+use meta_client::{Kv, Revisioned, Snapshot};
 use meta_types::{KeyRange, KeyValue, Op, OpReply, RangeReply, RangeRequest, Txn, TxnReply};
 
 use crate::plan::Failure;
@@ -78,4 +78,49 @@ impl Scan {
         self.rest = last.map(|last| KeyRange::between([&last.key[..], b"\0"].concat(), end));
         Ok(reply.kvs)
     }
+}
+
+/// Builds a request for the keys with a prefix, without their values.
+pub(crate) fn keys_of(prefix: &'static str) -> RangeRequest {
+    RangeRequest { keys_only: true, ..RangeRequest::prefix(prefix) }
+}
+
+/// Builds a request that counts the keys with a prefix.
+pub(crate) fn count_of(prefix: &str) -> RangeRequest {
+    RangeRequest { count_only: true, ..RangeRequest::prefix(prefix.to_owned()) }
+}
+
+/// Returns the count in the response at `position`.
+pub(crate) fn count_at(replies: &[RangeReply], position: usize) -> u64 {
+    replies.get(position).map_or(0, |reply| reply.count.unsigned_abs())
+}
+
+/// Reads a snapshot of `ranges`, and evaluates `others` at the same revision.
+pub(crate) async fn snapshot_and<R: Reader>(
+    reader: &R,
+    ranges: &[KeyRange],
+    others: Vec<RangeRequest>,
+) -> Result<(Snapshot, Vec<RangeReply>), R::Error> {
+    let whole = |range: &KeyRange| RangeRequest { range: range.clone(), ..RangeRequest::default() };
+    let requests: Vec<_> = ranges.iter().map(whole).chain(others).collect();
+    let response = read(reader, requests).await?;
+    let (revision, mut replies) = (response.revision, response.value);
+    let others = replies.split_off(ranges.len().min(replies.len()));
+    Ok((Snapshot::new(revision, ranges.to_vec(), replies.into_iter().flat_map(|reply| reply.kvs)), others))
+}
+
+/// Visits every key with the prefix. Each page is read at the store's current revision, because a range at an older one
+/// costs as much as the whole prefix.
+pub(crate) async fn scan<R: Reader>(
+    reader: &R,
+    prefix: &'static str,
+    mut visit: impl FnMut(&KeyValue) + Send,
+) -> Result<(), R::Error> {
+    let mut scan = Scan::records(KeyRange::prefix(prefix));
+    while !scan.is_done() {
+        for kv in scan.next(reader, RECORDS_PER_READ).await? {
+            visit(&kv);
+        }
+    }
+    Ok(())
 }

@@ -8,8 +8,8 @@ use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, NodeKey, PinKey, RunKey};
 use crate::names::{JobId, UnitId};
 use crate::plan::{Plan, Steps};
 use crate::record::{
-    Attempt, CancelIntent, Engine, Job, JobOwner, JobSpec, JobState, NodeRef, OnLostStore, PackageRef,
-    Placed, RestartStrategy, RunResult,
+    Attempt, Engine, Job, JobOwner, JobSpec, JobState, NodeRef, OnLostStore, PackageRef, Placed,
+    RestartStrategy, RunResult,
 };
 use crate::refusal::{Class, Rejection};
 use crate::view::{Scope, View};
@@ -31,12 +31,7 @@ pub fn salvage_job(view: &View, cancel: &Cancel) -> Result<Plan<()>, Rejection> 
     let id = &cancel.job;
     let (key, owner_key, cancel_key) = (JobKey::new(id), JobOwnerKey::new(id), JobCancelKey::new(id));
     let steps = Steps::new().as_in(view, &key).as_in(view, &owner_key).as_in(view, &cancel_key);
-    let intent = CancelIntent {
-        reason: cancel.reason.clone(),
-        at_ms: cancel.now_ms,
-        force: false,
-        extra: Default::default(),
-    };
+    let intent = cancel.intent(false);
     if view.is_damaged(&key)? {
         // Written together: the cancel request keeps every node from starting the placeholder.
         let steps = steps.put_job(id, None, &placeholder(view, cancel)?);
@@ -137,23 +132,13 @@ fn placeholder(view: &View, cancel: &Cancel) -> Result<Job, Rejection> {
         ..Attempt::default()
     });
     let created = run.as_ref().filter(|run| matches!(run.result, Some(RunResult::Jobid(_))));
+    let trigger = trigger.map_or_else(|| UNKNOWN.parse(), Ok)?;
     Ok(Job {
-        spec,
-        trigger: trigger.map_or_else(|| UNKNOWN.parse(), Ok)?,
         state: JobState::Cancelling,
         attempt: u32::from(attempt.is_some()),
         attempts: attempt.into_iter().collect(),
         placed,
-        unfit: Vec::new(),
-        waiting: None,
         created_at_ms: created.and_then(|run| run.completed_at_ms),
-        exit: None,
-        released_epoch: None,
-        failures: 0,
-        pause_ms: None,
-        last_failure: None,
-        admitted_at_ms: run.map_or(cancel.now_ms, |run| run.accepted_at_ms),
-        ended_at_ms: None,
-        extra: Default::default(),
+        ..Job::new(spec, trigger, run.map_or(cancel.now_ms, |run| run.accepted_at_ms))
     })
 }

@@ -74,13 +74,15 @@ impl AttemptEnd {
 
     /// Describes the exit status and the text, such as `exit code 3: no such file`. Empty if there is neither.
     pub fn describe(&self) -> String {
-        let status = match (self.code, self.signal) {
-            (Some(code), _) => format!("exit code {code}"),
-            (None, Some(signal)) => format!("killed by signal {signal}"),
-            (None, None) => return self.text.clone(),
-        };
+        let Some(status) = exit_status(self.code, self.signal) else { return self.text.clone() };
         if self.text.is_empty() { status } else { format!("{status}: {}", self.text) }
     }
+}
+
+/// Describes how a process ended, if that is known.
+pub(crate) fn exit_status(code: Option<i32>, signal: Option<i32>) -> Option<String> {
+    let killed = || signal.map(|signal| format!("killed by signal {signal}"));
+    code.map(|code| format!("exit code {code}")).or_else(killed)
 }
 
 /// True if `placed` is the placement under which `attempt` started.

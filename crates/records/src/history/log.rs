@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::AttemptOutcome;
 use super::attempt_end::{AttemptEnd, led_to, one_line};
+use crate::record::fields::is_default;
 use crate::record::{Attempt, Job, Placed};
 
 /// The number of entries that a log keeps from its start.
@@ -220,8 +221,4 @@ fn wait_fingerprint(reason: &str) -> u32 {
 /// FNV-1a. The result is stored, so the function must not change.
 fn fingerprint(bytes: impl Iterator<Item = u8>) -> u32 {
     bytes.fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
-}
-
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
 }

@@ -17,6 +17,7 @@ mod stderr;
 mod timeline;
 mod types;
 
+pub(crate) use attempt_end::exit_status;
 pub(crate) use log::{Log, record, record_ownerless_end};
 pub use output::{output_scope, stored_output, with_output};
 pub use repeats::{RepeatedRequest, record_repeat};

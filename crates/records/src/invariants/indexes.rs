@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use meta_client::TypedKey as _;
 use record_kinds::{Class, prefixes};
 
-use super::{Violation, note};
-use crate::index::{Subject, is_trusted};
+use super::Findings;
+use crate::index::{RawKey, Subject, is_trusted};
 use crate::keys::{JobKey, RunKey};
 use crate::refusal::Rejection;
 use crate::view::View;
 
 /// I19: while the indexes are trusted, their entries and the entries' leases are those that the records call for.
-pub(super) fn entries(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
+pub(super) fn entries(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     let snapshot = view.snapshot();
     let is_loaded = |prefix: &str| snapshot.covers_prefix(prefix.as_bytes());
     if !prefixes(|kind| matches!(kind.class, Class::Index | Class::IndexStatus)).all(is_loaded)
@@ -31,11 +31,11 @@ pub(super) fn entries(view: &View, found: &mut Vec<Violation>) -> Result<(), Rej
         };
         for (key, lease) in entries {
             let Some(entry) = snapshot.get(key.0.as_bytes()) else {
-                note(found, "I19", subject.record_key().0, format!("its index entry {} is missing", key.0));
+                found.note(&subject.record_key(), format!("its index entry {} is missing", key.0));
                 continue;
             };
             if entry.lease != lease {
-                note(found, "I19", key.0, "the index entry has the wrong lease");
+                found.note(&key, "the index entry has the wrong lease");
             }
             expected.insert(&entry.key[..]);
         }
@@ -45,7 +45,8 @@ pub(super) fn entries(view: &View, found: &mut Vec<Violation>) -> Result<(), Rej
         // I1 reports malformed keys and unreadable records.
         if let Some(subject) = Subject::of(key).filter(|subject| !unreadable.contains(subject)) {
             let record = subject.record_key().0;
-            note(found, "I19", key, format!("the index entry is stale: {record} is missing or has changed"));
+            let text = format!("the index entry is stale: {record} is missing or has changed");
+            found.note(&RawKey(key.to_owned()), text);
         }
     }
     Ok(())

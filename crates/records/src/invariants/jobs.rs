@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use meta_client::TypedKey;
-
-use super::{Violation, note};
+use super::Findings;
 use crate::jobs::is_kept;
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, NodeKey, PinKey, UnitKey, UseKey};
 use crate::nodes;
@@ -19,7 +17,7 @@ fn is_removed_or_replaced(view: &View, package: &PackageRef) -> Result<bool, Rej
 }
 
 /// I6: an active job has pinned each of its packages, except those removed by force.
-pub(super) fn pinned(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
+pub(super) fn pinned(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     for (key, job) in view.all::<JobKey>()? {
         if job.state.is_terminal() {
             continue;
@@ -28,7 +26,7 @@ pub(super) fn pinned(view: &View, found: &mut Vec<Violation>) -> Result<(), Reje
             let pin = or_skip!(view.get(&PinKey::new(&package.unit, &key.job)));
             if pin.is_none_or(|pin| pin.op != package.op) && !or_skip!(is_removed_or_replaced(view, package))
             {
-                note(found, "I6", key.encode(), format!("has not pinned {}", package.unit));
+                found.note(&key, format!("has not pinned {}", package.unit));
             }
         }
     }
@@ -37,47 +35,35 @@ pub(super) fn pinned(view: &View, found: &mut Vec<Violation>) -> Result<(), Reje
 
 /// I10: an owner key belongs to an active job, and either names a live node or has no lease and a kept attempt of its
 /// epoch.
-pub(super) fn owners(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
+pub(super) fn owners(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     for (key, owner) in view.all::<JobOwnerKey>()? {
         let job = or_skip!(view.get(&JobKey::new(&key.job))).filter(|job| !job.state.is_terminal());
         let Some(job) = job else {
-            note(found, "I10", key.encode(), "its job has ended or does not exist");
+            found.note(&key, "its job has ended or does not exist");
             continue;
         };
         if is_kept(&owner) {
             let is_same_epoch = job.attempts.last().is_some_and(|last| last.epoch == owner.create_revision);
             if job.spec.on_lost_store != OnLostStore::Keep || !is_same_epoch {
-                note(
-                    found,
-                    "I10",
-                    key.encode(),
-                    "has no lease, but its job has no kept attempt in this epoch",
-                );
+                found.note(&key, "has no lease, but its job has no kept attempt in this epoch");
             }
             continue;
         }
         let node = or_skip!(view.get(&NodeKey::new(&owner.node)));
         if node.is_none_or(|node| node.create_revision != owner.incarnation || node.lease != owner.lease) {
-            note(
-                found,
-                "I10",
-                key.encode(),
-                format!("the registration of its node {} has expired", owner.node),
-            );
+            found.note(&key, format!("the registration of its node {} has expired", owner.node));
         }
     }
     Ok(())
 }
 
 /// I11: a job has an exit if and only if it has ended.
-pub(super) fn exits(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
+pub(super) fn exits(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     for (key, job) in view.all::<JobKey>()? {
         let has_ended = job.state.is_terminal();
         if has_ended != job.exit.is_some() || has_ended != job.ended_at_ms.is_some() {
-            note(
-                found,
-                "I11",
-                key.encode(),
+            found.note(
+                &key,
                 format!(
                     "state {} is inconsistent with exit {:?} or the end time",
                     job.state.as_str(),
@@ -90,17 +76,17 @@ pub(super) fn exits(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejec
 }
 
 /// I12: a cancel request belongs to an active job.
-pub(super) fn cancels(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
+pub(super) fn cancels(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     for (key, _) in view.all::<JobCancelKey>()? {
         if or_skip!(view.get(&JobKey::new(&key.job))).is_none_or(|job| job.state.is_terminal()) {
-            note(found, "I12", key.encode(), "its job has ended or does not exist");
+            found.note(&key, "its job has ended or does not exist");
         }
     }
     Ok(())
 }
 
 /// I15: the jobs that a node owns take no more slots than it has.
-pub(super) fn slots(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
+pub(super) fn slots(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     let mut owned: BTreeMap<String, u64> = BTreeMap::new();
     for (key, owner) in view.all::<JobOwnerKey>()? {
         let node_ref = NodeRef { node: owner.node.clone(), incarnation: owner.incarnation };
@@ -114,29 +100,22 @@ pub(super) fn slots(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejec
         let key = NodeKey::new(&name);
         let slots = or_skip!(view.get(&key)).map_or(0, |node| u64::from(node.slots));
         if parallelism > slots {
-            note(
-                found,
-                "I15",
-                key.encode(),
-                format!("its jobs take {parallelism} slots, but it has {slots}"),
-            );
+            found.note(&key, format!("its jobs take {parallelism} slots, but it has {slots}"));
         }
     }
     Ok(())
 }
 
 /// I16: attempt numbers are consecutive and their epochs increase. Under strategy `none`, main() starts at most once.
-pub(super) fn attempts(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
+pub(super) fn attempts(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     for (key, job) in view.all::<JobKey>()? {
         let rising = job
             .attempts
             .windows(2)
             .all(|pair| pair[0].number + 1 == pair[1].number && pair[0].epoch < pair[1].epoch);
         if !rising || job.attempts.last().map_or(0, |last| last.number) != job.attempt {
-            note(
-                found,
-                "I16",
-                key.encode(),
+            found.note(
+                &key,
                 format!(
                     "attempt {} is inconsistent with the attempt history {:?}",
                     job.attempt, job.attempts
@@ -145,20 +124,20 @@ pub(super) fn attempts(view: &View, found: &mut Vec<Violation>) -> Result<(), Re
         }
         let starts = job.main_starts();
         if !job.spec.may_move() && starts > 1 {
-            note(found, "I16", key.encode(), format!("started {starts} times, but may start only once"));
+            found.note(&key, format!("started {starts} times, but may start only once"));
         }
         if let (Some(owner), Some(last)) =
             (or_skip!(view.get(&JobOwnerKey::new(&key.job))), job.attempts.last())
             && last.epoch > owner.create_revision
         {
-            note(found, "I16", key.encode(), "an attempt has a newer epoch than the owner");
+            found.note(&key, "an attempt has a newer epoch than the owner");
         }
     }
     Ok(())
 }
 
 /// I17: a started attempt on a live node holds a use of each package there, except those removed by force.
-pub(super) fn uses(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
+pub(super) fn uses(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     for (key, owner) in view.all::<JobOwnerKey>()? {
         let Some(job) = or_skip!(view.get(&JobKey::new(&key.job))) else { continue };
         let node_ref = NodeRef { node: owner.node.clone(), incarnation: owner.incarnation };
@@ -172,7 +151,7 @@ pub(super) fn uses(view: &View, found: &mut Vec<Violation>) -> Result<(), Reject
             if held.is_none_or(|held| held.op != package.op)
                 && !or_skip!(is_removed_or_replaced(view, package))
             {
-                note(found, "I17", key.encode(), format!("runs on {} without a use record", package.unit));
+                found.note(&key, format!("runs on {} without a use record", package.unit));
             }
         }
     }
@@ -180,23 +159,16 @@ pub(super) fn uses(view: &View, found: &mut Vec<Violation>) -> Result<(), Reject
 }
 
 /// I18: restarts stay within the strategy's limit, and a job in a restart delay is neither owned nor placed.
-pub(super) fn restarts(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
+pub(super) fn restarts(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     for (key, job) in view.all::<JobKey>()? {
         if job.spec.restart.budget().is_some_and(|budget| job.failures > budget) {
             let strategy = job.spec.restart.as_str();
-            note(
-                found,
-                "I18",
-                key.encode(),
-                format!("{} restarts exceed the limit of strategy {strategy}", job.failures),
-            );
+            found.note(&key, format!("{} restarts exceed the limit of strategy {strategy}", job.failures));
         }
         let is_owned = or_skip!(view.get(&JobOwnerKey::new(&key.job))).is_some();
         if job.pause_ms.is_some() && (is_owned || job.placed.is_some() || job.state.is_terminal()) {
-            note(
-                found,
-                "I18",
-                key.encode(),
+            found.note(
+                &key,
                 format!("has a restart delay, but is owned, placed or ended (state {})", job.state.as_str()),
             );
         }

@@ -46,9 +46,11 @@ mod step;
 
 use std::fmt;
 
+use meta_client::TypedKey;
+
 use crate::view::View;
 
-pub use shape::unreadable_under;
+pub use shape::{unreadable, unreadable_under};
 pub use step::step_violations;
 
 /// A violation of an invariant by one record.
@@ -68,11 +70,22 @@ impl fmt::Display for Violation {
     }
 }
 
-type Check = fn(&View, &mut Vec<Violation>) -> Result<(), crate::Rejection>;
+/// The violations of one invariant.
+struct Findings {
+    invariant: &'static str,
+    violations: Vec<Violation>,
+}
 
-/// Every invariant, with its number.
-const CHECKS: [(&str, Check); 19] = [
-    ("I1", shape::readable),
+impl Findings {
+    fn note(&mut self, key: &impl TypedKey, text: impl Into<String>) {
+        self.violations.push(Violation { invariant: self.invariant, key: key.encode(), text: text.into() });
+    }
+}
+
+type Check = fn(&View, &mut Findings) -> Result<(), crate::Rejection>;
+
+/// Every invariant after I1, with its number.
+const CHECKS: [(&str, Check); 18] = [
     ("I2", packages::names),
     ("I3", packages::copies),
     ("I4", packages::uses),
@@ -96,29 +109,14 @@ const CHECKS: [(&str, Check); 19] = [
 /// Checks every invariant and returns the violations. Scope: [`crate::Scope::everything`], and for I19
 /// [`crate::Scope::and_indexes`].
 pub fn invariants(view: &View) -> Vec<Violation> {
-    let mut found = Vec::new();
+    let mut violations = unreadable(view);
     for (invariant, check) in CHECKS {
-        if let Err(rejection) = check(view, &mut found) {
-            found.push(Violation { invariant, key: String::new(), text: rejection.text });
+        let mut found = Findings { invariant, violations: Vec::new() };
+        let outcome = check(view, &mut found);
+        violations.extend(found.violations);
+        if let Err(rejection) = outcome {
+            violations.push(Violation { invariant, key: String::new(), text: rejection.text });
         }
     }
-    found
-}
-
-/// The records of a view that cannot be read (I1). Scope: any.
-pub fn unreadable(view: &View) -> Vec<Violation> {
-    let mut found = Vec::new();
-    // It reads only the keys that the view holds, so it cannot fail.
-    let _ = shape::readable(view, &mut found);
-    found
-}
-
-/// Adds a violation to `found`.
-fn note(
-    found: &mut Vec<Violation>,
-    invariant: &'static str,
-    key: impl Into<String>,
-    text: impl Into<String>,
-) {
-    found.push(Violation { invariant, key: key.into(), text: text.into() });
+    violations
 }

@@ -1,128 +1,98 @@
 //! Checks that packages are consistent with their names, copies, uses, pins and manifests (I2 to I5, I14).
 
-use meta_client::TypedKey;
-
-use super::{Violation, note};
+use super::Findings;
 use crate::keys::{CopyKey, JobKey, ManifestKey, NameKey, NodeKey, PinKey, UnitKey, UseKey};
 use crate::record::UnitState;
 use crate::refusal::Rejection;
 use crate::view::View;
 
 /// I2: every package has a name record with its exact spelling, and every name record has a package.
-pub(super) fn names(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
+pub(super) fn names(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     let units = view.keys::<UnitKey>()?;
     for key in &units {
         match or_skip!(view.get(&NameKey::of(&key.unit.name))) {
             Some(held) if held.name == key.unit.name => {}
-            Some(held) => note(
-                found,
-                "I2",
-                key.encode(),
-                format!("its name is reserved with the spelling {}", held.name),
-            ),
-            None => note(found, "I2", key.encode(), "its name record is missing"),
+            Some(held) => found.note(key, format!("its name is reserved with the spelling {}", held.name)),
+            None => found.note(key, "its name record is missing"),
         }
     }
     for (key, held) in view.all::<NameKey>()? {
         if NameKey::of(&held.name) != key || !units.iter().any(|unit| unit.unit.name == held.name) {
-            note(
-                found,
-                "I2",
-                key.encode(),
-                format!("reserves the name {}, but no package has that name", held.name),
-            );
+            found.note(&key, format!("reserves the name {}, but no package has that name", held.name));
         }
     }
     Ok(())
 }
 
 /// I3: a copy belongs to a package with the same operation id.
-pub(super) fn copies(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
+pub(super) fn copies(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     for (key, copy) in view.all::<CopyKey>()? {
         match or_skip!(view.get(&UnitKey::new(&key.unit))) {
             Some(unit) if unit.op == copy.op => {}
-            Some(unit) => note(
-                found,
-                "I3",
-                key.encode(),
-                format!("has operation id {}, but its package has {}", copy.op, unit.op),
-            ),
-            None => note(found, "I3", key.encode(), "its package does not exist"),
+            Some(unit) => {
+                found.note(&key, format!("has operation id {}, but its package has {}", copy.op, unit.op))
+            }
+            None => found.note(&key, "its package does not exist"),
         }
     }
     Ok(())
 }
 
 /// I4: a use belongs to a package with the same operation id, and is attached to a live node's lease.
-pub(super) fn uses(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
+pub(super) fn uses(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     for (key, held) in view.all::<UseKey>()? {
         if or_skip!(view.get(&UnitKey::new(&key.unit))).is_none_or(|unit| unit.op != held.op) {
-            note(found, "I4", key.encode(), "its package was removed or replaced");
+            found.note(&key, "its package was removed or replaced");
         }
         let node = or_skip!(view.get(&NodeKey::new(&key.node)));
         if node.is_none_or(|node| node.create_revision != held.incarnation || node.lease != held.lease) {
-            note(found, "I4", key.encode(), "the registration of its node has expired");
+            found.note(&key, "the registration of its node has expired");
         }
     }
     Ok(())
 }
 
 /// I5: a pin belongs to an active job and to a READY or REMOVING package with the same operation id.
-pub(super) fn pins(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
+pub(super) fn pins(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     for (key, pin) in view.all::<PinKey>()? {
         let job = or_skip!(view.get(&JobKey::new(&key.job))).filter(|job| !job.state.is_terminal());
         let lists = |package: &crate::record::PackageRef| package.unit == key.unit && package.op == pin.op;
         if !job.is_some_and(|job| job.packages().any(lists)) {
-            note(found, "I5", key.encode(), "no active job uses this pin");
+            found.note(&key, "no active job uses this pin");
         }
         let holds = |state| matches!(state, UnitState::Ready | UnitState::Removing);
         if !or_skip!(view.get(&UnitKey::new(&key.unit)))
             .is_some_and(|unit| unit.op == pin.op && holds(unit.state))
         {
-            note(
-                found,
-                "I5",
-                key.encode(),
-                "the package is neither READY nor REMOVING under the pin's operation id",
-            );
+            found.note(&key, "the package is neither READY nor REMOVING under the pin's operation id");
         }
     }
     Ok(())
 }
 
 /// I14: a READY package has a manifest, and manifests and packages refer to each other.
-pub(super) fn manifests(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
+pub(super) fn manifests(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     for (key, unit) in view.all::<UnitKey>()? {
         let Some(digest) = &unit.manifest else {
             if matches!(unit.state, UnitState::Ready | UnitState::Removing) {
-                note(found, "I14", key.encode(), "is READY or REMOVING, but has no manifest");
+                found.note(&key, "is READY or REMOVING, but has no manifest");
             }
             continue;
         };
         let manifest = or_skip!(view.get(&ManifestKey { digest: digest.clone() }));
         if !manifest.is_some_and(|manifest| manifest.holders.contains(&key.unit.to_string())) {
-            note(
-                found,
-                "I14",
-                key.encode(),
-                format!("manifest {digest} is missing or does not list this package"),
-            );
+            found.note(&key, format!("manifest {digest} is missing or does not list this package"));
         }
     }
     for (key, manifest) in view.all::<ManifestKey>()? {
         for holder in &manifest.holders {
             let Ok(unit) = holder.parse() else {
-                note(found, "I14", key.encode(), format!("lists {holder}, which is not a valid package id"));
+                found.note(&key, format!("lists {holder}, which is not a valid package id"));
                 continue;
             };
             let unit = or_skip!(view.get(&UnitKey { unit }));
             if unit.is_none_or(|unit| unit.manifest.as_ref() != Some(&key.digest)) {
-                note(
-                    found,
-                    "I14",
-                    key.encode(),
-                    format!("lists {holder}, which does not refer to this manifest"),
-                );
+                found.note(&key, format!("lists {holder}, which does not refer to this manifest"));
             }
         }
     }

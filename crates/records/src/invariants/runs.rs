@@ -1,40 +1,36 @@
 //! Checks that a run is consistent with its job, owner and token (I7 to I9, I13).
 
-use meta_client::TypedKey;
-
-use super::{Violation, note};
+use super::Findings;
 use crate::keys::{JobKey, NodeKey, RunKey, RunOwnerKey, RunTokenKey};
 use crate::record::{Phase, TokenEnd};
 use crate::refusal::Rejection;
 use crate::view::View;
 
 /// I7: a trigger id has created only the job that its run names.
-pub(super) fn one_job(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
+pub(super) fn one_job(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     for (key, job) in view.all::<JobKey>()? {
         let run = or_skip!(view.get(&RunKey::new(&job.trigger)));
         let other = run.filter(|run| run.job != key.job && job.create_revision >= run.create_revision);
         if let Some(run) = other {
-            note(found, "I7", key.encode(), format!("run {} also created job {}", job.trigger, run.job));
+            found.note(&key, format!("run {} also created job {}", job.trigger, run.job));
         }
     }
     let mut seen = std::collections::BTreeMap::new();
     for (key, run) in view.all::<RunKey>()? {
         if let Some(first) = seen.insert(run.job.clone(), key.trigger.clone()) {
-            note(found, "I7", key.encode(), format!("has the same job as run {first}"));
+            found.note(&key, format!("has the same job as run {first}"));
         }
     }
     Ok(())
 }
 
 /// I8: a run has a result if and only if it is COMPLETED; until then, its job's record exists.
-pub(super) fn results(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
+pub(super) fn results(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     for (key, run) in view.all::<RunKey>()? {
         let completed = run.phase == Phase::Completed;
         if completed != run.result.is_some() || completed != run.completed_at_ms.is_some() {
-            note(
-                found,
-                "I8",
-                key.encode(),
+            found.note(
+                &key,
                 format!(
                     "phase {:?} is inconsistent with result {:?} or the completion time",
                     run.phase, run.result
@@ -43,33 +39,28 @@ pub(super) fn results(view: &View, found: &mut Vec<Violation>) -> Result<(), Rej
         }
         let job = or_skip!(view.get(&JobKey::new(&run.job)));
         if !completed && job.is_none_or(|job| job.trigger != key.trigger) {
-            note(found, "I8", key.encode(), format!("is in progress, but its job {} is missing", run.job));
+            found.note(&key, format!("is in progress, but its job {} is missing", run.job));
         }
     }
     Ok(())
 }
 
 /// I9: a run's owner is alive, and the run is in progress.
-pub(super) fn owners(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
+pub(super) fn owners(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     for (key, owner) in view.all::<RunOwnerKey>()? {
         if or_skip!(view.get(&RunKey::new(&key.trigger))).is_none_or(|run| run.phase == Phase::Completed) {
-            note(found, "I9", key.encode(), "its run has completed or does not exist");
+            found.note(&key, "its run has completed or does not exist");
         }
         let node = or_skip!(view.get(&NodeKey::new(&owner.node)));
         if node.is_none_or(|node| node.create_revision != owner.incarnation || node.lease != owner.lease) {
-            note(
-                found,
-                "I9",
-                key.encode(),
-                format!("the registration of its node {} has expired", owner.node),
-            );
+            found.note(&key, format!("the registration of its node {} has expired", owner.node));
         }
     }
     Ok(())
 }
 
 /// I13: a deleted run has no record, and a completed run has a token with the same result.
-pub(super) fn tokens(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
+pub(super) fn tokens(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     for (key, token) in view.all::<RunTokenKey>()? {
         let Some(run) = or_skip!(view.get(&RunKey::new(&key.trigger))) else { continue };
         let remembered = match &token.end {
@@ -77,12 +68,12 @@ pub(super) fn tokens(view: &View, found: &mut Vec<Violation>) -> Result<(), Reje
             TokenEnd::Completed(result) => Some(result),
         };
         if remembered.is_none() || run.result.as_ref() != remembered || run.job != token.job {
-            note(found, "I13", key.encode(), "does not match the run's record");
+            found.note(&key, "does not match the run's record");
         }
     }
     for (key, run) in view.all::<RunKey>()? {
         if run.phase == Phase::Completed && or_skip!(view.get(&RunTokenKey::new(&key.trigger))).is_none() {
-            note(found, "I13", key.encode(), "is completed, but its run token is missing");
+            found.note(&key, "is completed, but its run token is missing");
         }
     }
     Ok(())

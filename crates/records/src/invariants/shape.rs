@@ -1,19 +1,17 @@
 //! Checks that keys and records can be parsed (I1).
 
 use meta_client::TypedKey as _;
-use meta_types::{KeyRange, KeyValue};
+use meta_types::KeyValue;
 
-use super::{Violation, note};
+use super::Violation;
 use crate::keys::{PARSERS, TokenKey};
-use crate::reader::{RECORDS_PER_READ, Reader, Scan};
-use crate::refusal::Rejection;
+use crate::reader::{Reader, scan};
 use crate::tokens::is_token_key;
 use crate::view::View;
 
-/// I1: every key under a known prefix is well formed, and its record is readable.
-pub(super) fn readable(view: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
-    view.snapshot().iter().for_each(|kv| check(kv, found));
-    Ok(())
+/// Returns the malformed keys and unreadable records of a view (I1). Scope: any.
+pub fn unreadable(view: &View) -> Vec<Violation> {
+    view.snapshot().iter().filter_map(|kv| violation(kv)).collect()
 }
 
 /// Returns the records under a prefix that cannot be read (I1). It holds one page at a time, each at the latest revision.
@@ -21,17 +19,14 @@ pub async fn unreadable_under<R: Reader>(
     reader: &R,
     prefix: &'static str,
 ) -> Result<Vec<Violation>, R::Error> {
-    let (mut scan, mut found) = (Scan::records(KeyRange::prefix(prefix)), Vec::new());
-    while !scan.is_done() {
-        scan.next(reader, RECORDS_PER_READ).await?.iter().for_each(|kv| check(kv, &mut found));
-    }
+    let mut found = Vec::new();
+    scan(reader, prefix, |kv| found.extend(violation(kv))).await?;
     Ok(found)
 }
 
-fn check(kv: &KeyValue, found: &mut Vec<Violation>) {
-    if let Some(problem) = problem(kv) {
-        note(found, "I1", String::from_utf8_lossy(&kv.key), problem);
-    }
+fn violation(kv: &KeyValue) -> Option<Violation> {
+    let text = problem(kv)?;
+    Some(Violation { invariant: "I1", key: String::from_utf8_lossy(&kv.key).into_owned(), text })
 }
 
 fn problem(kv: &KeyValue) -> Option<String> {

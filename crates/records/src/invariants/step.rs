@@ -2,7 +2,7 @@
 
 use meta_client::TypedKey;
 
-use super::{Violation, note};
+use super::Violation;
 use crate::keys::{JobKey, JobOwnerKey, RunKey, UnitKey};
 use crate::record::{Job, OnLostStore};
 use crate::refusal::Rejection;
@@ -18,7 +18,7 @@ use crate::view::View;
 pub fn step_violations(before: &View, after: &View) -> Vec<Violation> {
     let mut found = Vec::new();
     if let Err(rejection) = check(before, after, &mut found) {
-        note(&mut found, "S0", "", rejection.text);
+        found.push(Violation { invariant: "S0", key: String::new(), text: rejection.text });
     }
     found
 }
@@ -39,10 +39,10 @@ fn is_changed(before: &View, after: &View, key: &impl TypedKey) -> bool {
 fn check(before: &View, after: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
     for (key, was) in before.selected(UnitKey::PREFIX, &|key: &UnitKey| is_changed(before, after, key))? {
         if after.get(&key)?.is_some_and(|is| is.op == was.op && is.state < was.state) {
-            note(found, "S1", key.encode(), "its state moved backward");
+            note(found, "S1", &key, "its state moved backward");
         }
         if after.get(&key)?.is_some_and(|is| is.op != was.op) {
-            note(found, "S1", key.encode(), "was replaced without having been removed");
+            note(found, "S1", &key, "was replaced without having been removed");
         }
     }
     let job_or_owner_changed = |key: &JobKey| {
@@ -51,13 +51,13 @@ fn check(before: &View, after: &View, found: &mut Vec<Violation>) -> Result<(), 
     for (key, was) in before.selected(JobKey::PREFIX, &job_or_owner_changed)? {
         let Some(is) = after.get(&key)? else { continue };
         if was.state.is_terminal() && is.value != was.value {
-            note(found, "S2", key.encode(), format!("changed after it was {}", was.state.as_str()));
+            note(found, "S2", &key, format!("changed after it was {}", was.state.as_str()));
         }
         if is.attempt < was.attempt || is.attempt > was.attempt + 1 {
             note(
                 found,
                 "S4",
-                key.encode(),
+                &key,
                 format!("the attempt number changed to {} from {}", is.attempt, was.attempt),
             );
         }
@@ -66,7 +66,7 @@ fn check(before: &View, after: &View, found: &mut Vec<Violation>) -> Result<(), 
             note(
                 found,
                 "S5",
-                key.encode(),
+                &key,
                 format!("attempt {} started while attempt {} may be running", is.attempt, was.attempt),
             );
         }
@@ -75,14 +75,18 @@ fn check(before: &View, after: &View, found: &mut Vec<Violation>) -> Result<(), 
         };
         let moved = owner(before)? != owner(after)?;
         if keeps && moved && may_run(&is) && !is.state.is_terminal() {
-            note(found, "S5", key.encode(), "lost its owner while an attempt may be running");
+            note(found, "S5", &key, "lost its owner while an attempt may be running");
         }
     }
     for (key, was) in before.selected(RunKey::PREFIX, &|key: &RunKey| is_changed(before, after, key))? {
         let Some(is) = after.get(&key)? else { continue };
         if was.result.is_some() && is.result != was.result {
-            note(found, "S3", key.encode(), "its result changed");
+            note(found, "S3", &key, "its result changed");
         }
     }
     Ok(())
+}
+
+fn note(found: &mut Vec<Violation>, invariant: &'static str, key: &impl TypedKey, text: impl Into<String>) {
+    found.push(Violation { invariant, key: key.encode(), text: text.into() });
 }

@@ -6,7 +6,7 @@
 use meta_client::Stored;
 use meta_types::LeaseId;
 
-use super::{End, terminate};
+use super::{Ending, terminate};
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey};
 use crate::names::JobId;
 use crate::plan::{Plan, Steps};
@@ -25,6 +25,12 @@ pub struct Cancel {
     pub retention: LeaseId,
     /// The wall-clock time, for display only.
     pub now_ms: u64,
+}
+
+impl Cancel {
+    pub(crate) fn intent(&self, force: bool) -> CancelIntent {
+        CancelIntent { reason: self.reason.clone(), at_ms: self.now_ms, force, extra: Default::default() }
+    }
 }
 
 /// The result of a cancel request.
@@ -84,24 +90,18 @@ pub(crate) fn cancel_live(
 ) -> Result<(Steps, CancelResponse), Rejection> {
     let owner_key = JobOwnerKey::new(&request.job);
     let Some(owner) = view.get(&owner_key)? else {
-        let end = End::canceled(&request.reason, request.retention, request.now_ms);
+        let end = Ending::canceled(&request.reason, request.retention, request.now_ms);
         return Ok((terminate(steps.absent(&owner_key), &request.job, found, end), CancelResponse::Canceled));
     };
     let key = JobCancelKey::new(&request.job);
     if view.get(&key)?.is_some() {
         return Ok((steps, CancelResponse::Asked));
     }
-    let intent = CancelIntent {
-        reason: request.reason.clone(),
-        at_ms: request.now_ms,
-        force,
-        extra: Default::default(),
-    };
     let steps = steps
         .stands(&owner_key, owner.create_revision)
         .unchanged(&JobKey::new(&request.job), found)
         .absent(&key)
-        .put(&key, &intent)
+        .put(&key, &request.intent(force))
         .wake_node(&request.job, found);
     Ok((steps, CancelResponse::Asked))
 }

@@ -55,12 +55,7 @@ pub fn claim_beside(
     if found.state.is_terminal() {
         return Err(Rejection::wrong_state(format!("job {job} is {}", found.state.as_str())));
     }
-    if !nodes::is_alive(view, me)? {
-        return Err(Rejection::fenced(format!(
-            "node {}: its registration has expired or was replaced",
-            me.node
-        )));
-    }
+    nodes::check_alive(view, me)?;
     if !is_placed_on(&found, me) {
         return Err(Rejection::fenced(format!("job {job} is not placed on node {}", me.node)));
     }

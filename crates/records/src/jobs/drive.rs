@@ -10,13 +10,13 @@ use meta_types::LeaseId;
 
 use super::capable::{capable_nodes, no_capable_node};
 use super::claim::is_placed_on;
-use super::{End, NodeSlots, free_slots, terminate};
+use super::{Ending, NodeSlots, free_slots, terminate};
 use crate::history;
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, NodeKey};
 use crate::names::JobId;
 use crate::plan::{Plan, Steps};
 use crate::rank::rank;
-use crate::record::{Engine, Exit, Job, JobState, NodeRef, Placed};
+use crate::record::{Engine, Job, JobState, NodeRef, Placed};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -99,7 +99,7 @@ pub fn drive_among(
     let steps = Steps::new().absent(&owner);
     let cancel_key = JobCancelKey::new(&request.job);
     if let Some(intent) = view.get(&cancel_key)? {
-        let end = End::canceled(&intent.reason, request.retention, request.now_ms);
+        let end = Ending::canceled(&intent.reason, request.retention, request.now_ms);
         let writes = terminate(steps, &request.job, &found, end);
         return Ok(Step { driven: Driven::Ended(JobState::Canceled), writes });
     }
@@ -115,7 +115,7 @@ pub fn drive_among(
 }
 
 /// Fails a job that lost its owner after main() had started, and that may not start again.
-fn owner_lost(found: &Job, request: &Drive) -> End {
+fn owner_lost(found: &Job, request: &Drive) -> Ending {
     let on = found.attempts.last().map_or_else(String::new, |attempt| format!(" {}", attempt.owner.node));
     let text = match found.waiting.as_ref().filter(|_| found.ended_cleanly()) {
         Some(reason) => {
@@ -126,14 +126,7 @@ fn owner_lost(found: &Job, request: &Drive) -> End {
              outcome is unknown"
         ),
     };
-    let exit = Exit { class: Some("OWNER_LOST".into()), text, code: None, signal: None };
-    End {
-        state: JobState::Failed,
-        exit,
-        created: false,
-        retention: request.retention,
-        now_ms: request.now_ms,
-    }
+    Ending::failed("OWNER_LOST", text, request.retention, request.now_ms)
 }
 
 fn place(

@@ -4,8 +4,7 @@
 
 use meta_types::Revision;
 
-use super::owner::owned;
-use crate::history;
+use super::owner::update;
 use crate::names::JobId;
 use crate::plan::Plan;
 use crate::record::{Engine, Exit, Job, JobState};
@@ -55,21 +54,4 @@ pub fn report_health_at(
         }
         record.waiting = waiting.map(Into::into);
     })
-}
-
-fn update(
-    view: &View,
-    job: &JobId,
-    epoch: Revision,
-    now_ms: u64,
-    change: impl FnOnce(&mut Job),
-) -> Result<Plan<()>, Rejection> {
-    let owned = owned(view, job, epoch)?;
-    let mut record = owned.found.value.clone();
-    change(&mut record);
-    if record == owned.found.value {
-        return Ok(Plan::already(()));
-    }
-    history::record(&owned.found.value, &mut record, now_ms);
-    Ok(owned.steps().put_job(job, Some(&owned.found.value), &record).answer(()))
 }

@@ -11,7 +11,7 @@ use meta_client::Stored;
 
 use super::cancel::plan_cancel;
 use super::owner::owned;
-use super::{Cancel, CancelResponse, End, JobView, terminate};
+use super::{Cancel, CancelResponse, Ending, JobView, terminate};
 use crate::keys::NodeKey;
 use crate::names::JobId;
 use crate::nodes;
@@ -46,13 +46,7 @@ pub fn is_kept(owner: &Stored<JobOwner>) -> bool {
 pub fn resume(view: &View, job: &JobId, epoch: i64, me: &NodeRef) -> Result<Plan<()>, Rejection> {
     let mut owned = owned(view, job, epoch)?;
     let is_mine = owned.owner.node == me.node && is_kept(&owned.owner);
-    let Some(node) = view.get(&NodeKey::new(&me.node))?.filter(|node| node.create_revision == me.incarnation)
-    else {
-        return Err(Rejection::fenced(format!(
-            "node {}: its registration has expired or was replaced",
-            me.node
-        )));
-    };
+    let node = nodes::registration(view, me)?;
     if !is_mine || node.work_dir != owned.owner.work_dir {
         return Err(Rejection::fenced(format!(
             "job {job} is kept on node {}; this process has another name or work directory",
@@ -101,7 +95,7 @@ pub fn cancel_by_force(view: &View, request: &Cancel) -> Result<Plan<CancelRespo
         "{}, by force: node {node} was unreachable, and kills the job's processes only when it returns",
         request.reason
     );
-    let end = End::canceled(&reason, request.retention, request.now_ms);
+    let end = Ending::canceled(&reason, request.retention, request.now_ms);
     // A concurrent `resume` rewrites the owner key, and so fails this precondition.
     let steps = terminate(Steps::new(), &request.job, &owned.found, end);
     let steps = owned.end_uses(steps.unchanged(&owned.owner_key, &owned.owner), &request.job);

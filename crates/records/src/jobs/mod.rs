@@ -46,13 +46,14 @@ pub use launch_settings::LaunchSettings;
 pub use list::{JobView, job, jobs, jobs_among, readable_job};
 pub use lost_package::wait_for_lost_package;
 pub use owner::{
-    Ending, Release, adopt, cancelling, created, ended, release_job, say_waiting_at, start_attempt, submit,
+    Release, adopt, cancelling, created, ended, release_job, say_waiting_at, start_attempt, submit,
 };
 pub use restart::{AfterFailure, MainFailed, main_failed};
 pub use restart_settings::{STRATEGY_TYPE, restart_strategy};
 pub use slots::{NodeSlots, count_slots, free_slots};
 pub use start::start_with_uses;
+pub use terminal::Ending;
 
 #[doc(hidden)]
 pub use crate::compat::{CancelAnswer, jobs::*};
-pub(crate) use terminal::{End, terminate};
+pub(crate) use terminal::terminate;

@@ -3,32 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use meta_client::Stored;
-use meta_types::{LeaseId, Revision};
+use meta_types::Revision;
 
-use super::End;
+use super::Ending;
 use super::terminal::terminate_as_owner;
 use crate::history;
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, UseKey};
 use crate::names::JobId;
 use crate::plan::{Plan, Steps};
-use crate::record::{Attempt, Engine, Exit, Job, JobOwner, JobState, NodeRef, OnLostStore};
+use crate::record::{Attempt, Engine, Job, JobOwner, JobState, NodeRef, OnLostStore};
 use crate::refusal::{Class, Rejection};
 use crate::view::View;
-
-/// The end of a job, as its owner reports it.
-#[derive(Debug, Clone)]
-pub struct Ending {
-    /// FINISHED, FAILED or CANCELED.
-    pub state: JobState,
-    /// The exit status and message.
-    pub exit: Exit,
-    /// True if main() created the job before it ended. Otherwise the run fails, with the exit as the cause.
-    pub created: bool,
-    /// The retention lease for the job's record. 0 keeps the record forever.
-    pub retention: LeaseId,
-    /// The wall-clock time, for display only.
-    pub now_ms: u64,
-}
 
 /// Records a new attempt and returns its number. An epoch has at most one attempt. The owner must not start main()
 /// before this has committed.
@@ -134,11 +119,23 @@ pub fn say_waiting_at(
     reason: Option<&str>,
     now_ms: u64,
 ) -> Result<Plan<()>, Rejection> {
+    update(view, job, epoch, now_ms, |record| record.waiting = reason.map(Into::into))
+}
+
+/// Writes the change to an owned job and its history, unless it changes nothing.
+pub(super) fn update(
+    view: &View,
+    job: &JobId,
+    epoch: Revision,
+    now_ms: u64,
+    change: impl FnOnce(&mut Job),
+) -> Result<Plan<()>, Rejection> {
     let owned = owned(view, job, epoch)?;
-    if owned.found.waiting.as_deref() == reason {
+    let mut record = owned.found.value.clone();
+    change(&mut record);
+    if record == owned.found.value {
         return Ok(Plan::already(()));
     }
-    let mut record = Job { waiting: reason.map(Into::into), ..owned.found.value.clone() };
     history::record(&owned.found.value, &mut record, now_ms);
     Ok(owned.steps().put_job(job, Some(&owned.found.value), &record).answer(()))
 }
@@ -180,8 +177,7 @@ pub fn ended(
     if state == JobState::Finished && !created && !owned.found.is_created() {
         return Err(Rejection::bad_request("a job that was not created cannot have FINISHED"));
     }
-    let end =
-        End { state, exit: ending.exit.clone(), created, retention: ending.retention, now_ms: ending.now_ms };
+    let end = Ending { state, created, ..ending.clone() };
     let steps = Steps::new().stands(&owned.owner_key, epoch).as_read(&cancel_key, cancel.as_ref());
     let steps = owned.end_uses(steps, job);
     Ok(terminate_as_owner(steps, job, &owned.found, end).delete(&owned.owner_key).answer(state))

@@ -6,7 +6,8 @@
 
 use meta_types::Revision;
 
-use super::owner::{Ending, ended, owned};
+use super::Ending;
+use super::owner::{ended, owned};
 use crate::keys::{JobCancelKey, JobKey};
 use crate::names::JobId;
 use crate::plan::Plan;

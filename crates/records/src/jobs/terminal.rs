@@ -13,12 +13,12 @@ use crate::record::{Exit, Job, JobState};
 
 /// How a job ends.
 #[derive(Debug, Clone)]
-pub(crate) struct End {
-    /// A terminal state.
+pub struct Ending {
+    /// FINISHED, FAILED or CANCELED.
     pub state: JobState,
     /// The exit status and message.
     pub exit: Exit,
-    /// True if this write also marks the job as created.
+    /// True if main() created the job before it ended. Otherwise the run fails, with the exit as the cause.
     pub created: bool,
     /// The retention lease for the job's record. 0 keeps the record forever.
     pub retention: LeaseId,
@@ -26,22 +26,27 @@ pub(crate) struct End {
     pub now_ms: u64,
 }
 
-impl End {
+impl Ending {
     /// Returns the end of a job that is cancelled without its owner's involvement.
-    pub fn canceled(reason: &str, retention: LeaseId, now_ms: u64) -> Self {
-        let exit = Exit { class: Some("CANCELED".into()), text: reason.into(), code: None, signal: None };
-        Self { state: JobState::Canceled, exit, created: false, retention, now_ms }
+    pub(crate) fn canceled(reason: &str, retention: LeaseId, now_ms: u64) -> Self {
+        Self { state: JobState::Canceled, ..Self::failed("CANCELED", reason.into(), retention, now_ms) }
+    }
+
+    /// Returns the end of a job that fails without its owner's involvement.
+    pub(crate) fn failed(class: &str, text: String, retention: LeaseId, now_ms: u64) -> Self {
+        let exit = Exit { class: Some(class.into()), text, code: None, signal: None };
+        Self { state: JobState::Failed, exit, created: false, retention, now_ms }
     }
 }
 
 /// Adds the end of a job whose owner is absent or unreachable to `steps`. The caller adds the precondition that
 /// entitles it to write.
-pub(crate) fn terminate(steps: Steps, job: &JobId, found: &Stored<Job>, end: End) -> Steps {
+pub(crate) fn terminate(steps: Steps, job: &JobId, found: &Stored<Job>, end: Ending) -> Steps {
     write_end(steps, job, found, end, history::record_ownerless_end)
 }
 
 /// Like [`terminate`], for the job's owner: the exit is also that of its attempt.
-pub(super) fn terminate_as_owner(steps: Steps, job: &JobId, found: &Stored<Job>, end: End) -> Steps {
+pub(super) fn terminate_as_owner(steps: Steps, job: &JobId, found: &Stored<Job>, end: Ending) -> Steps {
     write_end(steps, job, found, end, history::record)
 }
 
@@ -49,7 +54,7 @@ fn write_end(
     steps: Steps,
     job: &JobId,
     found: &Stored<Job>,
-    end: End,
+    end: Ending,
     record_history: fn(&Job, &mut Job, u64),
 ) -> Steps {
     let key = JobKey::new(job);

@@ -15,7 +15,7 @@ use super::query::{Kind, Query};
 use super::record_set::{JobHead, KEYS_PER_READ, RunHead, get, head, key_of};
 use crate::index::{Facet, NewestFirst};
 use crate::keys::{JobIndexKey, JobKey, JobLiveKey, RunIndexKey, RunKey, RunLiveKey};
-use crate::reader::{RECORDS_PER_READ, Reader, Scan, read};
+use crate::reader::{RECORDS_PER_READ, Reader, Scan, keys_of, read, scan};
 use crate::record::{Job, JobState};
 
 /// The most index entries in one read. It covers a page of 100 rows.
@@ -70,12 +70,11 @@ impl<'a> Candidates<'a> {
     /// meanwhile is found at least once.
     pub async fn from_indexes<R: Reader>(reader: &R, query: &'a Query) -> Result<Self, R::Error> {
         let mut found = Self::new(query);
-        let keys = |prefix: &'static str| RangeRequest { keys_only: true, ..RangeRequest::prefix(prefix) };
-        let mut requests = vec![keys(JobLiveKey::PREFIX)];
+        let mut requests = vec![keys_of(JobLiveKey::PREFIX)];
         if query.kind == Kind::Runs {
             let oldest =
-                RangeRequest { limit: 1, sort_order: SortOrder::Descend, ..keys(RunIndexKey::PREFIX) };
-            requests.extend([keys(RunLiveKey::PREFIX), oldest]);
+                RangeRequest { limit: 1, sort_order: SortOrder::Descend, ..keys_of(RunIndexKey::PREFIX) };
+            requests.extend([keys_of(RunLiveKey::PREFIX), oldest]);
         }
         let mut replies = read(reader, requests).await?.value.into_iter();
         let [jobs, runs, oldest] = [(); 3].map(|()| replies.next().unwrap_or_default().kvs);
@@ -278,14 +277,12 @@ async fn smallest<R: Reader>(reader: &R, mut ranges: Vec<KeyRange>) -> Result<Op
 
 /// Scans the runs for the earliest admission time. Returns `u64::MAX` if there is no run.
 async fn oldest_run<R: Reader>(reader: &R) -> Result<u64, R::Error> {
-    let (mut scan, mut oldest) = (Scan::records(KeyRange::prefix(RunKey::PREFIX)), u64::MAX);
-    while !scan.is_done() {
-        let runs = scan.next(reader, RECORDS_PER_READ).await?;
-        oldest = runs
-            .iter()
-            .filter_map(|kv| head::<RunHead>(kv))
-            .map(|run| run.accepted_at_ms)
-            .fold(oldest, u64::min);
-    }
+    let mut oldest = u64::MAX;
+    let visit = |kv: &KeyValue| {
+        if let Some(run) = head::<RunHead>(kv) {
+            oldest = oldest.min(run.accepted_at_ms);
+        }
+    };
+    scan(reader, RunKey::PREFIX, visit).await?;
     Ok(oldest)
 }

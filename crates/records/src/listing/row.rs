@@ -11,6 +11,7 @@ use super::cursor::Position;
 use super::filter::Filter;
 use super::query::Kind;
 use super::record_set::key_of;
+use crate::history::{error_line, exit_status};
 use crate::jobs::{JobView, readable_job};
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, RunKey};
 use crate::names::{JobId, TriggerId};
@@ -116,17 +117,13 @@ impl Row {
 }
 
 fn describe(exit: &Exit) -> String {
-    let cause = match (exit.code, exit.signal) {
-        (Some(code), _) => format!("exit code {code}"),
-        (None, Some(signal)) => format!("killed by signal {signal}"),
-        (None, None) => exit.class.clone().unwrap_or_else(|| "MAIN_FAILED".to_owned()),
-    };
-    summary(cause, &exit.text)
+    let cause = exit_status(exit.code, exit.signal).or_else(|| exit.class.clone());
+    summary(cause.unwrap_or_else(|| "MAIN_FAILED".to_owned()), &exit.text)
 }
 
 /// Appends the error message of `text`.
 fn summary(cause: String, text: &str) -> String {
-    let Some(line) = crate::history::error_line(text) else {
+    let Some(line) = error_line(text) else {
         return cause;
     };
     match line.char_indices().nth(MAX_REASON_CHARS) {

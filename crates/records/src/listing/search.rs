@@ -1,7 +1,6 @@
 //! Reads one page: chooses the source of its rows, and examines them in batches until the page is full.
 
-use meta_client::Snapshot;
-use meta_types::{KeyRange, RangeRequest};
+use meta_types::KeyRange;
 
 use super::candidates::Candidates;
 use super::cursor::Cursor;
@@ -10,7 +9,7 @@ use super::page::{Collector, Page};
 use super::query::{Order, Query};
 use super::record_set::{KEYS_PER_READ, RecordSet};
 use crate::index::is_trusted;
-use crate::reader::{RECORDS_PER_READ, Reader, Scan, read};
+use crate::reader::{RECORDS_PER_READ, Reader, Scan, snapshot_and};
 use crate::view::{Scope, View};
 
 /// Reads one page of a list. Each row is at least as recent as the call, but two rows may be of different revisions.
@@ -23,21 +22,14 @@ pub async fn page<R: Reader>(reader: &R, query: &Query) -> Result<Page, R::Error
         (None, Order::Any) if query.filter == Filter::default() => Order::Id,
         (None, order) => order,
     };
-    let nodes = load(reader, if order == Order::Id { Scope::nodes() } else { Scope::index_status() }).await?;
+    let scope = if order == Order::Id { Scope::nodes() } else { Scope::index_status() };
+    let nodes = View::from(snapshot_and(reader, scope.ranges(), Vec::new()).await?.0);
     let candidates = match order {
         Order::Newest | Order::Any if is_trusted(&nodes)? => Candidates::from_indexes(reader, query).await?,
         Order::Newest => Candidates::from_scan(reader, query).await?,
         Order::Id | Order::Any => return by_id(reader, query, &nodes).await,
     };
     newest_first(reader, query, &nodes, candidates).await
-}
-
-async fn load<R: Reader>(reader: &R, scope: Scope) -> Result<View, R::Error> {
-    let ranges = scope.ranges().to_vec();
-    let requests =
-        ranges.iter().cloned().map(|range| RangeRequest { range, ..RangeRequest::default() }).collect();
-    let replies = read(reader, requests).await?;
-    Ok(Snapshot::new(replies.revision, ranges, replies.value.into_iter().flat_map(|reply| reply.kvs)).into())
 }
 
 async fn newest_first<R: Reader>(

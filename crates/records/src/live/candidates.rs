@@ -9,11 +9,10 @@
 use meta_client::{Snapshot, TypedKey as _};
 use meta_types::{KeyRange, RangeReply, RangeRequest};
 
-use super::reads::{count_at, count_of, scan, snapshot_and};
 use super::status::{is_live_job, is_live_run};
 use crate::index::{Facet, is_trusted};
 use crate::keys::{JobKey, JobLiveKey, RunIndexKey, RunKey, RunLiveKey};
-use crate::reader::Reader;
+use crate::reader::{Reader, count_at, count_of, keys_of, scan, snapshot_and};
 
 /// A key as it is stored. It is a copy, because a `Bytes` would keep its whole response in memory.
 pub(super) type Key = Vec<u8>;
@@ -86,8 +85,4 @@ fn indexed(snapshot: &Snapshot, kinds: &[Kind], replies: &[RangeReply]) -> Optio
         keys.extend(replies[0].kvs.iter().filter_map(|kv| sibling(&kv.key, kind.live, kind.records)));
     }
     Some(keys)
-}
-
-fn keys_of(prefix: &'static str) -> RangeRequest {
-    RangeRequest { keys_only: true, ..RangeRequest::prefix(prefix) }
 }

@@ -3,11 +3,10 @@
 use meta_client::TypedKey as _;
 use serde::{Deserialize, Serialize};
 
-use super::reads::{count_at, count_of, scan, snapshot_and};
 use super::status::JobStatus;
 use crate::index::{Facet, is_trusted};
 use crate::keys::{JobKey, JobLiveKey, RunKey};
-use crate::reader::{Reader, read};
+use crate::reader::{Reader, count_at, count_of, read, scan, snapshot_and};
 use crate::record::JobState;
 use crate::view::Scope;
 

@@ -14,7 +14,6 @@
 
 mod candidates;
 mod counts;
-mod reads;
 mod status;
 mod work;
 

@@ -20,6 +20,21 @@ pub fn is_alive(view: &View, node: &NodeRef) -> Result<bool, Rejection> {
     Ok(view.created_at(&NodeKey::new(&node.node))? == Some(node.incarnation))
 }
 
+/// Rejects an incarnation that is no longer registered.
+pub(crate) fn check_alive(view: &View, node: &NodeRef) -> Result<(), Rejection> {
+    if is_alive(view, node)? { Ok(()) } else { Err(expired(node)) }
+}
+
+/// Like [`check_alive`], and returns the node's record.
+pub(crate) fn registration(view: &View, node: &NodeRef) -> Result<Stored<Node>, Rejection> {
+    let found = view.get(&NodeKey::new(&node.node))?;
+    found.filter(|found| found.create_revision == node.incarnation).ok_or_else(|| expired(node))
+}
+
+fn expired(node: &NodeRef) -> Rejection {
+    Rejection::fenced(format!("node {}: its registration has expired or was replaced", node.node))
+}
+
 /// Returns the node's current incarnation, or `None` if it is not registered.
 pub fn current(view: &View, node: &str) -> Result<Option<NodeRef>, Rejection> {
     let incarnation = view.created_at(&NodeKey { node: node.into() })?;

@@ -6,10 +6,10 @@
 use meta_client::TypedKey as _;
 use meta_types::LeaseId;
 
+use super::{registration, servers_line};
 use crate::frozen::refuse_if_frozen;
 use crate::keys::{FrozenKey, NodeDrainKey, NodeKey, NodeSeenKey};
 use crate::names::check_node;
-use crate::nodes::servers_line;
 use crate::plan::{Plan, Steps, put_kept};
 use crate::record::{Node, NodeDrain, NodeRef, NodeSeen};
 use crate::refusal::{Class, Rejection};
@@ -56,30 +56,17 @@ pub fn register(view: &View, request: &Register) -> Result<Plan<NodeRef>, Reject
 /// Replaces a node's own record, keeping its lease and incarnation. Scope: [`crate::Scope::nodes`].
 pub fn update(view: &View, me: &NodeRef, node: &Node) -> Result<Plan<()>, Rejection> {
     let key = NodeKey::new(&me.node);
-    match view.get(&key)? {
-        Some(held) if held.create_revision == me.incarnation => {
-            if held.value == *node {
-                return Ok(Plan::already(()));
-            }
-            Ok(put_kept(Steps::new().unchanged(&key, &held), &key, &held, node).answer(()))
-        }
-        _ => {
-            Err(Rejection::fenced(format!("node {}: its registration has expired or was replaced", me.node)))
-        }
+    let held = registration(view, me)?;
+    if held.value == *node {
+        return Ok(Plan::already(()));
     }
+    Ok(put_kept(Steps::new().unchanged(&key, &held), &key, &held, node).answer(()))
 }
 
 /// Marks the node as stopping, so that the jobs that it releases are not placed on it again.
 /// Scope: [`crate::Scope::nodes`].
 pub fn say_stopping(view: &View, me: &NodeRef) -> Result<Plan<()>, Rejection> {
-    match view.get(&NodeKey::new(&me.node))? {
-        Some(held) if held.create_revision == me.incarnation => {
-            update(view, me, &Node { stopping: true, ..held.value })
-        }
-        _ => {
-            Err(Rejection::fenced(format!("node {}: its registration has expired or was replaced", me.node)))
-        }
-    }
+    update(view, me, &Node { stopping: true, ..registration(view, me)?.value })
 }
 
 /// Requests that a node take no new jobs and release those that may move. A job whose main() may start only once stays

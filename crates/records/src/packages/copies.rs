@@ -3,13 +3,13 @@
 
 use meta_client::{Stored, TypedKey};
 
-use super::unit_of_op;
+use super::{not_ready, unit_of_op};
 use crate::keys::{CopyKey, NodeKey, PinKey, UnitKey, below, uses_on};
 use crate::names::{JobId, UnitId};
 use crate::nodes;
 use crate::plan::{Plan, Steps};
 use crate::record::{Copy, CopyState, NodeRef, Unit, UnitState};
-use crate::refusal::{Class, Rejection};
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// Identifies a copy and the node that reports on it.
@@ -94,12 +94,7 @@ pub(super) fn write(view: &View, report: &CopyReport, update: CopyUpdate<'_>) ->
 
 /// Checks what every report requires: the node is still registered, and any copy record has the same operation id.
 fn begin(view: &View, report: &CopyReport) -> Result<(Steps, Option<Stored<Copy>>), Rejection> {
-    if !nodes::is_alive(view, &report.me)? {
-        return Err(Rejection::fenced(format!(
-            "node {}: its registration has expired or was replaced",
-            report.me.node
-        )));
-    }
+    nodes::check_alive(view, &report.me)?;
     let row = view.get(&CopyKey::new(&report.unit, &report.me.node))?;
     if let Some(row) = &row
         && row.op != report.op
@@ -202,8 +197,4 @@ pub fn dropped(view: &View, report: &CopyReport) -> Result<Plan<()>, Rejection> 
             Err(Rejection::wrong_state(format!("{} is not being removed", report.unit)))
         }
     }
-}
-
-fn not_ready(unit: &UnitId, reason: &str) -> Rejection {
-    Rejection::new(Class::UnitNotReady, format!("package {unit} is not READY: it {reason}"))
 }

@@ -3,6 +3,7 @@
 use meta_client::Stored;
 
 use super::resolve::guard_ready;
+use super::start_removal;
 use crate::keys::{JarKey, UnitKey};
 use crate::plan::{Plan, Steps};
 use crate::record::{Jar, PackageRef, UnitState};
@@ -43,10 +44,7 @@ pub fn delete_jar(view: &View, id: &str) -> Result<Plan<()>, Rejection> {
     let unit_key = UnitKey::new(&jar.unit);
     let steps = match view.get(&unit_key)? {
         Some(unit) if unit.op == jar.op && unit.state == UnitState::Ready => {
-            let mut record = unit.value.clone();
-            record.state = UnitState::Removing;
-            record.error = Some("its JAR was deleted".into());
-            steps.unchanged(&unit_key, &unit).put(&unit_key, &record)
+            start_removal(steps, &unit_key, &unit, "its JAR was deleted")
         }
         _ => steps,
     };

@@ -5,7 +5,7 @@
 use meta_client::{Stored, TypedKey};
 
 use super::publish::{MAX_GUARDED_COPIES, purge};
-use super::unit_of_op;
+use super::{start_removal, unit_of_op};
 use crate::keys::{CopyKey, NodeKey, PinKey, UnitKey, below};
 use crate::names::UnitId;
 use crate::nodes;
@@ -135,8 +135,5 @@ pub fn sweep_private(view: &View, unit: &UnitId) -> Result<Plan<()>, Rejection> 
     if view.count(&pins)? > 0 {
         return Err(Rejection::not_yet(format!("a job still needs {unit}")));
     }
-    let mut record = found.value.clone();
-    record.state = UnitState::Removing;
-    record.error = Some("its job has ended".into());
-    Ok(Steps::new().unchanged(&key, &found).empty(&pins).put(&key, &record).answer(()))
+    Ok(start_removal(Steps::new(), &key, &found, "its job has ended").empty(&pins).answer(()))
 }

@@ -59,8 +59,8 @@ use meta_client::Stored;
 use crate::keys::{ManifestKey, UnitKey};
 use crate::names::UnitId;
 use crate::plan::Steps;
-use crate::record::{Manifest, Unit};
-use crate::refusal::Rejection;
+use crate::record::{Manifest, Unit, UnitState};
+use crate::refusal::{Class, Rejection};
 use crate::view::View;
 
 #[doc(hidden)]
@@ -111,4 +111,19 @@ fn release_manifest(view: &View, steps: Steps, unit: &UnitId, digest: &str) -> R
     record.holders.retain(|holder| *holder != unit.to_string());
     let steps = steps.unchanged(&key, &found);
     Ok(if record.holders.is_empty() { steps.delete(&key) } else { steps.put(&key, &record) })
+}
+
+/// Adds the write that starts the safe removal of a package.
+fn start_removal(steps: Steps, key: &UnitKey, found: &Stored<Unit>, reason: &str) -> Steps {
+    let record = Unit { state: UnitState::Removing, error: Some(reason.into()), ..found.value.clone() };
+    steps.unchanged(key, found).put(key, &record)
+}
+
+/// Returns the record of a package that a user has named.
+fn existing(view: &View, unit: &UnitId) -> Result<Stored<Unit>, Rejection> {
+    view.get(&UnitKey::new(unit))?.ok_or_else(|| Rejection::not_found(format!("there is no package {unit}")))
+}
+
+fn not_ready(unit: &UnitId, reason: &str) -> Rejection {
+    Rejection::new(Class::UnitNotReady, format!("package {unit} is not READY: it {reason}"))
 }

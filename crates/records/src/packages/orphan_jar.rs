@@ -3,6 +3,7 @@
 
 use meta_client::TypedKey;
 
+use super::start_removal;
 use crate::keys::{JarKey, UnitKey};
 use crate::names::UnitId;
 use crate::plan::{Plan, Steps};
@@ -30,8 +31,5 @@ pub fn sweep_orphan_jar(view: &View, unit: &UnitId) -> Result<Plan<()>, Rejectio
     if view.count(&ids)? > 0 {
         return Err(Rejection::not_yet(format!("a JAR id still refers to {unit}")));
     }
-    let mut record = found.value.clone();
-    record.state = UnitState::Removing;
-    record.error = Some("no JAR id refers to it".into());
-    Ok(Steps::new().unchanged(&key, &found).empty(&ids).put(&key, &record).answer(()))
+    Ok(start_removal(Steps::new(), &key, &found, "no JAR id refers to it").empty(&ids).answer(()))
 }

@@ -8,7 +8,8 @@ use meta_client::TypedKey;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::keys::{CopyKey, PinKey, UnitKey, UseKey, below};
+use super::existing;
+use crate::keys::{CopyKey, PinKey, UseKey, below};
 use crate::names::{JobId, TriggerId, UnitId};
 use crate::nodes;
 use crate::record::{CopyState, NodeRef, UnitState};
@@ -84,8 +85,7 @@ impl Refs {
 
 /// Returns the references to a package. Scope: [`crate::Scope::package`].
 pub fn refs(view: &View, unit: &UnitId) -> Result<Refs, Rejection> {
-    let found = view.get(&UnitKey::new(unit))?;
-    let found = found.ok_or_else(|| Rejection::not_found(format!("there is no package {unit}")))?;
+    let found = existing(view, unit)?;
     let pins = view.under::<PinKey>(&below(PinKey::PREFIX, unit))?;
     let runs: BTreeMap<String, TriggerId> =
         pins.iter().map(|(key, pin)| (key.job.to_string(), pin.trigger.clone())).collect();

@@ -10,13 +10,13 @@
 //! suffice.
 
 use super::copies::{CopyUpdate, write};
-use super::{CopyReport, unit_of_op};
+use super::{CopyReport, not_ready, unit_of_op};
 use crate::keys::CopyKey;
 use crate::names::UnitId;
 use crate::nodes;
 use crate::plan::Plan;
 use crate::record::{CopyState, Unit, UnitOrigin, UnitState};
-use crate::refusal::{Class, Rejection};
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// N1: records the digest of the files that this node found in its directory. Scope: [`crate::Scope::package`].
@@ -43,8 +43,7 @@ fn registering(view: &View, report: &CopyReport) -> Result<Unit, Rejection> {
     if unit.origin == UnitOrigin::Register && unit.state == UnitState::Creating {
         return Ok(unit.value);
     }
-    let text = format!("package {} is not READY: it is not being registered", report.unit);
-    Err(Rejection::new(Class::UnitNotReady, text))
+    Err(not_ready(&report.unit, "is not being registered"))
 }
 
 /// The reports of the live targets of a register operation.

@@ -7,6 +7,7 @@ use serde::Serialize;
 use super::publish::settle_request;
 use super::refs::{Refs, refs};
 use super::register::was_ready;
+use super::{existing, start_removal};
 use crate::keys::{PinKey, UnitKey, below};
 use crate::names::UnitId;
 use crate::ownership::Actor;
@@ -79,10 +80,7 @@ pub fn remove(view: &View, request: &Remove) -> Result<Plan<Removal>, Rejection>
             ),
         )),
         UnitState::Ready => {
-            let mut record = found.value.clone();
-            record.state = UnitState::Removing;
-            record.error = Some(request.reason.clone());
-            let steps = Steps::new().unchanged(&key, &found).put(&key, &record);
+            let steps = start_removal(Steps::new(), &key, &found, &request.reason);
             Ok(steps.answer(removal(UnitState::Removing)?))
         }
     }
@@ -150,12 +148,9 @@ pub fn preview(view: &View, request: &Remove, forced: bool) -> Result<Preview, R
 }
 
 fn find(view: &View, request: &Remove) -> Result<(UnitKey, Stored<Unit>), Rejection> {
-    let key = UnitKey::new(&request.unit);
-    match view.get(&key)? {
-        Some(found) if request.op.as_ref().is_none_or(|op| *op == found.op) => Ok((key, found)),
-        Some(_) => {
-            Err(Rejection::not_found(format!("package {} was removed and created again", request.unit)))
-        }
-        None => Err(Rejection::not_found(format!("there is no package {}", request.unit))),
+    let found = existing(view, &request.unit)?;
+    if request.op.as_ref().is_some_and(|op| *op != found.op) {
+        return Err(Rejection::not_found(format!("package {} was removed and created again", request.unit)));
     }
+    Ok((UnitKey::new(&request.unit), found))
 }

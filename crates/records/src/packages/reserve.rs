@@ -139,12 +139,7 @@ pub fn reserve_package<'a>(
     if actor.is_restricted() && is_content_named(&request.unit) {
         check_content(&request.unit, request.manifest.as_ref().map(|(_, manifest)| manifest))?;
     }
-    if !nodes::is_alive(view, &request.coordinator)? {
-        return Err(Rejection::fenced(format!(
-            "node {}: its registration has expired or was replaced",
-            request.coordinator.node
-        )));
-    }
+    nodes::check_alive(view, &request.coordinator)?;
     let targets = choose_targets(view, request)?;
     let steps = Steps::new()
         .absent(&key)

@@ -2,6 +2,7 @@
 
 use semver::Version;
 
+use super::{existing, not_ready};
 use crate::keys::{UnitKey, versions};
 use crate::names::{LATEST, UnitId, check_name};
 use crate::plan::Steps;
@@ -32,16 +33,11 @@ pub fn resolve(view: &View, text: &str) -> Result<PackageRef, Rejection> {
 
 /// Returns a reference to the package, or fails unless it is READY. Scope: the package's key.
 pub fn ready_package(view: &View, unit: &UnitId) -> Result<PackageRef, Rejection> {
-    match view.get(&UnitKey::new(unit))? {
-        Some(found) if found.state == UnitState::Ready => {
-            Ok(PackageRef { unit: unit.clone(), op: found.op.clone() })
-        }
-        Some(found) => {
-            let state = found.state.as_str();
-            Err(Rejection::new(Class::UnitNotReady, format!("package {unit} is not READY: it is {state}")))
-        }
-        None => Err(Rejection::not_found(format!("there is no package {unit}"))),
+    let found = existing(view, unit)?;
+    if found.state != UnitState::Ready {
+        return Err(not_ready(unit, &format!("is {}", found.state.as_str())));
     }
+    Ok(PackageRef { unit: unit.clone(), op: found.value.op })
 }
 
 /// Checks that the package is READY with the expected operation id, and adds the precondition that it is unchanged.

@@ -7,6 +7,7 @@ use meta_client::{Stored, TypedKey};
 use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
+use super::existing;
 use super::publish::required;
 use crate::keys::{CopyKey, PinKey, UnitKey, UseKey, below, versions};
 use crate::names::UnitId;
@@ -93,8 +94,7 @@ impl PackageStatus {
 
 /// Returns the status of one package. Scope: [`crate::Scope::package`].
 pub fn package_status(view: &View, unit: &UnitId) -> Result<PackageStatus, Rejection> {
-    let found = view.get(&UnitKey::new(unit))?;
-    let found = found.ok_or_else(|| Rejection::not_found(format!("there is no package {unit}")))?;
+    let found = existing(view, unit)?;
     join(view, unit, &found)
 }
 

@@ -5,13 +5,13 @@
 
 use meta_types::{LeaseId, Revision};
 
-use super::unit_of_op;
+use super::{not_ready, unit_of_op};
 use crate::keys::{CopyKey, JobOwnerKey, NodeKey, PinKey, UseKey};
 use crate::names::{JobId, UnitId};
 use crate::nodes;
 use crate::plan::{Plan, Steps};
 use crate::record::{CopyState, NodeRef, UnitState, Use};
-use crate::refusal::{Class, Rejection};
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// A request to begin a use of a node's copy.
@@ -40,24 +40,14 @@ pub struct BeginUse {
 
 /// Begins a use. Scope: [`crate::Scope::package`] and the job's owner ([`crate::Scope::and_key`]).
 pub fn begin_use(view: &View, request: &BeginUse) -> Result<Plan<()>, Rejection> {
-    if !nodes::is_alive(view, &request.me)? {
-        return Err(Rejection::fenced(format!(
-            "node {}: its registration has expired or was replaced",
-            request.me.node
-        )));
-    }
+    nodes::check_alive(view, &request.me)?;
     let owner = request.job.as_ref().zip(request.epoch).map(|(job, epoch)| (JobOwnerKey::new(job), epoch));
     if let Some((key, epoch)) = &owner
         && view.get(key)?.is_none_or(|owner| owner.create_revision != *epoch)
     {
         return Err(Rejection::fenced(format!("job {}: epoch {epoch} is no longer current", key.job)));
     }
-    let reject = |reason: &str| {
-        Err(Rejection::new(
-            Class::UnitNotReady,
-            format!("package {} is not READY: it {reason}", request.unit),
-        ))
-    };
+    let reject = |reason: &str| Err(not_ready(&request.unit, reason));
     let Ok((unit_key, unit)) = unit_of_op(view, &request.unit, &request.op) else {
         return reject("no longer exists");
     };

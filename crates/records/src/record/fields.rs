@@ -80,6 +80,10 @@ pub(super) fn read<'a, T: Deserialize<'a> + Default>(extra: &'a Extra, name: &st
     T::deserialize(value).map_err(|error| unreadable(name, &error))
 }
 
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
 /// Decoding has checked the field, so it is unreadable only if the program itself wrote to `extra`.
 pub(super) fn get<'a, T: Deserialize<'a> + Default>(extra: &'a Extra, name: &str) -> T {
     read(extra, name).unwrap_or_default()

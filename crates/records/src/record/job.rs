@@ -7,7 +7,7 @@ use meta_types::Revision;
 use serde::{Deserialize, Serialize};
 
 use super::capability::Capabilities;
-use super::fields::fields;
+use super::fields::{fields, is_default};
 use super::node::NodeRef;
 use super::restart::{OnLostStore, RestartStrategy};
 use super::run::{PackageRef, RestoreMode};
@@ -222,7 +222,7 @@ pub struct Job {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub released_epoch: Option<Revision>,
     /// The failures of main() that count against the restart strategy.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub failures: u32,
     /// The delay before the job is placed again, after a failure of main() or a failed launch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -253,15 +253,34 @@ fields!(Job with Creator, Options {
     "history": Log => pub(crate) stored_log, pub(crate) set_stored_log;
 });
 
-fn is_zero(number: &u32) -> bool {
-    *number == 0
-}
-
 impl Job {
     /// The maximum length of [`Job::attempts`].
     pub const MAX_ATTEMPTS_KEPT: usize = 20;
     /// The maximum length of [`Job::unfit`].
     pub const MAX_UNFIT_KEPT: usize = 100;
+
+    /// Returns a job that has just been admitted.
+    pub(crate) fn new(spec: JobSpec, trigger: TriggerId, admitted_at_ms: u64) -> Self {
+        Self {
+            spec,
+            trigger,
+            state: JobState::Initializing,
+            attempt: 0,
+            attempts: Vec::new(),
+            placed: None,
+            waiting: None,
+            created_at_ms: None,
+            exit: None,
+            released_epoch: None,
+            failures: 0,
+            unfit: Vec::new(),
+            pause_ms: None,
+            last_failure: None,
+            admitted_at_ms,
+            ended_at_ms: None,
+            extra: Default::default(),
+        }
+    }
 
     /// True if main() has created the job.
     pub fn is_created(&self) -> bool {

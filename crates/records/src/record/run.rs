@@ -6,7 +6,7 @@ use meta_client::{Extra, Record};
 use meta_types::Revision;
 use serde::{Deserialize, Serialize};
 
-use super::fields::fields;
+use super::fields::{fields, is_default};
 use crate::names::{JobId, UnitId};
 
 /// How a job treats the savepoint it starts from.
@@ -188,7 +188,7 @@ pub struct RunToken {
     /// When the run was completed or deleted.
     pub ended_at_ms: u64,
     /// When the run was admitted. 0 in records of older writers.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub accepted_at_ms: u64,
     /// The dispatcher that admitted the run. Empty in records of older writers.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -204,7 +204,3 @@ fields!(RunToken with Creator, Options {
     /// True if the token was rebuilt from its job, and so has only part of the request.
     "rebuilt": bool => pub(crate) is_rebuilt, pub(crate) set_rebuilt;
 });
-
-fn is_zero(number: &u64) -> bool {
-    *number == 0
-}

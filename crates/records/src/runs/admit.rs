@@ -18,8 +18,8 @@ use crate::ownership::Actor;
 use crate::packages::guard_ready;
 use crate::plan::{Plan, Steps};
 use crate::record::{
-    Capabilities, Job, JobSpec, JobState, NodeRef, PackageRef, Phase, Pin, Run, RunOptions, RunOwner,
-    StatedRequest, TokenEnd,
+    Capabilities, Job, JobSpec, NodeRef, PackageRef, Phase, Pin, Run, RunOptions, RunOwner, StatedRequest,
+    TokenEnd,
 };
 use crate::refusal::{Class, Rejection};
 use crate::time::rfc3339;
@@ -204,12 +204,7 @@ pub fn admit_run(view: &View, request: &Admission) -> Result<Plan<Admitted>, Rej
             format!("job id {} is in use by run {}", request.job, job.trigger),
         ));
     }
-    if !nodes::is_alive(view, &request.dispatcher)? {
-        return Err(Rejection::fenced(format!(
-            "node {}: its registration has expired or was replaced",
-            request.dispatcher.node
-        )));
-    }
+    nodes::check_alive(view, &request.dispatcher)?;
     let (run_key, owner_key) = (RunKey::new(&request.trigger), RunOwnerKey::new(&request.trigger));
     // The injected bug relies on the lookup above, and omits the precondition that the trigger id is new.
     let checks_trigger = !active(Control::TriggerOutsideTxn);
@@ -220,7 +215,8 @@ pub fn admit_run(view: &View, request: &Admission) -> Result<Plan<Admitted>, Rej
     let steps = pin_packages(view, steps, request)?;
     let mut extra = request.actor.stamp();
     extra.extend(options.stated());
-    let mut job = Job { extra: extra.clone(), ..new_job(request) };
+    let mut job = Job::new(request.spec.clone(), request.trigger.clone(), request.now_ms);
+    job.extra.clone_from(&extra);
     job.set_flinks_parallelism(leaves_parallelism_to_flink(request));
     job.set_accepted_by(Some(&request.dispatcher.node));
     job.require(request.requires.clone());
@@ -285,28 +281,6 @@ fn new_run(request: &Admission) -> Run {
         accepted_at_ms: request.now_ms,
         accepted_by: request.dispatcher.node.clone(),
         completed_at_ms: None,
-        extra: Default::default(),
-    }
-}
-
-fn new_job(request: &Admission) -> Job {
-    Job {
-        spec: request.spec.clone(),
-        trigger: request.trigger.clone(),
-        state: JobState::Initializing,
-        attempt: 0,
-        attempts: Vec::new(),
-        placed: None,
-        waiting: None,
-        created_at_ms: None,
-        exit: None,
-        released_epoch: None,
-        failures: 0,
-        unfit: Vec::new(),
-        pause_ms: None,
-        last_failure: None,
-        admitted_at_ms: request.now_ms,
-        ended_at_ms: None,
         extra: Default::default(),
     }
 }

@@ -5,7 +5,7 @@ use meta_types::Revision;
 
 use crate::keys::{RunKey, RunOwnerKey};
 use crate::names::TriggerId;
-use crate::record::{NodeRef, Phase, Run};
+use crate::record::{NodeRef, Run};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -25,7 +25,7 @@ pub struct RunView {
 impl RunView {
     /// Flink's status: `IN_PROGRESS` or `COMPLETED`.
     pub fn status(&self) -> &'static str {
-        if self.run.phase == Phase::Completed { "COMPLETED" } else { "IN_PROGRESS" }
+        self.run.phase.status()
     }
 }
 
