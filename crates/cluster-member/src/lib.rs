@@ -11,7 +11,6 @@
 //! | [`body`] | receives multipart request bodies |
 
 pub mod body;
-mod clock;
 mod compat;
 mod job_settings;
 pub mod node_api;
@@ -21,5 +20,5 @@ pub mod retention;
 pub mod session;
 pub mod watch_cache;
 
-pub use clock::now_ms;
 pub use job_settings::CreatedBy;
+pub use process_kit::seams::now_ms;

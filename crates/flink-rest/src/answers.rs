@@ -3,6 +3,10 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::{QueueStatus, failure_cause, trigger_response};
+
 /// The states of a Flink job, in the order of Flink's enum.
 pub const JOB_STATES: [&str; 11] = [
     "INITIALIZING",
@@ -264,32 +268,6 @@ const VERTEX_STATES: [&str; 10] = [
     "FAILED",
     "RECONCILING",
 ];
-
-/// Whether an asynchronous operation has ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum QueueStatus {
-    /// The operation has no result yet.
-    InProgress,
-    /// The operation succeeded or failed.
-    Completed,
-}
-
-impl QueueStatus {
-    /// Returns the status as `{"id": ...}`.
-    pub fn to_json(self) -> Value {
-        json!({ "id": match self { Self::InProgress => "IN_PROGRESS", Self::Completed => "COMPLETED" } })
-    }
-}
-
-/// Builds `{"request-id": ...}`, the response to a request that triggers an asynchronous operation.
-pub fn trigger_response(id: &str) -> Value {
-    json!({ "request-id": id })
-}
-
-/// Builds the failure in the result of an asynchronous operation.
-pub fn failure_cause(class: &str, stack_trace: &str) -> Value {
-    json!({ "failure-cause": { "class": class, "stack-trace": stack_trace } })
-}
 
 #[cfg(test)]
 mod tests {

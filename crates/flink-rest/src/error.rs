@@ -93,12 +93,6 @@ impl RestError {
         self
     }
 
-    #[doc(hidden)]
-    #[deprecated(note = "responses have no CORS header of their own")]
-    pub fn without_cors(self) -> Self {
-        self
-    }
-
     /// Appends a `Caused by:` entry.
     pub fn caused_by(mut self, cause: &str) -> Self {
         self.errors.push(first_line(&format!("Caused by: {cause}")));

@@ -3,16 +3,21 @@
 #![allow(deprecated, missing_docs)]
 
 use std::convert::Infallible;
+use std::time::Duration;
 
 use axum::extract::Request;
 use axum::response::Response;
-use connection_limits::ListenerKind;
+use connection_limits::{ListenerKind, Permit};
+use hyper::body::Incoming;
+use hyper_util::rt::TokioExecutor;
+use hyper_util::server::conn::auto;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tower::Service;
 
 use crate::net::{BindError, Binding, Listen};
-use crate::serve::serve_with;
+use crate::serve::{limited_handshake, serve_with};
 
 #[deprecated(note = "renamed to `RoundReport`")]
 pub use crate::rounds::RoundReport as Did;
@@ -72,6 +77,28 @@ where
     S::Future: Send,
 {
     serve_with(kind, listener, None, service, end).await;
+}
+
+#[deprecated(note = "use `limited_handshake`")]
+pub async fn limited_connection<C, S, B>(
+    permit: Permit,
+    handshake_timeout: Duration,
+    builder: auto::Builder<TokioExecutor>,
+    stream: C,
+    service: S,
+    end: CancellationToken,
+    drain: Duration,
+) where
+    C: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    S: Service<http::Request<Incoming>, Response = http::Response<B>, Error = Infallible>
+        + Clone
+        + Send
+        + 'static,
+    S::Future: Send,
+    B: hyper::body::Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + 'static,
+{
+    let opened = std::future::ready(Some((stream, service)));
+    limited_handshake(permit, handshake_timeout, builder, opened, end, drain).await;
 }
 
 #[cfg(test)]

@@ -4,11 +4,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+
+use crate::seams::now_ms;
 
 #[doc(hidden)]
 pub use crate::compat::{Did, RoundsOf};
@@ -196,11 +198,6 @@ impl LastResult {
         }
         newly_skipped
     }
-}
-
-/// Reads the wall clock, for display only.
-fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
 
 #[cfg(test)]

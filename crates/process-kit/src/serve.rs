@@ -32,7 +32,7 @@ use crate::outgoing::{Buffered, drive};
 
 #[doc(hidden)]
 #[allow(deprecated)]
-pub use crate::compat::{serve, serve_as};
+pub use crate::compat::{limited_connection, serve, serve_as};
 
 /// Time from an HTTP/1 response to the end of the next request head. The first request has [`HANDSHAKE_TIMEOUT`].
 ///
@@ -191,31 +191,9 @@ async fn back_off(error: &io::Error, delay: Duration) {
     tokio::time::sleep(delay).await;
 }
 
-/// Like [`connection`], and closes the connection if it is evicted or has not sent a request head or an HTTP/2
-/// preface within `handshake_timeout`.
-pub async fn limited_connection<C, S, B>(
-    permit: Permit,
-    handshake_timeout: Duration,
-    builder: auto::Builder<TokioExecutor>,
-    stream: C,
-    service: S,
-    end: CancellationToken,
-    drain: Duration,
-) where
-    C: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    S: Service<http::Request<Incoming>, Response = http::Response<B>, Error = Infallible>
-        + Clone
-        + Send
-        + 'static,
-    S::Future: Send,
-    B: hyper::body::Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + 'static,
-{
-    let opened = std::future::ready(Some((stream, service)));
-    limited_handshake(permit, handshake_timeout, builder, opened, end, drain).await;
-}
-
-/// Like [`limited_connection`], for a stream and a service that `opened` yields after a [`handshake`]. That handshake
-/// counts towards `handshake_timeout`.
+/// Like [`connection`], for a stream and a service that `opened` yields after a [`handshake`]. Closes the connection if
+/// it is evicted or has not sent a request head or an HTTP/2 preface within `handshake_timeout`. The handshake counts
+/// towards that timeout.
 pub async fn limited_handshake<C, S, B>(
     permit: Permit,
     handshake_timeout: Duration,

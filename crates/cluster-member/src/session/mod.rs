@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use meta_client::Kv;
 use meta_types::LeaseId;
+use process_kit::seams::now_ms;
 use records::keys::{NodeKey, NodeSeenKey};
 use records::nodes::mark_stopped;
 use records::record::NodeRef;
@@ -26,7 +27,6 @@ use tokio_util::sync::CancellationToken;
 pub use self::keep_alive::KeepAlive;
 pub use self::registration::{Registered, Registration, UnusedLease, until_free};
 pub use self::security_report::{report_security, security_status};
-use crate::clock::now_ms;
 
 /// The gRPC status code with which the store rejects an unknown lease.
 pub const LEASE_NOT_FOUND: i32 = 5;

@@ -23,7 +23,7 @@ pub struct Manifest {
 
 impl Manifest {
     /// Reads up to the first empty line. Lines end with CR LF, LF or CR. A read error ends the manifest.
-    pub(super) fn read(manifest: impl Read) -> Self {
+    pub(crate) fn read(manifest: impl Read) -> Self {
         let lines = unfold(BufReader::new(manifest.take(MAX_MAIN_SECTION_BYTES)));
         // Decode after joining: a continuation may split a multi-byte character.
         let text = String::from_utf8_lossy(&lines);

@@ -14,6 +14,10 @@ pub use archive::{Archive, MAX_NESTED_JARS, NestedJar, class_file};
 pub use manifest::Manifest;
 pub use write::{with_libraries, write_manifest_only};
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::entry_classes_of_manifest;
+
 /// The result of inspecting an uploaded file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct JarInfo {
@@ -32,9 +36,4 @@ pub fn inspect(file: impl Read + Seek) -> JarInfo {
 /// Returns whether a JAR contains a class, named with dots or slashes, or `None` if the file is not a readable archive.
 pub fn holds_class(file: impl Read + Seek, class: &str) -> Option<bool> {
     Archive::open(file).and_then(|mut archive| archive.holds_class(class)).ok()
-}
-
-/// Returns the entry classes that a manifest declares.
-pub fn entry_classes_of_manifest(manifest: &str) -> Vec<String> {
-    Manifest::read(manifest.as_bytes()).entry_classes()
 }

@@ -3,11 +3,10 @@
 //! Such a cluster starts frozen, and the leases of its node registrations are revoked. A process that outlived the old
 //! cluster must therefore register again, and cannot do so until the cluster is unfrozen.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use meta_client::{TypedKey as _, to_bytes};
 use meta_replica::restore::Beginning;
 use meta_types::{Command, PutRequest};
+use process_kit::seams::now_ms;
 use records::keys::{FrozenKey, JobKey, NodeKey, RunKey, UnitKey};
 use records::record::Frozen;
 use serde_json::Value;
@@ -28,9 +27,8 @@ pub(super) fn prefix_with_record(state: &Beginning<'_>) -> Option<&'static str> 
 
 /// Returns the commands that freeze the new cluster.
 pub(super) fn freeze_commands(beginning: &Beginning<'_>) -> Vec<Command> {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let frozen = Frozen {
-        since_ms: since.as_millis() as u64,
+        since_ms: now_ms(),
         snapshot_revision: beginning.snapshot_revision,
         extra: Default::default(),
     };

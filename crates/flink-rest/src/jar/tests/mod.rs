@@ -11,6 +11,10 @@ use super::*;
 mod differential;
 mod generator;
 
+fn declared_classes(manifest: &str) -> Vec<String> {
+    Manifest::read(manifest.as_bytes()).entry_classes()
+}
+
 fn jar(files: &[(&str, &str)]) -> Cursor<Vec<u8>> {
     let mut writer = zip::ZipWriter::new(Cursor::new(Vec::new()));
     for (name, text) in files {
@@ -50,9 +54,9 @@ fn entry_classes_come_from_the_manifest() {
     let info = inspect(jar(&[("META-INF/MANIFEST.MF", manifest), ("a/B.class", "x")]));
     assert!(info.is_archive);
     assert_eq!(info.entry_classes, ["a.very.long.name.that.goes.on.Main"]);
-    assert_eq!(entry_classes_of_manifest("main-class: M\nProgram-Class: A, B\n"), ["A", "B"]);
-    assert!(entry_classes_of_manifest("Manifest-Version: 1.0\n").is_empty());
-    assert!(entry_classes_of_manifest("Main-Class: a\0B\n").is_empty(), "no class has such a name");
+    assert_eq!(declared_classes("main-class: M\nProgram-Class: A, B\n"), ["A", "B"]);
+    assert!(declared_classes("Manifest-Version: 1.0\n").is_empty());
+    assert!(declared_classes("Main-Class: a\0B\n").is_empty(), "no class has such a name");
 }
 
 #[test]
@@ -73,9 +77,9 @@ fn an_endless_manifest_is_read_up_to_the_limit() {
     assert!(Manifest::read(&mut endless).entry_classes().is_empty());
     assert_eq!(u64::MAX - endless.limit(), MAX_MAIN_SECTION_BYTES);
     let many = format!("Program-Class: {}\n", "a,".repeat(1000));
-    assert_eq!(entry_classes_of_manifest(&many), vec!["a".to_owned(); MAX_ENTRY_CLASSES]);
+    assert_eq!(declared_classes(&many), vec!["a".to_owned(); MAX_ENTRY_CLASSES]);
     let long = format!("Main-Class: {}", "a".repeat(MAX_CLASS_BYTES + 1));
-    assert!(entry_classes_of_manifest(&long).is_empty());
+    assert!(declared_classes(&long).is_empty());
 }
 
 #[test]
@@ -100,7 +104,7 @@ fn manifests_are_parsed_as_in_the_jvm() {
         ("Main-Class:A", "A"),
         ("\u{feff}Main-Class: A\n", "A"),
     ] {
-        assert_eq!(entry_classes_of_manifest(manifest), [class], "{manifest:?}");
+        assert_eq!(declared_classes(manifest), [class], "{manifest:?}");
     }
     assert_eq!(Manifest::read(&b"Main-Class: Gr\xc3\r\n \xbcn\r\n"[..]).entry_classes(), ["Grün"]);
 }
