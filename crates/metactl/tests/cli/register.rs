@@ -12,7 +12,8 @@ const DIFFER: &str = r#"{"errors":["they differ"],"reason":"NOT_EQUAL","rows-lef
 const MISSING: &str = r#"{"errors":["no node has a file"],"reason":"CONTENT_MISSING",
     "rows":[{"node":"a","file":"*","state":"MISSING"}]}"#;
 const EXISTS: &str = r#"{"errors":["EXISTS: lib:1.0 already exists"]}"#;
-const READY: &str = r#"{"status":"READY","rows":[{"node":"a","file":"*","state":"OK"}]}"#;
+const READY: &str = r#"{"name":"lib","version":"1.0","status":"READY","coordinator":"a","nodes":[],"op":"o",
+    "bytes":1,"files":1,"jobs":[],"rows":[{"node":"a","file":"*","state":"OK"}]}"#;
 
 /// Answers, in order, what the dispatcher says: status and body.
 const ANSWERS: [(u16, &str); 5] = [(200, READY), (409, DIFFER), (404, MISSING), (409, EXISTS), (409, DIFFER)];

@@ -4,7 +4,7 @@ use meta_types::{Op, Txn, limits::MAX_TXN_OPS};
 use records::kinds::KINDS;
 use serde_json::Value;
 
-use crate::site::{Site, end, with_lib};
+use crate::site::{PATIENCE, Site, end, with_lib};
 
 const DAMAGED: &str = r#"{"v":1,"spec":broken"#;
 const NEWER: &str = r#"{"v":99}"#;
@@ -20,6 +20,8 @@ async fn admit(site: &Site, trigger: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn doctor_reports_a_damaged_record_of_every_kind() {
     let site = Site::start().await;
+    // A dispatcher would delete the index entries, which have no run or job.
+    site.shutdown.clone().finish(PATIENCE).await;
     // Between them, these are a well-formed key of every kind. Under the other prefixes they are malformed keys.
     let (job, time) = ("000000000000000000000000000000ab", "ffffffffff00");
     let parts = ["0123456789abcdef", job, "a/1", "a/1/n", "a/1/n/h"].map(String::from);
