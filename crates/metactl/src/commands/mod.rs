@@ -43,7 +43,7 @@ use crate::{
 /// Runs a command.
 pub async fn run(Cli { flags, command }: Cli) -> CommandResult {
     if !needs_cluster(&command) {
-        return execute(command, &flags.offline()).await;
+        return Box::pin(execute(command, &flags.offline())).await;
     }
     let mut globals = flags.resolve()?;
     globals.reads_through_dispatchers = !globals.dispatchers.is_empty() && works_without_store(&command);
@@ -53,7 +53,7 @@ pub async fn run(Cli { flags, command }: Cli) -> CommandResult {
              has endpoints",
         ));
     }
-    let failure = match execute(command, &globals).await {
+    let failure = match Box::pin(execute(command, &globals)).await {
         Ok(code) => return Ok(code),
         Err(failure) => store::diagnose(&globals, &globals.endpoints, failure).await,
     };
