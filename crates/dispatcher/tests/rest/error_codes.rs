@@ -9,8 +9,15 @@ const PAGE: &str = include_str!("../../../../docs/reference/error-codes.md");
 const CRATES: [&str; 5] = ["dispatcher", "icp-store", "jobmaster", "records", "rest-model"];
 
 /// The source text that precedes a code.
-const MARKERS: [&str; 6] =
-    ["failure(", "class: Some(", "class = Some(", "class:", "code:", "ErrorResponse::new("];
+const MARKERS: [&str; 7] = [
+    "failure(",
+    "Ending::failed(",
+    "class: Some(",
+    "class = Some(",
+    "class:",
+    "code:",
+    "ErrorResponse::new(",
+];
 
 fn is_code_char(c: char) -> bool {
     c.is_ascii_uppercase() || c == '_'
