@@ -59,7 +59,8 @@ pub struct RunRequest {
     /// The job's configuration, such as its engine and restart strategy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub flink_configuration: Option<BTreeMap<String, String>>,
-    /// Only the options that are set are sent, because an earlier release rejects those that it does not know.
+    /// What the submitter states beyond Flink's request.
+    // Only the options that are set are sent, because an earlier release rejects those that it does not know.
     #[serde(flatten, serialize_with = "stated")]
     pub options: RunOptions,
 }
