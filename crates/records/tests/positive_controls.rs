@@ -31,11 +31,12 @@ fn ready_without_its_guard_brings_a_package_back() {
     let broken = || {
         let world = World::default();
         let node = world.server("n1");
-        let wish = reserve("p:1", "p", &node);
-        world.must(|view| packages::reserve_package(view, &wish));
-        world.must(|view| packages::present(view, &report(&wish.unit, &wish.op, &node), 3));
-        let ready = packages::ready(&world.view(), &wish.unit, &wish.op, 1).expect("it is on enough nodes");
-        let removal = Remove { unit: wish.unit.clone(), op: None, reason: "by force".into() };
+        let intent = reserve("p:1", "p", &node);
+        world.must(|view| packages::reserve_package(view, &intent));
+        world.must(|view| packages::present(view, &report(&intent.unit, &intent.op, &node), 3));
+        let ready =
+            packages::ready(&world.view(), &intent.unit, &intent.op, 1).expect("it is on enough nodes");
+        let removal = Remove { unit: intent.unit.clone(), op: None, reason: "by force".into() };
         world.must(|view| packages::force_remove_as(view, &removal, &records::ownership::Actor::ANONYMOUS));
         let before = world.view();
         let reply = world.kv.apply_txn(ready.txn()).expect("carried out or refused");
@@ -53,7 +54,8 @@ fn a_trigger_that_is_only_looked_up_makes_two_jobs() {
         let program = world.package("p:1", &node, "p");
         let view = world.view();
         let posts = [1, 2].map(|job| admit_wish("t", job, &program, &dispatcher));
-        let plans = posts.map(|wish| runs::admit_run(&view, &wish).expect("new, as far as the view goes"));
+        let plans =
+            posts.map(|intent| runs::admit_run(&view, &intent).expect("new, as far as the view goes"));
         let done = plans.map(|plan| world.kv.apply_txn(plan.txn()).is_ok_and(|reply| reply.value.succeeded));
         (done, invariants(&world.view()).is_empty())
     };

@@ -265,7 +265,7 @@ async fn announce_from_unreachable_node(cluster: &Cluster, content: (&str, &[u8]
     let manifest = Manifest::new(vec![entry]).unwrap();
     let digest = manifest.digest().to_string();
     let app = unit("app");
-    let wish = Reserve {
+    let intent = Reserve {
         unit: app.clone(),
         op: "0".repeat(32),
         origin: UnitOrigin::Icp,
@@ -279,7 +279,7 @@ async fn announce_from_unreachable_node(cluster: &Cluster, content: (&str, &[u8]
         from: None,
     };
     let scope = Scope::package(&app).and_manifest(&digest).and_request("r");
-    carry_out(&*cluster.kv, &scope, |view| reserve_package(view, &wish)).await.unwrap();
+    carry_out(&*cluster.kv, &scope, |view| reserve_package(view, &intent)).await.unwrap();
     lease
 }
 

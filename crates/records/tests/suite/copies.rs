@@ -13,8 +13,8 @@ fn who(world: &World, id: &str) -> Vec<String> {
     substitutes(&view, &unit, &found).unwrap()
 }
 
-fn hold(world: &World, wish: &Reserve, node: &Proc) {
-    world.must(|view| packages::present(view, &report(&wish.unit, &wish.op, node), 3));
+fn hold(world: &World, intent: &Reserve, node: &Proc) {
+    world.must(|view| packages::present(view, &report(&intent.unit, &intent.op, node), 3));
 }
 
 /// A package whose files are listed first: nobody fetches, nothing is READY, nobody takes it over until they are there.
@@ -22,61 +22,61 @@ fn hold(world: &World, wish: &Reserve, node: &Proc) {
 fn what_is_being_uploaded_is_nobodys_to_fetch() {
     let world = World::default();
     let (a, b) = (world.server("a"), world.server("b"));
-    let wish = Reserve { uploading: true, targets: Targets::Live, ..reserve("p:1", "x", &a) };
-    world.must(|view| packages::reserve_package(view, &wish));
+    let intent = Reserve { uploading: true, targets: Targets::Live, ..reserve("p:1", "x", &a) };
+    world.must(|view| packages::reserve_package(view, &intent));
     for node in [&a, &b] {
-        let report = report(&wish.unit, &wish.op, node);
+        let report = report(&intent.unit, &intent.op, node);
         assert_eq!(world.refused(|view| packages::present(view, &report, 3)).class, Class::NotYet);
         assert_eq!(world.refused(|view| packages::fetching(view, &report, 0)).class, Class::NotYet);
     }
-    assert_eq!(world.refused(|view| packages::ready(view, &wish.unit, "op-x", 1)).class, Class::WrongState);
+    assert_eq!(world.refused(|view| packages::ready(view, &intent.unit, "op-x", 1)).class, Class::WrongState);
 
     let (digest, manifest) = content("x");
-    let announce = |view: &_| packages::announce(view, &wish.unit, "op-x", 1, &digest, &manifest);
+    let announce = |view: &_| packages::announce(view, &intent.unit, "op-x", 1, &digest, &manifest);
     let (other, list) = content("y");
-    let changed = world.refused(|view| packages::announce(view, &wish.unit, "op-x", 1, &other, &list));
+    let changed = world.refused(|view| packages::announce(view, &intent.unit, "op-x", 1, &other, &list));
     assert_eq!(changed.class, Class::Fenced, "what was listed is what comes");
     world.must(announce);
     world.must(announce);
-    hold(&world, &wish, &a);
-    hold(&world, &wish, &b);
-    world.must(|view| packages::ready(view, &wish.unit, "op-x", 1));
-    assert_eq!(world.view().get(&UnitKey::new(&wish.unit)).unwrap().unwrap().state, UnitState::Ready);
+    hold(&world, &intent, &a);
+    hold(&world, &intent, &b);
+    world.must(|view| packages::ready(view, &intent.unit, "op-x", 1));
+    assert_eq!(world.view().get(&UnitKey::new(&intent.unit)).unwrap().unwrap().state, UnitState::Ready);
 }
 
 #[test]
 fn a_lost_copy_is_made_good_by_as_many_nodes_as_lack() {
     let world = World::default();
     let nodes: Vec<Proc> = ["a", "b", "c", "d"].iter().map(|name| world.server(name)).collect();
-    let wish = Reserve {
+    let intent = Reserve {
         targets: Targets::Named(vec!["a".into(), "b".into()]),
         policy: Policy::Copies(2),
         ..reserve("p:1", "x", &nodes[0])
     };
-    world.must(|view| packages::reserve_package(view, &wish));
+    world.must(|view| packages::reserve_package(view, &intent));
     assert!(who(&world, "p:1").is_empty(), "targets see to a create");
-    hold(&world, &wish, &nodes[0]);
-    hold(&world, &wish, &nodes[1]);
-    world.must(|view| packages::ready(view, &wish.unit, &wish.op, 1));
+    hold(&world, &intent, &nodes[0]);
+    hold(&world, &intent, &nodes[1]);
+    world.must(|view| packages::ready(view, &intent.unit, &intent.op, 1));
     assert!(who(&world, "p:1").is_empty());
 
     // A node that is away counts until its row goes.
     world.kill(&nodes[1]);
     assert!(who(&world, "p:1").is_empty());
-    world.must(|view| packages::dead_copy(view, &wish.unit, "b"));
+    world.must(|view| packages::dead_copy(view, &intent.unit, "b"));
     let first = who(&world, "p:1");
     assert!(first == ["c"] || first == ["d"], "{first:?}");
     // One that cannot is passed over, one that does is enough.
     let (chosen, other) = if first == ["c"] { (&nodes[2], &nodes[3]) } else { (&nodes[3], &nodes[2]) };
-    world.must(|view| packages::failed(view, &report(&wish.unit, &wish.op, chosen), "disk full"));
+    world.must(|view| packages::failed(view, &report(&intent.unit, &intent.op, chosen), "disk full"));
     assert_eq!(who(&world, "p:1"), std::slice::from_ref(&other.me.node));
-    world.must(|view| packages::fetching(view, &report(&wish.unit, &wish.op, other), 0));
+    world.must(|view| packages::fetching(view, &report(&intent.unit, &intent.op, other), 0));
     assert!(who(&world, "p:1").is_empty());
 
     // When nobody has it there is nobody to ask; a package that is removed is not spread.
-    world.must(|view| packages::failed(view, &report(&wish.unit, &wish.op, other), "no source"));
+    world.must(|view| packages::failed(view, &report(&intent.unit, &intent.op, other), "no source"));
     world.kill(&nodes[0]);
-    world.must(|view| packages::dead_copy(view, &wish.unit, "a"));
+    world.must(|view| packages::dead_copy(view, &intent.unit, "a"));
     assert!(who(&world, "p:1").is_empty());
 }
 
@@ -85,11 +85,11 @@ fn a_lost_copy_is_made_good_by_as_many_nodes_as_lack() {
 fn another_node_takes_the_place_of_a_target_that_failed() {
     let world = World::default();
     let nodes: Vec<Proc> = ["a", "b", "c", "d"].iter().map(|name| world.server(name)).collect();
-    let wish =
+    let intent =
         Reserve { targets: Targets::Some(2), policy: Policy::Copies(2), ..reserve("p:1", "x", &nodes[0]) };
-    world.must(|view| packages::reserve_package(view, &wish));
-    hold(&world, &wish, &nodes[0]);
-    let (unit, op) = (&wish.unit, wish.op.as_str());
+    world.must(|view| packages::reserve_package(view, &intent));
+    hold(&world, &intent, &nodes[0]);
+    let (unit, op) = (&intent.unit, intent.op.as_str());
     let last = || {
         let targets = world.view().get(&UnitKey::new(unit)).unwrap().unwrap().targets.clone();
         nodes.iter().find(|node| node.me.node == *targets.last().unwrap()).unwrap()
@@ -101,13 +101,13 @@ fn another_node_takes_the_place_of_a_target_that_failed() {
         let waits = Progress::Waiting { on: vec![last().me.node.clone()] };
         assert_eq!(packages::progress(&world.view(), unit, op).unwrap(), waits);
     }
-    hold(&world, &wish, last());
+    hold(&world, &intent, last());
     world.must(|view| packages::ready(view, unit, op, 1));
 
     // Named nodes, or all: nobody stands in for them.
-    let wish = reserve("q:1", "y", &nodes[0]);
-    world.must(|view| packages::reserve_package(view, &wish));
-    assert!(!world.must(|view| packages::stand_in(view, &wish.unit, &wish.op, 1)));
+    let intent = reserve("q:1", "y", &nodes[0]);
+    world.must(|view| packages::reserve_package(view, &intent));
+    assert!(!world.must(|view| packages::stand_in(view, &intent.unit, &intent.op, 1)));
 }
 
 #[test]
@@ -116,17 +116,17 @@ fn different_packages_go_to_different_nodes() {
     let nodes: Vec<Proc> = ["a", "b", "c", "d", "e"].iter().map(|name| world.server(name)).collect();
     let mut chosen = std::collections::BTreeSet::new();
     for number in 0..20 {
-        let wish = Reserve {
+        let intent = Reserve {
             targets: Targets::Named(vec!["a".into(), "b".into()]),
             policy: Policy::Copies(2),
             ..reserve(&format!("p:{number}"), &format!("x{number}"), &nodes[0])
         };
-        world.must(|view| packages::reserve_package(view, &wish));
-        let targets = world.view().get(&UnitKey::new(&wish.unit)).unwrap().unwrap().targets.clone();
+        world.must(|view| packages::reserve_package(view, &intent));
+        let targets = world.view().get(&UnitKey::new(&intent.unit)).unwrap().unwrap().targets.clone();
         for node in nodes.iter().filter(|node| targets.contains(&node.me.node)) {
-            hold(&world, &wish, node);
+            hold(&world, &intent, node);
         }
-        world.must(|view| packages::ready(view, &wish.unit, &wish.op, 1));
+        world.must(|view| packages::ready(view, &intent.unit, &intent.op, 1));
     }
     world.kill(&nodes[1]);
     for number in 0..20 {
@@ -141,12 +141,12 @@ fn different_packages_go_to_different_nodes() {
 fn a_holder_that_died_before_the_decision_is_written_does_not_count() {
     let world = World::default();
     let (a, b) = (world.server("a"), world.server("b"));
-    let wish = Reserve { targets: Targets::Live, policy: Policy::Majority, ..reserve("p:1", "x", &a) };
-    world.must(|view| packages::reserve_package(view, &wish));
-    hold(&world, &wish, &a);
-    hold(&world, &wish, &b);
-    let decided = packages::ready(&world.view(), &wish.unit, &wish.op, 1).unwrap();
+    let intent = Reserve { targets: Targets::Live, policy: Policy::Majority, ..reserve("p:1", "x", &a) };
+    world.must(|view| packages::reserve_package(view, &intent));
+    hold(&world, &intent, &a);
+    hold(&world, &intent, &b);
+    let decided = packages::ready(&world.view(), &intent.unit, &intent.op, 1).unwrap();
     world.kill(&b);
     assert!(world.commit(decided).is_none(), "it was decided with a holder that is gone");
-    world.must(|view| packages::ready(view, &wish.unit, &wish.op, 1));
+    world.must(|view| packages::ready(view, &intent.unit, &intent.op, 1));
 }

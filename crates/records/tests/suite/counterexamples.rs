@@ -19,18 +19,18 @@ fn remove_wish(id: &str) -> Remove {
 fn create_two_coordinators_that_both_read_none() {
     let world = World::default();
     let (a, b) = (world.server("a"), world.server("b"));
-    let (wish_a, wish_b) = (reserve("p:1", "x", &a), reserve("p:1", "y", &b));
+    let (intent_a, intent_b) = (reserve("p:1", "x", &a), reserve("p:1", "y", &b));
     let read_none = world.view();
-    let plan_a = packages::reserve_package(&read_none, &wish_a).unwrap();
-    let plan_b = packages::reserve_package(&read_none, &wish_b).unwrap();
+    let plan_a = packages::reserve_package(&read_none, &intent_a).unwrap();
+    let plan_b = packages::reserve_package(&read_none, &intent_b).unwrap();
 
     assert!(matches!(world.commit(plan_a), Some(Reserved::Started { .. })));
     assert!(world.commit(plan_b).is_none(), "the key is no longer absent");
-    assert_eq!(world.refused(|view| packages::reserve_package(view, &wish_b)).class, Class::InProgress);
-    world.must(|view| packages::present(view, &report(&wish_a.unit, "op-x", &a), 3));
-    let fenced = world.refused(|view| packages::present(view, &report(&wish_a.unit, "op-y", &b), 3));
+    assert_eq!(world.refused(|view| packages::reserve_package(view, &intent_b)).class, Class::InProgress);
+    world.must(|view| packages::present(view, &report(&intent_a.unit, "op-x", &a), 3));
+    let fenced = world.refused(|view| packages::present(view, &report(&intent_a.unit, "op-y", &b), 3));
     assert_eq!(fenced.class, Class::Fenced);
-    world.must(|view| packages::ready(view, &wish_a.unit, "op-x", 1));
+    world.must(|view| packages::ready(view, &intent_a.unit, "op-x", 1));
     assert_eq!(packages::ready_package(&world.view(), &unit("p:1")).unwrap().op, "op-x");
 }
 
@@ -57,24 +57,24 @@ fn a_create_that_nobody_carries_is_found_by_its_coordinator() {
 fn a_live_node_takes_a_create_over() {
     let world = World::default();
     let (a, b) = (world.server("a"), world.server("b"));
-    let wish = packages::Reserve { targets: packages::Targets::Live, ..reserve("p:1", "x", &a) };
-    world.must(|view| packages::reserve_package(view, &wish));
-    let refusal = world.refused(|view| packages::take_over(view, &wish.unit, "op-x", &b.me));
+    let intent = packages::Reserve { targets: packages::Targets::Live, ..reserve("p:1", "x", &a) };
+    world.must(|view| packages::reserve_package(view, &intent));
+    let refusal = world.refused(|view| packages::take_over(view, &intent.unit, "op-x", &b.me));
     assert_eq!(refusal.class, Class::WrongState, "its coordinator lives");
     for node in [&a, &b] {
-        world.must(|view| packages::present(view, &report(&wish.unit, "op-x", node), 3));
+        world.must(|view| packages::present(view, &report(&intent.unit, "op-x", node), 3));
     }
-    let late_ready = packages::ready(&world.view(), &wish.unit, "op-x", 1).unwrap();
-    let late_abort = packages::abort(&world.view(), &wish.unit, "op-x", 1, "time is up").unwrap();
+    let late_ready = packages::ready(&world.view(), &intent.unit, "op-x", 1).unwrap();
+    let late_abort = packages::abort(&world.view(), &intent.unit, "op-x", 1, "time is up").unwrap();
     world.kill(&a);
-    let lost = packages::coordinator_lost(&world.view(), &wish.unit, "op-x").unwrap();
-    assert_eq!(world.must(|view| packages::take_over(view, &wish.unit, "op-x", &b.me)), 2);
+    let lost = packages::coordinator_lost(&world.view(), &intent.unit, "op-x").unwrap();
+    assert_eq!(world.must(|view| packages::take_over(view, &intent.unit, "op-x", &b.me)), 2);
     for late in [late_ready, late_abort, lost] {
         assert!(world.commit(late).is_none());
     }
-    let fenced = world.refused(|view| packages::abort(view, &wish.unit, "op-x", 1, "time is up"));
+    let fenced = world.refused(|view| packages::abort(view, &intent.unit, "op-x", 1, "time is up"));
     assert_eq!(fenced.class, Class::Fenced);
-    world.must(|view| packages::ready(view, &wish.unit, "op-x", 2));
+    world.must(|view| packages::ready(view, &intent.unit, "op-x", 2));
 }
 
 /// Both clients must not be told OK for different content.
@@ -97,9 +97,9 @@ fn create_with_other_content_is_told_so() {
 fn create_suspected_coordinator_was_done() {
     let world = World::default();
     let (a, _b) = (world.server("a"), world.server("b"));
-    let wish = reserve("p:1", "x", &a);
-    world.must(|view| packages::reserve_package(view, &wish));
-    world.must(|view| packages::present(view, &report(&wish.unit, "op-x", &a), 3));
+    let intent = reserve("p:1", "x", &a);
+    world.must(|view| packages::reserve_package(view, &intent));
+    world.must(|view| packages::present(view, &report(&intent.unit, "op-x", &a), 3));
     // B planned when it saw A's registration gone: a view in which A does not live.
     let suspicious = {
         let without_a = world.kv.snapshot();
@@ -107,11 +107,11 @@ fn create_suspected_coordinator_was_done() {
         let covers = vec![meta_types::KeyRange::prefix("")];
         records::View::from(meta_client::Snapshot::new(without_a.revision(), covers, kept))
     };
-    let plan_b = packages::coordinator_lost(&suspicious, &wish.unit, "op-x").unwrap();
-    world.must(|view| packages::ready(view, &wish.unit, "op-x", 1));
+    let plan_b = packages::coordinator_lost(&suspicious, &intent.unit, "op-x").unwrap();
+    world.must(|view| packages::ready(view, &intent.unit, "op-x", 1));
     world.kill(&a);
     assert!(world.commit(plan_b).is_none(), "what was suspected is READY by now");
-    assert!(packages::ready_package(&world.view(), &wish.unit).is_ok());
+    assert!(packages::ready_package(&world.view(), &intent.unit).is_ok());
 }
 
 /// Start checks READY; the node drains and deletes; start runs on deleted files.
@@ -152,11 +152,11 @@ fn a_use_that_begins_after_the_job_was_given_back() {
     world.admit(&admit_wish("t", 1, &package, &d));
     world.must(|view| jobs::drive(view, &drive_wish(&job(1))));
     let epoch = world.must(|view| jobs::claim(view, &job(1), &a.me, a.lease));
-    let wish = packages::BeginUse { epoch: Some(epoch), ..begin(&package, &job(1), &a) };
-    let late = packages::begin_use(&world.view(), &wish).unwrap();
+    let intent = packages::BeginUse { epoch: Some(epoch), ..begin(&package, &job(1), &a) };
+    let late = packages::begin_use(&world.view(), &intent).unwrap();
     world.must(|view| jobs::release_job(view, jobs::Release::new(&job(1), epoch, "the node stops", 0)));
     assert!(world.commit(late).is_none(), "nobody would end it");
-    assert_eq!(world.refused(|view| packages::begin_use(view, &wish)).class, Class::Fenced);
+    assert_eq!(world.refused(|view| packages::begin_use(view, &intent)).class, Class::Fenced);
 }
 
 /// A node read READY on demand, the package drains, the cleaner sees no rows, the node writes its row, the cleaner
@@ -348,21 +348,21 @@ fn names_that_differ_in_case() {
 fn status_is_derived() {
     let world = World::default();
     let (a, b) = (world.server("a"), world.server("b"));
-    let wish = packages::Reserve { targets: packages::Targets::Live, ..reserve("p:1", "x", &a) };
-    world.must(|view| packages::reserve_package(view, &wish));
-    world.must(|view| packages::present(view, &report(&wish.unit, &wish.op, &a), 3));
+    let intent = packages::Reserve { targets: packages::Targets::Live, ..reserve("p:1", "x", &a) };
+    world.must(|view| packages::reserve_package(view, &intent));
+    world.must(|view| packages::present(view, &report(&intent.unit, &intent.op, &a), 3));
     assert_eq!(
-        packages::progress(&world.view(), &wish.unit, &wish.op).unwrap(),
+        packages::progress(&world.view(), &intent.unit, &intent.op).unwrap(),
         packages::Progress::Waiting { on: vec!["b".into()] }
     );
-    assert_eq!(world.refused(|view| packages::ready(view, &wish.unit, &wish.op, 1)).class, Class::NotYet);
-    world.must(|view| packages::disk_full(view, &report(&wish.unit, &wish.op, &b), "no space left"));
-    let progress = packages::progress(&world.view(), &wish.unit, &wish.op).unwrap();
+    assert_eq!(world.refused(|view| packages::ready(view, &intent.unit, &intent.op, 1)).class, Class::NotYet);
+    world.must(|view| packages::disk_full(view, &report(&intent.unit, &intent.op, &b), "no space left"));
+    let progress = packages::progress(&world.view(), &intent.unit, &intent.op).unwrap();
     let reason = "node b failed: no space left".to_owned();
     assert_eq!(progress, packages::Progress::Failed { reason, disk_full: true });
-    world.must(|view| packages::present(view, &report(&wish.unit, &wish.op, &b), 3));
-    world.must(|view| packages::ready(view, &wish.unit, &wish.op, 1));
-    let status = |world: &World| packages::package_status(&world.view(), &wish.unit).unwrap().status;
+    world.must(|view| packages::present(view, &report(&intent.unit, &intent.op, &b), 3));
+    world.must(|view| packages::ready(view, &intent.unit, &intent.op, 1));
+    let status = |world: &World| packages::package_status(&world.view(), &intent.unit).unwrap().status;
     assert_eq!(status(&world), "READY");
     world.kill(&b);
     assert_eq!(status(&world), "DEGRADED");
@@ -370,6 +370,6 @@ fn status_is_derived() {
     assert_eq!(status(&world), "LOST");
     let rows = world.view().all::<records::keys::CopyKey>().unwrap();
     assert!(rows.iter().all(|(_, row)| row.state == CopyState::Present), "nothing of it is stored");
-    let unit = world.view().get(&records::keys::UnitKey::new(&wish.unit)).unwrap().unwrap();
+    let unit = world.view().get(&records::keys::UnitKey::new(&intent.unit)).unwrap().unwrap();
     assert_eq!(unit.state, UnitState::Ready);
 }

@@ -7,16 +7,16 @@ use records::{Class, UnitId};
 use crate::world::{Proc, World, content, report, reserve, unit};
 
 fn begin(world: &World, coordinator: &Proc) -> (UnitId, String) {
-    let wish = Reserve {
+    let intent = Reserve {
         origin: UnitOrigin::Register,
         manifest: None,
         targets: Targets::Live,
         from: Some("/opt/libs".into()),
         ..reserve("p:1", "x", coordinator)
     };
-    world.must(|view| packages::reserve_package(view, &wish));
-    assert_eq!(stored(world, &wish.unit).from.as_deref(), Some("/opt/libs"), "carried to the targets");
-    (wish.unit, wish.op)
+    world.must(|view| packages::reserve_package(view, &intent));
+    assert_eq!(stored(world, &intent.unit).from.as_deref(), Some("/opt/libs"), "carried to the targets");
+    (intent.unit, intent.op)
 }
 
 fn stored(world: &World, unit: &UnitId) -> Unit {

@@ -17,22 +17,22 @@ impl Sim {
         let view = self.view();
         self.next += 1;
         let id = self.units[self.roll(self.units.len())];
-        let mut wish = reserve(id, &format!("{}", self.next), &node);
+        let mut intent = reserve(id, &format!("{}", self.next), &node);
         let files = format!("c{}", self.roll(2));
-        wish.manifest = Some(content(&files)).filter(|_| self.roll(2) == 0);
-        wish.uploading = wish.manifest.is_some() && self.roll(2) == 0;
-        wish.targets =
+        intent.manifest = Some(content(&files)).filter(|_| self.roll(2) == 0);
+        intent.uploading = intent.manifest.is_some() && self.roll(2) == 0;
+        intent.targets =
             [Targets::Live, Targets::Some(2), Targets::Named(vec!["n1".into()])][self.roll(3)].clone();
-        wish.policy = [Policy::All, Policy::Majority, Policy::Copies(2)][self.roll(3)];
+        intent.policy = [Policy::All, Policy::Majority, Policy::Copies(2)][self.roll(3)];
         // Of the whole domain's packages more, so that some are swept.
         let one_in = if self.units.len() > 2 { 2 } else { 4 };
-        wish.origin = if self.roll(one_in) == 0 { UnitOrigin::Private } else { UnitOrigin::Icp };
-        wish.request = Some((format!("r{}", self.roll(30)), 0)).filter(|_| self.roll(2) == 0);
+        intent.origin = if self.roll(one_in) == 0 { UnitOrigin::Private } else { UnitOrigin::Icp };
+        intent.request = Some((format!("r{}", self.roll(30)), 0)).filter(|_| self.roll(2) == 0);
         let plan = match self.literal.create {
-            true => Ok(crate::sim_literal::create(&view, wish.clone(), &files)),
-            false => packages::reserve_package(&view, &wish).map(|plan| plan.map(drop)),
+            true => Ok(crate::sim_literal::create(&view, intent.clone(), &files)),
+            false => packages::reserve_package(&view, &intent).map(|plan| plan.map(drop)),
         };
-        self.send("reserve", &node, plan, Effect::Carry(wish.op, files));
+        self.send("reserve", &node, plan, Effect::Carry(intent.op, files));
     }
 
     fn some_unit(&mut self) -> Option<(View, UnitId, Stored<Unit>)> {
@@ -262,16 +262,16 @@ impl Sim {
         let Some(dispatcher) = self.alive(&DISPATCHERS) else { return };
         let view = self.view();
         let id = self.units[self.roll(self.units.len())];
-        let wish = Remove { unit: unit(id), op: None, reason: "removed".into() };
+        let intent = Remove { unit: unit(id), op: None, reason: "removed".into() };
         if self.roll(4) == 0 {
             self.send(
                 "force_remove",
                 &dispatcher,
-                packages::force_remove_as(&view, &wish, &records::ownership::Actor::ANONYMOUS),
+                packages::force_remove_as(&view, &intent, &records::ownership::Actor::ANONYMOUS),
                 Effect::None,
             );
         } else {
-            self.send("remove", &dispatcher, packages::remove(&view, &wish), Effect::None);
+            self.send("remove", &dispatcher, packages::remove(&view, &intent), Effect::None);
         }
     }
 

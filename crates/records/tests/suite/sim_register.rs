@@ -35,14 +35,14 @@ impl Sim {
         if view.get(&UnitKey::new(&unit(id))).unwrap().is_none() && self.roll(4) > 0 {
             self.lay_files(id);
         }
-        let mut wish = reserve(id, &format!("r{}", self.next), &node);
-        wish.origin = UnitOrigin::Register;
-        wish.manifest = None;
-        wish.policy = Policy::All;
-        wish.targets =
+        let mut intent = reserve(id, &format!("r{}", self.next), &node);
+        intent.origin = UnitOrigin::Register;
+        intent.manifest = None;
+        intent.policy = Policy::All;
+        intent.targets =
             if self.roll(3) == 0 { Targets::Named(vec!["n1".into(), "n2".into()]) } else { Targets::Live };
-        let carried = Effect::Carry(wish.op.clone(), String::new());
-        self.send("register", &node, packages::reserve_package(&view, &wish), carried);
+        let carried = Effect::Carry(intent.op.clone(), String::new());
+        self.send("register", &node, packages::reserve_package(&view, &intent), carried);
     }
 
     /// The coordinator compares what the nodes found.

@@ -12,7 +12,7 @@ use records::record::{CopyState, PackageRef, UnitState};
 
 use crate::world::{Proc, World, admit_wish, job, report, reserve, unit};
 
-fn wish(id: &str) -> Remove {
+fn intent(id: &str) -> Remove {
     Remove { unit: unit(id), op: None, reason: "removed".into() }
 }
 
@@ -71,11 +71,11 @@ fn refs_name_run_job_attempt_and_nodes() {
 fn a_preview_says_what_the_removal_does_and_changes_nothing() {
     let (world, package, at, _) = used();
     let revision = world.view().revision();
-    let safe = preview(&world.view(), &wish("p:1"), false).unwrap();
+    let safe = preview(&world.view(), &intent("p:1"), false).unwrap();
     assert_eq!((safe.from, safe.to), (UnitState::Ready, UnitState::Removing));
     assert_eq!(safe.waits_for, refs(&world.view(), &package.unit).unwrap().holders());
     assert!(safe.ends.is_empty() && safe.deletes.contains(&"a".to_owned()));
-    let forced = preview(&world.view(), &wish("p:1"), true).unwrap();
+    let forced = preview(&world.view(), &intent("p:1"), true).unwrap();
     assert_eq!(forced.to, UnitState::Purging);
     assert_eq!(forced.ends, [format!("{} on {}", job(1), at.me.node)]);
     assert!(forced.waits_for.is_empty());
@@ -84,9 +84,9 @@ fn a_preview_says_what_the_removal_does_and_changes_nothing() {
     // What it would be refused for it is refused for; what is said is what then happens.
     let creating = reserve("q:1", "q", &at);
     world.must(|view| packages::reserve_package(view, &creating));
-    assert_eq!(preview(&world.view(), &wish("q:1"), false).unwrap_err().class, Class::InProgress);
-    assert_eq!(preview(&world.view(), &wish("r:1"), false).unwrap_err().class, Class::NotFound);
-    let removal = world.must(|view| packages::remove(view, &wish("p:1")));
+    assert_eq!(preview(&world.view(), &intent("q:1"), false).unwrap_err().class, Class::InProgress);
+    assert_eq!(preview(&world.view(), &intent("r:1"), false).unwrap_err().class, Class::NotFound);
+    let removal = world.must(|view| packages::remove(view, &intent("p:1")));
     assert_eq!((removal.state, removal.refs.holders()), (safe.to, safe.waits_for));
 }
 
@@ -222,9 +222,9 @@ fn waiting_is_over_when_the_package_goes() {
         Availability::Over { why } => why,
         other => panic!("{other:?}"),
     };
-    world.must(|view| packages::remove(view, &wish("p:1")));
+    world.must(|view| packages::remove(view, &intent("p:1")));
     assert_eq!(over("p:1"), "p:1 is being removed: removed");
-    world.must(|view| packages::force_remove_as(view, &wish("p:1"), &records::ownership::Actor::ANONYMOUS));
+    world.must(|view| packages::force_remove_as(view, &intent("p:1"), &records::ownership::Actor::ANONYMOUS));
     assert!(over("p:1").starts_with("p:1 is being removed"));
     let create = reserve("q:1", "q", &a);
     world.must(|view| packages::reserve_package(view, &create));

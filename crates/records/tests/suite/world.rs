@@ -155,11 +155,11 @@ impl World {
 
     /// Creates a package on one node, READY.
     pub fn package(&self, id: &str, coordinator: &Proc, name: &str) -> PackageRef {
-        let wish = reserve(id, name, coordinator);
-        self.must(|view| packages::reserve_package(view, &wish));
-        self.must(|view| packages::present(view, &report(&wish.unit, &wish.op, coordinator), 3));
-        self.must(|view| packages::ready(view, &wish.unit, &wish.op, 1));
-        PackageRef { unit: wish.unit, op: wish.op }
+        let intent = reserve(id, name, coordinator);
+        self.must(|view| packages::reserve_package(view, &intent));
+        self.must(|view| packages::present(view, &report(&intent.unit, &intent.op, coordinator), 3));
+        self.must(|view| packages::ready(view, &intent.unit, &intent.op, 1));
+        PackageRef { unit: intent.unit, op: intent.op }
     }
 
     /// Claims, fetches, begins uses and starts: what a node does for a job that is placed on it.
@@ -173,8 +173,8 @@ impl World {
         epoch
     }
 
-    pub fn admit(&self, wish: &Admission) -> runs::Admitted {
-        self.must(|view| runs::admit_run(view, wish))
+    pub fn admit(&self, intent: &Admission) -> runs::Admitted {
+        self.must(|view| runs::admit_run(view, intent))
     }
 }
 

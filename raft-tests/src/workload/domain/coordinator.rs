@@ -63,7 +63,7 @@ pub async fn create(session: &Session, truth: &Truth, mut chance: Chance, create
         return super::register::register(session, truth, chance, create).await;
     }
     let (digest, content) = manifest(&create.content);
-    let wish = Reserve {
+    let intent = Reserve {
         unit: create.unit.clone(),
         op: create.op.clone(),
         origin: UnitOrigin::Icp,
@@ -80,7 +80,7 @@ pub async fn create(session: &Session, truth: &Truth, mut chance: Chance, create
         .and_manifest(&digest)
         .and_request(create.request.as_deref().unwrap_or("none"));
     let reserved =
-        session.carry("package reserved", &scope, |view| packages::reserve_package(view, &wish)).await;
+        session.carry("package reserved", &scope, |view| packages::reserve_package(view, &intent)).await;
     let Ok(Reserved::Started { .. }) = reserved else { return };
     let mine = PackageRef { unit: create.unit.clone(), op: create.op.clone() };
     truth.publish(&session.me.node, &mine, &digest);

@@ -16,7 +16,7 @@ use crate::workload::env::Chance;
 
 /// Carries one register, from the reservation on.
 pub async fn register(session: &Session, truth: &Truth, mut chance: Chance, create: Create) {
-    let wish = Reserve {
+    let intent = Reserve {
         unit: create.unit.clone(),
         op: create.op.clone(),
         origin: UnitOrigin::Register,
@@ -31,7 +31,7 @@ pub async fn register(session: &Session, truth: &Truth, mut chance: Chance, crea
     };
     let scope = Scope::package(&create.unit);
     let reserved =
-        session.carry("register reserved", &scope, |view| packages::reserve_package(view, &wish)).await;
+        session.carry("register reserved", &scope, |view| packages::reserve_package(view, &intent)).await;
     let Ok(Reserved::Started { .. }) = reserved else { return };
     session.may_die(&mut chance, 5).await;
     let mine = PackageRef { unit: create.unit, op: create.op };

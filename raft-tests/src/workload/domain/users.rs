@@ -116,17 +116,17 @@ impl RunUser {
         if self.client.chance.one_in(6) {
             fingerprint.push_str("-other");
         }
-        let wish =
+        let intent =
             || Post { trigger: trigger.clone(), fingerprint: fingerprint.clone(), program: program.clone() };
         let at_once = 1 + self.client.chance.below(2);
-        self.ask(trigger, || Ask::Post(wish()), at_once - 1).await;
+        self.ask(trigger, || Ask::Post(intent()), at_once - 1).await;
     }
 
     /// Asks a dispatcher, and `others` more at the same time.
-    async fn ask(&mut self, trigger: &TriggerId, wish: impl Fn() -> Ask, others: usize) {
+    async fn ask(&mut self, trigger: &TriggerId, intent: impl Fn() -> Ask, others: usize) {
         let Some((one, other)) = self.truth.two_dispatchers(&mut self.client.chance) else { return };
         if others == 0 {
-            self.ask_one(&one, trigger, wish()).await;
+            self.ask_one(&one, trigger, intent()).await;
             return;
         }
         let second = Self {
@@ -141,8 +141,8 @@ impl RunUser {
         };
         let mut second = second;
         tokio::join!(
-            Box::pin(self.ask_one(&one, trigger, wish())),
-            Box::pin(second.ask_one(&other, trigger, wish())),
+            Box::pin(self.ask_one(&one, trigger, intent())),
+            Box::pin(second.ask_one(&other, trigger, intent())),
         );
     }
 
@@ -276,17 +276,17 @@ fn create(client: &mut Client, truth: &Truth, unit: UnitId) {
 async fn remove(client: &Client, view: &View, unit: UnitId, forced: bool) {
     let nobody = NodeRef { node: "user".into(), incarnation: 0 };
     let session = Session::of(client, nobody, 0);
-    let wish = Remove { unit, op: None, reason: "removed".into() };
+    let intent = Remove { unit, op: None, reason: "removed".into() };
     if forced {
         session
             .act(
                 "package removed by force",
                 view,
-                packages::force_remove_as(view, &wish, &records::ownership::Actor::ANONYMOUS),
+                packages::force_remove_as(view, &intent, &records::ownership::Actor::ANONYMOUS),
             )
             .await;
     } else {
-        session.act("package removed", view, packages::remove(view, &wish)).await;
+        session.act("package removed", view, packages::remove(view, &intent)).await;
     }
 }
 

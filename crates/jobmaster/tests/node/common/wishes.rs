@@ -77,26 +77,26 @@ pub async fn admit(
 ) -> Result<JobId, Failure> {
     let job = JobId::from_random(rand::random());
     let (trigger, stated) = (TriggerId::from_random(rand::random()), StatedRequest::default());
-    let wish = Admission::new(trigger, stated, job.clone(), spec.clone(), dispatcher.clone(), lease);
-    let mut scope = Scope::run(&wish.trigger).and_job(&job).and_nodes();
+    let intent = Admission::new(trigger, stated, job.clone(), spec.clone(), dispatcher.clone(), lease);
+    let mut scope = Scope::run(&intent.trigger).and_job(&job).and_nodes();
     for package in std::iter::once(&spec.program).chain(&spec.class_path) {
         scope = scope.and_key(&UnitKey::new(&package.unit));
     }
-    carry_out(kv, &scope, |view| admit_run(view, &wish)).await?;
+    carry_out(kv, &scope, |view| admit_run(view, &intent)).await?;
     Ok(job)
 }
 
 pub async fn cancel(kv: &dyn Kv, id: &JobId) -> Result<(), Failure> {
-    let wish = Cancel { job: id.clone(), reason: "cancel".into(), retention: 0, now_ms: 0 };
+    let intent = Cancel { job: id.clone(), reason: "cancel".into(), retention: 0, now_ms: 0 };
     let scope = Scope::default().and_job(id);
-    carry_out(kv, &scope, |view| request_cancel(view, &wish)).await.map(drop)
+    carry_out(kv, &scope, |view| request_cancel(view, &intent)).await.map(drop)
 }
 
 pub async fn remove(kv: &dyn Kv, unit: &UnitId, force: bool) -> Result<(), Failure> {
-    let wish = Remove { unit: unit.clone(), op: None, reason: "removed".into() };
+    let intent = Remove { unit: unit.clone(), op: None, reason: "removed".into() };
     let planner = |view: &records::View| match force {
-        true => force_remove_as(view, &wish, &Actor::ANONYMOUS),
-        false => remove_safely(view, &wish),
+        true => force_remove_as(view, &intent, &Actor::ANONYMOUS),
+        false => remove_safely(view, &intent),
     };
     carry_out(kv, &Scope::package(unit), planner).await.map(drop)
 }
