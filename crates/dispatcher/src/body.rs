@@ -31,9 +31,14 @@ pub async fn json_body(request: Request) -> Result<Bytes, RestError> {
 
 /// Reads a text body of at most `limit` bytes, in any Unicode encoding. Errors call it `what`.
 pub(crate) async fn text_body(request: Request, limit: usize, what: &str) -> Result<String, RestError> {
+    decode(&binary_body(request, limit, what).await?, what)
+}
+
+/// Like [`text_body`], for the bytes as they were sent.
+pub(crate) async fn binary_body(request: Request, limit: usize, what: &str) -> Result<Bytes, RestError> {
     check_length(request.headers(), limit)?;
     match tokio::time::timeout(UPLOAD_IDLE, axum::body::to_bytes(request.into_body(), limit)).await {
-        Ok(Ok(body)) => decode(&body, what),
+        Ok(Ok(body)) => Ok(body),
         Ok(Err(_)) => Err(RestError::new(
             StatusCode::PAYLOAD_TOO_LARGE,
             format!("{what} was truncated or is larger than {limit} bytes"),

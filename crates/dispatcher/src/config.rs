@@ -145,6 +145,9 @@ process_kit::config! {
         /// Maximum number of runs in progress in the cluster. Further submissions get 429. 0 = no limit. Several
         /// dispatchers that admit runs at the same moment can exceed it, because each may fill the remaining capacity.
         "run.queue.max" => run_queue_max: u64 = 20_000,
+        /// File with the keys that encrypt secrets, the same on all dispatchers; `metactl secret key add` creates it. It
+        /// is read again when it changes. Keep a copy apart from the backups. Empty = this dispatcher has no secrets.
+        "secrets.key-file" => secrets_key_file: PathBuf = PathBuf::new(),
         /// Maximum number of submissions that this dispatcher handles concurrently, each from its first byte until the
         /// run is stored. Further ones get 503. At least 1.
         "run.submit.concurrent" => run_submit_concurrent: u32 = 256,

@@ -6,6 +6,8 @@ pub use cluster_member::node_api::{
     DEPLOY_DEADLINE, NODE_CONNECT_TIMEOUT as NODE_CONNECT, NODE_RESPONSE_TIMEOUT as NODE_ANSWER,
 };
 pub use cluster_member::reconciler::RECONCILE_EVERY;
+pub(crate) use records::jobs::STATUS_DELAY;
+pub use records::jobs::{CLAIM_WITHIN, STEP_IN_AFTER};
 
 /// The maximum size of a JSON body, including white space and escapes.
 pub const MAX_JSON_BYTES: usize = 1 << 20;
@@ -58,15 +60,6 @@ pub const SYNC_RUN_WAIT: Duration = Duration::from_secs(600);
 /// How long the deletion of a run waits for its job to stop before it responds with 202.
 pub const CANCEL_WAIT: Duration = Duration::from_secs(20);
 
-/// How long a node has to claim a job before the job is placed again.
-pub const CLAIM_WITHIN: Duration = Duration::from_secs(2);
-
-/// How long a run's new phase or a job's first wait reason is left unwritten. Most pass sooner, and cost no write.
-pub(crate) const STATUS_DELAY: Duration = Duration::from_millis(250);
-
 /// How long a long poll relies on the watch cache before it opens a watch of its own. This bounds the delay that a
 /// stalled cache can add.
 pub(crate) const CACHED_WAIT: Duration = Duration::from_secs(1);
-
-/// How long a dispatcher waits before it places the job of another dispatcher's run.
-pub const STEP_IN_AFTER: Duration = Duration::from_secs(1);

@@ -8,7 +8,7 @@ use http::header::HOST;
 use http::uri::Authority;
 
 /// The first path segments of the dispatcher's routes and of Flink's web UI.
-const ROUTE_ROOTS: [&str; 19] = [
+const ROUTE_ROOTS: [&str; 22] = [
     "applications",
     "assets",
     "config",
@@ -22,11 +22,14 @@ const ROUTE_ROOTS: [&str; 19] = [
     "nodes",
     "openapi.json",
     "overview",
+    "quotas",
     "readyz",
     "reconcilers",
     "records",
     "run-async",
     "savepoint-disposal",
+    "secret-keys",
+    "secrets",
     "taskmanagers",
 ];
 

@@ -161,12 +161,15 @@ fn every_field_may_stand_in_the_query_and_in_the_body_under_each_of_its_names() 
         let read = body(Route::RunAsync, &format!("{{\"{name}\":{in_body}}}"));
         assert_eq!(read.as_ref(), Ok(wanted), "{name} in the body");
     }
-    // `RunRequest` does not hold the labels; `crate::labels` reads them.
-    let (in_query, in_body) = (r#"{"k":"v"}"#, r#"{"labels":{"k":"v"}}"#);
-    let pairs = Query::of_pairs([("labels".to_owned(), in_query.to_owned())]).unwrap();
-    assert_eq!(RunRequest::from_query(Route::RunAsync, &pairs), Ok(default()));
-    assert_eq!(body(Route::RunAsync, in_body), Ok(default()));
-    for name in BODY_FIELDS.iter().chain(ALIASES).filter(|name| **name != "labels") {
+    // `RunRequest` accepts a run's options, but the dispatcher reads them.
+    let options =
+        ["labels", "memory", "cpus", "timeLimit", "require", "priority", "secretEnv", "secretFiles"];
+    for name in options {
+        let pairs = Query::of_pairs([(name.to_owned(), "{}".to_owned())]).unwrap();
+        assert_eq!(RunRequest::from_query(Route::RunAsync, &pairs), Ok(default()));
+        assert_eq!(body(Route::RunAsync, &format!("{{\"{name}\":{{}}}}")), Ok(default()));
+    }
+    for name in BODY_FIELDS.iter().chain(ALIASES).filter(|name| !options.contains(name)) {
         assert!(cases.iter().any(|(of, ..)| of == name), "{name} is not tried");
     }
 }

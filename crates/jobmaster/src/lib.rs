@@ -40,6 +40,7 @@ pub use cluster_member::session::Session;
 pub use compat::*;
 pub use config::flink::FlinkTlsOptions;
 pub use config::limits::{CAUSE_BYTES, RELEASE_PAUSE};
+pub use config::resources::{CpuCount, ResourceConfig};
 pub use config::sandbox::{SandboxConfig, SandboxState};
 pub use config::{HostConfig, JobmasterConfig, NodeOptions};
 pub use engine::process::find_program;

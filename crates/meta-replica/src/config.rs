@@ -176,7 +176,12 @@ impl ReplicaOptions {
     /// Builds the policy that decides which credentials the client port accepts.
     pub(crate) fn policy(&self) -> Result<Policy, StartError> {
         let tokens = self.auth.tokens()?;
-        Ok(Policy { secured: self.security.enable, certificate_users: self.client_cert_auth, tokens })
+        Ok(Policy {
+            secured: self.security.enable,
+            certificate_users: self.client_cert_auth,
+            confines_nodes: self.security.node_identity,
+            tokens,
+        })
     }
 
     /// Validates and returns the limits on the size of one request.

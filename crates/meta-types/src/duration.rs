@@ -46,6 +46,13 @@ pub fn parse(text: &str) -> Result<Duration, DurationError> {
     }
 }
 
+/// Formats a duration in the largest unit that divides its milliseconds, such as `90m`.
+pub fn format(duration: Duration) -> String {
+    const MILLIS: [(&str, u64); 5] =
+        [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
+    crate::size::in_largest_unit(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX), &MILLIS)
+}
+
 fn term(number: &str, unit: &str) -> Result<Duration, DurationError> {
     // humantime would read `1 5s` as 15 seconds.
     if !UNITS.contains(&unit) || number.contains(char::is_whitespace) {

@@ -15,6 +15,7 @@ pub mod kv;
 pub mod limits;
 pub mod refusal;
 pub mod seams;
+pub mod size;
 pub mod txn;
 
 pub use alarm::{Alarm, AlarmKind};

@@ -15,7 +15,8 @@ use reqwest::header::HeaderValue;
 
 use crate::commands::{
     alarm, auth, backup, cluster, compact, completion, defrag, del, doctor, endpoint, get, icp, jar, job,
-    lease, member, mirror, move_leader, node, put, role, run, snapshot, token, txn, user, watch,
+    lease, member, mirror, move_leader, node, put, quota, role, run, secret, snapshot, token, txn, user,
+    watch,
 };
 use crate::context::{
     Layer, Settings,
@@ -37,7 +38,7 @@ One replica's address is enough; metactl discovers the other processes through t
   metactl --endpoints 127.0.0.1:2379 cluster status
 A context file holds the addresses, the CA and a credential.
   metactl --context admin.toml cluster status
-The run, job, jar and icp commands need only a dispatcher, and a token in METACTL_TOKEN if the cluster is secured.
+The run, job, jar, icp, secret and quota commands need only a dispatcher, and in a secured cluster a token in METACTL_TOKEN.
   metactl --dispatcher https://d1:8081 --cacert ca.crt run list";
 
 /// The heading of the global flags that select a cluster and a credential.
@@ -84,7 +85,7 @@ pub struct GlobalFlags {
     /// is enough; the others are used for failover [default: 127.0.0.1:2379]
     #[arg(long, global = true, env = "METACTL_ENDPOINTS", value_delimiter = ',', value_parser = store_endpoint, help_heading = CONNECTION)]
     endpoints: Vec<String>,
-    /// Comma-separated dispatcher URLs, tried in order. The run, job, jar and icp commands use them instead of the store.
+    /// Comma-separated dispatcher URLs, tried in order. The commands for runs, packages and secrets use them, not the store.
     #[arg(long = "dispatcher", global = true, env = "METACTL_DISPATCHER", hide_env_values = true, value_name = "URL", value_delimiter = ',', help_heading = CONNECTION)]
     dispatcher_urls: Vec<String>,
     /// CA bundle for verifying servers. If it is set, HOST:PORT addresses use TLS [default: the system's CAs]
@@ -268,6 +269,10 @@ pub enum Command {
     Jar(jar::Jar),
     #[command(subcommand)]
     Node(node::Node),
+    #[command(subcommand)]
+    Secret(secret::Secret),
+    #[command(subcommand)]
+    Quota(quota::Quota),
     #[command(subcommand)]
     Cluster(cluster::Cluster),
     Doctor(doctor::Doctor),

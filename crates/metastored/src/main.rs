@@ -82,7 +82,7 @@ fn serve(role: Role) -> anyhow::Result<()> {
             Role::Replica(boot) => roles::replica::run(&boot).await,
             Role::Dispatcher(boot) => roles::dispatcher::run(&boot).await,
             Role::Jobmaster(boot) => roles::jobmaster::run(&boot).await,
-            Role::Standalone { boot, ports } => roles::standalone::run(&boot, ports).await,
+            Role::Standalone { boot, ports } => Box::pin(roles::standalone::run(&boot, ports)).await,
             Role::Etcd { flags } => roles::etcd::run(&flags).await,
             Role::Release(role) => roles::release::run(&role).await,
             Role::Restore(_) | Role::Salvage(_) | Role::Conf { .. } | Role::Openapi => Ok(()),

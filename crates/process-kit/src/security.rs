@@ -48,6 +48,10 @@ crate::config! {
         /// Roles of certificates whose subject has no OU=metastore:ROLE, as COMMON_NAME=ROLE. The roles are replica,
         /// dispatcher, node, admin, submitter and viewer. Use the same list in every process.
         "security.roles" => roles: Vec<String> = vec![],
+        /// With security.enable, a server node may write only its own records and those of the jobs that are placed on
+        /// it. Each node then needs its own certificate, whose common name is its node.name. Use the same value in every
+        /// process.
+        "security.node-identity" => node_identity: bool = false,
         /// This process's certificate (PEM), followed by any intermediate CAs. It enables TLS on all ports and outgoing
         /// connections. All TLS files are reloaded every second; an invalid file keeps the previous one in service.
         "tls.cert-file" => cert_file: PathBuf = PathBuf::new(),
@@ -129,6 +133,7 @@ impl SecurityOptions {
             tls,
             mode: self.mode,
             is_enabled: self.enable,
+            confines_nodes: self.enable && self.node_identity,
         })
     }
 
@@ -148,12 +153,18 @@ pub struct Security {
     has_certificate: bool,
     mode: TlsMode,
     is_enabled: bool,
+    confines_nodes: bool,
 }
 
 impl Security {
     /// The value of `security.enable`.
     pub fn is_enabled(&self) -> bool {
         self.is_enabled
+    }
+
+    /// True with both `security.enable` and `security.node-identity`.
+    pub fn confines_nodes(&self) -> bool {
+        self.confines_nodes
     }
 
     /// The loaded files, if the process has a certificate.

@@ -85,6 +85,22 @@ macro_rules! rows {
         JobOutputKey("/job-output/", job: JobId, slot: String) => record::OutputTail {
             Detail, History, dispatcher: Write, node: Write, rest: Status
         }
+        /// The secrets that a job was admitted with, and on whose behalf.
+        SecretGrantKey("/job-secrets/grant/", job: JobId) => record::SecretGrant {
+            Detail, UntilDeleted, dispatcher: Write, node: Write, rest: Hidden, cached_by: [Dispatcher]
+        }
+        /// The values of a job's secrets, encrypted for the node that the job is placed on.
+        SealedSecretsKey("/job-secrets/sealed/", job: JobId) => record::SealedSecrets {
+            Detail, Session, dispatcher: Write, node: Write, rest: Hidden
+        }
+        /// A secret that runs refer to by name, encrypted under the dispatchers' key.
+        SecretKey("/run-secret/", name: String) => record::Secret {
+            Detail, UntilDeleted, dispatcher: Write, node: Deny, rest: Hidden, cached_by: [Dispatcher]
+        }
+        /// The caps on one user's runs, or with the name `*` on those of every other user.
+        QuotaKey("/run-quota/", user: String) => record::Quota {
+            Detail, UntilDeleted, dispatcher: Write, node: Deny, rest: Hidden, cached_by: [Dispatcher]
+        }
         /// Marks a job that has not ended. [`crate::index`] describes this key and the next five.
         JobLiveKey("/job-live/", job: JobId) => record::IndexEntry {
             Index, WithRecord, dispatcher: Write, node: Write, rest: Status

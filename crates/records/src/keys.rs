@@ -218,6 +218,10 @@ mod tests {
         pinned(RunIndexKey::new(&time, &"t".parse().unwrap()), "/run-index/ffffffffff00/t");
         pinned(IndexStatusKey::current(), "/job-index-status/v1");
         pinned(TokenKey::new(&"1f".into()), "/token/1f");
+        pinned(SecretKey::new(&"db".into()), "/run-secret/db");
+        pinned(SecretGrantKey::new(&job), &format!("/job-secrets/grant/{job_text}"));
+        pinned(SealedSecretsKey::new(&job), &format!("/job-secrets/sealed/{job_text}"));
+        pinned(QuotaKey::new(&"*".into()), "/run-quota/%2A");
     }
 
     #[test]

@@ -260,7 +260,7 @@ impl Scope {
         Self::nodes().and_job(job).and_all::<JobOwnerKey>()
     }
 
-    /// Selects the input of [`crate::jobs::claim_beside`]: the job, and one node's registration and drain request.
+    /// Selects the input of [`crate::jobs::claim_within`]: the job, and one node's registration and drain request.
     pub fn claim_on(job: &JobId, node: &str) -> Self {
         let scope = Self::default().and_job(job);
         scope.and_key(&NodeKey { node: node.into() }).and_key(&NodeDrainKey { node: node.into() })

@@ -41,6 +41,10 @@ pub enum ErrorCode {
     NoEntryClass,
     /// The JAR to delete does not exist.
     NoSuchJar,
+    /// The submitter has as many waiting runs as their quota allows.
+    QuotaReached,
+    /// The dispatcher has no usable `secrets.key-file`.
+    NoSecretsKey,
 }
 
 impl ErrorCode {
@@ -53,6 +57,8 @@ impl ErrorCode {
             Self::CoordinatorLost => "COORDINATOR_LOST",
             Self::NoEntryClass => "NO_ENTRY_CLASS",
             Self::NoSuchJar => "NO_SUCH_JAR",
+            Self::QuotaReached => "QUOTA_REACHED",
+            Self::NoSecretsKey => "NO_SECRETS_KEY",
         }
     }
 }

@@ -10,6 +10,7 @@ mod nodes;
 mod packages;
 mod run_request;
 mod runs;
+mod sharing;
 mod uploads;
 
 pub use error::{ErrorCode, ErrorResponse};
@@ -18,4 +19,5 @@ pub use nodes::{NodePackages, NodeRow, Nodes, ReconcilerRow, Reconcilers, Unreac
 pub use packages::{Checked, FileRow, Package, Packages, Pulled, Registered, Removal, Removed, RepairRow};
 pub use run_request::{RunRequest, Triggered};
 pub use runs::{Cancelling, ExpiredRun, JobCreator, OutputPaths, QueueStatus, RunFacts, RunGone, RunStatus};
+pub use sharing::{QuotaRow, Quotas, Reencrypted, SecretRow, Secrets};
 pub use uploads::{Begun, FileList, ListedFile, Missing, MissingFile, Received};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use process_kit::LastResult;
 use records::health::FLINK_PROBE;
 use records::packages::NodePackage;
-use records::record::{Capabilities, Node, NodeRef, Role};
+use records::record::{Capabilities, Enforcement, Node, NodeRef, Resources, Role};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -49,6 +49,14 @@ pub struct NodeRow {
     pub slots: u64,
     /// The number of free slots.
     pub free_slots: u64,
+    /// What the node's jobs may take together.
+    pub capacity: Resources,
+    /// What the jobs take that it owns or that are placed on it.
+    pub used: Resources,
+    /// The labels that runs can require: `node.labels`.
+    pub labels: BTreeMap<String, String>,
+    /// How it enforces the limits of jobs.
+    pub enforcement: Enforcement,
     /// The Metastore version that the process runs.
     pub version: String,
     /// The features that jobs and packages can require. Processes of earlier releases have none.
@@ -64,8 +72,13 @@ pub struct NodeRow {
 
 impl NodeRow {
     /// Describes the registration `of`, whose record is `node`.
-    pub fn new(of: NodeRef, node: Node, draining: bool, free_slots: u64) -> Self {
+    pub fn new(of: NodeRef, node: Node, draining: bool, used: Resources) -> Self {
         Self {
+            capacity: node.capacity(),
+            used,
+            labels: node.labels(),
+            enforcement: node.offer().enforcement,
+            free_slots: node.capacity().minus(used).slots,
             node: of.node,
             alive: true,
             draining,
@@ -76,7 +89,6 @@ impl NodeRow {
             rest_address: node.rest_address,
             node_address: node.node_address,
             slots: node.slots.into(),
-            free_slots,
             version: node.version,
             java: node.java,
             single_enable: node.single_enable,

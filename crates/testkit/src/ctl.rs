@@ -27,13 +27,14 @@ impl Ctl {
 
     /// Runs it and gives all of its output.
     pub fn run(&self, args: &[&str]) -> Output {
-        Command::new(binaries::path("metactl"))
-            .arg("--endpoints")
-            .arg(&self.endpoints)
-            .args(args)
-            .env("METACTL_CONTEXT", &self.context)
-            .output()
-            .expect("metactl can be started")
+        self.command(args).output().expect("metactl can be started")
+    }
+
+    /// Returns the command without running it.
+    pub fn command(&self, args: &[&str]) -> Command {
+        let mut command = Command::new(binaries::path("metactl"));
+        command.arg("--endpoints").arg(&self.endpoints).args(args).env("METACTL_CONTEXT", &self.context);
+        command
     }
 
     /// Runs it, wants exit code 0, gives stdout without the last line end.

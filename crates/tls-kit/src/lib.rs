@@ -13,7 +13,7 @@
 //! | `accept`, `connect`, `java` | the two sides of a handshake; the loaded files as Java key stores |
 //! | `stream`, `verify` | an established connection; verification of the other side's certificate |
 //! | `source`, `chain` | the loaded files and their reloading; the search for a path to a CA |
-//! | `pki` | issuing CAs, certificates and CRLs |
+//! | `pki`, `secrets` | issuing CAs, certificates and CRLs; encrypting secrets at rest and for one recipient |
 //! | `material` | parsing and validating key pairs, CA bundles and CRLs |
 //! | `constraints` | what each certificate in a path must satisfy |
 //! | `options`, `protocol`, `identity`, `file` | settings; versions and cipher suites; subjects and roles; PEM files |
@@ -34,6 +34,7 @@ mod material;
 mod options;
 pub mod pki;
 mod protocol;
+pub mod secrets;
 mod source;
 mod stream;
 mod verify;

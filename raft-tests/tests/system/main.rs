@@ -11,6 +11,7 @@ mod rounds;
 mod run_cases;
 mod run_deletes;
 mod run_faults;
+mod shared_cluster;
 mod simulation;
 mod store_faults;
 mod workload;

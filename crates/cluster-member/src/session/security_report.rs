@@ -23,7 +23,7 @@ pub fn security_status(security: &Security) -> SecurityStatus {
         Some(end.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs().cast_signed())
     };
     let mut status = SecurityStatus::default();
-    status.secured = security.is_enabled();
+    (status.secured, status.node_identity) = (security.is_enabled(), security.confines_nodes());
     status.tls = security.mode().map(|mode| mode.plain());
     (status.certificate_expires, status.ca_expires) = (first(false), first(true));
     status

@@ -1,4 +1,4 @@
-// Sends the forms that submit a run and create a package, with the progress of their uploads.
+// Sends the forms that submit a run, create a package, put a secret and set a quota, with the progress of their uploads.
 
 import { parsePairs, splitArguments } from "./arguments.js";
 import { closest, find, formatBytes, messageOf, navigate } from "./dom.js";
@@ -15,6 +15,8 @@ export function startForms() {
     if (!(form instanceof HTMLFormElement)) return;
     if (form.id === "submit-run") send(form, submitRun);
     if (form.id === "create-package") send(form, createPackage);
+    if (form.id === "put-secret") send(form, putSecret);
+    if (form.id === "set-quota") send(form, setQuota);
   });
   document.addEventListener("change", (event) => {
     const select = closest(event, "select[name=jarId]");
@@ -86,6 +88,13 @@ function runRequest(form) {
     programArgsList: edited("arguments", original.programArgsList, splitArguments),
     packages: text("packages")?.split(/[\s,]+/).filter(Boolean),
     labels: edited("labels", original.labels, (lines) => parsePairs("Labels", lines)),
+    memory: text("memory"),
+    cpus: text("cpus"),
+    timeLimit: text("timeLimit"),
+    priority: text("priority"),
+    require: parsePairs("Required of the node", control(form, "require").value),
+    secretEnv: parsePairs("Secret variables", control(form, "secretEnv").value),
+    secretFiles: parsePairs("Secret files", control(form, "secretFiles").value),
     entryClass: text("entryClass"),
     parallelism: text("parallelism") && Number(text("parallelism")),
     savepointPath: text("savepointPath"),
@@ -150,4 +159,32 @@ async function createPackage(form) {
   if (/(^|\/)\.{0,2}(\/|$)/.test(id)) throw new Error("The name and the version need a letter or a digit.");
   await call("PUT", `${root}/icp/${id}?nodes=${control(form, "nodes").value}`, body, showProgress);
   navigate(`${root}/ui/packages/${id}`, "The package is ready.");
+}
+
+/**
+ * Returns a field's value as one segment of a path. A browser would resolve one that has only dots.
+ * @param {HTMLFormElement} form
+ * @param {string} name
+ */
+function segment(form, name) {
+  const text = control(form, name).value.trim();
+  if (/^\.*$/.test(text)) throw new Error(`The ${name} needs a letter or a digit.`);
+  return encodeURIComponent(text);
+}
+
+/** @param {HTMLFormElement} form */
+async function putSecret(form) {
+  const allow = control(form, "allow").value.trim();
+  const query = allow && `?allow=${encodeURIComponent(allow)}`;
+  await call("PUT", `${root}/secrets/${segment(form, "name")}${query}`, control(form, "value").value);
+  form.reset();
+  navigate(`${root}/ui/secrets`, "The secret is stored.");
+}
+
+/** @param {HTMLFormElement} form */
+async function setQuota(form) {
+  const text = (/** @type {string} */ name) => control(form, name).value.trim() || undefined;
+  const caps = { memory: text("memory"), cpus: text("cpus"), waiting: text("waiting") && Number(text("waiting")) };
+  await call("PUT", `${root}/quotas/${segment(form, "user")}`, JSON.stringify(caps));
+  navigate(`${root}/ui/quotas`, "The quota is set.");
 }

@@ -151,7 +151,7 @@ step("a viewer sees the run, but no button and no argument", async () => {
   await logIn(viewer.page, `${cluster.url}/ui/runs/${encodeURIComponent(TRIGGER)}`, tokens.guest);
   assert.equal(await viewer.page.locator("h1").textContent(), TRIGGER);
   assert.doesNotMatch(await viewer.page.locator("#request").textContent(), /tick/);
-  for (const route of [`runs/${encodeURIComponent(TRIGGER)}`, "", "runs", "packages", "packages/lib/1.0.0", "jars", "nodes"]) {
+  for (const route of [`runs/${encodeURIComponent(TRIGGER)}`, "", "runs", "packages", "packages/lib/1.0.0", "jars", "nodes", "quotas", "secrets"]) {
     await viewer.page.goto(`${cluster.url}/ui/${route}`);
     const offered = viewer.page.locator("[data-method], [href*='/submit'], [href*='/create-'], [href*='/store']");
     assert.equal(await offered.count(), 0, route);
@@ -243,6 +243,40 @@ step("64 MiB of output stay out of the page", async () => {
   await button("Follow").click();
   await see("#output-text", "end of the flood");
   assert.equal(await page.evaluate(() => window.longest), 64 * 1024);
+});
+
+step("a quota and a secret apply to a run with resources", async () => {
+  await open("quotas");
+  await field("cpus").fill("1.5");
+  await button("Set quota").click();
+  await see("#quotas", "0 of 1.5");
+  await audit(page, "quotas");
+
+  await open("submit");
+  await field("jarId").selectOption({ index: 1 });
+  await page.getByText("More options").click();
+  await page.getByText("Resources and secrets").click();
+  const fields = { triggerId: "shared", arguments: "tick", memory: "256MiB", cpus: "0.5", priority: "70", secretEnv: "DB=db" };
+  for (const [name, value] of Object.entries(fields)) await field(name).fill(value);
+  await button("Submit").click();
+  await see("#callout", "secret db does not exist");
+  await see("#request", "256MiB");
+
+  await open("secrets");
+  await field("name").fill("db");
+  await field("value").fill(MARKUP);
+  await button("Store secret").click();
+  await see("#secret-db", "root");
+  await audit(page, "secrets");
+  await open("runs/shared");
+  await see("#output-text", "attempt 1 got [tick]");
+  await open("nodes");
+  await see("#live", "0.5 of");
+  await open("quotas");
+  await see("#quotas", "0.5 of 1.5");
+  await confirm("Delete");
+  await see(".empty", "No quota");
+  await cluster.metactl("run", "cancel", "shared");
 });
 
 step("a node is drained", async () => {

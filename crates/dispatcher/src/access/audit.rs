@@ -14,7 +14,7 @@ use super::denial::Denial;
 use crate::services::created::Created;
 
 /// The query parameters that are logged. Others may hold program arguments or credentials.
-const LOGGED_PARAMETERS: [&str; 6] = ["dry-run", "force", "from", "mode", "node", "repair"];
+const LOGGED_PARAMETERS: [&str; 7] = ["allow", "dry-run", "force", "from", "mode", "node", "repair"];
 
 /// The fields of a request that the audit log records.
 #[derive(Debug, Clone)]

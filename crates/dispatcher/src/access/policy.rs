@@ -28,6 +28,7 @@ pub(super) enum Object {
     Job,
     Jar,
     Package,
+    Secret,
     /// A package that the request creates if it does not exist.
     NewPackage,
 }
@@ -99,6 +100,7 @@ const READS: &[&str] = &[
     "/nodes/{node}/icp",
     "/openapi.json",
     "/overview",
+    "/quotas",
     "/records",
     "/records/changes",
     "/records/job-ids",
@@ -109,6 +111,7 @@ const READS: &[&str] = &[
     "/run-async/{triggerid}",
     "/run-async/{triggerid}/history",
     "/savepoint-disposal/{triggerid}",
+    "/secrets",
     "/taskmanagers",
     "/taskmanagers/metrics",
     "/taskmanagers/{taskmanagerid}",
@@ -168,6 +171,7 @@ fn change(method: &Method, route: &str) -> Access {
         | ("POST", "/jobs/{jobid}/checkpoints" | "/jobs/{jobid}/savepoints" | "/jobs/{jobid}/stop")
         | ("POST", "/jobs/{jobid}/coordinators/{operatorid}")
         | ("PUT", "/jobs/{jobid}/resource-requirements") => Access::Owner(Object::Job),
+        ("PUT" | "DELETE", "/secrets/{name}") => Access::Owner(Object::Secret),
         ("PUT", "/icp/{name}/{version}") => Access::Owner(Object::NewPackage),
         ("DELETE", "/icp/{name}/{version}")
         | ("PUT", "/icp/{name}/{version}/files/{digest}")
@@ -191,7 +195,9 @@ fn is_web_file(path: &str) -> bool {
 pub(super) fn is_ambiguous(route: Option<&str>, path: &str) -> bool {
     // These paths are never forwarded, and their ids may contain any character.
     let is_local = route.is_some_and(|route| {
-        ["/run-async", "/jars", "/icp", "/nodes", "/ui"].iter().any(|root| route.starts_with(root))
+        ["/run-async", "/jars", "/icp", "/nodes", "/quotas", "/secrets", "/ui"]
+            .iter()
+            .any(|root| route.starts_with(root))
     });
     let is_odd = |segment: &str| {
         let decoded = percent_decode_str(segment).decode_utf8_lossy();

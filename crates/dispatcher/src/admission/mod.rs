@@ -5,6 +5,7 @@
 
 pub(crate) mod fields;
 mod repeats;
+mod sharing;
 pub(crate) mod submission;
 pub(crate) mod warnings;
 
@@ -25,9 +26,10 @@ use records::record::{
     Capabilities, Engine, Jar, JobSpec, OnLostStore, PackageRef, RestartStrategy, RunOptions, StatedRequest,
 };
 use records::runs::{self, Admission, Admitted, Lookup, find_admitted};
-use records::{Class, Failure, JobId, Scope, TriggerId, View};
+use records::{Class, Failure, JobId, Scope, TriggerId, View, quotas};
 use rest_model::ErrorCode;
 
+use crate::admission::sharing::{Submitter, user_of};
 use crate::admission::submission::{AdmissionRequest, Submission};
 #[doc(hidden)]
 #[allow(deprecated)]
@@ -104,7 +106,7 @@ async fn admit_or_find(
     let Origin { actor, options, .. } = *origin;
     let Submission { trigger, mut stated, jar } = submission;
     let trigger = trigger.unwrap_or_else(|| TriggerId::from_random(rand::random()));
-    let preflight = Preflight::read(app, &trigger, stated.jar_id.as_deref()).await?;
+    let preflight = Preflight::read(app, &trigger, stated.jar_id.as_deref(), actor).await?;
     stated.jar_digest = match &jar {
         Some(file) => Some(file.digest.clone()),
         None => preflight.jar.as_ref().map(|jar| jar.digest.clone()),
@@ -120,6 +122,9 @@ async fn admit_or_find(
     app.queue.quota.check(&*app.kv).await.inspect_err(|_| app.metrics.run("limited"))?;
     // Validate before an attached JAR is stored.
     let settings = Settings::of(app, &stated)?;
+    let submitter = Submitter::new(&preflight.view, actor);
+    submitter.check_resources(options, settings.engine, settings.parallelism)?;
+    submitter.check_secrets(app, options, stated.flink_configuration.as_ref(), settings.engine).await?;
     if let Some(job) = &stated.job_id {
         check_stated_id(app, actor, job).await?;
     }
@@ -135,11 +140,20 @@ async fn admit_or_find(
         Engine::Flink => Capabilities::default(),
     };
     let spec = job_spec(&stated, program, class_path, settings);
-    let admitted = match acquire_permit(app, &trigger, &stated, &preflight.counted, origin).await {
-        Ok(Queued::Permit(_permit)) => commit_admission(app, &trigger, stated, spec, &requires, origin).await,
-        Ok(Queued::Earlier(earlier)) => Ok(earlier),
-        Err(error) => Err(error),
-    };
+    let admitted = async {
+        let _turn =
+            if submitter.has_waiting_cap() { Some(app.queue.turn_of(user_of(actor)).await) } else { None };
+        if let Err(error) = submitter.check_waiting(app).await {
+            // The run that fills the quota may be an equal one that was admitted in the meantime.
+            let view = app.fresh(Scope::run(&trigger)).await?;
+            return find_admitted(&view, Lookup::new(&trigger, &stated, options, actor))?.ok_or(error);
+        }
+        match acquire_permit(app, &trigger, &stated, &preflight.counted, origin).await? {
+            Queued::Permit(_permit) => commit_admission(app, &trigger, stated, spec, &requires, origin).await,
+            Queued::Earlier(earlier) => Ok(earlier),
+        }
+    }
+    .await;
     remove_unused_upload(app, private, &admitted).await;
     let admitted = admitted?;
     app.metrics.run(if admitted.new { "accepted" } else { "repeated" });
@@ -165,7 +179,7 @@ fn check_size(stated: &StatedRequest) -> Result<(), RestError> {
 
 /// The records that admission reads first, at one revision.
 struct Preflight {
-    /// The run and its token.
+    /// The run, its token and the submitter's quota.
     view: View,
     /// The JAR that the request names.
     jar: Option<Jar>,
@@ -174,9 +188,14 @@ struct Preflight {
 }
 
 impl Preflight {
-    async fn read(app: &AppState, trigger: &TriggerId, jar_id: Option<&str>) -> Result<Self, ApiError> {
+    async fn read(
+        app: &AppState,
+        trigger: &TriggerId,
+        jar_id: Option<&str>,
+        actor: &Actor,
+    ) -> Result<Self, ApiError> {
         let key = jar_id.map(|id| JarKey { jar: id.to_owned() });
-        let scope = Scope::run(trigger);
+        let scope = quotas::and_user(Scope::run(trigger), user_of(actor));
         let scope = key.iter().fold(scope, |scope, key| scope.and_key(key));
         let owners = KeyRange::prefix(RunOwnerKey::PREFIX);
         let returned = app.queue.returned();
@@ -210,7 +229,7 @@ async fn acquire_permit<'a>(
     let count_again = async {
         let _turn = app.queue.turn().await;
         loop {
-            let preflight = Preflight::read(app, trigger, None).await?;
+            let preflight = Preflight::read(app, trigger, None, origin.actor).await?;
             origin.actor.check_run(&preflight.view, trigger).map_err(not_owner)?;
             let lookup = Lookup::new(trigger, stated, origin.options, origin.actor);
             if let Some(earlier) = find_admitted(&preflight.view, lookup)? {

@@ -10,7 +10,9 @@ mod long_list;
 pub(crate) mod openapi;
 pub(crate) mod packages;
 pub(crate) mod paging;
+pub(crate) mod quotas;
 #[doc(alias = "WebSubmissionExtension")]
 pub(crate) mod router;
 pub(crate) mod run_async;
+pub(crate) mod secrets;
 pub(crate) mod settings;

@@ -65,6 +65,8 @@ fn routes() -> Router<AppState> {
         .route("/ui/create-package", get(pages::create_package::show))
         .route("/ui/nodes", get(pages::nodes::show))
         .route("/ui/nodes/{node}", get(pages::node::show))
+        .route("/ui/quotas", get(pages::quotas::show))
+        .route("/ui/secrets", get(pages::secrets::show))
         .route("/ui/store", get(store::keys::show))
         .route("/ui/store/key", get(store::versions::show))
         .route("/ui/store/leases", get(store::leases::show))

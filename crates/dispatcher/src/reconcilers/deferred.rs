@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::limits::{RECONCILE_EVERY, STATUS_DELAY};
 
 /// Lets deadlines share a round, and keeps the loop from spinning while it skips rounds for lack of a session.
-const MIN_PAUSE: Duration = Duration::from_millis(25);
+pub(super) const MIN_PAUSE: Duration = Duration::from_millis(25);
 
 /// The records with a postponed write.
 pub(super) struct Deferred<K> {

@@ -1,25 +1,49 @@
 //! Commits the steps that a round of placement has planned. A burst can affect thousands of jobs, and a free slot is
 //! idle until its job is placed, so the steps share transactions.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
 
-use meta_client::{Commit, Stored, commit};
+use meta_client::{Commit, commit};
 use meta_types::Revision;
 use process_kit::RoundReport;
-use records::jobs::{Driven, Step};
-use records::keys::JobKey;
-use records::record::Job;
-use records::{JobId, Steps, View};
+use records::jobs::{Driven, Planned};
+use records::keys::{JobKey, QuotaKey};
+use records::quotas::Fences;
+use records::{Steps, View};
 
 use crate::error::ApiError;
 use crate::reconcilers::runner::skip_record;
 use crate::state::AppState;
 
-/// One job's step.
-pub(super) struct Planned {
-    pub id: JobId,
-    pub job: Arc<Stored<Job>>,
-    pub step: Step,
+/// The steps of one transaction.
+#[derive(Default)]
+struct Batch {
+    writes: Steps,
+    /// The quotas whose fences it contains.
+    quotas: BTreeSet<QuotaKey>,
+}
+
+impl Batch {
+    /// Adds a step, unless the transaction would be too large.
+    fn add(&mut self, view: &View, fences: &Fences, planned: &Planned) -> bool {
+        let quota = planned.quota.as_ref().filter(|key| !self.quotas.contains(key));
+        let writes =
+            planned.step.writes.clone().and(quota.map(|key| fences.steps(view, key)).unwrap_or_default());
+        let fits = self.writes.is_empty() || self.writes.has_room_for(&writes);
+        if fits {
+            self.writes = std::mem::take(&mut self.writes).and(writes);
+            self.quotas.extend(quota.cloned());
+        }
+        fits
+    }
+
+    async fn commit(self, app: &AppState, view: &View, fences: &mut Fences) -> Result<Commit, ApiError> {
+        let outcome = commit(&*app.kv, self.writes.answer(()).txn(), view.revision()).await?;
+        if let Commit::Done(revision) = outcome {
+            self.quotas.iter().for_each(|key| fences.committed(key, revision));
+        }
+        Ok(outcome)
+    }
 }
 
 /// Commits steps that were planned on `view`, in order, and returns the revision of the last transaction. The steps of
@@ -30,16 +54,14 @@ pub(super) async fn commit_all(
     steps: Vec<Planned>,
     report: &mut RoundReport,
 ) -> Result<Option<Revision>, ApiError> {
-    let (mut steps, mut last) = (steps.into_iter().peekable(), None);
-    while let Some(first) = steps.next() {
-        let mut batch = first.step.writes.clone();
-        let mut members = vec![first];
-        while let Some(next) = steps.next_if(|next| batch.has_room_for(&next.step.writes)) {
-            batch = batch.and(next.step.writes.clone());
-            members.push(next);
-        }
-        if members.len() > 1 {
-            match write(app, view, batch).await {
+    let (mut rest, mut fences, mut last) = (&steps[..], Fences::default(), None);
+    while !rest.is_empty() {
+        let mut batch = Batch::default();
+        let count = rest.iter().take_while(|planned| batch.add(view, &fences, planned)).count();
+        let members;
+        (members, rest) = rest.split_at(count);
+        if count > 1 {
+            match batch.commit(app, view, &mut fences).await {
                 Ok(Commit::Done(revision)) => {
                     members.iter().for_each(|planned| log(app, planned, report));
                     last = Some(revision);
@@ -50,9 +72,11 @@ pub(super) async fn commit_all(
             }
         }
         for planned in members {
-            match write(app, view, planned.step.writes.clone()).await {
+            let mut alone = Batch::default();
+            alone.add(view, &fences, planned);
+            match alone.commit(app, view, &mut fences).await {
                 Ok(Commit::Done(revision)) => {
-                    log(app, &planned, report);
+                    log(app, planned, report);
                     last = Some(revision);
                 }
                 Ok(Commit::Conflict) => {}
@@ -63,13 +87,8 @@ pub(super) async fn commit_all(
     Ok(last)
 }
 
-async fn write(app: &AppState, view: &View, writes: Steps) -> Result<Commit, ApiError> {
-    let plan = writes.answer(());
-    Ok(commit(&*app.kv, plan.txn(), view.revision()).await?)
-}
-
 /// Logs and counts a committed step.
-fn log(app: &AppState, Planned { id, job, step }: &Planned, report: &mut RoundReport) {
+fn log(app: &AppState, Planned { id, job, step, .. }: &Planned, report: &mut RoundReport) {
     let (trigger, me) = (&job.trigger, &app.options.node_name);
     let kind = match &step.driven {
         Driven::Placed(node) => {

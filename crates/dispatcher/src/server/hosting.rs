@@ -104,7 +104,9 @@ fn record(options: &DispatcherOptions, advertised: &str) -> Node {
         extra: Default::default(),
     };
     node.set_rest_url(advertised);
-    node.advertise(Capability::PLACEMENT);
-    node.advertise(Capability::INDEXES);
+    for capability in [Capability::PLACEMENT, Capability::INDEXES, Capability::RESOURCES, Capability::SECRETS]
+    {
+        node.advertise(capability);
+    }
     node
 }

@@ -43,6 +43,7 @@ use crate::state::live::start_cache;
 use crate::state::metrics::DispatcherMetrics;
 use crate::state::retention::{Retention, Retentions};
 use crate::state::run_queue::RunQueue;
+use crate::state::secret_keys::SecretKeys;
 
 /// The reason why a dispatcher failed to start.
 #[derive(Debug, Error)]
@@ -104,7 +105,7 @@ impl Dispatcher {
         host: HostConfig,
         shutdown: Shutdown,
     ) -> Result<Self, StartError> {
-        Self::start_on(None, kv, options, host, shutdown).await
+        Box::pin(Self::start_on(None, kv, options, host, shutdown)).await
     }
 
     /// Like [`Self::start`]. A dispatcher that hosts no JobMasters holds `directory` while it runs, so that its lease
@@ -167,6 +168,9 @@ fn prepare(
     options.restart.check().map_err(|rejection| StartError::Options(rejection.text))?;
     records::jobs::on_lost_store(&Default::default(), &options.on_lost_store)
         .map_err(|rejection| StartError::Options(rejection.text))?;
+    if !options.secrets_key_file.as_os_str().is_empty() {
+        SecretKeys::read(&options.secrets_key_file).ring().map_err(StartError::Options)?;
+    }
     let invalid = |error: ConfigError| StartError::Options(error.to_string());
     let flink = host.flink_cluster().map_err(invalid)?;
     if !host.security.enable {

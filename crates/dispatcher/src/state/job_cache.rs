@@ -1,13 +1,13 @@
 //! Caches parsed job records for responses about all live jobs. Of ten thousand jobs, few change between two requests.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use meta_client::Stored;
-use records::jobs::{JobView, NodeSlots, count_slots, jobs_among};
+use records::jobs::{JobView, NodeLoad, NodeSlots, count_load, count_slots, jobs_among};
 use records::keys::JobKey;
 use records::record::{Job, NodeRef};
-use records::{JobId, Parsed, Rejection, View};
+use records::{JobId, Parsed, Rejection, View, quotas};
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 
 /// The parsed jobs of one view.
@@ -15,12 +15,36 @@ use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 pub struct JobSnapshot {
     view: View,
     jobs: Parsed<JobKey>,
+    /// The user of each job that has not started, and the number of such jobs of each user.
+    waiting: HashMap<JobId, String>,
+    waiting_by_user: HashMap<String, u64>,
 }
 
 impl JobSnapshot {
     fn update(&mut self, view: View) {
-        self.jobs.update(&view);
+        for key in self.jobs.update(&view) {
+            if let Some(count) =
+                self.waiting.remove(&key.job).and_then(|user| self.waiting_by_user.get_mut(&user))
+            {
+                *count -= 1;
+            }
+            if let Some(job) = self.jobs.get(&key).filter(|job| quotas::is_waiting(job)) {
+                let user = quotas::user_of(job).to_owned();
+                *self.waiting_by_user.entry(user.clone()).or_default() += 1;
+                self.waiting.insert(key.job, user);
+            }
+        }
         self.view = view;
+    }
+
+    /// Returns the number of a user's runs that have not started.
+    pub(crate) fn waiting_runs(&self, user: &str) -> u64 {
+        self.waiting_by_user.get(user).copied().unwrap_or(0)
+    }
+
+    /// Counts the capacity and the load of every live server node.
+    pub(crate) fn load(&self) -> Result<BTreeMap<NodeRef, NodeLoad>, Rejection> {
+        count_load(&self.view, self.iter().map(|(id, job)| (id, &job.value)))
     }
 
     /// Returns the view that the jobs were parsed from. It also has the nodes, owners and cancel requests.

@@ -10,6 +10,7 @@ pub(crate) mod quota;
 pub(crate) mod reader;
 pub(crate) mod retention;
 pub(crate) mod run_queue;
+pub(crate) mod secret_keys;
 
 use std::sync::Arc;
 

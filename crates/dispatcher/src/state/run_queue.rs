@@ -22,6 +22,8 @@ pub struct RunQueue {
     limit: u64,
     permits: watch::Sender<Permits>,
     turn: Mutex<()>,
+    /// Serializes the admissions of each user whose waiting runs are capped. Users share them by a hash.
+    user_turns: [Mutex<()>; 16],
     /// The other limit on new runs.
     pub(crate) quota: Quota,
 }
@@ -46,6 +48,7 @@ impl RunQueue {
             limit,
             permits: watch::Sender::new(Permits::default()),
             turn: Mutex::new(()),
+            user_turns: Default::default(),
             quota: Quota::default(),
         }
     }
@@ -75,6 +78,11 @@ impl RunQueue {
     /// Serializes the requests that got no permit and must count again.
     pub async fn turn(&self) -> MutexGuard<'_, ()> {
         self.turn.lock().await
+    }
+
+    /// Waits until no other run of this user is being counted and stored.
+    pub(crate) async fn turn_of(&self, user: &str) -> MutexGuard<'_, ()> {
+        self.user_turns[user.bytes().map(usize::from).sum::<usize>() % self.user_turns.len()].lock().await
     }
 
     /// Waits until a permit is returned after this count.

@@ -1,9 +1,10 @@
 //! Authorizes requests to the node port of a secured cluster by the client's certificate.
 //!
-//! Nodes trust each other: any node can read every package and all job output, and create a package in any user's name.
+//! Any node can read every package and create one in any user's name. Without `security.node-identity`, it can also
+//! read all job output.
 //! Callers check the server's role when they connect, so a revoked server keeps its open connections until they close.
 
-use axum::extract::Request;
+use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
@@ -18,10 +19,12 @@ use crate::api::error::ApiError;
 pub(crate) const LISTENER: &str = "node";
 
 /// Serves probes to every client, `/metrics` to every role, and all other paths to dispatchers and nodes.
-pub(crate) async fn authorize(request: Request, next: Next) -> Response {
+pub(crate) async fn authorize(State(confines_nodes): State<bool>, request: Request, next: Next) -> Response {
     let roles = match request.uri().path() {
         "/livez" | "/readyz" => return next.run(request).await,
         "/metrics" => &Role::ALL[..],
+        // Output can contain a secret.
+        path if confines_nodes && path.starts_with("/jobs/") => &[Role::Dispatcher],
         _ => MEMBER_ROLES,
     };
     let peer = request.extensions().get::<Peer>().cloned().unwrap_or_default();

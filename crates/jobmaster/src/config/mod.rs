@@ -2,6 +2,7 @@
 
 pub(crate) mod flink;
 pub(crate) mod limits;
+pub(crate) mod resources;
 pub(crate) mod sandbox;
 
 use std::ffi::OsString;
@@ -18,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::flink::{FlinkSettings, FlinkTlsOptions};
 use crate::config::limits::{LAST_WRITES, SAY_STOPPING};
+use crate::config::resources::ResourceConfig;
 use crate::config::sandbox::{SandboxConfig, SandboxState};
 use crate::guard::logs::STREAM_LIMIT_BYTES;
 use crate::guard::spec::{Isolation, Limits};
@@ -28,7 +30,7 @@ const AUTO_ISOLATION: &str = "auto";
 process_kit::config! {
     /// Configuration that JobMaster processes share with dispatchers that host JobMasters.
     pub struct HostConfig {
-        include { security: process_kit::security::SecurityOptions, sandbox: SandboxConfig, flink_tls: FlinkTlsOptions }
+        include { security: process_kit::security::SecurityOptions, sandbox: SandboxConfig, resources: ResourceConfig, flink_tls: FlinkTlsOptions }
         /// Directory for this node's packages, job attempts and job output. Each process needs its own. The path must
         /// not contain a colon. A dispatcher that runs no jobs keeps only its lock and boot id here.
         "work-dir" => work_dir: PathBuf = PathBuf::from("work"),
@@ -45,9 +47,9 @@ process_kit::config! {
         /// How a job's processes are contained: "namespace" (a PID namespace; needs root), "user-namespace",
         /// "subreaper" (needs no privilege), or "auto" for the first of these that works. Only "auto" falls back.
         "engine.process.isolation" => isolation: String = AUTO_ISOLATION.to_owned(),
-        /// Memory of all processes of a job together; a job that exceeds it is killed. A control group enforces it
-        /// where the node can create one. Otherwise usage is sampled every 100 ms. The JVM's default heap is a quarter
-        /// of it.
+        /// Memory limit of a job that states none, and the most that one may state. It is not reserved. A control group
+        /// enforces it where the node can create one. Otherwise usage is sampled every 100 ms. The JVM's default heap
+        /// is a quarter of it.
         "engine.process.limits.memory" => limit_memory: Option<ByteSize> = None,
         /// Maximum processes and threads of a job. Where the node cannot create a control group, it is an rlimit that
         /// counts all processes of the job's user and does not apply to root.
@@ -272,6 +274,7 @@ impl NodeOptions {
         self.created_by()?;
         self.required_isolation()?;
         self.host.sandbox.check()?;
+        self.host.resources.labels()?;
         FlinkSettings::of(&self.host)?;
         // One lost renewal must not kill every job, and the margin must cover clock drift.
         let needed = self.host.keep_alive * 2 + self.host.lease_margin;

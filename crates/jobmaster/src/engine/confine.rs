@@ -33,12 +33,17 @@ fn flink_paths(program: &Path) -> Vec<PathBuf> {
 }
 
 impl Start<'_> {
-    /// Writes the attempt's sandbox, if the node has one. Every file that the program reads must exist by now.
+    /// Writes the attempt's secret files and its sandbox. Every other file that the program reads must exist by now.
     pub(super) fn confine(&self, spec: &mut Spec) -> Result<(), LaunchError> {
+        self.write_secret_files()?;
+        self.write_sandbox(spec)?;
+        self.link_secret_files()
+    }
+
+    fn write_sandbox(&self, spec: &mut Spec) -> Result<(), LaunchError> {
         let Some(level) = &self.options.sandbox.level else { return Ok(()) };
         let is_client = spec.submits;
         let failed = |reason: String| {
-            self.dir.remove_launch_files();
             let text = format!("node {} failed to prepare the job's sandbox: {reason}", self.options.name);
             let exit = failure("CANNOT_START", text);
             if is_client { LaunchError::Flink(exit) } else { LaunchError::Java(exit) }
@@ -60,8 +65,7 @@ impl Start<'_> {
             self.remove_copied_secrets(&sandbox, &configuration(&program))
                 .map_err(|e| failed(e.to_string()))?;
         }
-        let mut files =
-            [OPTIONS_FILE, MERGED_JAR, PRIVATE_CONFIGURATION].map(|name| self.dir.path().join(name)).to_vec();
+        let mut files = [OPTIONS_FILE, MERGED_JAR].map(|name| self.dir.path().join(name)).to_vec();
         files.push(self.dir.launch_dir());
         let written = sandbox.prepare(spec, &packages, &files).and_then(|plan| self.dir.write_sandbox(&plan));
         written.map_err(|error| failed(error.to_string()))

@@ -10,6 +10,7 @@ use records::record::Exit;
 use super::heap::max_heap_option;
 use super::process::{LaunchError, Start, find_program};
 use super::{failure, locale};
+use crate::config::resources::host_memory;
 use crate::guard::spec::Spec;
 use crate::sandbox::inherited_variables;
 
@@ -23,11 +24,14 @@ const JVM_OPTION_VARIABLES: [&str; 2] = ["JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS"
 impl Start<'_> {
     /// Returns the JVM options of engine `process`.
     pub(super) fn jvm_options(&self) -> Result<Vec<String>, LaunchError> {
-        let limit = self.options.limits().memory_bytes.filter(|limit| *limit < host_memory());
+        let limit = self.limits().memory_bytes.filter(|limit| *limit < host_memory());
         let mut options = Vec::new();
         if let Some(limit) = limit {
             options.extend(max_heap_option(limit, &self.all_jvm_options()?));
         }
+        // Without a control group, the JVM would size its thread pools by the host's CPUs.
+        let cpus = self.job.options().cpus.map(|cpus| cpus.millis().div_ceil(1000));
+        options.extend(cpus.map(|count| format!("-XX:ActiveProcessorCount={count}")));
         options.extend(self.run_options(&self.options.host.java, |_| false)?);
         Ok(options)
     }
@@ -124,9 +128,4 @@ fn quoted(argument: &str) -> String {
     let escaped =
         argument.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n").replace('\r', r"\r");
     format!("\"{escaped}\"")
-}
-
-fn host_memory() -> u64 {
-    let info = rustix::system::sysinfo();
-    u64::try_from(u128::from(info.totalram) * u128::from(info.mem_unit)).unwrap_or(u64::MAX)
 }

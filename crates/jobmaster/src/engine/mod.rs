@@ -7,6 +7,7 @@ mod java;
 mod launch;
 mod locale;
 pub mod process;
+pub(crate) mod secrets;
 
 use records::record::{Exit, RestoreMode};
 

@@ -9,9 +9,10 @@ use cluster_member::CreatedBy;
 use icp_store::PackageStore;
 use process_kit::ByteSize;
 use records::JobId;
-use records::record::{Exit, Job, PackageRef};
+use records::record::{Exit, Job, Memory, PackageRef};
 
 use super::java::{CommandError, JavaCommand, missing_entries_hint};
+use super::secrets::Secrets;
 use super::{failure, restore_mode_name};
 use crate::config::NodeOptions;
 use crate::config::limits::{ALIVE_AFTER, CAUSE_BYTES, CAUSE_LINES, CREATED_POLL, CREATED_POLL_MAX};
@@ -38,6 +39,8 @@ pub struct Start<'a> {
     pub epoch: i64,
     /// The attempt's directory.
     pub dir: &'a AttemptDir,
+    /// The values of the job's secrets.
+    pub secrets: &'a Secrets,
 }
 
 /// Why main() cannot be started. The variant determines whether another node may try.
@@ -49,6 +52,8 @@ pub enum LaunchError {
     Java(Exit),
     /// This node cannot run Flink's CLI.
     Flink(Exit),
+    /// This node cannot write the job's secret files, or did not get the values.
+    Secrets(Exit),
     /// This node's copy of a package is damaged.
     Package(Box<PackageRef>, Exit),
 }
@@ -70,10 +75,19 @@ impl Start<'_> {
         };
         // Last, because it writes files.
         let args = self.java_arguments(self.jvm_options()?)?;
-        let mut spec = Spec { created_file, limits: self.options.limits(), ..self.program(&program, args) };
-        self.add_environment(&mut spec).inspect_err(|_| self.dir.remove_launch_files())?;
+        let mut spec = Spec { created_file, limits: self.limits(), ..self.program(&program, args) };
+        self.add_environment(&mut spec)?;
         self.confine(&mut spec)?;
         Ok(spec)
+    }
+
+    /// Returns the node's limits, with the memory that the run states.
+    pub(super) fn limits(&self) -> Limits {
+        let limits = self.options.limits();
+        Limits {
+            memory_bytes: self.job.options().memory.map(Memory::bytes).or(limits.memory_bytes),
+            ..limits
+        }
     }
 
     /// Returns a spec that runs `program` for this attempt, without resource limits.
@@ -257,13 +271,15 @@ pub fn judge(dir: &AttemptDir, spec: &Spec, exit: &ExitRecord, created: bool) ->
 
 /// Names the memory limit if it is why the program failed.
 fn memory_hint(dir: &AttemptDir, spec: &Spec, stderr: &str) -> Option<String> {
-    let limit = format!("engine.process.limits.memory = {}", ByteSize(spec.limits.memory_bytes?));
+    let limit = ByteSize(spec.limits.memory_bytes?);
+    let limit =
+        format!("its memory limit of {limit} (the run's memory, or else engine.process.limits.memory)");
     if dir.exceeded_memory() {
-        return Some(format!("the job was killed because it exceeded the node's memory limit, {limit}"));
+        return Some(format!("the job was killed because it exceeded {limit}"));
     }
     stderr.contains("java.lang.OutOfMemoryError").then(|| {
         format!(
-            "the JVM ran out of memory under the node's limit, {limit}; its heap gets a quarter of that unless \
+            "the JVM ran out of memory under {limit}; its heap gets a quarter of that unless \
              env.java.opts.all sets -Xmx"
         )
     })

@@ -20,7 +20,7 @@ use super::isolation::{Outside, receive_report, send_report};
 use super::sandbox::{Plan, SANDBOX_ENV};
 use super::spec::{ISOLATION_ENV, Isolation, Limits, SOFT_OPEN_FILES_ENV, Spec};
 use super::sys::{self, Forked};
-use super::tree;
+use super::{extras, tree};
 
 /// Init's ends of the pipes.
 pub struct Ends {
@@ -182,6 +182,7 @@ fn spawn(spec: &Spec, sandbox: Option<&Plan>, ends: &Ends, limited: Limited) -> 
     let mut command = Command::new(&spec.program);
     command.args(&spec.args).current_dir(&spec.current_dir);
     command.env_remove(SOFT_OPEN_FILES_ENV).env_remove(ISOLATION_ENV).env_remove(SANDBOX_ENV).envs(&spec.env);
+    extras::pass_on(&mut command);
     command.stdin(Stdio::null()).stdout(copy(&ends.stdout)?).stderr(copy(&ends.stderr)?);
     let (parent, limits) = (getpid(), spec.limits.not_enforced_by(limited));
     let soft_open_files = std::env::var(SOFT_OPEN_FILES_ENV).ok().and_then(|limit| limit.parse().ok());

@@ -4,7 +4,7 @@
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use std::{fs, io, thread};
 
@@ -20,6 +20,7 @@ const LIST_EVERY: usize = 5;
 #[derive(Default)]
 pub(super) struct MemoryWatch {
     exceeded: Arc<AtomicBool>,
+    peak: Arc<AtomicU64>,
 }
 
 impl MemoryWatch {
@@ -27,7 +28,13 @@ impl MemoryWatch {
     /// and never delays the deadline.
     pub(super) fn start(&self, init: Pid, limit: u64) -> io::Result<()> {
         let (pidfd, exceeded) = (pidfd_open(init, PidfdFlags::empty())?, self.exceeded.clone());
-        thread::Builder::new().spawn(move || watch(init, &pidfd, limit, &exceeded)).map(drop)
+        let peak = self.peak.clone();
+        thread::Builder::new().spawn(move || watch(init, &pidfd, limit, &exceeded, &peak)).map(drop)
+    }
+
+    /// Returns the largest sample, if there is one.
+    pub(super) fn peak(&self) -> Option<u64> {
+        Some(self.peak.load(Ordering::SeqCst)).filter(|bytes| *bytes > 0)
     }
 
     /// Returns true if the watch killed the attempt.
@@ -36,7 +43,7 @@ impl MemoryWatch {
     }
 }
 
-fn watch(init: Pid, pidfd: &OwnedFd, limit: u64, exceeded: &AtomicBool) {
+fn watch(init: Pid, pidfd: &OwnedFd, limit: u64, exceeded: &AtomicBool, peak: &AtomicU64) {
     let (mut processes, mut was_over) = (Vec::new(), false);
     for sample in 0_usize.. {
         thread::sleep(SAMPLE_INTERVAL);
@@ -47,8 +54,12 @@ fn watch(init: Pid, pidfd: &OwnedFd, limit: u64, exceeded: &AtomicBool) {
             processes.iter().filter_map(|pid| bytes_of(*pid)).sum()
         };
         // The exact measure walks page tables, so it only confirms what the cheap upper bound suggests.
-        let is_over =
-            total(resident) > limit && total(|pid| proportional(pid).or_else(|| resident(pid))) > limit;
+        let bytes = match total(resident) {
+            bound if bound > limit => total(|pid| proportional(pid).or_else(|| resident(pid))),
+            bound => bound,
+        };
+        let is_over = bytes > limit;
+        peak.fetch_max(bytes, Ordering::SeqCst);
         // One sample is not enough: between vfork and exec, a child shows all of its parent's memory.
         if is_over && was_over {
             exceeded.store(true, Ordering::SeqCst);

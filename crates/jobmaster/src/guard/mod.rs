@@ -26,6 +26,7 @@
 pub mod cgroup;
 pub mod control;
 mod events;
+pub(crate) mod extras;
 mod init;
 mod isolation;
 pub mod logs;
@@ -52,6 +53,7 @@ use control::{Boottime, Order};
 use events::{Event, Events};
 use init::InitReport;
 use memory::MemoryWatch;
+use records::record::Usage;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
 use spec::{AttemptDir, Cause, ExitRecord, Spec};
 use tree::{JOB_MARK, kill_of_job};
@@ -91,6 +93,7 @@ fn guard(dir: PathBuf, deadline: Boottime) -> Result<(), String> {
     detach().map_err(|e| format!("cannot detach: {e}"))?;
     let started_at_ms = cluster_member::now_ms();
     let record = |cause, report: &InitReport| ExitRecord::new(&spec, cause, report, started_at_ms);
+    let mut usage = Usage::default();
     let end = match kill_earlier_attempts(&spec, deadline) {
         // This is no fault of the program, so the job must move to another node instead of failing.
         Err(reason) => {
@@ -101,14 +104,15 @@ fn guard(dir: PathBuf, deadline: Boottime) -> Result<(), String> {
         Ok(()) if sys::is_hung_up(io::stdin().as_fd()) => record(Cause::ParentGone, &InitReport::Killed),
         Ok(()) => match start(&dir, &spec, deadline) {
             Ok(running) => {
-                let (cause, report) = running.supervise(&dir);
+                let (cause, report, used) = running.supervise(&dir);
+                usage = used;
                 record(cause, &report)
             }
             Err(reason) => record(Cause::NotStarted, &InitReport::NotStarted(reason)),
         },
     };
     let _ = remove::remove_tree(&dir.launch_dir());
-    let written = dir.write_exit(&end);
+    let written = dir.write_exit(&end, usage);
     // After the record: a job's temporary files can take long to delete.
     let _ = remove::remove_tree(&dir.tmp_dir());
     written.map_err(|e| format!("failed to write the attempt's exit record: {e}"))?;
@@ -169,7 +173,8 @@ fn start(dir: &AttemptDir, spec: &Spec, deadline: Boottime) -> Result<Running, S
     };
     let (out, err, report, alive) = (pipe()?, pipe()?, pipe()?, pipe()?);
     let ends = init::Ends { stdout: out.1, stderr: err.1, report: report.1, alive: alive.0 };
-    let group = Group::make(&format!("{}-{}-{}", spec.job, spec.attempt, spec.epoch), spec.limits);
+    let name = format!("{}-{}-{}", spec.job, spec.attempt, spec.epoch);
+    let group = Group::with_cpus(&name, spec.limits, extras::cpu_millis());
     let init::Started { pid: init, isolation, limited, failed } =
         init::start(spec, sandbox.as_ref(), &ends, &group)?;
     // Close the guard's copies of init's ends, or it would never see end of file.
@@ -210,7 +215,7 @@ fn capture(dir: &Path, name: &str, limit: u64, from: OwnedFd) {
 
 impl Running {
     /// Waits until the attempt exits or must be killed, then kills all of its processes.
-    fn supervise(mut self, dir: &AttemptDir) -> (Cause, InitReport) {
+    fn supervise(mut self, dir: &AttemptDir) -> (Cause, InitReport, Usage) {
         let mut ordered_to_stop = false;
         let cause = loop {
             match self.events.next() {
@@ -233,7 +238,13 @@ impl Running {
         let report = InitReport::read(self.report);
         // Each output thread drops its sender when it finishes.
         let _ = self.output_done.recv_timeout(OUTPUT_GRACE);
-        (cause, report)
+        let mut usage = self.group.usage();
+        // Init reaps the program. If it was killed first, the kernel has not added the program's figures to its own.
+        let reaped = sys::usage_of_children().filter(|_| report != InitReport::Killed);
+        let measured = reaped.map(|(bytes, _)| bytes).max(self.memory.peak());
+        usage.peak_memory_bytes = usage.peak_memory_bytes.or(measured);
+        usage.cpu_time_ms = usage.cpu_time_ms.or(reaped.map(|(_, millis)| millis));
+        (cause, report, usage)
     }
 }
 

@@ -7,9 +7,9 @@
 //!   guard.json     its isolation, and why stronger ones failed
 //!   out-of-memory  exists if it was killed for exceeding its memory limit
 //!   exit.json.tmp  disk space for exit.json, reserved before the start
-//!   exit.json      how it ended, written durably by the guard before it releases the lock
+//!   exit.json      how it ended and what it used, written durably by the guard before it releases the lock
 //!   stdout, stdout.<offset>, stderr, ...   captured output, head and tail
-//!   launch/        extracted and generated JARs, deleted when the attempt ends
+//!   launch/        extracted and generated JARs, and files with secrets, deleted when the attempt ends
 //!   cwd/           the program's working directory
 //!   sandbox.json   with a sandbox: what the guard sets up
 //!   root/          with a sandbox: where its root file system is assembled
@@ -23,6 +23,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use records::record::Usage;
 use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
@@ -134,7 +135,7 @@ pub enum Cause {
     ParentGone,
 }
 
-/// The content of `exit.json`: how an attempt ended.
+/// How an attempt ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExitRecord {
     /// Format version.
@@ -185,6 +186,15 @@ impl ExitRecord {
     pub fn is_success(&self) -> bool {
         self.cause == Cause::Exited && self.code == Some(0)
     }
+}
+
+/// The content of `exit.json`.
+#[derive(Serialize, Deserialize)]
+struct ExitFile<E> {
+    #[serde(flatten)]
+    exit: E,
+    #[serde(default)]
+    usage: Usage,
 }
 
 #[derive(Serialize)]
@@ -305,6 +315,11 @@ impl AttemptDir {
         self.read(EXIT)
     }
 
+    /// Like [`Self::read_exit`], with what the attempt has used.
+    pub(crate) fn read_end(&self) -> Result<Option<(ExitRecord, Usage)>, String> {
+        Ok(self.read(EXIT)?.map(|ExitFile { exit, usage }| (exit, usage)))
+    }
+
     fn read<T: for<'de> Deserialize<'de>>(&self, name: &str) -> Result<Option<T>, String> {
         let path = self.path.join(name);
         match fs::read(&path) {
@@ -332,8 +347,8 @@ impl AttemptDir {
     }
 
     /// Writes the exit record atomically, and makes it and the spec durable.
-    pub(super) fn write_exit(&self, exit: &ExitRecord) -> io::Result<()> {
-        let file = self.write_temporary(EXIT, exit)?;
+    pub(super) fn write_exit(&self, exit: &ExitRecord, usage: Usage) -> io::Result<()> {
+        let file = self.write_temporary(EXIT, &ExitFile { exit, usage })?;
         // A running node needs only the exit record, so it is written even if the spec is gone.
         let spec_synced = File::open(self.path.join(SPEC)).and_then(|spec| spec.sync_all());
         file.sync_all()?;

@@ -207,3 +207,15 @@ pub fn with_file_ids<T>(uid: u32, gid: u32, access: impl FnOnce() -> T) -> T {
     set(own_uid, own_gid);
     result
 }
+
+/// Returns the peak resident bytes of the largest reaped descendant, and the CPU time of all in milliseconds.
+pub fn usage_of_children() -> Option<(u64, u64)> {
+    // SAFETY: the struct has only integers, for which zero is valid.
+    let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
+    // SAFETY: the pointer is valid for the call.
+    check(unsafe { libc::getrusage(libc::RUSAGE_CHILDREN, &raw mut usage) }).ok()?;
+    let millis = |time: libc::timeval| {
+        Some(u64::try_from(time.tv_sec).ok()? * 1000 + u64::try_from(time.tv_usec).ok()? / 1000)
+    };
+    Some((u64::try_from(usage.ru_maxrss).ok()? << 10, millis(usage.ru_utime)? + millis(usage.ru_stime)?))
+}

@@ -7,7 +7,7 @@ use cluster_member::retention::Retention;
 use cluster_member::session::ActiveSession;
 use meta_client::KvError;
 use meta_types::Revision;
-use records::jobs::claim_beside;
+use records::jobs::claim_within;
 use records::keys::NodeKey;
 use records::nodes::say_stopping;
 use records::{Failure, JobId, Scope, View, carry_out_from};
@@ -172,8 +172,8 @@ impl<'a> Claims<'a> {
             let lease = self.session.lease;
             let scope = Scope::claim_on(&job, &me.node);
             self.local.unconfirmed.remove(&job);
-            let used = self.local.used_slots(self.running.values().map(|(job, _)| job));
-            let claim = |view: &View| claim_beside(view, &job, me, lease, used);
+            let used = self.local.used(self.running.values().map(|(job, _)| job));
+            let claim = |view: &View| claim_within(view, &job, me, lease, used);
             let guess = View::guess(&scope, &[view]);
             let claimed = carry_out_from(&*self.host.kv, Some(&guess), &scope, claim).await;
             match claimed {

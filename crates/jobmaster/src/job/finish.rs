@@ -8,7 +8,7 @@ use cluster_member::session::LEASE_NOT_FOUND;
 use meta_client::KvError;
 use meta_types::LeaseId;
 use records::history::with_output;
-use records::jobs::{AfterFailure, Ending, MainFailed, Release, ended, main_failed, release_job};
+use records::jobs::{AfterFailure, Ending, MainFailed, Release, ended_using, main_failed_using, release_job};
 use records::packages::end_use;
 use records::record::{Exit, JobState, PackageRef};
 use records::{Class, Executed, Failure, Plan, Rejection, Scope, View, carry_out_from};
@@ -59,7 +59,7 @@ impl JobMaster {
             }
             StopReason::Released(reason) if progress.main_started => {
                 self.write_last(progress, |view, _| {
-                    release_job(view, Release::new(id, epoch, &reason, now_ms()))
+                    release_job(view, Release::new(id, epoch, &reason, now_ms()).using(progress.usage))
                 })
                 .await
             }
@@ -96,8 +96,13 @@ impl JobMaster {
             None
         };
         let planner = |view: &View, retention| {
-            let plan =
-                ended(view, id, epoch, &Ending { state, exit: exit.clone(), created, retention, now_ms })?;
+            let plan = ended_using(
+                view,
+                id,
+                epoch,
+                &Ending { state, exit: exit.clone(), created, retention, now_ms },
+                progress.usage,
+            )?;
             Ok(with_output(view, id, epoch, plan, output.as_ref(), retention))
         };
         let state = self.write_last(progress, planner).await?;
@@ -118,7 +123,8 @@ impl JobMaster {
         let ran_ms = u64::try_from(ran.as_millis()).unwrap_or(u64::MAX);
         let planner = |view: &View, retention| {
             let ending = Ending { state: JobState::Failed, exit: exit.clone(), created, retention, now_ms };
-            let plan = main_failed(view, id, epoch, &MainFailed { ending, ran_ms, dice })?;
+            let plan =
+                main_failed_using(view, id, epoch, &MainFailed { ending, ran_ms, dice }, progress.usage)?;
             Ok(with_output(view, id, epoch, plan, output.as_ref(), retention))
         };
         match self.write_last(progress, planner).await? {

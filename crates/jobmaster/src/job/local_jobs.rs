@@ -1,4 +1,4 @@
-//! Tracks the jobs that are placed on this node or owned by it, and the slots that they take.
+//! Tracks the jobs that are placed on this node or owned by it, and what they take of it.
 //!
 //! The watch cache can show a job as unclaimed for its whole life, so the claim loop adds what only it knows: which
 //! jobs have a JobMaster, which have ended, and which claims got no response.
@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use meta_types::Revision;
 use records::jobs::{is_claimable, is_kept};
 use records::keys::{JobKey, JobOwnerKey};
-use records::record::NodeRef;
+use records::record::{NodeRef, Resources};
 use records::{Changes, JobId, View, mod_revision};
 
 /// The jobs that concern this node. It is updated incrementally, because a node can own many Flink jobs.
@@ -18,10 +18,10 @@ pub(super) struct LocalJobs {
     owners: Changes<JobOwnerKey>,
     /// Jobs that are placed on this node and have not ended, oldest first.
     placed: BTreeSet<(Revision, JobId)>,
-    /// The create revision and the slots of each job in `placed`.
-    placements: HashMap<JobId, (Revision, u32)>,
-    /// The slots of the jobs that this incarnation owns, and of the kept jobs of earlier ones.
-    owned_slots: HashMap<JobId, u32>,
+    /// The create revision and the demand of each job in `placed`.
+    placements: HashMap<JobId, (Revision, Resources)>,
+    /// The demands of the jobs that this incarnation owns, and of the kept jobs of earlier ones.
+    owned_demands: HashMap<JobId, Resources>,
     /// Epochs of the jobs that this incarnation owns.
     owned: HashMap<JobId, Revision>,
     /// Epochs that their JobMasters have ended. Each stays until the watch cache catches up.
@@ -48,13 +48,13 @@ impl LocalJobs {
             }
             let record = record.ok().flatten();
             if let Some(record) = record.filter(|record| is_claimable(record, me)) {
-                self.placements.insert(job.clone(), (record.create_revision, record.spec.slots()));
+                self.placements.insert(job.clone(), (record.create_revision, record.demand()));
                 self.placed.insert((record.create_revision, job));
             }
         }
         for (JobOwnerKey { job }, owner) in self.owners.since(view) {
             examined += 1;
-            self.owned_slots.remove(&job);
+            self.owned_demands.remove(&job);
             if self.owned.remove(&job).or(self.left.remove(&job)).is_some() {
                 self.rejected.clear();
             }
@@ -65,7 +65,7 @@ impl LocalJobs {
             // An unreadable owner record still counts as an owner.
             if let Ok(Some(owner)) = owner.map(|owner| owner.filter(|owner| owner.node == me.node)) {
                 if owner.incarnation == me.incarnation || is_kept(&owner) {
-                    self.owned_slots.insert(job.clone(), owner.slots);
+                    self.owned_demands.insert(job.clone(), owner.demand());
                 }
                 if owner.incarnation == me.incarnation {
                     self.owned.insert(job.clone(), owner.create_revision);
@@ -83,12 +83,12 @@ impl LocalJobs {
         examined
     }
 
-    /// Returns the slots that are taken, given the jobs that have a JobMaster.
-    pub fn used_slots<'a>(&'a self, running: impl Iterator<Item = &'a JobId>) -> u32 {
-        let owned = self.owned_slots.iter().filter(|(job, _)| !self.done.contains_key(*job));
-        let claimed = running.chain(&self.unconfirmed).filter(|job| !self.owned_slots.contains_key(*job));
-        let claimed = claimed.filter_map(|job| self.placements.get(job)).map(|(_, slots)| *slots);
-        owned.map(|(_, slots)| *slots).chain(claimed).fold(0, u32::saturating_add)
+    /// Returns the capacity that is taken, given the jobs that have a JobMaster.
+    pub fn used<'a>(&'a self, running: impl Iterator<Item = &'a JobId>) -> Resources {
+        let owned = self.owned_demands.iter().filter(|(job, _)| !self.done.contains_key(*job));
+        let claimed = running.chain(&self.unconfirmed).filter(|job| !self.owned_demands.contains_key(*job));
+        let claimed = claimed.filter_map(|job| self.placements.get(job)).map(|(_, demand)| *demand);
+        owned.map(|(_, demand)| *demand).chain(claimed).fold(Resources::default(), Resources::plus)
     }
 
     /// Returns the jobs that this incarnation owns and has not ended. One without a JobMaster is a claim whose response
@@ -237,11 +237,11 @@ mod tests {
         let mut local = LocalJobs::default();
         local.update(&snapshot.clone().into(), &me(), "w");
         local.unconfirmed.insert(id(2));
-        assert_eq!(local.used_slots([id(1)].iter()), 2);
+        assert_eq!(local.used([id(1)].iter()).slots, 2);
         // Job 1 was claimed at revision 5 and released before the view changed.
         local.done.insert(id(1), 5);
         local.update(&snapshot.clone().into(), &me(), "w");
-        assert_eq!((local.used_slots([].iter()), local.claimable()), (1, vec![id(2), id(3)]));
+        assert_eq!((local.used([].iter()).slots, local.claimable()), (1, vec![id(2), id(3)]));
         snapshot.advance(9, &[put(&JobKey::new(&id(1)), job(true), 9)]);
         local.update(&snapshot.into(), &me(), "w");
         assert!(local.claimable().contains(&id(1)) && local.done.is_empty());

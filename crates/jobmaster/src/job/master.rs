@@ -4,7 +4,7 @@
 //! claimed -> packages PRESENT and in use -> attempt counted -> guard started -> created -> ended
 //! ```
 //! Every write is fenced by the epoch. A JobMaster stops early if the job is cancelled, the epoch or the registration
-//! ends, a package is removed by force, or the node is drained or stops. When it returns, the attempt has no live
+//! ends, a package is removed by force, the time limit ends, or the node is drained or stops. When it returns, the attempt has no live
 //! processes, unless it is kept (`resume`). It always waits for a job guard that is starting.
 
 use std::collections::BTreeSet;
@@ -19,7 +19,7 @@ use records::jobs::{created, start_attempt};
 use records::keys::{JobCancelKey, JobOwnerKey};
 use records::nodes::live_servers;
 use records::packages::{BeginUse, begin_use};
-use records::record::{Engine, Exit, Job, JobState, PackageRef};
+use records::record::{Engine, Exit, Job, JobState, PackageRef, Usage};
 use records::{Class, JobId, Plan, Rejection, Scope, View};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -33,6 +33,7 @@ use crate::engine::process::{
     LaunchError, Start, is_present, judge, lost_its_container, poll_interval, was_created,
 };
 use crate::guard::control::Order;
+use crate::guard::extras::Extras;
 use crate::guard::spec::{AttemptDir, ExitRecord, Spec};
 use crate::job::resume::right_to_run;
 use crate::job::stop_reason::StopReason;
@@ -75,6 +76,8 @@ pub(crate) struct JobProgress {
     pub main_started: bool,
     /// Whether the job cannot start here, because a package could not be fetched or the job guard did not start.
     pub cannot_start: bool,
+    /// What the attempt has used, once it has ended.
+    pub usage: Usage,
 }
 
 impl JobMaster {
@@ -97,6 +100,7 @@ impl JobMaster {
             in_use: Vec::new(),
             main_started: false,
             cannot_start: false,
+            usage: Usage::default(),
         };
         Box::pin(self.supervise_and_finish(left, progress)).instrument(span).await
     }
@@ -121,7 +125,7 @@ impl JobMaster {
     }
 
     async fn supervise(&self, progress: &mut JobProgress) -> StopReason {
-        let job = match progress.known.as_ref().and_then(|claimed| self.claimed_job(claimed)) {
+        let mut job = match progress.known.as_ref().and_then(|claimed| self.claimed_job(claimed)) {
             Some(job) => job,
             None => match self.read().await {
                 Ok(job) => job,
@@ -133,7 +137,7 @@ impl JobMaster {
         let holds: Vec<UsageGuard> = ops.into_iter().map(|op| self.host.gates.hold(op)).collect();
         if job.spec.engine == Engine::Flink {
             progress.known = None;
-            return self.supervise_on_flink(&job, progress).await;
+            return self.supervise_on_flink(job.clone(), progress).await;
         }
         let prepared = tokio::select! {
             halt = self.until_stop_reason(&job, false) => return halt,
@@ -151,6 +155,7 @@ impl JobMaster {
                 return halt;
             }
         };
+        job.start_time_limit(now_ms());
         let (epoch, started_at) = (self.epoch, Instant::now());
         let (is_created, is_left) = (false, false);
         let running = RunningAttempt { job, epoch, attempt, spec, started_at, is_created, is_left, holds };
@@ -233,8 +238,8 @@ impl JobMaster {
 
     /// Starts the job guard, which starts main(). After an error, nothing is running.
     pub(crate) async fn launch(&self, job: &Job, number: u32) -> Result<(Attempt, Spec), StopReason> {
-        let spec = match self.spec(job, number).await {
-            Ok(spec) => spec,
+        let (spec, extras) = match self.spec(job, number).await {
+            Ok(prepared) => prepared,
             Err(launch_error) => return Err(self.blocked(job, launch_error).await),
         };
         let (host, at, guard_spec) = (self.host.clone(), self.attempt_dir(number), spec.clone());
@@ -243,7 +248,7 @@ impl JobMaster {
         let started = blocking(move || {
             // The guard's exit is watched by this runtime.
             let _entered = runtime.enter();
-            Attempt::start(&host.options, &host.pipes, at.clone(), &guard_spec, right)
+            Attempt::start_with(&host.options, &host.pipes, at.clone(), &guard_spec, &extras, right)
                 .inspect_err(|_| at.remove_launch_files())
         })
         .await;
@@ -259,7 +264,7 @@ impl JobMaster {
     pub(crate) async fn blocked(&self, job: &Job, launch_error: LaunchError) -> StopReason {
         match launch_error {
             LaunchError::Job(exit) => StopReason::failed(exit, false),
-            LaunchError::Flink(exit) => not_started(job, exit),
+            LaunchError::Flink(exit) | LaunchError::Secrets(exit) => not_started(job, exit),
             LaunchError::Java(exit) if self.others_have_java() => not_started(job, exit),
             LaunchError::Java(exit) => StopReason::failed(exit, false),
             LaunchError::Package(package, exit) => {
@@ -276,11 +281,11 @@ impl JobMaster {
         servers.iter().any(|(node, record)| node.node != self.host.options.name && record.java.is_some())
     }
 
-    async fn spec(&self, job: &Job, attempt: u32) -> Result<Spec, LaunchError> {
+    async fn spec(&self, job: &Job, attempt: u32) -> Result<(Spec, Extras), LaunchError> {
         let flink = self.host.flink.clone().filter(|_| job.spec.engine == Engine::Flink);
-        self.make_ready(job, attempt, move |start| match &flink {
-            Some(flink) => start.submission(flink),
-            None => start.spec(),
+        self.make_ready(job, attempt, move |start| {
+            let extras = start.extras()?;
+            Ok((flink.map_or_else(|| start.spec(), |flink| start.submission(&flink))?, extras))
         })
         .await
     }
@@ -294,6 +299,7 @@ impl JobMaster {
     ) -> Result<T, LaunchError> {
         let (host, id, job, dir, epoch) =
             (self.host.clone(), self.id.clone(), job.clone(), self.attempt_dir(attempt), self.epoch);
+        let secrets = self.secrets(&job).await?;
         blocking(move || {
             make(Start {
                 options: &host.options,
@@ -303,7 +309,9 @@ impl JobMaster {
                 attempt,
                 epoch,
                 dir: &dir,
+                secrets: &secrets,
             })
+            .inspect_err(|_| dir.remove_launch_files())
         })
         .await
     }
@@ -357,6 +365,7 @@ impl JobMaster {
             halt = self.record_created(spec, is_created) => Err(halt),
             halt = self.take(job, spec.attempt, progress), if *is_left => Err(halt),
         };
+        progress.usage = attempt.usage;
         if *is_created || stop.is_err() {
             // The records have probably changed since the start.
             progress.known = None;

@@ -10,4 +10,5 @@ mod prune;
 mod quick_start;
 pub(crate) mod recovery;
 pub(crate) mod resume;
+mod secrets;
 pub(crate) mod stop_reason;

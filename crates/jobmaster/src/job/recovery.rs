@@ -9,7 +9,7 @@ use cluster_member::session::ActiveSession;
 use meta_client::Kv;
 use meta_types::Revision;
 use records::history::with_output;
-use records::jobs::{AfterFailure, Ending, MainFailed, Release, ended, main_failed, release_job};
+use records::jobs::{AfterFailure, Ending, MainFailed, Release, ended_using, main_failed_using, release_job};
 use records::keys::JobOwnerKey;
 use records::record::JobState;
 use records::{Failure, JobId, Scope, View, carry_out};
@@ -123,6 +123,7 @@ async fn report_end(reporter: Reporter<'_>, job: &JobId, dir: &AttemptDir, spec:
         Ok(end) => (JobState::Finished, end),
         Err(end) => (JobState::Failed, end),
     };
+    let usage = dir.read_end().ok().flatten().map(|(_, usage)| usage).unwrap_or_default();
     let (created, epoch) = (created || state == JobState::Finished, exit.epoch);
     let scope = Scope::default().and_job(job);
     let mut backoff = Policy::UNAVAILABLE.start();
@@ -144,7 +145,7 @@ async fn report_end(reporter: Reporter<'_>, job: &JobId, dir: &AttemptDir, spec:
                 let params = MainFailed { ending, ran_ms: 0, dice: rand::random() };
                 let output = output_tail::read(reporter.jobs_dir, job, epoch).await;
                 let planner = |view: &View| {
-                    let plan = main_failed(view, job, epoch, &params)?;
+                    let plan = main_failed_using(view, job, epoch, &params, usage)?;
                     Ok(with_output(view, job, epoch, plan, output.as_ref(), retention))
                 };
                 let after = carry_out(reporter.kv, &scope, planner).await?.answer;
@@ -153,7 +154,7 @@ async fn report_end(reporter: Reporter<'_>, job: &JobId, dir: &AttemptDir, spec:
                     let _ = reporter.kv.lease_revoke(retention).await;
                 }
             } else {
-                carry_out(reporter.kv, &scope, |view| ended(view, job, epoch, &ending)).await?;
+                carry_out(reporter.kv, &scope, |view| ended_using(view, job, epoch, &ending, usage)).await?;
             }
             tracing::info!(
                 %job,

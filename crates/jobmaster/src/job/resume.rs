@@ -61,7 +61,9 @@ impl JobMaster {
             self.host.kept.leave(self.id.clone(), running);
             return (halt, None);
         }
-        match self.stop(&mut running.attempt, &halt).await {
+        let exit = self.stop(&mut running.attempt, &halt).await;
+        progress.usage = running.attempt.usage;
+        match exit {
             // It exited before it was signalled, so record that outcome instead of running it again.
             Some(exit) if exit.cause == Cause::Exited && matches!(halt, StopReason::Released(_)) => {
                 let (halt, end) = self.ended_by_itself(&running, Some(exit));

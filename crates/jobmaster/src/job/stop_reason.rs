@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use meta_types::Revision;
+use records::jobs::time_limit_exit;
 use records::keys::{JobCancelKey, JobKey, JobOwnerKey, UnitKey};
 use records::nodes::is_draining;
 use records::record::{Exit, Job, JobState, PackageRef, UnitState};
@@ -12,6 +13,7 @@ use tokio::time::sleep;
 
 use crate::engine::failure;
 use crate::job::master::JobMaster;
+use crate::state::kept::out_of_time;
 
 /// Why a JobMaster stops supervising its job.
 #[derive(Debug)]
@@ -179,6 +181,7 @@ impl JobMaster {
                 biased;
                 // First, because losing the lease also cancels `stop`, and must not be mistaken for a graceful stop.
                 () = lost.cancelled() => return StopReason::Fenced("this node lost its registration".into()),
+                () = out_of_time(job.deadline_ms()) => return StopReason::failed(time_limit_exit(job), false),
                 () = self.stop.cancelled() => {
                     return StopReason::Released(format!("node {} is stopping", self.host.options.name));
                 }

@@ -1,6 +1,7 @@
 //! Starts and stops a server node. It kills the processes of an earlier run, registers under a lease, and runs the
 //! package agent and the JobMasters for as long as the session lasts.
 
+mod capacity;
 mod disk;
 mod kernel;
 mod port;
@@ -19,12 +20,13 @@ use icp_store::peer::Peers;
 use icp_store::{Fetcher, PackageStore, StoreOptions};
 use meta_client::Kv;
 use process_kit::security::Security;
-use process_kit::{Metrics, Readiness, Rounds, Shutdown, ops_routes};
+use process_kit::{ConfigError, Metrics, Readiness, Rounds, Shutdown, ops_routes};
 use records::frozen::refuse_if_frozen;
 use records::keys::{FrozenKey, UnitKey};
-use records::record::{Capabilities, Capability, Node as NodeRecord, UnitState};
+use records::record::{Capabilities, Capability, Node as NodeRecord, Offer, UnitState};
 use records::{Class, Scope, View};
 use retry_policy::Policy;
+use tls_kit::secrets::Recipient;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
@@ -83,6 +85,11 @@ impl Node {
         let advertised = options.advertised(address);
         let path = options.host.work_dir.clone();
         let work_dir = blocking(move || take_over(&path)).await?;
+        // Before the first job guard, which inherits this process's control group.
+        let config = options.host.clone();
+        let offer = blocking(move || capacity::detect(&config)).await;
+        let recipient =
+            Recipient::generate().map_err(|error| ConfigError::invalid("secrets", error.to_string()))?;
         let options = NodeOptions { sandbox: sandbox::select(&options, &work_dir.jobs()).await?, ..options };
         if options.sandbox.level.as_ref().is_some_and(|level| level.has_own_root) {
             resolver::start(work_dir.path(), &shutdown).await;
@@ -106,6 +113,7 @@ impl Node {
             turns: OperationLocks::default(),
             verifications: OperationLocks::default(),
             flink,
+            recipient,
             pipes: GuardPipes::default(),
             views,
             session,
@@ -127,7 +135,8 @@ impl Node {
             let (end, watch) = (shutdown.token(), flink.poll(CancelledJobs::in_store(host.kv.clone())));
             tokio::spawn(end.run_until_cancelled_owned(watch));
         }
-        let runner = Runner { host: host.clone(), work_dir, readiness: readiness.clone(), address, security };
+        let runner =
+            Runner { host: host.clone(), work_dir, readiness: readiness.clone(), address, security, offer };
         shutdown.spawn("container runner", runner.run(session_in));
         Ok(Self { host, address, readiness, metrics })
     }
@@ -169,6 +178,8 @@ fn capabilities(node: &NodeRecord) -> Capabilities {
         Capability::INDEXES,
         Capability::JAR_LAUNCH,
         Capability::JVM_OPTIONS,
+        Capability::RESOURCES,
+        Capability::SECRETS,
     ];
     let flink_client = node.flink_home.is_some().then_some(Capability::FLINK_CLIENT);
     let placement = node.is_dispatcher().then_some(Capability::PLACEMENT);
@@ -183,6 +194,7 @@ fn take_over(path: &Path) -> Result<WorkDir, NodeError> {
 }
 
 struct Runner {
+    offer: Offer,
     security: Security,
     host: Arc<Host>,
     work_dir: WorkDir,
@@ -210,7 +222,7 @@ impl Runner {
         while !end.is_cancelled() {
             let session = tokio::select! {
                 () = end.cancelled() => return,
-                never = self.host.kept.mind(self.host.views.clone()) => match never {},
+                never = self.host.kept.mind(self.host.views.clone(), self.host.options.host.cancel_grace) => match never {},
                 session = registrar.register(|reason| self.readiness.waiting("registration", reason)) => session,
             };
             self.work_dir.forget_predecessors();
@@ -257,6 +269,9 @@ impl Runner {
         }
         node.set_security(&security_status(&self.security));
         node.advertise(capabilities(&node));
+        node.set_offer(&self.offer);
+        node.set_labels(&options.host.resources.labels().unwrap_or_default());
+        node.set_sealing_key(Some(&self.host.recipient.public_key()));
         node.set_isolation_warning(options.sandbox.warning.as_deref());
         Registrar {
             kv: self.host.kv.clone(),

@@ -5,7 +5,7 @@ use cluster_member::port::PortSecurity;
 use connection_limits::ListenerKind;
 use process_kit::net::{Binding, Listen};
 use process_kit::serve::serve_with;
-use process_kit::{BindError, Shutdown};
+use process_kit::{BindError, ConfigError, Shutdown};
 use records::record::Role;
 use tokio::net::TcpListener;
 
@@ -39,6 +39,17 @@ impl NodePort {
         if !host.security.enable {
             listen.check()?;
         }
+        let holder =
+            protection.security.tls().and_then(|tls| tls.identity()).map(|it| it.common_name.clone());
+        if let Some(holder) =
+            holder.filter(|it| protection.security.confines_nodes() && !is_dispatcher && *it != options.name)
+        {
+            let text = format!(
+                "the certificate is for {holder:?}, but node.name is {:?}: issue one for this node",
+                options.name
+            );
+            return Err(ConfigError::invalid("security.node-identity", text).into());
+        }
         protection.check_advertised("advertise.node", &host.advertise_node)?;
         protection.guard = protection.guard.advertising(&host.advertise_node);
         Ok(Self { protection, listen, last_port })
@@ -55,7 +66,8 @@ impl NodePort {
     /// Serves `app` until the shutdown.
     pub fn serve(self, listener: TcpListener, app: Router, shutdown: &Shutdown) {
         let PortSecurity { security, acceptor, guard, .. } = self.protection;
-        let app = if security.is_enabled() { app.layer(middleware::from_fn(authorize)) } else { app };
+        let layer = middleware::from_fn_with_state(security.confines_nodes(), authorize);
+        let app = if security.is_enabled() { app.layer(layer) } else { app };
         let service = guard.wrap(LISTENER, forbidden, app);
         tokio::spawn(serve_with(ListenerKind::Node, listener, acceptor, service, shutdown.token()));
     }

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use cluster_member::now_ms;
 use futures_util::future::join_all;
 use meta_types::Revision;
 use parking_lot::Mutex;
@@ -12,7 +13,7 @@ use records::keys::JobOwnerKey;
 use records::record::Job;
 use records::{JobId, View};
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::guard::control::Order;
 use crate::guard::spec::Spec;
@@ -70,16 +71,23 @@ impl KeptAttempts {
         self.running.lock().drain().collect()
     }
 
-    /// Kills each kept attempt whose epoch has ended, which happens when its job is cancelled by force. Never returns.
-    pub async fn mind(&self, mut views: watch::Receiver<View>) -> Infallible {
+    /// Kills each kept attempt whose epoch has ended, which happens when its job is cancelled by force, and stops each
+    /// at its time limit, with `grace` before SIGKILL. Never returns.
+    pub async fn mind(&self, mut views: watch::Receiver<View>, grace: Duration) -> Infallible {
         loop {
             let view = views.borrow_and_update().clone();
             for (job, running) in self.fenced(&view) {
                 tracing::warn!(%job, epoch = running.epoch, "the epoch of a kept attempt has ended; killing it");
                 running.end(Duration::ZERO).await;
             }
-            if views.changed().await.is_err() {
-                std::future::pending::<()>().await;
+            let is_late =
+                |_: &JobId, it: &mut RunningAttempt| it.job.deadline_ms().is_some_and(|at| at <= now_ms());
+            let late: Vec<_> = self.running.lock().extract_if(is_late).collect();
+            join_all(late.into_iter().map(|(_, running)| running.end(grace))).await;
+            let next = self.running.lock().values().filter_map(|running| running.job.deadline_ms()).min();
+            tokio::select! {
+                Ok(()) = views.changed() => {}
+                () = out_of_time(next) => {}
             }
         }
     }
@@ -98,5 +106,15 @@ impl KeptAttempts {
     /// starts again.
     pub async fn end(&self, grace: Duration) {
         join_all(self.take().into_iter().map(|(_, running)| running.end(grace))).await;
+    }
+}
+
+/// Returns when the wall clock has reached the end of a time limit. Without one, it never returns.
+pub(crate) async fn out_of_time(deadline_ms: Option<u64>) {
+    /// The clock may be set, or the host suspended, during a sleep.
+    const LONGEST_SLEEP_MS: u64 = 60_000;
+    let Some(deadline_ms) = deadline_ms else { return std::future::pending().await };
+    while let Some(left_ms @ 1..) = deadline_ms.checked_sub(now_ms()) {
+        sleep(Duration::from_millis(left_ms.min(LONGEST_SLEEP_MS))).await;
     }
 }

@@ -15,6 +15,7 @@ use meta_client::Kv;
 use process_kit::{Rounds, Shutdown};
 use records::{Failure, Plan, Rejection, Scope, View, carry_out};
 use retry_policy::Policy;
+use tls_kit::secrets::Recipient;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -56,6 +57,8 @@ pub struct Host {
     pub verifications: OperationLocks,
     /// The Flink cluster that it submits jobs to, if any.
     pub flink: Option<Arc<Flink>>,
+    /// The key pair for which dispatchers encrypt the secrets of this node's jobs.
+    pub recipient: Recipient,
     /// The control pipes to the job guards.
     pub pipes: GuardPipes,
     /// The watch cache, which may be stale. It has the nodes, packages and copies, but only this node's jobs: a job

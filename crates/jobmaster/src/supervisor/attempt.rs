@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 use std::process::Stdio;
 
+use records::record::Usage;
 use rustix::pipe::{PipeFlags, pipe_with};
 use tokio::process::{Child, Command};
 
@@ -12,6 +13,7 @@ use crate::config::NodeOptions;
 use crate::config::limits::ATTEMPTS_KEPT;
 use crate::guard::TAKE_OVER_WITHIN;
 use crate::guard::control::{Boottime, Order};
+use crate::guard::extras::Extras;
 use crate::guard::remove::remove_tree;
 use crate::guard::sandbox::SANDBOX_ENV;
 use crate::guard::spec::{AttemptDir, ExitRecord, ISOLATION_ENV, SOFT_OPEN_FILES_ENV, Spec};
@@ -28,6 +30,8 @@ pub struct Attempt {
     dir: AttemptDir,
     guard: Child,
     pipe: GuardPipe,
+    /// What it has used, once it has exited.
+    pub(crate) usage: Usage,
 }
 
 impl Attempt {
@@ -37,6 +41,18 @@ impl Attempt {
         pipes: &GuardPipes,
         dir: AttemptDir,
         spec: &Spec,
+        right: RightToRun,
+    ) -> io::Result<Self> {
+        Self::start_with(options, pipes, dir, spec, &Extras::default(), right)
+    }
+
+    /// Like [`Self::start`], with a CPU limit and secrets.
+    pub(crate) fn start_with(
+        options: &NodeOptions,
+        pipes: &GuardPipes,
+        dir: AttemptDir,
+        spec: &Spec,
+        extras: &Extras,
         right: RightToRun,
     ) -> io::Result<Self> {
         if let Some(job_dir) = dir.path().parent() {
@@ -77,9 +93,9 @@ impl Attempt {
         };
         // The URLs may hold the node's password for Flink, which a job must not inherit.
         command.env_remove(format!("{}ENGINE_FLINK_REST", process_kit::boot::ENV_PREFIX));
-        command.stdin(Stdio::from(read)).stdout(Stdio::null());
+        command.envs(extras.variables()).stdin(Stdio::from(read)).stdout(Stdio::null());
         let guard = orphans::spawn(&mut command)?;
-        Ok(Self { dir, guard, pipe: pipes.add(write, right) })
+        Ok(Self { dir, guard, pipe: pipes.add(write, right), usage: Usage::default() })
     }
 
     /// Returns the attempt's directory.
@@ -98,8 +114,11 @@ impl Attempt {
         if let Err(error) = orphans::wait(&mut self.guard).await {
             tracing::warn!(%error, "failed to wait for a job guard");
         }
-        match self.dir.read_exit() {
-            Ok(Some(exit)) => return Some(exit),
+        match self.dir.read_end() {
+            Ok(Some((exit, usage))) => {
+                self.usage = usage;
+                return Some(exit);
+            }
             Ok(None) => tracing::warn!(attempt = %self.dir.path().display(), "the job guard was killed"),
             Err(error) => tracing::warn!(error, "failed to read the exit record of an attempt"),
         }

@@ -91,10 +91,7 @@ async fn a_job_over_its_memory_limit_is_killed_and_the_failure_names_the_limit()
     options.host.limit_memory = Some(ByteSize(24 << 20));
     let (state, exit, _) = run(&cluster, options, "hoard").await;
     assert_eq!((state, exit.signal), (JobState::Failed, Some(9)), "{exit:?}");
-    assert!(
-        exit.text.contains("exceeded the node's memory limit, engine.process.limits.memory = 24MiB"),
-        "{exit:?}"
-    );
+    assert!(exit.text.contains("exceeded its memory limit of 24MiB"), "{exit:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

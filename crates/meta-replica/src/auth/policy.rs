@@ -9,6 +9,7 @@ use tonic::{Code, Status};
 
 use super::caller::Caller;
 use super::need::Need;
+use super::node_identity::is_foreign;
 use super::roles::{DISPATCHER, NODE, Profile};
 use super::tokens::Tokens;
 use super::{auth_error, rejection_of};
@@ -50,6 +51,8 @@ pub(crate) struct Policy {
     pub(crate) secured: bool,
     /// The value of `auth.client-cert-auth`: a certificate's common name identifies a store user.
     pub(crate) certificate_users: bool,
+    /// The value of `security.node-identity`.
+    pub(crate) confines_nodes: bool,
     pub(crate) tokens: Tokens,
 }
 
@@ -83,6 +86,12 @@ impl Policy {
         certificate_user(auth, holder).map(Principal::User).ok_or_else(|| auth_error(AuthRejection::Denied))
     }
 
+    /// Returns the name of the server node that the caller is confined to. That holds even if it also sends a token.
+    pub(crate) fn confined_node<'a>(&self, caller: &'a Caller) -> Option<&'a str> {
+        let holder = caller.certificate.as_deref().filter(|_| self.secured && self.confines_nodes)?;
+        (holder.role == Some(Role::Node)).then_some(&holder.common_name)
+    }
+
     /// Authenticates a caller and checks its permissions against `core`.
     pub(crate) fn check(&self, core: &Core, caller: &Caller, need: Need<'_>) -> Result<Principal, Denial> {
         let principal = self.principal(core, caller)?;
@@ -107,7 +116,10 @@ impl Policy {
             (Principal::Service(profile), _) => {
                 // Dispatchers attach thousands of records to one lease, so scanning it on each put would be quadratic.
                 let attached = std::ptr::eq(*profile, &*NODE);
-                need.find(core, attached, &|range, access| !profile.allows(range, access))
+                let node = self.confined_node(caller);
+                need.find(core, attached, &|range, access| {
+                    !profile.allows(range, access) || node.is_some_and(|node| is_foreign(node, range, access))
+                })
             }
         };
         if forbidden.is_some() || need.is_administrative() {

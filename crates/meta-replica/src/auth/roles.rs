@@ -70,12 +70,14 @@ mod tests {
         let pinned = [
             ("rw", "rw", "/icp/ /icp/unit/ /icp/other/ /node/ /node-seen/"),
             ("rw", "rw", "/job/ /job-owner/ /job-cancel/ /job-live/ /job-assigned/ /job-index/ /job-output/"),
+            ("rw", "rw", "/job-secrets/ /job-secrets/grant/ /job-secrets/sealed/"),
+            ("rw", "", "/run-secret/ /run-quota/"),
             ("rw", "r", "/node-drain/ /job-index-status/"),
             ("rw", "", "/run/ /run-owner/ /run-token/ /run-live/ /run-index/ /job-repeat/ /jar/"),
             ("rw", "", "/flink-job/ /flink-operation/ /flink-disposal/"),
             ("r", "r", "/cluster-frozen/"),
             ("r", "", "/token/"),
-            ("", "", "/ /icp /job /job- /jobs/ /node-other/ /registry/"),
+            ("", "", "/ /secret/ /quota/ /icp /job /job- /jobs/ /node-other/ /registry/"),
         ];
         for (dispatcher, node, prefixes) in pinned {
             for prefix in prefixes.split(' ') {

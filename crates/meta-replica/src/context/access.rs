@@ -2,14 +2,16 @@
 
 use futures_util::future::BoxFuture;
 use meta_core::Core;
-use meta_types::{Access, Command, Identity, KeyRange, Response, Revision};
+use meta_types::{Access, AuthRejection, Command, Identity, KeyRange, Response, Revision};
 use parking_lot::RwLockReadGuard;
 use tonic::{Code, Request, Status};
 
 use super::Context;
 use crate::auth::audit::{Entry, Pending, action_of, describe_range, target_of};
+use crate::auth::auth_error;
 use crate::auth::caller::Caller;
 use crate::auth::need::Need;
+use crate::auth::node_identity::confine;
 use crate::auth::policy::{Denial, Principal, is_denial};
 use crate::auth::roles::{Profile, touches_tokens};
 use crate::rpc::deadline::Deadline;
@@ -110,7 +112,7 @@ impl Context {
         Box::pin(self.propose_checked(caller, command, deadline))
     }
 
-    async fn propose_checked(&self, caller: Caller, command: Command, deadline: Deadline) -> Applied {
+    async fn propose_checked(&self, caller: Caller, mut command: Command, deadline: Deadline) -> Applied {
         let action = action_of(&command);
         // For a certificate role, only this replica authorizes a lease revocation, so it must know the lease's keys.
         if self.policy.secured && matches!(command, Command::LeaseRevoke { .. }) {
@@ -124,6 +126,11 @@ impl Context {
             proposer = self.proposer(&caller, &command);
         }
         let mut proposer = proposer.map_err(|denial| self.deny(&caller, action, denial))?;
+        if let Some(node) = self.policy.confined_node(&caller) {
+            let confined = confine(&self.core.read(), node, &mut command);
+            let denial = |range| Denial { status: auth_error(AuthRejection::Denied), range: Some(range) };
+            confined.map_err(|range| self.deny(&caller, action, denial(range)))?;
+        }
         let audit = self.audit_target(&command).map(|target| self.audit(&caller, action, target));
         let mut retries = 0;
         let applied = loop {

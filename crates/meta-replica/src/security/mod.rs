@@ -46,6 +46,7 @@ pub(crate) struct ReplicaSecurity {
     /// Why callers other than replicas can use the peer port, if they can.
     pub(crate) peer_exposure: Option<&'static str>,
     is_enabled: bool,
+    confines_nodes: bool,
     files: Files,
     peer_rule: Rule,
     peer_handshake: Option<Arc<PeerHandshake>>,
@@ -57,6 +58,8 @@ struct Report {
     secured: bool,
     tls: &'static str,
     peer_auth: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    node_identity: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     certificate_expires: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -101,6 +104,7 @@ impl ReplicaSecurity {
             peers_use_tls: by_mode && files.peer.identity().is_some(),
             peer_exposure: peer_port::exposure(options, &files, &peer_rule),
             is_enabled: options.security.enable,
+            confines_nodes: options.security.enable && options.security.node_identity,
             peer_handshake: PeerHandshake::new(options, &files.peer, &peer_rule)?.map(Arc::new),
             files,
             peer_rule,
@@ -135,6 +139,7 @@ impl ReplicaSecurity {
         };
         let report = Report {
             secured: self.is_enabled,
+            node_identity: self.confines_nodes,
             tls: match self.client_port.accepts() {
                 (false, _) => "off",
                 (true, false) => "require",

@@ -1,7 +1,8 @@
-//! Provides the operations on packages, runs, jobs, nodes and tokens, so that a command is written once.
+//! Provides the operations on packages, runs, jobs, nodes, tokens, quotas and secrets, so that a command is written
+//! once.
 //!
 //! [`Client`] reads records from the store or through a dispatcher, as the context selects (`source`). It changes runs,
-//! jobs, JARs and packages through a dispatcher (`rest`), and nodes and tokens in the store.
+//! jobs, JARs, packages, quotas and secrets through a dispatcher (`rest`), and nodes and tokens in the store.
 
 mod changes;
 mod compat;
@@ -13,6 +14,7 @@ pub mod output;
 pub mod packages;
 mod rest;
 mod runs;
+mod sharing;
 mod source;
 mod tokens;
 

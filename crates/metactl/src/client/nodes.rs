@@ -1,13 +1,14 @@
 //! Lists, drains and forgets nodes, and reads the status of their reconcilers.
 
-use std::{ops::ControlFlow, time::Duration};
+use std::{collections::BTreeMap, ops::ControlFlow, time::Duration};
 
 use meta_client::Stored;
 use records::{
     JobId, Rejection, Scope, View,
+    jobs::count_load,
     keys::{JobKey, JobOwnerKey, NodeDrainKey, NodeKey},
     nodes,
-    record::{Capabilities, Node, NodeSeen, Role},
+    record::{Capabilities, Cpus, Enforcement, Node, NodeSeen, Role},
 };
 use reqwest::Method;
 use rest_model::Reconcilers;
@@ -53,7 +54,13 @@ pub enum Presence {
     Registered {
         incarnation: i64,
         slots: u32,
-        slots_used: u32,
+        slots_used: u64,
+        memory_bytes: u64,
+        memory_bytes_used: u64,
+        cpus: Cpus,
+        cpus_used: Cpus,
+        labels: BTreeMap<String, String>,
+        enforcement: Enforcement,
         java: Option<String>,
         single_enable: Option<bool>,
         capabilities: Capabilities,
@@ -142,7 +149,9 @@ impl Client<'_> {
 }
 
 fn registered(view: &View) -> Result<Vec<NodeSummary>, Failure> {
-    let mut rows = Vec::new();
+    let (mut rows, jobs) = (Vec::new(), view.all::<JobKey>()?);
+    let loads = count_load(view, jobs.iter().map(|(key, job)| (&key.job, &job.value)))?;
+    let loads: BTreeMap<_, _> = loads.into_iter().map(|(of, load)| (of.node, load)).collect();
     for (NodeKey { node: name }, stored) in view.all::<NodeKey>()? {
         let (node, draining) = (stored.value, nodes::is_draining(view, &name)?);
         let state = match (node.stopping, draining) {
@@ -150,10 +159,17 @@ fn registered(view: &View) -> Result<Vec<NodeSummary>, Failure> {
             (false, true) => NodeState::Draining,
             (false, false) => NodeState::Alive,
         };
+        let load = loads.get(&name).copied().unwrap_or_default();
         let presence = Presence::Registered {
             incarnation: stored.create_revision,
             slots: node.slots,
-            slots_used: slots_used(view, &name)?,
+            slots_used: load.used.slots,
+            memory_bytes: load.capacity.memory_bytes,
+            memory_bytes_used: load.used.memory_bytes,
+            cpus: Cpus::from_millis(load.capacity.cpu_millis),
+            cpus_used: Cpus::from_millis(load.used.cpu_millis),
+            labels: node.labels(),
+            enforcement: node.offer().enforcement,
             capabilities: node.capabilities(),
             java: node.java,
             single_enable: node.single_enable,
@@ -190,20 +206,4 @@ fn departed(view: &View) -> Result<Vec<NodeSummary>, Failure> {
         })
     };
     nodes::departed(view)?.into_iter().map(summary).collect()
-}
-
-/// Counts the slots that unfinished jobs occupy on `node`.
-fn slots_used(view: &View, node: &str) -> Result<u32, Failure> {
-    let mut used = 0;
-    for (owner_key, owner) in view.all::<JobOwnerKey>()? {
-        if owner.node != node {
-            continue;
-        }
-        used += match view.readable(&JobKey::new(&owner_key.job))? {
-            Some(job) if job.state.is_terminal() => 0,
-            Some(job) => job.spec.parallelism,
-            None => owner.slots,
-        };
-    }
-    Ok(used)
 }

@@ -85,10 +85,16 @@ impl Client<'_> {
 
     /// Returns the dispatchers whose release knows everything that the request uses.
     async fn dispatchers_for(self, request: &RunRequest) -> Result<Dispatchers, Failure> {
-        if !request.options.labels.is_empty() {
+        let (options, configuration) =
+            (&request.options, request.flink_configuration.clone().unwrap_or_default());
+        if !options.secret_names(&configuration).is_empty() {
+            self.upgraded_dispatchers(Capability::SECRETS, "secrets").await
+        } else if options.needs_resources() || options.priority.is_some() {
+            self.upgraded_dispatchers(Capability::RESOURCES, "resources and priorities").await
+        } else if !options.labels.is_empty() {
             // Every dispatcher with this capability also has `placement`.
             self.upgraded_dispatchers(Capability::INDEXES, "labels").await
-        } else if request.flink_configuration.iter().flatten().any(|(key, _)| LaunchSettings::is_key(key)) {
+        } else if configuration.keys().any(|key| LaunchSettings::is_key(key)) {
             self.upgraded_dispatchers(Capability::PLACEMENT, "JVM options and environment variables").await
         } else {
             self.dispatchers().await

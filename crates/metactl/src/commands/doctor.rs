@@ -5,8 +5,14 @@ use meta_api::convert::{range_reply_from_wire, range_request_to_wire};
 use meta_client::{Snapshot, TypedKey as _};
 use meta_types::{KeyRange, RangeRequest};
 use records::{
-    Scope, View, Violation, health::Replica, invariants, keys::UnitKey, kinds, nodes::live_servers,
+    Scope, View, Violation,
+    health::Replica,
+    invariants,
+    keys::{SecretKey, UnitKey},
+    kinds,
+    nodes::live_servers,
 };
+use rest_model::{SecretRow, Secrets};
 use serde_json::json;
 
 use super::quorum::Census;
@@ -22,7 +28,8 @@ const EXAMPLES: &str = "Example:
   metactl doctor
 
 Exits 1 if there is a violation: records that contradict each other or cannot be read, or a package that is LOST.
-A package that lacks only some copies, or whose nodes are down, is a warning. So is unrepaired damage on a replica's disk.";
+A package that lacks only some copies, or whose nodes are down, is a warning. So are unrepaired damage on a
+replica's disk, and a secret whose key a dispatcher lacks.";
 
 /// The keys in one response. The store walks the rest of the range for each page, so pages are large.
 const PAGE_KEYS: i64 = 10_000;
@@ -47,8 +54,16 @@ impl Doctor {
             Some(format!("server node {} cannot store packages or output: {}", of.node, node.disk_problem()?))
         });
         warnings.extend(full);
+        let has_secrets = has_secrets(globals).await.unwrap_or(false);
+        if has_secrets {
+            warnings.extend(check_secrets(globals).await);
+        }
         if let Ok(census) = Census::take(globals).await {
             warnings.extend(census.replicas(true).iter().filter_map(Replica::describe_damage));
+            if has_secrets && census.security.values().any(|status| status.secured && !status.node_identity) {
+                let text = "any node's certificate can obtain the secrets of other nodes' jobs";
+                warnings.push(format!("{text}: set security.node-identity on every process"));
+            }
         }
         violations.extend(lost);
         if globals.json() {
@@ -123,4 +138,31 @@ async fn check_packages(globals: &Globals, view: &View) -> Result<(Vec<Violation
         }
     }
     Ok((lost, warnings))
+}
+
+async fn has_secrets(globals: &Globals) -> Result<bool, Failure> {
+    let store = Store::connect(globals).await?;
+    let request = RangeRequest { count_only: true, ..RangeRequest::prefix(SecretKey::PREFIX) };
+    Ok(store.call("", store.kv().range(range_request_to_wire(request))).await?.count > 0)
+}
+
+/// Returns a warning for each dispatcher that lacks the key of a secret.
+async fn check_secrets(globals: &Globals) -> Vec<String> {
+    let lists = match globals.client().secrets_by_dispatcher().await {
+        Ok(lists) => lists,
+        Err(failure) => return vec![format!("the keys of the secrets were not checked: {failure}")],
+    };
+    let check = |(url, list): (String, Result<Secrets, Failure>)| {
+        let Secrets { secrets, key_ids, .. } = match list {
+            Ok(list) => list,
+            Err(failure) => return Some(format!("the keys of dispatcher {url} were not checked: {failure}")),
+        };
+        let mut locked = secrets.iter().filter(|secret| !key_ids.contains(&secret.key_id));
+        let SecretRow { name, key_id, .. } = locked.next()?;
+        Some(format!(
+            "dispatcher {url} cannot decrypt {} secret(s), such as {name}: add key {key_id} to its secrets.key-file",
+            locked.count() + 1
+        ))
+    };
+    lists.into_iter().filter_map(check).collect()
 }

@@ -24,9 +24,11 @@ pub mod move_leader;
 pub mod node;
 pub mod put;
 mod quorum;
+pub mod quota;
 mod report;
 pub mod role;
 pub mod run;
+pub mod secret;
 mod selection;
 pub mod snapshot;
 pub mod token;
@@ -71,6 +73,9 @@ fn needs_cluster(command: &Command) -> bool {
     if let Command::Cluster(cluster) = command {
         return cluster.needs_context();
     }
+    if let Command::Secret(secret) = command {
+        return secret.needs_cluster();
+    }
     if let Command::Backup(backup) = command {
         return backup.needs_cluster();
     }
@@ -88,6 +93,8 @@ fn works_without_store(command: &Command) -> bool {
             | Command::Job(_)
             | Command::Jar(_)
             | Command::Icp(_)
+            | Command::Secret(_)
+            | Command::Quota(_)
             | Command::Node(node::Node::List(_))
     )
 }
@@ -114,10 +121,12 @@ async fn execute(command: Command, globals: &Globals) -> CommandResult {
         Command::Snapshot(command) => command.run(globals).await,
         Command::Mirror(command) => command.run(globals).await,
         Command::Icp(command) => command.run(globals).await,
-        Command::Run(command) => command.run(globals).await,
+        Command::Run(command) => Box::pin(command.run(globals)).await,
         Command::Job(command) => command.run(globals).await,
         Command::Jar(command) => command.run(globals).await,
         Command::Node(command) => command.run(globals).await,
+        Command::Secret(command) => command.run(globals).await,
+        Command::Quota(command) => command.run(globals).await,
         Command::Cluster(command) => command.run(globals).await,
         Command::Doctor(command) => command.run(globals).await,
         Command::Completion(command) => command.run(),

@@ -58,7 +58,9 @@ fn a_job_whose_node_is_killed_twice_shows_three_attempts_with_their_causes() {
                 _ => ("lost", format!("node {node} died or lost its lease")),
             };
             assert!(row.starts_with(&format!("{number} {node} ")), "{text}");
-            assert!(row.ends_with(&format!(" {state} {cause}")), "{text}");
+            // A node that is lost reports no peak memory and no CPU time.
+            let usage = if number == 3 { "" } else { "- - " };
+            assert!(row.contains(&format!(" {state} {usage}")) && row.ends_with(&cause), "{text}");
             for event in [format!("attempt {number} started on node {node}"), format!("{state}: {cause}")] {
                 events =
                     events.split_once(&event).unwrap_or_else(|| panic!("{event} in order in:\n{text}")).1;

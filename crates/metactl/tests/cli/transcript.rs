@@ -75,7 +75,7 @@ const SESSION: &[(&str, &str, i32, &str)] = &[
         "node list",
         "",
         0,
-        "NODE  ROLES  REST  ADDRESS  SLOTS  USED  DRAIN  VERSION  CAPABILITIES  STATE  AGE\n",
+        "NODE  ROLES  REST  ADDRESS  SLOTS  USED  DRAIN  VERSION  CAPABILITIES  STATE  AGE  MEMORY  CPUS  ENFORCEMENT  LABELS\n",
     ),
     ("run list", "", 0, "TRIGGER  STATUS  PHASE  JOB  JOB-STATE  NODE  AGE  LABELS  REASON\n"),
     ("run status t1", "", 5, ""),

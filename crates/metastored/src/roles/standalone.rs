@@ -2,12 +2,14 @@
 
 use std::{net::SocketAddr, path::PathBuf};
 
+use anyhow::Context as _;
 use dispatcher::{Dispatcher, DispatcherOptions, JobDefaults};
 use jobmaster::HostConfig;
 use meta_replica::ReplicaOptions;
 use process_kit::security::Security;
 use process_kit::{BootArgs, ConfigError, Shutdown, shutdown::GRACE, telemetry::LogConfig};
 use tls_kit::Role;
+use tls_kit::secrets::KeyRing;
 
 use super::{
     StoreConfig, adopt_orphans, announce_ready, grace_with_jobs, stop_replica, store, until_registered,
@@ -25,6 +27,8 @@ process_kit::config! {
         /// Directory for all data: the store in replica/, uploads in upload/, and packages and jobs in work/ unless
         /// work-dir is set.
         "data-dir" => data_dir: PathBuf = "metastore-data".into(),
+        /// File with the keys that encrypt secrets. Empty = secrets.key in data-dir, which is created at the first start.
+        "secrets.key-file" => secrets_key_file: PathBuf = PathBuf::new(),
         /// Listen address of the store's client port (etcd's API).
         "listen.client" => listen_client: SocketAddr = ReplicaOptions::default().listen_client,
         /// Listen address of the store's peer port (Raft).
@@ -65,6 +69,7 @@ impl StandaloneRole {
             slots: self.slots,
             restart: self.restart.clone(),
             web_tmpdir: self.data_dir.join("upload"),
+            secrets_key_file: self.secrets_key_file.clone(),
             ..DispatcherOptions::default()
         }
     }
@@ -83,6 +88,21 @@ impl StandaloneRole {
             tls.check_host(&self.listen_client.ip().to_string())?;
         }
         Ok(security)
+    }
+
+    /// Selects the default key file, and creates it if it is missing. The replica's lock keeps other processes out.
+    fn create_secrets_key(&mut self) -> anyhow::Result<()> {
+        if !self.secrets_key_file.as_os_str().is_empty() {
+            return Ok(());
+        }
+        self.secrets_key_file = self.data_dir.join("secrets.key");
+        if !self.secrets_key_file.exists() {
+            let mut ring = KeyRing::default();
+            ring.add()?;
+            ring.save(&self.secrets_key_file)
+                .with_context(|| format!("failed to write {}", self.secrets_key_file.display()))?;
+        }
+        Ok(())
     }
 
     fn check(&self) -> anyhow::Result<()> {
@@ -105,11 +125,12 @@ pub async fn run(args: &BootArgs, ports: Ports) -> anyhow::Result<()> {
     let Some(config) = super::boot_with_jobs(args, StandaloneRole::check, |config| &mut config.host)? else {
         return Ok(());
     };
-    let config = config.with_ports(ports);
+    let mut config = config.with_ports(ports);
     let grace = grace_with_jobs(&config.host);
     let shutdown = Shutdown::on_signals(grace + GRACE)?;
     adopt_orphans();
     let replica = start_replica(config.replica(), &shutdown).await?;
+    config.create_secrets_key()?;
     let endpoint = replica.client_addr().to_string();
     let own = StoreConfig { endpoints: vec![endpoint.clone()], ..StoreConfig::default() };
     let security = config.security()?;

@@ -8,10 +8,11 @@ use std::{
     time::Duration,
 };
 
-use meta_types::duration::DurationError;
+use meta_types::duration::{self, DurationError};
+use meta_types::size;
 
 use super::path::expand_path;
-use super::units::{parse_duration, parse_size};
+use super::units::parse_duration;
 use crate::address;
 use crate::text::{trim, unquote};
 
@@ -50,22 +51,9 @@ pub trait ConfigValue: Sized {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ByteSize(pub u64);
 
-const SIZE_UNITS: [(&str, u64); 4] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
-const TIME_UNITS: [(&str, u64); 5] =
-    [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
-
 impl Display for ByteSize {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&show_with_unit(self.0, &SIZE_UNITS))
-    }
-}
-
-/// Formats the number in the largest unit that divides it.
-fn show_with_unit(number: u64, units: &[(&str, u64)]) -> String {
-    let fits = |&&(_, size): &&(&str, u64)| number != 0 && number.is_multiple_of(size);
-    match units.iter().find(fits).or(units.last()) {
-        Some((unit, size)) => format!("{}{unit}", number / size),
-        None => number.to_string(),
+        f.write_str(&size::format(self.0))
     }
 }
 
@@ -73,7 +61,7 @@ impl ConfigValue for ByteSize {
     const WANTS: &'static str = "a size such as 64MiB or 1.5GB (B, KiB, MiB, GiB, TiB)";
 
     fn from_text(text: &str) -> Option<Self> {
-        parse_size(text).map(Self)
+        size::parse(text).map(Self)
     }
 
     fn show(&self) -> String {
@@ -109,8 +97,7 @@ impl ConfigValue for Duration {
     }
 
     fn show(&self) -> String {
-        let millis = u64::try_from(self.as_millis()).unwrap_or(u64::MAX);
-        format!("\"{}\"", show_with_unit(millis, &TIME_UNITS))
+        format!("\"{}\"", duration::format(*self))
     }
 }
 

@@ -65,7 +65,7 @@ fn restore_owner(view: &View, steps: Steps, key: &JobOwnerKey, job: &Job) -> Res
         _ => return Ok(steps.gone(&node_key, incarnation).delete(key)),
     };
     let work_dir = registration.and_then(|registration| registration.value.work_dir);
-    let owner = JobOwner { node, incarnation, slots: job.spec.slots(), work_dir, extra: Default::default() };
+    let owner = JobOwner::new(node, incarnation, work_dir, job);
     Ok(steps.as_in(view, &node_key).put_leased(key, &owner, lease))
 }
 

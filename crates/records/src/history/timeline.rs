@@ -186,6 +186,7 @@ fn summarize(job: &Job, log: &Log, attempt: &Attempt, epoch: Option<i64>) -> Att
         exit_code: how.code,
         signal: how.signal,
         cause: cause(&how, &attempt.owner.node),
+        usage: job.usage().remove(&attempt.number).unwrap_or_default(),
     }
 }
 

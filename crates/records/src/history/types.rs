@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::names::{JobId, TriggerId};
-use crate::record::JobState;
+use crate::record::{JobState, Usage};
 
 /// What happened to a run and its job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -131,6 +131,9 @@ pub struct AttemptSummary {
     /// Why it ended, on one line. Absent for an attempt that is running or has finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
+    /// What its processes used, once it has ended on a node that measures that.
+    #[serde(flatten)]
+    pub usage: Usage,
 }
 
 /// How an attempt ended.

@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 use meta_types::LeaseId;
 
 use super::{Facet, NewestFirst};
-use crate::keys::{JobAssignedKey, JobIndexKey, JobKey, JobLiveKey, RunIndexKey, RunKey, RunLiveKey};
+use crate::keys::{
+    JobAssignedKey, JobIndexKey, JobKey, JobLiveKey, RunIndexKey, RunKey, RunLiveKey, SealedSecretsKey,
+    SecretGrantKey,
+};
 use crate::names::{JobId, TriggerId};
 use crate::ownership::Owned as _;
 use crate::plan::Steps;
@@ -32,6 +35,9 @@ impl Steps {
         if let Some(was) = was.filter(|was| is.is_none_or(|is| is.node != was.node)) {
             steps = steps.delete(&JobAssignedKey::new(&was.node, id));
         }
+        if was.is_some() && is.is_none() && !job.secret_names().is_empty() {
+            steps = steps.delete(&SealedSecretsKey::new(id));
+        }
         if let Some(is) = is.filter(|is| was != Some(*is)) {
             steps = steps.put(&JobAssignedKey::new(&is.node, id), &IndexEntry::default());
         }
@@ -52,6 +58,9 @@ impl Steps {
         let mut steps = self.put_leased(&JobKey::new(id), job, lease).delete(&JobLiveKey::new(id));
         if let Some(placed) = &job.placed {
             steps = steps.delete(&JobAssignedKey::new(&placed.node, id));
+        }
+        if !job.secret_names().is_empty() {
+            steps = steps.delete(&SealedSecretsKey::new(id)).delete(&SecretGrantKey::new(id));
         }
         let time = NewestFirst::of(job.admitted_at_ms);
         let entry = |steps: Self, facet| {

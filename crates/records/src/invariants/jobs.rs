@@ -6,7 +6,7 @@ use super::Findings;
 use crate::jobs::is_kept;
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, NodeKey, PinKey, UnitKey, UseKey};
 use crate::nodes;
-use crate::record::{Attempt, NodeRef, OnLostStore, PackageRef, UnitState};
+use crate::record::{Attempt, NodeRef, OnLostStore, PackageRef, Resources, UnitState};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -85,22 +85,23 @@ pub(super) fn cancels(view: &View, found: &mut Findings) -> Result<(), Rejection
     Ok(())
 }
 
-/// I15: the jobs that a node owns take no more slots than it has.
+/// I15: the jobs that a node owns take no more slots, memory and CPUs than it has.
 pub(super) fn slots(view: &View, found: &mut Findings) -> Result<(), Rejection> {
-    let mut owned: BTreeMap<String, u64> = BTreeMap::new();
+    let mut owned: BTreeMap<String, Resources> = BTreeMap::new();
     for (key, owner) in view.all::<JobOwnerKey>()? {
         let node_ref = NodeRef { node: owner.node.clone(), incarnation: owner.incarnation };
         // A kept job of an earlier incarnation counts only once the current one has resumed it.
         let counts = !is_kept(&owner) || nodes::is_alive(view, &node_ref)?;
         if let Some(job) = or_skip!(view.get(&JobKey::new(&key.job))).filter(|_| counts) {
-            *owned.entry(owner.node.clone()).or_default() += u64::from(job.spec.slots());
+            let taken = owned.entry(owner.node.clone()).or_default();
+            *taken = taken.plus(job.demand());
         }
     }
-    for (name, parallelism) in owned {
+    for (name, taken) in owned {
         let key = NodeKey::new(&name);
-        let slots = or_skip!(view.get(&key)).map_or(0, |node| u64::from(node.slots));
-        if parallelism > slots {
-            found.note(&key, format!("its jobs take {parallelism} slots, but it has {slots}"));
+        let capacity = or_skip!(view.get(&key)).map(|node| node.capacity()).unwrap_or_default();
+        if !taken.fits_in(capacity) {
+            found.note(&key, format!("its jobs take {taken}, but it has {capacity}"));
         }
     }
     Ok(())

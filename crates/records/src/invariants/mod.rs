@@ -20,7 +20,7 @@
 //! | I12 | a cancel request belongs to an active job |
 //! | I13 | a deleted run has no record, and a completed run has a token with the same result (P3) |
 //! | I14 | a READY package has a manifest, and manifests and packages refer to each other |
-//! | I15 | the jobs that a node owns take no more slots than it has |
+//! | I15 | the jobs that a node owns take no more slots, memory and CPUs than it has |
 //! | I16 | attempt numbers are consecutive and their epochs increase; strategy `none` starts main() at most once (P5) |
 //! | I17 | a started attempt on a live node holds a use of each package there, except those removed by force (P4) |
 //! | I18 | restarts stay within the strategy's limit, and a job in a restart delay is neither owned nor placed |

@@ -4,13 +4,13 @@
 use meta_client::Stored;
 use meta_types::{LeaseId, Revision};
 
-use super::capable::is_capable;
 use super::keep::is_kept;
+use super::placement::{Server, Shape};
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, NodeDrainKey, NodeKey};
 use crate::names::JobId;
 use crate::nodes;
 use crate::plan::{Plan, Steps};
-use crate::record::{Job, JobOwner, NodeRef};
+use crate::record::{Job, JobOwner, NodeRef, Resources};
 use crate::refusal::{Class, Rejection};
 use crate::view::View;
 
@@ -28,20 +28,20 @@ pub fn is_claimable(job: &Job, me: &NodeRef) -> bool {
 
 /// Claims a job and returns the epoch. A node that is draining or stopping claims nothing.
 ///
-/// A node must claim one job at a time, so that it does not allocate a slot twice. Unclaimed placements take no slots
+/// A node must claim one job at a time, so that it does not allocate its capacity twice. Unclaimed placements take none
 /// here, so two jobs that were placed on the same slot do not block each other. Scope: [`crate::Scope::claim`].
 pub fn claim(view: &View, job: &JobId, me: &NodeRef, lease: LeaseId) -> Result<Plan<Revision>, Rejection> {
-    claim_beside(view, job, me, lease, used_slots(view, me)?)
+    claim_within(view, job, me, lease, taken(view, me)?)
 }
 
-/// Like [`claim`], for a node that counts the slots of its other jobs itself, so that the claim reads no record of
+/// Like [`claim`], for a node that counts what its other jobs take itself, so that the claim reads no record of
 /// another job or node. Scope: [`crate::Scope::claim_on`].
-pub fn claim_beside(
+pub fn claim_within(
     view: &View,
     job: &JobId,
     me: &NodeRef,
     lease: LeaseId,
-    used_slots: u32,
+    taken: Resources,
 ) -> Result<Plan<Revision>, Rejection> {
     let key = JobKey::new(job);
     let owner_key = JobOwnerKey::new(job);
@@ -55,13 +55,16 @@ pub fn claim_beside(
     if found.state.is_terminal() {
         return Err(Rejection::wrong_state(format!("job {job} is {}", found.state.as_str())));
     }
-    nodes::check_alive(view, me)?;
+    let node = nodes::registration(view, me)?;
     if !is_placed_on(&found, me) {
         return Err(Rejection::fenced(format!("job {job} is not placed on node {}", me.node)));
     }
-    let required = found.requirements();
-    if !required.is_empty() && !is_capable(view, me, &required) {
-        let text = format!("job {job} requires the capabilities {required}; node {} lacks some", me.node);
+    let (shape, server) = (Shape::of(&found), Server::new(me.clone(), &node, false));
+    if !server.capabilities.covers(&shape.capabilities) {
+        let text = format!(
+            "job {job} requires the capabilities {}; node {} lacks some",
+            shape.capabilities, me.node
+        );
         return Err(Rejection::new(Class::NotYet, text));
     }
     let drain = NodeDrainKey::new(&me.node);
@@ -72,22 +75,20 @@ pub fn claim_beside(
     if view.get(&cancel)?.is_some() {
         return Err(Rejection::wrong_state(format!("job {job} is being cancelled")));
     }
-    let node = view.get(&NodeKey::new(&me.node))?;
-    let free = node.as_ref().map_or(0, |node| i64::from(node.slots)) - i64::from(used_slots);
-    let needed = found.spec.slots();
-    if needed > 0 && free < i64::from(needed) {
-        return Err(Rejection::new(
-            Class::NotYet,
-            format!("job {job} needs {needed} slots, but this node has {} free", free.max(0)),
-        ));
+    let free = server.capacity.minus(taken);
+    if !shape.demand.fits_in(free) {
+        return Err(Rejection::not_yet(format!(
+            "job {job} needs {}, but this node has {free} free",
+            shape.demand
+        )));
     }
-    let record = JobOwner {
-        node: me.node.clone(),
-        incarnation: me.incarnation,
-        slots: needed,
-        work_dir: node.and_then(|node| node.value.work_dir),
-        extra: Default::default(),
-    };
+    if !server.has_labels(&shape) || !server.allows_memory(&shape) {
+        return Err(Rejection::not_yet(format!(
+            "node {} lacks a label of job {job}, or limits its memory",
+            me.node
+        )));
+    }
+    let record = JobOwner::new(me.node.clone(), me.incarnation, node.value.work_dir, &found);
     Ok(Steps::new()
         .absent(&owner_key)
         .absent(&cancel)
@@ -98,12 +99,12 @@ pub fn claim_beside(
         .answer_at(|epoch| epoch))
 }
 
-/// Returns the slots that a node's jobs take, including the kept jobs of an earlier incarnation. Scope: the owner keys.
-pub fn used_slots(view: &View, me: &NodeRef) -> Result<u32, Rejection> {
+/// Returns what a node's jobs take, including the kept jobs of an earlier incarnation. Scope: the owner keys.
+pub fn taken(view: &View, me: &NodeRef) -> Result<Resources, Rejection> {
     let owners = view.all::<JobOwnerKey>()?.into_iter().map(|(_, owner)| owner);
     let own = owners
         .filter(|owner| owner.node == me.node && (owner.incarnation == me.incarnation || is_kept(owner)));
-    Ok(own.fold(0, |sum: u32, owner| sum.saturating_add(owner.slots)))
+    Ok(own.fold(Resources::default(), |sum, owner| sum.plus(owner.demand())))
 }
 
 /// True if the job is placed on this incarnation of the node.

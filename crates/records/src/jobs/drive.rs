@@ -1,21 +1,18 @@
-//! Plans a dispatcher's next step for a job without an owner: ends it if it was cancelled or may not start again, and
-//! otherwise places it on a node.
+//! Plans a dispatcher's next step for a job without an owner: ends it if it was cancelled, is out of time or may not
+//! start again, and otherwise places it on a node.
 //!
 //! Placement is only a hint and the claim decides, so several dispatchers can safely place concurrently.
-
-use std::collections::BTreeMap;
 
 use meta_client::Stored;
 use meta_types::LeaseId;
 
-use super::capable::{capable_nodes, no_capable_node};
 use super::claim::is_placed_on;
-use super::{Ending, NodeSlots, free_slots, terminate};
+use super::placement::{Fleet, Shape};
+use super::{Ending, terminate, time_limit_exit};
 use crate::history;
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, NodeKey};
 use crate::names::JobId;
 use crate::plan::{Plan, Steps};
-use crate::rank::rank;
 use crate::record::{Engine, Job, JobState, NodeRef, Placed};
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -31,7 +28,7 @@ pub struct Drive {
     pub give_up_on: Option<NodeRef>,
     /// The retention lease for the job's record, if this step ends the job. 0 keeps the record forever.
     pub retention: LeaseId,
-    /// The wall-clock time, for display only.
+    /// The wall-clock time, for the job's time limit and for display.
     pub now_ms: u64,
 }
 
@@ -77,19 +74,18 @@ pub fn ownerless(view: &View) -> Result<Vec<(JobId, Stored<Job>)>, Rejection> {
     Ok(found)
 }
 
-/// Places or ends a job without an owner. Scope: [`crate::Scope::jobs`].
+/// Places or ends a job as if no other waited. It applies no quota and passes no secrets, which the
+/// [`super::Scheduler`] does. Scope: [`crate::Scope::jobs`].
 pub fn drive(view: &View, request: &Drive) -> Result<Plan<Driven>, Rejection> {
-    let Step { driven, writes } = drive_among(view, &free_slots(view, None)?, request)?;
+    let jobs = view.all::<JobKey>()?;
+    let others = jobs.iter().filter(|(key, _)| key.job != request.job);
+    let mut fleet = Fleet::of(view, others.map(|(key, job)| (&key.job, &job.value)))?;
+    let Step { driven, writes } = drive_on(view, &mut fleet, request)?;
     Ok(writes.answer(driven))
 }
 
-/// Like [`drive()`], for a caller that handles many jobs, counts the free slots once and updates them as it places.
-/// `slots` must account for this job's own placement. Scope: [`crate::Scope::jobs`].
-pub fn drive_among(
-    view: &View,
-    slots: &BTreeMap<NodeRef, NodeSlots>,
-    request: &Drive,
-) -> Result<Step, Rejection> {
+/// Like [`drive()`], on a fleet that does not count the job itself.
+pub(crate) fn drive_on(view: &View, fleet: &mut Fleet, request: &Drive) -> Result<Step, Rejection> {
     let key = JobKey::new(&request.job);
     let owner = JobOwnerKey::new(&request.job);
     let Some(found) = view.get(&key)? else { return Ok(Step::already(Driven::Settled)) };
@@ -103,15 +99,33 @@ pub fn drive_among(
         let writes = terminate(steps, &request.job, &found, end);
         return Ok(Step { driven: Driven::Ended(JobState::Canceled), writes });
     }
-    if !found.may_start() {
-        let end = owner_lost(&found, request);
+    let is_late = is_out_of_time(&found, request.now_ms);
+    if is_late || !found.may_start() {
+        let lost = owner_lost(&found, request);
+        let end = if is_late { Ending { exit: time_limit_exit(&found), ..lost } } else { lost };
         let writes = terminate(steps, &request.job, &found, end);
         return Ok(Step { driven: Driven::Ended(JobState::Failed), writes });
     }
     if found.pause_ms.is_some_and(|pause_ms| request.waited_ms < pause_ms) {
         return Ok(Step::already(Driven::Pausing));
     }
-    Ok(place(view, slots, request, steps.absent(&cancel_key), &key, &found))
+    let shape = Shape::of(&found);
+    if let Some(server) =
+        fleet.placed_on(&found, &shape).filter(|it| request.give_up_on.as_ref() != Some(&it.id))
+    {
+        return Ok(Step::already(Driven::Placed(server.id.clone())));
+    }
+    let last_resort: Vec<NodeRef> = found.unfit.iter().chain(&request.give_up_on).cloned().collect();
+    Ok(match fleet.choose(&shape, &request.job, &last_resort, |_| true) {
+        Some(chosen) => place_step(&request.job, &found, fleet[chosen].id.clone(), request.now_ms),
+        None => wait_step(&request.job, &found, fleet.explain(&shape), request.now_ms),
+    })
+}
+
+/// True if a dispatcher is to end a job without an owner for its time limit. A job that a Flink cluster may have gets
+/// an owner, which cancels it there.
+pub(super) fn is_out_of_time(job: &Job, now_ms: u64) -> bool {
+    job.spec.engine == Engine::Process && job.deadline_ms().is_some_and(|deadline| deadline <= now_ms)
 }
 
 /// Fails a job that lost its owner after main() had started, and that may not start again.
@@ -129,108 +143,37 @@ fn owner_lost(found: &Job, request: &Drive) -> Ending {
     Ending::failed("OWNER_LOST", text, request.retention, request.now_ms)
 }
 
-fn place(
-    view: &View,
-    all: &BTreeMap<NodeRef, NodeSlots>,
-    request: &Drive,
-    steps: Steps,
-    key: &JobKey,
-    found: &Stored<Job>,
-) -> Step {
-    let required = found.requirements();
-    let slots = capable_nodes(view, all, &required);
-    if let Some(placed) = &found.placed {
-        let node = NodeRef { node: placed.node.clone(), incarnation: placed.incarnation };
-        let given_up = request.give_up_on.as_ref() == Some(&node);
-        let takes_it = slots.get(&node).is_some_and(|slots| !slots.closed);
-        if !given_up && takes_it {
-            return Step::already(Driven::Placed(node));
-        }
+/// Places a job on `node`.
+pub(super) fn place_step(id: &JobId, found: &Stored<Job>, node: NodeRef, now_ms: u64) -> Step {
+    // Rewriting the record would only conflict with a claim in flight.
+    if is_placed_on(found, &node) {
+        return Step::already(Driven::Placed(node));
     }
-    let mut record = Job { pause_ms: None, ..found.value.clone() };
-    if found.attempt > 0 && found.is_created() {
-        record.state = JobState::Restarting;
+    let placed = Placed { node: node.node.clone(), incarnation: node.incarnation, at_ms: now_ms };
+    let mut record = Job { placed: Some(placed), waiting: None, ..between_attempts(found) };
+    // Only nodes that failed to start the job are left. Clear the list, so that each is tried again.
+    if record.unfit.contains(&node) {
+        record.unfit.clear();
     }
-    let steps = steps.unchanged(key, found);
-    let chosen = choose(&slots, request, found).map_err(|reason| match slots.len() {
-        capable if capable == all.len() => reason,
-        0 => no_capable_node(&required),
-        _ => format!("{reason}, among the nodes with the capabilities {required}"),
-    });
-    match chosen {
-        // There is no better node. Rewriting the record would only conflict with a claim in flight.
-        Ok(node) if is_placed_on(found, &node) => Step::already(Driven::Placed(node)),
-        Ok(node) => {
-            // Only nodes that failed to start the job are left. Clear the list, so that each is tried again.
-            if record.unfit.contains(&node) {
-                record.unfit.clear();
-            }
-            record.placed = Some(Placed {
-                node: node.node.clone(),
-                incarnation: node.incarnation,
-                at_ms: request.now_ms,
-            });
-            record.waiting = None;
-            history::record(&found.value, &mut record, request.now_ms);
-            let steps = steps.stands(&NodeKey::new(&node.node), node.incarnation);
-            Step {
-                driven: Driven::Placed(node),
-                writes: steps.put_job(&key.job, Some(&found.value), &record),
-            }
-        }
-        Err(reason) => {
-            record.placed = None;
-            record.waiting = Some(reason.clone());
-            if record == found.value {
-                return Step::already(Driven::Waiting(reason));
-            }
-            history::record(&found.value, &mut record, request.now_ms);
-            Step {
-                driven: Driven::Waiting(reason),
-                writes: steps.put_job(&key.job, Some(&found.value), &record),
-            }
-        }
-    }
+    let writes = rewrite(id, found, record, now_ms).stands(&NodeKey::new(&node.node), node.incarnation);
+    Step { driven: Driven::Placed(node), writes }
 }
 
-/// Chooses the node with the most free slots. A hash of job and node breaks ties, so that jobs spread out.
-///
-/// Do not reword the wait reasons. Each dispatcher overwrites a stored reason that differs from its own, so during an
-/// upgrade two releases would keep rewriting the record. [`crate::record::display_wait_reason`] rewords them for users.
-fn choose(slots: &BTreeMap<NodeRef, NodeSlots>, request: &Drive, found: &Job) -> Result<NodeRef, String> {
-    let needed = i64::from(found.spec.slots());
-    let is_for_flink = found.spec.engine == Engine::Flink;
-    if is_for_flink && !slots.values().any(|slots| slots.has_flink) {
-        return Err(
-            "no server node knows a Flink cluster: set engine.flink.rest and engine.flink.home".into()
-        );
-    }
-    // On the node where the job is already placed, its own slots count as free.
-    let free =
-        |node: &NodeRef, slots: &NodeSlots| slots.free + if is_placed_on(found, node) { needed } else { 0 };
-    let open = || slots.iter().filter(|(_, slots)| !slots.closed && (slots.has_flink || !is_for_flink));
-    // A node that did not claim the job in time, or failed to start it.
-    let is_last_resort =
-        |node: &NodeRef| request.give_up_on.as_ref() == Some(node) || found.unfit.contains(node);
-    let fits = |with_last_resort: bool| {
-        open()
-            .filter(|(node, slots)| needed == 0 || free(node, slots) >= needed)
-            .filter(|(node, _)| with_last_resort || !is_last_resort(node))
-            .max_by_key(|(node, slots)| (free(node, slots), rank(request.job.as_str(), &node.node)))
-            .map(|(node, _)| node.clone())
-    };
-    // Such a node is the last resort.
-    if let Some(node) = fits(false).or_else(|| fits(true)) {
-        return Ok(node);
-    }
-    let largest = open().map(|(_, slots)| i64::from(slots.slots)).max();
-    let most_free = open().map(|(node, slots)| free(node, slots)).max().unwrap_or(0).max(0);
-    Err(match largest {
-        None if slots.is_empty() => {
-            "no server node lives: start a jobmaster or set single.enable=false".into()
-        }
-        None => "every server node is being drained, is stopping or has no Java".into(),
-        Some(largest) if largest < needed => format!("needs {needed} slots, largest node has {largest}"),
-        Some(_) => format!("needs {needed} free slots, the freest node has {most_free}"),
-    })
+/// Takes a job off its node, if it is placed, and records why it waits.
+pub(crate) fn wait_step(id: &JobId, found: &Stored<Job>, reason: String, now_ms: u64) -> Step {
+    let record = Job { placed: None, waiting: Some(reason.clone()), ..between_attempts(found) };
+    let writes = if record == found.value { Steps::new() } else { rewrite(id, found, record, now_ms) };
+    Step { driven: Driven::Waiting(reason), writes }
+}
+
+/// Returns the record of a job whose restart delay has passed.
+fn between_attempts(found: &Job) -> Job {
+    let state = if found.attempt > 0 && found.is_created() { JobState::Restarting } else { found.state };
+    Job { pause_ms: None, state, ..found.clone() }
+}
+
+fn rewrite(id: &JobId, found: &Stored<Job>, mut record: Job, now_ms: u64) -> Steps {
+    history::record(&found.value, &mut record, now_ms);
+    let steps = Steps::new().absent(&JobOwnerKey::new(id)).absent(&JobCancelKey::new(id));
+    steps.unchanged(&JobKey::new(id), found).put_job(id, Some(&found.value), &record)
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::jvm_options;
-use crate::record::{Engine, LaunchKey};
+use crate::record::{Engine, LaunchKey, secret_reference};
 use crate::refusal::Rejection;
 
 /// The most bytes of JVM options in one run, over all keys.
@@ -53,6 +53,11 @@ impl LaunchSettings {
                 Some(_) if value.contains('\0') => {
                     return Err(invalid("the value contains a NUL character".into()));
                 }
+                Some(LaunchKey::JvmOptions { .. }) if secret_reference(value).is_some() => {
+                    return Err(invalid(
+                        "JVM options cannot refer to a secret: use secretEnv or secretFiles".into(),
+                    ));
+                }
                 Some(LaunchKey::JvmOptions { rank }) => {
                     ranked.insert(rank, jvm_options::parse(value).map_err(invalid)?);
                 }
@@ -70,6 +75,16 @@ impl LaunchSettings {
     /// Returns true for a key that configures a JVM or its environment, whether or not an engine applies it.
     pub fn is_key(key: &str) -> bool {
         LaunchKey::of(key, Engine::Process).is_some()
+    }
+
+    /// Returns the environment variable that a key sets under `engine`, if it sets one.
+    pub fn variable_of(key: &str, engine: Engine) -> Option<&str> {
+        if let LaunchKey::Variable(name) = LaunchKey::of(key, engine)? { Some(name) } else { None }
+    }
+
+    /// Validates the name of an environment variable.
+    pub(crate) fn check_variable(name: &str, engine: Engine) -> Result<(), String> {
+        check_name(name, engine)
     }
 
     fn set(&mut self, name: &str, value: &str, engine: Engine) -> Result<(), String> {

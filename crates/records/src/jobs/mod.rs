@@ -2,8 +2,8 @@
 //!
 //! * While `/job-owner/<job>` exists, only the owner writes the record. The precondition is that key's create revision,
 //!   the **epoch**. The key is attached to the node's lease, so a dead node's epoch ends when the lease expires.
-//! * While the owner key is absent, dispatchers write, with that absence as the precondition. [`drive()`] places the
-//!   job, or ends it if it was cancelled or may not start again.
+//! * While the owner key is absent, dispatchers write, with that absence as the precondition. The [`Scheduler`] places
+//!   the job, or ends it if it was cancelled or may not start again.
 //! * With `on-lost-store: keep`, the owner key has no lease once main() has started. The job is then neither placed nor
 //!   claimed while its attempt may still be running.
 //! * Other processes write only a cancel request, `/job-cancel/<job>`.
@@ -16,7 +16,6 @@
 //! The transaction that ends a job also deletes its pins, its owner key and its cancel request.
 
 mod cancel;
-mod capable;
 mod claim;
 mod drive;
 mod flink;
@@ -27,6 +26,7 @@ mod launch_settings;
 mod list;
 mod lost_package;
 mod owner;
+mod placement;
 mod restart;
 mod restart_settings;
 mod slots;
@@ -36,24 +36,27 @@ mod wait_reason;
 
 pub(crate) use cancel::cancel_live;
 pub use cancel::{Cancel, CancelResponse, request_cancel};
-pub use capable::capable_nodes;
-pub use claim::{claim, claim_beside, claimable, is_claimable, used_slots};
-pub use drive::{Drive, Driven, Step, drive, drive_among, ownerless};
+pub use claim::{claim, claim_within, claimable, is_claimable, taken};
+pub use drive::{Drive, Driven, Step, drive, ownerless};
 pub use flink::{main_ended, report_health_at};
 pub use id_prefix::JobIdPrefix;
 pub use keep::{ON_LOST_STORE, cancel_by_force, is_kept, lost_host, on_lost_store, resume};
 pub use launch_settings::LaunchSettings;
 pub use list::{JobView, job, jobs, jobs_among, readable_job};
-pub use lost_package::wait_for_lost_package;
 pub use owner::{
-    Release, adopt, cancelling, created, ended, release_job, say_waiting_at, start_attempt, submit,
+    Release, adopt, cancelling, created, ended, ended_using, release_job, say_waiting_at, start_attempt,
+    submit,
 };
-pub use restart::{AfterFailure, MainFailed, main_failed};
+pub use placement::{CLAIM_WITHIN, Planned, Round, STATUS_DELAY, STEP_IN_AFTER, Scheduled, Scheduler};
+pub use restart::{AfterFailure, MainFailed, main_failed, main_failed_using};
 pub use restart_settings::{STRATEGY_TYPE, restart_strategy};
-pub use slots::{NodeSlots, count_slots, free_slots};
+pub use slots::{NodeLoad, NodeSlots, count_load, count_slots, free_slots};
 pub use start::start_with_uses;
-pub use terminal::Ending;
+pub use terminal::{Ending, TIME_LIMIT, time_limit_exit};
 
 #[doc(hidden)]
 pub use crate::compat::{CancelAnswer, jobs::*};
+pub(crate) use drive::{drive_on, wait_step};
+pub(crate) use lost_package::lost_package;
+pub(crate) use placement::{Fleet, Server};
 pub(crate) use terminal::terminate;

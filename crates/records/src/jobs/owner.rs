@@ -11,7 +11,7 @@ use crate::history;
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, UseKey};
 use crate::names::JobId;
 use crate::plan::{Plan, Steps};
-use crate::record::{Attempt, Engine, Job, JobOwner, JobState, NodeRef, OnLostStore};
+use crate::record::{Attempt, Engine, Job, JobOwner, JobState, NodeRef, OnLostStore, Usage};
 use crate::refusal::{Class, Rejection};
 use crate::view::View;
 
@@ -80,6 +80,7 @@ fn begin(
     }
     let steps = if attempt.not_started { owned.steps() } else { owned.packages_in_use(view, job)? };
     let now_ms = attempt.started_at_ms;
+    record.start_time_limit(now_ms);
     record.attempts.push(attempt);
     let surplus = record.attempts.len().saturating_sub(Job::MAX_ATTEMPTS_KEPT);
     record.attempts.drain(..surplus);
@@ -159,6 +160,17 @@ pub fn ended(
     epoch: Revision,
     ending: &Ending,
 ) -> Result<Plan<JobState>, Rejection> {
+    ended_using(view, job, epoch, ending, Usage::default())
+}
+
+/// Like [`ended`], and records what the attempt of `epoch` has used.
+pub fn ended_using(
+    view: &View,
+    job: &JobId,
+    epoch: Revision,
+    ending: &Ending,
+    usage: Usage,
+) -> Result<Plan<JobState>, Rejection> {
     if !ending.state.is_terminal() {
         return Err(Rejection::bad_request(format!("{} is not a terminal job state", ending.state.as_str())));
     }
@@ -168,7 +180,8 @@ pub fn ended(
     {
         return Ok(Plan::already(found.state));
     }
-    let owned = owned(view, job, epoch)?;
+    let mut owned = owned(view, job, epoch)?;
+    owned.found.value.note_usage(epoch, usage);
     let cancel_key = JobCancelKey::new(job);
     let cancel = view.get(&cancel_key)?;
     // A job that is cancelled before it is created does not count as created, regardless of how its process ended.
@@ -193,12 +206,18 @@ pub struct Release<'a> {
     now_ms: u64,
     is_unstarted: bool,
     pause_ms: Option<u64>,
+    usage: Usage,
 }
 
 impl<'a> Release<'a> {
     /// The job shows `reason` while it waits. `now_ms` is the wall-clock time for its history.
     pub fn new(job: &'a JobId, epoch: Revision, reason: &'a str, now_ms: u64) -> Self {
-        Self { job, epoch, reason, now_ms, is_unstarted: false, pause_ms: None }
+        Self { job, epoch, reason, now_ms, is_unstarted: false, pause_ms: None, usage: Usage::default() }
+    }
+
+    /// Also records what the attempt has used.
+    pub fn using(self, usage: Usage) -> Self {
+        Self { usage, ..self }
     }
 
     /// States that the owner is certain that it did not start main(). An attempt that it has recorded does not count
@@ -212,7 +231,7 @@ impl<'a> Release<'a> {
 /// Releases a job that has no process left, so that another node can claim it, and ends its uses. The owner does this
 /// at shutdown, for a drain, or if it cannot fetch a package. Scope: the job ([`crate::Scope::and_job`]).
 pub fn release_job(view: &View, request: Release<'_>) -> Result<Plan<()>, Rejection> {
-    let Release { job, epoch, reason, now_ms, is_unstarted, pause_ms } = request;
+    let Release { job, epoch, reason, now_ms, is_unstarted, pause_ms, usage } = request;
     match view.get(&JobOwnerKey::new(job))? {
         Some(owner) if owner.create_revision == epoch => {}
         _ => return Ok(Plan::already(())),
@@ -220,10 +239,14 @@ pub fn release_job(view: &View, request: Release<'_>) -> Result<Plan<()>, Reject
     let owned = owned(view, job, epoch)?;
     let mut record = owned.released_record(epoch);
     record.waiting = Some(reason.into());
+    record.note_usage(epoch, usage);
     if is_unstarted {
         record.pause_ms = pause_ms;
         if let Some(last) = record.attempts.last_mut().filter(|last| last.epoch == epoch) {
             last.not_started = true;
+        }
+        if record.main_starts() == 0 {
+            record.set_deadline_ms(None);
         }
         let here = NodeRef { node: owned.owner.node.clone(), incarnation: owned.owner.incarnation };
         if !record.unfit.contains(&here) {

@@ -7,11 +7,11 @@
 use meta_types::Revision;
 
 use super::Ending;
-use super::owner::{ended, owned};
+use super::owner::{ended_using, owned};
 use crate::keys::{JobCancelKey, JobKey};
 use crate::names::JobId;
 use crate::plan::Plan;
-use crate::record::{Exit, Job, JobState, RestartStrategy};
+use crate::record::{Exit, Job, JobState, RestartStrategy, Usage};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -46,6 +46,17 @@ pub fn main_failed(
     epoch: Revision,
     request: &MainFailed,
 ) -> Result<Plan<AfterFailure>, Rejection> {
+    main_failed_using(view, job, epoch, request, Usage::default())
+}
+
+/// Like [`main_failed`], and records what the attempt has used.
+pub fn main_failed_using(
+    view: &View,
+    job: &JobId,
+    epoch: Revision,
+    request: &MainFailed,
+    usage: Usage,
+) -> Result<Plan<AfterFailure>, Rejection> {
     if let Some(found) = view.get(&JobKey::new(job))?
         && found.released_epoch == Some(epoch)
     {
@@ -60,11 +71,12 @@ pub fn main_failed(
         _ => None,
     };
     let Some(restart) = restart else {
-        return Ok(ended(view, job, epoch, &request.ending)?.map(AfterFailure::Over));
+        return Ok(ended_using(view, job, epoch, &request.ending, usage)?.map(AfterFailure::Over));
     };
     let owned = owned(view, job, epoch)?;
     owned.started()?;
     let mut record = owned.released_record(epoch);
+    record.note_usage(epoch, usage);
     record.state = JobState::Restarting;
     record.created_at_ms = record.created_at_ms.or(Some(request.ending.now_ms));
     record.failures = restart.failures;

@@ -1,12 +1,11 @@
-//! Counts free slots: a node's slots minus those of the active jobs that it owns or that are placed on it.
+//! Counts what each node has left: its capacity minus what the active jobs take that it owns or that are placed on it.
 
 use std::collections::BTreeMap;
 
-use super::keep::is_kept;
-use crate::keys::{JobKey, JobOwnerKey};
+use super::placement::{Fleet, Server};
+use crate::keys::JobKey;
 use crate::names::JobId;
-use crate::nodes;
-use crate::record::{Job, Node, NodeRef};
+use crate::record::{Job, NodeRef, Resources};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -36,44 +35,40 @@ pub fn count_slots<'a>(
     view: &View,
     jobs: impl Iterator<Item = (&'a JobId, &'a Job)>,
 ) -> Result<BTreeMap<NodeRef, NodeSlots>, Rejection> {
-    let mut slots = BTreeMap::new();
-    let servers = nodes::live_servers(view)?;
-    // If no node has Java, the job is placed anyway, so that its node reports the error.
-    let java_is_needed = servers.iter().any(|(_, record)| record.java.is_some());
-    let is_open = |node: &NodeRef, record: &Node| {
-        let has_no_java = java_is_needed && record.java.is_none();
-        Ok::<_, Rejection>(!(record.stopping || has_no_java || nodes::is_draining(view, &node.node)?))
+    let count = |amount: u64| i64::try_from(amount).unwrap_or(i64::MAX);
+    let slots = |server: Server| {
+        let Server { id, capacity, used, is_closed: closed, has_flink, .. } = server;
+        let slots = u32::try_from(capacity.slots).unwrap_or(u32::MAX);
+        (id, NodeSlots { slots, free: count(capacity.slots) - count(used.slots), closed, has_flink })
     };
-    // Likewise, a node with a full disk gets jobs only if no other node can run them.
-    let has_substitute = |full: &Node| {
-        servers.iter().any(|(node, other)| {
-            other.disk_problem().is_none()
-                && is_open(node, other) == Ok(true)
-                && (other.flink.is_some() || full.flink.is_none())
-                && (other.flink_home.is_some() || full.flink_home.is_none())
-        })
-    };
-    for (node, record) in &servers {
-        let closed = !is_open(node, record)? || (record.disk_problem().is_some() && has_substitute(record));
-        let (offered, has_flink) = (record.slots, record.flink.is_some());
-        slots.insert(node.clone(), NodeSlots { slots: offered, free: i64::from(offered), closed, has_flink });
+    Ok(Fleet::of(view, jobs)?.into_servers().map(slots).collect())
+}
+
+/// A live server node's capacity, and what its jobs take of it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeLoad {
+    /// What its jobs may take together.
+    pub capacity: Resources,
+    /// What they take.
+    pub used: Resources,
+    /// As [`NodeSlots::closed`].
+    pub closed: bool,
+}
+
+impl NodeLoad {
+    /// Returns what is left of the capacity.
+    pub fn free(&self) -> Resources {
+        self.capacity.minus(self.used)
     }
-    let mut owners: BTreeMap<JobId, NodeRef> = BTreeMap::new();
-    for (key, owner) in view.all::<JobOwnerKey>()? {
-        let of = NodeRef { node: owner.node.clone(), incarnation: owner.incarnation };
-        // A kept job of an earlier incarnation takes slots of the current one, which resumes it.
-        let now = if is_kept(&owner) { nodes::current(view, &owner.node)? } else { None };
-        owners.insert(key.job, now.unwrap_or(of));
-    }
-    for (id, job) in jobs.filter(|(_, job)| !job.state.is_terminal()) {
-        let placed = job
-            .placed
-            .as_ref()
-            .map(|placed| NodeRef { node: placed.node.clone(), incarnation: placed.incarnation });
-        let Some(node) = owners.get(id).cloned().or(placed) else { continue };
-        if let Some(slots) = slots.get_mut(&node) {
-            slots.free -= i64::from(job.spec.slots());
-        }
-    }
-    Ok(slots)
+}
+
+/// Like [`count_slots`], for every resource.
+pub fn count_load<'a>(
+    view: &View,
+    jobs: impl Iterator<Item = (&'a JobId, &'a Job)>,
+) -> Result<BTreeMap<NodeRef, NodeLoad>, Rejection> {
+    let load =
+        |Server { id, capacity, used, is_closed, .. }| (id, NodeLoad { capacity, used, closed: is_closed });
+    Ok(Fleet::of(view, jobs)?.into_servers().map(load).collect())
 }

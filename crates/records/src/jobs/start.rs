@@ -60,7 +60,8 @@ pub fn start_with_uses(
         uses = uses.then(view, |view| begin_use(view, &request))?;
     }
     let plan = uses.then(view, |view| start_attempt(view, job, epoch, now_ms))?;
-    if plan.txn().compare.len() > MAX_TXN_OPS {
+    // A replica that confines nodes adds a compare.
+    if plan.txn().compare.len() >= MAX_TXN_OPS {
         return Err(Rejection::not_yet(format!(
             "job {job} has too many packages to start in one transaction"
         )));

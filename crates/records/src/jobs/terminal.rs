@@ -73,3 +73,16 @@ fn write_end(
     let steps = pins.iter().fold(steps, |steps, pin| steps.delete(pin));
     steps.delete(&JobCancelKey::new(job))
 }
+
+/// The class of the exit of a job that has exceeded its time limit.
+pub const TIME_LIMIT: &str = "TIME_LIMIT";
+
+/// Returns the exit of a job that has exceeded its time limit.
+pub fn time_limit_exit(job: &Job) -> Exit {
+    let limit = job.options().time_limit.map(|limit| format!(" of {limit}")).unwrap_or_default();
+    Exit {
+        class: Some(TIME_LIMIT.into()),
+        text: format!("the job exceeded its time limit{limit}"),
+        ..Exit::default()
+    }
+}

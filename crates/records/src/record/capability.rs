@@ -33,6 +33,10 @@ impl Capability {
     pub const PLACEMENT: Self = Self("placement");
     /// Writes the [index entries](crate::index) of the jobs and runs that it changes.
     pub const INDEXES: Self = Self("indexes");
+    /// Applies a run's memory, CPUs, time limit and node labels. A dispatcher with it also knows priorities and quotas.
+    pub const RESOURCES: Self = Self("resources");
+    /// Passes secrets to a job.
+    pub const SECRETS: Self = Self("secrets");
 
     /// Returns the name that records and listings use.
     pub fn as_str(self) -> &'static str {
@@ -41,7 +45,7 @@ impl Capability {
 }
 
 /// A set of capability names. It keeps the names that only later releases know.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Capabilities(BTreeSet<String>);
 
 impl Capabilities {
@@ -125,12 +129,19 @@ impl Job {
     /// Returns the capabilities that the job's next owner needs. Those of its configuration are derived rather than
     /// stored, so they also apply to a job that a dispatcher of an earlier release admitted.
     pub fn requirements(&self) -> Capabilities {
-        let engine = self.spec.engine;
-        // Flink has the job: its owner only monitors it.
-        if engine == Engine::Flink && self.is_created() {
-            return Capabilities::default();
+        let (engine, options) = (self.spec.engine, self.options());
+        let mut required: Capabilities =
+            options.needs_resources().then_some(Capability::RESOURCES).into_iter().collect();
+        if self.is_on_flink() {
+            return required;
         }
-        let mut required = self.stored_requirements();
+        required.merge(self.stored_requirements());
+        if !options.secret_names(&self.spec.configuration).is_empty() {
+            required.insert(Capability::SECRETS);
+        }
+        if engine == Engine::Flink && !(options.secret_env.is_empty() && options.secret_files.is_empty()) {
+            required.insert(Capability::FLINK_CLIENT);
+        }
         for (key, value) in &self.spec.configuration {
             match (LaunchKey::of(key, engine), engine) {
                 (None | Some(LaunchKey::NoEffect), _) => {}

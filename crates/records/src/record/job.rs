@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::capability::Capabilities;
 use super::fields::{fields, is_default};
 use super::node::NodeRef;
+use super::resources::Usage;
 use super::restart::{OnLostStore, RestartStrategy};
 use super::run::{PackageRef, RestoreMode};
 use crate::history::Log;
@@ -251,6 +252,10 @@ fields!(Job with Creator, Options {
     "flinks_parallelism": bool => pub(crate) uses_flinks_parallelism, pub(crate) set_flinks_parallelism;
     /// The events that the other fields no longer show.
     "history": Log => pub(crate) stored_log, pub(crate) set_stored_log;
+    /// Returns when the job's time limit ends, in Unix milliseconds, once main() has started.
+    "deadline_ms": Option<u64> => pub deadline_ms, pub(crate) set_deadline_ms;
+    /// What the kept attempts have used, by their numbers.
+    "usage": BTreeMap<u32, Usage> => pub(crate) usage, pub(super) set_usage;
 });
 
 impl Job {
@@ -331,7 +336,12 @@ pub struct JobOwner {
     pub extra: Extra,
 }
 
-impl Record for JobOwner {}
+fields!(JobOwner {
+    /// The memory that the job takes, copied like its slots.
+    "memory_bytes": u64 => pub(super) memory_bytes, pub(super) set_memory_bytes;
+    /// The thousandths of a CPU that the job takes.
+    "cpu_millis": u64 => pub(super) cpu_millis, pub(super) set_cpu_millis;
+});
 
 /// `/job-cancel/<jobId>`: a pending cancel request, which tells the job's owner to stop it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -17,7 +17,15 @@ impl Labels {
 
     /// Validates keys and values, without the white space around them. A key may be repeated with the same value.
     pub fn new<S: AsRef<str>>(pairs: impl IntoIterator<Item = (S, S)>) -> Result<Self, Rejection> {
-        let bad = |reason: String| Rejection::bad_request(format!("labels: {reason}"));
+        Self::of_field("labels", pairs)
+    }
+
+    /// Like [`Self::new`], with errors that name `field`.
+    pub fn of_field<S: AsRef<str>>(
+        field: &str,
+        pairs: impl IntoIterator<Item = (S, S)>,
+    ) -> Result<Self, Rejection> {
+        let bad = |reason: String| Rejection::bad_request(format!("{field}: {reason}"));
         let mut labels = BTreeMap::new();
         for (key, value) in pairs {
             let (key, value) = (key.as_ref().trim(), value.as_ref().trim());
@@ -35,17 +43,22 @@ impl Labels {
             }
         }
         if labels.len() > Self::MAX_COUNT {
-            return Err(bad(format!("a run can have at most {}, found {}", Self::MAX_COUNT, labels.len())));
+            return Err(bad(format!("at most {} are allowed, found {}", Self::MAX_COUNT, labels.len())));
         }
         Ok(Self(labels))
     }
 
     /// Like [`Self::new`], for items of the form `KEY=VALUE`.
     pub fn parse(items: &[String]) -> Result<Self, Rejection> {
-        let malformed =
-            |item: &str| Rejection::bad_request(format!("label: expected KEY=VALUE, found {}", quote(item)));
-        let pairs = items.iter().map(|item| item.split_once('=').ok_or_else(|| malformed(item)));
-        Self::new(pairs.collect::<Result<Vec<_>, _>>()?)
+        Self::new(Self::split("label", items)?)
+    }
+
+    /// Splits items of the form `KEY=VALUE`, without validating their parts. An error names `field`.
+    pub fn split<'a>(field: &str, items: &'a [String]) -> Result<Vec<(&'a str, &'a str)>, Rejection> {
+        let malformed = |item: &str| {
+            Rejection::bad_request(format!("{field}: expected KEY=VALUE, found {}", quote(item)))
+        };
+        items.iter().map(|item| item.split_once('=').ok_or_else(|| malformed(item))).collect()
     }
 
     /// Returns the values by key.

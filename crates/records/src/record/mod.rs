@@ -1,6 +1,6 @@
 //! Defines the record that is stored under each kind of key.
 //!
-//! Timestamps are wall-clock Unix milliseconds. Except for a token's expiry they are only displayed: retention and
+//! Timestamps are wall-clock Unix milliseconds. A token's expiry and a job's time limit depend on them; retention and
 //! liveness depend on leases.
 
 mod capability;
@@ -18,8 +18,12 @@ mod node_security;
 mod node_seen;
 mod options;
 mod placement_hold;
+mod quantity;
+mod quota;
+mod resources;
 mod restart;
 mod run;
+mod secret;
 mod token;
 mod unit;
 mod wait_text;
@@ -38,10 +42,14 @@ pub use node::{Node, NodeDrain, NodeRef, Role};
 pub use node_security::SecurityStatus;
 pub use node_seen::NodeSeen;
 pub use options::RunOptions;
+pub use quantity::{Cpus, Memory, TimeLimit};
+pub use quota::{Caps, Quota};
+pub use resources::{Enforcement, Offer, Resources, Usage};
 pub use restart::{Backoff, OnLostStore, Restart, RestartStrategy};
 pub use run::{
     FailureCause, PackageRef, Phase, RestoreMode, Run, RunOwner, RunResult, RunToken, StatedRequest, TokenEnd,
 };
+pub use secret::{Encrypted, SealedSecrets, Secret, SecretGrant, secret_reference};
 pub use token::{Token, UserRole};
 pub use unit::{Policy, Unit, UnitOrigin, UnitState};
 pub use wait_text::display_wait_reason;

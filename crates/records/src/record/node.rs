@@ -1,5 +1,7 @@
 //! Defines `/node/<node>` and `/node-drain/<node>`: the registration of a live process, and a request to drain it.
 
+use std::collections::BTreeMap;
+
 use meta_client::{Extra, Record};
 use meta_types::Revision;
 use serde::{Deserialize, Serialize};
@@ -7,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::capability::Capabilities;
 use super::fields::fields;
 use super::node_security::SecurityStatus;
+use super::resources::Offer;
 
 /// The role of a registered process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -83,6 +86,12 @@ fields!(Node {
     "disk_problem": Option<&str> => pub disk_problem, pub set_disk_problem;
     /// Returns why the node's jobs are less isolated than configured, if it reports that.
     "isolation_warning": Option<&str> => pub isolation_warning, pub set_isolation_warning;
+    /// Returns what the node offers to jobs besides its slots.
+    "offer": Offer => pub offer, pub set_offer(&Offer);
+    /// Returns the labels that runs can require: `node.labels`.
+    "labels": BTreeMap<String, String> => pub labels, pub set_labels(&BTreeMap<String, String>);
+    /// Returns the public key for which dispatchers encrypt the secrets of the node's jobs.
+    "sealing_key": Option<&str> => pub sealing_key, pub set_sealing_key;
     /// `https` if the REST API uses TLS. Earlier releases prepend `http://` to `rest_address`, so it has no scheme.
     "rest_scheme": Option<&str> => rest_scheme, set_rest_scheme;
 });

@@ -16,6 +16,9 @@ pub struct SecurityStatus {
     /// For a replica, whether its peer port accepts only verified certificates.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub peer_auth: bool,
+    /// The value of `security.node-identity`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub node_identity: bool,
     /// When the certificate in service expires, in seconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate_expires: Option<i64>,

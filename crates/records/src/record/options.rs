@@ -1,6 +1,9 @@
 //! Defines what a submitter states about a run beyond Flink's request.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use meta_client::{Extra, RecordError};
 use serde::{Deserialize, Serialize};
@@ -8,6 +11,7 @@ use serde_json::Value;
 
 use super::fields::unreadable;
 use super::labels::Labels;
+use super::quantity::{Cpus, Memory, TimeLimit};
 use crate::refusal::Rejection;
 
 /// What a submitter states about a run beyond Flink's request. A retry must state the same.
@@ -20,6 +24,37 @@ use crate::refusal::Rejection;
 pub struct RunOptions {
     /// The run's labels: at most 16, with keys and values of 1 to 63 bytes.
     pub labels: BTreeMap<String, String>,
+    /// The memory of all of the job's processes, at least 16MiB. Its node reserves it, and kills a job that uses more.
+    pub memory: Option<Memory>,
+    /// The job's CPUs, at least 0.01. Its node reserves them, and throttles a job that uses more.
+    pub cpus: Option<Cpus>,
+    /// The time from the first start of main() after which the job is stopped and fails, at least 1s.
+    pub time_limit: Option<TimeLimit>,
+    /// The labels that the job's node must have, within the limits of `labels`.
+    pub require: BTreeMap<String, String>,
+    /// From 1 to 100. Waiting jobs of a higher priority start first. The default is 50.
+    pub priority: Option<u32>,
+    /// Environment variables of main(), each with the name of the secret that has its value.
+    pub secret_env: BTreeMap<String, String>,
+    /// Files in the working directory of main(), each with the name of the secret that has its content.
+    pub secret_files: BTreeMap<String, String>,
+}
+
+/// The priority of a run that states none.
+const DEFAULT_PRIORITY: u32 = 50;
+
+/// Rejects a stated value outside `range`.
+fn check_range<T: PartialOrd + Display>(
+    name: &str,
+    value: Option<T>,
+    range: RangeInclusive<T>,
+) -> Result<(), Rejection> {
+    let Some(value) = value.filter(|value| !range.contains(value)) else { return Ok(()) };
+    Err(Rejection::bad_request(format!(
+        "{name}: expected {} to {}, found {value}",
+        range.start(),
+        range.end()
+    )))
 }
 
 impl RunOptions {
@@ -27,7 +62,23 @@ impl RunOptions {
     /// release may have other limits.
     pub fn validated(mut self) -> Result<Self, Rejection> {
         self.labels = Labels::new(self.labels)?.into();
+        self.require = Labels::of_field("require", self.require)?.into();
+        check_range("memory", self.memory, Memory::from_bytes(16 << 20)..=Memory::from_bytes(1 << 50))?;
+        check_range("cpus", self.cpus, Cpus::from_millis(10)..=Cpus::from_millis(100_000_000))?;
+        let [shortest, longest] = [1, 36_500 * 86_400].map(|seconds| Duration::from_secs(seconds).into());
+        check_range("timeLimit", self.time_limit, shortest..=longest)?;
+        check_range("priority", self.priority, 1..=100)?;
         Ok(self)
+    }
+
+    /// Returns the priority, with the default applied.
+    pub fn effective_priority(&self) -> u32 {
+        self.priority.unwrap_or(DEFAULT_PRIORITY)
+    }
+
+    /// True if an option needs a node with the capability `resources`.
+    pub fn needs_resources(&self) -> bool {
+        self.memory.is_some() || self.cpus.is_some() || self.time_limit.is_some() || !self.require.is_empty()
     }
 
     /// Returns every option by its JSON name. A token stores all, so that an absent one is known to be unrecorded.

@@ -15,7 +15,12 @@ pub fn display_wait_reason(stored: &str) -> String {
     let slots =
         stored.strip_prefix("needs ").and_then(|rest| rest.split_once(" free slots, the freest node has "));
     if let Some((needed, rest)) = slots {
-        return format!("not enough free slots: the job needs {needed}, and the most on one node is {rest}");
+        return format!(
+            "the nodes are busy: not enough free slots: the job needs {needed}, and the most on one node is {rest}"
+        );
+    }
+    if stored.starts_with("needs ") {
+        return format!("no node can fit the job: it {stored}");
     }
     let reword = |(old, new): &(&str, &str)| stored.strip_prefix(old).map(|rest| format!("{new}{rest}"));
     REWORDINGS.iter().find_map(reword).unwrap_or_else(|| stored.to_owned())

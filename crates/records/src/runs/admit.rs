@@ -13,7 +13,6 @@ use super::hold::first_request;
 use super::request::differing_fields;
 use crate::keys::{JobKey, NodeKey, PinKey, RunKey, RunOwnerKey, RunTokenKey, UnitKey};
 use crate::names::{JobId, TriggerId};
-use crate::nodes;
 use crate::ownership::Actor;
 use crate::packages::guard_ready;
 use crate::plan::{Plan, Steps};
@@ -24,6 +23,7 @@ use crate::record::{
 use crate::refusal::{Class, Rejection};
 use crate::time::rfc3339;
 use crate::view::View;
+use crate::{nodes, secrets};
 
 /// The maximum number of packages per job, which keeps admission within a transaction's operation limit.
 pub const MAX_PACKAGES: usize = 32;
@@ -213,6 +213,8 @@ pub fn admit_run(view: &View, request: &Admission) -> Result<Plan<Admitted>, Rej
         .absent(&job_key)
         .stands(&NodeKey::new(&request.dispatcher.node), request.dispatcher.incarnation);
     let steps = pin_packages(view, steps, request)?;
+    let secret_names = options.secret_names(&request.spec.configuration);
+    let steps = secrets::grant(steps, &request.job, secret_names, &request.actor);
     let mut extra = request.actor.stamp();
     extra.extend(options.stated());
     let mut job = Job::new(request.spec.clone(), request.trigger.clone(), request.now_ms);

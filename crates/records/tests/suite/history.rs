@@ -165,7 +165,7 @@ fn stored_wait_reasons_are_reworded_for_display() {
     }
     let shown = |view: &View| jobs::job(view, &job(1)).unwrap().unwrap().wait_reason(0).unwrap();
     drive(&s, 10);
-    let full = "not enough free slots: the job needs 3, and the most on one node is 1";
+    let full = "the nodes are busy: not enough free slots: the job needs 3, and the most on one node is 1";
     assert_eq!(shown(&s.world.view()), full);
     s.world.kill(&s.a);
     s.world.kill(&s.b);

@@ -28,6 +28,7 @@ mod live;
 mod manifests;
 mod many;
 mod ownership;
+mod placement;
 mod register;
 mod restart;
 mod resume;

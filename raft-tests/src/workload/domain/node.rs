@@ -181,8 +181,8 @@ impl Node {
             let claimable = jobs::claimable(&view, me).unwrap_or_default();
             let Some((job, _)) = chance.pick(&claimable) else { continue };
             let scope = Scope::claim_on(job, &me.node);
-            let (lease, used) = (self.session.lease, jobs::used_slots(&view, me).unwrap_or_default());
-            let claim = |view: &View| jobs::claim_beside(view, job, me, lease, used);
+            let (lease, used) = (self.session.lease, jobs::taken(&view, me).unwrap_or_default());
+            let claim = |view: &View| jobs::claim_within(view, job, me, lease, used);
             let claimed = self.session.carry("job claimed", &scope, claim);
             if let Ok(epoch) = claimed.await {
                 self.take(&view, job.clone(), epoch, &owning);

@@ -3,7 +3,7 @@
 use meta_client::Stored;
 use records::Rejection;
 use records::nodes::{is_draining, live};
-use records::record::{Node, NodeRef};
+use records::record::{Node, NodeRef, Resources};
 use rest_model::NodeRow;
 use serde_json::{Value, json};
 
@@ -14,16 +14,17 @@ pub(super) struct NodeFacts {
     name: String,
     pub(super) node: Stored<Node>,
     pub(super) free: u64,
+    used: Resources,
     draining: bool,
 }
 
 impl NodeFacts {
     pub(super) fn all(jobs: &JobSnapshot) -> Result<Vec<Self>, Rejection> {
-        let (view, slots) = (jobs.view(), jobs.slots()?);
+        let (view, load) = (jobs.view(), jobs.load()?);
         let nodes = live(view)?.into_iter().map(|(of, node)| {
             let draining = is_draining(view, &of.node)?;
-            let free = slots.get(&of).map_or(0, |slots| u64::try_from(slots.free).unwrap_or(0));
-            Ok(Self { name: of.node, node, free, draining })
+            let load = load.get(&of).copied().unwrap_or_default();
+            Ok(Self { name: of.node, node, free: load.free().slots, used: load.used, draining })
         });
         nodes.collect()
     }
@@ -34,7 +35,7 @@ impl NodeFacts {
 
     pub(super) fn into_row(self) -> NodeRow {
         let of = NodeRef { node: self.name, incarnation: self.node.create_revision };
-        NodeRow::new(of, self.node.value, self.draining, self.free)
+        NodeRow::new(of, self.node.value, self.draining, self.used)
     }
 
     /// Describes the node as a Flink task manager. JVM measurements are zero.

@@ -17,7 +17,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use crate::access::{self, Gate};
-use crate::api::{cluster, flink_routes, jobs, openapi, packages, run_async};
+use crate::api::{cluster, flink_routes, jobs, openapi, packages, quotas, run_async, secrets};
 use crate::error::bad_request;
 use crate::flink_proxy;
 use crate::params;
@@ -71,6 +71,11 @@ fn own_routes() -> OpenApiRouter<AppState> {
         .routes(routes!(packages::copies::refs))
         .routes(routes!(cluster::overview::nodes))
         .routes(routes!(cluster::drain::drain, cluster::drain::cancel_drain))
+        .routes(routes!(quotas::list))
+        .routes(routes!(quotas::set, quotas::delete))
+        .routes(routes!(secrets::list))
+        .routes(routes!(secrets::put, secrets::delete))
+        .routes(routes!(secrets::reencrypt))
         .routes(routes!(cluster::reconcilers::reconcilers))
         .routes(routes!(cluster::record_pages::runs))
         .routes(routes!(cluster::record_pages::jobs))

@@ -1,10 +1,10 @@
-//! Joins the live processes with their slots and their jobs.
+//! Joins the live processes with their load and their jobs.
 
 use std::collections::BTreeMap;
 
 use records::jobs::JobView;
 use records::nodes::{is_draining, live};
-use records::record::Node;
+use records::record::{Node, Resources};
 
 use crate::error::ApiError;
 use crate::state::{AppState, Freshness};
@@ -14,7 +14,7 @@ pub(in crate::console) struct LiveNode {
     pub name: String,
     pub record: Node,
     pub is_draining: bool,
-    pub used_slots: u64,
+    pub used: Resources,
     /// The active jobs that it owns or that are placed on it.
     pub jobs: Vec<JobView>,
 }
@@ -40,12 +40,12 @@ pub(in crate::console) async fn read(app: &AppState) -> Result<Vec<LiveNode>, Ap
             jobs.entry(node).or_default().push(job);
         }
     }
-    let slots = snapshot.slots()?;
+    let load = snapshot.load()?;
     let mut nodes = Vec::new();
     for (of, record) in live(snapshot.view())? {
         nodes.push(LiveNode {
             is_draining: is_draining(snapshot.view(), &of.node)?,
-            used_slots: slots.get(&of).map_or(0, |it| (i64::from(it.slots) - it.free).unsigned_abs()),
+            used: load.get(&of).map(|it| it.used).unwrap_or_default(),
             jobs: jobs.remove(&of.node).unwrap_or_default(),
             name: of.node,
             record: record.value,

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use records::history::{AttemptOutcome, AttemptSummary};
 
-use super::format::duration;
+use super::format::{bytes, duration};
 use super::state::{Tone, badge};
 use super::widgets::table;
 use crate::console::context::Context;
@@ -35,6 +35,8 @@ pub(in crate::console) fn render(
                 td { (badge(attempt.outcome.as_str())) }
                 td.wide { a href=(context.node_url(&attempt.node)) { (attempt.node) } }
                 td.wide.nowrap { @if let Some(end) = end_of(attempt) { (duration(end.saturating_sub(attempt.started))) } }
+                td.wide.nowrap { @if let Some(peak) = attempt.usage.peak_memory_bytes { (bytes(peak)) } }
+                td.wide.nowrap { @if let Some(time) = attempt.usage.cpu_time_ms { (duration(time)) } }
                 td.wide.text { (attempt.cause.as_deref().unwrap_or_default()) }
             }
         }
@@ -57,6 +59,6 @@ pub(in crate::console) fn render(
             span {}
             div.scale { span { "submitted" } span { "+" (duration(span)) } }
         }
-        (table("Attempts", &["Output of", "Outcome", "~Node", "~Duration", "~Cause"], rows))
+        (table("Attempts", &["Output of", "Outcome", "~Node", "~Duration", "~Peak memory", "~CPU time", "~Cause"], rows))
     }
 }

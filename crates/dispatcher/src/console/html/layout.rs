@@ -13,6 +13,8 @@ pub(in crate::console) enum Section {
     Runs,
     Packages,
     Nodes,
+    Quotas,
+    Secrets,
     Store,
     Login,
     Error,
@@ -73,6 +75,8 @@ fn top_bar(context: &Context, current: Section) -> Markup {
         (Section::Runs, "/ui/runs", "Runs"),
         (Section::Packages, "/ui/packages", "Packages"),
         (Section::Nodes, "/ui/nodes", "Nodes"),
+        (Section::Quotas, "/ui/quotas", "Quotas"),
+        (Section::Secrets, "/ui/secrets", "Secrets"),
     ];
     let store = context.may_see_secrets(None).then_some((Section::Store, "/ui/store", "Store"));
     html! {

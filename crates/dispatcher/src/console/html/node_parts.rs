@@ -2,10 +2,10 @@
 
 use maud::{Markup, html};
 use records::keys::encode_segment;
-use records::record::{Role, UserRole};
+use records::record::{Cpus, Role, UserRole};
 
 use super::action::Action;
-use super::format::count;
+use super::format::{bytes, count};
 use super::widgets::meter;
 use crate::console::context::Context;
 use crate::console::data::nodes::LiveNode;
@@ -20,7 +20,22 @@ pub(in crate::console) fn roles(roles: &[Role]) -> String {
 
 pub(in crate::console) fn slots(node: &LiveNode) -> Markup {
     let total = u64::from(node.record.slots);
-    meter("Slots in use", node.used_slots, total, &format!("{} of {total}", node.used_slots))
+    meter("Slots in use", node.used.slots, total, &format!("{} of {total}", node.used.slots))
+}
+
+/// Renders how much of `total` bytes is reserved.
+pub(in crate::console) fn memory(used: u64, total: u64) -> Markup {
+    meter("Memory reserved", used, total, &format!("{} of {}", bytes(used), bytes(total)))
+}
+
+/// Renders how many of `total` thousandths of a CPU are reserved.
+pub(in crate::console) fn cpus(used: u64, total: u64) -> Markup {
+    meter(
+        "CPUs reserved",
+        used,
+        total,
+        &format!("{} of {}", Cpus::from_millis(used), Cpus::from_millis(total)),
+    )
 }
 
 /// Renders the button that starts or cancels a drain, if the user may use it.

@@ -52,6 +52,11 @@ pub(in crate::console) fn labels(context: &Context, labels: &BTreeMap<String, St
     }
 }
 
+/// Renders each entry as `KEY=VALUE` on a line.
+pub(in crate::console) fn pairs(map: &BTreeMap<String, String>) -> Markup {
+    html! { @for (key, value) in map { div { code { (printable(format!("{key}={value}").as_bytes(), &[])) } } } }
+}
+
 /// Renders links of which one is current. Each is its text, its URL, and whether it is the current one.
 pub(in crate::console) fn tabs<'a>(
     name: &str,

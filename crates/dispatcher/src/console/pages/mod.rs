@@ -9,8 +9,10 @@ pub(super) mod output;
 pub(super) mod overview;
 pub(super) mod package;
 pub(super) mod packages;
+pub(super) mod quotas;
 pub(super) mod run;
 pub(super) mod runs;
+pub(super) mod secrets;
 pub(super) mod store;
 pub(super) mod submit;
 

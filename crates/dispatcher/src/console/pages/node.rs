@@ -14,7 +14,7 @@ use crate::console::data::nodes::{self, LiveNode};
 use crate::console::data::packages_and_nodes;
 use crate::console::html::format::{ago, utc};
 use crate::console::html::{
-    Page, Paging, Section, Tone, badge, callout, card, empty, fact, node_parts, package_parts,
+    Page, Paging, Section, Tone, badge, callout, card, empty, fact, node_parts, package_parts, pairs,
 };
 use crate::error::ApiError;
 
@@ -77,6 +77,13 @@ fn registration(node: &LiveNode) -> Markup {
             @if let Some(address) = node_address { (fact("Node API", address)) }
             @if node.record.is_server() {
                 (fact("Slots in use", node_parts::slots(node)))
+                @let offer = node.record.offer();
+                @if !offer.enforcement.memory.is_empty() {
+                    (fact("Memory reserved", node_parts::memory(node.used.memory_bytes, offer.memory_bytes)))
+                    (fact("CPUs reserved", node_parts::cpus(node.used.cpu_millis, offer.cpu_millis)))
+                    (fact("Limits enforced by", offer.enforcement.to_string()))
+                }
+                @if !node.record.labels().is_empty() { (fact("Labels", pairs(&node.record.labels()))) }
                 (fact("Java", java.as_deref().unwrap_or("not found")))
             }
             @if let Some(flink) = flink { (fact("Flink cluster", flink)) }

@@ -28,7 +28,17 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
     let (live_page, left_page) = (Paging::of(&context, "page", &live), Paging::of(&context, "left", &left));
     let units = packages.keys::<UnitKey>()?;
     let rows = html! { @for node in live_page.rows { (row(&context, node, packages_on(&packages, &units, &node.name))) } };
-    let mut columns = vec!["Node", "State", "Slots in use", "~Jobs", "~Packages", "~Version", "~Started"];
+    let mut columns = vec![
+        "Node",
+        "State",
+        "Slots in use",
+        "~Memory reserved",
+        "~CPUs reserved",
+        "~Jobs",
+        "~Packages",
+        "~Version",
+        "~Started",
+    ];
     columns.extend(context.has_role(UserRole::Admin).then_some("~Actions"));
     let content = html! {
         header.page-head { h1 { "Nodes" } }
@@ -63,12 +73,14 @@ fn packages_on(view: &View, units: &[UnitKey], node: &String) -> usize {
 }
 
 fn row(context: &Context, node: &LiveNode, packages: usize) -> Markup {
-    let is_server = node.record.is_server();
+    let (is_server, capacity) = (node.record.is_server(), node.record.capacity());
     html! {
         tr id={ "node-" (node.name) } {
             td.name { a href=(context.node_url(&node.name)) { (node.name) } small { (node_parts::roles(&node.record.roles)) } }
             td { (badge(node.state())) }
             td { @if is_server { (node_parts::slots(node)) } }
+            td.wide { @if capacity.memory_bytes > 0 { (node_parts::memory(node.used.memory_bytes, capacity.memory_bytes)) } }
+            td.wide { @if capacity.cpu_millis > 0 { (node_parts::cpus(node.used.cpu_millis, capacity.cpu_millis)) } }
             td.wide { @if is_server { (node.jobs.len()) } }
             td.wide { @if is_server { (packages) } }
             td.wide { (node.record.version) }

@@ -14,7 +14,7 @@ use crate::console::context::Context;
 use crate::console::data::run_details::{self, RunDetails};
 use crate::console::html::format::{ago, duration, printable, quoted, utc};
 use crate::console::html::{
-    Action, Page, Section, Tone, attempts, badge, callout, card, empty, fact, labels, tabs,
+    Action, Page, Section, Tone, attempts, badge, callout, card, empty, fact, labels, pairs, tabs,
 };
 
 pub(in crate::console) async fn by_trigger(context: Context, Path(trigger): Path<String>) -> PageResult {
@@ -47,7 +47,7 @@ async fn show(context: &Context, id: &JobId) -> PageResult {
         } @else if let Some(reason) = &run.waiting {
             (callout(Tone::Waiting, "The job is waiting", html! {
                 p { (reason) }
-                p { a href=(context.url("/ui/nodes")) { "See the nodes and their slots" } }
+                p { a href=(context.url("/ui/nodes")) { "See the nodes and their load" } }
             }))
         }
         @if !run.timeline.attempts.is_empty() {
@@ -187,6 +187,14 @@ fn request(context: &Context, id: &JobId, job: &Job) -> Markup {
             }
             (fact("Engine", spec.engine.as_str()))
             (fact("Parallelism", job.parallelism().map_or("Flink's default".to_owned(), |it| it.to_string())))
+            @let options = job.options();
+            @if let Some(memory) = options.memory { (fact("Memory", memory.to_string())) }
+            @if let Some(cpus) = options.cpus { (fact("CPUs", cpus.to_string())) }
+            @if let Some(limit) = options.time_limit { (fact("Time limit", limit.to_string())) }
+            @if let Some(priority) = options.priority { (fact("Priority", priority)) }
+            @for (name, map) in [("Node labels", &options.require), ("Secret variables", &options.secret_env), ("Secret files", &options.secret_files)] {
+                @if !map.is_empty() { (fact(name, pairs(map))) }
+            }
             @if spec.engine.is_process() { (fact("Restart strategy", spec.restart.as_str())) }
             @if !spec.class_path.is_empty() { (fact("Packages", html! { @for it in &spec.class_path { (package(&it.unit)) } })) }
             @if !job.labels().is_empty() { (fact("Labels", labels(context, &job.labels()))) }

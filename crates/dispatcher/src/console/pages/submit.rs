@@ -9,7 +9,7 @@ use http::StatusCode;
 use maud::{Markup, html};
 use records::keys::{JarKey, UnitKey};
 use records::ownership::Owned as _;
-use records::record::{Job, StatedRequest, UnitOrigin, UnitState};
+use records::record::{Job, RunOptions, StatedRequest, UnitOrigin, UnitState};
 use records::{Rejection, View};
 use serde_json::json;
 
@@ -27,7 +27,7 @@ const MAX_CHOICES: usize = 100;
 #[derive(Default)]
 struct Draft {
     stated: StatedRequest,
-    labels: BTreeMap<String, String>,
+    options: RunOptions,
     /// The run that is repeated.
     source: Option<Job>,
 }
@@ -38,7 +38,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
     let stated = &draft.stated;
     // Text fields lose details such as line breaks in values, so the script sends these for unchanged fields.
     let original = json!({
-        "programArgsList": stated.program_args, "flinkConfiguration": stated.flink_configuration, "labels": draft.labels,
+        "programArgsList": stated.program_args, "flinkConfiguration": stated.flink_configuration, "labels": draft.options.labels,
         "restoreMode": stated.restore_mode, "allowNonRestoredState": stated.allow_non_restored_state,
     });
     let content = html! {
@@ -53,10 +53,11 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
                 input name="packages" list="package-names" value=(stated.packages.as_deref().unwrap_or_default().join(", "));
             }))
             datalist #package-names { @for name in package_names(&view)? { option value=(name) {} } }
-            (field("Labels", "One KEY=VALUE on each line. You can filter runs by them.", pairs("labels", &draft.labels)))
+            (field("Labels", "One KEY=VALUE on each line. You can filter runs by them.", pairs("labels", &draft.options.labels)))
             (field("Trigger id", "Sending this form again with the same id starts no second job.", html! {
                 input name="triggerId" value=(format!("run-{:016x}", rand::random::<u64>())) required maxlength="64" spellcheck="false";
             }))
+            (resources(&draft.options))
             (options(stated))
             (upload_footer("Submit", &context.url("/ui/runs")))
         }
@@ -88,7 +89,7 @@ async fn draft(context: &Context) -> Result<Draft, ApiError> {
         packages: Some(spec.class_path.iter().map(|package| package.unit.to_string()).collect()),
         ..StatedRequest::default()
     });
-    Ok(Draft { stated, labels: job.labels(), source: Some(job) })
+    Ok(Draft { stated, options: job.options(), source: Some(job) })
 }
 
 fn jar_fields(context: &Context, draft: &Draft, view: &View) -> Result<Markup, Rejection> {
@@ -135,6 +136,25 @@ fn package_names(view: &View) -> Result<Vec<String>, Rejection> {
 
 fn pairs(name: &str, pairs: &BTreeMap<String, String>) -> Markup {
     html! { textarea name=(name) rows="2" spellcheck="false" { @for (key, value) in pairs { (key) "=" (value) "\n" } } }
+}
+
+fn resources(options: &RunOptions) -> Markup {
+    let input =
+        |name: &str, value: Option<String>| html! { input name=(name) value=[value] spellcheck="false"; };
+    html! {
+        details open[options.stated().keys().any(|name| name != "labels")] {
+            summary { "Resources and secrets" }
+            (field("Memory", "Reserved for the job, and its limit, such as 2GiB.", input("memory", options.memory.map(|it| it.to_string()))))
+            (field("CPUs", "Reserved for the job, and its limit, such as 1.5.", input("cpus", options.cpus.map(|it| it.to_string()))))
+            (field("Time limit", "The job fails if it runs for longer, such as 2h.", input("timeLimit", options.time_limit.map(|it| it.to_string()))))
+            (field("Priority", "From 1 to 100; the default is 50. A higher one starts first.", html! {
+                input name="priority" type="number" min="1" max="100" value=[options.priority];
+            }))
+            (field("Required of the node", "One KEY=VALUE of its node.labels on each line.", pairs("require", &options.require)))
+            (field("Secret variables", "One VARIABLE=SECRET on each line, with the secret's name.", pairs("secretEnv", &options.secret_env)))
+            (field("Secret files", "One FILE=SECRET on each line. The file is in the job's working directory.", pairs("secretFiles", &options.secret_files)))
+        }
+    }
 }
 
 fn options(stated: &StatedRequest) -> Markup {

@@ -7,3 +7,4 @@ mod ownership;
 mod revocation;
 mod routes;
 mod secured;
+mod sharing;

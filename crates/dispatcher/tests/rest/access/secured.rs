@@ -24,7 +24,7 @@ use testkit::pki::TestPki;
 use tls_kit::Role;
 
 use crate::support::http::{Part, answer};
-use crate::support::{Answer, PATIENCE, hello_jar, multipart};
+use crate::support::{Answer, PATIENCE, hello_jar, key_file, multipart};
 
 /// The job that the mock accepts with `POST /jobs`.
 pub const SUBMITTED_JOB: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
@@ -85,6 +85,7 @@ impl Secured {
             ..DispatcherOptions::default()
         };
         options.restart.engine = "flink".into();
+        options.secrets_key_file = key_file(self.directory.path());
         change(&mut options);
         let mut host = HostConfig {
             work_dir: directory.join("work"),

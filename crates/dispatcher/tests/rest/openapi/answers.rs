@@ -65,6 +65,7 @@ async fn answers_are_as_described() {
     let asking = Asking { cluster, directory, document: document(), answered: Mutex::default() };
     packages(&asking).await;
     runs(&asking).await;
+    sharing(&asking).await;
     refusals(&asking).await;
     forgotten(&asking).await;
     let described: BTreeSet<String> = operations(&asking.document)
@@ -156,6 +157,19 @@ async fn runs(asking: &Asking) {
     asking.ask("job_records", "/records/jobs?limit=1", 200).await;
     asking.ask("run_delete", "/run-async/T1", 200).await;
     asking.ask("run_status", "/run-async/T1", 404).await;
+}
+
+async fn sharing(asking: &Asking) {
+    let quota = br#"{"memory":"8GiB","cpus":1.5,"waiting":10}"#.to_vec();
+    asking.ask_with("quota_set", "/quotas/alice", 200, &[("content-type", "application/json")], quota).await;
+    asking.ask("quota_list", "/quotas", 200).await;
+    asking.ask("quota_delete", "/quotas/alice", 200).await;
+    asking.ask("quota_delete", "/quotas/alice", 404).await;
+    asking.ask_with("secret_put", "/secrets/db?allow=bob", 200, &[], b"value".to_vec()).await;
+    asking.ask("secret_list", "/secrets", 200).await;
+    asking.ask("secret_reencrypt", "/secret-keys/reencrypt", 200).await;
+    asking.ask("secret_delete", "/secrets/db", 200).await;
+    asking.ask("secret_delete", "/secrets/db", 404).await;
 }
 
 async fn refusals(asking: &Asking) {

@@ -56,7 +56,7 @@ async fn invalid_labels_get_400() {
         ("", r#"{"labels":["a"]}"#, "labels: expected an object of strings"),
         ("", r#"{"labels":{"a":""}}"#, "must have 1 to 63 bytes"),
         ("", r#"{"label":"a=b"}"#, "did you mean \"labels\""),
-        (sixteen.as_str(), r#"{"labels":{"a":"b"}}"#, "at most 16, found 17"),
+        (sixteen.as_str(), r#"{"labels":{"a":"b"}}"#, "at most 16"),
     ] {
         let response = cluster.post(0, &format!("/run-async?jarId=x.jar{query}"), body).await;
         assert!(response.status == 400 && response.error().contains(cause), "{}", response.text);

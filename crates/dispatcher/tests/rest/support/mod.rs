@@ -103,6 +103,7 @@ impl Cluster {
             web_tmpdir: directory.path().join("spool"),
             slots: 2,
             icp_grace: GRACE,
+            secrets_key_file: key_file(self.spool.path()),
             ..DispatcherOptions::default()
         };
         change(&mut options);
@@ -218,6 +219,16 @@ impl Cluster {
 }
 
 /// The example's JAR.
+/// Returns the file with the key for secrets in `dir`, and creates it if it is missing.
+pub fn key_file(dir: &std::path::Path) -> std::path::PathBuf {
+    let (path, mut keys) = (dir.join("secrets.key"), tls_kit::secrets::KeyRing::default());
+    if !path.exists() {
+        keys.add().unwrap();
+        keys.save(&path).unwrap();
+    }
+    path
+}
+
 pub fn hello_jar() -> Vec<u8> {
     std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello.jar")).unwrap()
 }

@@ -22,11 +22,14 @@ pub type Setting = (String, String);
 
 /// Splits settings: those that go into a copy of the configuration in `conf`, and those for the command line.
 pub fn split(settings: Vec<Setting>, conf: &Path) -> (Vec<Setting>, Vec<Setting>) {
-    let is_old = conf.join(LEGACY_FILE).exists();
-    let fits = |text: &str| !is_old || !text.contains(['#', '\n']);
-    settings.into_iter().partition(|(key, value)| {
-        (is_secret(key) || value.len() > MAX_ARGUMENT_BYTES) && fits(key) && fits(value)
+    settings.into_iter().partition(|setting| {
+        (is_secret(&setting.0) || setting.1.len() > MAX_ARGUMENT_BYTES) && fits(setting, conf)
     })
+}
+
+/// True if a copy of the configuration in `conf` can hold the setting.
+pub fn fits((key, value): &Setting, conf: &Path) -> bool {
+    !(key.contains(['#', '\n']) || value.contains(['#', '\n'])) || !conf.join(LEGACY_FILE).exists()
 }
 
 /// Copies the configuration in `conf` to `private`, with these settings in it.

@@ -10,7 +10,7 @@ use flink_rest::cluster::{Cluster, is_failed_submission, root_cause};
 use flink_rest::jar::with_libraries;
 use flink_rest::startable::check_class_name;
 use records::jobs::LaunchSettings;
-use records::record::Exit;
+use records::record::{Exit, secret_reference};
 use serde_json::{Map, Value, json};
 
 use super::super::failure;
@@ -33,8 +33,8 @@ const EXCEPTION: &str = "The program finished with the following exception:";
 const SEARCHED_LINES: usize = 2000;
 /// The environment variable that names Flink's configuration directory.
 const CONFIGURATION: &str = "FLINK_CONF_DIR";
-/// The attempt's copy of that configuration.
-pub(in crate::engine) const PRIVATE_CONFIGURATION: &str = "conf";
+/// The attempt's copy of that configuration. It holds secrets, so it is among the files that are deleted at the end.
+pub(in crate::engine) const PRIVATE_CONFIGURATION: &str = "launch/conf";
 /// The attempt's JAR with the JARs of its packages inside.
 pub(in crate::engine) const MERGED_JAR: &str = "job.jar";
 /// Known failures, by a substring of their cause, and the remedy for each.
@@ -75,7 +75,15 @@ impl Start<'_> {
         args.push(format!("-D{JOB_ID}={}", self.id));
         args.push(format!("-D{IDLE_TIMEOUT_KEY}={}", RESPONSE_TIMEOUT.as_millis()));
         let conf = configuration(&program);
-        let (secret, open) = secrets::split(self.settings(), &conf);
+        let (mut secret, open) = secrets::split(self.settings(), &conf);
+        for setting in self.secret_settings()? {
+            if !secrets::fits(&setting, &conf) {
+                let text =
+                    format!("{}: flink-conf.yaml cannot hold a secret with # or a line break", setting.0);
+                return Err(failure("BAD_SECRET", text).into());
+            }
+            secret.push(setting);
+        }
         args.extend(open.iter().map(|(key, value)| format!("-D{key}={value}")));
         // After the run's settings, because the last value of a key wins.
         let tls = client_tls::options(&flink.cluster, &self.dir.launch_dir());
@@ -111,8 +119,11 @@ impl Start<'_> {
     pub fn request(&self) -> Result<(PathBuf, Value), LaunchError> {
         let jar = self.merged_jar()?;
         let job = &self.job.spec;
-        let settings: Map<String, Value> =
-            self.settings().into_iter().map(|(key, value)| (key, Value::String(value))).collect();
+        let settings: Map<String, Value> = [self.settings(), self.secret_settings()?]
+            .concat()
+            .into_iter()
+            .map(|(key, value)| (key, Value::String(value)))
+            .collect();
         let restore = Restore::of(job);
         let request = json!({
             "jobId": self.id.as_str(),
@@ -154,8 +165,23 @@ impl Start<'_> {
         Ok(whole)
     }
 
-    /// Returns the settings of the run that are passed to Flink.
+    /// Returns the settings for Flink that do not refer to a secret.
     fn settings(&self) -> Vec<(String, String)> {
+        let mut settings = self.stated_settings();
+        settings.retain(|(_, value)| secret_reference(value).is_none());
+        settings
+    }
+
+    /// Returns the others, with the values of their secrets.
+    fn secret_settings(&self) -> Result<Vec<(String, String)>, Exit> {
+        let resolve = |(key, value): (String, String)| {
+            Some(self.secret_text(secret_reference(&value)?).map(|it| (key, it)))
+        };
+        self.stated_settings().into_iter().filter_map(resolve).collect()
+    }
+
+    /// Returns the settings of the run that are passed to Flink.
+    fn stated_settings(&self) -> Vec<(String, String)> {
         let is_ours = |key: &str| {
             METASTORE_KEYS.iter().any(|ours| key == *ours || (ours.ends_with('.') && key.starts_with(ours)))
         };

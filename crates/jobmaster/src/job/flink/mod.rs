@@ -13,7 +13,7 @@ mod health;
 mod observer;
 mod submit;
 
-use records::jobs::main_ended;
+use records::jobs::{TIME_LIMIT, main_ended};
 use records::record::{Exit, Job, JobState};
 use records::{Plan, Rejection, View};
 use tokio::time::{Instant, timeout};
@@ -38,22 +38,22 @@ impl JobMaster {
     }
 
     /// Supervises a claimed job whose engine is a Flink cluster.
-    pub(crate) async fn supervise_on_flink(&self, job: &Job, progress: &mut JobProgress) -> StopReason {
+    pub(crate) async fn supervise_on_flink(&self, mut job: Job, progress: &mut JobProgress) -> StopReason {
         let Some(flink) = self.host.flink.clone() else {
             progress.cannot_start = true;
             let text =
                 format!("node {} has no Flink cluster: engine.flink.rest is not set", self.host.options.name);
-            return not_started(job, failure("NO_FLINK", text));
+            return not_started(&job, failure("NO_FLINK", text));
         };
         let mut observer = ClusterObserver::new(self, &flink);
         let mut main = None;
-        let halt = match self.submit_or_adopt(&flink, job, &mut observer, &mut main, progress).await {
+        let halt = match self.submit_or_adopt(&flink, &mut job, &mut observer, &mut main, progress).await {
             Ok(()) => {
                 progress.main_started = true;
                 self.host.metrics.running.inc();
                 let halt = tokio::select! {
-                    halt = self.until_stop_reason(job, true) => halt,
-                    end = self.follow(&flink, job, &mut observer, &mut main) => end,
+                    halt = self.until_stop_reason(&job, true) => halt,
+                    end = self.follow(&flink, &job, &mut observer, &mut main) => end,
                 };
                 self.host.metrics.running.dec();
                 halt
@@ -178,7 +178,7 @@ impl JobMaster {
         }
     }
 
-    /// If the job was cancelled or its package removed, cancels it on the cluster before its record is marked as ended.
+    /// If the job was cancelled, is out of time or lost a package, cancels it on the cluster before its record is marked as ended.
     async fn cancel_on_cluster(
         &self,
         flink: &Flink,
@@ -188,7 +188,9 @@ impl JobMaster {
     ) -> StopReason {
         let must_cancel = match &halt {
             StopReason::Cancelled(_) => true,
-            StopReason::Over { exit, .. } => exit.class.as_deref() == Some("PACKAGE_REMOVED"),
+            StopReason::Over { exit, .. } => {
+                matches!(exit.class.as_deref(), Some("PACKAGE_REMOVED" | TIME_LIMIT))
+            }
             StopReason::Fenced(_) | StopReason::Released(_) | StopReason::MainFailed { .. } => false,
         };
         if !must_cancel {

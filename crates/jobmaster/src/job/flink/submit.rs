@@ -64,7 +64,7 @@ impl JobMaster {
     pub(super) async fn submit_or_adopt<'a>(
         &self,
         flink: &'a Flink,
-        job: &Job,
+        job: &mut Job,
         observer: &mut ClusterObserver<'_>,
         main: &mut Option<Main<'a>>,
         progress: &mut JobProgress,
@@ -75,6 +75,7 @@ impl JobMaster {
                 progress.cannot_start = matches!(halt, StopReason::Released(_));
             })?,
         };
+        job.start_time_limit(now_ms());
         let mut submitted = None;
         if let Begin::Submit(number, permit) = begin {
             *main = Some(self.start_main(flink, job, number, progress).await?);

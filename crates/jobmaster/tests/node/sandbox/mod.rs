@@ -169,7 +169,7 @@ async fn a_killed_guard_leaves_no_process_and_the_memory_limit_holds() {
     kill_guard_and_expect_no_overlap(&host, &node, &program, "env -i").await;
     let job = host.submit(&program, "x=$(head -c 64000000 /dev/zero | tr '\\0' x); sleep 1000").await;
     let (_, exit, _) = host.cluster.until_over(&job).await;
-    assert!(exit.text.contains("engine.process.limits.memory = 24MiB"), "{exit:?}");
+    assert!(exit.text.contains("memory limit of 24MiB"), "{exit:?}");
     node.stop().await;
 }
 

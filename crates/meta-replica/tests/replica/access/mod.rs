@@ -3,6 +3,7 @@
 mod gateway;
 mod identity;
 mod keys;
+mod nodes;
 mod sockets;
 mod table;
 mod tokens;

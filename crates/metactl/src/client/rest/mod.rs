@@ -47,6 +47,13 @@ pub struct Dispatchers {
 }
 
 impl Dispatchers {
+    /// Returns each URL with a client that does not fail over.
+    pub(super) fn each(&self) -> impl Iterator<Item = (String, Self)> {
+        self.urls
+            .iter()
+            .map(|url| (url.clone(), Self { urls: vec![url.clone()], first: Arc::default(), ..self.clone() }))
+    }
+
     /// Sends a request with failover, like [`Self::send`], and turns an error status into a failure.
     pub async fn call(
         &self,

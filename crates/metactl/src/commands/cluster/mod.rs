@@ -3,7 +3,7 @@
 mod probe;
 mod reconcilers;
 mod security;
-mod setup;
+pub(super) mod setup;
 mod status;
 mod unfreeze;
 

@@ -3,17 +3,34 @@
 use std::num::NonZeroUsize;
 
 use clap::Args;
+use records::record::Enforcement;
 
 use crate::{
     cli::Globals,
     client::{NodeState, NodeSummary, Presence},
+    commands::report::pairs,
     exit::{CommandResult, Failure},
     show::{self, Frame, Table},
 };
 
-const COLUMNS: [&str; 11] =
-    ["node", "roles", "rest", "address", "slots", "used", "drain", "version", "capabilities", "state", "age"];
-const OPTIONAL: [&str; 5] = ["capabilities", "drain", "version", "rest", "address"];
+const COLUMNS: [&str; 15] = [
+    "node",
+    "roles",
+    "rest",
+    "address",
+    "slots",
+    "used",
+    "drain",
+    "version",
+    "capabilities",
+    "state",
+    "age",
+    "memory",
+    "cpus",
+    "enforcement",
+    "labels",
+];
+const OPTIONAL: [&str; 7] = ["capabilities", "drain", "version", "rest", "enforcement", "address", "labels"];
 
 /// The flags of `node list`.
 #[derive(Debug, Args)]
@@ -73,6 +90,7 @@ fn cells(row: NodeSummary) -> Vec<String> {
         }
         Presence::Departed { left_at } => (Default::default(), *left_at),
     };
+    let [memory, cpus, enforcement, labels] = resources(&row.presence);
     vec![
         row.node,
         row.roles.iter().map(show::word).collect::<Vec<_>>().join(","),
@@ -85,5 +103,34 @@ fn cells(row: NodeSummary) -> Vec<String> {
         capabilities,
         show::word(&row.state),
         since.map(|at| show::age(at.0)).unwrap_or_default(),
+        memory,
+        cpus,
+        enforcement,
+        labels,
     ]
+}
+
+/// Returns the memory and the CPUs as `USED/CAPACITY`, the enforcement and the labels. They are empty for a process that
+/// runs no jobs, or whose release does not report them.
+fn resources(presence: &Presence) -> [String; 4] {
+    match presence {
+        Presence::Registered {
+            memory_bytes,
+            memory_bytes_used,
+            cpus,
+            cpus_used,
+            labels,
+            enforcement,
+            ..
+        } if *enforcement != Enforcement::default() => {
+            let memory = [memory_bytes_used, memory_bytes].map(|bytes| show::size(*bytes).replace(' ', ""));
+            [
+                memory.join("/"),
+                format!("{cpus_used}/{cpus}"),
+                enforcement.to_string(),
+                pairs(labels).join(","),
+            ]
+        }
+        _ => Default::default(),
+    }
 }

@@ -79,10 +79,13 @@ fn print_attempts(attempts: &[AttemptSummary]) -> io::Result<()> {
             show::time(attempt.started),
             ended.map(|ended| show::span(ended.saturating_sub(attempt.started))).unwrap_or_default(),
             attempt.outcome.as_str().to_owned(),
+            attempt.usage.peak_memory_bytes.map(show::size).unwrap_or_default(),
+            attempt.usage.cpu_time_ms.map(show::span).unwrap_or_default(),
             attempt.cause.clone().unwrap_or_default(),
         ]
     };
-    let columns = ["attempt", "node", "epoch", "started", "duration", "state", "cause"];
+    let columns =
+        ["attempt", "node", "epoch", "started", "duration", "state", "peak-memory", "cpu-time", "cause"];
     Table::new(&columns, attempts.iter().map(row).collect()).optional(&["started", "epoch"]).print()
 }
 

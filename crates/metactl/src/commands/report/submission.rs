@@ -6,7 +6,7 @@ use flink_rest::sensitive;
 use records::{
     TriggerId,
     ownership::Owned as _,
-    record::{Job, PackageRef, RestartStrategy, RunOptions, StatedRequest},
+    record::{Job, PackageRef, RestartStrategy, RunOptions, StatedRequest, secret_reference},
 };
 use serde::Serialize;
 
@@ -56,7 +56,9 @@ impl Submission {
         submission.options = report.options();
         submission.arguments.take_if(|arguments| is_redacted && arguments.is_empty());
         for (key, value) in &mut submission.configuration {
-            *value = sensitive::shown(key, value).to_owned();
+            if secret_reference(value).is_none() {
+                *value = sensitive::shown(key, value).to_owned();
+            }
         }
         submission
     }
@@ -111,13 +113,14 @@ impl Submission {
             None => "(arguments and configuration are not served through a dispatcher)".to_owned(),
         };
         let deleted = if report.is_deleted() { " (the run is deleted)" } else { "" };
+        let options = &self.options;
         let fields = [
             ("Trigger id", vec![format!("{trigger}{deleted}")]),
             ("Job id", vec![report.job_id.to_string()]),
             ("Submitted", one(self.accepted_at.map(|at| when(at.0)))),
             ("Ended", one(report.job.as_ref().and_then(|job| job.job.ended_at_ms).map(when))),
             ("User", one(self.created_by.clone())),
-            ("Labels", pairs(&self.options.labels)),
+            ("Labels", pairs(&options.labels)),
             ("JAR", one(jar)),
             ("Entry class", one(self.entry_class.clone())),
             ("Arguments", one(Some(arguments).filter(|text| !text.is_empty()))),
@@ -125,6 +128,13 @@ impl Submission {
             ("Savepoint", one(self.savepoint.clone())),
             ("Engine", one(self.engine.map(str::to_owned))),
             ("Parallelism", one(self.parallelism.map(|count| count.to_string()))),
+            ("Memory", one(options.memory.map(|memory| memory.to_string()))),
+            ("CPUs", one(options.cpus.map(|cpus| cpus.to_string()))),
+            ("Time limit", one(options.time_limit.map(|limit| limit.to_string()))),
+            ("Priority", one(options.priority.map(|priority| priority.to_string()))),
+            ("Node labels", pairs(&options.require)),
+            ("Secret env", pairs(&options.secret_env)),
+            ("Secret files", pairs(&options.secret_files)),
             ("Restarts", one(self.restart_strategy.clone())),
             ("On lost store", one(self.on_lost_store.filter(|it| *it != "kill").map(str::to_owned))),
             ("Configuration", pairs(&self.configuration)),

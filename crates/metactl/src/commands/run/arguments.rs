@@ -11,7 +11,18 @@ use crate::cli::{Cli, Command};
 const CLUSTER_FLAGS: [&str; 3] = ["--context", "--dispatcher", "--endpoints"];
 
 /// The long flags of `run submit` that the first release did not have.
-const LATER_FLAGS: [&str; 3] = ["--env", "--label", "--follow"];
+const LATER_FLAGS: [&str; 10] = [
+    "--env",
+    "--label",
+    "--follow",
+    "--memory",
+    "--cpus",
+    "--time-limit",
+    "--require",
+    "--priority",
+    "--secret-env",
+    "--secret-file",
+];
 
 /// Inserts `--` before a `-D` or one of [`LATER_FLAGS`] that follows the JAR of `run submit`. They are common arguments
 /// of programs, and scripts written for earlier releases pass them to main() that way.
@@ -24,9 +35,11 @@ pub fn separate_program_arguments(mut args: Vec<OsString>) -> Vec<OsString> {
     let flags = args.iter().take_while(|word| *word != "--");
     let found = flags.enumerate().position(|(at, word)| is_setting(word) && follows_the_jar(&args[..at]));
     if let Some(at) = found {
+        let word = args[at].to_string_lossy();
+        let flag = if word.starts_with("-D") { "-D" } else { word.split('=').next().unwrap_or_default() };
         eprintln!(
-            "note: -D, --env, --label and --follow after the JAR are arguments of the program, as is everything after \
-             them; to apply them to the run, put them before the JAR"
+            "note: {flag} after the JAR is an argument of the program, as is everything after it; to apply it to the \
+             run, put it before the JAR"
         );
         args.insert(at, "--".into());
     } else if let Some(flag) = misplaced_flag(&args) {

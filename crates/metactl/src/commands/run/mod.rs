@@ -2,6 +2,7 @@
 
 mod arguments;
 mod list;
+mod options;
 mod progress;
 mod settings;
 mod submit;
@@ -65,7 +66,7 @@ const FIELDS: [&str; 16] = [
 #[command(after_help = EXAMPLES)]
 pub enum Run {
     /// Submit a JAR and print the run's trigger id.
-    Submit(Submit),
+    Submit(Box<Submit>),
     /// List the runs, newest first.
     List(list::List),
     /// Show a run's state, and why it failed or what it waits for.

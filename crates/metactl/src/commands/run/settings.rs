@@ -14,8 +14,8 @@ pub struct Settings {
     /// May be repeated. Must come before the JAR.
     #[arg(short = 'D', value_name = "KEY=VALUE")]
     define: Vec<String>,
-    /// Set an environment variable for main(). NAME alone passes the variable's current value, which keeps a secret off
-    /// the command line. May be repeated. Must come before the JAR.
+    /// Set an environment variable for main(). NAME alone passes the variable's current value. The value is stored in
+    /// plain text: use --secret-env for a password. May be repeated. Must come before the JAR.
     #[arg(long, value_name = "NAME[=VALUE]")]
     env: Vec<String>,
 }

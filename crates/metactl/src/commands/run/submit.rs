@@ -3,11 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use records::{TriggerId, record::Labels};
+use records::TriggerId;
 use rest_model::RunRequest;
 
 use super::{
     EXAMPLES,
+    options::Options,
     progress::Events,
     settings::Settings,
     wait::{follow, wait},
@@ -45,9 +46,8 @@ pub struct Submit {
     allow_non_restored_state: bool,
     #[command(flatten)]
     settings: Settings,
-    /// Label the run, so that lists can filter by it. May be repeated, up to 16 times. Must come before the JAR.
-    #[arg(long = "label", value_name = "KEY=VALUE")]
-    labels: Vec<String>,
+    #[command(flatten)]
+    options: Options,
     /// Idempotency key of the run; reuse it to retry safely [default: a random id]
     #[arg(long, value_name = "ID")]
     trigger_id: Option<TriggerId>,
@@ -113,7 +113,7 @@ impl Submit {
         request.savepoint_path = self.savepoint.clone();
         request.allow_non_restored_state = self.allow_non_restored_state.then_some(true);
         request.flink_configuration = Some(self.settings.configuration()?).filter(|keys| !keys.is_empty());
-        request.options.labels = Labels::parse(&self.labels)?.into();
+        request.options = self.options.parse()?;
         Ok(request)
     }
 }

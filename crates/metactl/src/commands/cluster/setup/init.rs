@@ -63,6 +63,7 @@ impl Init {
             return Err(Failure::usage("a cluster needs a replica: pass --hosts or --replicas"));
         }
         issuer.add_authority()?;
+        issuer.secret_keys.add().map_err(|error| Failure::failed(error.to_string()))?;
         added.iter().try_for_each(|process| issuer.add_process(process, self.validity))?;
         let context =
             issuer.add_user(&User { name: "admin".to_owned(), role: UserRole::Admin }, self.validity)?;
@@ -81,7 +82,7 @@ impl Init {
         table(&added)?;
         show::line(format!("ca={ca}\ncontext={context}"))?;
         show::line(format!(
-            "{} holds the CA's key: back it up, and keep it off the servers.",
+            "{} holds the keys of the CA and of secrets: back it up, and keep it off the servers.",
             dir.display()
         ))?;
         Ok(OK)

@@ -1,14 +1,16 @@
 //! Issues certificates, and collects the files of one change to a cluster directory.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use tls_kit::TlsError;
 use tls_kit::pki::{self, Ca, KeyKind, Request};
+use tls_kit::secrets::KeyRing;
 
 use super::directory::{Directory, Location, NewFile};
-use super::render;
+use super::render::{self, KEY_FILE};
 use super::state::{self, Certificate, Kind, Process, State, User};
 use crate::cli::duration;
 use crate::exit::Failure;
@@ -32,6 +34,8 @@ fn lifetime(text: &str) -> Result<Duration, String> {
 /// A change in progress. Nothing is written before [`Issuer::save`].
 pub struct Issuer {
     pub state: State,
+    /// The keys that encrypt secrets. A directory of an earlier release has none.
+    pub secret_keys: KeyRing,
     /// The trusted CAs and their certificates, by number.
     authorities: BTreeMap<u32, (Ca, String)>,
     files: Vec<NewFile>,
@@ -40,13 +44,14 @@ pub struct Issuer {
 impl Issuer {
     /// Starts a cluster that has no CA yet.
     pub fn new(state: State) -> Self {
-        Self { state, authorities: BTreeMap::new(), files: Vec::new() }
+        Self { state, secret_keys: KeyRing::default(), authorities: BTreeMap::new(), files: Vec::new() }
     }
 
     /// Loads a cluster directory with the keys of its CAs.
     pub fn open(location: &Location) -> Result<(Directory, Self), Failure> {
         let (directory, state) = Directory::open(location)?;
         let mut issuer = Self::new(state);
+        issuer.secret_keys = read_keys(&directory.path().join(KEY_FILE))?;
         for &number in &issuer.state.trusted {
             let (cert, key) = (directory.read(&ca_file(number, "crt"))?, ca_file(number, "key"));
             let ca = Ca::load(cert.as_bytes(), directory.read(&key)?.as_bytes())
@@ -140,7 +145,7 @@ impl Issuer {
         Ok(("processes", request))
     }
 
-    /// Commits the change, with the current CA bundle and CRLs for every process and user.
+    /// Commits the change, with the current CA bundle and CRLs for every process and user, and the keys for dispatchers.
     pub fn save(mut self, directory: &Directory) -> Result<(), Failure> {
         let (mut bundle, mut lists) = (String::new(), String::new());
         for (number, (ca, cert)) in self.authorities.iter().filter(|(it, _)| self.state.trusted.contains(it))
@@ -157,6 +162,13 @@ impl Issuer {
             self.write(format!("{folder}ca.crt"), bundle.clone());
             self.write(format!("{folder}crl.pem"), lists.clone());
         }
+        if !self.secret_keys.ids().is_empty() {
+            let copies =
+                self.state.of_kind(Kind::Dispatcher).map(|it| format!("processes/{}/{KEY_FILE}", it.name));
+            for path in copies.chain([KEY_FILE.to_owned()]).collect::<Vec<_>>() {
+                self.write(path, self.secret_keys.to_file());
+            }
+        }
         self.write("PROCESSES".to_owned(), render::inventory(&self.state));
         let state =
             serde_json::to_string_pretty(&self.state).map_err(|error| Failure::failed(error.to_string()))?;
@@ -167,6 +179,15 @@ impl Issuer {
     fn write(&mut self, path: String, content: String) {
         self.files.retain(|file| file.path != path);
         self.files.push(NewFile { path, content });
+    }
+}
+
+/// Reads a file with keys for secrets. A missing one has no keys.
+pub fn read_keys(path: &Path) -> Result<KeyRing, Failure> {
+    match process_kit::text::read(path) {
+        Ok(text) => KeyRing::parse(&text).map_err(|error| Failure::of_file(path, error)),
+        Err(_) if path.try_exists().is_ok_and(|exists| !exists) => Ok(KeyRing::default()),
+        Err(error) => Err(Failure::of_file(path, error)),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Creates and maintains a cluster directory: the CA, and the certificates and configs of processes and users.
+//! Creates and maintains a cluster directory: the CA, the keys for secrets, and the files of processes and users.
 //!
 //! These commands work on local files and contact no cluster. `start-cluster.sh` or the operator distributes
 //! the result.
@@ -13,7 +13,9 @@ mod rotate;
 mod state;
 
 pub use cert::Cert;
+pub use directory::Location;
 pub use init::{AddHost, Init, RemoveHost};
+pub use issuer::{Issuer, read_keys};
 pub use rotate::RotateCa;
 
 /// The last sentence of a command that changed files of processes.

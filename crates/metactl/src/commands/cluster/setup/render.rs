@@ -13,6 +13,9 @@ const CONFIG_HEAD: &str = "\
 # start-cluster.sh uses only the security.* keys and the tls.* keys that name no file; it takes the rest from conf/.
 ";
 
+/// The name of the file with the keys for secrets, in the cluster directory and beside each dispatcher's certificate.
+pub const KEY_FILE: &str = "secrets.key";
+
 /// The IP address of `host`, unless it is a name.
 pub fn ip_of(host: &str) -> Option<IpAddr> {
     host.trim_matches(['[', ']']).parse().ok()
@@ -48,12 +51,14 @@ pub fn config(state: &State, process: &Process) -> String {
     }
     if process.kind == Kind::Dispatcher {
         set("web.tmpdir", path(&data.join("upload")));
+        set("secrets.key-file", path(&secrets.join(KEY_FILE)));
         set(SEPARATE_JOBMASTERS, json!(process.second_port.is_none()));
     }
     for (key, file) in [("cert", "tls.crt"), ("key", "tls.key"), ("ca", "ca.crt"), ("crl", "crl.pem")] {
         set(&format!("tls.{key}-file"), path(&secrets.join(file)));
     }
     set("security.enable", json!(true));
+    set("security.node-identity", json!(true));
     // JSON's strings, booleans and arrays are valid TOML.
     let lines: Vec<_> = keys.iter().map(|(key, value)| format!("{key} = {value}\n")).collect();
     format!("{CONFIG_HEAD}{}", lines.concat())

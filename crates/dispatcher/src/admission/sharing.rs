@@ -1,0 +1,90 @@
+//! Checks what a run asks of a shared cluster: its resources, its user's quota, and its secrets.
+
+use std::collections::BTreeMap;
+
+use flink_rest::RestError;
+use http::StatusCode;
+use records::ownership::Actor;
+use records::record::{Caps, Cpus, Engine, Memory, Resources, RunOptions};
+use records::{View, quotas, secrets};
+use rest_model::ErrorCode;
+
+use crate::error::{ApiError, bad_request, not_owner, retry_later, with_code};
+use crate::state::{AppState, Freshness};
+
+/// The caps that apply to a submitter.
+pub(super) struct Submitter<'a> {
+    actor: &'a Actor,
+    caps: Caps,
+}
+
+/// Returns the name under which an actor's runs count against a quota.
+pub(super) fn user_of(actor: &Actor) -> &str {
+    actor.name().unwrap_or(quotas::DEFAULT)
+}
+
+impl<'a> Submitter<'a> {
+    /// Scope: [`quotas::scope`].
+    pub fn new(view: &View, actor: &'a Actor) -> Self {
+        Self {
+            actor,
+            caps: quotas::of_user(view, user_of(actor)).map(|(_, quota)| quota.caps).unwrap_or_default(),
+        }
+    }
+
+    pub fn has_waiting_cap(&self) -> bool {
+        self.caps.waiting.is_some()
+    }
+
+    /// Rejects resources that the engine cannot apply, or that the quota would never allow.
+    pub fn check_resources(
+        &self,
+        options: &RunOptions,
+        engine: Engine,
+        parallelism: u32,
+    ) -> Result<(), ApiError> {
+        let (memory, cpus) = (options.memory.map_or(0, Memory::bytes), options.cpus.map_or(0, Cpus::millis));
+        if engine.is_process() {
+            let demand = Resources::new(parallelism.into(), memory, cpus);
+            return Ok(quotas::check_demand(user_of(self.actor), self.caps, demand)?);
+        }
+        if memory > 0 || cpus > 0 {
+            let text =
+                "memory and cpus apply only to engine process: a Flink cluster sizes its own TaskManagers";
+            return Err(bad_request(text).into());
+        }
+        Ok(())
+    }
+
+    /// Rejects malformed references with 400, and secrets that the submitter may not use with 403.
+    pub async fn check_secrets(
+        &self,
+        app: &AppState,
+        options: &RunOptions,
+        configuration: Option<&BTreeMap<String, String>>,
+        engine: Engine,
+    ) -> Result<(), ApiError> {
+        let names = secrets::check_references(options, configuration.unwrap_or(&BTreeMap::new()), engine)?;
+        if names.is_empty() || !self.actor.is_restricted() {
+            return Ok(());
+        }
+        secrets::authorize(&app.fresh(secrets::scope(&names)).await?, &names, self.actor).map_err(not_owner)
+    }
+
+    /// Fails with 429 if the submitter has as many waiting runs as the quota allows.
+    pub async fn check_waiting(&self, app: &AppState) -> Result<(), ApiError> {
+        let Some(cap) = self.caps.waiting else { return Ok(()) };
+        let user = user_of(self.actor);
+        let waiting = app.live_jobs(Freshness::Linearizable).await?.waiting_runs(user);
+        if waiting < cap {
+            return Ok(());
+        }
+        app.metrics.run("limited");
+        let text = format!(
+            "{} allows {cap} waiting runs, and {waiting} are waiting; try again when some have started",
+            quotas::describe(user)
+        );
+        let error = retry_later(RestError::new(StatusCode::TOO_MANY_REQUESTS, text));
+        Err(with_code(error, ErrorCode::QuotaReached.code()).into())
+    }
+}

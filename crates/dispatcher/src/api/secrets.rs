@@ -1,0 +1,108 @@
+//! Handles `/secrets` and `/secret-keys`. No route returns a value.
+
+use axum::extract::{Path, Request, State};
+use axum::response::Response;
+use cluster_member::now_ms;
+use flink_rest::{RestError, respond};
+use http::StatusCode;
+use records::keys::SecretKey;
+use records::secrets::{self, Cipher as _, MAX_VALUE_BYTES, PutSecret};
+use records::{Rejection, Scope};
+use rest_model::{ErrorCode, ErrorResponse, Reencrypted, Secrets};
+
+use crate::body::binary_body;
+use crate::error::{ApiError, bad_request, with_code};
+use crate::params::{actor_of, parameters_of};
+use crate::services::sharing;
+use crate::state::AppState;
+use crate::state::secret_keys::SecretKeys;
+
+/// Lists the secrets, without their values.
+#[utoipa::path(get, path = "/secrets", tag = "secrets", operation_id = "secret_list",
+    responses((status = 200, description = "The secrets", body = Secrets)))]
+pub(crate) async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    parameters_of(&request, &[])?;
+    Ok(respond::ok(&sharing::secrets(&app).await?))
+}
+
+/// Creates a secret, or replaces its value.
+///
+/// Running attempts keep the value that they started with.
+#[utoipa::path(put, path = "/secrets/{name}", tag = "secrets", operation_id = "secret_put",
+    params(("name" = String, Path, description = "1 to 128 letters, digits, dots, dashes and underscores"),
+        ("allow" = Option<String>, Query, description = "The users who may use it besides its owner, separated by commas. Without it, the list stays")),
+    request_body(content = String, content_type = "application/octet-stream", description = "The value: 1 byte to 64 KiB"),
+    responses((status = 200, description = "The secret is stored", body = Object),
+        (status = 409, description = "The dispatcher has no key, or the secrets are too large together", body = ErrorResponse)))]
+pub(crate) async fn put(
+    State(app): State<AppState>,
+    Path(name): Path<String>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let (query, actor) = (parameters_of(&request, &["allow"])?, actor_of(&request));
+    secrets::check_name(&name)?;
+    let value = binary_body(request, MAX_VALUE_BYTES, "the value").await?;
+    if value.is_empty() {
+        return Err(bad_request("the value is empty").into());
+    }
+    let encrypted = SecretKeys::read(&app.options.secrets_key_file).encrypt(&name, &value).map_err(no_key)?;
+    let mut put = PutSecret::new(name, encrypted, actor, now_ms());
+    let users =
+        |list: &str| list.split(',').map(str::trim).filter(|user| !user.is_empty()).map(Into::into).collect();
+    put.allowed = query.get("allow").map(users);
+    put.check_capacity(&app.mirror.views().borrow())?;
+    app.commit(&secrets::scope([&put.name]), "GET /secrets", |view| secrets::put(view, &put)).await?;
+    Ok(respond::empty(StatusCode::OK))
+}
+
+/// Deletes a secret.
+///
+/// A job that refers to it waits before its next attempt.
+#[utoipa::path(delete, path = "/secrets/{name}", tag = "secrets", operation_id = "secret_delete",
+    params(("name" = String, Path, description = "The secret's name")),
+    responses((status = 200, description = "The secret is deleted", body = Object),
+        (status = 404, description = "There is no such secret", body = ErrorResponse)))]
+pub(crate) async fn delete(
+    State(app): State<AppState>,
+    Path(name): Path<String>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    parameters_of(&request, &[])?;
+    secrets::check_name(&name)?;
+    let (key, scope, actor) = (SecretKey::new(&name), secrets::scope([&name]), actor_of(&request));
+    if app.fresh(scope.clone()).await?.created_at(&key)?.is_none() {
+        return Err(Rejection::not_found(format!("there is no secret {name}")).into());
+    }
+    app.commit(&scope, "GET /secrets", |view| secrets::delete(view, &key, &actor)).await?;
+    Ok(respond::empty(StatusCode::OK))
+}
+
+/// Encrypts every secret under this dispatcher's newest key.
+///
+/// Every dispatcher must have that key first. After an interruption, send the request again.
+#[utoipa::path(post, path = "/secret-keys/reencrypt", tag = "secrets", operation_id = "secret_reencrypt",
+    responses((status = 200, description = "What was changed", body = Reencrypted),
+        (status = 409, description = "The dispatcher has no key", body = ErrorResponse)))]
+pub(crate) async fn reencrypt(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    parameters_of(&request, &[])?;
+    let (keys, mut done) = (SecretKeys::read(&app.options.secrets_key_file), Reencrypted::default());
+    done.key_id = keys.ring().map_err(no_key)?.ids().pop().unwrap_or_default();
+    let stored = app.fresh(Scope::default().and_all::<SecretKey>()).await?.all::<SecretKey>()?;
+    for (key, secret) in stored.iter().filter(|(_, secret)| secret.value.value.key_id != done.key_id) {
+        let old = &secret.value.value;
+        let Ok(new) = keys.decrypt(&key.name, old).and_then(|value| keys.encrypt(&key.name, &value)) else {
+            done.failed.push(key.name.clone());
+            continue;
+        };
+        app.commit(&secrets::scope([&key.name]), "GET /secrets", |view| {
+            secrets::reencrypt(view, key, old, &new)
+        })
+        .await?;
+        done.changed += 1;
+    }
+    Ok(respond::ok(&done))
+}
+
+fn no_key(reason: String) -> RestError {
+    with_code(RestError::new(StatusCode::CONFLICT, reason), ErrorCode::NoSecretsKey.code())
+}

@@ -1,0 +1,86 @@
+//! Tests what admission checks of resources, quotas and secrets.
+
+use serde_json::json;
+
+use super::secured::{Secured, assert_response};
+use crate::support::PATIENCE;
+
+#[tokio::test]
+async fn invalid_resources_and_references_get_400() {
+    let site = Secured::start().await;
+    let jar = site.upload("alice").await;
+    let process =
+        |key: &str, value: &str| json!({ "flinkConfiguration": { "engine": "process", key: value } });
+    for (fields, cause) in [
+        (json!({ "memory": "lots" }), "memory"),
+        (json!({ "memory": 512 }), "16MiB"),
+        (json!({ "cpus": "1,5" }), "such as 2 or 0.5"),
+        (json!({ "cpus": 0 }), "0.01"),
+        (json!({ "timeLimit": 90 }), "a number and a unit"),
+        (json!({ "priority": 101 }), "1 to 100"),
+        (json!({ "require": { "zone": "" } }), "require"),
+        (json!({ "memory": "1GiB", "flinkConfiguration": {} }), "flink"),
+        (json!({ "secretEnv": { "JOB_ID": "db" } }), "reserved"),
+        (json!({ "secretEnv": { "DB": "pa$$ word" } }), "the name of a secret"),
+        (json!({ "secretFiles": { "../up": "db" } }), "no directory"),
+        (process("containerized.master.env.URL", "jdbc:${secret:db}"), "whole value"),
+        (process("env.java.opts.all", "${secret:db}"), "secretEnv"),
+    ] {
+        let response = site.submit("alice", "t", &jar, fields).await;
+        assert_response(&response, 400, cause);
+        assert!(!response.text.contains("pa$$"), "{}", response.text);
+    }
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn a_secret_is_used_only_by_its_owner_the_allowed_users_and_admins() {
+    let site = Secured::start().await;
+    let (jar, using) = (site.upload("alice").await, json!({ "secretEnv": { "DB": "db" } }));
+    let put = async |user, path: &str, value: Vec<u8>| {
+        site.send(site.request(user, &format!("PUT {path}")), value).await
+    };
+    assert_response(&put("alice", "/secrets/db", b"hunter2".into()).await, 200, "");
+    assert_response(&put("bob", "/secrets/db", b"x".into()).await, 403, "belongs to user alice");
+    assert_response(&site.submit("bob", "b", &jar, using.clone()).await, 403, "--allow bob");
+    for user in ["alice", "admin"] {
+        assert_response(&site.submit(user, user, &jar, using.clone()).await, 200, "");
+    }
+    assert_response(&put("alice", "/secrets/db?allow=bob", b"hunter2".into()).await, 200, "");
+    assert_response(&site.submit("bob", "b", &jar, using).await, 200, "");
+
+    assert_response(&put("alice", "/secrets/db", Vec::new()).await, 400, "empty");
+    assert_response(&put("alice", "/secrets/db", vec![0; (64 << 10) + 1]).await, 413, "65536");
+    assert_response(&site.call("admin", "GET /records?select=/run-secret/").await, 400, "");
+    let snapshot = site.kv.snapshot();
+    assert!(snapshot.scan(b"/").all(|kv| !String::from_utf8_lossy(&kv.value).contains("hunter2")));
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn a_quota_rejects_what_could_never_start_and_too_many_waiting_runs() {
+    let site = Secured::start().await;
+    let jar = site.upload("alice").await;
+    let set = async |user: &str, caps| site.send_json("admin", &format!("PUT /quotas/{user}"), &caps).await;
+    assert_response(&set("*", json!({ "cpu": 1 })).await, 400, "cpus");
+    assert_response(&set("*", json!({ "memory": "2GiB", "waiting": 2 })).await, 200, "");
+    assert_response(&site.submit("alice", "t", &jar, json!({})).await, 400, "must state its memory");
+    assert_response(&site.submit("alice", "t", &jar, json!({ "memory": "3GiB" })).await, 400, "ask for less");
+
+    let submit = async |user, trigger| site.submit(user, trigger, &jar, json!({ "memory": "1GiB" })).await;
+    for trigger in ["t1", "t2"] {
+        assert_response(&submit("alice", trigger).await, 200, "");
+    }
+    assert_response(&site.call("viewer", "GET /quotas").await, 200, r#""waiting":2}]"#);
+    let rejected = submit("alice", "t3").await;
+    assert_eq!((rejected.status, rejected.header("x-error-code")), (429, Some("QUOTA_REACHED")));
+    assert_response(&submit("alice", "t2").await, 200, "");
+    assert_response(&submit("bob", "b1").await, 200, "");
+    assert_response(&site.call("alice", "DELETE /run-async/t1").await, 200, "");
+    testkit::eventually_async(PATIENCE, "the deleted run no longer counts", || async {
+        let response = submit("alice", "t3").await;
+        if response.status == 200 { Ok(()) } else { Err(response.text) }
+    })
+    .await;
+    site.stop().await;
+}

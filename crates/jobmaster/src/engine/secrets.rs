@@ -1,0 +1,90 @@
+//! Hands the values of a job's secrets to its program, as variables, files or settings.
+//!
+//! Variables never reach the disk. Files are in the attempt's `launch` directory, which is deleted when it ends.
+
+use std::collections::BTreeMap;
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{OpenOptionsExt as _, symlink};
+use std::path::PathBuf;
+
+use process_kit::text;
+use records::jobs::LaunchSettings;
+use records::record::{Cpus, Exit, secret_reference};
+
+use super::failure;
+use super::process::{LaunchError, Start};
+use crate::guard::extras::Extras;
+
+/// The values of an attempt's secrets, by their names.
+pub(crate) type Secrets = BTreeMap<String, Vec<u8>>;
+
+impl Start<'_> {
+    /// Returns what the guard needs besides the spec.
+    pub(crate) fn extras(&self) -> Result<Extras, Exit> {
+        let (options, spec) = (self.job.options(), &self.job.spec);
+        let stated = options.secret_env.iter().map(|(variable, name)| (variable.as_str(), name.as_str()));
+        let configured = (spec.configuration.iter()).filter_map(|(key, value)| {
+            LaunchSettings::variable_of(key, spec.engine).zip(secret_reference(value))
+        });
+        let variables = stated
+            .chain(configured)
+            .map(|(variable, name)| Ok((variable.to_owned(), self.secret_text(name)?)));
+        Ok(Extras {
+            cpu_millis: options.cpus.map(Cpus::millis),
+            secret_variables: variables.collect::<Result<_, Exit>>()?,
+        })
+    }
+
+    fn secret(&self, name: &str) -> Result<&[u8], Exit> {
+        let value = self.secrets.get(name).map(Vec::as_slice);
+        value.ok_or_else(|| failure("BAD_SECRET", format!("the run was not admitted with secret {name}")))
+    }
+
+    /// Returns a value as text, without the byte order mark and the last line break that editors and `echo` add.
+    pub(super) fn secret_text(&self, name: &str) -> Result<String, Exit> {
+        let decoded = text::decode(self.secret(name)?).ok().filter(|text| !text.contains('\0'));
+        let text = decoded
+            .ok_or_else(|| failure("BAD_SECRET", format!("secret {name} is not text: pass it as a file")))?;
+        Ok(text.strip_suffix("\r\n").or_else(|| text.strip_suffix('\n')).unwrap_or(&text).to_owned())
+    }
+
+    fn secrets_dir(&self) -> PathBuf {
+        self.dir.launch_dir().join("secrets")
+    }
+
+    /// Writes the files with secrets. Call it before the sandbox is prepared, which lets the job's user read them.
+    pub(super) fn write_secret_files(&self) -> Result<(), LaunchError> {
+        for (file, name) in self.job.options().secret_files {
+            let (path, value) = (self.secrets_dir().join(file), self.secret(&name)?);
+            let write = || {
+                self.dir.create().and_then(|()| fs::create_dir_all(self.secrets_dir()))?;
+                OpenOptions::new()
+                    .write(true)
+                    .create(true)
+                    .truncate(true)
+                    .mode(0o600)
+                    .open(&path)?
+                    .write_all(value)
+            };
+            write().map_err(|error| self.cannot_write(&error))?;
+        }
+        Ok(())
+    }
+
+    /// Links them into the working directory. Call it after the sandbox is prepared, which empties that.
+    pub(super) fn link_secret_files(&self) -> Result<(), LaunchError> {
+        for file in self.job.options().secret_files.into_keys() {
+            let link = self.dir.current_dir().join(&file);
+            // An earlier job of the same id may have left one.
+            let _ = fs::remove_file(&link);
+            symlink(self.secrets_dir().join(file), link).map_err(|error| self.cannot_write(&error))?;
+        }
+        Ok(())
+    }
+
+    fn cannot_write(&self, error: &io::Error) -> LaunchError {
+        let text = format!("node {} failed to write the job's secret files: {error}", self.options.name);
+        LaunchError::Secrets(failure("CANNOT_START", text))
+    }
+}

@@ -1,0 +1,43 @@
+//! Passes to a job guard, in its environment, what `spec.json` does not hold: the CPU limit, and the variables with
+//! secrets, which must not be written to disk.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::process::Command;
+
+const CPU_MILLIS: &str = "JOB_GUARD_CPU_MILLIS";
+/// The prefix keeps a name such as `LD_PRELOAD` from taking effect in the guard, which is outside the sandbox.
+const SECRET_PREFIX: &str = "JOB_GUARD_SECRET_";
+
+/// An attempt's settings beyond its spec. It has no `Debug`, because of the secrets.
+#[derive(Default)]
+pub(crate) struct Extras {
+    pub cpu_millis: Option<u64>,
+    pub secret_variables: BTreeMap<String, String>,
+}
+
+impl Extras {
+    /// Returns the variables to start the guard with.
+    pub fn variables(&self) -> impl Iterator<Item = (String, String)> {
+        let secrets = self
+            .secret_variables
+            .iter()
+            .map(|(name, value)| (format!("{SECRET_PREFIX}{name}"), value.clone()));
+        secrets.chain(self.cpu_millis.map(|millis| (CPU_MILLIS.to_owned(), millis.to_string())))
+    }
+}
+
+/// Returns the CPU limit that this guard was started with.
+pub(super) fn cpu_millis() -> Option<u64> {
+    std::env::var(CPU_MILLIS).ok()?.parse().ok()
+}
+
+/// Replaces this guard's own variables with the program's secrets.
+pub(super) fn pass_on(command: &mut Command) {
+    command.env_remove(CPU_MILLIS);
+    for (name, value) in std::env::vars_os() {
+        if let Some(plain) = name.to_str().and_then(|name| name.strip_prefix(SECRET_PREFIX)) {
+            command.env_remove(&name).env(OsString::from(plain), value);
+        }
+    }
+}

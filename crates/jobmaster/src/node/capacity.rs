@@ -1,0 +1,28 @@
+//! Detects what this node can offer to jobs, and prepares the control groups that enforce their limits.
+
+use records::record::{Cpus, Memory, Offer};
+use rustix::thread::sched_getaffinity;
+
+use crate::config::HostConfig;
+use crate::config::resources::host_memory;
+use crate::guard::cgroup;
+
+/// Returns the offer, and logs it. It may move this process into another control group.
+pub(super) fn detect(host: &HostConfig) -> Offer {
+    let problem = cgroup::enable_controllers().err();
+    let (config, (memory_limit, cpu_limit)) = (&host.resources, cgroup::ceilings());
+    let cores = sched_getaffinity(None).map_or(1, |cpus| cpus.count());
+    let memory = config.memory.map_or_else(|| host_memory().min(memory_limit.unwrap_or(u64::MAX)), |it| it.0);
+    let cpus = config
+        .cpus
+        .map_or_else(|| (u64::from(cores) * 1000).min(cpu_limit.unwrap_or(u64::MAX)), |it| it.0.millis());
+    let mut offer = Offer::default();
+    // Whole MiB, so that messages can show it exactly.
+    offer.memory_bytes = memory.saturating_sub(config.reserved_memory.0) >> 20 << 20;
+    offer.cpu_millis = cpus.saturating_sub(config.reserved_cpus.0.millis());
+    offer.job_memory_bytes = host.limit_memory.map(|bytes| bytes.0);
+    offer.enforcement = cgroup::enforcement();
+    let (memory, cpus) = (Memory::from_bytes(offer.memory_bytes), Cpus::from_millis(offer.cpu_millis));
+    tracing::info!(%memory, %cpus, enforcement = %offer.enforcement, problem, "detected the capacity for jobs");
+    offer
+}

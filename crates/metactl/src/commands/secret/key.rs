@@ -1,0 +1,97 @@
+//! Implements `metactl secret key`: changes a key file, or the keys of a cluster directory. It contacts no cluster.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use process_kit::config::expand_path;
+use serde_json::json;
+use tls_kit::secrets::KeyRing;
+
+use crate::cli::Globals;
+use crate::commands::cluster::setup::{Issuer, Location, read_keys};
+use crate::exit::{CONFLICT, CommandResult, Failure};
+use crate::show;
+
+const EXAMPLES: &str = "To rotate the key:
+  metactl secret key add && start-cluster.sh --push
+  metactl secret reencrypt
+  metactl secret key remove OLD_ID && start-cluster.sh --push
+
+A backup can be decrypted only with the keys of its time, so keep a copy of a removed key while such a backup exists.";
+
+/// Change the keys that encrypt secrets.
+#[derive(Debug, Subcommand)]
+#[command(after_help = EXAMPLES)]
+pub enum Key {
+    /// Add a random key, which encrypts new values. Creates the key file if it is missing.
+    Add(KeyFile),
+    /// Remove a key. A secret that `secret list` still shows with its id can no longer be decrypted.
+    Remove {
+        /// Id of the key, which the key file shows in a comment.
+        id: String,
+        #[command(flatten)]
+        file: KeyFile,
+    },
+}
+
+/// Selects the key file.
+#[derive(Debug, Args)]
+pub struct KeyFile {
+    /// A dispatcher's secrets.key-file [default: the keys of the cluster directory]
+    #[arg(value_parser = expand_path)]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    location: Location,
+}
+
+impl Key {
+    pub fn run(self, globals: &Globals) -> CommandResult {
+        match self {
+            Self::Add(file) => file.change(globals, |keys| {
+                Ok(format!("Added key {}.", keys.add().map_err(|error| Failure::failed(error.to_string()))?))
+            }),
+            Self::Remove { id, file } => file.change(globals, |keys| {
+                let ids = keys.ids();
+                if !ids.contains(&id) {
+                    let known = if ids.is_empty() { "none".to_owned() } else { ids.join(", ") };
+                    return Err(Failure::not_found(format!(
+                        "there is no key with this id; the keys are: {known}"
+                    )));
+                }
+                if ids.last() == Some(&id) {
+                    let text = format!(
+                        "key {id} encrypts new values: first run secret key add and secret reencrypt"
+                    );
+                    return Err(Failure::new(CONFLICT, text));
+                }
+                keys.remove(&id);
+                Ok(format!("Removed key {id}."))
+            }),
+        }
+    }
+}
+
+impl KeyFile {
+    /// Applies `change`, which returns the first sentence of the result.
+    fn change(
+        &self,
+        globals: &Globals,
+        change: impl Fn(&mut KeyRing) -> Result<String, Failure>,
+    ) -> CommandResult {
+        let (mut message, ids) = if let Some(path) = &self.file {
+            let mut keys = read_keys(path)?;
+            let message = change(&mut keys)?;
+            keys.save(path).map_err(|error| Failure::of_file(path, error))?;
+            (format!("{message} Copy the file to every dispatcher."), keys.ids())
+        } else {
+            let (directory, mut issuer) = Issuer::open(&self.location)?;
+            let (message, ids) = (change(&mut issuer.secret_keys)?, issuer.secret_keys.ids());
+            issuer.save(&directory)?;
+            (format!("{message} Copy the changed files to the hosts with start-cluster.sh --push."), ids)
+        };
+        if ids.len() == 1 {
+            message += " Restart each dispatcher that had no secrets.key-file.";
+        }
+        show::result(globals, &json!({ "keyIds": ids }), message)
+    }
+}

@@ -1,0 +1,108 @@
+//! Says why no node takes a job.
+//!
+//! Do not reword the reasons for jobs without resources. A dispatcher of an earlier release overwrites a reason that
+//! differs from its own. [`crate::record::display_wait_reason`] rewords them for users.
+
+use super::fleet::Fleet;
+use super::queue::{Cause, LineKey};
+use super::server::{Server, Shape};
+use crate::quotas;
+use crate::record::{Capabilities, Capability, Cpus, Memory};
+
+impl Fleet {
+    /// Returns the wait reason of a job for which no node has the capacity now.
+    pub fn explain(&self, shape: &Shape) -> String {
+        let required = &shape.capabilities;
+        let capable: Vec<_> =
+            self.servers().iter().filter(|server| server.capabilities.covers(required)).collect();
+        match capable.len() {
+            count if count == self.servers().len() => among(capable, shape),
+            0 => no_capable_node(required),
+            _ => format!("{}, among the nodes with the capabilities {required}", among(capable, shape)),
+        }
+    }
+}
+
+/// Returns the wait reason of the jobs of a line.
+pub(super) fn describe(fleet: &Fleet, line: &LineKey, cause: Cause) -> String {
+    match cause {
+        Cause::Obstacle => line.obstacle.clone().unwrap_or_default(),
+        Cause::Unsatisfiable | Cause::Busy => fleet.explain(&line.shape),
+        Cause::Reserved => {
+            "the nodes are busy: their free capacity is reserved for a job that is ahead in the queue".into()
+        }
+        Cause::Quota(caps) => {
+            format!(
+                "{} is reached: it caps running jobs at {}",
+                quotas::describe(&line.user),
+                caps.describe()
+            )
+        }
+    }
+}
+
+/// True if two reasons differ at most in their numbers.
+pub(super) fn has_same_words(one: &str, other: &str) -> bool {
+    let is_kept = |byte: &u8| !byte.is_ascii_digit();
+    one.bytes().filter(is_kept).eq(other.bytes().filter(is_kept))
+}
+
+fn no_capable_node(required: &Capabilities) -> String {
+    let advice = if required.contains(Capability::FLINK_CLIENT) {
+        "under engine flink, JVM options and environment variables need an upgraded node with engine.flink.home"
+    } else {
+        "upgrade a node"
+    };
+    format!("waiting for a server node with the capabilities {required}: {advice} (see metactl node list)")
+}
+
+/// Names the first requirement that leaves no node.
+fn among(mut servers: Vec<&Server>, shape: &Shape) -> String {
+    if shape.needs_flink && !servers.iter().any(|server| server.has_flink) {
+        return "no server node knows a Flink cluster: set engine.flink.rest and engine.flink.home".into();
+    }
+    if servers.is_empty() {
+        return "no server node lives: start a jobmaster or set single.enable=false".into();
+    }
+    servers.retain(|server| !server.is_closed && (server.has_flink || !shape.needs_flink));
+    if servers.is_empty() {
+        return "every server node is being drained, is stopping or has no Java".into();
+    }
+    servers.retain(|server| server.has_labels(shape));
+    if servers.is_empty() {
+        let labels: Vec<_> = shape.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        return format!("no node can fit the job: none that takes jobs has the labels {}", labels.join(","));
+    }
+    too_large(&servers, shape).unwrap_or_else(|| busy(&servers, shape))
+}
+
+fn too_large(servers: &[&Server], shape: &Shape) -> Option<String> {
+    let demand = shape.demand;
+    let most = |amount: fn(&Server) -> u64| servers.iter().map(|server| amount(server)).max().unwrap_or(0);
+    let slots = most(|server| server.capacity.slots);
+    let memory = most(|server| server.capacity.memory_bytes.min(server.job_memory_bytes.unwrap_or(u64::MAX)));
+    let cpu = most(|server| server.capacity.cpu_millis);
+    let reason = if slots < demand.slots {
+        return Some(format!("needs {} slots, largest node has {slots}", demand.slots));
+    } else if memory < demand.memory_bytes {
+        let [needed, most] = [demand.memory_bytes, memory].map(Memory::from_bytes);
+        format!("it needs {needed} of memory, and the most that a node gives to one job is {most}")
+    } else if cpu < demand.cpu_millis {
+        let [needed, most] = [demand.cpu_millis, cpu].map(Cpus::from_millis);
+        format!("it needs {needed} CPUs, and the largest node has {most}")
+    } else if servers.iter().any(|server| server.suits(shape)) {
+        return None;
+    } else {
+        format!("none has all of {demand}")
+    };
+    Some(format!("no node can fit the job: {reason}"))
+}
+
+fn busy(servers: &[&Server], shape: &Shape) -> String {
+    let (needed, most_free) =
+        (shape.demand.slots, servers.iter().map(|server| server.free().slots).max().unwrap_or(0));
+    if most_free < needed {
+        return format!("needs {needed} free slots, the freest node has {most_free}");
+    }
+    format!("the nodes are busy: none has {} free", shape.demand)
+}

@@ -1,0 +1,230 @@
+//! Holds the live server nodes with their load, and finds the node for a job.
+
+use std::collections::HashMap;
+use std::ops::{Bound, Index};
+
+use super::ranking::{Ranking, Versions};
+use super::reservation::Outlook;
+use super::server::{Holding, Server, Shape};
+use crate::jobs::is_kept;
+use crate::keys::JobOwnerKey;
+use crate::names::JobId;
+use crate::nodes;
+use crate::rank::rank;
+use crate::record::{Job, Node, NodeRef};
+use crate::refusal::Rejection;
+use crate::view::View;
+
+/// Among the nodes with equally many free slots, a hash of job and node chooses one of this many.
+const TIES: usize = 8;
+
+/// The nodes in the orders that jobs of one shape need.
+#[derive(Debug)]
+struct ShapeIndex {
+    /// For each node, [`Server::suits`].
+    suits: Vec<bool>,
+    is_satisfiable: bool,
+    /// The nodes with enough free capacity, by their free slots and the hash of their names.
+    fitting: Ranking<(u64, u64)>,
+    /// The suitable nodes for a reservation, and the time that decided which of their jobs are long-running.
+    outlooks: (Ranking<Outlook>, u64),
+}
+
+/// The live server nodes, numbered from 0. It is built again when a registration or a drain changes.
+#[derive(Debug, Default)]
+pub(crate) struct Fleet {
+    servers: Vec<Server>,
+    by_name: HashMap<String, usize>,
+    versions: Versions,
+    indexes: HashMap<Shape, ShapeIndex>,
+}
+
+impl Index<usize> for Fleet {
+    type Output = Server;
+
+    fn index(&self, node: usize) -> &Server {
+        &self.servers[node]
+    }
+}
+
+impl Fleet {
+    pub fn new(servers: Vec<Server>) -> Self {
+        let by_name = servers.iter().map(|server| server.id.node.clone()).zip(0..).collect();
+        Self { versions: Versions::new(servers.len()), servers, by_name, indexes: HashMap::new() }
+    }
+
+    /// Returns the nodes without any load. Scope: the nodes.
+    pub fn idle(view: &View) -> Result<Self, Rejection> {
+        let live = nodes::live_servers(view)?;
+        // If no node has Java, the job is placed anyway, so that its node reports the error.
+        let java_is_needed = live.iter().any(|(_, node)| node.java.is_some());
+        let is_open = |id: &NodeRef, node: &Node| {
+            let has_no_java = java_is_needed && node.java.is_none();
+            Ok::<_, Rejection>(!(node.stopping || has_no_java || nodes::is_draining(view, &id.node)?))
+        };
+        // Likewise, a node with a full disk gets jobs only if no other node can run them.
+        let has_substitute = |full: &Node| {
+            live.iter().any(|(id, other)| {
+                other.disk_problem().is_none()
+                    && is_open(id, other) == Ok(true)
+                    && (other.flink.is_some() || full.flink.is_none())
+                    && (other.flink_home.is_some() || full.flink_home.is_none())
+            })
+        };
+        let mut servers = Vec::new();
+        for (id, node) in &live {
+            let is_closed = !is_open(id, node)? || (node.disk_problem().is_some() && has_substitute(node));
+            servers.push(Server::new(id.clone(), node, is_closed));
+        }
+        Ok(Self::new(servers))
+    }
+
+    /// Returns the nodes with the load of `jobs`. Scope: the nodes and the owners.
+    pub fn of<'a>(view: &View, jobs: impl Iterator<Item = (&'a JobId, &'a Job)>) -> Result<Self, Rejection> {
+        let mut fleet = Self::idle(view)?;
+        for (id, job) in jobs.filter(|(_, job)| !job.state.is_terminal()) {
+            if let Some(node) = fleet.host_of(view, id, job) {
+                fleet.hold(node, id, Holding::of(job, 0));
+            }
+        }
+        Ok(fleet)
+    }
+
+    pub fn servers(&self) -> &[Server] {
+        &self.servers
+    }
+
+    pub fn into_servers(self) -> impl Iterator<Item = Server> {
+        self.servers.into_iter()
+    }
+
+    /// Returns the number of the node with this name, in this incarnation or, without one, in any.
+    pub fn find(&self, name: &str, incarnation: Option<i64>) -> Option<usize> {
+        self.by_name
+            .get(name)
+            .copied()
+            .filter(|node| incarnation.is_none_or(|it| it == self[*node].id.incarnation))
+    }
+
+    /// Returns the live node that owns a job or, without a readable owner, that the job is placed on.
+    pub fn host_of(&self, view: &View, id: &JobId, job: &Job) -> Option<usize> {
+        // A job stays placed on its owner, so most jobs need no second record.
+        let placed = job.placed.as_ref().and_then(|placed| self.find(&placed.node, Some(placed.incarnation)));
+        placed.or_else(|| {
+            let owner = view.readable(&JobOwnerKey::new(id)).ok()??;
+            // A kept job of an earlier incarnation takes capacity of the current one, which resumes it.
+            self.find(&owner.node, Some(owner.incarnation).filter(|_| !is_kept(&owner)))
+        })
+    }
+
+    /// Returns the node that a job is placed on, if that node can still claim it.
+    pub fn placed_on(&self, job: &Job, shape: &Shape) -> Option<&Server> {
+        let placed = job.placed.as_ref()?;
+        Some(&self[self.find(&placed.node, Some(placed.incarnation))?]).filter(|server| server.suits(shape))
+    }
+
+    pub fn hold(&mut self, node: usize, id: &JobId, holding: Holding) {
+        let server = &mut self.servers[node];
+        server.used = server.used.plus(holding.demand);
+        server.jobs.insert(id.clone(), holding);
+        self.versions.touch(node);
+    }
+
+    pub fn release(&mut self, node: usize, id: &JobId) -> Option<Holding> {
+        let server = &mut self.servers[node];
+        let holding = server.jobs.remove(id)?;
+        server.used = server.used.minus(holding.demand);
+        self.versions.touch(node);
+        Some(holding)
+    }
+
+    /// Drops the indexes of all shapes if there are more than `most`. Those in use are built again.
+    pub fn limit_indexes(&mut self, most: usize) {
+        if self.indexes.len() > most {
+            self.indexes.clear();
+        }
+    }
+
+    /// Calls `read` with the index of a shape.
+    fn indexed<T>(
+        &mut self,
+        shape: &Shape,
+        read: impl FnOnce(&mut ShapeIndex, &[Server], &Versions) -> T,
+    ) -> T {
+        if let Some(index) = self.indexes.get_mut(shape) {
+            return read(index, &self.servers, &self.versions);
+        }
+        let suits: Vec<bool> = self.servers.iter().map(|server| server.suits(shape)).collect();
+        let (is_satisfiable, fitting, outlooks) =
+            (suits.contains(&true), Ranking::default(), Default::default());
+        let index = ShapeIndex { suits, is_satisfiable, fitting, outlooks };
+        read(self.indexes.entry(shape.clone()).or_insert(index), &self.servers, &self.versions)
+    }
+
+    /// Returns whether a node suits the shape, and whether one has the capacity for it now.
+    pub fn availability(&mut self, shape: &Shape) -> (bool, bool) {
+        self.indexed(shape, |index, servers, versions| {
+            (index.is_satisfiable, !fitting(index, shape, servers, versions).is_empty())
+        })
+    }
+
+    /// Chooses the allowed node with the most free slots. One of `last_resort` is chosen only if no other fits.
+    pub fn choose(
+        &mut self,
+        shape: &Shape,
+        job: &JobId,
+        last_resort: &[NodeRef],
+        is_allowed: impl Fn(usize) -> bool,
+    ) -> Option<usize> {
+        let hash = rank(job.as_str(), "");
+        self.indexed(shape, |index, servers, versions| {
+            let order = fitting(index, shape, servers, versions);
+            let best = |avoided: &[NodeRef]| {
+                let mut below = Bound::Unbounded;
+                loop {
+                    let ((slots, _), _) = *order.range((Bound::Unbounded, below)).next_back()?;
+                    let (first, middle, last) =
+                        (((slots, 0), 0), ((slots, hash), 0), ((slots, u64::MAX), usize::MAX));
+                    let ties =
+                        order.range(middle..=last).chain(order.range(first..middle)).map(|(_, node)| *node);
+                    let ties = ties.filter(|node| is_allowed(*node) && !avoided.contains(&servers[*node].id));
+                    match ties.take(TIES).max_by_key(|node| rank(job.as_str(), &servers[*node].id.node)) {
+                        Some(node) => return Some(node),
+                        None => below = Bound::Excluded(first),
+                    }
+                }
+            };
+            best(last_resort).or_else(|| best(&[]))
+        })
+    }
+
+    /// Returns the allowed node that is likely to have the capacity for a blocked job first.
+    pub fn most_promising(
+        &mut self,
+        shape: &Shape,
+        long_running_before_ms: u64,
+        is_allowed: impl Fn(usize) -> bool,
+    ) -> Option<usize> {
+        self.indexed(shape, |ShapeIndex { suits, outlooks, .. }, servers, versions| {
+            if outlooks.1 != long_running_before_ms {
+                *outlooks = (Ranking::default(), long_running_before_ms);
+            }
+            let outlook = |node: usize| {
+                suits[node].then(|| Outlook::of(&servers[node], shape.demand, long_running_before_ms))
+            };
+            outlooks.0.current(versions, outlook).iter().map(|(_, node)| *node).find(|node| is_allowed(*node))
+        })
+    }
+}
+
+fn fitting<'a>(
+    ShapeIndex { suits, fitting, .. }: &'a mut ShapeIndex,
+    shape: &Shape,
+    servers: &[Server],
+    versions: &Versions,
+) -> &'a std::collections::BTreeSet<((u64, u64), usize)> {
+    fitting.current(versions, |node| {
+        let (server, free) = (&servers[node], servers[node].free());
+        (suits[node] && shape.demand.fits_in(free)).then(|| (free.slots, rank("", &server.id.node)))
+    })
+}

@@ -1,0 +1,30 @@
+//! Decides which waiting job starts on which node.
+//!
+//! * Jobs are considered by priority, then by age. A job goes to the fitting node with the most free slots.
+//! * The first job that finds its nodes busy reserves one of them. Later jobs go there only if they do not delay it.
+//!   Jobs that require different labels have separate reservations.
+//! * A job that its user's quota blocks reserves no node, and holds back only that user's later jobs.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `scheduler` | the state that follows the records, and the steps of a round |
+//! | `pass` | one walk through the queue |
+//! | `queue` | the waiting jobs, in lines of jobs that wait for the same thing |
+//! | `fleet`, `ranking` | the nodes with their load; their order for each shape of job |
+//! | `reservation`, `explain` | when a node will have capacity for a job; the wait reasons |
+//! | `server` | one node, and what a job needs of it |
+//!
+//! A round costs time for each changed record and for each line, but not for each node or waiting job.
+
+mod explain;
+mod fleet;
+mod pass;
+mod queue;
+mod ranking;
+mod reservation;
+mod scheduler;
+mod server;
+
+pub(crate) use fleet::Fleet;
+pub use scheduler::{CLAIM_WITHIN, Planned, Round, STATUS_DELAY, STEP_IN_AFTER, Scheduled, Scheduler};
+pub(crate) use server::{Server, Shape};

@@ -1,0 +1,158 @@
+//! Walks through the queue once, in its order, and assigns jobs to nodes.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet};
+use std::sync::Arc;
+
+use super::fleet::Fleet;
+use super::queue::{Cause, LineKey, Queue};
+use super::reservation::{Reservation, long_running_before};
+use super::server::{Holding, Shape};
+use crate::names::JobId;
+use crate::quotas;
+use crate::record::{Caps, Job, Resources};
+
+/// The caps of each quota, and what each user's placed and running jobs are charged.
+#[derive(Debug, Default)]
+pub(super) struct Accounts {
+    pub caps: HashMap<String, Caps>,
+    pub charged: HashMap<String, Resources>,
+}
+
+impl Accounts {
+    /// Returns the caps that apply to a job of this user and demand.
+    pub fn caps_for(&self, user: &str, demand: Resources) -> Option<Caps> {
+        let caps = self.caps.get(user).or_else(|| self.caps.get(quotas::DEFAULT));
+        caps.copied().filter(|caps| caps.apply_to(Caps::charge(demand)))
+    }
+}
+
+/// What a pass has decided.
+#[derive(Default)]
+pub(super) struct Decisions {
+    /// The jobs in queue order, each with the node on which it now holds capacity.
+    pub assigned: Vec<(JobId, usize)>,
+    /// The lines that still have jobs.
+    pub blocked: Vec<(Arc<LineKey>, Cause)>,
+}
+
+/// The state of one walk.
+pub(super) struct Pass<'a> {
+    fleet: &'a mut Fleet,
+    accounts: &'a Accounts,
+    now_ms: u64,
+    /// What this pass has charged for assignments and reservations.
+    charged: HashMap<&'a str, Resources>,
+    /// The users of whom an earlier job waits for its quota.
+    capped: HashSet<&'a str>,
+    /// The sets of required labels that have their reservation.
+    pools: HashSet<&'a BTreeMap<String, String>>,
+    /// The blocked jobs that have yet to choose their node, with the start of their wait. They do so only when a later
+    /// job could pass them.
+    undecided: Vec<(&'a Shape, u64)>,
+    reservations: HashMap<usize, Reservation>,
+}
+
+impl<'a> Pass<'a> {
+    pub fn new(fleet: &'a mut Fleet, accounts: &'a Accounts, now_ms: u64) -> Self {
+        let (charged, capped, pools, undecided, reservations) = Default::default();
+        Self { fleet, accounts, now_ms, charged, capped, pools, undecided, reservations }
+    }
+
+    /// Assigns every job that may start. `record` returns the record of a queued job.
+    pub fn run(mut self, queue: &'a Queue, record: impl Fn(&JobId) -> Option<&'a Job>) -> Decisions {
+        let mut lines: Vec<_> = queue.lines.iter().map(|(key, line)| (key, line.jobs.iter())).collect();
+        let first =
+            lines.iter_mut().enumerate().filter_map(|(line, (_, jobs))| Some(Reverse((jobs.next()?, line))));
+        let (mut heads, mut decisions) = (first.collect::<BinaryHeap<_>>(), Decisions::default());
+        while let Some(Reverse(((.., id), line))) = heads.pop() {
+            let (key, rest) = &mut lines[line];
+            match self.assign(key, id, &|| record(id)) {
+                Ok(node) => {
+                    decisions.assigned.push((id.clone(), node));
+                    heads.extend(rest.next().map(|next| Reverse((next, line))));
+                }
+                Err(cause) => decisions.blocked.push((Arc::clone(key), cause)),
+            }
+        }
+        decisions
+    }
+
+    fn assign(
+        &mut self,
+        key: &'a LineKey,
+        id: &JobId,
+        record: &dyn Fn() -> Option<&'a Job>,
+    ) -> Result<usize, Cause> {
+        if key.obstacle.is_some() {
+            return Err(Cause::Obstacle);
+        }
+        let (is_satisfiable, has_capacity) = self.fleet.availability(&key.shape);
+        if !is_satisfiable {
+            return Err(Cause::Unsatisfiable);
+        }
+        self.check_quota(key)?;
+        if !has_capacity {
+            self.block(key, record);
+            return Err(Cause::Busy);
+        }
+        self.decide_reservations();
+        let until_ms = key.time_limit_ms.map(|limit| self.now_ms.saturating_add(limit));
+        let holding = Holding { demand: key.shape.demand, since_ms: self.now_ms, until_ms };
+        let is_allowed =
+            |node| self.reservations.get(&node).is_none_or(|reservation| reservation.admits(holding));
+        let unfit = record().map_or(&[][..], |job| &job.unfit);
+        let Some(node) = self.fleet.choose(&key.shape, id, unfit, is_allowed) else {
+            self.block(key, record);
+            return Err(Cause::Reserved);
+        };
+        if let Some(reservation) = self.reservations.get_mut(&node) {
+            reservation.add(holding);
+        }
+        self.fleet.hold(node, id, holding);
+        self.charge(key);
+        Ok(node)
+    }
+
+    fn check_quota(&mut self, LineKey { shape, user, .. }: &'a LineKey) -> Result<(), Cause> {
+        let Some(caps) = self.accounts.caps_for(user, shape.demand) else { return Ok(()) };
+        let (charge, running) = (Caps::charge(shape.demand), self.accounts.charged.get(user).copied());
+        let total = [running, self.charged.get(user.as_str()).copied()]
+            .into_iter()
+            .flatten()
+            .fold(charge, Resources::plus);
+        if total.fits_in(caps.running()) && !self.capped.contains(user.as_str()) {
+            return Ok(());
+        }
+        // A job that exceeds the whole quota must not hold back the others.
+        if charge.fits_in(caps.running()) {
+            self.capped.insert(user);
+        }
+        Err(Cause::Quota(caps))
+    }
+
+    fn charge(&mut self, key: &'a LineKey) {
+        let charged = self.charged.entry(&key.user).or_default();
+        *charged = charged.plus(Caps::charge(key.shape.demand));
+    }
+
+    /// Gives a job a reservation if it is the first blocked one with its labels. The reservation includes its share of
+    /// the quota, or its user's later jobs could take that.
+    fn block(&mut self, key: &'a LineKey, record: &dyn Fn() -> Option<&'a Job>) {
+        if self.pools.insert(&key.shape.labels) {
+            self.undecided.push((&key.shape, record().map_or(self.now_ms, |job| job.admitted_at_ms)));
+            self.charge(key);
+        }
+    }
+
+    fn decide_reservations(&mut self) {
+        for (shape, waiting_since_ms) in std::mem::take(&mut self.undecided) {
+            let cutoff = long_running_before(waiting_since_ms, self.now_ms);
+            if let Some(node) =
+                self.fleet.most_promising(shape, cutoff, |node| !self.reservations.contains_key(&node))
+            {
+                self.reservations.insert(node, Reservation::new(&self.fleet[node], shape.demand));
+            }
+        }
+    }
+}

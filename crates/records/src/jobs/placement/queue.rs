@@ -1,0 +1,108 @@
+//! Holds the waiting jobs in *lines*. The jobs of a line are interchangeable for placement, so if its first job cannot
+//! start, none can, and all have the same wait reason.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use meta_types::Revision;
+
+use super::server::Shape;
+use crate::names::JobId;
+use crate::record::Caps;
+
+/// A job's position in the queue: its priority, its create revision and its id.
+pub(super) type Position = (Reverse<u32>, Revision, JobId);
+
+/// How long a line's new cause must last before its jobs' records are rewritten, and how much longer for each job.
+/// A cause that alternates thus costs at most 100 writes a second.
+const SETTLE_MS: u64 = 250;
+const SETTLE_MS_PER_JOB: u64 = 10;
+
+/// What the jobs of a line have in common.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(super) struct LineKey {
+    pub shape: Shape,
+    pub user: String,
+    pub time_limit_ms: Option<u64>,
+    /// The wait reason of jobs that no node could start now, for lack of a secret or a package.
+    pub obstacle: Option<String>,
+}
+
+/// Why the first job of a line was not placed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cause {
+    Obstacle,
+    /// No node suits it.
+    Unsatisfiable,
+    /// No suitable node has the capacity now.
+    Busy,
+    /// It would delay a job that is ahead of it.
+    Reserved,
+    Quota(Caps),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Line {
+    pub jobs: BTreeSet<Position>,
+    /// The jobs whose records may lack the line's reason.
+    pub unexplained: BTreeSet<Position>,
+    /// The cause that the records are to show, and its text.
+    pub reason: Option<(Cause, String)>,
+    /// Since when every round has found another cause.
+    differs_since_ms: Option<u64>,
+}
+
+impl Line {
+    /// Notes the cause that a round has found. Returns the time at which it will replace the line's reason, if that is
+    /// pending.
+    pub fn note(&mut self, cause: Cause, now_ms: u64, text: impl FnOnce() -> String) -> Option<u64> {
+        match &self.reason {
+            Some((known, _)) if *known == cause => {}
+            Some(_) => {
+                let delay = SETTLE_MS + SETTLE_MS_PER_JOB * self.jobs.len() as u64;
+                let due = *self.differs_since_ms.get_or_insert(now_ms) + delay;
+                if now_ms < due {
+                    return Some(due);
+                }
+                self.reason = Some((cause, text()));
+                self.unexplained.clone_from(&self.jobs);
+            }
+            None => self.reason = Some((cause, text())),
+        }
+        self.differs_since_ms = None;
+        None
+    }
+}
+
+/// All lines that have a job.
+#[derive(Debug, Default)]
+pub(super) struct Queue {
+    pub lines: HashMap<Arc<LineKey>, Line>,
+}
+
+impl Queue {
+    /// Adds a job, and returns the shared key of its line.
+    pub fn add(&mut self, key: LineKey, position: Position) -> Arc<LineKey> {
+        let key = self.lines.get_key_value(&key).map_or_else(|| Arc::new(key), |(known, _)| known.clone());
+        self.lines.entry(key.clone()).or_default().jobs.insert(position);
+        key
+    }
+
+    /// Removes a job, and returns true if it was unexplained. Its line keeps its reason until [`Self::drop_empty`].
+    pub fn remove(&mut self, key: &LineKey, position: &Position) -> bool {
+        self.lines
+            .get_mut(key)
+            .is_some_and(|line| line.jobs.remove(position) && line.unexplained.remove(position))
+    }
+
+    pub fn mark_unexplained(&mut self, key: &LineKey, position: Position) {
+        if let Some(line) = self.lines.get_mut(key) {
+            line.unexplained.insert(position);
+        }
+    }
+
+    pub fn drop_empty(&mut self) {
+        self.lines.retain(|_, line| !line.jobs.is_empty());
+    }
+}

@@ -1,0 +1,96 @@
+//! Describes a server node with its load, and what a job needs of one.
+
+use std::collections::BTreeMap;
+
+use crate::names::JobId;
+use crate::record::{Capabilities, Engine, Job, Node, NodeRef, Resources};
+
+/// Everything that decides on which nodes a job can run.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Shape {
+    pub demand: Resources,
+    pub labels: BTreeMap<String, String>,
+    pub capabilities: Capabilities,
+    pub needs_flink: bool,
+}
+
+impl Shape {
+    pub fn of(job: &Job) -> Self {
+        let needs_flink = job.spec.engine == Engine::Flink;
+        Self {
+            demand: job.demand(),
+            labels: job.options().require,
+            capabilities: job.requirements(),
+            needs_flink,
+        }
+    }
+}
+
+/// A job's share of the node that owns it or that it is placed on. Times are in Unix milliseconds.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Holding {
+    pub demand: Resources,
+    pub since_ms: u64,
+    /// When its time limit ends, if it has one.
+    pub until_ms: Option<u64>,
+}
+
+impl Holding {
+    pub fn of(job: &Job, since_ms: u64) -> Self {
+        let planned = || job.options().time_limit.map(|limit| since_ms.saturating_add(limit.millis()));
+        Self { demand: job.demand(), since_ms, until_ms: job.deadline_ms().or_else(planned) }
+    }
+}
+
+/// A live server node.
+#[derive(Debug, Default)]
+pub(crate) struct Server {
+    pub id: NodeRef,
+    pub capacity: Resources,
+    pub job_memory_bytes: Option<u64>,
+    pub labels: BTreeMap<String, String>,
+    pub capabilities: Capabilities,
+    pub has_flink: bool,
+    /// True if it takes no new jobs.
+    pub is_closed: bool,
+    pub jobs: BTreeMap<JobId, Holding>,
+    /// The sum of the demands of `jobs`.
+    pub used: Resources,
+}
+
+impl Server {
+    pub fn new(id: NodeRef, node: &Node, is_closed: bool) -> Self {
+        Self {
+            id,
+            capacity: node.capacity(),
+            job_memory_bytes: node.offer().job_memory_bytes,
+            labels: node.labels(),
+            capabilities: node.capabilities(),
+            has_flink: node.flink.is_some(),
+            is_closed,
+            ..Self::default()
+        }
+    }
+
+    pub fn free(&self) -> Resources {
+        self.capacity.minus(self.used)
+    }
+
+    pub fn has_labels(&self, shape: &Shape) -> bool {
+        shape.labels.iter().all(|(key, value)| self.labels.get(key) == Some(value))
+    }
+
+    pub fn allows_memory(&self, shape: &Shape) -> bool {
+        self.job_memory_bytes.is_none_or(|limit| shape.demand.memory_bytes <= limit)
+    }
+
+    /// True if the node would take the job once it is idle.
+    pub fn suits(&self, shape: &Shape) -> bool {
+        !self.is_closed
+            && (self.has_flink || !shape.needs_flink)
+            && shape.demand.fits_in(self.capacity)
+            && self.allows_memory(shape)
+            && self.has_labels(shape)
+            && self.capabilities.covers(&shape.capabilities)
+    }
+}

@@ -1,0 +1,180 @@
+//! Tests the scheduler: order, reservations, quotas, time limits, secrets and wait reasons.
+
+mod property;
+mod site;
+
+use meta_client::TypedKey;
+use meta_client::record::{from_bytes, to_bytes};
+use records::jobs;
+use records::keys::{JobKey, SealedSecretsKey, SecretGrantKey};
+use records::ownership::Actor;
+use records::record::{
+    Encrypted, Job, JobOwner, JobState, Node, Placed, Quota, Resources, SealedSecrets, Secret, SecretGrant,
+};
+use records::secrets::{self, PutSecret};
+use records::{Class, Steps};
+use serde_json::{Value, json};
+
+use self::site::{GIB, Site};
+
+/// One dispatcher, and the node `a` in zone `x`, with 4 GiB and 4 CPUs.
+fn with_slots(slots: u64) -> Site {
+    let mut site = Site::new(1);
+    site.start("a", Resources::new(slots, 4 * GIB, 4000), "x");
+    site
+}
+
+#[test]
+fn jobs_start_by_priority_and_then_by_age() {
+    let mut site = with_slots(1);
+    let [low, old, young, high] =
+        [10, 50, 50, 70].map(|priority| site.submit("u", 1, json!({ "priority": priority })));
+    for id in [high, old, young, low] {
+        assert_eq!(site.tick(), std::slice::from_ref(&id));
+        site.finish(&id);
+    }
+}
+
+#[test]
+fn a_later_job_passes_a_blocked_one_only_if_it_does_not_delay_it() {
+    let mut site = with_slots(4);
+    let running = site.submit("u", 2, json!({ "timeLimit": "60s" }));
+    site.tick();
+    let wide = site.submit("u", 3, json!({}));
+    let long = site.submit("u", 2, json!({ "timeLimit": "90s" }));
+    site.assert_waits(&long, "reserved for a job that is ahead");
+    let (short, spare) = (site.submit("u", 1, json!({ "timeLimit": "30s" })), site.submit("u", 1, json!({})));
+    assert_eq!(
+        site.tick(),
+        [short.clone(), spare],
+        "one ends in time, and the wide job does not need the other's slot"
+    );
+    site.finish(&short);
+    let late = site.submit("u", 1, json!({}));
+    site.assert_waits(&late, "reserved");
+    site.finish(&running);
+    assert_eq!(site.tick(), [wide]);
+}
+
+#[test]
+fn a_job_that_fits_no_node_says_why_and_blocks_nothing() {
+    let mut site = with_slots(2);
+    site.start("b", Resources::new(2, GIB, 8000), "y");
+    for (options, reason) in [
+        (
+            json!({ "memory": "9TiB" }),
+            "it needs 9TiB of memory, and the most that a node gives to one job is 4GiB",
+        ),
+        (json!({ "cpus": 8.5 }), "it needs 8.5 CPUs, and the largest node has 8"),
+        (json!({ "memory": "2GiB", "cpus": 6 }), "none has all of 1 slot, 2GiB of memory, 6 CPUs"),
+        (json!({ "require": { "zone": "moon" } }), "none that takes jobs has the labels zone=moon"),
+    ] {
+        let id = site.submit("u", 1, options);
+        site.assert_waits(&id, &format!("no node can fit the job: {reason}"));
+    }
+    let fitting = site.submit("u", 1, json!({ "require": { "zone": "y" }, "memory": "1GiB" }));
+    assert_eq!((site.tick(), site.owner(&fitting)), (vec![fitting], Some("b".into())));
+    let next = site.submit("u", 1, json!({ "require": { "zone": "y" }, "memory": "16MiB" }));
+    site.assert_waits(&next, "the nodes are busy: none has 1 slot, 16MiB of memory free");
+}
+
+#[test]
+fn the_claim_rejects_a_placement_that_would_overcommit() {
+    let mut site = with_slots(4);
+    let [_, second] = [(); 2].map(|()| site.submit("u", 1, json!({ "memory": "3GiB" })));
+    assert_eq!(site.tick().len(), 1);
+    let (key, server) = (JobKey::new(&second), &site.servers["a"]);
+    let stored = site.world.view().get(&key).unwrap().unwrap();
+    let placed = Some(Placed { node: "a".into(), incarnation: server.me.incarnation, at_ms: 0 });
+    let misplaced = Job { placed, ..stored.value.clone() };
+    site.world.kv.apply_txn(Steps::new().put(&key, &misplaced).answer(()).txn()).unwrap();
+    let rejection = site.world.refused(|view| jobs::claim(view, &second, &server.me, server.lease));
+    assert!(rejection.class == Class::NotYet && rejection.text.contains("3GiB"), "{rejection}");
+}
+
+#[test]
+fn a_user_at_the_cap_does_not_block_another() {
+    let mut site = with_slots(4);
+    site.set_quota("*", json!({ "cpus": 2 }));
+    let flood: Vec<_> = (0..20).map(|_| site.submit("greedy", 1, json!({}))).collect();
+    let single = site.submit("modest", 1, json!({}));
+    assert_eq!(site.tick(), [flood[0].clone(), flood[1].clone(), single]);
+    site.assert_waits(&flood[19], "the quota of user greedy is reached: it caps running jobs at 2 CPUs");
+    site.set_quota("greedy", json!({}));
+    assert_eq!(site.tick(), &flood[2..3]);
+}
+
+#[test]
+fn a_time_limit_counts_from_the_first_start_across_a_failover() {
+    let mut site = with_slots(1);
+    let id = site.submit("u", 1, json!({ "timeLimit": "10s" }));
+    site.tick();
+    let deadline = site.now_ms + 10_000;
+    site.start("a", Resources::new(1, GIB, 1000), "x");
+    assert_eq!((site.tick().len(), site.record(&id).deadline_ms()), (1, Some(deadline)));
+    site.start("a", Resources::new(0, 0, 0), "x");
+    site.assert_waits(&id, "slots");
+    site.now_ms = deadline;
+    site.tick();
+    let record = site.record(&id);
+    assert_eq!((record.state, record.exit.unwrap().class.unwrap()), (JobState::Failed, "TIME_LIMIT".into()));
+}
+
+#[test]
+fn a_node_of_an_earlier_release_gets_no_job_with_a_requirement() {
+    let mut site = Site::new(1);
+    site.world.server("old");
+    for options in [json!({ "timeLimit": "1h" }), json!({ "cpus": 1 }), json!({ "require": { "a": "b" } })] {
+        let id = site.submit("u", 1, options);
+        site.assert_waits(&id, "capabilities resources: upgrade a node");
+    }
+}
+
+#[test]
+fn each_placement_checks_the_right_to_a_secret_and_seals_its_current_value() {
+    let mut site = with_slots(1);
+    let put = |site: &Site, key: &str, value: &str, allowed: &[&str]| {
+        let value = Encrypted::new(key.into(), value.into());
+        let mut request = PutSecret::new("db".into(), value, Actor::restricted("owner"), 0);
+        request.allowed = Some(allowed.iter().map(|user| (*user).to_owned()).collect());
+        site.world.must(|view| secrets::put(view, &request));
+    };
+    let id = site.submit("u", 1, json!({ "secretEnv": { "DB": "db" } }));
+    let sealed = |site: &Site| {
+        site.world.view().get(&SealedSecretsKey::new(&id)).unwrap().map(|it| it.values["db"].clone())
+    };
+    site.assert_waits(&id, "secret db does not exist");
+    put(&site, "k", "one", &[]);
+    site.assert_waits(&id, "user u may not use secret db");
+    put(&site, "lost", "two", &["u"]);
+    site.assert_waits(&id, "secret db cannot be decrypted");
+    put(&site, "k", "three", &["u"]);
+    assert_eq!((site.tick().len(), sealed(&site)), (1, Some("three for a".into())));
+    put(&site, "k", "four", &["u"]);
+    site.start("a", Resources::new(1, GIB, 1000), "x");
+    assert_eq!(sealed(&site), None, "it goes with the node's lease");
+    assert_eq!((site.tick().len(), sealed(&site)), (1, Some("four for a".into())));
+    site.finish(&id);
+    assert_eq!((sealed(&site), site.world.view().count(SecretGrantKey::PREFIX)), (None, Ok(0)));
+}
+
+/// Reads a stored record, and checks that writing it gives the same JSON.
+fn read<T: meta_client::Record>(stored: &Value) -> T {
+    let record = from_bytes(stored.to_string().as_bytes()).unwrap();
+    assert_eq!(serde_json::from_slice::<Value>(&to_bytes(&record)).unwrap(), *stored);
+    record
+}
+
+#[test]
+fn the_stored_forms_are_read() {
+    let stored: Value = serde_json::from_str(include_str!("../../../testdata/shared-cluster.json")).unwrap();
+    let (node, job) = (read::<Node>(&stored["node"]), read::<Job>(&stored["job"]));
+    assert_eq!((node.capacity(), &node.labels()["zone"][..]), (Resources::new(1, 4 * GIB, 4000), "x"));
+    assert_eq!((job.demand(), job.options().priority), (Resources::new(1, 2 * GIB, 1500), Some(70)));
+    assert!(job.deadline_ms().is_some() && job.secret_names().contains("db"));
+    assert_eq!(read::<JobOwner>(&stored["job-owner"]).demand(), job.demand());
+    assert_eq!(read::<Quota>(&stored["run-quota"]).caps.waiting, Some(10));
+    assert_eq!(read::<Secret>(&stored["run-secret"]).value.key_id, "k");
+    assert_eq!(read::<SecretGrant>(&stored["grant"]).restricted_to.as_deref(), Some("u"));
+    assert_eq!(read::<SealedSecrets>(&stored["sealed"]).values.len(), 1);
+}

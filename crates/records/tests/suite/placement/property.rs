@@ -1,0 +1,163 @@
+//! Checks on random clusters that no node or quota is overcommitted, and that every job that fits starts, although small
+//! jobs keep arriving, a node restarts, and one of two dispatchers plans on stale views.
+
+use std::collections::BTreeMap;
+
+use proptest::collection::vec;
+use proptest::prelude::*;
+use proptest::test_runner::{Config, RngSeed, TestRunner};
+use records::JobId;
+use records::record::Resources;
+use serde_json::json;
+
+use super::site::{GIB, Site};
+
+const ZONES: [&str; 2] = ["x", "y"];
+const USERS: [&str; 2] = ["capped", "free"];
+/// The quota of the user `capped`.
+const CAP_CPUS: u64 = 4;
+/// Enough for every job to run twice, one at a time.
+const MAX_TICKS: u64 = 250;
+
+#[derive(Debug, Clone)]
+struct Wanted {
+    demand: Resources,
+    zone: Option<usize>,
+    user: usize,
+    is_urgent: bool,
+    has_limit: bool,
+    arrives: u64,
+    lasts: u64,
+}
+
+#[derive(Debug, Clone)]
+struct Case {
+    nodes: Vec<(Resources, usize)>,
+    jobs: Vec<Wanted>,
+    /// When the first node restarts, and how many ticks the second dispatcher's view lags.
+    restart_at: u64,
+    lag: usize,
+}
+
+fn resources(least: u64) -> impl Strategy<Value = Resources> {
+    (1..=4_u64, least..=4, least..=4)
+        .prop_map(|(slots, gib, cpus)| Resources::new(slots, gib * GIB, cpus * 1000))
+}
+
+fn cases() -> impl Strategy<Value = Case> {
+    let zone = prop::option::weighted(0.3, 0..2_usize);
+    let job = (resources(0), zone, 0..2_usize, any::<[bool; 2]>(), 0..8_u64, 1..5_u64).prop_map(
+        |(demand, zone, user, [is_urgent, has_limit], arrives, lasts)| Wanted {
+            demand,
+            zone,
+            user,
+            is_urgent,
+            has_limit,
+            arrives,
+            lasts,
+        },
+    );
+    (vec((resources(2), 0..2_usize), 1..4), vec(job, 1..10), 0..20_u64, 0..3_usize)
+        .prop_map(|(nodes, jobs, restart_at, lag)| Case { nodes, jobs, restart_at, lag })
+}
+
+impl Wanted {
+    fn submit(&self, site: &mut Site) -> JobId {
+        let Resources { slots, memory_bytes, cpu_millis, .. } = self.demand;
+        let options = json!({
+            "memory": (memory_bytes > 0).then_some(memory_bytes),
+            "cpus": (cpu_millis > 0).then_some(cpu_millis / 1000),
+            "require": BTreeMap::from_iter(self.zone.map(|zone| ("zone", ZONES[zone]))),
+            "priority": self.is_urgent.then_some(70),
+            "timeLimit": self.has_limit.then(|| format!("{}s", self.lasts + 1)),
+        });
+        site.submit(USERS[self.user], u32::try_from(slots).unwrap(), options)
+    }
+
+    fn fits(&self, (capacity, zone): &(Resources, usize)) -> bool {
+        self.demand.fits_in(*capacity) && self.zone.is_none_or(|wanted| wanted == *zone)
+    }
+}
+
+/// Checks the running jobs against the test's own figures.
+fn check_load(case: &Case, site: &Site, running: &BTreeMap<JobId, u64>, all: &BTreeMap<JobId, Wanted>) {
+    let (mut loads, mut charged) = (vec![Resources::default(); case.nodes.len()], 0);
+    for id in running.keys() {
+        let (job, node) = (&all[id], site.owner(id).unwrap().parse::<usize>().unwrap());
+        loads[node] = loads[node].plus(job.demand);
+        assert!(
+            job.fits(&case.nodes[node]) && loads[node].fits_in(case.nodes[node].0),
+            "node {node} is overcommitted"
+        );
+        let cpus = if job.demand.cpu_millis > 0 { job.demand.cpu_millis / 1000 } else { job.demand.slots };
+        charged += if job.user == 0 { cpus } else { 0 };
+    }
+    assert!(charged <= CAP_CPUS, "the quota is exceeded");
+}
+
+fn run(case: &Case) {
+    let mut site = Site::new(2);
+    site.set_quota(USERS[0], json!({ "cpus": CAP_CPUS }));
+    let start = |site: &mut Site, node: usize| {
+        site.start(&node.to_string(), case.nodes[node].0, ZONES[case.nodes[node].1])
+    };
+    (0..case.nodes.len()).for_each(|node| start(&mut site, node));
+    let (mut all, mut running, mut views) = (BTreeMap::new(), BTreeMap::<JobId, u64>::new(), Vec::new());
+    let (mut pending, mut small) = (Vec::new(), Vec::new());
+    for tick in 0..MAX_TICKS {
+        for job in case.jobs.iter().filter(|job| job.arrives == tick) {
+            let id = job.submit(&mut site);
+            pending.extend(case.nodes.iter().any(|node| job.fits(node)).then(|| id.clone()));
+            all.insert(id, job.clone());
+        }
+        // Small jobs are always waiting, and their ends are staggered, so a node never drains by chance.
+        while small.len() < 2 {
+            let (demand, user, lasts) = (Resources::new(1, 0, 0), all.len() % 2, 2 + all.len() as u64 % 3);
+            let job = Wanted {
+                demand,
+                zone: None,
+                user,
+                is_urgent: false,
+                has_limit: tick % 2 == 0,
+                arrives: tick,
+                lasts,
+            };
+            small.push(job.submit(&mut site));
+            all.insert(small[small.len() - 1].clone(), job);
+        }
+        running.extract_if(.., |_, ends| *ends <= tick).for_each(|(id, _)| site.finish(&id));
+        if tick == case.restart_at {
+            start(&mut site, 0);
+            running.retain(|id, _| site.owner(id).is_some());
+        }
+        site.now_ms += 1000;
+        views.push(site.world.view());
+        site.place(0, &views[views.len() - 1]);
+        site.place(1, &views[(views.len() - 1).saturating_sub(case.lag)]);
+        for id in site.claim() {
+            [&mut pending, &mut small].into_iter().for_each(|list| list.retain(|other| *other != id));
+            running.insert(id.clone(), tick + all[&id].lasts);
+        }
+        check_load(case, &site, &running, &all);
+        if pending.is_empty() && case.jobs.iter().all(|job| job.arrives <= tick) {
+            return;
+        }
+    }
+    panic!("{:?} never started: {:?}", all[&pending[0]], site.record(&pending[0]).waiting);
+}
+
+#[test]
+fn campaign_no_node_is_overcommitted_and_every_job_that_fits_starts() {
+    let config = Config {
+        cases: testkit::campaign_size(24, 120),
+        rng_seed: RngSeed::Fixed(52),
+        failure_persistence: None,
+        max_shrink_iters: 50,
+        ..Config::default()
+    };
+    let check = |case| {
+        run(&case);
+        Ok(())
+    };
+    TestRunner::new(config).run(&cases(), check).unwrap();
+}

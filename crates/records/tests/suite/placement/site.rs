@@ -1,0 +1,167 @@
+//! Runs schedulers, nodes and a clock over a [`World`].
+
+use std::collections::BTreeMap;
+
+use records::jobs::{self, Ending, Round, Scheduler};
+use records::keys::{JobKey, JobOwnerKey};
+use records::ownership::Actor;
+use records::quotas::{self, Fences};
+use records::record::{
+    Capability, Caps, Encrypted, Exit, Job, JobState, Offer, PackageRef, Resources, Role, RunOptions,
+};
+use records::secrets::Cipher;
+use records::{JobId, View, nodes};
+use serde_json::Value;
+
+use crate::world::{Proc, World, admit_wish, job, node};
+
+pub const GIB: u64 = 1 << 30;
+
+/// Stands in for cryptography: the "ciphertext" is the value, and only the key `k` is known.
+struct Plain;
+
+impl Cipher for Plain {
+    fn decrypt(&self, _: &str, value: &Encrypted) -> Result<Vec<u8>, String> {
+        (value.key_id == "k").then(|| value.ciphertext.clone().into()).ok_or("unknown key".into())
+    }
+
+    fn seal(&self, public_key: &str, _: &str, value: &[u8]) -> Result<String, String> {
+        Ok(format!("{} for {public_key}", String::from_utf8_lossy(value)))
+    }
+}
+
+pub struct Site {
+    pub world: World,
+    pub now_ms: u64,
+    pub servers: BTreeMap<String, Proc>,
+    dispatchers: Vec<(Proc, Scheduler)>,
+    /// Holds the package, and has no slots.
+    program: PackageRef,
+    admitted: u128,
+}
+
+impl Site {
+    pub fn new(dispatchers: usize) -> Self {
+        let world = World { sparse: 15, ..World::default() };
+        let program = world.package("p:1", &world.start("holder", &[Role::Jobmaster], 0), "x");
+        let dispatchers =
+            (0..dispatchers).map(|n| (world.dispatcher(&format!("d{n}")), Scheduler::default()));
+        let dispatchers = dispatchers.collect();
+        Self { world, now_ms: 1 << 40, servers: BTreeMap::new(), dispatchers, program, admitted: 0 }
+    }
+
+    /// Starts a server node. One of the same name dies first.
+    pub fn start(&mut self, name: &str, capacity: Resources, zone: &str) {
+        self.servers.remove(name).inspect(|old| self.world.kill(old));
+        let slots = u32::try_from(capacity.slots).unwrap();
+        let server = self.world.start(name, &[Role::Jobmaster], slots);
+        let mut record = node(&[Role::Jobmaster], slots, &format!("{name}-{}", server.lease));
+        let mut offer = Offer::default();
+        (offer.memory_bytes, offer.cpu_millis) = (capacity.memory_bytes, capacity.cpu_millis);
+        record.set_offer(&offer);
+        record.set_labels(&[("zone".to_owned(), zone.to_owned())].into());
+        record.set_sealing_key(Some(name));
+        record.advertise(Capability::RESOURCES);
+        record.advertise(Capability::SECRETS);
+        self.world.must(|view| nodes::update(view, &server.me, &record));
+        self.servers.insert(name.to_owned(), server);
+    }
+
+    pub fn set_quota(&self, user: &str, caps: Value) {
+        let caps: Caps = serde_json::from_value(caps).unwrap();
+        self.world.must(|view| quotas::set(view, user, caps));
+    }
+
+    /// Admits a run. The dispatchers take turns.
+    pub fn submit(&mut self, user: &str, slots: u32, options: Value) -> JobId {
+        self.admitted += 1;
+        let (dispatcher, _) = &self.dispatchers[self.admitted as usize % self.dispatchers.len()];
+        let mut request =
+            admit_wish(&format!("t{}", self.admitted), self.admitted, &self.program, dispatcher);
+        request.options = serde_json::from_value::<RunOptions>(options).unwrap();
+        (request.actor, request.spec.parallelism, request.now_ms) =
+            (Actor::restricted(user), slots, self.now_ms);
+        self.world.admit(&request);
+        job(self.admitted)
+    }
+
+    /// Runs one round of a dispatcher on `view`, which may be stale, and commits the steps that do not conflict.
+    pub fn place(&mut self, dispatcher: usize, view: &View) {
+        let (proc, scheduler) = &mut self.dispatchers[dispatcher];
+        let scheduled =
+            scheduler.plan(view, Round::new(&proc.me.node, self.now_ms, self.now_ms, &Plain)).unwrap();
+        assert!(scheduled.skipped.is_empty(), "{:?}", scheduled.skipped);
+        let mut fences = Fences::default();
+        for planned in scheduled.steps {
+            let fence = planned.quota.as_ref().map(|key| fences.steps(view, key)).unwrap_or_default();
+            let committed = self.world.apply(planned.step.writes.and(fence).answer(()).txn());
+            planned.quota.zip(committed).inspect(|(key, revision)| fences.committed(key, *revision));
+        }
+    }
+
+    /// Lets every node claim and start what is placed on it, and returns those jobs.
+    pub fn claim(&self) -> Vec<JobId> {
+        let (mut started, view) = (Vec::new(), self.world.view());
+        for (id, found) in jobs::ownerless(&view).unwrap() {
+            let Some(server) = self.servers.values().find(|server| jobs::is_claimable(&found, &server.me))
+            else {
+                continue;
+            };
+            let Ok(claim) = jobs::claim(&self.world.view(), &id, &server.me, server.lease) else { continue };
+            let epoch = self.world.commit(claim).unwrap();
+            self.launch(&id, server, epoch);
+            started.push(id);
+        }
+        started
+    }
+
+    fn launch(&self, id: &JobId, server: &Proc, epoch: i64) {
+        let unit = &self.program.unit;
+        let report = records::packages::CopyReport {
+            for_job: Some(id.clone()),
+            ..crate::world::report(unit, &self.program.op, server)
+        };
+        self.world.must(|view| records::packages::present(view, &report, 3));
+        let begin = records::packages::BeginUse {
+            epoch: Some(epoch),
+            ..crate::world::begin(&self.program, id, server)
+        };
+        self.world.must(|view| records::packages::begin_use(view, &begin));
+        self.world.must(|view| jobs::start_attempt(view, id, epoch, self.now_ms));
+    }
+
+    /// Advances the clock by a second, and returns the jobs that start.
+    pub fn tick(&mut self) -> Vec<JobId> {
+        self.now_ms += 1000;
+        for dispatcher in 0..self.dispatchers.len() {
+            self.place(dispatcher, &self.world.view());
+        }
+        self.claim()
+    }
+
+    /// Ends a job that has an owner.
+    pub fn finish(&self, id: &JobId) {
+        let epoch = self.world.view().get(&JobOwnerKey::new(id)).unwrap().unwrap().create_revision;
+        let exit = Exit { class: None, text: String::new(), code: Some(0), signal: None };
+        let end =
+            Ending { state: JobState::Finished, exit, created: true, retention: 0, now_ms: self.now_ms };
+        self.world.must(|view| jobs::ended(view, id, epoch, &end));
+    }
+
+    pub fn record(&self, id: &JobId) -> Job {
+        self.world.view().get(&JobKey::new(id)).unwrap().unwrap().value
+    }
+
+    /// Returns the node that owns a job.
+    pub fn owner(&self, id: &JobId) -> Option<String> {
+        self.world.view().get(&JobOwnerKey::new(id)).unwrap().map(|owner| owner.value.node)
+    }
+
+    /// Lets the reasons settle, checks that no job starts, and that the job's reason contains `text`.
+    #[track_caller]
+    pub fn assert_waits(&mut self, id: &JobId, text: &str) {
+        assert_eq!([self.tick(), self.tick()].concat(), []);
+        let reason = self.record(id).waiting.unwrap_or_default();
+        assert!(reason.contains(text), "{reason:?}");
+    }
+}

@@ -1,0 +1,151 @@
+//! Tests resources, time limits, quotas and secrets through `metactl`, on real processes.
+
+use std::fs;
+use std::io::{Seek as _, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::Output;
+
+use raft_tests::RECOVERY;
+use serde_json::json;
+use testkit::{Cluster, ClusterOptions, Ctl, binaries, eventually};
+
+/// Stands in for `java`, and runs the program's last argument as a shell script.
+const JAVA: &str = r#"#!/bin/sh
+[ "$1" != -version ] || { echo 'openjdk version "17.0.0"' >&2; exit; }
+for script; do :; done
+exec sh -c "$script"
+"#;
+
+struct Shared {
+    cluster: Cluster,
+    ctl: Ctl,
+    _programs: tempfile::TempDir,
+}
+
+fn text(output: &Output) -> String {
+    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
+}
+
+impl Shared {
+    fn start(start: fn(&ClusterOptions) -> Cluster, options: ClusterOptions) -> Self {
+        // Isolated jobs may run as another user.
+        let programs = tempfile::tempdir().unwrap();
+        fs::set_permissions(programs.path(), fs::Permissions::from_mode(0o755)).unwrap();
+        let java = programs.path().join("java");
+        fs::write(&java, JAVA)
+            .and_then(|()| fs::set_permissions(&java, fs::Permissions::from_mode(0o755)))
+            .unwrap();
+        let cluster = start(&options.set("engine.process.java", java.display().to_string()));
+        Self { ctl: cluster.ctl(), cluster, _programs: programs }
+    }
+
+    fn ok(&self, line: &str) -> String {
+        self.ctl.ok(&line.split(' ').collect::<Vec<_>>())
+    }
+
+    /// Submits a run whose main() is a shell script.
+    fn submit(&self, trigger: &str, flags: &str, script: &str) {
+        let jar = binaries::root().join("examples/hello.jar");
+        let mut args = vec!["run", "submit", "--trigger-id", trigger];
+        args.extend(flags.split(' ').chain([jar.to_str().unwrap(), script]));
+        self.ctl.ok(&args);
+    }
+
+    fn put_secret(&self, name: &str, value: &str) -> Output {
+        let mut input = tempfile::tempfile().unwrap();
+        input.write_all(value.as_bytes()).and_then(|()| input.rewind()).unwrap();
+        self.ctl.command(&["secret", "put", name]).stdin(input).output().unwrap()
+    }
+
+    /// Waits until the command prints `expected`, and returns its output.
+    #[track_caller]
+    fn until(&self, line: &str, expected: &str) -> String {
+        eventually(RECOVERY, &format!("{line} prints {expected}"), || {
+            let printed = text(&self.ctl.run(&line.split(' ').collect::<Vec<_>>()));
+            if printed.contains(expected) { Ok(printed) } else { Err(printed) }
+        })
+    }
+}
+
+#[test]
+fn resources_are_reserved_and_limited() {
+    let options = ClusterOptions::new(1, 1, 1).set("node.slots", "4").set("node.labels", "zone=b");
+    let site = Shared::start(Cluster::start, options.set("node.memory", "1280MiB").set("node.cpus", "4"));
+    site.submit("first", "--memory 768MiB --cpus 1.5 --require zone=b --priority 70", "exec sleep 600");
+    site.submit("second", "--memory 512MiB", "true");
+    site.until("run status second", "the nodes are busy");
+    let node = &site.ctl.json(&["node", "list", "--role", "jobmaster"])[0];
+    assert_eq!((&node["memoryBytes"], &node["labels"]), (&json!(1 << 30), &json!({ "zone": "b" })));
+    assert_eq!((&node["memoryBytesUsed"], &node["cpusUsed"]), (&json!(768 << 20), &json!(1.5)));
+    site.until("node list", "1.5/4");
+
+    site.ok("quota set --default --cpus 2");
+    site.ok("run cancel second");
+    site.submit("capped", "--cpus 1", "true");
+    site.until("run status capped", "the default quota is reached");
+    site.until("quota list", "1.5/2");
+    site.ok("quota delete --default");
+    site.ok("run wait capped");
+    let attempt = &site.ctl.json(&["run", "describe", "capped"])["history"]["attempts"][0];
+    assert!(attempt["peak-memory-bytes"].as_u64() > Some(0) && attempt["cpu-time-ms"].is_u64(), "{attempt}");
+
+    site.submit("greedy", "--memory 32MiB", "x=$(yes | head -c 200000000); sleep 600");
+    site.until("run status greedy", "FAILED");
+    site.until("run describe greedy", "memory limit");
+}
+
+#[test]
+fn a_time_limit_stops_the_job_gracefully_also_after_a_failover() {
+    let mut site = Shared::start(Cluster::start, ClusterOptions::new(1, 1, 1));
+    let script = "trap 'echo stopped; exit 0' TERM; echo up; sleep 600 & wait";
+    site.submit("moved", "--time-limit 12s", script);
+    site.until("run logs moved", "up");
+    site.cluster.kill("jobmaster-1");
+    site.cluster.restart("jobmaster-1");
+    site.submit("short", "--time-limit 2s", script);
+    for trigger in ["short", "moved"] {
+        let waited = site.ctl.run(&["run", "wait", trigger, "--timeout", "90s"]);
+        assert!(waited.status.code() == Some(10) && text(&waited).contains("time limit"), "{waited:?}");
+    }
+    site.until("run logs short", "stopped");
+}
+
+#[test]
+fn each_attempt_gets_the_current_secret_and_no_file_keeps_it() {
+    let mut site = Shared::start(Cluster::start_secured, ClusterOptions::new(1, 1, 1));
+    let script = r#"echo "[$DB] [$(cat db.txt)]" | tr a-z A-Z; [ "$JOB_ATTEMPT" != 1 ] || exec sleep 600"#;
+    site.submit("t", "--secret-env DB=db --secret-file db.txt=db", script);
+    site.until("run status t", "secret db does not exist");
+    assert_eq!(site.put_secret("db", "\n").status.code(), Some(2));
+    let misplaced = site.ctl.run(&["secret", "put", "db", "hunter-one"]);
+    assert!(misplaced.status.code() == Some(2) && !text(&misplaced).contains("hunter"), "{misplaced:?}");
+    assert!(site.put_secret("db", "hunter-one\n").status.success());
+    site.until("run logs t", "[HUNTER-ONE] [HUNTER-ONE]");
+
+    assert!(site.put_secret("db", "hunter-two").status.success());
+    let keys = format!("--dir {}", site.cluster.path().join("secure").display());
+    let old = site.ctl.json(&["secret", "list"])[0]["key-id"].as_str().unwrap().to_owned();
+    site.until(&format!("secret key remove {old} {keys}"), "encrypts new values");
+    site.ok(&format!("secret key add {keys}"));
+    site.until("secret reencrypt", "encrypted 1 secret");
+    site.ok(&format!("secret key remove {old} {keys}"));
+    site.cluster.kill("jobmaster-1");
+    site.cluster.restart("jobmaster-1");
+    site.ok("run wait t");
+    site.until("run logs t", "[HUNTER-TWO] [HUNTER-TWO]");
+    assert!(!site.ok("doctor").contains("secret"));
+
+    site.ok(&format!("snapshot save {}", site.cluster.path().join("snapshot").display()));
+    eventually(RECOVERY, "no file has a value", || {
+        let mut grep = std::process::Command::new("grep");
+        let found = grep.args(["-rlaE", "hunter-(one|two)"]).arg(site.cluster.path()).output().unwrap();
+        if found.stdout.is_empty() { Ok(()) } else { Err(text(&found)) }
+    });
+
+    let old = site.ctl.json(&["secret", "list"])[0]["key-id"].as_str().unwrap().to_owned();
+    site.ok(&format!("secret key add {keys}"));
+    site.ok(&format!("secret key remove {old} {keys}"));
+    site.until("doctor", &format!("such as db: add key {old}"));
+    site.until("secret reencrypt", "failed to decrypt secret db");
+    site.ok("secret delete db");
+}
