@@ -68,7 +68,7 @@ services:
         for from in /cluster/secure/processes/*; do
           name=$${from##*/}
           install -d -o 10001 -g 10001 /volumes/$$name /volumes/$$name/secrets /volumes/$$name/secrets/$$name
-          install -o 10001 -g 10001 -m 600 $$from/*.crt $$from/tls.key $$from/crl.pem /volumes/$$name/secrets/$$name
+          install -o 10001 -g 10001 -m 600 $$from/*.crt $$from/*.key $$from/crl.pem /volumes/$$name/secrets/$$name
           install -o 10001 -g 10001 -m 600 $$from/config.toml /volumes/$$name
         done
         install -o 10001 -g 10001 -m 600 /cluster/secure/users/admin/* /volumes/admin

@@ -99,10 +99,18 @@ init_secure() {
   sets=("job.sandbox.hidden-paths=$(quoted_list "$dir")" "${sets[@]}")
 }
 
+# Creates the dispatchers' key for secrets. With --secure, the cluster directory has it.
+init_key() {
+  # The binaries of an earlier release know no secrets.
+  "$bin/metactl" secret --help > /dev/null 2>&1 || return 0
+  mkdir -p "$dir/keys"
+  "$bin/metactl" secret key add "$dir/keys/secrets.key" > /dev/null || die "metactl secret key add failed"
+}
+
 # add NAME URL: remembers a process; its config comes on stdin.
 add() {
   { printf 'node.name = "%s"\n' "$1"; cat; } > "$dir/$1.toml"
-  [ -z "$secure" ] || grep -E '^(tls|security)\.' "$dir/secure/processes/$1/config.toml" >> "$dir/$1.toml"
+  [ -z "$secure" ] || grep -E '^(tls|security|secrets)\.' "$dir/secure/processes/$1/config.toml" >> "$dir/$1.toml"
   printf '%s\n' "$2" > "$dir/$1.url"
   known_sets "$(role_of "$1")" > "$dir/$1.args"
   printf 'name=%s\n' "$1" >> "$dir/cluster"
@@ -135,6 +143,7 @@ listen.node = "127.0.0.1:$((at + 1))"
 work-dir = "$dir/dispatcher-$i/work"
 web.tmpdir = "$dir/dispatcher-$i/upload"
 jobmanager.jobmaster.single.enable = $([ "$jobmasters" = 0 ] && echo false || echo true)
+$([ ! -e "$dir/keys/secrets.key" ] || echo "secrets.key-file = \"$dir/keys/secrets.key\"")
 TOML
   done
   for ((i = 1; i <= jobmasters; i++)); do
@@ -158,7 +167,7 @@ start_cluster() {
   [ ! -e "$dir/cluster" ] || die "$dir already contains a cluster: stop it and remove the directory, or restart one process with start NAME"
   check_sets
   [ -n "$base" ] || base=$(free_block $((2 * replicas + 2 * dispatchers + jobmasters)))
-  [ -z "$secure" ] || init_secure
+  if [ -n "$secure" ]; then init_secure; else init_key; fi
   printf 'bin=%s\n' "$bin" > "$dir/cluster"
   lay_out
   for name in $(names); do mkdir -p "$dir/$name"; launch_one "$name"; done

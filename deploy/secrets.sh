@@ -16,6 +16,7 @@ install_secrets() {
   for file in crl.pem ca.crt config.toml tls.key tls.crt; do
     if cmp -s "$staged/$file" "$dir/$file"; then rm "$staged/$file"; else mv -f "$staged/$file" "$dir/$file"; fi
   done
+  [ ! -e "$staged/secrets.key" ] || mv -f "$staged/secrets.key" "$dir/secrets.key"
   mv -f "$staged/PROCESSES" "$home/secrets/PROCESSES"
   rmdir "$staged"
   [[ -z ${METASTORE_REMOTE:-} || ! -e $home/secure/ca ]] ||
@@ -40,6 +41,7 @@ secured_settings() {
   secured+=("tls.cert-file=$dir/tls.crt" "tls.key-file=$dir/tls.key" "tls.ca-file=$dir/ca.crt" "tls.crl-file=$dir/crl.pem")
   [ "$1" != replica ] || return 0
   printed=$("$home/bin/metastored" "$1" --config "$home/conf/$1.toml" --print-config) || exit 1
+  [[ ! -e $dir/secrets.key || -n $(value_in "$printed" secrets.key-file) ]] || secured+=("secrets.key-file=$dir/secrets.key")
   hidden=$(value_in "$printed" job.sandbox.hidden-paths | sed -E 's/^\[(.*)\]$/\1/')
   for path in "$home/secrets" "${METASTORE_SECURE_DIR:-$home/secure}" "$data" "$home/log"; do
     path=${path//\\/\\\\}

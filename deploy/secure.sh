@@ -75,12 +75,13 @@ unused directory out of the data directory"
   done
 }
 
-# push_secrets NAME: installs its key, certificate, CA bundle, CRL and config on its host.
+# push_secrets NAME: installs its key, certificate, CA bundle, CRL, config and keys for secrets on its host.
 push_secrets() {
   [ -n "$secure_dir" ] || return 0
-  local from=$secure_dir/processes/$1
+  local from=$secure_dir/processes/$1 keys=()
+  [ ! -e "$from/secrets.key" ] || keys=(secrets.key)
   [ -d "$from" ] || { say "$1 has no certificate: add it with 'metactl cluster add-host'"; return 1; }
-  tar -cf - -C "$from" tls.key tls.crt ca.crt crl.pem config.toml -C "$secure_dir" PROCESSES |
+  tar -cf - -C "$from" tls.key tls.crt ca.crt crl.pem config.toml "${keys[@]}" -C "$secure_dir" PROCESSES |
     replace='' ssh_input=yes on_host "${host_of[$1]}" process.sh install "$1"
 }
 

@@ -63,6 +63,9 @@ dispatcher:
   imageTag: ""
   # Keys of conf/dispatcher.toml, such as {web.public-url: "https://jobs.example.com"}.
   config: {}
+  # An existing Secret whose item secrets.key has the keys that encrypt secrets, from `metactl secret key add FILE`.
+  # Empty = helm install or upgrade creates NAME-secrets-key. Tools that use `helm template`, such as Argo CD, must set it.
+  keySecret: ""
   # The Service of the REST API and the web console.
   service:
     type: ClusterIP

@@ -34,6 +34,9 @@ listen.rest: "{{ .Values.bindAddress }}:8081"
 jobmanager.jobmaster.single.enable: true
 work-dir: /var/lib/metastore/work
 web.tmpdir: /tmp
+{{- if include "metastore.keySecret" . }}
+secrets.key-file: /etc/metastore/keys/secrets.key
+{{- end }}
 {{- end }}
 
 {{- define "metastore.config.node" -}}

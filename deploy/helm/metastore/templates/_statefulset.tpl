@@ -5,6 +5,7 @@
 {{- $role := last . }}
 {{- $values := index $.Values $role }}
 {{- $secured := include "metastore.secured" $ }}
+{{- $keySecret := ternary (include "metastore.keySecret" $) "" (eq $role "dispatcher") }}
 {{- $probe := dict "port" (include "metastore.httpPort" $role) "scheme" (ternary "HTTP" "HTTPS" (empty $secured)) -}}
 replicas: {{ $values.count }}
 serviceName: {{ include "metastore.name" $ }}-{{ $role }}
@@ -90,6 +91,9 @@ template:
           {{- if and $secured (eq $role "replica") }}
           - {name: admin, mountPath: /etc/metastore/admin, readOnly: true}
           {{- end }}
+          {{- if $keySecret }}
+          - {name: keys, mountPath: /etc/metastore/keys, readOnly: true}
+          {{- end }}
           {{- with $values.extraVolumeMounts }}
           {{- toYaml . | nindent 10 }}
           {{- end }}
@@ -102,6 +106,12 @@ template:
       {{- if and $secured (eq $role "replica") }}
       - name: admin
         {{- include "metastore.secretVolume" (list $ "admin") | nindent 8 }}
+      {{- end }}
+      {{- with $keySecret }}
+      - name: keys
+        secret:
+          secretName: {{ quote . }}
+          defaultMode: 0440
       {{- end }}
       {{- with $values.extraVolumes }}
       {{- toYaml . | nindent 6 }}
