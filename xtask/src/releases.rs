@@ -4,8 +4,10 @@ use std::path::{Path, PathBuf};
 
 use crate::tools;
 
+/// The commit of the first release.
+pub const FIRST: &str = "9d2e4f7bda43ecd7c965da79a520eab6f80984ad";
 /// The commit of the latest release.
-pub const LATEST: &str = "9d2e4f7bda43ecd7c965da79a520eab6f80984ad";
+pub const LATEST: &str = "13e6cbc0af34af4ca339386a03a5fe604aa24f4a";
 
 /// Builds the binaries of the source that [`check_out`] put into `dir`, and returns their directory.
 pub fn build(dir: &Path, optimized: bool) -> anyhow::Result<PathBuf> {

@@ -16,6 +16,8 @@ def ends(ours, jars):
         ours.run(name, jars[name])
     key = "s3.secret-key"
     ours.run("SettingJob", jars["SettingJob"], key, flinkConfiguration={key: "its value"})
+    ask(f"{ours.url}/secrets/s3", "PUT", b"a secret", "application/octet-stream")
+    ours.run("SecretJob", jars["SettingJob"], "app.plain", flinkConfiguration={"app.plain": "${secret:s3}"})
     for name, state in [("FinishJob", "FINISHED"), ("FailTask", "FAILED")]:
         job = ours.job(name)
         until(f"{name} is {state}", lambda: ours.state(job) == state)
@@ -24,7 +26,7 @@ def ends(ours, jars):
     names = [job["name"] for job in ask(f"{ours.url}/jobs/overview")[1]["jobs"] if job["state"] == "FINISHED"]
     check("TwoJobs runs both jobs, or says why not", "two-1" in names or "a run submits one job" in str(two), two)
     for name, cause in [("ThrowJob", "boom"), ("NoJob", "No jobs included"), ("ExitJob", "exit code 3"),
-                        ("SettingJob", "it is its value")]:
+                        ("SettingJob", "it is its value"), ("SecretJob", "it is a secret")]:
         said = ours.completed(name)["operation"]["failure-cause"]["stack-trace"]
         check(f"{name} says why", cause in said and len(said.splitlines()) < 5, said)
 
@@ -33,6 +35,8 @@ def deaths(ours, flink, jars):
     """One dies at a time; each run has one job."""
     ours.run("forever", jars["ForeverJob"])
     forever = ours.job("forever")
+    ours.run("limited", jars["ForeverJob"], timeLimit="45s")
+    limited = ours.job("limited")
     ours.run("cut-off", jars["BlockJob"], "12")
     until("main() is at work", lambda: ours.look("cut-off").get("run", {}).get("phase") == "LAUNCHING")
     time.sleep(4)
@@ -53,6 +57,8 @@ def deaths(ours, flink, jars):
     ask(f"{ours.url}/jobs/{forever}?mode=cancel", "PATCH")
     until("a cancelled job ends there, too", lambda: flink.jobs().get(forever) == "CANCELED")
     until("and here", lambda: ours.state(forever) == "CANCELED")
+    until("a time limit outlasts the restart, and fails the run", lambda: ours.state(limited) == "FAILED")
+    check("its job is cancelled on Flink", flink.jobs().get(limited) == "CANCELED", flink.jobs())
 
 
 def example(flink, jar):

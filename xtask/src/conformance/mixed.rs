@@ -13,10 +13,12 @@ const OLDEST: &str = "d289b8a372486245230bd915defcf962a964f610";
 
 /// Upgrades a cluster of each older version to this one.
 pub fn run() -> anyhow::Result<Ended> {
-    match upgrade_from(releases::LATEST)? {
-        Ended::Passed => upgrade_from(OLDEST),
-        other => Ok(other),
+    for commit in [releases::LATEST, releases::FIRST, OLDEST] {
+        if let lacks @ Ended::Lacks(_) = upgrade_from(commit)? {
+            return Ok(lacks);
+        }
     }
+    Ok(Ended::Passed)
 }
 
 fn upgrade_from(commit: &str) -> anyhow::Result<Ended> {
@@ -30,7 +32,7 @@ fn upgrade_from(commit: &str) -> anyhow::Result<Ended> {
     let mut mixed = super::built("mixed", &[]);
     mixed.arg(&older).arg(tools::target().join("debug")).arg(place.join("data"));
     tools::run(&mut mixed)?;
-    if commit == releases::LATEST {
+    if commit == releases::FIRST {
         super::build_tool("mixed_jobs")?;
         tools::run(super::built("mixed_jobs", &[]).arg(older).arg(tools::target().join("debug")))?;
     }

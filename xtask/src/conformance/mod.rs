@@ -2,6 +2,7 @@
 //! jobs on real Flink clusters. It may need Go, Python, Node, a JDK and the network; what a machine lacks is said, and that part left out. No part
 //! of `cargo xtask check`.
 
+mod cgroup;
 mod clients;
 mod common;
 mod console;
@@ -101,6 +102,8 @@ enum Part {
     Flink,
     /// The web console in headless Chromium.
     Console,
+    /// The limits of jobs on cgroup v2 under systemd, with Debian's kernel in QEMU.
+    Cgroup,
 }
 
 /// How a part ended that did not fail.
@@ -134,6 +137,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::Monitoring => monitoring::run(),
             Part::Mixin => monitoring::mixin::run(),
             Part::Console => console::run(),
+            Part::Cgroup => cgroup::run(),
             Part::Flink => flink::run(args.short),
         };
         match ended {

@@ -1,10 +1,12 @@
 //! Measures what runs cost as their number and the cluster grow. `cargo xtask bench --runs` builds and runs it.
 //!
-//! Jobs are `/bin/true`, so the figures are those of the job service and not of a JVM.
+//! Except beside Nomad, jobs are `/bin/true`, so the figures are those of the job service and not of a JVM.
 
 mod console;
 mod history;
 mod load;
+mod nomad;
+mod placement;
 mod rate;
 mod traffic;
 
@@ -21,6 +23,10 @@ enum Part {
     History,
     /// The store's traffic to one node, with 10 and with 200 nodes.
     Traffic,
+    /// The time to place one run, with 10 nodes and with 1,000.
+    Placement,
+    /// Short JVM jobs per second, beside Nomad and xargs. It needs `nomad`, `java` and the right to create namespaces.
+    Nomad,
     /// The console's pages in a small and in a large cluster. It needs Node.js and Chromium.
     Console,
 }
@@ -40,7 +46,7 @@ struct Args {
     #[arg(long, default_value_t = 200_000)]
     finished: usize,
     /// What to measure.
-    #[arg(value_enum, default_values = ["rate", "history", "traffic", "console"])]
+    #[arg(value_enum, default_values = ["rate", "history", "traffic", "placement", "nomad", "console"])]
     parts: Vec<Part>,
 }
 
@@ -53,6 +59,8 @@ async fn main() -> Result<()> {
             Part::Rate => rate::measure(&args.released, &args.bin, args.rounds).await?,
             Part::History => history::measure(&args.bin, args.finished).await?,
             Part::Console => console::measure(&args.bin, args.finished).await?,
+            Part::Placement => placement::measure()?,
+            Part::Nomad => nomad::measure(&args.bin, args.rounds).await?,
             Part::Traffic => traffic::measure(&args.bin).await?,
         }
     }

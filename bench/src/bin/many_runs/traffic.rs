@@ -45,7 +45,9 @@ async fn bytes_per_job(bin: &Path, nodes: usize) -> Result<f64> {
         sleep(Duration::from_millis(50)).await;
     }
     wait_for_nodes(&target, nodes).await?;
+    let copying = tokio::time::Instant::now();
     distribute_jar(&target).await?;
+    eprintln!("{nodes} nodes: copying the JAR to each took {:.0?}", copying.elapsed());
     sleep(Duration::from_secs(3)).await;
 
     let before = received.load(Ordering::Relaxed);

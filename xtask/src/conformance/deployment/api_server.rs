@@ -49,6 +49,13 @@ fn install(server: &ControlPlane, binaries: &Path) -> anyhow::Result<()> {
     };
     let uninstall = || as_root(server, &["helm", "uninstall", RELEASE, "--namespace", NAMESPACE]);
     helm("install", "replica.count=3")?;
+    let key = || {
+        as_root(
+            server,
+            &["kubectl", "get", "secret", &format!("{RELEASE}-secrets-key"), "--output=jsonpath={.data}"],
+        )
+    };
+    let first_key = key()?;
     // The server rejects a change of a StatefulSet's immutable fields.
     helm("upgrade", "replica.count=5,node.count=4,image.tag=next,replica.config.quota=4GiB")?;
     ensure!(helm("upgrade", "restore.enabled=true").is_err(), "a restore replaced a running cluster");
@@ -56,6 +63,7 @@ fn install(server: &ControlPlane, binaries: &Path) -> anyhow::Result<()> {
     helm("install", "restore.enabled=true")?;
     helm("upgrade", "restore.enabled=false")?;
     uninstall()?;
+    ensure!(key()? == first_key, "an upgrade or a new installation replaced the key for secrets");
     let claims = as_root(server, &["kubectl", "get", "persistentvolumeclaims", "--output=name"])?;
     ensure!(claims.lines().count() == 3, "the backup's and the restored claims must remain: {claims}");
     Ok(())

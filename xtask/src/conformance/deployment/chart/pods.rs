@@ -54,7 +54,11 @@ fn expect_intact(cluster: &Cluster, trigger: &str) -> anyhow::Result<()> {
 }
 
 fn first_start(cluster: &mut Cluster) -> anyhow::Result<()> {
-    cluster.apply("")?;
+    let keys = cluster.dir.join("secrets/keys");
+    fs::create_dir_all(&keys)?;
+    // 32 bytes in Base64, as the chart creates them.
+    fs::write(keys.join("secrets.key"), format!("{}=\n", "A".repeat(43)))?;
+    cluster.apply("dispatcher.keySecret=keys")?;
     let early = ["node-1", "dispatcher-0", "replica-2"];
     early.iter().try_for_each(|name| cluster.start(name))?;
     cluster.until_all_pass("livenessProbe")?;
@@ -72,6 +76,7 @@ fn first_start(cluster: &mut Cluster) -> anyhow::Result<()> {
         "/jobs needs no credential"
     );
     hello(cluster, "first")?;
+    tools::output(&mut cluster.metactl(&["secret", "reencrypt"])).context("the dispatchers have no key")?;
     expect_hidden_from_jobs(&|args| cluster.metactl(args), NODE_KEY)
 }
 

@@ -1,0 +1,149 @@
+//! Compares short JVM jobs per second on four slots with Nomad, and with `xargs -P`, which is the limit.
+//!
+//! Both servers are single processes that keep their state on disk. Each job states 1 CPU and 512 MiB. The measurement
+//! runs in a network namespace of its own, so Nomad can reach no other address.
+
+use std::path::Path;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use serde_json::{Value, json};
+use testkit::Rest;
+use tokio::process::{Child, Command};
+
+use crate::report;
+
+const JOBS: usize = 200;
+const DEADLINE: Duration = Duration::from_secs(600);
+/// Set in the process that runs inside the namespace.
+const ISOLATED: &str = "MANY_RUNS_ISOLATED";
+
+/// Reports the round with the median ratio to each peer.
+pub async fn measure(bin: &Path, rounds: usize) -> Result<()> {
+    if std::env::var_os(ISOLATED).is_none() {
+        return isolate(bin, rounds).await;
+    }
+    let jar = testkit::binaries::root().join("examples/hello.jar");
+    let mut rates = Vec::new();
+    for _ in 0..rounds.max(1) {
+        let times = [xargs(&jar).await?, metastore(bin, &jar).await?, nomad(&jar).await?];
+        let [limit, ours, peer] = times.map(|time| JOBS as f64 / time.as_secs_f64());
+        eprintln!("jobs per second: xargs {limit:.1}, this build {ours:.1}, Nomad {peer:.1}");
+        rates.push((ours, [peer, limit]));
+    }
+    for (peer, (name, target)) in
+        [("Nomad", "at least 6"), ("`xargs -P4`", "at least 0.9")].into_iter().enumerate()
+    {
+        rates.sort_by(|a, b| (a.0 / a.1[peer]).total_cmp(&(b.0 / b.1[peer])));
+        let (ours, peers) = rates[rates.len() / 2];
+        report(&format!("short JVM jobs per second, beside {name}"), peers[peer], ours, target);
+    }
+    Ok(())
+}
+
+/// Runs this part again in a new network namespace, and prints its rows.
+async fn isolate(bin: &Path, rounds: usize) -> Result<()> {
+    if Command::new("nomad").arg("version").output().await.is_err() {
+        eprintln!("skipped the comparison with Nomad: put nomad on PATH");
+        return Ok(());
+    }
+    let mut unshare = Command::new("unshare");
+    unshare
+        .args(["--net", "sh", "-c", r#"ip link set lo up && exec "$@""#, "sh"])
+        .arg(std::env::current_exe()?);
+    unshare.arg("--bin").arg(bin).arg("--released").arg(bin).args(["--rounds", &rounds.to_string(), "nomad"]);
+    let output = unshare.env(ISOLATED, "1").stdout(Stdio::piped()).spawn()?.wait_with_output().await?;
+    ensure!(output.status.success(), "the comparison with Nomad failed");
+    String::from_utf8(output.stdout)?.lines().skip(2).for_each(|row| println!("{row}"));
+    Ok(())
+}
+
+async fn xargs(jar: &Path) -> Result<Duration> {
+    let (script, started) = (format!(r#"seq {JOBS} | xargs -P4 -I@ java -jar "$0" 0"#), Instant::now());
+    ensure!(
+        Command::new("sh").arg("-c").arg(script).arg(jar).stdout(Stdio::null()).status().await?.success()
+    );
+    Ok(started.elapsed())
+}
+
+async fn metastore(bin: &Path, jar: &Path) -> Result<Duration> {
+    let (dir, rest) = (tempfile::tempdir()?, Rest::new("http://127.0.0.1:8081"));
+    let mut command = Command::new(bin.join("metastored"));
+    command.args([
+        "standalone",
+        "--set",
+        "dispatcher.slots=4",
+        "--set",
+        "node.cpus=4",
+        "--set",
+        "node.memory=4GiB",
+    ]);
+    let server = start(&mut command, dir.path())?;
+    until(&rest, "/overview", |overview| overview["slots-total"] == 4).await?;
+    let jar = rest.upload("hello.jar", std::fs::read(jar)?).await;
+    let started = Instant::now();
+    for number in 0..JOBS {
+        let trigger = format!("t{number}");
+        let run = json!({ "jarId": jar, "triggerId": trigger, "programArgsList": ["0"], "cpus": 1, "memory": "512MiB" });
+        ensure!(rest.post("/run-async", &run).await?.0 == 200, "run {trigger} was rejected");
+    }
+    until(&rest, "/overview", |overview| overview["jobs-finished"] == JOBS).await?;
+    stop(server, started.elapsed()).await
+}
+
+async fn nomad(jar: &Path) -> Result<Duration> {
+    let (dir, rest) = (tempfile::tempdir()?, Rest::new("http://127.0.0.1:4646/v1"));
+    let options = json!({
+        "fingerprint.denylist": "env_aws,env_gce,env_azure,env_digitalocean,consul,vault",
+        "driver.allowlist": "raw_exec",
+    });
+    let config = json!({
+        "data_dir": dir.path().join("data"), "bind_addr": "127.0.0.1", "disable_update_check": true,
+        "advertise": { "http": "127.0.0.1", "rpc": "127.0.0.1", "serf": "127.0.0.1" },
+        "consul": { "auto_advertise": false, "server_auto_join": false, "client_auto_join": false },
+        "server": { "enabled": true, "bootstrap_expect": 1 },
+        "client": {
+            "enabled": true, "servers": ["127.0.0.1"], "network_interface": "lo", "cpu_total_compute": 4000,
+            "gc_max_allocs": 10_000, "options": options,
+        },
+        "plugin": [{ "raw_exec": { "config": { "enabled": true } } }],
+    });
+    std::fs::write(dir.path().join("agent.json"), config.to_string())?;
+    let server = start(Command::new("nomad").args(["agent", "-config=agent.json"]), dir.path())?;
+    until(&rest, "/nodes", |nodes| nodes[0]["Status"] == "ready").await?;
+    let java = Command::new("sh").args(["-c", "command -v java"]).output().await?.stdout;
+    let config = json!({ "command": String::from_utf8(java)?.trim(), "args": ["-jar", jar, "0"] });
+    let task = json!({ "Name": "t", "Driver": "raw_exec", "Config": config, "Resources": { "CPU": 1000, "MemoryMB": 512 } });
+    let started = Instant::now();
+    for number in 0..JOBS {
+        let job = json!({ "ID": format!("t{number}"), "Type": "batch", "TaskGroups": [{ "Name": "g", "Tasks": [task] }] });
+        ensure!(rest.post("/jobs", &json!({ "Job": job })).await?.0 == 200, "Nomad rejected a job");
+    }
+    let is_complete = |job: &&Value| job["JobSummary"]["Summary"]["g"]["Complete"] == 1;
+    until(&rest, "/jobs", |jobs| jobs.as_array().into_iter().flatten().filter(is_complete).count() == JOBS)
+        .await?;
+    stop(server, started.elapsed()).await
+}
+
+fn start(command: &mut Command, dir: &Path) -> Result<Child> {
+    Ok(command.current_dir(dir).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true).spawn()?)
+}
+
+/// Stops a server gracefully, and passes on the measured time.
+async fn stop(mut server: Child, time: Duration) -> Result<Duration> {
+    Command::new("kill").arg(server.id().context("the server has exited")?.to_string()).status().await?;
+    server.wait().await?;
+    Ok(time)
+}
+
+async fn until(rest: &Rest, path: &str, holds: impl Fn(&Value) -> bool) -> Result<()> {
+    let started = Instant::now();
+    while !rest.get(path).await.is_ok_and(|(_, body)| holds(&body)) {
+        if started.elapsed() > DEADLINE {
+            bail!("timed out polling {path}");
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    Ok(())
+}
