@@ -8,11 +8,12 @@ use http::header::HOST;
 use http::uri::Authority;
 
 /// The first path segments of the dispatcher's routes and of Flink's web UI.
-const ROUTE_ROOTS: [&str; 22] = [
+const ROUTE_ROOTS: [&str; 23] = [
     "applications",
     "assets",
     "config",
     "datasets",
+    "deployments",
     "icp",
     "jars",
     "jobmanager",

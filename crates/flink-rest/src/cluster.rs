@@ -9,6 +9,7 @@ mod application;
 mod connection;
 mod forward;
 mod run;
+mod snapshots;
 mod transfer;
 
 use std::collections::HashMap;
@@ -24,6 +25,7 @@ use thiserror::Error;
 use tls_kit::Tls;
 
 use self::address::Address;
+pub use self::snapshots::{CheckpointSettings, Completed, Progress, Statistics};
 
 /// The timeout of one request. It allows for a JobManager that is starting or collecting garbage.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -231,11 +233,25 @@ impl Cluster {
 
     /// Sends a request to each address until one responds, starting with the one that responded last.
     async fn call_any(&self, method: Method, path: &str) -> Result<Value, ClusterError> {
+        self.send_any(method, path, None).await
+    }
+
+    /// Like [`Self::call_any`], with a body. The request must be idempotent.
+    async fn send_any(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<Value, ClusterError> {
         let first = self.at.load(Ordering::Relaxed);
         let mut reasons = Vec::new();
         for next in 0..self.addresses.len() {
             let at = (first + next) % self.addresses.len();
-            match self.call_one(&self.addresses[at], method.clone(), path).await {
+            let mut call = self.http.request(method.clone(), self.addresses[at].url(path));
+            if let Some(body) = body {
+                call = call.header(http::header::CONTENT_TYPE, "application/json").body(body.to_string());
+            }
+            match read(&self.addresses[at], call).await {
                 Err(ClusterError::Silent(reason)) => reasons.push(reason),
                 result => {
                     self.at.store(at, Ordering::Relaxed);

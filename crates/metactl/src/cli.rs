@@ -14,9 +14,9 @@ use process_kit::{config, text};
 use reqwest::header::HeaderValue;
 
 use crate::commands::{
-    alarm, auth, backup, cluster, compact, completion, defrag, del, doctor, endpoint, get, icp, jar, job,
-    lease, member, mirror, move_leader, node, put, quota, role, run, secret, snapshot, token, txn, user,
-    watch,
+    alarm, auth, backup, cluster, compact, completion, defrag, del, deployment, doctor, endpoint, get, icp,
+    jar, job, lease, member, mirror, move_leader, node, put, quota, role, run, secret, snapshot, token, txn,
+    user, watch,
 };
 use crate::context::{
     Layer, Settings,
@@ -265,6 +265,8 @@ pub enum Command {
     Run(run::Run),
     #[command(subcommand)]
     Job(job::Job),
+    #[command(subcommand)]
+    Deployment(deployment::Deployment),
     #[command(subcommand)]
     Jar(jar::Jar),
     #[command(subcommand)]

@@ -27,6 +27,8 @@ pub mod shutdown;
 pub mod telemetry;
 pub mod text;
 mod tls_metrics;
+#[doc(hidden)]
+pub mod yaml;
 
 pub use boot::BootArgs;
 pub use config::{ByteSize, Config, ConfigError, Loaded, Row};

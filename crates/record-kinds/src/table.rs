@@ -101,6 +101,10 @@ macro_rules! rows {
         QuotaKey("/run-quota/", user: String) => record::Quota {
             Detail, UntilDeleted, dispatcher: Write, node: Deny, rest: Hidden, cached_by: [Dispatcher]
         }
+        /// A job that is kept running through upgrades and failures.
+        DeploymentKey("/run-deployment/", name: String) => record::Deployment {
+            State, UntilDeleted, dispatcher: Write, node: Deny, rest: Hidden, cached_by: [Dispatcher]
+        }
         /// Marks a job that has not ended. [`crate::index`] describes this key and the next five.
         JobLiveKey("/job-live/", job: JobId) => record::IndexEntry {
             Index, WithRecord, dispatcher: Write, node: Write, rest: Status

@@ -13,6 +13,7 @@
 pub mod budget;
 mod compat;
 pub mod damaged;
+pub mod deployments;
 pub mod export;
 pub mod frozen;
 mod guess;

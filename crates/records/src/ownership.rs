@@ -1,4 +1,4 @@
-//! Records which user created a run, a job, a JAR, a package or a secret, and checks who may change it.
+//! Records which user created a run, a job, a JAR, a package, a secret or a deployment, and checks who may change it.
 //!
 //! The creator is a field in the record's `extra`, which every release preserves. A planner that changes a record
 //! compares its revision, so a check against the planner's own view holds when the transaction commits.
@@ -6,7 +6,8 @@
 use meta_client::{Extra, TypedKey};
 
 use crate::keys::{
-    FlinkJobKey, JarKey, JobKey, NameKey, PinKey, RunKey, RunTokenKey, SecretKey, UnitKey, below,
+    DeploymentKey, FlinkJobKey, JarKey, JobKey, NameKey, PinKey, RunKey, RunTokenKey, SecretKey, UnitKey,
+    below,
 };
 use crate::names::{JobId, TriggerId, UnitId};
 use crate::record::fields::CREATED_BY;
@@ -42,6 +43,7 @@ owned! {
     JobKey => |key| format!("job {}", key.job);
     FlinkJobKey => |key| format!("job {}", key.job);
     SecretKey => |key| format!("secret {}", key.name);
+    DeploymentKey => |key| format!("deployment {}", key.name);
     JarKey => |key| format!("JAR {}", key.jar);
     UnitKey => |key| format!("package {}", key.unit);
     NameKey => |key| format!("the package name {}", key.lower);

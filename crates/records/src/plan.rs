@@ -59,6 +59,11 @@ impl<T> Plan<T> {
         Self { txn: Steps { txn: self.txn }.and(steps).txn, result: self.result }
     }
 
+    /// Returns the transaction, to make it part of another.
+    pub(crate) fn into_steps(self) -> Steps {
+        Steps { txn: self.txn }
+    }
+
     /// Transforms the result and keeps the transaction.
     pub fn map<U>(self, change: impl FnOnce(T) -> U + Send + 'static) -> Plan<U>
     where

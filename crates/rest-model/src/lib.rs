@@ -4,6 +4,7 @@
 //! them. A type's name and doc comments are those of its schema. A body that only shows what `records` derives, such as a
 //! timeline or the references to a package, is that crate's type.
 
+mod deployments;
 mod error;
 mod lists;
 mod nodes;
@@ -13,6 +14,7 @@ mod runs;
 mod sharing;
 mod uploads;
 
+pub use deployments::{DeploymentDetails, DeploymentRequest, DeploymentRow, Deployments, GenerationRow};
 pub use error::{ErrorCode, ErrorResponse};
 pub use lists::{JobSummary, MatchingJobIds, RecordChanges, RunRow, RunSummary};
 pub use nodes::{NodePackages, NodeRow, Nodes, ReconcilerRow, Reconcilers, Unreachable};

@@ -1,4 +1,4 @@
-//! Tests resources, time limits, quotas and secrets through `metactl`, on real processes.
+//! Tests resources, time limits, quotas, secrets and deployments through `metactl`, on real processes.
 
 use std::fs;
 use std::io::{Seek as _, Write as _};
@@ -148,4 +148,31 @@ fn each_attempt_gets_the_current_secret_and_no_file_keeps_it() {
     site.until("doctor", &format!("such as db: add key {old}"));
     site.until("secret reencrypt", "failed to decrypt secret db");
     site.ok("secret delete db");
+}
+
+#[test]
+fn a_deployment_keeps_a_process_running_and_replaces_it() {
+    let site = Shared::start(Cluster::start, ClusterOptions::new(1, 2, 1));
+    let (file, jar) = (site.cluster.path().join("service.yaml"), binaries::root().join("examples/hello.jar"));
+    let apply = |site: &Shared, script: &str| {
+        let run = json!({ "jar": jar, "args": [script] });
+        fs::write(&file, format!("name: service\nhealthy-after: 1s\nrun: {run}\n")).unwrap();
+        site.ctl.run(&["deployment", "apply", "--wait", "--timeout", "60s", "-f", file.to_str().unwrap()])
+    };
+    assert!(apply(&site, "echo one; exec sleep 600").status.success());
+    site.cluster.kill("dispatcher-1");
+    assert!(apply(&site, "echo two; exec sleep 600").status.success());
+    let broken = apply(&site, "echo no luck >&2; exit 3");
+    assert!(broken.status.code() == Some(10) && text(&broken).contains("no luck"), "{broken:?}");
+    site.until("deployment list", "running");
+    site.until("deployment logs service", "two");
+
+    let job = site.ctl.json(&["deployment", "describe", "service"])["job"].as_str().unwrap().to_owned();
+    site.ok(&format!("job cancel {job}"));
+    site.until("run list --label generation=2", "service-5-");
+    site.ok("deployment rollback service --wait --timeout 60s");
+    site.until("deployment logs service", "one");
+    site.ok("doctor");
+    site.ok("deployment delete service");
+    assert!(!site.ok("job list").contains("RUNNING"));
 }

@@ -1,6 +1,7 @@
 // Uses the console of a secured cluster as its users would. The tests share the cluster, and run in order.
 
 import assert from "node:assert/strict";
+import { writeFile } from "node:fs/promises";
 import { after, before, test } from "node:test";
 
 import { audit, launch, logIn, openPage } from "./browser.js";
@@ -151,7 +152,7 @@ step("a viewer sees the run, but no button and no argument", async () => {
   await logIn(viewer.page, `${cluster.url}/ui/runs/${encodeURIComponent(TRIGGER)}`, tokens.guest);
   assert.equal(await viewer.page.locator("h1").textContent(), TRIGGER);
   assert.doesNotMatch(await viewer.page.locator("#request").textContent(), /tick/);
-  for (const route of [`runs/${encodeURIComponent(TRIGGER)}`, "", "runs", "packages", "packages/lib/1.0.0", "jars", "nodes", "quotas", "secrets"]) {
+  for (const route of [`runs/${encodeURIComponent(TRIGGER)}`, "", "runs", "packages", "packages/lib/1.0.0", "jars", "nodes", "quotas", "secrets", "deployments"]) {
     await viewer.page.goto(`${cluster.url}/ui/${route}`);
     const offered = viewer.page.locator("[data-method], [href*='/submit'], [href*='/create-'], [href*='/store']");
     assert.equal(await offered.count(), 0, route);
@@ -277,6 +278,25 @@ step("a quota and a secret apply to a run with resources", async () => {
   await confirm("Delete");
   await see(".empty", "No quota");
   await cluster.metactl("run", "cancel", "shared");
+});
+
+step("a deployment is restarted, rolled back, suspended and deleted", async () => {
+  const file = `${cluster.directory}/service.yaml`;
+  await writeFile(file, JSON.stringify({ name: "service", "healthy-after": "1s", run: { jar: "chatty.jar", args: ["tick", MARKUP] } }));
+  await cluster.metactl("deployment", "apply", "-f", file, "--wait");
+  await open("deployments");
+  await audit(page, "deployments");
+  await link("service").click();
+  await see("#settings", MARKUP);
+  await confirm("Restart");
+  await see("#generation-2", "healthy");
+  await audit(page, "deployment");
+  await confirm("Roll back");
+  await see("#generation-3", "rollback to 1");
+  await confirm("Suspend");
+  await see(".title", "suspended");
+  await confirm("Delete");
+  await see(".empty", "There is no deployment");
 });
 
 step("a node is drained", async () => {

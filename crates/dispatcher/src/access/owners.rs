@@ -7,7 +7,7 @@ use axum::extract::{FromRequestParts as _, RawPathParams};
 use flink_rest::{RestError, upload};
 use http::StatusCode;
 use http::request::Parts;
-use records::keys::{JarKey, SecretKey, UnitKey};
+use records::keys::{DeploymentKey, JarKey, SecretKey, UnitKey};
 use records::ownership::{Actor, is_job_recorded, job_scope};
 use records::packages::check_create;
 use records::{JobId, Scope, TriggerId, UnitId};
@@ -35,6 +35,10 @@ pub(super) async fn check(
         }
         Object::Jar => {
             let key = JarKey { jar: upload::jar_id(parameter("jarid")).to_owned() };
+            actor.check(&app.fresh(Scope::default().and_key(&key)).await?, &key)
+        }
+        Object::Deployment => {
+            let key = DeploymentKey { name: parameter("name").to_owned() };
             actor.check(&app.fresh(Scope::default().and_key(&key)).await?, &key)
         }
         Object::Secret => {

@@ -29,6 +29,8 @@ pub(super) enum Object {
     Jar,
     Package,
     Secret,
+    Deployment,
+
     /// A package that the request creates if it does not exist.
     NewPackage,
 }
@@ -50,6 +52,8 @@ const READS: &[&str] = &[
     "/config",
     "/datasets",
     "/datasets/delete/{triggerid}",
+    "/deployments",
+    "/deployments/{name}",
     "/icp",
     "/icp/{name}",
     "/icp/{name}/{version}",
@@ -94,6 +98,7 @@ const READS: &[&str] = &[
     "/jobs/{jobid}/rescaling/{triggerid}",
     "/jobs/{jobid}/resource-requirements",
     "/jobs/{jobid}/savepoints/{triggerid}",
+    "/jobs/{jobid}/snapshots",
     "/jobs/{jobid}/status",
     "/jobs/{jobid}/taskmanagers/{taskmanagerid}/log-url",
     "/nodes",
@@ -169,8 +174,11 @@ fn change(method: &Method, route: &str) -> Access {
         ("PATCH", "/jobs/{jobid}" | "/jobs/{jobid}/clientHeartbeat" | "/jobs/{jobid}/rescaling")
         | ("GET", "/jobs/{jobid}/yarn-cancel" | "/jobs/{jobid}/yarn-stop")
         | ("POST", "/jobs/{jobid}/checkpoints" | "/jobs/{jobid}/savepoints" | "/jobs/{jobid}/stop")
-        | ("POST", "/jobs/{jobid}/coordinators/{operatorid}")
+        | ("POST", "/jobs/{jobid}/coordinators/{operatorid}" | "/jobs/{jobid}/snapshots")
         | ("PUT", "/jobs/{jobid}/resource-requirements") => Access::Owner(Object::Job),
+        ("PUT" | "DELETE", "/deployments/{name}") | ("POST", "/deployments/{name}/{action}") => {
+            Access::Owner(Object::Deployment)
+        }
         ("PUT" | "DELETE", "/secrets/{name}") => Access::Owner(Object::Secret),
         ("PUT", "/icp/{name}/{version}") => Access::Owner(Object::NewPackage),
         ("DELETE", "/icp/{name}/{version}")
@@ -195,7 +203,7 @@ fn is_web_file(path: &str) -> bool {
 pub(super) fn is_ambiguous(route: Option<&str>, path: &str) -> bool {
     // These paths are never forwarded, and their ids may contain any character.
     let is_local = route.is_some_and(|route| {
-        ["/run-async", "/jars", "/icp", "/nodes", "/quotas", "/secrets", "/ui"]
+        ["/run-async", "/deployments", "/jars", "/icp", "/nodes", "/quotas", "/secrets", "/ui"]
             .iter()
             .any(|root| route.starts_with(root))
     });

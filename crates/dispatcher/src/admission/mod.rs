@@ -7,6 +7,7 @@ pub(crate) mod fields;
 mod repeats;
 mod sharing;
 pub(crate) mod submission;
+pub(crate) mod template;
 pub(crate) mod warnings;
 
 use std::collections::BTreeMap;
@@ -268,17 +269,26 @@ async fn private_program(
     file: &SpooledFile,
     actor: &Actor,
 ) -> Result<Program, ApiError> {
+    let program = attached_program(stated, file, None).await?;
+    Ok(Program { package: jar_deploy::deploy_jar(app, "private", file, actor).await?.package, ..program })
+}
+
+/// Validates an attached JAR. Unless it is `stored` already, its package is a placeholder.
+async fn attached_program(
+    stated: &StatedRequest,
+    file: &SpooledFile,
+    stored: Option<PackageRef>,
+) -> Result<Program, ApiError> {
     let info = inspect(file).await;
     if !info.is_archive {
         return Err(bad_request(format!("{} is not a JAR", file.name)).into());
     }
     check_entry_class(stated, &file.name, &info.entry_classes)?;
-    let package = jar_deploy::deploy_jar(app, "private", file, actor).await?.package;
     Ok(Program {
-        package,
+        private: stored.is_none(),
+        package: stored.unwrap_or(PackageRef { unit: jar_deploy::jar_unit("attached")?, op: String::new() }),
         file_name: file.name.clone(),
         entry_classes: info.entry_classes,
-        private: true,
         requires: jar_deploy::requirements(file).await,
     })
 }

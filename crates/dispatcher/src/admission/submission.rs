@@ -46,61 +46,72 @@ impl AdmissionRequest {
         let query = Fields::of_pairs(Route::RunAsync, query::pairs(request.uri().query())?)?;
         let header = idempotency_key(request.headers())?;
         let (body, jar) = if is_multipart(&request) {
-            spool.check_declared(request.headers())?;
-            read_parts(spool, Form::of(request).await.map_err(form_error)?).await?
+            let parts = Parts::read(spool, request).await?;
+            let json =
+                parts.json.map(|text| Fields::of_body(Route::RunAsync, text.as_bytes())).transpose()?;
+            (Fields::of_pairs(Route::RunAsync, parts.pairs)?.merge(json.unwrap_or_default())?, parts.jar)
         } else {
             (Fields::of_body(Route::RunAsync, &json_body(request).await?)?, None)
         };
         let (request, options) = query.merge(body)?.checked(Route::RunAsync)?;
         let trigger = trigger_of(request.trigger_id.as_deref(), header.as_deref())?;
-        match (&jar, &request.jar_id) {
-            (Some(_), Some(_)) => {
-                return Err(bad_request(
-                    "the request has both an attached JAR and a jarId; send one of them",
-                ));
-            }
-            (None, None) => {
-                return Err(bad_request(
-                    "the request has neither an attached JAR nor a jarId; upload a JAR with POST /jars/upload \
-                     and set jarId, or attach it as multipart/form-data",
-                ));
-            }
-            _ => {}
-        }
+        check_one_jar(jar.as_ref(), &request)?;
         let submission = Submission { trigger, stated: stated_of(request)?, jar };
         Ok(Self { submission, options, actor, hidden: false })
     }
 }
 
-/// Reads a multipart body. The part `request` is the JSON, other text parts count as query parameters, and the one file
-/// is the JAR, whatever its field name.
-async fn read_parts(spool: &Spool, mut form: Form) -> Result<(Fields, Option<SpooledFile>), RestError> {
-    let mut json = None;
-    let mut pairs = Vec::new();
-    let mut jar = None;
-    let mut seen = 0;
-    while let Some(part) = form.next_part().await.map_err(form_error)? {
-        seen += 1;
-        if seen > MAX_PARTS {
-            return Err(bad_request(format!("the form has more than {MAX_PARTS} parts")));
+/// Fails unless the request has either an attached JAR or the id of one.
+pub(crate) fn check_one_jar(jar: Option<&SpooledFile>, request: &RunRequest) -> Result<(), RestError> {
+    match (jar, &request.jar_id) {
+        (Some(_), Some(_)) => {
+            Err(bad_request("the request has both an attached JAR and a jarId; send one of them"))
         }
-        let name = part.name().unwrap_or_default().to_owned();
-        let file_name = part.file_name().map(|name| upload::base_name(name).to_owned());
-        match file_name {
-            _ if name == "request" && json.is_some() => {
-                return Err(bad_request("two parts named request were sent; send one"));
-            }
-            _ if name == "request" => {
-                let text = text_part(part).await?;
-                json = Some(Fields::of_body(Route::RunAsync, text.as_bytes())?);
-            }
-            Some(_) if jar.is_some() => return Err(bad_request("two files were sent; send exactly one JAR")),
-            Some(file_name) => jar = Some(spool.store(upload::check_name(file_name)?, part).await?),
-            None => pairs.push((name, text_part(part).await?)),
-        }
+        (None, None) => Err(bad_request(
+            "the request has neither an attached JAR nor a jarId; upload a JAR with POST /jars/upload \
+             and set jarId, or attach it as multipart/form-data",
+        )),
+        _ => Ok(()),
     }
-    let form = Fields::of_pairs(Route::RunAsync, pairs)?;
-    Ok((form.merge(json.unwrap_or_default())?, jar))
+}
+
+/// The parts of a multipart body.
+#[derive(Default)]
+pub(crate) struct Parts {
+    /// The part `request`.
+    pub json: Option<String>,
+    /// The other text parts.
+    pub pairs: Vec<(String, String)>,
+    /// The one file, whatever its field name.
+    pub jar: Option<SpooledFile>,
+}
+
+impl Parts {
+    pub async fn read(spool: &Spool, request: Request) -> Result<Self, RestError> {
+        spool.check_declared(request.headers())?;
+        let (mut form, mut parts, mut seen) =
+            (Form::of(request).await.map_err(form_error)?, Self::default(), 0);
+        while let Some(part) = form.next_part().await.map_err(form_error)? {
+            seen += 1;
+            if seen > MAX_PARTS {
+                return Err(bad_request(format!("the form has more than {MAX_PARTS} parts")));
+            }
+            let name = part.name().unwrap_or_default().to_owned();
+            let file_name = part.file_name().map(|name| upload::base_name(name).to_owned());
+            match file_name {
+                _ if name == "request" && parts.json.is_some() => {
+                    return Err(bad_request("two parts named request were sent; send one"));
+                }
+                _ if name == "request" => parts.json = Some(text_part(part).await?),
+                Some(_) if parts.jar.is_some() => {
+                    return Err(bad_request("two files were sent; send exactly one JAR"));
+                }
+                Some(file_name) => parts.jar = Some(spool.store(upload::check_name(file_name)?, part).await?),
+                None => parts.pairs.push((name, text_part(part).await?)),
+            }
+        }
+        Ok(parts)
+    }
 }
 
 /// Returns the `Idempotency-Key` header, without the quotes that the standard puts around it.

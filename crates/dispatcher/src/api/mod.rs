@@ -3,6 +3,7 @@
 //! A handler never calls another handler. Code that several of them need is in a module without routes.
 
 pub(crate) mod cluster;
+pub(crate) mod deployments;
 pub(crate) mod flink_routes;
 pub(crate) mod jars;
 pub(crate) mod jobs;

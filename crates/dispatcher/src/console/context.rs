@@ -90,6 +90,10 @@ impl Context {
         self.url(&format!("/ui/jobs/{job}"))
     }
 
+    pub fn deployment_url(&self, name: &str) -> String {
+        self.url(&format!("/ui/deployments/{}", encode_segment(name)))
+    }
+
     pub fn node_url(&self, node: &str) -> String {
         self.url(&format!("/ui/nodes/{}", encode_segment(node)))
     }

@@ -1,7 +1,8 @@
-//! Runs the background loops that drive runs, job placement, package cleanup, indexing and the expiry of history.
+//! Runs the background loops that drive runs, deployments, placement, package cleanup, indexing and expiry.
 
 mod deferred;
 pub(crate) mod departures;
+pub(crate) mod deployments;
 pub(crate) mod history_budget;
 pub(crate) mod indexer;
 pub(crate) mod packages;

@@ -104,8 +104,13 @@ fn record(options: &DispatcherOptions, advertised: &str) -> Node {
         extra: Default::default(),
     };
     node.set_rest_url(advertised);
-    for capability in [Capability::PLACEMENT, Capability::INDEXES, Capability::RESOURCES, Capability::SECRETS]
-    {
+    for capability in [
+        Capability::PLACEMENT,
+        Capability::INDEXES,
+        Capability::RESOURCES,
+        Capability::SECRETS,
+        Capability::DEPLOYMENTS,
+    ] {
         node.advertise(capability);
     }
     node

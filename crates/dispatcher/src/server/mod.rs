@@ -30,6 +30,7 @@ use crate::api::router::RestService;
 use crate::config::DispatcherOptions;
 use crate::console;
 use crate::reconcilers::departures;
+use crate::reconcilers::deployments::DeploymentReconciler;
 use crate::reconcilers::packages::PackageReconciler;
 use crate::reconcilers::placement::PlacementReconciler;
 use crate::reconcilers::runs::RunReconciler;
@@ -233,6 +234,11 @@ fn spawn_reconcilers(app: &AppState, shutdown: &Shutdown) {
     shutdown.spawn("run reconciler", runner::run(app.clone(), runs, views.clone(), shutdown.clone()));
     let placement = PlacementReconciler::new(app.clone());
     shutdown.spawn("placement", runner::run(app.clone(), placement, views.clone(), shutdown.clone()));
+    let deployments = DeploymentReconciler::new(app.clone());
+    shutdown.spawn(
+        "deployment reconciler",
+        runner::run(app.clone(), deployments, views.clone(), shutdown.clone()),
+    );
     let packages = PackageReconciler::new(app.clone());
     shutdown.spawn("package reconciler", runner::run(app.clone(), packages, views, shutdown.clone()));
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod cancel;
 pub(crate) mod created;
+pub(crate) mod deployments;
 pub(crate) mod download;
 pub(crate) mod history;
 pub(crate) mod holders;

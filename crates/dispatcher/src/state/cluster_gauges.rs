@@ -11,8 +11,9 @@ use cluster_member::now_ms;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
+use records::deployments::Status;
 use records::frozen::refuse_if_frozen;
-use records::keys::FrozenKey;
+use records::keys::{DeploymentKey, FrozenKey};
 use records::record::JobState;
 use records::{Rejection, Scope, View, live, nodes, packages};
 use tokio::time::{Instant, timeout};
@@ -36,7 +37,9 @@ const JOBS: Gauge = ("metastore_cluster_jobs", "Jobs that have not ended, by sta
 const RUNS_WAITING: Gauge = ("metastore_cluster_runs_waiting", "Runs whose job is not created yet");
 const LONGEST_WAIT: Gauge = ("metastore_cluster_longest_run_wait_seconds", "Age of the oldest waiting run");
 const PACKAGES: Gauge = ("metastore_cluster_packages", "Packages, by state");
-const GAUGES: [Gauge; 8] = [FROZEN, NODES, SERVER_NODES, SLOTS, JOBS, RUNS_WAITING, LONGEST_WAIT, PACKAGES];
+const DEPLOYMENTS: Gauge = ("metastore_cluster_deployments", "Deployments, by state");
+const GAUGES: [Gauge; 9] =
+    [DEPLOYMENTS, FROZEN, NODES, SERVER_NODES, SLOTS, JOBS, RUNS_WAITING, LONGEST_WAIT, PACKAGES];
 
 /// A gauge, its label `state` if it has one, and the value.
 type Sample = (Gauge, Option<&'static str>, i64);
@@ -89,10 +92,17 @@ async fn read(app: &AppState) -> Result<Vec<Sample>, ApiError> {
     let members = app.fresh(nodes::departures_scope().and_all::<FrozenKey>()).await?;
     let work = match app.mirror.view_at(members.revision()).await {
         Some(view) => view,
-        None => live::load(&StoreReader::new(app, Freshness::Linearizable), Scope::packages()).await?,
+        None => {
+            live::load(
+                &StoreReader::new(app, Freshness::Linearizable),
+                Scope::packages().and_all::<DeploymentKey>(),
+            )
+            .await?
+        }
     };
     let mut samples = of_nodes(&members)?;
     samples.extend(of_packages(&work)?);
+    samples.extend(of_deployments(&work)?);
     samples.extend(of_jobs(&*app.last_jobs.at(work).await, now_ms())?);
     Ok(samples)
 }
@@ -114,6 +124,14 @@ fn of_packages(view: &View) -> Result<[Sample; 6], Rejection> {
     Ok(["creating", "ready", "degraded", "lost", "removing", "purging"].map(|state| {
         let count = packages.iter().filter(|package| package.status.eq_ignore_ascii_case(state)).count();
         (PACKAGES, Some(state), count as i64)
+    }))
+}
+
+fn of_deployments(view: &View) -> Result<[Sample; 10], Rejection> {
+    let states: Vec<Status> =
+        view.all::<DeploymentKey>()?.iter().map(|(_, record)| record.status()).collect();
+    Ok(Status::ALL.map(|state| {
+        (DEPLOYMENTS, Some(state.as_str()), states.iter().filter(|it| **it == state).count() as i64)
     }))
 }
 

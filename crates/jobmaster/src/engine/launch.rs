@@ -52,7 +52,12 @@ impl Start<'_> {
     /// Adds the run's JVM options and variables to the environment of `bin/flink`.
     pub(super) fn configure_flink_client(&self, spec: &mut Spec) -> Result<(), LaunchError> {
         // The script expands the variable without quotes.
-        let options = self.run_options("java", |option| option.contains([' ', '\t', '\n', '*', '?', '[']))?;
+        let mut options =
+            self.run_options("java", |option| option.contains([' ', '\t', '\n', '*', '?', '[']))?;
+        if self.job.membership().is_some() {
+            // Nothing is processed while the client starts. The run's own options come later, and so win.
+            options.insert(0, "-XX:TieredStopAtLevel=1".to_owned());
+        }
         if !options.is_empty() {
             let inherited = inherited_variables(self.options).find(|(name, _)| name == FLINK_JVM_ARGS);
             let inherited = inherited.and_then(|(_, value)| value.into_string().ok());

@@ -112,6 +112,7 @@ impl JobMaster {
                 Box::pin(self.supervise(&mut progress)).await
             }
             Some(running) => {
+                tracing::Span::current().record("trigger", running.job.trigger.as_str());
                 tracing::info!(attempt = running.spec.attempt, "resuming a kept attempt");
                 Box::pin(self.resume_attempt(running, &mut progress)).await
             }
@@ -128,7 +129,10 @@ impl JobMaster {
         let mut job = match progress.known.as_ref().and_then(|claimed| self.claimed_job(claimed)) {
             Some(job) => job,
             None => match self.read().await {
-                Ok(job) => job,
+                Ok(job) => {
+                    tracing::Span::current().record("trigger", job.trigger.as_str());
+                    job
+                }
                 Err(halt) => return halt,
             },
         };

@@ -127,10 +127,7 @@ impl JobMaster {
         let mut backoff = Policy::BACKGROUND.start();
         loop {
             match self.read_once().await {
-                Ok(Ok(job)) => {
-                    tracing::Span::current().record("trigger", job.trigger.as_str());
-                    return Ok(job);
-                }
+                Ok(Ok(job)) => return Ok(job),
                 Ok(Err(rejection)) if !std::mem::replace(&mut is_logged, true) => {
                     tracing::error!(%rejection, "the job's record is unreadable; waiting for it to be repaired");
                 }

@@ -173,6 +173,7 @@ fn prepare(options: &NodeOptions) -> Result<NodePort, NodeError> {
 /// Returns the capabilities that this node advertises.
 fn capabilities(node: &NodeRecord) -> Capabilities {
     let always = [
+        Capability::DEPLOYMENTS,
         Capability::ENVIRONMENT,
         Capability::FILE_MODES,
         Capability::INDEXES,

@@ -6,6 +6,7 @@
 
 mod changes;
 mod compat;
+mod deployments;
 mod jars;
 mod job_name;
 mod lists;

@@ -15,10 +15,11 @@ use records::{
     runs::{RunState, job_of},
 };
 use reqwest::{
-    Method, RequestBuilder, StatusCode,
+    Method, RequestBuilder, Response, StatusCode,
     multipart::{Form, Part},
 };
 use rest_model::{RunRequest, Triggered};
+use serde::Serialize;
 
 use super::{
     Client, Dispatchers,
@@ -66,21 +67,31 @@ impl Client<'_> {
         jar: Option<&Path>,
     ) -> Result<(Triggered, bool), Failure> {
         let dispatchers = self.dispatchers_for(request).await?;
-        let response = if let Some(upload) = jar.map(JarUpload::new) {
-            dispatchers.check_access(self.timeout()).await?;
-            let with_form = async |builder: RequestBuilder| {
-                let fields = Part::text(show::json(request).to_string()).mime_str("application/json");
-                let fields = fields.map_err(|error| Failure::failed(error.to_string()))?;
-                Ok(builder
-                    .multipart(Form::new().part("request", fields).part("jarfile", upload.part().await?)))
-            };
-            upload.supervise(dispatchers.call(Method::POST, "/run-async", true, with_form)).await?
-        } else {
-            let with_json = async |builder: RequestBuilder| Ok(builder.timeout(self.timeout()).json(request));
-            dispatchers.call(Method::POST, "/run-async", true, with_json).await?
-        };
+        let response = self.send_with_jar(&dispatchers, Method::POST, "/run-async", request, jar).await?;
         let is_replay = response.headers().contains_key(Triggered::REPLAYED);
         Ok((parse(response).await?, is_replay))
+    }
+
+    /// Sends an idempotent request as JSON, or as a form together with a local `jar`.
+    pub(super) async fn send_with_jar(
+        self,
+        dispatchers: &Dispatchers,
+        method: Method,
+        path: &str,
+        request: &impl Serialize,
+        jar: Option<&Path>,
+    ) -> Result<Response, Failure> {
+        let Some(upload) = jar.map(JarUpload::new) else {
+            let with_json = async |builder: RequestBuilder| Ok(builder.timeout(self.timeout()).json(request));
+            return dispatchers.call(method, path, true, with_json).await;
+        };
+        dispatchers.check_access(self.timeout()).await?;
+        let with_form = async |builder: RequestBuilder| {
+            let fields = Part::text(show::json(request).to_string()).mime_str("application/json");
+            let fields = fields.map_err(|error| Failure::failed(error.to_string()))?;
+            Ok(builder.multipart(Form::new().part("request", fields).part("jarfile", upload.part().await?)))
+        };
+        upload.supervise(dispatchers.call(method, path, true, with_form)).await
     }
 
     /// Returns the dispatchers whose release knows everything that the request uses.

@@ -2,15 +2,17 @@
 
 use clap::Args;
 use meta_api::convert::{range_reply_from_wire, range_request_to_wire};
-use meta_client::{Snapshot, TypedKey as _};
+use meta_client::{Snapshot, Stored, TypedKey as _};
 use meta_types::{KeyRange, RangeRequest};
 use records::{
     Scope, View, Violation,
+    deployments::Status,
     health::Replica,
     invariants,
-    keys::{SecretKey, UnitKey},
+    keys::{DeploymentKey, SecretKey, UnitKey},
     kinds,
     nodes::live_servers,
+    record::Deployment,
 };
 use rest_model::{SecretRow, Secrets};
 use serde_json::json;
@@ -54,6 +56,7 @@ impl Doctor {
             Some(format!("server node {} cannot store packages or output: {}", of.node, node.disk_problem()?))
         });
         warnings.extend(full);
+        warnings.extend(check_deployments(&view)?);
         let has_secrets = has_secrets(globals).await.unwrap_or(false);
         if has_secrets {
             warnings.extend(check_secrets(globals).await);
@@ -138,6 +141,18 @@ async fn check_packages(globals: &Globals, view: &View) -> Result<(Vec<Violation
         }
     }
     Ok((lost, warnings))
+}
+
+/// Returns a warning for each deployment that cannot start or keeps failing.
+fn check_deployments(view: &View) -> Result<Vec<String>, Failure> {
+    let warning = |(DeploymentKey { name }, record): (DeploymentKey, Stored<Deployment>)| {
+        // After an upgrade that was given up, the old job is as healthy as before.
+        let is_abandoned =
+            record.status() == Status::Running && record.generations.last()?.number > record.desired;
+        let reason = record.waits_for(&name).or_else(|| record.failure.clone()).filter(|_| !is_abandoned)?;
+        Some(format!("deployment {name} is {}: {}", record.status().as_str(), show::one_line(&reason)))
+    };
+    Ok(view.all::<DeploymentKey>()?.into_iter().filter_map(warning).collect())
 }
 
 async fn has_secrets(globals: &Globals) -> Result<bool, Failure> {

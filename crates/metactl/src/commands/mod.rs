@@ -8,6 +8,7 @@ pub mod compact;
 pub mod completion;
 pub mod defrag;
 pub mod del;
+pub mod deployment;
 pub mod doctor;
 pub mod endpoint;
 pub mod get;
@@ -93,6 +94,7 @@ fn works_without_store(command: &Command) -> bool {
             | Command::Job(_)
             | Command::Jar(_)
             | Command::Icp(_)
+            | Command::Deployment(_)
             | Command::Secret(_)
             | Command::Quota(_)
             | Command::Node(node::Node::List(_))
@@ -122,6 +124,7 @@ async fn execute(command: Command, globals: &Globals) -> CommandResult {
         Command::Mirror(command) => command.run(globals).await,
         Command::Icp(command) => command.run(globals).await,
         Command::Run(command) => Box::pin(command.run(globals)).await,
+        Command::Deployment(command) => Box::pin(command.run(globals)).await,
         Command::Job(command) => command.run(globals).await,
         Command::Jar(command) => command.run(globals).await,
         Command::Node(command) => command.run(globals).await,

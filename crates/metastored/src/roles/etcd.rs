@@ -18,7 +18,6 @@ mod mapping;
 mod settings;
 mod tls;
 mod urls;
-mod yaml;
 
 use meta_replica::ETCD_VERSION;
 use process_kit::{ConfigError, service, telemetry};

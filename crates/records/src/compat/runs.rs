@@ -79,6 +79,7 @@ pub fn admit_labeled(
     admit_run(
         view,
         &Admission {
+            deployment: None,
             trigger,
             stated,
             options,

@@ -1,7 +1,7 @@
 //! Checks the invariants that the records satisfy at every revision, regardless of crashes.
 //!
 //! Each invariant has a number and one function. Tests check them after every transaction, and `metactl doctor` checks
-//! them on a live cluster. A job is *active* until it reaches a terminal state. P3 to P5 are defined in
+//! them on a live cluster. A job is *active* until it reaches a terminal state. P3 to P9 are defined in
 //! `docs/learn/guarantees.md`.
 //!
 //! | | invariant |
@@ -10,7 +10,7 @@
 //! | I2 | every package has a name record with its exact spelling, and every name record has a package |
 //! | I3 | a copy belongs to a package with the same operation id |
 //! | I4 | a use belongs to a package with the same operation id, and is attached to a live node's lease |
-//! | I5 | a pin belongs to an active job and to a READY or REMOVING package with the same operation id (P4) |
+//! | I5 | a pin belongs to an active job or a deployment, and to a READY or REMOVING package with the same operation id (P4) |
 //! | I6 | an active job has pinned each of its packages, except those removed by force (P4) |
 //! | I7 | a trigger id has created only the job that its run names (P3) |
 //! | I8 | a run has a result if and only if it is COMPLETED; until then, its job's record exists |
@@ -25,6 +25,7 @@
 //! | I17 | a started attempt on a live node holds a use of each package there, except those removed by force (P4) |
 //! | I18 | restarts stay within the strategy's limit, and a job in a restart delay is neither owned nor placed |
 //! | I19 | while the indexes are trusted, their entries and the entries' leases are those that the records call for |
+//! | I20 | a deployment has the generations that it names, and its only active job is its current one (P9) |
 
 /// Unwraps a read, or continues the enclosing loop if the record is unreadable: I1 reports it, and it must not hide
 /// violations of other records.
@@ -37,6 +38,7 @@ macro_rules! or_skip {
     };
 }
 
+mod deployments;
 mod indexes;
 mod jobs;
 mod packages;
@@ -85,7 +87,7 @@ impl Findings {
 type Check = fn(&View, &mut Findings) -> Result<(), crate::Rejection>;
 
 /// Every invariant after I1, with its number.
-const CHECKS: [(&str, Check); 18] = [
+const CHECKS: [(&str, Check); 19] = [
     ("I2", packages::names),
     ("I3", packages::copies),
     ("I4", packages::uses),
@@ -104,6 +106,7 @@ const CHECKS: [(&str, Check); 18] = [
     ("I17", jobs::uses),
     ("I18", jobs::restarts),
     ("I19", indexes::entries),
+    ("I20", deployments::jobs),
 ];
 
 /// Checks every invariant and returns the violations. Scope: [`crate::Scope::everything`], and for I19

@@ -6,7 +6,8 @@
 //!   the job, or ends it if it was cancelled or may not start again.
 //! * With `on-lost-store: keep`, the owner key has no lease once main() has started. The job is then neither placed nor
 //!   claimed while its attempt may still be running.
-//! * Other processes write only a cancel request, `/job-cancel/<job>`.
+//! * Other processes write only a cancel request, `/job-cancel/<job>`. A dispatcher may also add a savepoint request or
+//!   a deployment to the record, with its revision as the precondition.
 //!
 //! ```text
 //! INITIALIZING -claim, start_attempt, created-> RUNNING -ended-> FINISHED | FAILED | CANCELED
@@ -30,6 +31,7 @@ mod placement;
 mod restart;
 mod restart_settings;
 mod slots;
+mod snapshots;
 mod start;
 mod terminal;
 mod wait_reason;
@@ -51,6 +53,7 @@ pub use placement::{CLAIM_WITHIN, Planned, Round, STATUS_DELAY, STEP_IN_AFTER, S
 pub use restart::{AfterFailure, MainFailed, main_failed, main_failed_using};
 pub use restart_settings::{STRATEGY_TYPE, restart_strategy};
 pub use slots::{NodeLoad, NodeSlots, count_load, count_slots, free_slots};
+pub use snapshots::{TakeSavepoint, request_savepoint, update_snapshots};
 pub use start::start_with_uses;
 pub use terminal::{Ending, TIME_LIMIT, time_limit_exit};
 
@@ -59,4 +62,5 @@ pub use crate::compat::{CancelAnswer, jobs::*};
 pub(crate) use drive::{drive_on, wait_step};
 pub(crate) use lost_package::lost_package;
 pub(crate) use placement::{Fleet, Server};
+pub(crate) use snapshots::{check_path, check_request_id, send};
 pub(crate) use terminal::terminate;

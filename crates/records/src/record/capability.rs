@@ -37,6 +37,8 @@ impl Capability {
     pub const RESOURCES: Self = Self("resources");
     /// Passes secrets to a job.
     pub const SECRETS: Self = Self("secrets");
+    /// Records the checkpoints and takes the savepoints of a Flink job. A dispatcher with it reconciles deployments.
+    pub const DEPLOYMENTS: Self = Self("deployments");
 
     /// Returns the name that records and listings use.
     pub fn as_str(self) -> &'static str {
@@ -132,6 +134,9 @@ impl Job {
         let (engine, options) = (self.spec.engine, self.options());
         let mut required: Capabilities =
             options.needs_resources().then_some(Capability::RESOURCES).into_iter().collect();
+        if engine == Engine::Flink && self.membership().is_some() {
+            required.insert(Capability::DEPLOYMENTS);
+        }
         if self.is_on_flink() {
             return required;
         }

@@ -7,11 +7,13 @@ use meta_types::Revision;
 use serde::{Deserialize, Serialize};
 
 use super::capability::Capabilities;
+use super::deployment::Membership;
 use super::fields::{fields, is_default};
 use super::node::NodeRef;
 use super::resources::Usage;
 use super::restart::{OnLostStore, RestartStrategy};
 use super::run::{PackageRef, RestoreMode};
+use super::snapshots::Snapshots;
 use crate::history::Log;
 use crate::names::TriggerId;
 
@@ -256,6 +258,10 @@ fields!(Job with Creator, Options {
     "deadline_ms": Option<u64> => pub deadline_ms, pub(crate) set_deadline_ms;
     /// What the kept attempts have used, by their numbers.
     "usage": BTreeMap<u32, Usage> => pub(crate) usage, pub(super) set_usage;
+    /// Returns the checkpoints and savepoints of a job on a Flink cluster.
+    "snapshots": Snapshots => pub snapshots, pub(crate) set_snapshots;
+    /// Returns the job's tie to its deployment, if it has one.
+    "deployment": Option<Membership> => pub membership, pub(crate) set_membership;
 });
 
 impl Job {

@@ -1,10 +1,11 @@
 //! Defines the record that is stored under each kind of key.
 //!
-//! Timestamps are wall-clock Unix milliseconds. A token's expiry and a job's time limit depend on them; retention and
-//! liveness depend on leases.
+//! Timestamps are wall-clock Unix milliseconds. A token's expiry, a job's time limit and a deployment's delays depend
+//! on them; retention and liveness depend on leases.
 
 mod capability;
 mod copy;
+mod deployment;
 pub(crate) mod fields;
 mod flink;
 mod history;
@@ -24,12 +25,18 @@ mod resources;
 mod restart;
 mod run;
 mod secret;
+mod snapshots;
 mod token;
 mod unit;
 mod wait_text;
 
 pub use capability::{Capabilities, Capability};
 pub use copy::{Copy, CopyState, Use};
+pub(crate) use deployment::{Activity, CurrentJob, SavedState};
+pub use deployment::{
+    Deployment, DeploymentPolicy, DeploymentSavepoint, Generation, Membership, RunTemplate, StartFrom,
+    UpgradeMode, Verdict,
+};
 pub use flink::{FlinkJob, FlinkOperation};
 pub use history::{OutputTail, Repeat, Repeats, StreamTail};
 pub use job::{Attempt, CancelIntent, Engine, Exit, Job, JobOwner, JobSpec, JobState, Placed};
@@ -50,6 +57,8 @@ pub use run::{
     FailureCause, PackageRef, Phase, RestoreMode, Run, RunOwner, RunResult, RunToken, StatedRequest, TokenEnd,
 };
 pub use secret::{Encrypted, SealedSecrets, Secret, SecretGrant, secret_reference};
+pub(crate) use snapshots::keep_last;
+pub use snapshots::{SnapshotAction, SnapshotRequest, Snapshots, StateSnapshot};
 pub use token::{Token, UserRole};
 pub use unit::{Policy, Unit, UnitOrigin, UnitState};
 pub use wait_text::display_wait_reason;

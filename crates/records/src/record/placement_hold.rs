@@ -14,7 +14,8 @@ use super::job::Job;
 
 /// The stored `pause_ms` of a held job: the largest integer that every JSON parser reads exactly.
 const HOLD_MS: u64 = (1 << 53) - 1;
-/// The same for a job with resources or secrets. Dispatchers that know only [`HOLD_MS`] take it for a real delay.
+/// The same for a job with resources, secrets or a deployment. Dispatchers that know only [`HOLD_MS`] take it for a
+/// real delay.
 const LATER_HOLD_MS: u64 = HOLD_MS - 1;
 /// The field that stores the real `pause_ms` of a held job.
 const REAL_PAUSE: &str = "real_pause_ms";
@@ -26,7 +27,9 @@ impl Serialize for Job {
         if required.is_empty() {
             return Job::serialize(self, serializer);
         }
-        let is_later = required.contains(Capability::RESOURCES) || required.contains(Capability::SECRETS);
+        let is_later = [Capability::RESOURCES, Capability::SECRETS, Capability::DEPLOYMENTS]
+            .into_iter()
+            .any(|it| required.contains(it));
         let hold_ms = if is_later { LATER_HOLD_MS } else { HOLD_MS };
         let mut held = self.clone();
         fields::set(&mut held.extra, REAL_PAUSE, &held.pause_ms.replace(hold_ms));

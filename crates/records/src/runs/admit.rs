@@ -17,8 +17,8 @@ use crate::ownership::Actor;
 use crate::packages::guard_ready;
 use crate::plan::{Plan, Steps};
 use crate::record::{
-    Capabilities, Job, JobSpec, NodeRef, PackageRef, Phase, Pin, Run, RunOptions, RunOwner, StatedRequest,
-    TokenEnd,
+    Capabilities, Job, JobSpec, Membership, NodeRef, PackageRef, Phase, Pin, Run, RunOptions, RunOwner,
+    StatedRequest, TokenEnd,
 };
 use crate::refusal::{Class, Rejection};
 use crate::time::rfc3339;
@@ -54,6 +54,8 @@ pub struct Admission {
     pub hidden: bool,
     /// The wall-clock time, for display only. Defaults to 0.
     pub now_ms: u64,
+    /// The job's tie to its deployment, and the id under which that has pinned the packages.
+    pub(crate) deployment: Option<(Membership, JobId)>,
 }
 
 impl Admission {
@@ -79,6 +81,7 @@ impl Admission {
             lease,
             hidden: false,
             now_ms: 0,
+            deployment: None,
         }
     }
 }
@@ -221,6 +224,7 @@ pub fn admit_run(view: &View, request: &Admission) -> Result<Plan<Admitted>, Rej
     job.extra.clone_from(&extra);
     job.set_flinks_parallelism(leaves_parallelism_to_flink(request));
     job.set_accepted_by(Some(&request.dispatcher.node));
+    job.set_membership(request.deployment.clone().map(|(member, _)| member));
     job.require(request.requires.clone());
     job.require(package_requirements(view, &job)?);
     let owner = RunOwner {
@@ -254,7 +258,12 @@ fn pin_packages(view: &View, mut steps: Steps, request: &Admission) -> Result<St
     }
     for package in packages.into_values() {
         let pin = Pin { op: package.op.clone(), trigger: request.trigger.clone(), extra: Default::default() };
-        steps = guard_ready(view, steps, package)?.put(&PinKey::new(&package.unit, &request.job), &pin);
+        steps = match &request.deployment {
+            // The deployment's pin holds the package, also if its safe removal has begun.
+            Some((_, holder)) => steps.as_in(view, &PinKey::new(&package.unit, holder)),
+            None => guard_ready(view, steps, package)?,
+        };
+        steps = steps.put(&PinKey::new(&package.unit, &request.job), &pin);
     }
     Ok(steps)
 }

@@ -7,6 +7,7 @@ mod capabilities;
 mod compat;
 mod copies;
 mod counterexamples;
+mod deployments;
 mod drain;
 mod drive_sim;
 mod failover;

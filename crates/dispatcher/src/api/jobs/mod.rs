@@ -8,3 +8,4 @@ pub(crate) mod lifecycle;
 pub(crate) mod list;
 pub(crate) mod lookup;
 pub(crate) mod output;
+pub(crate) mod snapshots;

@@ -17,7 +17,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use crate::access::{self, Gate};
-use crate::api::{cluster, flink_routes, jobs, openapi, packages, quotas, run_async, secrets};
+use crate::api::{cluster, deployments, flink_routes, jobs, openapi, packages, quotas, run_async, secrets};
 use crate::error::bad_request;
 use crate::flink_proxy;
 use crate::params;
@@ -71,6 +71,14 @@ fn own_routes() -> OpenApiRouter<AppState> {
         .routes(routes!(packages::copies::refs))
         .routes(routes!(cluster::overview::nodes))
         .routes(routes!(cluster::drain::drain, cluster::drain::cancel_drain))
+        .routes(routes!(deployments::status::list))
+        .routes(routes!(
+            deployments::status::describe,
+            deployments::apply::apply,
+            deployments::actions::delete
+        ))
+        .routes(routes!(deployments::actions::act))
+        .routes(routes!(jobs::snapshots::read, jobs::snapshots::take))
         .routes(routes!(quotas::list))
         .routes(routes!(quotas::set, quotas::delete))
         .routes(routes!(secrets::list))

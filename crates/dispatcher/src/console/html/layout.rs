@@ -11,6 +11,7 @@ use crate::console::context::Context;
 pub(in crate::console) enum Section {
     Overview,
     Runs,
+    Deployments,
     Packages,
     Nodes,
     Quotas,
@@ -73,6 +74,7 @@ fn top_bar(context: &Context, current: Section) -> Markup {
     let sections = [
         (Section::Overview, "/ui/", "Overview"),
         (Section::Runs, "/ui/runs", "Runs"),
+        (Section::Deployments, "/ui/deployments", "Deployments"),
         (Section::Packages, "/ui/packages", "Packages"),
         (Section::Nodes, "/ui/nodes", "Nodes"),
         (Section::Quotas, "/ui/quotas", "Quotas"),

@@ -1,6 +1,8 @@
 //! Renders the console's pages, one in each module.
 
 pub(super) mod create_package;
+pub(super) mod deployment;
+pub(super) mod deployments;
 pub(super) mod jars;
 pub(super) mod login;
 pub(super) mod node;

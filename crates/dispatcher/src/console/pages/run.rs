@@ -14,7 +14,7 @@ use crate::console::context::Context;
 use crate::console::data::run_details::{self, RunDetails};
 use crate::console::html::format::{ago, duration, printable, quoted, utc};
 use crate::console::html::{
-    Action, Page, Section, Tone, attempts, badge, callout, card, empty, fact, labels, pairs, tabs,
+    Action, Page, Section, Tone, attempts, badge, callout, card, empty, fact, labels, pairs, table, tabs,
 };
 
 pub(in crate::console) async fn by_trigger(context: Context, Path(trigger): Path<String>) -> PageResult {
@@ -53,6 +53,7 @@ async fn show(context: &Context, id: &JobId) -> PageResult {
         @if !run.timeline.attempts.is_empty() {
             (card("attempts", "Attempts", html! {}, attempts::render(context, &run.timeline.attempts, job.admitted_at_ms, end_ms)))
         }
+        (snapshots(context, job))
         (output(context, &run))
         div #details .columns {
             (card("events", "Events", html! {}, events(&run)))
@@ -78,6 +79,12 @@ fn actions(context: &Context, run: &RunDetails) -> Markup {
         done: "The job is being cancelled.".to_owned(),
         ..Action::default()
     };
+    let savepoint = |label, query: &str, confirm: &str| Action {
+        method: "POST",
+        url: context.url(&format!("/jobs/{id}/snapshots{query}")),
+        done: "The savepoint is being taken.".to_owned(),
+        ..cancel(label, "", confirm)
+    };
     let delete = Action {
         label: "Delete run",
         method: "DELETE",
@@ -99,6 +106,12 @@ fn actions(context: &Context, run: &RunDetails) -> Markup {
                 a.button href=(context.url_with("/ui/submit", &[("from", id.as_str())])) { "Run again" }
             }
             @if context.may_change(job.created_by()) {
+                @if !has_ended && job.snapshots().interval_ms.is_some() {
+                    (savepoint("Take savepoint", "", ""))
+                    @if job.membership().is_none() {
+                        (savepoint("Stop with savepoint", "?stop=true", "The job ends once the savepoint has completed."))
+                    }
+                }
                 @if has_ended {
                     @if run.stated.is_some() && !run.is_deleted { (delete) }
                 } @else if !run.job.cancel_wished {
@@ -117,6 +130,21 @@ fn failure(failure: &JobFailure) -> Markup {
         @if !failure.summary.contains(failure.text.trim()) { pre tabindex="0" { (failure.text) } }
     };
     callout(Tone::Bad, &format!("The run failed with {}", failure.class), content)
+}
+
+fn snapshots(context: &Context, job: &Job) -> Markup {
+    let snapshots = job.snapshots();
+    let checkpoint = snapshots.checkpoint.iter().map(|it| ("checkpoint", it));
+    let rows = html! { @for (kind, it) in checkpoint.chain(snapshots.savepoints.iter().rev().map(|it| ("savepoint", it))) {
+        tr {
+            td { (kind) }
+            td.name { @if let Some(path) = &it.path { code { (path) } } @else { span.muted { "not retained" } } }
+            td.wide.nowrap { (ago(it.completed_at, context.now_ms)) }
+        }
+    } };
+    html! { @if snapshots.latest().is_some() {
+        (card("snapshots", "State", html! {}, table("Checkpoint and savepoints", &["Kind", "Path", "~Completed"], rows)))
+    } }
 }
 
 /// Renders the frame that `output.js` fills. Without `attempt` in the URL, it follows the job to each new attempt.
@@ -178,6 +206,9 @@ fn request(context: &Context, id: &JobId, job: &Job) -> Markup {
     html! {
         dl.facts {
             (fact("Job id", html! { code { (id) } }))
+            @if let Some(member) = job.membership() {
+                (fact("Deployment", html! { a href=(context.deployment_url(&member.deployment)) { (member.deployment) } }))
+            }
             (fact("Submitted", utc(job.admitted_at_ms)))
             (fact("Entry class", spec.entry_class.as_deref().unwrap_or("from the manifest")))
             @if !shows_secrets {

@@ -3,6 +3,7 @@
 mod audit;
 mod console;
 mod credentials;
+mod deployments;
 mod ownership;
 mod revocation;
 mod routes;

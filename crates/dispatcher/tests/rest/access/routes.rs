@@ -65,6 +65,8 @@ async fn filled_routes(site: &Secured, job: &str) -> Vec<(String, usize)> {
     );
     assert_response(&site.call("alice", "POST /jobs").await, 202, SUBMITTED_JOB);
     assert_response(&site.send(site.request("alice", "PUT /secrets/lib"), "sesame").await, 200, "");
+    let run = json!({ "jarId": jar, "programArgsList": ["sesame"], "flinkConfiguration": { "engine": "process" }, "parallelism": 99 });
+    assert_response(&site.send_json("alice", "PUT /deployments/lib", &json!({ "run": run })).await, 200, "");
     let fill = |segment: &'_ str| match segment {
         "{jobid}" => job.to_owned(),
         "{jarid}" => jar.clone(),

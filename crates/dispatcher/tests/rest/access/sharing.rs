@@ -19,7 +19,7 @@ async fn invalid_resources_and_references_get_400() {
         (json!({ "timeLimit": 90 }), "a number and a unit"),
         (json!({ "priority": 101 }), "1 to 100"),
         (json!({ "require": { "zone": "" } }), "require"),
-        (json!({ "memory": "1GiB", "flinkConfiguration": {} }), "flink"),
+        (json!({ "memory": "1GiB", "flinkConfiguration": {} }), "only to engine process"),
         (json!({ "secretEnv": { "JOB_ID": "db" } }), "reserved"),
         (json!({ "secretEnv": { "DB": "pa$$ word" } }), "the name of a secret"),
         (json!({ "secretFiles": { "../up": "db" } }), "no directory"),

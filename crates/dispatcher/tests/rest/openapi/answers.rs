@@ -66,6 +66,7 @@ async fn answers_are_as_described() {
     packages(&asking).await;
     runs(&asking).await;
     sharing(&asking).await;
+    deployments(&asking).await;
     refusals(&asking).await;
     forgotten(&asking).await;
     let described: BTreeSet<String> = operations(&asking.document)
@@ -75,6 +76,8 @@ async fn answers_are_as_described() {
     let mut answered = asking.answered.into_inner();
     // Needs a Java; its refusal is compared.
     answered.insert("job_output".to_owned());
+    // Needs a Flink cluster; its body is that of `job_snapshots`.
+    answered.insert("job_savepoint".to_owned());
     assert_eq!(answered, described, "every operation was asked");
     asking.cluster.stop().await;
 }
@@ -149,6 +152,8 @@ async fn runs(asking: &Asking) {
     let job = completed.json["run"]["jobid"].as_str().unwrap();
     asking.ask("job_history", &format!("/jobs/{job}/history"), 200).await;
     asking.ask("run_history", "/run-async/T1/history", 200).await;
+    asking.ask("job_snapshots", &format!("/jobs/{job}/snapshots"), 200).await;
+    asking.ask("job_savepoint", &format!("/jobs/{job}/snapshots"), 409).await;
     asking.ask("job_creator", &format!("/jobs/{job}/creator"), 200).await;
     asking.ask("run_status", "/run-async/T1", 200).await;
     asking.ask("run_list", "/run-async?limit=1", 200).await;
@@ -170,6 +175,18 @@ async fn sharing(asking: &Asking) {
     asking.ask("secret_reencrypt", "/secret-keys/reencrypt", 200).await;
     asking.ask("secret_delete", "/secrets/db", 200).await;
     asking.ask("secret_delete", "/secrets/db", 404).await;
+}
+
+async fn deployments(asking: &Asking) {
+    let jar = hello_jar();
+    let (form, body) =
+        multipart(&[Part::text("request", r#"{"run":{}}"#), Part::file("jarfile", "hello.jar", &jar)]);
+    asking.ask_with("deployment_apply", "/deployments/app", 200, &[("content-type", &form)], body).await;
+    asking.ask("deployment_action", "/deployments/app/restart", 200).await;
+    asking.ask("deployment_list", "/deployments", 200).await;
+    asking.ask("deployment_describe", "/deployments/app", 200).await;
+    asking.ask("deployment_describe", "/deployments/other", 404).await;
+    asking.ask("deployment_delete", "/deployments/app", 200).await;
 }
 
 async fn refusals(asking: &Asking) {

@@ -68,7 +68,10 @@ fn it_is_an_openapi_document() {
             content(&document, &at, &operation["requestBody"]);
         }
     }
-    assert_eq!(Vec::from_iter(tags), ["about", "nodes", "packages", "quotas", "runs", "secrets"]);
+    assert_eq!(
+        Vec::from_iter(tags),
+        ["about", "deployments", "nodes", "packages", "quotas", "runs", "secrets"]
+    );
     for (name, schema) in document["components"]["schemas"].as_object().unwrap() {
         assert!(name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)), "{name}");
         schema::check(&document, name, schema);

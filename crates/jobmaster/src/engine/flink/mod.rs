@@ -70,6 +70,7 @@ pub struct Flink {
     pub(crate) submissions: Semaphore,
     polls: watch::Sender<Option<JobsPoll>>,
     wanted: Notify,
+    hurried: Notify,
 }
 
 impl Flink {
@@ -84,6 +85,7 @@ impl Flink {
             submissions: Semaphore::new(config.flink_submissions as usize),
             polls: watch::Sender::new(None),
             wanted: Notify::new(),
+            hurried: Notify::new(),
         })))
     }
 
@@ -98,6 +100,11 @@ impl Flink {
         let polls = self.polls.subscribe();
         self.wanted.notify_one();
         polls
+    }
+
+    /// Starts the next poll without the usual pause, because a job's state is about to change.
+    pub(crate) fn hurry(&self) {
+        self.hurried.notify_one();
     }
 
     /// Polls the cluster's job list: every second while a JobMaster is subscribed, and otherwise every minute. Cancels
@@ -129,7 +136,7 @@ impl Flink {
                 last_wanted = Some(Instant::now());
             }
             if last_wanted.is_some_and(|at| at.elapsed() < IDLE_AFTER) {
-                sleep(PERIOD).await;
+                let _ = timeout(PERIOD, self.hurried.notified()).await;
                 continue;
             }
             tokio::select! {

@@ -11,6 +11,9 @@
 
 mod health;
 mod observer;
+mod operations;
+mod siblings;
+mod snapshots;
 mod submit;
 
 use records::jobs::{TIME_LIMIT, main_ended};
@@ -20,6 +23,7 @@ use tokio::time::{Instant, timeout};
 
 use self::health::{Condition, Health};
 use self::observer::{ClusterObserver, Observation};
+use self::snapshots::SnapshotTracker;
 use self::submit::{Main, end_of};
 use crate::engine::failure;
 use crate::engine::flink::{Flink, is_over};
@@ -46,7 +50,7 @@ impl JobMaster {
             return not_started(&job, failure("NO_FLINK", text));
         };
         let mut observer = ClusterObserver::new(self, &flink);
-        let mut main = None;
+        let (mut main, mut tracker) = (None, SnapshotTracker::new(self, &flink, &job));
         let halt = match self.submit_or_adopt(&flink, &mut job, &mut observer, &mut main, progress).await {
             Ok(()) => {
                 progress.main_started = true;
@@ -54,6 +58,8 @@ impl JobMaster {
                 let halt = tokio::select! {
                     halt = self.until_stop_reason(&job, true) => halt,
                     end = self.follow(&flink, &job, &mut observer, &mut main) => end,
+                    never = Box::pin(tracker.track()) => match never {},
+                    never = self.cancel_earlier_siblings(&flink, &job) => match never {},
                 };
                 self.host.metrics.running.dec();
                 halt
@@ -64,7 +70,8 @@ impl JobMaster {
         if let Some(Main::Program(mut attempt)) = main {
             self.stop(&mut attempt, &halt).await;
         }
-        self.cancel_on_cluster(&flink, &mut observer, halt, stops_main).await
+        let halt = self.cancel_on_cluster(&flink, &mut observer, halt, stops_main).await;
+        Box::pin(tracker.finish(halt)).await
     }
 
     /// Monitors a job that the cluster has, and its main() if that is still running, until both have ended.

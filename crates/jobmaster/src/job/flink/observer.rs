@@ -34,16 +34,21 @@ pub(super) struct ClusterObserver<'a> {
     polls: watch::Receiver<Option<JobsPoll>>,
     /// When a request to the cluster last failed.
     pub last_outage: Option<Instant>,
+    /// Whether the next observation hurries its poll.
+    pub is_urgent: bool,
 }
 
 impl<'a> ClusterObserver<'a> {
     pub fn new(master: &'a JobMaster, flink: &'a Flink) -> Self {
-        Self { master, flink, polls: flink.polls(), last_outage: None }
+        Self { master, flink, polls: flink.polls(), last_outage: None, is_urgent: false }
     }
 
     /// The job in the first successful poll that starts after this call. Flink's list can omit a live job.
     pub async fn listed(&mut self) -> Observation {
         let since = Instant::now();
+        if std::mem::take(&mut self.is_urgent) {
+            self.flink.hurry();
+        }
         loop {
             let poll = self.polls.borrow_and_update().clone();
             if let Some(poll) = poll.filter(|poll| poll.began >= since) {

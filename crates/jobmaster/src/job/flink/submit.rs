@@ -165,11 +165,28 @@ impl JobMaster {
     ) -> Result<Begin<'a>, StopReason> {
         self.until_may_start(job).await;
         // Flink logs an error for the status of an unknown job, so it is only requested if the job can be there.
-        let seen = if job.main_starts() == 0 { observer.listed().await } else { observer.confirmed().await };
+        let member = job.membership();
+        let is_foreign = member.as_ref().is_some_and(|member| member.adopted);
+        // No job of the deployment is processing now.
+        observer.is_urgent = member.is_some();
+        let seen = if job.main_starts() == 0 && !is_foreign {
+            observer.listed().await
+        } else {
+            observer.confirmed().await
+        };
         // A job that ran there and is missing may still be recovered, so it is adopted too.
         if seen.state.is_some() || job.is_created() {
             self.count(job, |view| adopt(view, &self.id, self.epoch, now_ms())).await?;
             return Ok(Begin::Adopted);
+        }
+        if is_foreign {
+            return Err(StopReason::failed(
+                failure("NO_JOB", "the Flink cluster does not have the job to adopt"),
+                false,
+            ));
+        }
+        if let Some(member) = &member {
+            self.until_alone(flink, member, observer).await;
         }
         observer.report(None).await;
         self.use_packages(job, job.attempt + 1, progress).await?;

@@ -6,9 +6,11 @@ use std::time::Duration;
 use clap::Args;
 use meta_client::Kv as _;
 use records::{
-    Scope, View, carry_out, frozen,
+    Scope, View, carry_out,
+    deployments::mark_restored,
+    frozen,
     jobs::{Cancel, job as job_view},
-    keys::{FrozenKey, JobKey, RunKey, UnitKey},
+    keys::{DeploymentKey, FrozenKey, JobKey, RunKey, UnitKey},
     record::{Job, Phase, UnitState},
     tokens,
 };
@@ -24,7 +26,8 @@ const ABOUT: &str = "\
 A run that was accepted after the snapshot is unknown to the restored cluster, so submitting it again starts it again.
 A run in the snapshot may have ended since. --resume restarts its job as after a node failure, subject to its restart
 strategy. A job with restart strategy none fails, also if it was still queued, because its main() may have run since.
-A token that was revoked after the snapshot is valid again.";
+A token that was revoked after the snapshot is valid again.
+A stateful deployment goes on only if its job is still running. Otherwise it waits for you to name its state.";
 
 /// The flags of `cluster unfreeze`.
 #[derive(Debug, Args)]
@@ -81,6 +84,7 @@ impl Unfreeze {
             reason += "; its main() may have run since, and restart-strategy none starts it at most once";
         }
         self.fail(&kv, &view, &reason).await?;
+        mark_deployments(&kv).await.map_err(|failure| Failure::of_plan(failure, "cluster status"))?;
         let written = carry_out(&kv, &Scope::default().and_all::<FrozenKey>(), frozen::unfreeze).await;
         written.map_err(|failure| Failure::of_plan(failure, "cluster status"))?;
         done(globals, &found, "the cluster is unfrozen: dispatchers and JobMaster processes can register")
@@ -110,6 +114,15 @@ impl Unfreeze {
         }
         Ok(())
     }
+}
+
+/// Keeps each deployment from starting a job on the restored state, which may be older than its last savepoint.
+async fn mark_deployments(kv: &meta_client::EtcdKv) -> Result<(), records::Failure> {
+    let (view, now_ms) = (View::load(kv, Scope::default().and_all::<DeploymentKey>()).await?, show::now_ms());
+    for key in view.keys::<DeploymentKey>()? {
+        carry_out(kv, &Scope::default().and_key(&key), |view| mark_restored(view, &key, now_ms)).await?;
+    }
+    Ok(())
 }
 
 async fn warn_of_tokens(globals: &Globals) {

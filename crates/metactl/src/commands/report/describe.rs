@@ -5,7 +5,7 @@ use std::io;
 use records::{
     JobId, TriggerId,
     history::{AttemptOutcome, AttemptSummary, Event, EventKind, Timeline},
-    record::JobState,
+    record::{JobState, Snapshots},
 };
 use serde_json::json;
 
@@ -28,6 +28,7 @@ pub async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) -> Comman
     let (trigger, report) = globals.client().job_with_run(id, name).await?;
     let submission = Submission::of(&report, globals.reads_through_dispatchers);
     let failed = LastFailure::of(&report);
+    let snapshots = report.job.as_ref().map(|job| job.job.snapshots()).filter(|it| it.latest().is_some());
     if globals.json() {
         let failure = match &failed {
             Some(failed) => {
@@ -39,7 +40,8 @@ pub async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) -> Comman
         };
         show::json_line(&json!({
             "trigger": trigger, "job": id, "verdict": report.verdict(), "submission": submission,
-            "history": report.timeline, "lastFailure": failure,
+            "history": report.timeline,
+            "snapshots": snapshots, "lastFailure": failure,
         }))?;
         return Ok(OK);
     }
@@ -51,6 +53,7 @@ pub async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) -> Comman
         report.verdict().print()?;
         show::line("")?;
         submission.print(&trigger, &report)?;
+        snapshots.iter().try_for_each(print_snapshots)?;
         if let Some(timeline) = &report.timeline {
             print_attempts(&timeline.attempts)?;
             print_events(timeline)?;
@@ -62,6 +65,17 @@ pub async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) -> Comman
 
 fn heading(title: &str, rest: &str) -> io::Result<()> {
     show::toned_line("\n", Some(Tone::Strong), title, show::one_line(rest))
+}
+
+/// Prints lines, because a table would shorten the paths.
+fn print_snapshots(snapshots: &Snapshots) -> io::Result<()> {
+    heading("State", if snapshots.stopped { " (the job was stopped with the last savepoint)" } else { "" })?;
+    let checkpoint = snapshots.checkpoint.iter().map(|it| ("checkpoint", it));
+    for (kind, it) in checkpoint.chain(snapshots.savepoints.iter().map(|it| ("savepoint ", it))) {
+        let path = it.path.as_deref().unwrap_or("(not retained)");
+        show::line(format_args!("{kind}  {}  {path}", show::time(it.completed_at)))?;
+    }
+    Ok(())
 }
 
 fn print_attempts(attempts: &[AttemptSummary]) -> io::Result<()> {

@@ -4,6 +4,7 @@ mod arguments;
 mod list;
 mod options;
 mod progress;
+mod savepoint;
 mod settings;
 mod submit;
 mod wait;
@@ -95,6 +96,10 @@ pub enum Run {
         #[arg(long)]
         force: bool,
     },
+    /// Take a savepoint of the run's Flink job, and print its path.
+    Savepoint(savepoint::Savepoint),
+    /// Stop the run's Flink job with a savepoint, and print its path.
+    Stop(savepoint::Savepoint),
     /// Delete a run, and cancel it if it is in progress. Its trigger id cannot be reused.
     Delete {
         /// Trigger id of the run, or the id of its job or a unique prefix of that.
@@ -114,6 +119,8 @@ impl Run {
         let client = globals.client();
         match self {
             Self::Submit(submit) => submit.run(globals).await,
+            Self::Savepoint(savepoint) => savepoint.run(globals, false).await,
+            Self::Stop(savepoint) => savepoint.run(globals, true).await,
             Self::List(list) => list.run(globals).await,
             Self::Status { trigger } => status(globals, &trigger.run(client).await?).await,
             Self::Describe { trigger } => {

@@ -4,11 +4,10 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use process_kit::ConfigError;
-use yaml_rust2::scanner::ScanError;
+use process_kit::yaml::{Documents, Node, Pair, ScanError};
 
 use super::flags::{Flag, ValueKind, find, nearest, value};
 use super::settings::{Settings, Source};
-use super::yaml::{Documents, Node, Pair};
 
 /// The keys whose values are mappings of further keys.
 const SECTIONS: [&str; 7] = [

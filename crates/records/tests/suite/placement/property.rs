@@ -125,7 +125,8 @@ fn run(case: &Case) {
             small.push(job.submit(&mut site));
             all.insert(small[small.len() - 1].clone(), job);
         }
-        running.extract_if(.., |_, ends| *ends <= tick).for_each(|(id, _)| site.finish(&id));
+        running.iter().filter(|(_, ends)| **ends <= tick).for_each(|(id, _)| site.finish(id));
+        running.retain(|_, ends| *ends > tick);
         if tick == case.restart_at {
             start(&mut site, 0);
             running.retain(|id, _| site.owner(id).is_some());

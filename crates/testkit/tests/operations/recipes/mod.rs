@@ -173,7 +173,7 @@ fn flink() {
     site.ok_on("r1", &install);
     site.ok(&format!("{install}; cp {jar} prices.jar"));
     site.follow("jobs/flink.md#run-and-upgrade-a-job");
-    site.ok("metactl job cancel $(metactl run status prices-2 | sed -n 's/^job: //p')");
+    site.ok("metactl deployment delete prices --force");
     site.soon("metactl job list | grep CANCELED");
 }
 

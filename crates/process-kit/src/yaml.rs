@@ -1,11 +1,12 @@
 //! Parses YAML into a tree that keeps the line of each key. Anchors, merge keys and repeated keys resolve as in etcd.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 use std::str::Chars;
 
 use yaml_rust2::parser::{Event, Parser};
-use yaml_rust2::scanner::{Marker, ScanError, TScalarStyle};
+pub use yaml_rust2::scanner::ScanError;
+use yaml_rust2::scanner::{Marker, TScalarStyle};
 
 /// Maximum nesting of mappings and lists. etcd's keys have four levels.
 const MAX_DEPTH: usize = 32;
@@ -37,12 +38,18 @@ pub struct Pair {
 pub struct Documents<'a> {
     parser: Parser<Chars<'a>>,
     anchors: HashMap<usize, Rc<Node>>,
+    rejects_repeats: bool,
 }
 
 impl<'a> Documents<'a> {
     /// Starts at the first document of `text`.
     pub fn new(text: &'a str) -> Self {
-        Self { parser: Parser::new_from_str(text), anchors: HashMap::new() }
+        Self { parser: Parser::new_from_str(text), anchors: HashMap::new(), rejects_repeats: false }
+    }
+
+    /// Like [`Self::new`], but a key that a mapping has twice is an error.
+    pub fn strict(text: &'a str) -> Self {
+        Self { rejects_repeats: true, ..Self::new(text) }
     }
 
     /// Returns the next document's entries, or `None` after the last.
@@ -98,7 +105,7 @@ impl<'a> Documents<'a> {
 
     /// A later entry replaces an earlier one, even if it comes from a merge key. Of merged mappings, the first wins.
     fn mapping(&mut self, depth: usize) -> Result<Vec<Pair>, ScanError> {
-        let mut pairs: Vec<Pair> = Vec::new();
+        let (mut pairs, mut stated): (Vec<Pair>, _) = (Vec::new(), HashSet::new());
         let mut set = |pair: Pair| {
             pairs.retain(|earlier| earlier.key != pair.key);
             pairs.push(pair);
@@ -111,7 +118,10 @@ impl<'a> Documents<'a> {
             let Node::Scalar(key) = &*self.node(event, mark, depth)? else {
                 return Err(ScanError::new(mark, "a key must be a scalar"));
             };
-            let key = process_kit::text::trim(key).to_owned();
+            let key = crate::text::trim(key).to_owned();
+            if self.rejects_repeats && !stated.insert(key.clone()) {
+                return Err(ScanError::new(mark, &format!("the key {key} is repeated")));
+            }
             let (event, value_mark) = self.parser.next_token()?;
             let value = self.node(event, value_mark, depth)?;
             if key != "<<" {

@@ -1,0 +1,92 @@
+//! Suspends, resumes, restarts, rolls back and deletes a deployment, and takes its savepoints.
+
+use axum::extract::{Path, Request, State};
+use axum::response::Response;
+use cluster_member::now_ms;
+use flink_rest::query::Query;
+use records::deployments::{Change, Changed, check_name};
+use records::jobs::{TakeSavepoint, request_savepoint};
+use records::keys::JobKey;
+use records::{Rejection, Scope};
+use rest_model::ErrorResponse;
+
+use super::request::{START, StartParameters, change_request, commit, respond_with};
+use crate::error::ApiError;
+use crate::params::{above_zero, actor_of, flag_of, parameters_of};
+use crate::services::deployments::{no_deployment, read};
+use crate::state::AppState;
+
+/// Suspends, resumes, restarts or rolls back a deployment, or takes a savepoint of its job.
+///
+/// The response comes once the request is stored. `resume`, `restart` and `rollback` can name other state to start from.
+#[utoipa::path(post, path = "/deployments/{name}/{action}", tag = "deployments", operation_id = "deployment_action",
+    params(("name" = String, Path, description = "The deployment's name"),
+        ("action" = String, Path, description = "`suspend`, `resume`, `restart`, `rollback` or `savepoint`"),
+        ("to" = Option<u32>, Query, description = "For `rollback`, the generation whose run to return to. The default is the last healthy one with another run"),
+        StartParameters),
+    responses((status = 200, description = "The request is stored", body = Changed),
+        (status = 404, description = "There is no such deployment, action or generation", body = ErrorResponse),
+        (status = 409, description = "The deployment's state does not allow it", body = ErrorResponse)))]
+pub(crate) async fn act(
+    State(app): State<AppState>,
+    Path((name, action)): Path<(String, String)>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let (query, change) = match action.as_str() {
+        "savepoint" => return savepoint(&app, &name, &parameters_of(&request, &START[..1])?).await,
+        "suspend" => (parameters_of(&request, &START[..1])?, Change::Suspend),
+        "resume" => (parameters_of(&request, &START)?, Change::Resume),
+        "restart" => (parameters_of(&request, &START)?, Change::Restart),
+        "rollback" => {
+            let query = parameters_of(&request, &[&START[..], &["to"]].concat())?;
+            let change = Change::Rollback(above_zero(&query, "to")?);
+            (query, change)
+        }
+        _ => {
+            return Err(Rejection::not_found(
+                "the actions are suspend, resume, restart, rollback and savepoint",
+            )
+            .into());
+        }
+    };
+    if !matches!(change, Change::Suspend) {
+        app.check_submit_enabled()?;
+    }
+    check_name(&name)?;
+    let request = change_request(&app, name, change, &query, actor_of(&request)).await?;
+    Ok(respond_with(commit(&app, &request, None).await?))
+}
+
+async fn savepoint(app: &AppState, name: &str, query: &Query) -> Result<Response, ApiError> {
+    let record = read(app, name).await?.ok_or_else(|| no_deployment(name))?;
+    let job = record.job().ok_or_else(|| Rejection::wrong_state(format!("deployment {name} has no job")))?;
+    let id = query.get("request-id").map_or_else(|| format!("{:016x}", rand::random::<u64>()), Into::into);
+    let mut request = TakeSavepoint::new(job.clone(), id, now_ms());
+    request.dir.clone_from(&record.policy.savepoint_dir);
+    let (scope, status_route) =
+        (Scope::default().and_key(&JobKey::new(job)), format!("GET /jobs/{job}/snapshots"));
+    app.commit(&scope, &status_route, |view| request_savepoint(view, &request)).await?;
+    let mut changed = Changed::default();
+    (changed.generation, changed.starts_from) = (record.desired, record.describe_start());
+    Ok(respond_with(changed))
+}
+
+/// Deletes a deployment once its job has stopped as for an upgrade.
+///
+/// Its savepoints and the records of its runs stay. If the savepoint keeps failing, the deployment stays too.
+#[utoipa::path(delete, path = "/deployments/{name}", tag = "deployments", operation_id = "deployment_delete",
+    params(("name" = String, Path, description = "The deployment's name"),
+        ("force" = Option<bool>, Query, description = "Cancel the job without a savepoint. This also deletes a damaged record")),
+    responses((status = 200, description = "The request is stored", body = Changed),
+        (status = 404, description = "There is no such deployment", body = ErrorResponse)))]
+pub(crate) async fn delete(
+    State(app): State<AppState>,
+    Path(name): Path<String>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let query = parameters_of(&request, &["force"])?;
+    check_name(&name)?;
+    let change = if flag_of(&query, "force")? { Change::ForceDelete } else { Change::Delete };
+    let request = change_request(&app, name, change, &query, actor_of(&request)).await?;
+    Ok(respond_with(commit(&app, &request, None).await?))
+}

@@ -1,0 +1,6 @@
+//! Handles `/deployments`.
+
+pub(crate) mod actions;
+pub(crate) mod apply;
+mod request;
+pub(crate) mod status;

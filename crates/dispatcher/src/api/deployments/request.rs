@@ -1,0 +1,81 @@
+//! Parses the query that the changing routes of a deployment share, and commits a change.
+
+use axum::response::Response;
+use cluster_member::now_ms;
+use flink_rest::query::Query;
+use flink_rest::respond;
+use records::deployments::{Change, ChangeRequest, Changed, change, change_scope};
+use records::ownership::{Actor, is_job_recorded, job_scope};
+use records::record::{Deployment, StartFrom};
+use records::{JobId, Rejection};
+use utoipa::IntoParams;
+
+use crate::error::{ApiError, bad_request, not_owner};
+use crate::params::flag_of;
+use crate::services::deployments::mask;
+use crate::state::AppState;
+
+/// The query parameters of a request that can create a generation.
+pub(super) const START: [&str; 4] = ["request-id", "from-savepoint", "without-state", "adopt"];
+
+/// The same for the OpenAPI document.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query, rename_all = "kebab-case")]
+#[expect(dead_code, reason = "only describes the request")]
+pub(super) struct StartParameters {
+    /// An idempotency key of 1 to 64 visible ASCII characters. A retry with it creates no second generation or savepoint
+    request_id: Option<String>,
+    /// Start from this savepoint or retained checkpoint, and not from the deployment's own state
+    from_savepoint: Option<String>,
+    /// Start with empty state
+    without_state: Option<bool>,
+    /// Take over the Flink job with this id, which keeps running
+    adopt: Option<String>,
+}
+
+pub(super) async fn change_request(
+    app: &AppState,
+    name: String,
+    change: Change,
+    query: &Query,
+    actor: Actor,
+) -> Result<ChangeRequest, ApiError> {
+    let adopted = query.get("adopt").map(str::parse::<JobId>).transpose()?;
+    if let Some(job) = adopted.as_ref().filter(|_| actor.is_restricted()) {
+        let view = app.fresh(job_scope(job)).await?;
+        actor.check_job(&view, job).map_err(not_owner)?;
+        if !is_job_recorded(&view, job)? {
+            let text =
+                format!("job {job} is unknown or has no recorded owner: adopting it requires the role admin");
+            return Err(not_owner(Rejection::wrong_state(text)));
+        }
+    }
+    let savepoint = query.get("from-savepoint").map(|path| StartFrom::Savepoint(path.into()));
+    let empty = flag_of(query, "without-state")?.then_some(StartFrom::Empty);
+    let mut starts = savepoint.into_iter().chain(empty).chain(adopted.map(StartFrom::Adopt));
+    let mut request = ChangeRequest::new(name, change, actor, rand::random(), now_ms());
+    // With an id, the planner recognizes its own write after a lost response.
+    request.id = Some(query.get("request-id").map_or_else(|| format!("{:016x}", request.dice), Into::into));
+    request.start = starts.next();
+    match starts.next() {
+        None => Ok(request),
+        Some(_) => Err(bad_request("from-savepoint, without-state and adopt exclude each other").into()),
+    }
+}
+
+/// Stores a change. `known` is the deployment's record as it was just read.
+pub(super) async fn commit(
+    app: &AppState,
+    request: &ChangeRequest,
+    known: Option<&Deployment>,
+) -> Result<Changed, ApiError> {
+    let status_route = format!("GET /deployments/{}", request.name);
+    app.commit(&change_scope(request, known), &status_route, |view| change(view, request)).await
+}
+
+pub(super) fn respond_with(mut changed: Changed) -> Response {
+    for difference in &mut changed.differences {
+        difference.old.iter_mut().chain(&mut difference.new).for_each(|value| mask(&difference.field, value));
+    }
+    respond::ok(&changed)
+}

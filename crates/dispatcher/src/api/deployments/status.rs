@@ -1,0 +1,38 @@
+//! Lists and describes deployments.
+
+use axum::extract::{Path, Request, State};
+use axum::response::Response;
+use flink_rest::respond;
+use rest_model::{DeploymentDetails, Deployments, ErrorResponse};
+
+use crate::error::ApiError;
+use crate::params::{actor_of, parameters_of};
+use crate::services::deployments;
+use crate::state::AppState;
+
+/// Lists the deployments.
+#[utoipa::path(get, path = "/deployments", tag = "deployments", operation_id = "deployment_list",
+    responses((status = 200, description = "The deployments", body = Deployments)))]
+pub(crate) async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    parameters_of(&request, &[])?;
+    Ok(respond::ok(&deployments::list(&app).await?))
+}
+
+/// Describes a deployment with its generations and savepoints.
+#[utoipa::path(get, path = "/deployments/{name}", tag = "deployments", operation_id = "deployment_describe",
+    params(("name" = String, Path, description = "The deployment's name")),
+    responses((status = 200, description = "The deployment", body = DeploymentDetails),
+        (status = 404, description = "There is no such deployment", body = ErrorResponse)))]
+pub(crate) async fn describe(
+    State(app): State<AppState>,
+    Path(name): Path<String>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    parameters_of(&request, &[])?;
+    let actor = actor_of(&request);
+    let may_see_run = |owner: Option<&str>| match actor.name() {
+        Some(user) => !actor.is_restricted() || owner == Some(user),
+        None => app.options.web_submit,
+    };
+    Ok(respond::ok(&deployments::details(&app, &name, may_see_run).await?))
+}

@@ -1,0 +1,97 @@
+//! Takes the next step of each deployment. Every dispatcher runs it; transaction preconditions let one of them succeed.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use cluster_member::now_ms;
+use cluster_member::reconciler::{Reconciler, skip_unreadable};
+use meta_types::Revision;
+use process_kit::RoundReport;
+use records::deployments::{Tick, reconcile, reconcile_scope};
+use records::keys::{DeploymentKey, JobKey};
+use records::record::Deployment;
+use records::{Class, Failure, Parsed, View, mod_revision};
+
+use crate::error::ApiError;
+use crate::limits::RECONCILE_EVERY;
+use crate::reconcilers::deferred::MIN_PAUSE;
+use crate::reconcilers::runner::skip_record;
+use crate::state::AppState;
+
+/// Moves every deployment towards its desired generation.
+pub(crate) struct DeploymentReconciler {
+    app: AppState,
+    deployments: Parsed<DeploymentKey>,
+    /// For each deployment, the revisions of its record and its job at its last step, and when the next one is due.
+    planned: HashMap<DeploymentKey, ([Revision; 2], Option<u64>)>,
+}
+
+impl DeploymentReconciler {
+    pub fn new(app: AppState) -> Self {
+        Self { app, deployments: Parsed::default(), planned: HashMap::new() }
+    }
+
+    /// Returns when the next step is due.
+    async fn step(
+        &self,
+        view: &View,
+        key: &DeploymentKey,
+        record: &Deployment,
+        report: &mut RoundReport,
+    ) -> Result<Option<u64>, ApiError> {
+        let session = self.app.session()?;
+        let tick = Tick::new(session.me, session.lease, now_ms());
+        // Most steps write nothing. The cache lacks ended jobs and new runs, so the others need a read.
+        if let Ok(plan) = reconcile(view, key, &tick)
+            && plan.is_empty()
+        {
+            return Ok(plan.answer(view.revision()));
+        }
+        match self.app.carry(&reconcile_scope(key, record)?, |view| reconcile(view, key, &tick)).await {
+            Ok(done) => {
+                report.add("steps", u64::from(done.wrote));
+                Ok(done.answer)
+            }
+            // Another dispatcher has taken the step, and the record now needs another scope.
+            Err(Failure::Refused(rejection)) if rejection.class == Class::Internal => {
+                Ok(Some(tick.now_ms + 1_000))
+            }
+            Err(Failure::Refused(rejection)) => Err(rejection.into()),
+            Err(Failure::Contended) => Ok(Some(tick.now_ms)),
+            Err(Failure::Store(error)) => Err(error.into()),
+        }
+    }
+}
+
+impl Reconciler for DeploymentReconciler {
+    const NAME: &'static str = "deployments";
+    type Error = ApiError;
+
+    fn next_due(&self) -> Duration {
+        let due_ms = self.planned.values().filter_map(|(_, due_ms)| *due_ms).min();
+        due_ms.map_or(RECONCILE_EVERY, |at| Duration::from_millis(at.saturating_sub(now_ms())).max(MIN_PAUSE))
+    }
+
+    async fn round(&mut self, view: &View, report: &mut RoundReport) -> Result<(), ApiError> {
+        for key in self.deployments.update(view) {
+            self.planned.remove(&key);
+        }
+        skip_unreadable(report, &self.deployments);
+        for (key, record) in self.deployments.iter() {
+            let revisions =
+                [record.mod_revision, record.job().map_or(0, |job| mod_revision(view, &JobKey::new(job)))];
+            let is_settled = |(known, due_ms): &([Revision; 2], Option<u64>)| {
+                *known == revisions && due_ms.is_none_or(|at| now_ms() < at)
+            };
+            if self.planned.get(key).is_some_and(is_settled) {
+                continue;
+            }
+            self.planned.remove(key);
+            match self.step(view, key, record, report).await {
+                Ok(due_ms) => drop(self.planned.insert(key.clone(), (revisions, due_ms))),
+                Err(error) => skip_record(report, key, error)?,
+            }
+        }
+        Ok(())
+    }
+}

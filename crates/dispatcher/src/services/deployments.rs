@@ -1,0 +1,71 @@
+//! Reads deployments for the REST API and the console.
+
+use flink_rest::sensitive;
+use records::deployments::{check_name, run_fields};
+use records::keys::{DeploymentKey, JobKey};
+use records::record::{Deployment, Job, display_wait_reason};
+use records::{Rejection, Scope, View};
+use rest_model::{DeploymentDetails, DeploymentRow, Deployments};
+
+use crate::error::ApiError;
+use crate::state::AppState;
+
+pub(crate) fn no_deployment(name: &str) -> ApiError {
+    Rejection::not_found(format!("there is no deployment {name}")).into()
+}
+
+/// Reads a deployment's record, linearizably.
+pub(crate) async fn read(app: &AppState, name: &str) -> Result<Option<Deployment>, ApiError> {
+    check_name(name)?;
+    let key = DeploymentKey { name: name.into() };
+    Ok(app.fresh(Scope::default().and_key(&key)).await?.get(&key)?.map(|stored| stored.value))
+}
+
+/// Returns a deployment's live job as the watch cache has it.
+fn cached_job(cache: &View, record: &Deployment) -> Option<Job> {
+    Some(cache.readable(&JobKey::new(record.job()?)).ok()??.value)
+}
+
+fn row(name: &str, record: &Deployment, job: Option<&Job>) -> DeploymentRow {
+    DeploymentRow::new(name, record, job.and_then(|job| job.waiting.as_deref()).map(display_wait_reason))
+}
+
+pub(crate) async fn list(app: &AppState) -> Result<Deployments, ApiError> {
+    let view = app.fresh(Scope::default().and_all::<DeploymentKey>()).await?;
+    let (cache, mut list) = (app.mirror.views().borrow().clone(), Deployments::default());
+    for key in view.keys::<DeploymentKey>()? {
+        match view.readable(&key)? {
+            Some(record) => {
+                list.deployments.push(row(&key.name, &record, cached_job(&cache, &record).as_ref()))
+            }
+            None => list.unreadable.push(key.name),
+        }
+    }
+    Ok(list)
+}
+
+/// Describes a deployment. `may_see_run` gets its owner, because a run's arguments may hold credentials.
+pub(crate) async fn details(
+    app: &AppState,
+    name: &str,
+    may_see_run: impl Fn(Option<&str>) -> bool,
+) -> Result<DeploymentDetails, ApiError> {
+    let record = read(app, name).await?.ok_or_else(|| no_deployment(name))?;
+    let job = cached_job(&app.mirror.views().borrow(), &record);
+    let mut details = DeploymentDetails::new(row(name, &record, job.as_ref()), &record);
+    details.checkpoint = job.and_then(|job| job.snapshots().checkpoint);
+    if let Some(desired) =
+        record.generation(record.desired).filter(|_| may_see_run(details.row.created_by.as_deref()))
+    {
+        details.run = run_fields(&desired.run);
+        details.run.iter_mut().for_each(|(field, value)| mask(field, value));
+    }
+    Ok(details)
+}
+
+/// Hides the value of a configuration key that looks like a credential.
+pub(crate) fn mask(field: &str, value: &mut String) {
+    if let Some(key) = field.strip_prefix("run.config.") {
+        *value = sensitive::shown(key, value).to_owned();
+    }
+}

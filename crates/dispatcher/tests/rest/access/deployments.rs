@@ -1,0 +1,66 @@
+//! Tests what the routes of deployments reject, and what they show to whom.
+
+use serde_json::{Value, json};
+
+use super::secured::{Secured, assert_response};
+
+#[tokio::test]
+async fn an_invalid_deployment_gets_400_and_stores_nothing() {
+    let site = Secured::start().await;
+    let jar = site.upload("alice").await;
+    let flink = |key: &str| json!({ "flinkConfiguration": { key: "x" } });
+    for (query, mut body, run, cause) in [
+        ("", json!({ "upgrade-mod": "stateless" }), json!({}), "did you mean"),
+        ("", json!({ "upgrade-mode": "fast" }), json!({}), "upgrade-mode: unknown variant"),
+        ("", json!({ "savepoint-keep": 0 }), json!({}), "1 to 40"),
+        ("", json!({ "savepoint-dir": "a\nb" }), json!({}), "on one line"),
+        ("", json!({}), json!({ "triggerId": "t" }), "triggerId"),
+        ("", json!({}), json!({ "jobId": "1".repeat(32) }), "adopt"),
+        ("", json!({}), json!({ "restoreMode": "CLAIM" }), "NO_CLAIM"),
+        ("", json!({}), flink("execution.savepoint.path"), "chooses the state"),
+        ("", json!({}), json!({ "programArgsList": ["x".repeat(20_000)] }), "the limit is 16384"),
+        ("?from-savepoint=", json!({}), json!({}), "expected a path"),
+        ("?from-savepoint=a&without-state", json!({}), json!({}), "exclude each other"),
+    ] {
+        body["run"] = run;
+        body["run"]["jarId"] = Value::from(jar.clone());
+        assert_response(
+            &site.send_json("alice", &format!("PUT /deployments/a{query}"), &body).await,
+            400,
+            cause,
+        );
+    }
+    let valid = json!({ "run": { "jarId": jar } });
+    assert_response(&site.send_json("alice", "PUT /deployments/a?dry-run", &valid).await, 200, "");
+    let foreign = format!("PUT /deployments/a?adopt={}", "2".repeat(32));
+    assert_response(&site.send_json("alice", &foreign, &valid).await, 403, "requires the role admin");
+    assert_eq!(site.call("viewer", "GET /deployments").await.json["deployments"], json!([]));
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn only_the_owner_sees_the_run_and_a_retry_creates_one_generation() {
+    let site = Secured::start().await;
+    let configuration = json!({ "engine": "process", "db.password": "hunter" });
+    let run = json!({ "jarId": site.upload("alice").await, "programArgsList": ["sesame"], "parallelism": 99, "flinkConfiguration": configuration });
+    let applied = site.send_json("alice", "PUT /deployments/a", &json!({ "run": run })).await;
+    assert!(applied.text.contains("sesame") && !applied.text.contains("hunter"), "{}", applied.text);
+    for (user, sees) in [("viewer", false), ("bob", false), ("alice", true), ("admin", true)] {
+        for route in ["GET /deployments/a", "GET /ui/deployments/a"] {
+            let response = site.call(user, route).await;
+            assert_eq!(
+                (response.status == 200, response.text.contains("sesame")),
+                (true, sees),
+                "{user} {route}"
+            );
+            assert!(!response.text.contains("hunter"));
+        }
+    }
+    for _ in 0..2 {
+        assert_eq!(
+            site.call("alice", "POST /deployments/a/restart?request-id=r").await.json["generation"],
+            2
+        );
+    }
+    site.stop().await;
+}

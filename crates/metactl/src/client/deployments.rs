@@ -1,0 +1,97 @@
+//! Applies, reads and changes deployments, and requests savepoints. Every call goes to a dispatcher.
+
+use std::{ops::ControlFlow, path::Path};
+
+use records::{
+    JobId, Scope, View,
+    deployments::Changed,
+    keys::{JobKey, encode_value},
+    record::Capability,
+};
+use reqwest::{Method, RequestBuilder};
+use rest_model::{DeploymentDetails, DeploymentRequest, Deployments};
+use serde::de::DeserializeOwned;
+
+use super::{Client, Dispatchers, find_job, rest::parse};
+use crate::exit::Failure;
+
+/// Query parameters. Those without a value are not sent.
+pub type Parameters<'a> = [(&'a str, Option<String>)];
+
+fn with_query(path: &str, parameters: &Parameters<'_>) -> String {
+    let pairs = parameters
+        .iter()
+        .filter_map(|(name, value)| Some(format!("{name}={}", encode_value(value.as_ref()?))));
+    format!("{path}?{}", pairs.collect::<Vec<_>>().join("&")).trim_end_matches('?').to_owned()
+}
+
+impl Client<'_> {
+    async fn deploying_dispatchers(self) -> Result<Dispatchers, Failure> {
+        self.upgraded_dispatchers(Capability::DEPLOYMENTS, "deployments and savepoints").await
+    }
+
+    /// Sends a request without a body. It is retried on other dispatchers, so a POST needs a request id.
+    async fn ask<T: DeserializeOwned>(self, method: Method, path: &str) -> Result<T, Failure> {
+        let with_timeout = async |request: RequestBuilder| Ok(request.timeout(self.timeout()));
+        parse(self.deploying_dispatchers().await?.call(method, path, true, with_timeout).await?).await
+    }
+
+    pub async fn deployments(self) -> Result<Deployments, Failure> {
+        self.ask(Method::GET, "/deployments").await
+    }
+
+    /// Reads the deployment with a valid name.
+    pub async fn deployment(self, name: &str) -> Result<DeploymentDetails, Failure> {
+        self.ask(Method::GET, &format!("/deployments/{name}")).await
+    }
+
+    /// Creates or changes a deployment, with a local `jar` unless the request names one.
+    pub async fn apply_deployment(
+        self,
+        name: &str,
+        request: &DeploymentRequest,
+        jar: Option<&Path>,
+        query: &Parameters<'_>,
+    ) -> Result<Changed, Failure> {
+        let (dispatchers, path) =
+            (self.deploying_dispatchers().await?, with_query(&format!("/deployments/{name}"), query));
+        parse(self.send_with_jar(&dispatchers, Method::PUT, &path, request, jar).await?).await
+    }
+
+    pub async fn act_on_deployment(
+        self,
+        name: &str,
+        action: &str,
+        query: &Parameters<'_>,
+    ) -> Result<Changed, Failure> {
+        self.ask(Method::POST, &with_query(&format!("/deployments/{name}/{action}"), query)).await
+    }
+
+    pub async fn delete_deployment(self, name: &str, force: bool) -> Result<Changed, Failure> {
+        self.ask(Method::DELETE, &format!("/deployments/{name}?force={force}")).await
+    }
+
+    /// Stores the request for a savepoint of a job.
+    pub async fn request_savepoint(self, job: &JobId, query: &Parameters<'_>) -> Result<(), Failure> {
+        self.ask::<serde::de::IgnoredAny>(Method::POST, &with_query(&format!("/jobs/{job}/snapshots"), query))
+            .await
+            .map(drop)
+    }
+
+    /// Waits for the result of the savepoint request with this id, and returns the savepoint's path.
+    pub async fn await_savepoint(self, job: &JobId, id: &str) -> Result<String, Failure> {
+        let check = |view: &View| {
+            let record = find_job(view, job)?;
+            let request = record.snapshots().requests.into_iter().find(|it| it.id.as_deref() == Some(id));
+            let reason = match request.map(|it| (it.savepoint, it.error)) {
+                Some((Some(path), _)) => return Ok(ControlFlow::Break(path)),
+                Some((_, Some(error))) => error,
+                Some(_) if !record.state.is_terminal() => return Ok(ControlFlow::Continue(())),
+                Some(_) => format!("the job is {} without a result", record.state.as_str()),
+                None => "the job's record no longer has the request".to_owned(),
+            };
+            Err(Failure::failed(format!("failed to take a savepoint of job {job}: {reason}")))
+        };
+        Ok(self.until(&Scope::default().and_key(&JobKey::new(job)), None, check).await?.unwrap_or_default())
+    }
+}

@@ -1,0 +1,216 @@
+//! Implements `metactl deployment`: keeps a job running through upgrades and failures.
+
+mod file;
+mod report;
+mod wait;
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use records::{JobId, deployments::check_name};
+
+use self::{file::DeploymentFile, wait::Wait};
+use super::logs::{self, LogOptions};
+use crate::{
+    cli::Globals,
+    exit::{CommandResult, Failure},
+    show,
+};
+
+const EXAMPLES: &str = "Examples:
+  metactl deployment apply -f prices.yaml --dry-run
+  metactl deployment apply -f prices.yaml --wait
+  metactl deployment describe prices
+  metactl deployment rollback prices --wait
+
+prices.yaml:
+  name: prices
+  run:
+    engine: flink
+    jar: prices.jar
+    args: [--topic, prices]";
+
+/// Keep a job running through upgrades and failures, with its state.
+#[derive(Debug, Subcommand)]
+#[command(after_help = EXAMPLES)]
+pub enum Deployment {
+    /// Create or upgrade a deployment from a YAML file. An equal file changes nothing.
+    Apply {
+        /// The deployment's file, or - for stdin.
+        #[arg(short, long, value_name = "FILE")]
+        file: PathBuf,
+        /// Show the differences and the state that the job would start from, and change nothing.
+        #[arg(long, conflicts_with = "wait")]
+        dry_run: bool,
+        #[command(flatten)]
+        start: Start,
+    },
+    /// List the deployments.
+    List,
+    /// Show a deployment's state, settings, generations and savepoints.
+    Describe(Name),
+    /// Print the output of the deployment's latest job.
+    Logs {
+        #[command(flatten)]
+        name: Name,
+        #[command(flatten)]
+        options: LogOptions,
+    },
+    /// Stop the job as for an upgrade, until the deployment is resumed.
+    Suspend {
+        #[command(flatten)]
+        name: Name,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// Start a suspended deployment, or one whose state is missing.
+    Resume {
+        #[command(flatten)]
+        name: Name,
+        #[command(flatten)]
+        start: Start,
+    },
+    /// Replace the job with an equal one, as in an upgrade.
+    Restart {
+        #[command(flatten)]
+        name: Name,
+        #[command(flatten)]
+        start: Start,
+    },
+    /// Take a savepoint and print its path. The deployment never deletes it.
+    Savepoint(Name),
+    /// Upgrade to the run of an earlier generation, with the current state.
+    Rollback {
+        #[command(flatten)]
+        name: Name,
+        /// Generation to return to [default: the last healthy one with another run]
+        #[arg(long, value_name = "N")]
+        to: Option<u32>,
+        #[command(flatten)]
+        start: Start,
+    },
+    /// Stop the job as for an upgrade, wait for that, and delete the deployment. Its savepoints stay.
+    Delete {
+        #[command(flatten)]
+        name: Name,
+        /// Cancel the job without a savepoint.
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct Name {
+    /// Name of the deployment.
+    #[arg(value_parser = |name: &str| check_name(name).map(|()| name.to_owned()))]
+    name: String,
+}
+
+/// The flags of a command that starts a job.
+#[derive(Debug, Args)]
+pub struct Start {
+    /// Start from this savepoint or retained checkpoint, and not from the deployment's own state.
+    #[arg(long, value_name = "PATH", group = "state")]
+    from_savepoint: Option<String>,
+    /// Start with empty state.
+    #[arg(long, group = "state")]
+    without_state: bool,
+    /// Take over this running Flink job instead of starting one.
+    #[arg(long, value_name = "JOB_ID", group = "state")]
+    adopt: Option<JobId>,
+    #[command(flatten)]
+    wait: Wait,
+}
+
+/// Returns a random request id, which makes the retries of one command safe.
+pub fn request_id() -> String {
+    format!("{:032x}", rand::random::<u128>())
+}
+
+impl Start {
+    /// Returns the query, with one more parameter.
+    fn query(&self, own: (&'static str, Option<String>)) -> [(&'static str, Option<String>); 5] {
+        [
+            ("request-id", Some(request_id())),
+            ("from-savepoint", self.from_savepoint.clone()),
+            ("without-state", self.without_state.then(|| "true".to_owned())),
+            ("adopt", self.adopt.as_ref().map(JobId::to_string)),
+            own,
+        ]
+    }
+
+    async fn act(&self, globals: &Globals, name: &str, action: &str, to: Option<u32>) -> CommandResult {
+        let query = self.query(("to", to.map(|to| to.to_string())));
+        let changed =
+            globals.client().act_on_deployment(name, action, &query).await.map_err(with_check(name))?;
+        report::changed(globals, name, &changed, false)?;
+        self.wait.until_healthy(globals, name, changed.generation).await
+    }
+
+    async fn apply(&self, globals: &Globals, path: &Path, dry_run: bool) -> CommandResult {
+        let (DeploymentFile { name, mut request, jar, class_path }, client) =
+            (DeploymentFile::read(path)?, globals.client());
+        for (text, file) in class_path {
+            let package = match file {
+                Some(file) => client.deploy_file(&file).await?.to_string(),
+                None => text,
+            };
+            request.run.packages.get_or_insert_default().push(package);
+        }
+        let query = self.query(("dry-run", dry_run.then(|| "true".to_owned())));
+        let changed = client
+            .apply_deployment(&name, &request, jar.as_deref(), &query)
+            .await
+            .map_err(with_check(&name))?;
+        report::changed(globals, &name, &changed, dry_run)?;
+        self.wait.until_healthy(globals, &name, changed.generation).await
+    }
+}
+
+fn with_check(name: &str) -> impl Fn(Failure) -> Failure {
+    move |failure| failure.with_check_command(&format!("deployment describe {name}"))
+}
+
+impl Deployment {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
+        let client = globals.client();
+        match self {
+            Self::Apply { file, dry_run, start } => Box::pin(start.apply(globals, &file, dry_run)).await,
+            Self::List => report::list(globals, &client.deployments().await?),
+            Self::Describe(Name { name }) => report::describe(globals, &client.deployment(&name).await?),
+            Self::Logs { name: Name { name }, options } => {
+                let details = client.deployment(&name).await?;
+                let job =
+                    details.row.job.or_else(|| details.generations.into_iter().rev().find_map(|it| it.job));
+                let job =
+                    job.ok_or_else(|| Failure::not_found(format!("deployment {name} has had no job yet")))?;
+                logs::print(globals, &job, &options).await
+            }
+            Self::Suspend { name: Name { name }, wait } => {
+                client.act_on_deployment(&name, "suspend", &[]).await.map_err(with_check(&name))?;
+                show::done(globals, format!("suspending deployment {name}"))?;
+                wait.until_suspended(globals, &name).await
+            }
+            Self::Resume { name, start } => start.act(globals, &name.name, "resume", None).await,
+            Self::Restart { name, start } => start.act(globals, &name.name, "restart", None).await,
+            Self::Rollback { name, to, start } => start.act(globals, &name.name, "rollback", to).await,
+            Self::Savepoint(Name { name }) => {
+                let (job, id) = (client.deployment(&name).await?.row.job, request_id());
+                client
+                    .act_on_deployment(&name, "savepoint", &[("request-id", Some(id.clone()))])
+                    .await
+                    .map_err(with_check(&name))?;
+                let job = job
+                    .ok_or_else(|| with_check(&name)(Failure::unknown("the deployment's job has changed")))?;
+                let path = client.await_savepoint(&job, &id).await?;
+                show::result(globals, &serde_json::json!({ "job": job, "savepoint": path }), &path)
+            }
+            Self::Delete { name: Name { name }, force } => {
+                let before = client.deployment(&name).await.ok();
+                client.delete_deployment(&name, force).await.map_err(with_check(&name))?;
+                wait::until_deleted(globals, &name).await?;
+                report::deleted(globals, &name, before).await
+            }
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! Prints deployments, and what a command has changed.
+
+use std::io;
+
+use records::deployments::{Changed, policy_fields};
+use rest_model::{DeploymentDetails, DeploymentRow, Deployments, GenerationRow};
+
+use crate::{
+    cli::Globals,
+    exit::{CommandResult, OK},
+    show::{self, Tone},
+};
+
+pub fn changed(globals: &Globals, name: &str, changed: &Changed, dry_run: bool) -> io::Result<()> {
+    changed.warnings.iter().for_each(|warning| eprintln!("warning: {}", show::plain(warning)));
+    if globals.json() {
+        return show::json_line(changed);
+    }
+    for difference in &changed.differences {
+        for (sign, value) in [('-', &difference.old), ('+', &difference.new)] {
+            value.iter().try_for_each(|value| {
+                show::line(format_args!("{sign} {}: {}", difference.field, show::one_line(value)))
+            })?;
+        }
+    }
+    let (generation, starts) = (changed.generation, if dry_run { "would start" } else { "starts" });
+    match changed.is_new {
+        true => show::line(format_args!(
+            "deployment {name}: generation {generation} {starts} from {}",
+            changed.starts_from
+        )),
+        false => show::line(format_args!("deployment {name} stays at generation {generation}")),
+    }
+}
+
+pub fn list(globals: &Globals, list: &Deployments) -> CommandResult {
+    for name in &list.unreadable {
+        eprintln!("warning: cannot read deployment {}: run metactl doctor", show::plain(name));
+    }
+    let cells = |row: &DeploymentRow| {
+        let note = row.waiting.as_deref().or(row.failure.as_deref()).and_then(|note| note.lines().next());
+        let job = row.job.as_ref().map(ToString::to_string).unwrap_or_default();
+        vec![
+            row.name.clone(),
+            row.status.as_str().into(),
+            row.generation.to_string(),
+            row.engine.clone(),
+            job,
+            note.unwrap_or_default().into(),
+        ]
+    };
+    let rows: Vec<_> = list.deployments.iter().map(cells).collect();
+    show::rows(globals, &list.deployments, &["name", "state", "generation", "engine", "job", "note"], &rows)
+}
+
+pub fn describe(globals: &Globals, details: &DeploymentDetails) -> CommandResult {
+    let row = &details.row;
+    if globals.json() {
+        return show::result(globals, details, "");
+    }
+    let checkpoint =
+        details.checkpoint.as_ref().map(|it| format!("{} ({} ago)", it.id, show::age(it.completed_at)));
+    let facts = [
+        ("name", Some(row.name.clone())),
+        ("state", Some(row.status.as_str().to_owned())),
+        ("waiting", row.waiting.clone()),
+        ("failure", row.failure.clone()),
+        ("generation", Some(row.generation.to_string())),
+        ("job", row.job.as_ref().map(ToString::to_string)),
+        ("checkpoint", checkpoint),
+        ("next start from", Some(details.starts_from.clone()).filter(|_| row.engine == "flink")),
+        ("owner", row.created_by.clone()),
+    ];
+    let facts = facts.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
+    for (name, value) in facts.chain(policy_fields(&details.policy)).chain(details.run.clone()) {
+        show::line(format_args!("{name}: {}", show::one_line(&value)))?;
+    }
+    let generation = |it: &GenerationRow| {
+        let job = it.job.as_ref().map(|job| job.as_str()[..8].to_owned()).unwrap_or_default();
+        let note = it.failure.clone().unwrap_or_else(|| it.changed.join(", "));
+        vec![
+            it.number.to_string(),
+            it.verdict.clone(),
+            it.cause.clone(),
+            show::time(it.created_at),
+            it.jar.clone(),
+            job,
+            note,
+        ]
+    };
+    show::toned_line("\n", Some(Tone::Strong), "Generations", "")?;
+    let rows: Vec<_> = details.generations.iter().map(generation).collect();
+    show::table(&["generation", "state", "cause", "created", "jar", "job", "note"], &rows)?;
+    if !details.savepoints.is_empty() {
+        show::toned_line("\n", Some(Tone::Strong), "Savepoints", "")?;
+    }
+    // Not a table, which would shorten the paths.
+    for it in &details.savepoints {
+        let manual = if it.manual { ", manual" } else { "" };
+        show::line(format_args!(
+            "{}  {} (generation {}{manual})",
+            show::time(it.taken_at),
+            it.path,
+            it.generation
+        ))?;
+    }
+    Ok(OK)
+}
+
+/// Names the last state of a deployment that was `before` its deletion, because no record lists it any more.
+pub async fn deleted(globals: &Globals, name: &str, before: Option<DeploymentDetails>) -> CommandResult {
+    let mut last = before.as_ref().and_then(|it| it.savepoints.last()).map(|it| it.path.clone());
+    if let Some(job) = before.and_then(|it| it.row.job)
+        && let Ok((job, _)) = globals.client().job(&job).await
+    {
+        last = job.job.snapshots().latest().and_then(|latest| latest.path.clone()).or(last);
+    }
+    let state = last.map(|path| format!("; its last state is {path}")).unwrap_or_default();
+    show::done(globals, format!("deleted deployment {name}{state}"))
+}

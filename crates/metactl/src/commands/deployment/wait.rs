@@ -1,0 +1,128 @@
+//! Waits until a deployment has done what a command asked of it.
+
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use records::deployments::Status;
+use rest_model::DeploymentDetails;
+
+use crate::{
+    cli::{Globals, duration},
+    exit::{CommandResult, Failure, JOB_FAILED, NOT_FOUND, OK, UNAVAILABLE},
+    show,
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a wait continues while no dispatcher responds.
+const OUTAGE_LIMIT: Duration = Duration::from_secs(60);
+
+/// The flags that make a command wait.
+#[derive(Debug, Args)]
+pub struct Wait {
+    /// Wait for the result. Exits 10 if the generation fails or its state is missing.
+    #[arg(long = "wait", id = "wait")]
+    is_on: bool,
+    /// Maximum time to wait; exits 3 after that, and the deployment goes on [default: no limit]
+    #[arg(long, requires = "wait", value_parser = duration)]
+    timeout: Option<Duration>,
+}
+
+/// The result of a wait, as a message, or `None` while there is none.
+type Outcome = Option<Result<String, String>>;
+
+impl Wait {
+    pub async fn until_healthy(&self, globals: &Globals, name: &str, generation: u32) -> CommandResult {
+        self.until(globals, name, |details| health(details, generation)).await
+    }
+
+    pub async fn until_suspended(&self, globals: &Globals, name: &str) -> CommandResult {
+        let check = |details: &DeploymentDetails| match details.row.status {
+            Status::Suspending => None,
+            Status::Suspended => Some(Ok(format!("it resumes from {}", details.starts_from))),
+            _ => Some(Err(withdrawn(details))),
+        };
+        self.until(globals, name, check).await
+    }
+
+    async fn until(
+        &self,
+        globals: &Globals,
+        name: &str,
+        check: impl Fn(&DeploymentDetails) -> Outcome,
+    ) -> CommandResult {
+        if !self.is_on {
+            return Ok(OK);
+        }
+        let (started, mut responded, mut shown) = (Instant::now(), Instant::now(), String::new());
+        while self.timeout.is_none_or(|timeout| started.elapsed() < timeout) {
+            match globals.client().deployment(name).await {
+                Err(failure) if failure.code == UNAVAILABLE && responded.elapsed() < OUTAGE_LIMIT => {}
+                Err(failure) => return Err(failure),
+                Ok(details) => {
+                    responded = Instant::now();
+                    let reason =
+                        details.row.waiting.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+                    let progress = format!("deployment {name} is {}", details.row.status.as_str());
+                    match check(&details) {
+                        Some(Ok(text)) => {
+                            eprintln!("{progress}; {}", show::plain(&text));
+                            return Ok(OK);
+                        }
+                        Some(Err(text)) => return Err(Failure::new(JOB_FAILED, text)),
+                        None if shown == progress.clone() + &reason => {}
+                        None => {
+                            shown = progress + &reason;
+                            eprintln!("{}", show::one_line(&shown));
+                        }
+                    }
+                }
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Err(Failure::unavailable(format!("timed out waiting for deployment {name}, which goes on")))
+    }
+}
+
+fn withdrawn(details: &DeploymentDetails) -> String {
+    details.row.failure.clone().unwrap_or_else(|| "another request has changed the deployment".to_owned())
+}
+
+fn health(details: &DeploymentDetails, number: u32) -> Outcome {
+    let row = &details.row;
+    let generation = details.generations.iter().find(|it| it.number == number);
+    let failure = generation.and_then(|it| it.failure.as_deref()).unwrap_or_default();
+    Some(match (generation.map(|it| it.verdict.as_str()), row.status) {
+        (Some("failed"), _) if row.generation == number => {
+            Err(format!("generation {number} failed, and is retried: {failure}"))
+        }
+        (Some("failed"), _) => Err(format!(
+            "generation {number} failed, and the deployment returns to generation {}: {failure}",
+            row.generation
+        )),
+        (None | Some("superseded"), _) => {
+            Err(format!("generation {number} was replaced by generation {}", row.generation))
+        }
+        (_, Status::Blocked) => Err(row.waiting.clone().unwrap_or_default()),
+        (_, Status::Suspended | Status::Suspending) => {
+            Ok(format!("generation {number} starts when it is resumed"))
+        }
+        (Some("healthy"), status)
+            if matches!(status, Status::Running | Status::Finished) || row.generation > number =>
+        {
+            Ok(format!("generation {number} is healthy"))
+        }
+        (Some("healthy"), Status::Restarting) => Err(row.failure.clone().or_else(|| row.waiting.clone())?),
+        _ => return None,
+    })
+}
+
+pub async fn until_deleted(globals: &Globals, name: &str) -> Result<(), Failure> {
+    let check = |details: &DeploymentDetails| {
+        (details.row.status != Status::Deleting)
+            .then(|| Err(format!("{}; to skip the savepoint, pass --force", withdrawn(details))))
+    };
+    match (Wait { is_on: true, timeout: None }).until(globals, name, check).await {
+        Err(failure) if failure.code != NOT_FOUND => Err(failure),
+        _ => Ok(()),
+    }
+}

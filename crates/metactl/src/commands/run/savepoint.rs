@@ -1,0 +1,34 @@
+//! Implements `metactl run savepoint` and `run stop`.
+
+use clap::Args;
+use serde_json::json;
+
+use crate::{
+    cli::Globals,
+    client::{JobName, LONG_PREFIX},
+    commands::deployment::request_id,
+    exit::CommandResult,
+    show,
+};
+
+/// The flags of both commands. The request continues if the command is interrupted.
+#[derive(Debug, Args)]
+pub struct Savepoint {
+    /// Trigger id of the run, or the id of its job or a unique prefix of that.
+    trigger: JobName,
+    /// Directory in which to create the savepoint [default: that of the Flink cluster]
+    #[arg(long, value_name = "DIR")]
+    dir: Option<String>,
+}
+
+impl Savepoint {
+    pub async fn run(self, globals: &Globals, stops: bool) -> CommandResult {
+        let (client, id) = (globals.client(), request_id());
+        let job = self.trigger.job_of_run(client, LONG_PREFIX).await?;
+        let query = [("request-id", Some(id.clone())), ("stop", Some(stops.to_string())), ("dir", self.dir)];
+        let sent = client.request_savepoint(&job, &query).await;
+        sent.map_err(|failure| failure.with_check_command(&format!("run describe {job}")))?;
+        let path = client.await_savepoint(&job, &id).await?;
+        show::result(globals, &json!({ "job": job, "savepoint": path }), &path)
+    }
+}

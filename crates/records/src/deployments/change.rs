@@ -1,0 +1,380 @@
+//! Plans a user's request to a deployment. It changes only what is desired, and pins the packages of each generation.
+
+use meta_client::Stored;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::difference::{Difference, between, policy_fields, run_fields};
+use super::validate::{check_name, check_run};
+use crate::jobs::{check_path, check_request_id};
+use crate::keys::{DeploymentKey, JobKey, PinKey, UnitKey};
+use crate::ownership::Actor;
+use crate::packages::guard_ready;
+use crate::plan::{Plan, Steps};
+use crate::record::{
+    Deployment, DeploymentPolicy, Generation, PackageRef, Pin, RunTemplate, SavedState, StartFrom, Verdict,
+};
+use crate::refusal::Rejection;
+use crate::view::{Scope, View};
+
+const MAX_GENERATIONS: usize = 10;
+/// The transaction that deletes a deployment also deletes its pins.
+const MAX_PINS: usize = 96;
+
+/// What a user asks of a deployment.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub enum Change {
+    /// Creates the deployment, or gives it these settings and this run.
+    Apply(DeploymentPolicy, Box<RunTemplate>),
+    /// Replaces the job with an equal one.
+    Restart,
+    /// Returns to the run of this generation, by default of the last healthy one with another run. The state stays.
+    Rollback(Option<u32>),
+    /// Stops the job as for an upgrade, and starts no other.
+    Suspend,
+    /// Ends a suspension.
+    Resume,
+    /// Stops the job as for an upgrade, and deletes the record.
+    Delete,
+    /// Cancels the job, and deletes the record.
+    ForceDelete,
+}
+
+/// A user's request.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct ChangeRequest {
+    /// The deployment's name.
+    pub name: String,
+    /// What to do.
+    pub change: Change,
+    /// Where the next job takes its state from. Defaults to `None`: from the last job.
+    pub start: Option<StartFrom>,
+    /// The idempotency key. Defaults to none.
+    pub id: Option<String>,
+    /// Who asks.
+    pub actor: Actor,
+    /// Random bits, which identify a new deployment.
+    pub dice: u64,
+    /// The wall-clock time.
+    pub now_ms: u64,
+}
+
+impl ChangeRequest {
+    /// Creates a request with the defaults.
+    pub fn new(name: String, change: Change, actor: Actor, dice: u64, now_ms: u64) -> Self {
+        Self { name, change, start: None, id: None, actor, dice, now_ms }
+    }
+}
+
+/// What a request to a deployment has changed, or would change.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct Changed {
+    /// The generation that is to run.
+    pub generation: u32,
+    /// True if the request has created that generation.
+    pub is_new: bool,
+    /// The fields that differ from those before.
+    pub differences: Vec<Difference>,
+    /// The state that the next job starts from, as a message for users.
+    pub starts_from: String,
+    /// Parts of the request that have no effect, or are probably mistakes.
+    pub warnings: Vec<String>,
+}
+
+/// Selects the input of [`change`], given the deployment's record as it was just read.
+pub fn change_scope(request: &ChangeRequest, known: Option<&Deployment>) -> Scope {
+    let mut scope = Scope::default().and_key(&DeploymentKey::new(&request.name));
+    if let Some(StartFrom::Adopt(job)) = &request.start {
+        scope = scope.and_key(&JobKey::new(job));
+    }
+    let run = match &request.change {
+        Change::Apply(_, run) => run,
+        Change::ForceDelete => return scope.and_all::<PinKey>(),
+        _ => return scope,
+    };
+    let holder = known.map_or_else(|| new_record(request).pin_holder(), Deployment::pin_holder);
+    let desired = known.and_then(|record| record.generation(record.desired)).map(|it| it.run.packages());
+    for package in desired.into_iter().flatten() {
+        scope = scope.and_key(&PinKey::new(&package.unit, &holder));
+    }
+    // Validation rejects a run with more, which one transaction could not read.
+    run.packages().into_iter().take(32).fold(scope, |scope, package| {
+        scope.and_key(&UnitKey::new(&package.unit)).and_key(&PinKey::new(&package.unit, &holder))
+    })
+}
+
+/// Returns what [`change`] would do. The package of the run's JAR need not exist yet. Scope: [`change_scope`].
+pub fn preview(view: &View, request: &ChangeRequest) -> Result<Changed, Rejection> {
+    Ok(decide(view, request)?.1)
+}
+
+/// Stores a request. Scope: [`change_scope`].
+pub fn change(view: &View, request: &ChangeRequest) -> Result<Plan<Changed>, Rejection> {
+    let key = DeploymentKey::new(&request.name);
+    if matches!(request.change, Change::ForceDelete) && view.is_damaged(&key)? {
+        request.actor.check(view, &key)?;
+        // Only the record knew the id that its pins have, which starts with zeros.
+        let is_own = |(key, pin): &(PinKey, Stored<Pin>)| {
+            pin.trigger.as_str() == request.name && key.job.as_str().starts_with(&"0".repeat(16))
+        };
+        let pins = view.all::<PinKey>()?.into_iter().filter(is_own).take(MAX_PINS);
+        return Ok(pins
+            .fold(Steps::new().as_in(view, &key).delete(&key), |steps, (pin, _)| steps.delete(&pin))
+            .answer(Changed::default()));
+    }
+    let (stored, (record, changed)) = (view.get(&key)?, decide(view, request)?);
+    if stored.as_ref().is_some_and(|stored| stored.value == record) {
+        return Ok(Plan::already(changed));
+    }
+    let (mut steps, holder) =
+        (Steps::new().as_read(&key, stored.as_ref()).put(&key, &record), record.pin_holder());
+    if let (Change::Apply(_, run), true) = (&request.change, changed.is_new) {
+        for package in run.packages() {
+            if !is_pinned(view, &record, package)? {
+                let pin =
+                    Pin { op: package.op.clone(), trigger: request.name.parse()?, extra: Default::default() };
+                steps = guard_ready(view, steps, package)?.put(&PinKey::new(&package.unit, &holder), &pin);
+            }
+        }
+    }
+    for unit in stored.map(|stored| stored.pinned()).unwrap_or_default().difference(&record.pinned()) {
+        steps = steps.delete(&PinKey::new(unit, &holder));
+    }
+    Ok(steps.answer(changed))
+}
+
+/// Returns the runs of a deployment whose JAR it still pins, so that an equal JAR is not stored again. Scope: those
+/// pins.
+pub fn intact_runs<'a>(view: &View, record: &'a Deployment) -> Vec<&'a RunTemplate> {
+    let runs = record.generations.iter().map(|generation| &generation.run);
+    runs.filter(|run| is_pinned(view, record, &run.spec.program).unwrap_or(false)).collect()
+}
+
+/// False if a package of the deployment was removed by force.
+pub(super) fn is_pinned(view: &View, record: &Deployment, package: &PackageRef) -> Result<bool, Rejection> {
+    Ok(view.get(&PinKey::new(&package.unit, &record.pin_holder()))?.is_some_and(|pin| pin.op == package.op))
+}
+
+fn new_record(request: &ChangeRequest) -> Deployment {
+    Deployment {
+        uid: format!("{:016x}", request.dice),
+        policy: DeploymentPolicy::default(),
+        generations: Vec::new(),
+        desired: 0,
+        stable: None,
+        initial_savepoint: None,
+        start: None,
+        state: SavedState::Empty,
+        suspended: false,
+        deleting: None,
+        finished: None,
+        sequence: 0,
+        current: None,
+        unconfirmed: Vec::new(),
+        savepoints: Vec::new(),
+        failures: 0,
+        retry_at_ms: 0,
+        failure: None,
+        obstacle: None,
+        restored_at_ms: 0,
+        maybe_stale: false,
+        extra: request.actor.stamp(),
+    }
+}
+
+/// Returns the record after the request.
+fn decide(view: &View, request: &ChangeRequest) -> Result<(Deployment, Changed), Rejection> {
+    let (name, key) = (&request.name, DeploymentKey::new(&request.name));
+    check_name(name)?;
+    request.id.iter().try_for_each(|id| check_request_id(id))?;
+    request.actor.check(view, &key)?;
+    let before = match (view.get(&key)?, &request.change) {
+        (Some(stored), _) => stored.value,
+        (None, Change::Apply(..)) => new_record(request),
+        (None, _) => return Err(Rejection::not_found(format!("there is no deployment {name}"))),
+    };
+    let (mut record, mut changed) = (before.clone(), Changed::default());
+    let own = before.generations.iter().find(|it| it.request.is_some() && it.request == request.id);
+    match &request.change {
+        _ if own.is_some() => {}
+        Change::Delete => record.deleting = record.deleting.or(Some(false)),
+        Change::ForceDelete => record.deleting = Some(true),
+        _ if record.deleting.is_some() => {
+            return Err(Rejection::wrong_state(format!("deployment {name} is being deleted")));
+        }
+        Change::Apply(policy, run) => changed.warnings = apply(view, &mut record, request, policy, run)?,
+        Change::Suspend => record.suspended = true,
+        Change::Resume if request.start.is_none() => {
+            if let Some(advice) = record.missing_state(name) {
+                return Err(Rejection::wrong_state(advice));
+            }
+            (record.suspended, record.retry_at_ms) = (false, 0);
+        }
+        Change::Resume | Change::Restart | Change::Rollback(_) => repeat(view, &mut record, request)?,
+    }
+    if record != before {
+        record.failure = None;
+    }
+    let fields = |record: &Deployment| {
+        let run = record.generation(record.desired).map(|it| run_fields(&it.run));
+        run.map(|run| run.into_iter().chain(policy_fields(&record.policy)).collect()).unwrap_or_default()
+    };
+    changed.generation = own.map_or(record.desired, |own| own.number);
+    changed.is_new = own.is_some() || record.desired != before.desired;
+    changed.differences = between(&fields(&before), &fields(&record));
+    changed.starts_from = record.describe_start();
+    Ok((record, changed))
+}
+
+/// Returns the warnings.
+fn apply(
+    view: &View,
+    record: &mut Deployment,
+    request: &ChangeRequest,
+    policy: &DeploymentPolicy,
+    run: &RunTemplate,
+) -> Result<Vec<String>, Rejection> {
+    policy.check()?;
+    check_run(&request.name, run, policy)?;
+    let (mut run, mut start, mut warnings) = (run.clone(), request.start.clone(), Vec::new());
+    let initial = run.stated.savepoint_path.take();
+    run.spec.savepoint_path = None;
+    if initial != record.initial_savepoint && record.stable.is_none() {
+        start = start.or(Some(initial.clone().map_or(StartFrom::Empty, StartFrom::Savepoint)));
+        record.initial_savepoint = initial;
+    } else if initial.is_some() && initial != record.initial_savepoint {
+        warnings.push(
+            "the run's savepoint applies only to the first start: use --from-savepoint to replace the state"
+                .into(),
+        );
+    }
+    let mut is_same = false;
+    if let Some(desired) = record.generation(record.desired) {
+        if desired.run.spec.engine != run.spec.engine {
+            return Err(Rejection::wrong_state(format!(
+                "deployment {} has engine {}: delete it to change its engine",
+                request.name,
+                desired.run.spec.engine.as_str()
+            )));
+        }
+        is_same = run_fields(&desired.run) == run_fields(&run);
+        for package in desired.run.packages() {
+            is_same &= is_pinned(view, record, package)?;
+        }
+    }
+    record.policy = policy.clone();
+    if !is_same || start.is_some() {
+        let user = (request.actor.name().map(Into::into), request.actor.is_restricted());
+        add(view, record, request, (run, user), "apply".into(), start)?;
+    }
+    Ok(warnings)
+}
+
+/// Adds a generation with the run of an earlier one.
+fn repeat(view: &View, record: &mut Deployment, request: &ChangeRequest) -> Result<(), Rejection> {
+    let (name, desired) = (&request.name, record.generation(record.desired));
+    let is_other = |it: &&Generation| {
+        it.verdict == Verdict::Healthy
+            && desired.is_none_or(|desired| run_fields(&desired.run) != run_fields(&it.run))
+    };
+    let source = match request.change {
+        Change::Rollback(Some(number)) => record.generation(number),
+        Change::Rollback(None) => record.generations.iter().rfind(is_other),
+        _ => desired,
+    };
+    let source = source.cloned().ok_or_else(|| {
+        Rejection::not_found(format!(
+            "there is no such generation to return to: see metactl deployment describe {name}"
+        ))
+    })?;
+    let cause = match request.change {
+        Change::Rollback(_) => format!("rollback to {}", source.number),
+        Change::Restart if record.suspended => {
+            return Err(Rejection::wrong_state(format!("deployment {name} is suspended: resume it")));
+        }
+        Change::Restart => "restart".to_owned(),
+        _ => {
+            record.suspended = false;
+            "resume".to_owned()
+        }
+    };
+    add(view, record, request, (source.run, (source.user, source.restricted)), cause, request.start.clone())
+}
+
+/// Adds a generation and makes it the desired one. It runs on behalf of a user, who may be restricted.
+fn add(
+    view: &View,
+    record: &mut Deployment,
+    request: &ChangeRequest,
+    (run, (user, restricted)): (RunTemplate, (Option<String>, bool)),
+    cause: String,
+    start: Option<StartFrom>,
+) -> Result<(), Rejection> {
+    let number = record.generations.last().map_or(1, |last| last.number + 1);
+    if let Some(start) = start {
+        check_start(view, record, &run, &start)?;
+        record.start = Some((number, start));
+    }
+    let (request, created_at_ms) = (request.id.clone(), request.now_ms);
+    record.generations.push(Generation {
+        number,
+        run,
+        user,
+        restricted,
+        cause,
+        request,
+        created_at_ms,
+        verdict: Verdict::Pending,
+        job: None,
+    });
+    (record.desired, record.failures, record.retry_at_ms) = (number, 0, 0);
+    let needed = [Some(number), record.stable, record.current.as_ref().map(|current| current.generation)];
+    while record.generations.len() > MAX_GENERATIONS || record.pinned().len() > MAX_PINS {
+        let Some(oldest) = record.generations.iter().position(|it| !needed.contains(&Some(it.number))) else {
+            break;
+        };
+        record.generations.remove(oldest);
+    }
+    Ok(())
+}
+
+fn check_start(
+    view: &View,
+    record: &Deployment,
+    run: &RunTemplate,
+    start: &StartFrom,
+) -> Result<(), Rejection> {
+    match start {
+        StartFrom::Empty => Ok(()),
+        _ if run.spec.engine.is_process() => {
+            Err(Rejection::bad_request("a deployment of engine process has no state"))
+        }
+        StartFrom::Savepoint(path) => check_path("savepoint", path),
+        StartFrom::Adopt(id) => {
+            let busy = record.job().map(|own| format!("the deployment has job {own}: suspend it first"));
+            let unfit = view.get(&JobKey::new(id))?.and_then(|job| super::start::not_adoptable(&job));
+            busy.or(unfit).map_or(Ok(()), |reason| {
+                Err(Rejection::wrong_state(format!("cannot adopt job {id}: {reason}")))
+            })
+        }
+    }
+}
+
+/// Records that the store was restored from a snapshot, after which the deployment may have moved on to newer state.
+/// Scope: the key.
+pub fn mark_restored(view: &View, key: &DeploymentKey, now_ms: u64) -> Result<Plan<()>, Rejection> {
+    let Some(stored) = view.readable(key)?.filter(|it| it.restored_at_ms != now_ms) else {
+        return Ok(Plan::already(()));
+    };
+    let record = Deployment {
+        restored_at_ms: now_ms,
+        maybe_stale: stored.is_stateful(),
+        start: None,
+        ..stored.value.clone()
+    };
+    Ok(Steps::new().unchanged(key, &stored).put(key, &record).answer(()))
+}

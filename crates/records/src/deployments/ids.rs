@@ -1,0 +1,39 @@
+//! Derives the ids of a deployment's jobs and runs.
+//!
+//! A job id has 8 digits of a hash, 8 of the job's sequence number and the deployment's 16. So every job has a checkpoint
+//! directory of its own, and a node recognizes its job's siblings on the Flink cluster without any record of them.
+
+use crate::names::{JobId, TriggerId};
+use crate::record::{Deployment, StartFrom};
+use crate::refusal::Rejection;
+
+/// How another job of the same deployment relates to a job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Sibling {
+    /// It has been replaced.
+    Earlier,
+    /// It replaces the job, or a restored store does not know it.
+    Later,
+}
+
+/// Compares `other` with the job `own` of a deployment. Returns `None` if it is that job, or an unrelated one.
+pub fn sibling(own: &JobId, other: &str) -> Option<Sibling> {
+    let own = own.as_str();
+    let is_related = other != own && other.get(16..) == own.get(16..);
+    is_related.then(|| if other.get(8..16) < own.get(8..16) { Sibling::Earlier } else { Sibling::Later })
+}
+
+/// Returns the trigger id and the job id of the deployment's next run.
+pub(super) fn next(name: &str, record: &Deployment) -> Result<(TriggerId, JobId), Rejection> {
+    let sequence = record.sequence + 1;
+    // A restored store counts from an earlier number again.
+    let hash =
+        blake3::hash(format!("{}/{sequence}/{}", record.uid, record.restored_at_ms).as_bytes()).to_hex();
+    let job = match &record.start {
+        Some((_, StartFrom::Adopt(job))) => job.clone(),
+        _ => format!("{}{sequence:08x}{:016x}", &hash[..8], record.uid_bits()).parse()?,
+    };
+    // Flink names a job's savepoints after the same six digits.
+    Ok((format!("{name}-{sequence}-{}", &job.as_str()[..6]).parse()?, job))
+}

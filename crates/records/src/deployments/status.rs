@@ -1,0 +1,144 @@
+//! Derives what users are told about a deployment.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::record::{Activity, Deployment, Generation, SavedState, StartFrom, UpgradeMode, Verdict};
+
+/// What a deployment is doing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+#[schema(as = DeploymentState)]
+#[non_exhaustive]
+pub enum Status {
+    /// Its first job, or the one after a suspension, is not healthy yet.
+    Starting,
+    /// The job of the desired generation is healthy.
+    Running,
+    /// A new generation is replacing a healthy one.
+    Upgrading,
+    /// The last healthy generation is replacing one that failed.
+    RollingBack,
+    /// Its job has failed, and it or Flink is starting it again.
+    Restarting,
+    /// Its job is being stopped.
+    Suspending,
+    /// It has no job until it is resumed.
+    Suspended,
+    /// Its state cannot be found, and a user must name another.
+    Blocked,
+    /// Its job has reached the end of its input.
+    Finished,
+    /// Its job is being stopped, and then it is deleted.
+    Deleting,
+}
+
+impl Status {
+    /// Every status, in the order of the declaration.
+    pub const ALL: [Self; 10] = [
+        Self::Starting,
+        Self::Running,
+        Self::Upgrading,
+        Self::RollingBack,
+        Self::Restarting,
+        Self::Suspending,
+        Self::Suspended,
+        Self::Blocked,
+        Self::Finished,
+        Self::Deleting,
+    ];
+
+    /// Returns the name that metrics and the console use.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Starting => "starting",
+            Self::Running => "running",
+            Self::Upgrading => "upgrading",
+            Self::RollingBack => "rolling-back",
+            Self::Restarting => "restarting",
+            Self::Suspending => "suspending",
+            Self::Suspended => "suspended",
+            Self::Blocked => "blocked",
+            Self::Finished => "finished",
+            Self::Deleting => "deleting",
+        }
+    }
+}
+
+impl Deployment {
+    /// Returns what the deployment is doing.
+    pub fn status(&self) -> Status {
+        let own = self.current.as_ref().filter(|it| it.generation == self.desired && !it.stopping);
+        let verdict = self.generation(self.desired).map(|it| &it.verdict);
+        let has_fallen_back =
+            self.failure.is_some() && self.generations.last().is_some_and(|last| last.number > self.desired);
+        match own {
+            _ if self.deleting.is_some() => Status::Deleting,
+            _ if self.suspended && self.current.is_some() => Status::Suspending,
+            _ if self.suspended => Status::Suspended,
+            None if self.finished == Some(self.desired) => Status::Finished,
+            None if self.missing_state("").is_some() => Status::Blocked,
+            Some(own) if own.activity == Activity::Restarting && verdict != Some(&Verdict::Pending) => {
+                Status::Restarting
+            }
+            Some(own) if own.healthy => Status::Running,
+            _ if verdict == Some(&Verdict::Pending) && self.stable.is_some() => Status::Upgrading,
+            _ if has_fallen_back && self.failures == 0 => Status::RollingBack,
+            _ if self.failure.is_some() => Status::Restarting,
+            _ => Status::Starting,
+        }
+    }
+
+    /// Returns why the deployment with this name does not start its desired generation, and what to do about it.
+    pub fn waits_for(&self, name: &str) -> Option<String> {
+        self.missing_state(name)
+            .filter(|_| self.finished != Some(self.desired))
+            .or_else(|| self.obstacle.clone())
+    }
+
+    /// Returns the advice for a deployment that has no job and no state to start one from.
+    pub(super) fn missing_state(&self, name: &str) -> Option<String> {
+        let SavedState::Missing(reason) = self.next_state() else { return None };
+        let last = self
+            .savepoints
+            .last()
+            .map(|last| format!(" (the last one is {})", last.path))
+            .unwrap_or_default();
+        (self.current.is_none() && self.start.is_none()).then(|| format!(
+            "{reason}: run metactl deployment resume {name} with --from-savepoint PATH{last}, or with --without-state to start empty"
+        ))
+    }
+
+    /// Describes the state that the next job starts from.
+    pub fn describe_start(&self) -> String {
+        let live = self.job().filter(|_| self.start.is_none() && self.is_stateful());
+        match (&self.start, live, self.next_state()) {
+            (Some((_, StartFrom::Adopt(job))), ..) => format!("the running job {job}, which is adopted"),
+            (_, Some(job), _) if self.policy.upgrade_mode == UpgradeMode::LastState => {
+                format!("the last checkpoint of job {job}")
+            }
+            (_, Some(job), _) => format!("the savepoint with which job {job} stops"),
+            (.., SavedState::Empty) => "empty state".to_owned(),
+            (.., SavedState::At { path, .. }) => path,
+            (.., SavedState::Missing(reason)) => format!("nothing, because {reason}"),
+        }
+    }
+
+    /// Returns `pending`, `healthy`, `failed`, or `superseded` for a generation that was replaced before it had a verdict.
+    pub fn verdict_of(&self, generation: &Generation) -> &'static str {
+        match generation.verdict {
+            Verdict::Healthy => "healthy",
+            // Until its job has ended, a checkpoint may turn up that makes it healthy.
+            Verdict::Failed(_) if self.desired < generation.number && self.is_current(generation) => {
+                "pending"
+            }
+            Verdict::Failed(_) => "failed",
+            Verdict::Pending if generation.number == self.desired || self.is_current(generation) => "pending",
+            Verdict::Pending => "superseded",
+        }
+    }
+
+    fn is_current(&self, generation: &Generation) -> bool {
+        self.current.as_ref().is_some_and(|current| current.generation == generation.number)
+    }
+}

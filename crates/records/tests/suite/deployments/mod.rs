@@ -1,0 +1,120 @@
+//! Tests deployments against a model of Flink.
+
+mod crashes;
+mod model;
+mod windows;
+
+use meta_client::record::{from_bytes, to_bytes};
+use records::deployments::{Change, Status, mark_restored};
+use records::keys::PinKey;
+use records::packages::{self, Remove};
+use records::record::{Deployment, Job, JobState, UpgradeMode};
+
+use self::model::{Model, key};
+
+fn verdicts(model: &Model) -> Vec<&'static str> {
+    let record = model.record();
+    record.generations.iter().map(|it| record.verdict_of(it)).collect()
+}
+
+#[test]
+fn an_equal_run_changes_nothing_and_a_setting_restarts_nothing() {
+    let mut model = Model::running();
+    let revision = model.world.view().revision();
+    assert!(!model.apply("v1").is_new && model.world.view().revision() == revision);
+    model.policy.savepoint_keep = Some(3);
+    let changed = model.apply("v1");
+    assert_eq!((changed.is_new, changed.differences[0].field.as_str()), (false, "savepoint-keep"));
+}
+
+#[test]
+fn a_generation_that_fails_or_keeps_crashing_is_rolled_back() {
+    let mut model = Model::running();
+    for (version, cause) in [("broken", "Cannot map"), ("crash", "keeps restarting: it crashes")] {
+        model.apply(version);
+        model.settle(Status::RollingBack);
+        assert!(model.record().failure.unwrap().contains(cause));
+        model.settle(Status::Running);
+        assert_eq!(model.last_start(), ("v1", model.flink.floor));
+    }
+    assert_eq!(verdicts(&model), ["healthy", "failed", "failed"]);
+}
+
+#[test]
+fn a_job_whose_savepoint_fails_keeps_running() {
+    let mut model = Model::running();
+    model.flink.savepoints_fail = true;
+    for change in [Change::Restart, Change::Suspend, Change::Delete] {
+        model.request(change, None).unwrap();
+        model.settle(Status::Running);
+        assert!(
+            model.record().failure.unwrap().contains("the savepoint failed") && model.flink.starts.len() == 1
+        );
+    }
+    model.request(Change::ForceDelete, None).unwrap();
+    model.until(|model| model.world.view().get(&key()).unwrap().is_none());
+    assert!(model.flink.live().is_empty() && model.world.view().keys::<PinKey>().unwrap().is_empty());
+}
+
+#[test]
+fn the_old_job_runs_until_the_new_one_can_start() {
+    let mut model = Model::running();
+    let mut run = model.run("v2");
+    run.options.secret_env.insert("DB".into(), "db".into());
+    model.request(Change::Apply(model.policy.clone(), Box::new(run)), None).unwrap();
+    model.settle(Status::Running);
+    assert!(model.record().failure.unwrap().contains("secret db does not exist"));
+    assert_eq!((verdicts(&model), model.flink.starts.len()), (vec!["healthy", "failed"], 1));
+}
+
+#[test]
+fn a_rollback_has_its_package_after_a_removal_and_many_failed_generations() {
+    let mut model = Model::running();
+    let removal = Remove { unit: model.program.unit.clone(), op: None, reason: String::new() };
+    model.world.must(|view| packages::remove(view, &removal));
+    for _ in 0..12 {
+        model.apply("broken");
+        model.settle(Status::Running);
+    }
+    assert_eq!((model.record().generations.len(), model.last_start().0), (10, "v1"));
+}
+
+#[test]
+fn only_a_stateless_deployment_starts_empty_and_a_finished_one_not_again() {
+    let mut model = Model::running();
+    model.policy.upgrade_mode = UpgradeMode::Stateless;
+    model.apply("v2");
+    model.settle(Status::Running);
+    model.flink.end(&model.job().unwrap().0, JobState::Finished);
+    model.settle(Status::Finished);
+    (0..20).for_each(|_| model.step());
+    assert_eq!((model.last_start(), model.flink.starts.len()), (("v2", 0), 2));
+}
+
+#[test]
+fn after_a_restore_only_a_job_that_still_runs_goes_on() {
+    for has_moved_on in [false, true] {
+        let mut model = Model::running();
+        if has_moved_on {
+            model.flink.end(&model.job().unwrap().0, JobState::Canceled);
+            model.flink.floor = 100;
+        }
+        model.kill_node();
+        model.world.must(|view| mark_restored(view, &key(), model.now_ms));
+        model.apply("v2");
+        model.settle(if has_moved_on { Status::Blocked } else { Status::Running });
+    }
+}
+
+#[test]
+fn the_stored_forms_are_pinned() {
+    let stored = [
+        include_str!("../../../testdata/deployment.json"),
+        include_str!("../../../testdata/job-of-deployment.json"),
+    ];
+    let (record, job): (Deployment, Job) =
+        (from_bytes(stored[0].as_bytes()).unwrap(), from_bytes(stored[1].as_bytes()).unwrap());
+    assert_eq!([to_bytes(&record), to_bytes(&job)], stored.map(str::trim_end));
+    assert_eq!((record.status(), record.stable), (Status::Running, Some(2)));
+    assert_eq!(job.snapshots().latest().unwrap().path.as_ref(), Some(&record.savepoints[0].path));
+}

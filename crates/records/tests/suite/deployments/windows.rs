@@ -1,0 +1,205 @@
+//! One test for each window in which a controller of Flink jobs can lose state or run two copies.
+
+use std::collections::BTreeSet;
+
+use records::deployments::{Change, Status};
+use records::record::{JobState, StartFrom, UpgradeMode};
+
+use super::model::Model;
+
+/// Starts an upgrade, and runs it until Flink has ended the old job.
+fn stopped(mut model: Model) -> Model {
+    model.apply("v2");
+    model.until(|model| model.flink.live().is_empty());
+    model
+}
+
+fn assert_runs_from_last_savepoint(model: &mut Model, version: &str) {
+    model.settle(Status::Running);
+    assert_eq!(model.last_start(), (version, model.flink.floor));
+}
+
+#[track_caller]
+fn assert_blocked(model: &mut Model, reason: &str) {
+    model.settle(Status::Blocked);
+    let (advice, starts) = (model.record().waits_for("app").unwrap(), model.flink.starts.len());
+    assert!(advice.contains(reason) && advice.contains("--from-savepoint"), "{advice}");
+    model.apply("another");
+    (0..20).for_each(|_| model.step());
+    assert!(model.flink.starts.len() == starts && model.request(Change::Resume, None).is_err());
+}
+
+#[test]
+fn w01_everything_of_ours_dies_before_the_savepoint_is_recorded() {
+    let mut model = stopped(Model::running());
+    model.kill_node();
+    model.kill_dispatcher();
+    assert_runs_from_last_savepoint(&mut model, "v2");
+}
+
+#[test]
+fn w02_the_savepoint_completes_but_the_stop_fails() {
+    let mut model = Model::running();
+    model.flink.stops_fail = true;
+    assert_runs_from_last_savepoint(&mut stopped(model), "v2");
+}
+
+#[test]
+fn w03_the_response_to_a_submission_is_lost() {
+    let mut model = stopped(Model::running());
+    model.until(|model| model.flink.starts.len() == 2);
+    model.kill_node();
+    assert_runs_from_last_savepoint(&mut model, "v2");
+    assert_eq!(model.flink.starts.len(), 2);
+}
+
+#[test]
+fn w04_a_cancellation_is_pending() {
+    let mut model = Model::running();
+    (model.policy.upgrade_mode, model.flink.cancels_slowly) = (UpgradeMode::LastState, true);
+    let (old, _) = model.job().unwrap();
+    model.apply("v2");
+    (0..10).for_each(|_| model.step());
+    model.kill_node();
+    (0..400).for_each(|_| model.step());
+    assert_eq!(model.job().unwrap().0, old);
+    model.flink.cancels_slowly = false;
+    model.settle(Status::Running);
+    assert_eq!(model.last_start(), ("v2", model.flink.jobs[&old].state));
+}
+
+#[test]
+fn w05_a_slow_job_manager_recovers_a_job_that_was_given_up() {
+    let mut model = Model::running();
+    let (old, _) = model.job().unwrap();
+    let recovered = std::mem::take(&mut model.flink.jobs);
+    model.until(|model| model.job().is_some_and(|(id, _)| id != old));
+    model.flink.jobs = recovered;
+    (0..3).for_each(|_| model.flink.checkpoint());
+    model.settle(Status::Running);
+    assert_eq!(model.last_start(), ("v1", model.flink.jobs[&old].state));
+}
+
+#[test]
+fn w06_the_state_vanishes() {
+    let mut model = Model::running();
+    model.kill_job_manager();
+    model.flink.files.clear();
+    assert_blocked(&mut model, "Flink cannot find s3://c/");
+    model.request(Change::Resume, Some(StartFrom::Empty)).unwrap();
+    assert_runs_from_last_savepoint(&mut model, "another");
+}
+
+#[test]
+fn w07_no_cleanup_removes_the_checkpoint_of_a_last_state_upgrade() {
+    let mut model = Model::running();
+    (model.policy.upgrade_mode, model.policy.savepoint_keep) = (UpgradeMode::LastState, Some(1));
+    model.apply("broken");
+    model.settle(Status::Running);
+    let (_, job) = model.job().unwrap();
+    assert!(model.flink.files.contains_key(job.spec.savepoint_path.as_ref().unwrap()));
+    assert_eq!(job.spec.restore_mode, Some(records::record::RestoreMode::NoClaim));
+    assert!(job.spec.configuration.values().any(|value| value == "RETAIN_ON_CANCELLATION"));
+}
+
+#[test]
+fn w08_no_job_id_is_used_twice() {
+    let mut model = Model::running();
+    for change in [Change::Restart, Change::Restart] {
+        model.request(change, None).unwrap();
+        model.settle(Status::Running);
+    }
+    let prefixes: BTreeSet<_> = model.flink.starts.iter().map(|(id, ..)| &id.as_str()[..6]).collect();
+    assert_eq!(prefixes.len(), 3);
+}
+
+#[test]
+fn w09_the_result_of_an_old_job_blocks_no_new_one() {
+    let mut model = Model::running();
+    model.request(Change::Delete, None).unwrap();
+    model.until(|model| model.world.view().get(&super::model::key()).unwrap().is_none());
+    model.flink.floor = 0;
+    // Even with the same random bits, the new deployment skips the ids that the old runs still have.
+    model.apply("v1");
+    model.settle(Status::Running);
+    assert_eq!(model.flink.jobs.len(), 2);
+}
+
+#[test]
+fn w10_the_first_generation_fails() {
+    let mut model = Model::new();
+    model.flink.floor = *model.flink.files.entry("s3://first".into()).or_insert(7);
+    let mut run = model.run("broken");
+    run.stated.savepoint_path = Some("s3://first".into());
+    model.request(Change::Apply(model.policy.clone(), Box::new(run.clone())), None).unwrap();
+    model.until(|model| model.record().failures == 3);
+    (run.spec.args, run.stated.program_args) = (vec!["v1".into()], None);
+    model.request(Change::Apply(model.policy.clone(), Box::new(run.clone())), None).unwrap();
+    assert_runs_from_last_savepoint(&mut model, "v1");
+    // It stays in the file, and applies no more.
+    run.stated.parallelism = Some(2);
+    model.request(Change::Apply(model.policy.clone(), Box::new(run)), None).unwrap();
+    assert_runs_from_last_savepoint(&mut model, "v1");
+    assert!(model.flink.floor > 7);
+}
+
+#[test]
+fn w11_a_failed_job_restarts_from_its_last_checkpoint_with_backoff() {
+    let (mut model, mut delays) = (Model::running(), Vec::new());
+    for _ in 0..4 {
+        let ((id, _), failed_ms) = (model.job().unwrap(), model.now_ms);
+        // The owner has not seen this one.
+        model.flink.checkpoint();
+        model.flink.end(&id, JobState::Failed);
+        model.until(|model| model.job().is_some_and(|(next, _)| next != id));
+        delays.push(model.now_ms - failed_ms);
+        model.settle(Status::Running);
+        assert_eq!(model.last_start(), ("v1", model.flink.jobs[&id].state));
+    }
+    assert_eq!(delays.iter().map(|ms| (ms - delays[0]) / 1000).collect::<Vec<_>>(), [0, 1, 3, 7]);
+}
+
+fn with_retention() -> Model {
+    let mut model = Model::running();
+    (model.policy.savepoint_interval, model.policy.savepoint_keep) = ("10s".parse().ok(), Some(2));
+    stopped(model)
+}
+
+fn savepoints(model: &Model) -> Vec<String> {
+    model.flink.files.keys().filter(|path| path.contains("savepoint")).cloned().collect()
+}
+
+#[test]
+fn w12_retention_keeps_the_savepoint_of_the_upgrade() {
+    let mut model = with_retention();
+    let (upgrade, end_ms) = (savepoints(&model).remove(0), model.now_ms + 100_000);
+    model.until(|model| model.now_ms > end_ms && model.record().savepoints.len() == 3);
+    assert!(
+        savepoints(&model).contains(&upgrade) && savepoints(&model).len() <= 4,
+        "{:?}",
+        savepoints(&model)
+    );
+}
+
+#[test]
+fn w13_a_savepoint_whose_deletion_fails_is_not_forgotten() {
+    let mut model = with_retention();
+    model.flink.disposals_fail = true;
+    model.until(|model| model.record().savepoints.len() == 7);
+    model.flink.disposals_fail = false;
+    model.until(|model| model.record().savepoints.len() == 3);
+    assert!(savepoints(&model).len() <= 4, "{:?}", savepoints(&model));
+}
+
+#[test]
+fn w14_the_job_is_missing_or_its_checkpoint_has_no_path() {
+    let mut model = stopped(Model::running());
+    model.kill_job_manager();
+    assert_blocked(&mut model, "while it was stopping");
+    model.request(Change::Resume, Some(StartFrom::Savepoint(savepoints(&model).remove(0)))).unwrap();
+    assert_runs_from_last_savepoint(&mut model, "another");
+
+    model.flink.discards_checkpoints = true;
+    model.flink.end(&model.job().unwrap().0, JobState::Failed);
+    assert_blocked(&mut model, "has not retained checkpoint");
+}

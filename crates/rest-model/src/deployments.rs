@@ -1,0 +1,155 @@
+//! Defines the requests and responses about deployments.
+
+use std::collections::BTreeMap;
+
+use records::JobId;
+use records::deployments::{Status, run_fields};
+use records::ownership::Owned as _;
+use records::record::{
+    Deployment, DeploymentPolicy, DeploymentSavepoint, Generation, StateSnapshot, Verdict,
+};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::RunRequest;
+
+/// What a deployment is to run, and how it is upgraded.
+#[derive(Debug, Default, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct DeploymentRequest {
+    /// The settings, which all have defaults.
+    #[serde(flatten)]
+    pub policy: DeploymentPolicy,
+    /// The run, without `triggerId` and `jobId`. Its `savepointPath` applies only until a generation is healthy.
+    pub run: RunRequest,
+}
+
+/// The deployments, ordered by name.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct Deployments {
+    /// One row for each readable deployment.
+    pub deployments: Vec<DeploymentRow>,
+    /// The names of those whose record cannot be read.
+    pub unreadable: Vec<String>,
+}
+
+/// What a deployment is doing.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct DeploymentRow {
+    /// Its name.
+    pub name: String,
+    /// Its state.
+    pub status: Status,
+    /// What it or its job waits for.
+    pub waiting: Option<String>,
+    /// The last failure since its last change or its last healthy job.
+    pub failure: Option<String>,
+    /// The generation that is to run.
+    pub generation: u32,
+    /// The engine of its jobs: `flink` or `process`.
+    pub engine: String,
+    /// Its job, if it has one.
+    pub job: Option<JobId>,
+    /// The user who owns it. Null if it was created without authentication.
+    pub created_by: Option<String>,
+}
+
+impl DeploymentRow {
+    /// Describes the deployment with this name. `job_waits` is the wait reason of its job.
+    pub fn new(name: &str, record: &Deployment, job_waits: Option<String>) -> Self {
+        let engine = record.generations.last().map(|last| last.run.spec.engine).unwrap_or_default();
+        Self {
+            name: name.to_owned(),
+            status: record.status(),
+            waiting: record.waits_for(name).or(job_waits),
+            failure: record.failure.clone(),
+            generation: record.desired,
+            engine: engine.as_str().to_owned(),
+            job: record.job().cloned(),
+            created_by: record.created_by().map(Into::into),
+        }
+    }
+}
+
+/// A deployment with its settings, state and history.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct DeploymentDetails {
+    /// What it is doing.
+    #[serde(flatten)]
+    pub row: DeploymentRow,
+    /// Its settings.
+    pub policy: DeploymentPolicy,
+    /// The fields of the desired generation's run. Empty unless the caller may change the deployment.
+    pub run: BTreeMap<String, String>,
+    /// The state that its next job starts from, as a message for users.
+    pub starts_from: String,
+    /// The latest checkpoint of its job.
+    pub checkpoint: Option<StateSnapshot>,
+    /// Its recent savepoints, oldest first.
+    pub savepoints: Vec<DeploymentSavepoint>,
+    /// Its recent generations, oldest first.
+    pub generations: Vec<GenerationRow>,
+}
+
+impl DeploymentDetails {
+    /// Describes a deployment without its run and its job's checkpoint.
+    pub fn new(row: DeploymentRow, record: &Deployment) -> Self {
+        let mut before = None;
+        let generation = |it: &Generation| {
+            let fields = run_fields(&it.run);
+            let old = before.replace(fields.clone()).unwrap_or_else(|| fields.clone());
+            let removed = old.keys().filter(|name| !fields.contains_key(*name));
+            let changed = fields.keys().filter(|name| old.get(*name) != fields.get(*name)).chain(removed);
+            GenerationRow {
+                number: it.number,
+                verdict: record.verdict_of(it).to_owned(),
+                failure: if let Verdict::Failed(reason) = &it.verdict { Some(reason.clone()) } else { None },
+                cause: it.cause.clone(),
+                changed: changed.cloned().collect(),
+                jar: it.run.jar_name.clone(),
+                created_by: it.user.clone(),
+                created_at: it.created_at_ms,
+                job: it.job.clone(),
+            }
+        };
+        Self {
+            row,
+            policy: record.policy.clone(),
+            run: BTreeMap::new(),
+            starts_from: record.describe_start(),
+            checkpoint: None,
+            savepoints: record.savepoints.clone(),
+            generations: record.generations.iter().map(generation).collect(),
+        }
+    }
+}
+
+/// One version of a deployment's job.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct GenerationRow {
+    /// Counts the generations, from 1.
+    pub number: u32,
+    /// `pending`, `healthy`, `failed` or `superseded`.
+    pub verdict: String,
+    /// Why it failed.
+    pub failure: Option<String>,
+    /// What created it, such as `apply` or `rollback to 3`.
+    pub cause: String,
+    /// The fields in which its run differs from that of the generation before.
+    pub changed: Vec<String>,
+    /// The file name of its JAR.
+    pub jar: String,
+    /// The user on whose behalf its jobs run.
+    pub created_by: Option<String>,
+    /// When it was created, in milliseconds since the Unix epoch.
+    pub created_at: u64,
+    /// Its latest job.
+    pub job: Option<JobId>,
+}
