@@ -334,6 +334,42 @@ tests:
               summary: "bad: no live node has an intact copy of 2 of the packages"
               runbook: docs/operate/alerts.md#metastorepackagelost
 
+  - name: MetastoreDeploymentBlocked
+    interval: 1m
+    input_series:
+      - { series: 'metastore_cluster_deployments{metastore_cluster="bad", state="blocked"}', values: '2x15' }
+      - { series: 'metastore_cluster_deployments{metastore_cluster="good", state="blocked"}', values: '1 0x14' }
+      - { series: 'metastore_cluster_deployments{metastore_cluster="good", state="suspended"}', values: '2x15' }
+    promql_expr_test:
+      - { eval_time: 0m, exp_samples: [], expr: &MetastoreDeploymentBlocked 'count by (metastore_cluster) (ALERTS{alertname="MetastoreDeploymentBlocked", alertstate="firing"})' }
+      - { eval_time: 2m, exp_samples: *bad, expr: *MetastoreDeploymentBlocked }
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: MetastoreDeploymentBlocked
+        exp_alerts:
+          - exp_labels: { metastore_cluster: bad, severity: critical }
+            exp_annotations:
+              summary: "bad: 2 of the deployments cannot find their state"
+              runbook: docs/operate/alerts.md#metastoredeploymentblocked
+
+  - name: MetastoreDeploymentRestarting
+    interval: 1m
+    input_series:
+      - { series: 'metastore_cluster_deployments{metastore_cluster="bad", state="restarting"}', values: '2x15' }
+      - { series: 'metastore_cluster_deployments{metastore_cluster="good", state="restarting"}', values: '1 0x14' }
+      - { series: 'metastore_cluster_deployments{metastore_cluster="good", state="suspended"}', values: '2x15' }
+    promql_expr_test:
+      - { eval_time: 9m, exp_samples: [], expr: &MetastoreDeploymentRestarting 'count by (metastore_cluster) (ALERTS{alertname="MetastoreDeploymentRestarting", alertstate="firing"})' }
+      - { eval_time: 11m, exp_samples: *bad, expr: *MetastoreDeploymentRestarting }
+    alert_rule_test:
+      - eval_time: 11m
+        alertname: MetastoreDeploymentRestarting
+        exp_alerts:
+          - exp_labels: { metastore_cluster: bad, severity: warning }
+            exp_annotations:
+              summary: "bad: the job of a deployment keeps failing"
+              runbook: docs/operate/alerts.md#metastoredeploymentrestarting
+
   # The queue of "busy" is never empty, but it moves.
   - name: MetastoreRunsWaiting
     interval: 1m

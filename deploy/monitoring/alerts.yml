@@ -216,6 +216,22 @@ groups:
           summary: "{{ $labels.metastore_cluster }}: no live node has an intact copy of {{ $value }} of the packages"
           runbook: docs/operate/alerts.md#metastorepackagelost
 
+      - alert: MetastoreDeploymentBlocked
+        expr: max by (metastore_cluster) (metastore_cluster_deployments{state="blocked"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: {{ $value }} of the deployments cannot find their state"
+          runbook: docs/operate/alerts.md#metastoredeploymentblocked
+
+      - alert: MetastoreDeploymentRestarting
+        expr: max by (metastore_cluster) (metastore_cluster_deployments{state=~"restarting|rolling-back"}) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: the job of a deployment keeps failing"
+          runbook: docs/operate/alerts.md#metastoredeploymentrestarting
+
       - alert: MetastoreRunsWaiting
         expr: max by (metastore_cluster) (metastore_cluster_longest_run_wait_seconds) > 900
         for: 1m
