@@ -57,7 +57,8 @@ def deaths(ours, flink, jars):
     ask(f"{ours.url}/jobs/{forever}?mode=cancel", "PATCH")
     until("a cancelled job ends there, too", lambda: flink.jobs().get(forever) == "CANCELED")
     until("and here", lambda: ours.state(forever) == "CANCELED")
-    until("a time limit outlasts the restart, and fails the run", lambda: ours.state(limited) == "FAILED")
+    history = f"{ours.url}/jobs/{limited}/history"
+    until("a time limit outlasts the restart, and fails the run", lambda: "TIME_LIMIT" in str(ask(history)[1]))
     check("its job is cancelled on Flink", flink.jobs().get(limited) == "CANCELED", flink.jobs())
 
 

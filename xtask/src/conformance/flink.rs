@@ -10,8 +10,10 @@ const VERSIONS: [&str; 2] = ["1.20.5", "2.3.0"];
 const ROUNDS: &str = "8";
 
 /// What is run on each version.
-const RUNS: [(&str, &[&str]); 7] = [
+const RUNS: [(&str, &[&str]); 8] = [
     ("tour.py", &[]),
+    // Every feature of a deployment; then upgrades in which somebody dies.
+    ("deployments.py", &["3"]),
     // Parameters, failures of main() and wait reasons, through both drivers.
     ("outcomes.py", &[]),
     // Flink's own clients.
@@ -25,9 +27,9 @@ const RUNS: [(&str, &[&str]); 7] = [
     ("rounds.py", &[ROUNDS, "--available"]),
 ];
 
-/// Runs all of it, or only the tour of the newest version, which takes three minutes.
+/// Runs all of it, or only the first two on the newest version, which take five minutes.
 pub fn run(is_short: bool) -> anyhow::Result<Ended> {
-    let (versions, runs) = if is_short { (&VERSIONS[1..], &RUNS[..1]) } else { (&VERSIONS[..], &RUNS[..]) };
+    let (versions, runs) = if is_short { (&VERSIONS[1..], &RUNS[..2]) } else { (&VERSIONS[..], &RUNS[..]) };
     if let Some(lacking) = ["python3", "javac", "jar"].into_iter().find(|program| !has(program)) {
         return Ok(Ended::Lacks(format!("no {lacking}")));
     }

@@ -1,0 +1,129 @@
+#!/usr/bin/env python3
+"""Deployments on a real Flink cluster: `deployments.py FLINK_HOME METASTORED DIR UPGRADES [--no-tour]`.
+
+A tour shows each feature once. Then every upgrade has a dispatcher, a node or the store's leader killed at a random time.
+"""
+import json
+import random
+import subprocess
+import sys
+import time
+
+from scene import Ours, ask, check, check_quietly, stage, until
+from tally import Tally, local
+
+
+def runs(tally, flink):
+    """Savepoints of a plain run. Returns a job that Flink's own client has started from the last one."""
+    setting = f"execution.checkpointing.dir={tally.checkpoints}"
+    tally.ok("run", "submit", "--trigger-id", "plain", "-D", setting, tally.jar, tally.file, "plain")
+    until("the record has a checkpoint", lambda: "checkpoint  " in tally.ok("run", "describe", "plain"))
+    first, last = tally.ok("run", "savepoint", "plain"), tally.ok("run", "stop", "plain")
+    tally.ok("run", "wait", "plain")
+    described = tally.ok("run", "describe", "plain")
+    check("a run keeps its savepoints", first in described and last in described and local(last).is_dir(), described)
+    command = [flink.home / "bin/flink", "run", "-d", "-m", flink.url.removeprefix("http://"), f"-D{setting}", "-s", last]
+    output = subprocess.run([*command, tally.jar, tally.file, "v1"], env=flink.environment, capture_output=True, check=True)
+    return output.stdout.split()[-1].decode()
+
+
+def upgrades(tally, foreign):
+    tally.ok(*tally.write("v1"), "--adopt", foreign, "--wait")
+    check("a running job is adopted", tally.describe()["job"] == foreign)
+    check("an equal file changes nothing", "stays at generation 1" in tally.ok(*tally.write("v1"), "--wait"))
+    preview = tally.ok(*tally.write("v2"), "--dry-run")
+    check("a dry run shows the change and the state", "+ run.args" in preview and f"job {foreign} stops" in preview, preview)
+    tally.ok(*tally.write("v2"), "--wait")
+    for version, cause in [("alien", "Cannot map"), ("crash", "always crashes")]:
+        code, output = tally.ctl(*tally.write(version), "--wait")
+        check(f"{version} fails with Flink's reason", code == 10 and cause in output, output)
+        tally.ok(*tally.write("v2"), "--wait")
+    code, output = tally.ctl(*tally.write("v3", savepoint_dir="nowhere://x"), "--wait")
+    check("a job whose savepoint fails keeps running", code == 10 and "keeps running" in output, output)
+    tally.ok(*tally.write("v2"))
+    tally.ok("deployment", "suspend", tally.name, "--wait")
+    tally.ok("deployment", "resume", tally.name, "--wait")
+    tally.check_exact()
+    check("state is exact through an adoption, an upgrade, two rollbacks and a suspension", len(tally.handovers()) == 5)
+
+
+def retention(tally):
+    def listed():
+        return [it["path"] for it in tally.describe()["savepoints"]]
+
+    needed, manual = tally.describe()["savepoints"][-1]["path"], tally.ok("deployment", "savepoint", tally.name)
+    tally.ok(*tally.write("v2", savepoint_interval="1s", savepoint_keep=1))
+    periodic = until("a periodic savepoint", lambda: next((it for it in listed() if it not in (needed, manual)), None))
+    until("old savepoints are deleted", lambda: periodic not in listed() and len(listed()) <= 4)
+    kept = [local(path).is_dir() for path in (needed, manual, periodic)]
+    check("retention keeps what is needed", kept == [True, True, False], kept)
+
+
+def failures(tally, flink):
+    def continues(what, version):
+        before, after = tally.handovers()[-1]
+        snapshots = [line.count for line in tally.lines() if line.task == before.task and line.event == "snapshot"]
+        check(what, after.version == version and after.count in snapshots[-2:], (snapshots[-3:], after))
+
+    tally.ok(*tally.write("v4", upgrade_mode="last-state"), "--wait")
+    continues("last-state continues from the last checkpoint", "v4")
+    for what in ("cancelled on Flink", "lost with its JobManager"):
+        job = tally.describe()["job"]
+        if what.startswith("cancelled"):
+            ask(f"{flink.url}/jobs/{job}?mode=cancel", "PATCH")
+        else:
+            for process in ("taskmanager", "jobmanager"):
+                flink.kill(process)
+            for process in ("jobmanager", "taskmanager"):
+                flink.start(process)
+        until("another job runs", lambda job=job: (it := tally.describe())["job"] != job and it["status"] == "RUNNING")
+        continues(f"a job that is {what} restarts from its last checkpoint", "v4")
+
+    tally.ok(*tally.write("v4"))
+    tally.ok("deployment", "suspend", tally.name, "--wait")
+    state = local(tally.describe()["starts-from"])
+    moved = state.rename(state.with_name("moved"))
+    code, output = tally.ctl("deployment", "resume", tally.name, "--wait")
+    check("without its state, a deployment waits and says what to do", code == 10 and "--from-savepoint" in output, output)
+    tally.ok("deployment", "resume", tally.name, "--from-savepoint", moved.as_uri(), "--wait")
+    tally.check_exact(since=-1)
+
+
+def campaign(tally, ours, count):
+    seed = random.randrange(1 << 32)
+    dice, since = random.Random(seed), len(tally.handovers())
+    print(f"seed {seed}", flush=True)
+    for number in range(count):
+        version, job = f"u{number}", tally.describe()["job"]
+        owner = json.loads(tally.ok("-o", "json", "run", "describe", job))["history"]["attempts"][-1]["node"]
+        # The stop takes a fraction of a second, and the submission several.
+        victim, delay = dice.choice(["leader", "dispatcher-1", "dispatcher-2", owner, "jobmaster-1"]), dice.choice([0.3, 5])
+        tally.ok(*tally.write(version))
+        time.sleep(dice.random() * delay)
+        ours.script("start", ours.kill(victim))
+        tally.ok(*tally.write(version), "--wait")
+        tally.check_exact(since)
+        check(f"upgrade {number + 1} with {victim} killed", tally.handovers()[-1][1].version == version, tally.describe())
+    check_quietly("each upgrade started one task", len(tally.handovers()) == since + count, tally.file)
+
+
+def main():
+    def start(program, flink, place):
+        return Ours(program, flink, place, ["--set=engine.flink.forgotten-after=2s"])
+
+    with stage(sys.argv[1:4], start) as (flink, ours, jars):
+        tally = Tally(ours.bin / "metactl", ours.endpoints, jars["Tally"], "tally")
+        if "--no-tour" in sys.argv:
+            tally.ok(*tally.write("v1"), "--wait")
+        else:
+            upgrades(tally, runs(tally, flink))
+            retention(tally)
+            failures(tally, flink)
+        campaign(tally, ours, int(sys.argv[4]))
+        tally.ok("doctor")
+        last = tally.ok("deployment", "delete", tally.name).split()[-1]
+        is_idle = not {"RUNNING", "RESTARTING"} & set(flink.jobs().values())
+        check("a deleted deployment leaves its savepoint and no job", local(last).is_dir() and is_idle, last)
+
+
+main()

@@ -1,0 +1,90 @@
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.nio.file.StandardOpenOption;
+import java.util.List;
+import org.apache.flink.api.common.functions.RichFilterFunction;
+import org.apache.flink.api.common.state.ListState;
+import org.apache.flink.api.common.state.ListStateDescriptor;
+import org.apache.flink.runtime.state.FunctionInitializationContext;
+import org.apache.flink.runtime.state.FunctionSnapshotContext;
+import org.apache.flink.streaming.api.checkpoint.CheckpointedFunction;
+import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
+
+/**
+ * Counts the numbers 1, 2, 3 and so on, and reports any that is not the next one.
+ *
+ * <p>Arguments: {@code FILE VERSION}. Each line of the file is {@code VERSION TASK EVENT COUNT MILLIS}. A version that
+ * starts with "crash" fails in every task, and one that starts with "alien" cannot use the state of the others.
+ */
+public final class Tally {
+    private Tally() {}
+
+    public static void main(String[] args) throws Exception {
+        StreamExecutionEnvironment env = StreamExecutionEnvironment.getExecutionEnvironment();
+        env.setParallelism(1);
+        env.enableCheckpointing(1000);
+        String uid = args[1].startsWith("alien") ? "alien" : "count";
+        env.fromSequence(1, Long.MAX_VALUE - 1).uid("numbers").filter(new Count(args[0], args[1])).uid(uid).print();
+        env.execute("tally");
+    }
+
+    private static final class Count extends RichFilterFunction<Long> implements CheckpointedFunction {
+        private static final long serialVersionUID = 1;
+
+        private final String file;
+        private final String version;
+        private transient ListState<Long> state;
+        private transient long task;
+        private transient long count;
+        private transient long lastMillis;
+
+        Count(String file, String version) {
+            this.file = file;
+            this.version = version;
+        }
+
+        @Override
+        public void initializeState(FunctionInitializationContext context) throws Exception {
+            if (version.startsWith("crash")) {
+                throw new IllegalStateException("this version always crashes");
+            }
+            task = System.nanoTime();
+            state = context.getOperatorStateStore().getListState(new ListStateDescriptor<>("count", Long.class));
+            for (long saved : state.get()) {
+                count = saved;
+            }
+        }
+
+        @Override
+        public boolean filter(Long number) throws Exception {
+            if (lastMillis == 0) {
+                log("first", System.currentTimeMillis());
+            }
+            lastMillis = System.currentTimeMillis();
+            if (number != ++count) {
+                log("wrong", lastMillis);
+            }
+            Thread.sleep(5);
+            return false;
+        }
+
+        @Override
+        public void snapshotState(FunctionSnapshotContext context) throws Exception {
+            state.update(List.of(count));
+            log("snapshot", System.currentTimeMillis());
+        }
+
+        @Override
+        public void close() throws IOException {
+            if (lastMillis != 0) {
+                log("last", lastMillis);
+            }
+        }
+
+        private void log(String event, long millis) throws IOException {
+            String line = version + " " + task + " " + event + " " + count + " " + millis + "\n";
+            Files.writeString(Path.of(file), line, StandardOpenOption.CREATE, StandardOpenOption.APPEND);
+        }
+    }
+}
