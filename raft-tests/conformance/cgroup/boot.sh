@@ -45,6 +45,7 @@ mount -t 9p -o ro,trans=virtio,cache=loose,msize=512000 host /host
 mount -t tmpfs upper /upper
 mkdir /upper/data /upper/work
 mount -t overlay -o lowerdir=/host,upperdir=/upper/data,workdir=/upper/work root /root
+# In the initramfs, /root is the mount point of the guest's root file system.
 rm -rf /root/etc/fstab /root/etc/systemd/system /root/etc/metastore /root/opt/metastore /root/var/lib/metastore
 mkdir -p /root/etc/systemd/system /root/opt/metastore
 mv /files/*.service /root/etc/systemd/system/

@@ -6,13 +6,13 @@ use crate::{shipped, tools};
 /// The newest of each line that is still in use.
 const VERSIONS: [&str; 2] = ["1.20.5", "2.3.0"];
 
-/// Rounds in which somebody dies; `rounds.py` says how to run more.
+/// Rounds in which a process is killed; `rounds.py` says how to run more.
 const ROUNDS: &str = "8";
 
 /// What is run on each version.
 const RUNS: [(&str, &[&str]); 8] = [
     ("tour.py", &[]),
-    // Every feature of a deployment; then upgrades in which somebody dies.
+    // Every feature of a deployment; then upgrades during which a process is killed.
     ("deployments.py", &["3"]),
     // Parameters, failures of main() and wait reasons, through both drivers.
     ("outcomes.py", &[]),

@@ -4,6 +4,7 @@
 //! attached JAR as a private package, and creates the run, the job and the pins in one transaction.
 
 pub(crate) mod fields;
+mod program;
 mod repeats;
 mod sharing;
 pub(crate) mod submission;
@@ -12,7 +13,6 @@ pub(crate) mod warnings;
 
 use std::collections::BTreeMap;
 
-use cluster_member::body::SpooledFile;
 use cluster_member::{CreatedBy, now_ms};
 use flink_rest::RestError;
 use flink_rest::run_request::SAVEPOINT_KEYS;
@@ -28,19 +28,18 @@ use records::record::{
 };
 use records::runs::{self, Admission, Admitted, Lookup, find_admitted};
 use records::{Class, Failure, JobId, Scope, TriggerId, View, quotas};
-use rest_model::ErrorCode;
 
+use crate::admission::program::{Program, private_program, uploaded_program};
 use crate::admission::sharing::{Submitter, user_of};
 use crate::admission::submission::{AdmissionRequest, Submission};
 #[doc(hidden)]
 #[allow(deprecated)]
 pub use crate::compat::adapters::admit_run;
 use crate::config::engine;
-use crate::error::{ApiError, bad_request, not_owner, of_failure, unavailable, with_code};
+use crate::error::{ApiError, bad_request, not_owner, of_failure, unavailable};
 use crate::flink_proxy::owners::check_stated_id;
 use crate::limits::{MAX_STATED_BYTES, WRITE_DEADLINE};
-use crate::services::jar_deploy;
-use crate::services::jar_deploy::{JAR_PATH, inspect};
+use crate::services::jar_deploy::JAR_PATH;
 use crate::state::AppState;
 use crate::state::run_queue::{Permit, RunCount};
 
@@ -51,17 +50,6 @@ pub struct Accepted {
     pub trigger: TriggerId,
     /// The run's job, and whether this request created it.
     pub admitted: Admitted,
-}
-
-/// The JAR that a run executes.
-struct Program {
-    package: PackageRef,
-    file_name: String,
-    entry_classes: Vec<String>,
-    /// True if the JAR was attached to this request and belongs to this run only.
-    private: bool,
-    /// The capabilities that a node needs to run the JAR.
-    requires: Capabilities,
 }
 
 /// How many times admission is attempted while this dispatcher keeps losing its session.
@@ -260,66 +248,6 @@ async fn resolve_packages(app: &AppState, stated: &[String]) -> Result<Vec<Packa
     let view = app.fresh(scope).await?;
     let packages = stated.iter().map(|text| resolve(&view, text));
     Ok(packages.collect::<Result<_, _>>()?)
-}
-
-/// Stores an attached JAR as a private package. It validates the JAR first, so that one that cannot run is not stored.
-async fn private_program(
-    app: &AppState,
-    stated: &StatedRequest,
-    file: &SpooledFile,
-    actor: &Actor,
-) -> Result<Program, ApiError> {
-    let program = attached_program(stated, file, None).await?;
-    Ok(Program { package: jar_deploy::deploy_jar(app, "private", file, actor).await?.package, ..program })
-}
-
-/// Validates an attached JAR. Unless it is `stored` already, its package is a placeholder.
-async fn attached_program(
-    stated: &StatedRequest,
-    file: &SpooledFile,
-    stored: Option<PackageRef>,
-) -> Result<Program, ApiError> {
-    let info = inspect(file).await;
-    if !info.is_archive {
-        return Err(bad_request(format!("{} is not a JAR", file.name)).into());
-    }
-    check_entry_class(stated, &file.name, &info.entry_classes)?;
-    Ok(Program {
-        private: stored.is_none(),
-        package: stored.unwrap_or(PackageRef { unit: jar_deploy::jar_unit("attached")?, op: String::new() }),
-        file_name: file.name.clone(),
-        entry_classes: info.entry_classes,
-        requires: jar_deploy::requirements(file).await,
-    })
-}
-
-fn uploaded_program(stated: &StatedRequest, jar: Option<&Jar>) -> Result<Program, RestError> {
-    let Some(jar) = jar else {
-        let id = stated.jar_id.as_deref().unwrap_or_default();
-        let text = format!(
-            "there is no JAR \"{id}\"; list JARs with GET /jars, or upload one with POST /jars/upload"
-        );
-        return Err(RestError::new(StatusCode::NOT_FOUND, text));
-    };
-    check_entry_class(stated, &jar.file_name, &jar.entry_classes)?;
-    Ok(Program {
-        package: PackageRef { unit: jar.unit.clone(), op: jar.op.clone() },
-        file_name: jar.file_name.clone(),
-        entry_classes: jar.entry_classes.clone(),
-        private: false,
-        requires: jar.requirements(),
-    })
-}
-
-fn check_entry_class(stated: &StatedRequest, file: &str, found: &[String]) -> Result<(), RestError> {
-    if stated.entry_class.is_some() || !found.is_empty() {
-        return Ok(());
-    }
-    let text = format!(
-        "{file} names no entry class: it is not a JAR, or its manifest has neither Main-Class nor \
-         program-class; set entryClass"
-    );
-    Err(with_code(bad_request(text), ErrorCode::NoEntryClass.code()))
 }
 
 /// The job's settings from the request's configuration, with this dispatcher's defaults applied.

@@ -7,8 +7,9 @@ use records::ownership::Actor;
 use records::record::{Capabilities, Deployment, RunOptions, RunTemplate, StatedRequest};
 use records::{Scope, quotas};
 
+use super::program::{Program, attached_program, uploaded_program};
 use super::sharing::{Submitter, user_of};
-use super::{Program, Settings, attached_program, job_spec, resolve_packages, uploaded_program};
+use super::{Settings, job_spec, resolve_packages};
 use crate::error::ApiError;
 use crate::state::AppState;
 

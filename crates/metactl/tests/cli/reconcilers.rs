@@ -92,8 +92,8 @@ async fn each_reconciler_shows_when_it_ran_what_it_did_and_its_last_error() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_process_that_gives_no_answer_is_named_and_the_page_stands() {
     let site = Site::start().await;
-    let nobody = site.json("cluster status").await;
-    assert_eq!(nobody["reconcilers"].as_array().unwrap().len(), 4, "{nobody}");
+    let without_nodes = site.json("cluster status").await;
+    assert_eq!(without_nodes["reconcilers"].as_array().unwrap().len(), 4, "{without_nodes}");
     let _silent = silent_node(&site).await;
     let page = site.json("cluster status").await;
     let warnings: Vec<&str> = page["warnings"].as_array().unwrap().iter().filter_map(Value::as_str).collect();
