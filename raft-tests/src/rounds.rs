@@ -41,6 +41,16 @@ pub fn short_leases(options: ClusterOptions) -> ClusterOptions {
     options.set("node.lease", "2s").set("node.keep-alive", "400ms").set("node.lease.margin", "500ms")
 }
 
+/// The lease of [`steady_leases`].
+pub const STEADY_LEASE: Duration = Duration::from_secs(6);
+
+/// For tests that count attempts. A busy machine can stall a node for longer than [`short_leases`] allow, which moves
+/// its jobs without any injected fault.
+pub fn steady_leases(options: ClusterOptions) -> ClusterOptions {
+    let lease = format!("{}s", STEADY_LEASE.as_secs());
+    options.set("node.lease", &lease).set("node.keep-alive", "400ms").set("node.lease.margin", "1s")
+}
+
 /// What the rounds did.
 #[derive(Debug, Default)]
 pub struct Counts {

@@ -1,12 +1,12 @@
 //! P5 with real processes: whoever is stopped, killed or cut off, the first child is dead before the second one starts,
 //! and what thaws later changes nothing any more. `FROZEN_ROUNDS=20 cargo test --test system frozen::`.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures_util::future::join_all;
 use meta_client::{Commit, EtcdKv, EtcdOptions, commit};
 use meta_types::Revision;
-use raft_tests::rounds::short_leases;
+use raft_tests::rounds::{STEADY_LEASE, steady_leases};
 use raft_tests::strike::{GONE_WITHIN, Stopped, children, descendants, is_gone, send, until_gone};
 use raft_tests::{JobCluster, RECOVERY, job_of, job_reaches, owner_of, run_request};
 use records::jobs::{Ending, ended};
@@ -26,7 +26,7 @@ struct Scene {
 
 impl Scene {
     async fn start(class: &str) -> Self {
-        let world = JobCluster::start(3, 1, 2, short_leases);
+        let world = JobCluster::start(3, 1, 2, steady_leases);
         let jar = world.upload().await;
         let rest = world.cluster.rest(0);
         let mut scene = Self { world, rest, trigger: String::new(), job: String::new() };
@@ -174,13 +174,10 @@ async fn a_store_that_is_away_for_three_leases() {
     })
     .await;
     // The length of the fault, not a wait for something.
-    tokio::time::sleep(THREE_LEASES).await;
+    tokio::time::sleep(3 * STEADY_LEASE).await;
     assert_eq!(scene.starts().len(), 1, "nothing starts without a store");
     drop(away);
     scene.started(2).await;
     scene.world.no_overlap();
     scene.second_stays().await;
 }
-
-/// Of [`short_leases`].
-const THREE_LEASES: Duration = Duration::from_secs(6);

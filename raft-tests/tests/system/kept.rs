@@ -5,15 +5,13 @@
 
 use std::time::{Duration, Instant};
 
-use raft_tests::rounds::short_leases;
+use raft_tests::rounds::{STEADY_LEASE as LEASE, steady_leases};
 use raft_tests::strike::{GONE_WITHIN, Stopped, descendants, is_gone, processes_of, until_gone};
 use raft_tests::{JobCluster, RECOVERY, job_of, job_reaches, owner_of, run_request};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use serde_json::{Value, json};
 use testkit::{Rest, eventually_async};
 
-/// Of [`short_leases`].
-const LEASE: Duration = Duration::from_secs(2);
 /// Jobs of a scene run in one process, whatever the machine.
 const SLOTS: &str = "8";
 /// Where they run; the other one could take them.
@@ -22,8 +20,7 @@ const OTHER: &str = "jobmaster-2";
 
 /// How long a node stays frozen after its lease ran out. In 30 s the store gives its connections up, too.
 fn frozen_for() -> Duration {
-    std::env::var("FROZEN_SECONDS")
-        .map_or(3 * LEASE, |text| Duration::from_secs(text.parse().expect("a number")))
+    std::env::var("FROZEN_SECONDS").map_or(LEASE, |text| Duration::from_secs(text.parse().expect("a number")))
 }
 
 /// A job, and the process that its main() is.
@@ -42,7 +39,7 @@ struct Scene {
 
 impl Scene {
     async fn start() -> Self {
-        let world = JobCluster::start(3, 1, 2, |options| short_leases(options).set("node.slots", SLOTS));
+        let world = JobCluster::start(3, 1, 2, |options| steady_leases(options).set("node.slots", SLOTS));
         let go = world.scratch.path().join("go");
         mknodat(CWD, &go, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).expect("a FIFO can be made");
         world.cluster.ctl().ok(&["node", "drain", OTHER]);

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use raft_tests::rounds::short_leases;
+use raft_tests::rounds::steady_leases;
 use raft_tests::strike::{is_gone, processes_of, send};
 use raft_tests::{JobCluster, RECOVERY, job_ids, job_of, job_reaches, run_request};
 use rustix::process::Signal;
@@ -178,7 +178,7 @@ async fn a_dispatcher_that_hosts_jobmasters_leaves_nothing_undone() {
 /// killed afterwards the job is recovered, on the package that the duplicates named as well.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_duplicate_leaves_the_running_job_recoverable() {
-    let world = JobCluster::start(3, 2, 2, short_leases);
+    let world = JobCluster::start(3, 2, 2, steady_leases);
     let (a, b, jar) = (world.cluster.rest(0), world.cluster.rest(1), world.upload().await);
     let id = format!("{:032x}", 0xc5);
     let named = |trigger: &str| {
