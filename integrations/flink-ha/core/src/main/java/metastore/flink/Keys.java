@@ -1,0 +1,64 @@
+package metastore.flink;
+
+import org.apache.flink.api.common.JobID;
+import org.apache.flink.configuration.HighAvailabilityOptions;
+
+/** The keys of one Flink cluster. They are stored, so they must not change. A prefix ends with a slash. */
+final class Keys {
+    /** The component that serves the REST API. */
+    static final String REST = "rest";
+
+    final String cluster;
+
+    Keys(String clusterId) {
+        // ZooKeeper's convention is a path, and Flink's default is "/default".
+        cluster = clusterId.trim().replaceAll("^/|/$", "");
+        // The id is also the common name of the cluster's certificate.
+        if (!cluster.matches("[A-Za-z0-9][A-Za-z0-9._-]{0,63}")) {
+            throw Settings.invalid(HighAvailabilityOptions.HA_CLUSTER_ID,
+                    "\"" + clusterId + "\" is invalid: use up to 64 letters, digits and . _ -, and start with a letter "
+                            + "or a digit");
+        }
+    }
+
+    /** The leader key. It is outside {@link #root}, because dispatchers and nodes read it. */
+    String leader() {
+        return "/flink-leader/" + cluster;
+    }
+
+    String root() {
+        return "/flink-ha/" + cluster + "/";
+    }
+
+    String addresses() {
+        return root() + "addresses/";
+    }
+
+    String plans() {
+        return root() + "plans/";
+    }
+
+    String applications() {
+        return root() + "applications/";
+    }
+
+    String jobResults() {
+        return root() + "job-results/";
+    }
+
+    String applicationResults() {
+        return root() + "application-results/";
+    }
+
+    String job(JobID job) {
+        return root() + "jobs/" + job + "/";
+    }
+
+    String checkpoints(JobID job) {
+        return job(job) + "checkpoints/";
+    }
+
+    String counter(JobID job) {
+        return job(job) + "counter";
+    }
+}

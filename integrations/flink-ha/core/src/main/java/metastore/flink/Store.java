@@ -1,0 +1,178 @@
+package metastore.flink;
+
+import static java.util.concurrent.TimeUnit.NANOSECONDS;
+import static java.util.stream.Collectors.joining;
+
+import java.net.URI;
+import java.net.http.HttpRequest;
+import java.net.http.HttpResponse;
+import java.net.http.HttpResponse.BodyHandlers;
+import java.time.Duration;
+import java.util.Map;
+import java.util.Optional;
+import java.util.TreeMap;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.ThreadLocalRandom;
+import java.util.concurrent.TimeoutException;
+import java.util.concurrent.atomic.AtomicInteger;
+import metastore.flink.StoreException.Outcome;
+import org.apache.flink.configuration.IllegalConfigurationException;
+import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
+
+/** Calls the store's JSON gateway. It keeps to one replica until a request to it fails, and then uses the next. */
+final class Store {
+    private static final int MIN_PAUSE_MS = 25;
+    private static final int MAX_PAUSE_MS = 150;
+
+    final Settings settings;
+    final Keys keys;
+    private final Connections connections;
+    private final AtomicInteger current;
+    /** The token of the store user; empty before a login. */
+    private volatile String token = "";
+
+    private Store(Settings settings) {
+        this.settings = settings;
+        keys = settings.keys;
+        connections = new Connections(settings);
+        // Spreads the TaskManagers' watches over the replicas.
+        current = new AtomicInteger(ThreadLocalRandom.current().nextInt(settings.endpoints.size()));
+    }
+
+    /** Fails with one message if the store cannot be reached, or does not let this cluster read its keys. */
+    static Store connect(Settings settings) {
+        Store store = new Store(settings);
+        try {
+            store.read(settings.keys.addresses(), true);
+        } catch (StoreException e) {
+            throw Settings.invalid(Settings.ENDPOINTS, e.getMessage());
+        }
+        return store;
+    }
+
+    /** Reads a key or a prefix linearizably, with retries. */
+    Snapshot read(String key) throws StoreException {
+        return read(key, false);
+    }
+
+    Optional<Entry> get(String key) throws StoreException {
+        return Optional.ofNullable(read(key).entries.get(key));
+    }
+
+    JsonNode call(String route, JsonNode request) throws StoreException {
+        return call(route, request, settings.requestTimeout());
+    }
+
+    /** Sends a request once. Of a stream, it returns the first message. */
+    JsonNode call(String route, JsonNode request, Duration timeout) throws StoreException {
+        int index = current.get();
+        URI endpoint = settings.endpoints.get(index);
+        try {
+            logIn(endpoint);
+            return send(endpoint, route, request, timeout);
+        } catch (StoreException e) {
+            if (e.outcome != Outcome.REJECTED) {
+                current.compareAndSet(index, (index + 1) % settings.endpoints.size());
+            }
+            throw e;
+        }
+    }
+
+    /** Opens a stream of the changes after a revision. Without a leader, the replica ends it. */
+    WatchStream watch(String key, long revision) {
+        URI endpoint = endpoint();
+        JsonNode create = Json.object().set("create_request", Json.range(key).put("start_revision", revision + 1));
+        HttpRequest request = request(endpoint, "watch", create).header("Grpc-Metadata-hasleader", "true")
+                .timeout(settings.requestTimeout()).build();
+        return new WatchStream(endpoint, connections.client(), request);
+    }
+
+    /** The replica that gets the next request. */
+    URI endpoint() {
+        return settings.endpoints.get(current.get());
+    }
+
+    /** Waits before a retry. Returns false if the thread is interrupted. */
+    static boolean pause() {
+        try {
+            Thread.sleep(ThreadLocalRandom.current().nextInt(MIN_PAUSE_MS, MAX_PAUSE_MS));
+            return true;
+        } catch (InterruptedException e) {
+            Thread.currentThread().interrupt();
+            return false;
+        }
+    }
+
+    private Snapshot read(String key, boolean isStartup) throws StoreException {
+        long began = System.nanoTime();
+        Map<URI, StoreException> failures = new TreeMap<>();
+        do {
+            URI endpoint = endpoint();
+            try {
+                return new Snapshot(call("kv/range", Json.range(key)));
+            } catch (StoreException e) {
+                if (e.outcome == Outcome.REJECTED) {
+                    throw e;
+                }
+                failures.put(endpoint, e);
+            }
+            // Later, a certificate error is temporary, because files are being replaced.
+            if (isStartup && failures.keySet().containsAll(settings.endpoints)
+                    && failures.values().stream().allMatch(e -> e.outcome == Outcome.MISCONFIGURED)) {
+                break;
+            }
+        } while (System.nanoTime() - began < settings.retryTimeout().toNanos() && pause());
+        String reasons = failures.values().stream().map(Throwable::getMessage).distinct().collect(joining("; "));
+        throw new StoreException(Outcome.NOT_SENT, "failed to read from the store: " + reasons);
+    }
+
+    private void logIn(URI endpoint) throws StoreException {
+        if (settings.user.isEmpty() || !token.isEmpty()) {
+            return;
+        }
+        String password;
+        try {
+            password = Connections.read(Settings.PASSWORD_FILE, settings.passwordFile).replaceFirst("[\r\n]+$", "");
+        } catch (IllegalConfigurationException e) {
+            throw new StoreException(Outcome.REJECTED, e.getMessage());
+        }
+        JsonNode login = Json.object().put("name", settings.user).put("password", password);
+        token = send(endpoint, "auth/authenticate", login, settings.requestTimeout()).path("token").asText();
+    }
+
+    private JsonNode send(URI endpoint, String route, JsonNode body, Duration timeout) throws StoreException {
+        HttpRequest request =
+                request(endpoint, route, body).header("Grpc-Timeout", timeout.toMillis() + "m").timeout(timeout).build();
+        CompletableFuture<HttpResponse<String>> pending = connections.client().sendAsync(request, BodyHandlers.ofString());
+        HttpResponse<String> response;
+        try {
+            // The request's own timeout does not cover the body.
+            response = pending.get(timeout.toNanos(), NANOSECONDS);
+        } catch (ExecutionException | TimeoutException e) {
+            throw Failures.of(endpoint, e);
+        } catch (InterruptedException e) {
+            Thread.currentThread().interrupt();
+            throw new StoreException(Outcome.UNKNOWN, endpoint + ": interrupted");
+        } finally {
+            pending.cancel(true);
+        }
+        JsonNode json = Json.parse(response.body());
+        JsonNode message = json.has("result") ? json.get("result") : json;
+        if (response.statusCode() == 200 && message.has("header")) {
+            return message;
+        }
+        JsonNode error = json.path("error").isObject() ? json.get("error") : json;
+        if (error.path("code").asInt() == Failures.UNAUTHENTICATED) {
+            token = "";
+        }
+        throw Failures.of(endpoint, response, error, settings);
+    }
+
+    private HttpRequest.Builder request(URI endpoint, String route, JsonNode body) {
+        HttpRequest.Builder request = HttpRequest.newBuilder(endpoint.resolve("/v3/" + route))
+                .POST(HttpRequest.BodyPublishers.ofString(body.toString()));
+        String credential = token;
+        return credential.isEmpty() ? request : request.header("Authorization", credential);
+    }
+}

@@ -1,0 +1,169 @@
+package metastore.flink;
+
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Optional;
+import java.util.UUID;
+import java.util.concurrent.atomic.AtomicLong;
+import metastore.flink.StoreException.Outcome;
+import org.apache.flink.runtime.util.EnvironmentInformation;
+import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
+import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.node.ObjectNode;
+
+/**
+ * One period of leadership, and the only way to write to the store.
+ *
+ * <p>Each write compares the lease and the revision of the leader key. The lease rejects a deposed leader. The revision
+ * rejects this leader's own delayed requests: the retry of a request without a response also rewrites the leader key,
+ * so the first attempt cannot be applied afterwards, and bring back a pointer that has been deleted meanwhile.
+ */
+final class Term {
+    final UUID session = UUID.randomUUID();
+    final long lease;
+    private final Store store;
+    /** The latest known revision of the leader key. */
+    private final AtomicLong fence = new AtomicLong();
+    private volatile ObjectNode leaderRecord;
+    /** The revision that created the leader key; 0 until then. */
+    private volatile long wonAt;
+    private long deadline;
+    private String endReason = "this JobManager has not been elected";
+
+    /** Creates a term that is not active until it is won. */
+    Term(Store store, long lease) {
+        this.store = store;
+        this.lease = lease;
+        leaderRecord = Json.record().put("session", session.toString()).put("flink", EnvironmentInformation.getVersion())
+                .put("since_ms", System.currentTimeMillis());
+    }
+
+    /** Creates the leader key if there is none. {@code grantedAt} is when the lease was requested. */
+    boolean win(long grantedAt) throws StoreException {
+        String key = store.keys.leader();
+        JsonNode response = store.call("kv/txn",
+                Json.txn(List.of(Json.hasRevision(key, 0)), List.of(Json.put(key, leaderRecord, lease)), List.of()));
+        if (!response.path("succeeded").asBoolean()) {
+            return false;
+        }
+        fence.set(Json.revision(response));
+        synchronized (this) {
+            endReason = "";
+            deadline = deadlineAfter(grantedAt);
+        }
+        wonAt = fence.get();
+        return true;
+    }
+
+    synchronized boolean isActive() {
+        if (System.nanoTime() - deadline >= 0) {
+            end("the lease was not renewed in time");
+        }
+        return endReason.isEmpty();
+    }
+
+    /** Moves the deadline. An ended term stays ended. */
+    synchronized void renewed(long sentAt) {
+        if (isActive()) {
+            deadline = deadlineAfter(sentAt);
+        }
+    }
+
+    synchronized long remainingNanos() {
+        return isActive() ? deadline - System.nanoTime() : 0;
+    }
+
+    synchronized void end(String reason) {
+        if (endReason.isEmpty()) {
+            endReason = reason;
+        }
+    }
+
+    synchronized String endReason() {
+        return endReason;
+    }
+
+    /** Ends the term if a snapshot of the leader key shows that it is over. */
+    void observe(Snapshot snapshot) {
+        Entry leader = snapshot.entries.get(store.keys.leader());
+        if (wonAt != 0 && snapshot.revision >= wonAt && (leader == null || leader.lease != lease)) {
+            end("the leader key has expired or was deleted");
+        }
+    }
+
+    /** Applies puts and deletes, which may be repeated. */
+    void write(JsonNode operation) throws StoreException {
+        commit(Json.txn(List.of(), List.of(operation), List.of()), false);
+    }
+
+    /** Like {@link #write}, and sets the REST address in the leader key. An empty one removes it. */
+    void writeWithRestAddress(JsonNode operation, String address) throws StoreException {
+        ObjectNode changed = leaderRecord.deepCopy();
+        leaderRecord = address.isEmpty() ? changed.without("rest") : changed.put("rest", address);
+        commit(Json.txn(List.of(), List.of(operation), List.of()), true);
+    }
+
+    /** Puts a value if the key has that revision. A retry recognizes its effect by the value, which must be unique. */
+    boolean putIf(String key, long revision, JsonNode value) throws StoreException {
+        JsonNode response = commit(Json.txn(List.of(Json.hasRevision(key, revision)), List.of(Json.put(key, value, 0)),
+                List.of(Json.get(key))), false);
+        return response.path("succeeded").asBoolean()
+                || Entry.readBy(response).filter(entry -> entry.value.equals(value.toString())).isPresent();
+    }
+
+    /** Retries a transaction until its outcome is known, or the term is over. */
+    private JsonNode commit(JsonNode txn, boolean rewritesLeader) throws StoreException {
+        long began = System.nanoTime();
+        boolean isInDoubt = false;
+        while (isActive()) {
+            try {
+                Optional<JsonNode> response = attempt(txn, rewritesLeader || isInDoubt);
+                if (response.isPresent()) {
+                    return response.get();
+                }
+            } catch (StoreException e) {
+                if (e.outcome == Outcome.REJECTED && !isInDoubt) {
+                    throw e;
+                }
+                isInDoubt |= e.outcome == Outcome.UNKNOWN;
+                boolean isOverdue = System.nanoTime() - began > store.settings.retryTimeout().toNanos();
+                // Only the end of the term keeps an abandoned request from overtaking later ones.
+                if (e.outcome == Outcome.REJECTED || isOverdue || !Store.pause()) {
+                    end("a write failed: " + e.getMessage());
+                }
+            }
+        }
+        throw new StoreException(isInDoubt ? Outcome.UNKNOWN : Outcome.REJECTED,
+                (isInDoubt ? "the outcome of a write is unknown: " : "only the leader may write: ") + endReason());
+    }
+
+    /** Returns nothing if the leader key has changed. */
+    private Optional<JsonNode> attempt(JsonNode txn, boolean rewritesLeader) throws StoreException {
+        String key = store.keys.leader();
+        // The revision is read before the record, so that an old record never replaces a newer one.
+        List<JsonNode> compares = List.of(Json.hasLease(key, lease), Json.hasRevision(key, fence.get()));
+        List<JsonNode> operations = new ArrayList<>(List.of(Json.object().set("request_txn", txn)));
+        if (rewritesLeader) {
+            operations.add(Json.put(key, leaderRecord, lease));
+        }
+        JsonNode response = store.call("kv/txn", Json.txn(compares, operations, List.of(Json.get(key))));
+        if (response.path("succeeded").asBoolean()) {
+            if (rewritesLeader) {
+                fence.accumulateAndGet(Json.revision(response), Math::max);
+            }
+            return Optional.of(response.at("/responses/0/response_txn"));
+        }
+        Optional<Entry> leader = Entry.readBy(response).filter(entry -> entry.lease == lease);
+        if (leader.isEmpty() || leader.get().revision < compares.get(1).path("mod_revision").asLong()) {
+            // A lower revision means that the store was restored from a backup.
+            end("the leader key has expired or was deleted");
+        } else {
+            fence.accumulateAndGet(leader.get().revision, Math::max);
+        }
+        return Optional.empty();
+    }
+
+    /** The store counts the lease from a later time, so this JobManager steps down before another can be elected. */
+    private long deadlineAfter(long sentAt) {
+        return sentAt + store.settings.lease.minus(store.settings.renewal()).toNanos();
+    }
+}

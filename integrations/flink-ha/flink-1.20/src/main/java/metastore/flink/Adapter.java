@@ -1,0 +1,63 @@
+package metastore.flink;
+
+import java.io.IOException;
+import java.util.concurrent.Executor;
+import org.apache.flink.api.common.JobID;
+import org.apache.flink.configuration.Configuration;
+import org.apache.flink.core.execution.RestoreMode;
+import org.apache.flink.runtime.blob.BlobUtils;
+import org.apache.flink.runtime.checkpoint.CheckpointIDCounter;
+import org.apache.flink.runtime.checkpoint.CheckpointRecoveryFactory;
+import org.apache.flink.runtime.checkpoint.CompletedCheckpointStore;
+import org.apache.flink.runtime.highavailability.AbstractHaServices;
+import org.apache.flink.runtime.jobmanager.DefaultJobGraphStore;
+import org.apache.flink.runtime.jobmanager.JobGraphStore;
+import org.apache.flink.runtime.jobmanager.JobGraphStoreUtil;
+import org.apache.flink.runtime.jobmanager.NoOpJobGraphStoreWatcher;
+import org.apache.flink.runtime.state.SharedStateRegistryFactory;
+
+/** The services whose signatures are those of Flink 1.20. */
+abstract class Adapter extends AbstractHaServices {
+    static final String FLINK = "1.20";
+
+    final Backend backend;
+
+    Adapter(Backend backend, Configuration configuration, Executor executor) throws IOException {
+        super(configuration, backend.election, executor, BlobUtils.createBlobStoreFromConfig(configuration),
+                new JobResults(backend, configuration, executor));
+        this.backend = backend;
+    }
+
+    @Override
+    protected JobGraphStore createJobGraphStore() {
+        JobGraphStoreUtil names = new JobGraphStoreUtil() {
+            @Override
+            public String jobIDToName(JobID job) {
+                return job.toString();
+            }
+
+            @Override
+            public JobID nameToJobID(String name) {
+                return JobID.fromHexString(name);
+            }
+        };
+        return new DefaultJobGraphStore<>(
+                backend.handles(backend.keys.plans(), "plan"), NoOpJobGraphStoreWatcher.INSTANCE, names);
+    }
+
+    @Override
+    protected CheckpointRecoveryFactory createCheckpointRecoveryFactory() {
+        return new CheckpointRecoveryFactory() {
+            @Override
+            public CompletedCheckpointStore createRecoveredCompletedCheckpointStore(JobID job, int retained,
+                    SharedStateRegistryFactory registries, Executor executor, RestoreMode mode) throws Exception {
+                return backend.checkpoints(job, retained, ioExecutor, found -> registries.create(executor, found, mode));
+            }
+
+            @Override
+            public CheckpointIDCounter createCheckpointIDCounter(JobID job) {
+                return backend.counter(job);
+            }
+        };
+    }
+}

@@ -1,0 +1,83 @@
+package metastore.flink;
+
+import java.io.IOException;
+import java.util.concurrent.Executor;
+import org.apache.flink.api.common.ApplicationID;
+import org.apache.flink.api.common.JobID;
+import org.apache.flink.configuration.Configuration;
+import org.apache.flink.core.execution.RecoveryClaimMode;
+import org.apache.flink.runtime.blob.BlobUtils;
+import org.apache.flink.runtime.checkpoint.CheckpointIDCounter;
+import org.apache.flink.runtime.checkpoint.CheckpointRecoveryFactory;
+import org.apache.flink.runtime.checkpoint.CompletedCheckpointStore;
+import org.apache.flink.runtime.highavailability.AbstractHaServices;
+import org.apache.flink.runtime.jobmanager.ApplicationStore;
+import org.apache.flink.runtime.jobmanager.ApplicationStoreUtil;
+import org.apache.flink.runtime.jobmanager.DefaultApplicationStore;
+import org.apache.flink.runtime.jobmanager.DefaultExecutionPlanStore;
+import org.apache.flink.runtime.jobmanager.ExecutionPlanStore;
+import org.apache.flink.runtime.jobmanager.ExecutionPlanStoreUtil;
+import org.apache.flink.runtime.jobmanager.NoOpExecutionPlanStoreWatcher;
+import org.apache.flink.runtime.state.SharedStateRegistryFactory;
+
+/** The services whose signatures are those of Flink 2.3. */
+abstract class Adapter extends AbstractHaServices {
+    static final String FLINK = "2.3";
+
+    final Backend backend;
+
+    Adapter(Backend backend, Configuration configuration, Executor executor) throws IOException {
+        super(configuration, backend.election, executor, BlobUtils.createBlobStoreFromConfig(configuration),
+                new JobResults(backend, configuration, executor), new ApplicationResults(backend, configuration, executor));
+        this.backend = backend;
+    }
+
+    @Override
+    protected ExecutionPlanStore createExecutionPlanStore() {
+        ExecutionPlanStoreUtil names = new ExecutionPlanStoreUtil() {
+            @Override
+            public String jobIDToName(JobID job) {
+                return job.toString();
+            }
+
+            @Override
+            public JobID nameToJobID(String name) {
+                return JobID.fromHexString(name);
+            }
+        };
+        return new DefaultExecutionPlanStore<>(
+                backend.handles(backend.keys.plans(), "plan"), NoOpExecutionPlanStoreWatcher.INSTANCE, names);
+    }
+
+    @Override
+    protected ApplicationStore createApplicationStore() {
+        ApplicationStoreUtil names = new ApplicationStoreUtil() {
+            @Override
+            public String applicationIdToName(ApplicationID application) {
+                return application.toString();
+            }
+
+            @Override
+            public ApplicationID nameToApplicationId(String name) {
+                return ApplicationID.fromHexString(name);
+            }
+        };
+        return new DefaultApplicationStore<>(backend.handles(backend.keys.applications(), "application"), names);
+    }
+
+    @Override
+    protected CheckpointRecoveryFactory createCheckpointRecoveryFactory() {
+        return new CheckpointRecoveryFactory() {
+            @Override
+            public CompletedCheckpointStore createRecoveredCompletedCheckpointStore(JobID job, int retained,
+                    SharedStateRegistryFactory registries, Executor executor, RecoveryClaimMode mode) throws Exception {
+                return backend.checkpoints(job, retained, ioExecutor, found -> registries.create(executor, found, mode));
+            }
+
+            @Override
+            public CheckpointIDCounter createCheckpointIDCounter(JobID job) {
+                return backend.counter(job);
+            }
+        };
+    }
+}
