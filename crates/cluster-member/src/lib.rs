@@ -7,11 +7,13 @@
 //! | [`reconciler`] | runs a reconciler in a loop, and records its rounds |
 //! | [`retention`] | shares the leases that expire finished records |
 //! | [`node_api`] | defines the types of the server nodes' HTTP API, and a client for it |
+//! | [`flink_leader`] | follows the leading JobManager of a Flink cluster |
 //! | [`port`] | loads the TLS settings and the browser guard of an HTTP port |
 //! | [`body`] | receives multipart request bodies |
 
 pub mod body;
 mod compat;
+pub mod flink_leader;
 mod job_settings;
 pub mod node_api;
 pub mod port;

@@ -8,12 +8,13 @@ use http::header::HOST;
 use http::uri::Authority;
 
 /// The first path segments of the dispatcher's routes and of Flink's web UI.
-const ROUTE_ROOTS: [&str; 23] = [
+const ROUTE_ROOTS: [&str; 24] = [
     "applications",
     "assets",
     "config",
     "datasets",
     "deployments",
+    "flink-clusters",
     "icp",
     "jars",
     "jobmanager",

@@ -1,12 +1,13 @@
 //! Calls the REST API of a Flink cluster: lists its jobs, reads their failures, and finds out whether it would reject a
 //! duplicate submission.
 //!
-//! The client fails over between addresses. With high availability, every JobManager serves the REST API and forwards
-//! to the leader.
+//! The client fails over between configured addresses: with high availability, every JobManager serves the REST API
+//! and forwards to the leader. Alternatively, its owner tells it the leader's address.
 
 mod address;
 mod application;
 mod connection;
+mod election;
 mod forward;
 mod run;
 mod snapshots;
@@ -25,6 +26,7 @@ use thiserror::Error;
 use tls_kit::Tls;
 
 use self::address::Address;
+use self::election::Election;
 pub use self::snapshots::{CheckpointSettings, Completed, Progress, Statistics};
 
 /// The timeout of one request. It allows for a JobManager that is starting or collecting garbage.
@@ -118,7 +120,9 @@ pub struct Cluster {
     stream: Client,
     /// For requests that run main(), which can be idle for a long time.
     long_running: Client,
+    /// Empty if there is an election.
     addresses: Vec<Address>,
+    election: Option<Election>,
     tls: Option<Tls>,
     /// The index of the address that responded last.
     at: AtomicUsize,
@@ -141,6 +145,10 @@ impl Cluster {
         if let Some(plain) = addresses.iter().find(|address| tls.is_some() && !address.is_https()) {
             return Err(format!("{plain} would not use the configured TLS files; write it with https://"));
         }
+        Self::build(addresses, None, tls)
+    }
+
+    fn build(addresses: Vec<Address>, election: Option<Election>, tls: Option<Tls>) -> Result<Self, String> {
         let client = || connection::client(&addresses, tls.as_ref());
         let http = client().timeout(REQUEST_TIMEOUT).build();
         let stream = client().tcp_user_timeout(IDLE_TIMEOUT).redirect(Policy::none()).build();
@@ -148,27 +156,43 @@ impl Cluster {
         let failed = |error: reqwest::Error| error.to_string();
         let (http, stream, long_running) =
             (http.map_err(failed)?, stream.map_err(failed)?, long_running.map_err(failed)?);
-        Ok(Self { http, stream, long_running, addresses, tls, at: AtomicUsize::new(0) })
+        Ok(Self { http, stream, long_running, addresses, election, tls, at: AtomicUsize::new(0) })
     }
 
-    /// Returns the address that responded last.
-    fn last_good(&self) -> &Address {
-        &self.addresses[self.at.load(Ordering::Relaxed) % self.addresses.len()]
+    /// Returns the addresses to try, each with its index, starting with the one that responded last. Never empty.
+    fn candidates(&self) -> Result<Vec<(usize, Address)>, ClusterError> {
+        if let Some(election) = &self.election {
+            return Ok(vec![(0, election.leader()?)]);
+        }
+        let mut all: Vec<_> = self.addresses.iter().cloned().enumerate().collect();
+        all.rotate_left(self.at.load(Ordering::Relaxed));
+        Ok(all)
     }
 
-    /// Returns `HOST:PORT` of the address that responded last.
+    /// Returns the leader's address, or the one that responded last.
+    fn last_good(&self) -> Result<Address, ClusterError> {
+        Ok(self.candidates()?.swap_remove(0).1)
+    }
+
+    /// Names the cluster for people: `HOST:PORT` of the address that responded last, or the id of a cluster whose leader
+    /// is elected in the store.
     pub fn address(&self) -> String {
-        self.last_good().authority()
+        self.cluster_id().map_or_else(|| self.current_address().unwrap_or_default(), str::to_owned)
+    }
+
+    /// Returns `HOST:PORT` of the leader, or of the address that responded last.
+    pub fn current_address(&self) -> Result<String, ClusterError> {
+        self.last_good().map(|address| address.authority())
     }
 
     /// Returns the path prefix of the address that responded last, such as `/flink`, or an empty string.
     pub fn path_prefix(&self) -> &str {
-        self.last_good().prefix()
+        self.addresses.get(self.at.load(Ordering::Relaxed)).map_or("", Address::prefix)
     }
 
-    /// Returns true if the address that responded last is an `https` URL.
+    /// Returns true if the current address is an `https` URL.
     pub fn is_https(&self) -> bool {
-        self.last_good().is_https()
+        self.last_good().map_or(self.tls.is_some(), |address| address.is_https())
     }
 
     /// The CAs and the client certificate, if any are configured.
@@ -243,15 +267,13 @@ impl Cluster {
         path: &str,
         body: Option<&Value>,
     ) -> Result<Value, ClusterError> {
-        let first = self.at.load(Ordering::Relaxed);
         let mut reasons = Vec::new();
-        for next in 0..self.addresses.len() {
-            let at = (first + next) % self.addresses.len();
-            let mut call = self.http.request(method.clone(), self.addresses[at].url(path));
+        for (at, address) in self.candidates()? {
+            let mut call = self.http.request(method.clone(), address.url(path));
             if let Some(body) = body {
                 call = call.header(http::header::CONTENT_TYPE, "application/json").body(body.to_string());
             }
-            match read(&self.addresses[at], call).await {
+            match read(&address, call).await {
                 Err(ClusterError::Silent(reason)) => reasons.push(reason),
                 result => {
                     self.at.store(at, Ordering::Relaxed);

@@ -5,6 +5,9 @@
 
 mod table;
 
+/// The prefix of the keys that only Flink's high availability plugin reads. A cluster's id and a slash follow it.
+pub const FLINK_HA: &str = "/flink-ha/";
+
 /// The properties of one kind of record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]

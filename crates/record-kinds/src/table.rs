@@ -141,6 +141,10 @@ macro_rules! rows {
         FlinkJobKey("/flink-job/", job: JobId) => record::FlinkJob {
             Detail, Period, dispatcher: Write, node: Deny, rest: Status
         }
+        /// The leading JobManager of a Flink cluster that has the high availability plugin, which writes the record.
+        FlinkLeaderKey("/flink-leader/", cluster: String) => record::FlinkLeader {
+            Detail, Session, dispatcher: Read, node: Read, rest: Hidden
+        }
         /// A bearer token of the REST API.
         TokenKey("/token/", id: String) => record::Token {
             Detail, UntilDeleted, dispatcher: Read, node: Deny, rest: Hidden

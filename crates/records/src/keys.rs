@@ -203,6 +203,7 @@ mod tests {
         pinned(FlinkOperationKey::new(&job, &"t".into()), &format!("/flink-operation/{job_text}/t"));
         pinned(FlinkDisposalKey::new(&"t".into()), "/flink-disposal/t");
         pinned(FlinkJobKey::new(&job), &format!("/flink-job/{job_text}"));
+        pinned(FlinkLeaderKey::new(&"prices".into()), "/flink-leader/prices");
         let (label, time) = (Facet::Label("a/b".into(), "c".into()), NewestFirst::of(255));
         pinned(JobLiveKey::new(&job), &format!("/job-live/{job_text}"));
         pinned(JobAssignedKey::new(&"n1".into(), &job), &format!("/job-assigned/n1/{job_text}"));

@@ -196,6 +196,19 @@ fn printable(text: &str) -> String {
     format!("{}{more}", short.escape_debug())
 }
 
+/// Validates Flink's `high-availability.cluster-id` as the plugin does, and returns it without the slashes around it.
+pub fn flink_cluster_id(text: &str) -> Result<&str, Rejection> {
+    let id = text.trim();
+    let id = id.strip_prefix('/').unwrap_or(id);
+    let id = id.strip_suffix('/').unwrap_or(id);
+    let is_valid = id.len() <= 64
+        && id.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && id.chars().all(|char| char.is_ascii_alphanumeric() || "._-".contains(char));
+    let reason = "use up to 64 letters, digits and . _ -, and start with a letter or a digit";
+    let invalid = || Rejection::bad_request(format!("the cluster id {text:?} is invalid: {reason}"));
+    is_valid.then_some(id).ok_or_else(invalid)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,6 +6,7 @@
 
 mod deployments;
 mod error;
+mod flink;
 mod lists;
 mod nodes;
 mod packages;
@@ -16,6 +17,7 @@ mod uploads;
 
 pub use deployments::{DeploymentDetails, DeploymentRequest, DeploymentRow, Deployments, GenerationRow};
 pub use error::{ErrorCode, ErrorResponse};
+pub use flink::{FlinkClusterRow, FlinkClusters};
 pub use lists::{JobSummary, MatchingJobIds, RecordChanges, RunRow, RunSummary};
 pub use nodes::{NodePackages, NodeRow, Nodes, ReconcilerRow, Reconcilers, Unreachable};
 pub use packages::{Checked, FileRow, Package, Packages, Pulled, Registered, Removal, Removed, RepairRow};

@@ -32,10 +32,12 @@ pub enum Role {
     Submitter,
     /// A user who may read.
     Viewer,
+    /// A Flink cluster that keeps its high availability data in the store. The common name is its cluster id.
+    Flink,
 }
 
 impl Role {
-    /// Every role.
+    /// The roles of the cluster's processes and users, which is every role but [`Self::Flink`].
     pub const ALL: [Self; 6] =
         [Self::Replica, Self::Dispatcher, Self::Node, Self::Admin, Self::Submitter, Self::Viewer];
 
@@ -48,6 +50,7 @@ impl Role {
             Self::Admin => "admin",
             Self::Submitter => "submitter",
             Self::Viewer => "viewer",
+            Self::Flink => "flink",
         }
     }
 }
@@ -62,8 +65,10 @@ impl FromStr for Role {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let unknown = || format!("unknown role {text:?}; use {}", Self::ALL.map(Self::name).join(", "));
-        Self::ALL.into_iter().find(|role| role.name().eq_ignore_ascii_case(text.trim())).ok_or_else(unknown)
+        let roles = || Self::ALL.into_iter().chain([Self::Flink]);
+        let names = || roles().map(Self::name).collect::<Vec<_>>().join(", ");
+        let found = roles().find(|role| role.name().eq_ignore_ascii_case(text.trim()));
+        found.ok_or_else(|| format!("unknown role {text:?}; use {}", names()))
     }
 }
 

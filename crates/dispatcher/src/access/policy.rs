@@ -105,6 +105,7 @@ const READS: &[&str] = &[
     "/nodes/{node}/icp",
     "/openapi.json",
     "/overview",
+    "/flink-clusters",
     "/quotas",
     "/records",
     "/records/changes",

@@ -109,7 +109,7 @@ impl Context {
         let scheme = if flink.is_https() { "https" } else { "http" };
         Some(match flink_proxy::is_default(&self.app) {
             true => self.url("/"),
-            false => format!("{scheme}://{}{}/", flink.address(), flink.path_prefix()),
+            false => format!("{scheme}://{}{}/", flink.current_address().ok()?, flink.path_prefix()),
         })
     }
 }

@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use cluster_member::body::Spool;
+use cluster_member::flink_leader;
 use cluster_member::node_api::NodeClient;
 use cluster_member::session::Session;
 use cluster_member::watch_cache::WatchCache;
@@ -139,6 +140,12 @@ impl Dispatcher {
         let mut app = app_state(kv, options, &advertised, session.clone(), &metrics, watch_cache, &shutdown)?;
         app.nodes = NodeClient::with_transport(app.mirror.views(), port.protection.transport())?;
         app.flink = flink.map(Arc::new);
+        if let Some(flink) = app.flink.clone() {
+            let (kv, end) = (app.kv.clone(), shutdown.token());
+            tokio::spawn(
+                end.run_until_cancelled_owned(async move { flink_leader::follow(&*kv, &flink).await }),
+            );
+        }
         let gate = is_secured.then(|| Gate::start(app.clone(), &shutdown));
         let with_console = |rest| console::attach(rest, &app, gate.clone());
         let service =

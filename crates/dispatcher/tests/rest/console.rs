@@ -142,3 +142,14 @@ async fn a_drain_is_started_and_cancelled() {
         assert_eq!((response.status, cluster.count("/node-drain/")), (status, drains), "{method} {path}");
     }
 }
+
+#[tokio::test]
+async fn the_overview_shows_a_flink_leader_as_text() {
+    let cluster = Cluster::start(1).await;
+    let leader = include_str!("../../../records/testdata/flink-leader.json").replace("flink-1", MARKUP);
+    let (key, value) = ("/flink-leader/prices".into(), leader.into());
+    cluster.kv.put(PutRequest { key, value, ..PutRequest::default() }).await.unwrap();
+    let page = open(&cluster, "/ui/", &BROWSER).await.text;
+    assert!(page.contains("<td>prices</td>") && page.contains("http://&lt;img/src=x&gt;:8081"), "{page}");
+    assert_eq!(cluster.get(0, "/flink-clusters").await.json["clusters"][0]["version"], "2.3.0");
+}

@@ -33,7 +33,7 @@ impl Cluster {
     ) -> Result<Response<Body>, ClusterError> {
         // Only the JobManager that has the JAR can run it, so every step uses one address.
         self.call_any(Method::GET, "/config").await?;
-        let address = self.last_good();
+        let address = &self.last_good()?;
         let id = match self.jars_named(address, name).await?.pop() {
             Some(id) => id,
             None => {
@@ -52,7 +52,7 @@ impl Cluster {
     /// Deletes the JAR `name` from every JobManager. Tries all of them, and returns the last error.
     pub async fn delete_jar(&self, name: &str) -> Result<(), ClusterError> {
         let mut outcome = Ok(());
-        for address in &self.addresses {
+        for (_, address) in &self.candidates()? {
             let deleted = async {
                 for id in self.jars_named(address, name).await? {
                     self.call_one(address, Method::DELETE, &format!("/jars/{id}")).await?;

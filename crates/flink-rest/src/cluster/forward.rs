@@ -26,7 +26,6 @@ impl Cluster {
             self.call_any(Method::GET, "/config").await?;
         }
         let mut headers = end_to_end(head.headers);
-        let first = self.at.load(Ordering::Relaxed);
         // Java clients send a meaningless body with each GET.
         let mut body = if is_get {
             headers.remove(CONTENT_LENGTH);
@@ -35,9 +34,8 @@ impl Cluster {
             Some(reqwest::Body::wrap_stream(body.into_data_stream()))
         };
         let mut reasons = Vec::new();
-        for next in 0..if is_get { self.addresses.len() } else { 1 } {
-            let at = (first + next) % self.addresses.len();
-            let (address, mut headers) = (&self.addresses[at], headers.clone());
+        for (at, address) in self.candidates()?.into_iter().take(if is_get { usize::MAX } else { 1 }) {
+            let mut headers = headers.clone();
             if address.has_credentials() {
                 // The client's header is meant for a proxy before the dispatcher, and would replace ours.
                 headers.remove(AUTHORIZATION);
@@ -73,7 +71,7 @@ impl Cluster {
 
     fn redirect_route(&self, response: &reqwest::Response) -> Option<HeaderValue> {
         let target = response.url().join(response.headers().get(LOCATION)?.to_str().ok()?).ok()?;
-        self.addresses.iter().find_map(|address| address.route_of(&target))?.parse().ok()
+        self.candidates().ok()?.iter().find_map(|(_, address)| address.route_of(&target))?.parse().ok()
     }
 }
 

@@ -40,7 +40,7 @@ impl Cluster {
     async fn with_jar(&self, jar: Part, action: &str, request: Bytes) -> Result<Value, ClusterError> {
         // Select a JobManager that responds. Only the one that receives the JAR can run it.
         self.call_any(Method::GET, "/config").await?;
-        let address = self.last_good().clone();
+        let address = self.last_good()?;
         let jar = format!("/jars/{}", self.upload(&address, jar, "job.jar").await?);
         let call = self.long_running.post(address.url(&format!("{jar}/{action}")));
         let call = call.header(CONTENT_TYPE, "application/json").body(request);

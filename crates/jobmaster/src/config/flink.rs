@@ -4,10 +4,12 @@ use std::path::PathBuf;
 
 use flink_rest::cluster::Cluster;
 use process_kit::ConfigError;
+use records::names::flink_cluster_id;
 use tls_kit::{Setting, Tls, TlsOptions};
 
 use super::HostConfig;
 
+const CLUSTER_ID: &str = "engine.flink.cluster-id";
 const CERT_FILE: &str = "engine.flink.tls.cert-file";
 const KEY_FILE: &str = "engine.flink.tls.key-file";
 
@@ -52,13 +54,22 @@ impl FlinkTlsOptions {
 }
 
 impl HostConfig {
-    /// Returns a client of the Flink cluster in `engine.flink.rest`, or `None` if that list is empty.
+    /// Returns a client of the Flink cluster in `engine.flink.rest` or `engine.flink.cluster-id`, if one is set. With
+    /// the latter, the client needs [`cluster_member::flink_leader::follow`].
     pub fn flink_cluster(&self) -> Result<Option<Cluster>, ConfigError> {
-        if self.flink_rest.is_empty() {
-            return Ok(None);
-        }
-        let cluster = Cluster::with_tls(&self.flink_rest, self.flink_tls.load(self.security.tls_options()?)?);
-        cluster.map(Some).map_err(|reason| ConfigError::invalid("engine.flink.rest", reason))
+        let tls = || self.flink_tls.load(self.security.tls_options()?);
+        let (key, cluster) = match (self.flink_rest.is_empty(), self.flink_cluster_id.is_empty()) {
+            (true, true) => return Ok(None),
+            (false, true) => ("engine.flink.rest", Cluster::with_tls(&self.flink_rest, tls()?)),
+            (true, false) => match flink_cluster_id(&self.flink_cluster_id) {
+                Ok(id) => (CLUSTER_ID, Cluster::elected(id, tls()?)),
+                Err(rejection) => (CLUSTER_ID, Err(rejection.text)),
+            },
+            (false, false) => {
+                (CLUSTER_ID, Err("engine.flink.rest is set too; remove one of them".to_owned()))
+            }
+        };
+        cluster.map(Some).map_err(|reason| ConfigError::invalid(key, reason))
     }
 }
 

@@ -59,9 +59,12 @@ process_kit::config! {
         /// Total size of the JARs under lib/ of a job's JAR. They are extracted into the work directory while an
         /// attempt runs; a job whose JARs exceed this fails.
         "engine.process.nested-jars.max-bytes" => nested_jars_max_bytes: ByteSize = ByteSize(2 << 30),
-        /// REST addresses of a Flink cluster's JobManagers, each HOST:PORT or an http or https URL. Empty = this node
-        /// runs no jobs of engine flink.
+        /// REST addresses of a Flink cluster's JobManagers, each HOST:PORT or an http or https URL. Without it and
+        /// engine.flink.cluster-id, this node runs no jobs of engine flink.
         "engine.flink.rest" => flink_rest: Vec<String> = Vec::new(),
+        /// The high-availability.cluster-id of a Flink cluster that elects its leader in this store. It replaces
+        /// engine.flink.rest: the leader's address is read from the store.
+        "engine.flink.cluster-id" => flink_cluster_id: String = String::new(),
         /// Directory of a Flink installation of the cluster's version. Its bin/flink runs each job's main() in a
         /// separate JVM. If empty, a JobManager runs main(): a main() that hangs cannot be stopped, and System.exit
         /// terminates the JobManager.

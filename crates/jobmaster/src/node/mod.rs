@@ -14,6 +14,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
+use cluster_member::flink_leader;
 use cluster_member::now_ms;
 use cluster_member::session::{ActiveSession, Session, report_security, security_status, until_drained};
 use icp_store::peer::Peers;
@@ -132,8 +133,10 @@ impl Node {
         tokio::spawn(report_security(host.kv.clone(), security.clone(), host.session.clone()));
         port.serve(listener, app, &shutdown);
         if let Some(flink) = host.flink.clone() {
-            let (end, watch) = (shutdown.token(), flink.poll(CancelledJobs::in_store(host.kv.clone())));
-            tokio::spawn(end.run_until_cancelled_owned(watch));
+            let polls = flink.clone().poll(CancelledJobs::in_store(host.kv.clone()));
+            let kv = host.kv.clone();
+            let tasks = async move { tokio::join!(flink_leader::follow(&*kv, &flink.cluster), polls) };
+            tokio::spawn(shutdown.token().run_until_cancelled_owned(tasks));
         }
         let runner =
             Runner { host: host.clone(), work_dir, readiness: readiness.clone(), address, security, offer };

@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 use super::caller::Caller;
 use super::need::Need;
 use super::node_identity::is_foreign;
-use super::roles::{DISPATCHER, NODE, Profile};
+use super::roles::{DISPATCHER, NODE, Profile, belongs_to_flink};
 use super::tokens::Tokens;
 use super::{auth_error, rejection_of};
 
@@ -22,6 +22,8 @@ pub(crate) enum Principal {
     Admin,
     /// A certificate with the dispatcher or node role.
     Service(&'static Profile),
+    /// A certificate with the flink role, and the id of its cluster.
+    Flink(String),
     /// A store user, named by a token or by a certificate's common name.
     User(Identity),
 }
@@ -68,10 +70,11 @@ impl Policy {
             return user.map(Principal::User).ok_or_else(|| auth_error(AuthRejection::InvalidToken));
         }
         let certificate = caller.certificate.as_deref().filter(|_| self.secured || self.certificate_users);
-        match certificate.filter(|_| self.secured).and_then(|certificate| certificate.role) {
-            Some(Role::Admin) => return Ok(Principal::Admin),
-            Some(Role::Dispatcher) => return Ok(Principal::Service(&DISPATCHER)),
-            Some(Role::Node) => return Ok(Principal::Service(&NODE)),
+        match certificate.filter(|_| self.secured).and_then(|holder| Some((holder.role?, holder))) {
+            Some((Role::Admin, _)) => return Ok(Principal::Admin),
+            Some((Role::Dispatcher, _)) => return Ok(Principal::Service(&DISPATCHER)),
+            Some((Role::Node, _)) => return Ok(Principal::Service(&NODE)),
+            Some((Role::Flink, holder)) => return Ok(Principal::Flink(holder.common_name.clone())),
             _ => {}
         }
         if !auth.is_enabled() {
@@ -107,8 +110,11 @@ impl Policy {
                 }
                 need.find(core, false, &|range, access| rights.range(range, access).is_err())
             }
-            (Principal::Service(_), Need::User | Need::AllLeases) => {
+            (Principal::Service(_) | Principal::Flink(_), Need::User | Need::AllLeases) => {
                 return Err(auth_error(AuthRejection::Denied).into());
+            }
+            (Principal::Flink(cluster), _) => {
+                need.find(core, true, &|range, _| !belongs_to_flink(cluster, range))
             }
             (Principal::Service(profile), Need::FilteredWatch(range)) => {
                 (!profile.allows_filtered_watch(range)).then(|| range.clone())
@@ -135,8 +141,10 @@ impl Principal {
     pub(crate) fn into_proposer(self, auth: &Auth) -> Option<Identity> {
         match self {
             Self::User(user) => Some(user),
-            Self::Admin | Self::Service(_) if auth.is_enabled() => current_identity(auth, ROOT),
-            Self::Anonymous | Self::Admin | Self::Service(_) => None,
+            Self::Admin | Self::Service(_) | Self::Flink(_) if auth.is_enabled() => {
+                current_identity(auth, ROOT)
+            }
+            Self::Anonymous | Self::Admin | Self::Service(_) | Self::Flink(_) => None,
         }
     }
 }
@@ -144,7 +152,8 @@ impl Principal {
 /// Returns the store user that a certificate names. A certificate that was issued for a restricted role never gains the
 /// root role through its name.
 fn certificate_user(auth: &Auth, holder: &tls_kit::Identity) -> Option<Identity> {
-    let is_restricted = matches!(holder.role, Some(Role::Viewer | Role::Submitter | Role::Replica));
+    let is_restricted =
+        matches!(holder.role, Some(Role::Viewer | Role::Submitter | Role::Replica | Role::Flink));
     let is_root = auth.users().get(&holder.common_name)?.roles.contains(ROOT);
     current_identity(auth, &holder.common_name).filter(|_| !(is_restricted && is_root))
 }

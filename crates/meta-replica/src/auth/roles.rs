@@ -1,13 +1,16 @@
-//! Derives the keys that the certificates of dispatchers and server nodes may access in a secured cluster from the
-//! table in [`record_kinds`].
+//! Derives the keys that the certificates of dispatchers, server nodes and Flink clusters may access in a secured
+//! cluster from the table in [`record_kinds`].
 
 use std::sync::LazyLock;
 
 use meta_types::{Access, KeyRange};
-use record_kinds::{Permission, Process, namespaces};
+use record_kinds::{FLINK_HA, Permission, Process, namespaces};
 
 /// The prefix of the REST API's tokens.
 const TOKENS: &str = "/token/";
+
+/// The prefix of the Flink clusters' leader keys.
+const FLINK_LEADERS: &str = "/flink-leader/";
 
 /// The key prefixes of one role. Each ends with `/`.
 #[derive(Debug)]
@@ -27,9 +30,7 @@ impl Profile {
 
     /// True if the range is contained in one prefix that allows `access`.
     pub(crate) fn allows(&self, range: &KeyRange, access: Access) -> bool {
-        let covers = |prefix: &&str| {
-            range.key.starts_with(prefix.as_bytes()) && (range.is_single() || ends_within(range, prefix))
-        };
+        let covers = |prefix: &&str| is_within(range, prefix);
         self.read_write.iter().any(covers) || (access == Access::Read && self.read_only.iter().any(covers))
     }
 
@@ -47,6 +48,19 @@ impl Profile {
     fn readable(&self) -> impl Iterator<Item = &'static str> {
         self.read_write.iter().chain(&self.read_only).copied()
     }
+}
+
+/// True if the range is a Flink cluster's leader key, or is within its own prefix.
+pub(crate) fn belongs_to_flink(cluster: &str, range: &KeyRange) -> bool {
+    // With a slash, the name would select a part of another cluster's keys.
+    let is_cluster_id = !cluster.is_empty() && !cluster.contains('/');
+    let is_leader =
+        range.is_single() && range.key.strip_prefix(FLINK_LEADERS.as_bytes()) == Some(cluster.as_bytes());
+    is_cluster_id && (is_leader || is_within(range, &format!("{FLINK_HA}{cluster}/")))
+}
+
+fn is_within(range: &KeyRange, prefix: &str) -> bool {
+    range.key.starts_with(prefix.as_bytes()) && (range.is_single() || ends_within(range, prefix))
 }
 
 /// True if the range ends inside `prefix` or exactly at its end. `0` is the byte after `/`.
@@ -75,9 +89,9 @@ mod tests {
             ("rw", "r", "/node-drain/ /job-index-status/"),
             ("rw", "", "/run/ /run-owner/ /run-token/ /run-live/ /run-index/ /job-repeat/ /jar/"),
             ("rw", "", "/flink-job/ /flink-operation/ /flink-disposal/"),
-            ("r", "r", "/cluster-frozen/"),
+            ("r", "r", "/cluster-frozen/ /flink-leader/"),
             ("r", "", "/token/"),
-            ("", "", "/ /secret/ /quota/ /icp /job /job- /jobs/ /node-other/ /registry/"),
+            ("", "", "/ /secret/ /quota/ /icp /job /job- /jobs/ /node-other/ /registry/ /flink-ha/"),
         ];
         for (dispatcher, node, prefixes) in pinned {
             for prefix in prefixes.split(' ') {
@@ -111,6 +125,29 @@ mod tests {
         ];
         for (key, end) in outside {
             assert!(!NODE.allows(&KeyRange::between(key, end), Access::Read), "{key} {end}");
+        }
+    }
+
+    #[test]
+    fn a_flink_cluster_reaches_only_its_own_keys() {
+        for (cluster, key, end, allowed) in [
+            ("a", "/flink-leader/a", "", true),
+            ("a", "/flink-ha/a/plans/1", "", true),
+            ("a", "/flink-ha/a/", "/flink-ha/a0", true),
+            ("a", "/flink-leader/ab", "", false),
+            ("a", "/flink-leader/a", "/flink-leader/b", false),
+            ("a", "/flink-ha/ab/plans/1", "", false),
+            ("a", "/flink-ha/a/", "/flink-ha/b", false),
+            ("a", "/flink-ha/a/", "\0", false),
+            ("a", "/job/a", "", false),
+            ("a/plans", "/flink-ha/a/plans/1", "", false),
+            ("", "/flink-leader/", "", false),
+        ] {
+            assert_eq!(
+                belongs_to_flink(cluster, &KeyRange::between(key, end)),
+                allowed,
+                "{cluster} {key} {end}"
+            );
         }
     }
 

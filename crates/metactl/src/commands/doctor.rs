@@ -14,13 +14,13 @@ use records::{
     nodes::live_servers,
     record::Deployment,
 };
-use rest_model::{SecretRow, Secrets};
+use rest_model::{FlinkClusters, SecretRow, Secrets};
 use serde_json::json;
 
 use super::quorum::Census;
 use crate::{
     cli::Globals,
-    client::packages::Copies,
+    client::{load_from, packages::Copies},
     exit::{CommandResult, FAILED, Failure, OK},
     show,
     store::Store,
@@ -31,7 +31,7 @@ const EXAMPLES: &str = "Example:
 
 Exits 1 if there is a violation: records that contradict each other or cannot be read, or a package that is LOST.
 A package that lacks only some copies, or whose nodes are down, is a warning. So are unrepaired damage on a
-replica's disk, and a secret whose key a dispatcher lacks.";
+replica's disk, a secret whose key a dispatcher lacks, and a Flink cluster that has jobs and no leader.";
 
 /// The keys in one response. The store walks the rest of the range for each page, so pages are large.
 const PAGE_KEYS: i64 = 10_000;
@@ -57,6 +57,7 @@ impl Doctor {
         });
         warnings.extend(full);
         warnings.extend(check_deployments(&view)?);
+        warnings.extend(check_flink_clusters(globals).await.unwrap_or_default());
         let has_secrets = has_secrets(globals).await.unwrap_or(false);
         if has_secrets {
             warnings.extend(check_secrets(globals).await);
@@ -153,6 +154,34 @@ fn check_deployments(view: &View) -> Result<Vec<String>, Failure> {
         Some(format!("deployment {name} is {}: {}", record.status().as_str(), show::one_line(&reason)))
     };
     Ok(view.all::<DeploymentKey>()?.into_iter().filter_map(warning).collect())
+}
+
+/// Returns a warning for each Flink cluster that has high availability data and no leader.
+async fn check_flink_clusters(globals: &Globals) -> Result<Vec<String>, Failure> {
+    let store = Store::connect(globals).await?;
+    let leaders = FlinkClusters::of(&load_from(&store, FlinkClusters::scope()).await?)?.clusters;
+    let (mut rest, mut warnings) = (KeyRange::prefix(kinds::FLINK_HA), Vec::new());
+    loop {
+        let request =
+            RangeRequest { range: rest.clone(), limit: 1, keys_only: true, ..RangeRequest::default() };
+        let page = store.call("", store.kv().range(range_request_to_wire(request))).await?;
+        let Some(first) = page.kvs.first() else { return Ok(warnings) };
+        let below = &first.key[kinds::FLINK_HA.len()..];
+        let Some(slash) = below.iter().position(|byte| *byte == b'/') else {
+            rest.key = [&first.key[..], b"\0"].concat().into();
+            continue;
+        };
+        // `0` is the byte after the slash.
+        rest.key = [kinds::FLINK_HA.as_bytes(), &below[..slash], b"0"].concat().into();
+        let id = show::one_line(&String::from_utf8_lossy(&below[..slash]));
+        if leaders.iter().all(|cluster| cluster.id != id) {
+            warnings.push(format!(
+                "Flink cluster {id} has jobs to recover, and no leader: start a JobManager, or abandon the jobs with \
+                 metactl del --prefix {}{id}/",
+                kinds::FLINK_HA
+            ));
+        }
+    }
 }
 
 async fn has_secrets(globals: &Globals) -> Result<bool, Failure> {

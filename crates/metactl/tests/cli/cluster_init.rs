@@ -220,3 +220,19 @@ fn each_step_of_a_rotation_works_with_the_files_of_the_previous_one() {
     assert!(!home.accepts(SECOND, "before-reissue"), "the old CA is still trusted");
     assert_eq!(home.read("users/admin/ca.crt"), home.read("ca/ca-2.crt"));
 }
+
+#[test]
+fn a_flink_cluster_gets_a_certificate_for_its_id_and_lines_for_its_config() {
+    let home = Home::new();
+    home.ok("init --hosts 10.0.0.1");
+    home.fails("cert issue a/b --role flink", 2, "the cluster id \"a/b\" is invalid");
+    home.fails("cert issue root --role flink", 2, "superuser");
+    assert!(home.ok("cert issue /prices --role flink").ends_with("users/prices/flink.yaml\n"));
+    let holder = pki::inspect(home.read("users/prices/tls.crt").as_bytes()).unwrap().remove(0);
+    assert_eq!((holder.common_name.as_str(), holder.role), ("prices", Some(Role::Flink)));
+    let config = home.read("users/prices/flink.yaml");
+    assert!(
+        config.contains("endpoints: \"10.0.0.1:2379\"\n") && config.contains("/prices/tls.key\"\n"),
+        "{config}"
+    );
+}

@@ -10,6 +10,7 @@ mod contexts;
 mod coordinator_loss;
 mod describe;
 mod exit_codes;
+mod flink_leaders;
 mod flink_runs;
 mod full_store;
 mod jars;

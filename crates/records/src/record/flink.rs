@@ -1,4 +1,4 @@
-//! Defines the records of requests that were forwarded to a Flink cluster.
+//! Defines the records of requests that were forwarded to a Flink cluster, and of a Flink cluster's leader.
 
 use meta_client::{Extra, Record};
 use serde::{Deserialize, Serialize};
@@ -50,3 +50,23 @@ impl FlinkJob {
         Self { submitted_at_ms, extra }
     }
 }
+
+/// `/flink-leader/<clusterId>`: the JobManager that leads a Flink cluster. `integrations/flink-ha` writes it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FlinkLeader {
+    /// Flink's leader session id, which changes with each election.
+    pub session: String,
+    /// The JobManager's Flink version.
+    pub flink: String,
+    /// When it was elected, by its own clock.
+    pub since_ms: u64,
+    /// The URL of its REST API, which it publishes shortly after the election.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rest: Option<String>,
+    /// Fields added by newer releases.
+    #[serde(flatten)]
+    pub extra: Extra,
+}
+
+impl Record for FlinkLeader {}

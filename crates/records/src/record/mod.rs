@@ -37,7 +37,7 @@ pub use deployment::{
     Deployment, DeploymentPolicy, DeploymentSavepoint, Generation, Membership, RunTemplate, StartFrom,
     UpgradeMode, Verdict,
 };
-pub use flink::{FlinkJob, FlinkOperation};
+pub use flink::{FlinkJob, FlinkLeader, FlinkOperation};
 pub use history::{OutputTail, Repeat, Repeats, StreamTail};
 pub use job::{Attempt, CancelIntent, Engine, Exit, Job, JobOwner, JobSpec, JobState, Placed};
 pub use labels::Labels;

@@ -1,6 +1,7 @@
 //! Handles the routes that describe the cluster: its nodes, their configuration and their reconcilers.
 
 pub(crate) mod drain;
+pub(crate) mod flink_clusters;
 pub(crate) mod job_manager;
 pub(crate) mod node_facts;
 pub(crate) mod overview;

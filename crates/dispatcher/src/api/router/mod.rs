@@ -79,6 +79,7 @@ fn own_routes() -> OpenApiRouter<AppState> {
         ))
         .routes(routes!(deployments::actions::act))
         .routes(routes!(jobs::snapshots::read, jobs::snapshots::take))
+        .routes(routes!(cluster::flink_clusters::list))
         .routes(routes!(quotas::list))
         .routes(routes!(quotas::set, quotas::delete))
         .routes(routes!(secrets::list))

@@ -10,6 +10,7 @@ use records::jobs::{JobView, lost_host};
 use records::listing::{Kind, Order, Query};
 use records::record::JobState;
 use records::{Scope, nodes};
+use rest_model::FlinkClusters;
 
 use super::PageResult;
 use crate::console::context::Context;
@@ -76,6 +77,7 @@ fn verdict(report: &Report) -> Markup {
 async fn work(context: &Context) -> Result<Markup, ApiError> {
     let load = load(context).await?;
     let (history, failures) = tokio::try_join!(history(context, &load), failures(context))?;
+    let flink = flink_clusters(context).await;
     let waiting: usize = load.waits.values().map(Vec::len).sum();
     let used = load.slots.saturating_sub(load.free_slots);
     let tile = |name: &str, url: String, figure: u64, detail: Markup| {
@@ -98,8 +100,26 @@ async fn work(context: &Context) -> Result<Markup, ApiError> {
             (card("waits", "What is waiting, and why", html! {}, waits(context, &load)))
             (failures)
         }
-        (history)
+                (history)
+        @if let Some(flink) = flink { (flink) }
     })
+}
+
+/// Returns nothing without such clusters, or if the dispatcher's store user may not read their leaders.
+async fn flink_clusters(context: &Context) -> Option<Markup> {
+    let clusters = FlinkClusters::of(&context.app.fresh(FlinkClusters::scope()).await.ok()?).ok()?.clusters;
+    let rows = html! {
+        @for cluster in &clusters {
+            tr {
+                td { (cluster.id) }
+                td.text { (cluster.leader.as_deref().unwrap_or("starting")) }
+                td.nowrap { (ago(cluster.elected_at_ms, context.now_ms)) }
+                td.wide { (cluster.version) }
+            }
+        }
+    };
+    let rows = table("Flink clusters", &["Cluster id", "Leading JobManager", "Elected", "~Version"], rows);
+    (!clusters.is_empty()).then(|| card("flink", "Flink clusters", html! {}, rows))
 }
 
 async fn load(context: &Context) -> Result<Load, ApiError> {

@@ -167,6 +167,7 @@ async fn runs(asking: &Asking) {
 async fn sharing(asking: &Asking) {
     let quota = br#"{"memory":"8GiB","cpus":1.5,"waiting":10}"#.to_vec();
     asking.ask_with("quota_set", "/quotas/alice", 200, &[("content-type", "application/json")], quota).await;
+    asking.ask("flink_cluster_list", "/flink-clusters", 200).await;
     asking.ask("quota_list", "/quotas", 200).await;
     asking.ask("quota_delete", "/quotas/alice", 200).await;
     asking.ask("quota_delete", "/quotas/alice", 404).await;

@@ -1,7 +1,12 @@
 import java.io.File;
 import java.io.PrintStream;
-import java.util.*;
-import java.util.jar.*;
+import java.util.ArrayList;
+import java.util.LinkedHashSet;
+import java.util.List;
+import java.util.Set;
+import java.util.jar.Attributes;
+import java.util.jar.JarEntry;
+import java.util.jar.JarFile;
 import java.util.zip.CRC32;
 import java.util.zip.ZipFile;
 
@@ -24,16 +29,22 @@ public class JarOracle {
         Attributes main = jar.getManifest().getMainAttributes();
         for (String name : List.of("Main-Class", "program-class", "Add-Opens", "Class-Path")) {
             String value = main.getValue(name);
-            if (value != null) facts.add(name + "=" + value.trim());
+            if (value != null) {
+                facts.add(name + "=" + value.trim());
+            }
         }
         for (String name : List.of("a.B", "a.B$C", "Gr\u00fcn")) {
             JarEntry entry = jar.getJarEntry(name.replace('.', '/') + ".class");
-            if (entry != null && !entry.isDirectory()) facts.add("class " + name);
+            if (entry != null && !entry.isDirectory()) {
+                facts.add("class " + name);
+            }
         }
         Set<String> names = new LinkedHashSet<>();
         jar.stream().forEach(entry -> names.add(entry.getName()));
         for (String name : names) {
-            if (!name.matches("(?s)lib/.+\\.jar")) continue;
+            if (!name.matches("(?s)lib/.+\\.jar")) {
+                continue;
+            }
             CRC32 crc = new CRC32();
             crc.update(jar.getInputStream(jar.getEntry(name)).readAllBytes());
             facts.add(name + "#" + crc.getValue());

@@ -74,7 +74,7 @@ pub struct Flink {
 }
 
 impl Flink {
-    /// Returns `None` if `engine.flink.rest` is empty.
+    /// Returns `None` if no cluster is configured.
     pub fn of(config: &HostConfig) -> Result<Option<Arc<Self>>, ConfigError> {
         let Some(FlinkSettings { cluster, resubmits }) = FlinkSettings::of(config)? else { return Ok(None) };
         let home = &config.flink_home;

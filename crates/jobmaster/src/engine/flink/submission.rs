@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use flink_rest::cluster::{Cluster, is_failed_submission, root_cause};
+use flink_rest::cluster::{Cluster, ClusterError, is_failed_submission, root_cause};
 use flink_rest::jar::with_libraries;
 use flink_rest::startable::check_class_name;
 use records::jobs::LaunchSettings;
@@ -71,8 +71,12 @@ impl Start<'_> {
         let program = find_program(&program)
             .map_err(|reason| LaunchError::Flink(failure("NO_FLINK", self.no_flink(&reason))))?;
         let jar = self.merged_jar()?;
-        let mut args = vec!["run".to_owned(), "-d".into(), "-m".into(), cli_address(&flink.cluster)];
+        let mut args = vec!["run".to_owned(), "-d".into(), "-m".into(), cli_address(&flink.cluster)?];
         args.push(format!("-D{JOB_ID}={}", self.id));
+        if flink.cluster.cluster_id().is_some() {
+            // With the cluster's own settings, the client would ignore -m, and need the cluster's store credential.
+            args.push("-Dhigh-availability.type=NONE".into());
+        }
         args.push(format!("-D{IDLE_TIMEOUT_KEY}={}", RESPONSE_TIMEOUT.as_millis()));
         let conf = configuration(&program);
         let (mut secret, open) = secrets::split(self.settings(), &conf);
@@ -210,10 +214,11 @@ pub(in crate::engine) fn configuration(program: &Path) -> PathBuf {
 }
 
 /// The value of `-m`. The CLI takes a path prefix only as part of a URL.
-fn cli_address(cluster: &Cluster) -> String {
-    let (address, prefix) = (cluster.address(), cluster.path_prefix());
+fn cli_address(cluster: &Cluster) -> Result<String, LaunchError> {
+    let no_leader = |error: ClusterError| LaunchError::Flink(failure("CANNOT_START", error.to_string()));
+    let (address, prefix) = (cluster.current_address().map_err(no_leader)?, cluster.path_prefix());
     let scheme = if cluster.is_https() { "https" } else { "http" };
-    if prefix.is_empty() { address } else { format!("{scheme}://{address}{prefix}") }
+    Ok(if prefix.is_empty() { address } else { format!("{scheme}://{address}{prefix}") })
 }
 
 /// Extracts the cause of a failed submission from the output of `flink run`.
@@ -247,9 +252,11 @@ fn cause(output: &str) -> Option<String> {
     Some(root_cause(trace)).filter(|cause| !cause.is_empty())
 }
 
-/// Returns the last non-empty line of the first output that has one.
+/// Returns the last line that is neither empty nor a stack frame, of the first output that has one.
 fn last_line(outputs: &[String]) -> String {
-    let mut last = outputs.iter().filter_map(|output| output.lines().rfind(|line| !line.trim().is_empty()));
+    let is_message =
+        |line: &&str| !line.trim().is_empty() && !line.starts_with("\tat ") && !line.starts_with("\t... ");
+    let mut last = outputs.iter().filter_map(|output| output.lines().rfind(is_message));
     last.next().unwrap_or("bin/flink printed no output").to_owned()
 }
 
@@ -288,6 +295,7 @@ mod tests {
         assert_eq!(cause.lines().count(), 2, "{cause}");
         assert!(cause.ends_with("Caused by: java.lang.IllegalStateException: boom at midnight"), "{cause}");
         assert_eq!(last_line(&["\n".into(), "a\nb\n\n".into()]), "b");
+        assert_eq!(last_line(&["a.B\nCaused by: c.D\n\tat e\n\t... 5 more\n".into()]), "Caused by: c.D");
     }
 
     #[test]

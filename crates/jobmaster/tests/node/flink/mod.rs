@@ -2,6 +2,7 @@
 //! flink` does the same with a real one.
 
 mod after_submission;
+mod election;
 pub mod fake;
 mod parameters;
 mod release;

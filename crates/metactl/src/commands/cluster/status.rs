@@ -13,6 +13,7 @@ use records::{
     keys::{NodeKey, UnitKey},
     record::UnitState,
 };
+use rest_model::{FlinkClusterRow, FlinkClusters};
 use serde_json::{Value, json};
 
 use super::{
@@ -22,9 +23,10 @@ use super::{
 };
 use crate::{
     cli::Globals,
-    client::Live,
+    client::{Live, load_from},
     exit::{CommandResult, DEGRADED, Failure, OK, UNAVAILABLE},
     show::{self, Table, Tone},
+    store::Store,
 };
 
 const EXAMPLES: &str = "Examples:
@@ -96,6 +98,7 @@ struct Page {
     replicas: Vec<Value>,
     reconcilers: Vec<rest_model::ReconcilerRow>,
     flink: Vec<Value>,
+    flink_clusters: Vec<FlinkClusterRow>,
     counts: Value,
     security: Summary,
     /// Problems that leave the verdict unchanged.
@@ -131,6 +134,7 @@ impl Page {
             replicas: replicas(&census),
             reconcilers,
             flink: flink(view)?,
+            flink_clusters: flink_clusters(&members.store).await,
             counts: counts(live)?,
             security,
             warnings,
@@ -148,7 +152,7 @@ impl Page {
             "verdict": self.health.verdict, "reasons": self.health.reasons, "health": self.quorum.as_str(),
             "revision": self.revision, "feature-level": self.feature_level(), "replicas": self.replicas,
             "counts": self.counts, "reconcilers": self.reconcilers, "flink": self.flink, "warnings": warnings,
-            "security": self.security.to_json(),
+            "security": self.security.to_json(), "flink-clusters": self.flink_clusters,
         })
     }
 
@@ -165,6 +169,14 @@ impl Page {
             let fields = ["node", "cluster", "main"];
             let row = |node: &Value| fields.iter().map(|name| text(&node[*name])).collect();
             show::table(&["node", "flink", "runs-main"], &self.flink.iter().map(row).collect::<Vec<_>>())?;
+        }
+        if !self.flink_clusters.is_empty() {
+            let row = |cluster: &FlinkClusterRow| {
+                let leader = cluster.leader.as_deref().unwrap_or("starting");
+                [&cluster.id, leader, &cluster.version].map(show::one_line).to_vec()
+            };
+            let rows: Vec<_> = self.flink_clusters.iter().map(row).collect();
+            show::table(&["flink-cluster", "leader", "version"], &rows)?;
         }
         for (name, count) in self.counts.as_object().into_iter().flatten() {
             show::line(format_args!("{name}: {count}"))?;
@@ -277,6 +289,12 @@ fn flink(view: &View) -> Result<Vec<Value>, Failure> {
         Some(json!({ "node": key.node, "cluster": node.flink.as_ref()?, "main": main }))
     };
     Ok(nodes.iter().filter_map(row).collect())
+}
+
+/// Lists the leaders that Flink clusters have elected in the store, or none if the caller may not read them.
+async fn flink_clusters(store: &Store) -> Vec<FlinkClusterRow> {
+    let view = load_from(store, FlinkClusters::scope()).await.ok();
+    view.and_then(|view| FlinkClusters::of(&view).ok()).unwrap_or_default().clusters
 }
 
 /// Warns if the dispatchers disagree on whether they host JobMasters.

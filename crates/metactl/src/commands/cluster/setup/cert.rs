@@ -1,6 +1,7 @@
 //! Implements `metactl cluster cert`: lists, issues, renews and revokes certificates.
 
 use clap::Subcommand;
+use records::names::flink_cluster_id;
 use serde_json::json;
 
 use super::DISTRIBUTE;
@@ -13,6 +14,7 @@ use crate::show;
 
 const EXAMPLES: &str = "Examples:
   metactl cluster cert issue alice --role submitter    write users/alice/, to hand to alice
+  metactl cluster cert issue prices --role flink       the credential of the Flink cluster prices
   metactl cluster cert renew                           every process and user
   metactl cluster cert revoke alice
   metactl cluster cert revoke replica-2 --superseded   after its renewed certificate is in service";
@@ -26,9 +28,9 @@ pub enum Cert {
         #[command(flatten)]
         location: Location,
     },
-    /// Issue a user's certificate, with a context file.
+    /// Issue the certificate of a user, with a context file, or of a Flink cluster, with lines for its config.yaml.
     Issue {
-        /// User name, which appears in the audit log and as the owner of runs.
+        /// User name, which appears in the audit log and as the owner of runs; or a Flink cluster's id.
         name: String,
         /// Role that the certificate grants.
         #[arg(long, value_enum, ignore_case = true)]
@@ -66,7 +68,10 @@ impl Cert {
     pub fn run(self, globals: &Globals) -> CommandResult {
         let message = match self {
             Self::List { location } => return list(globals, &Directory::open(&location)?.1),
-            Self::Issue { name, role, validity, location } => {
+            Self::Issue { mut name, role, validity, location } => {
+                if role == UserRole::Flink {
+                    name = flink_cluster_id(&name).map_err(|error| Failure::usage(error.text))?.to_owned();
+                }
                 return issue(globals, &User { name, role }, validity, &location);
             }
             Self::Renew { names, rest_names, validity, location } => {
@@ -106,16 +111,16 @@ fn list(globals: &Globals, state: &State) -> CommandResult {
 
 fn issue(globals: &Globals, user: &User, validity: Validity, location: &Location) -> CommandResult {
     // With store authentication, a common name is also the name of a store user.
-    if user.name == "root" && matches!(user.role, UserRole::Viewer | UserRole::Submitter) {
+    if user.name == "root" && matches!(user.role, UserRole::Viewer | UserRole::Submitter | UserRole::Flink) {
         return Err(Failure::usage(
             "root is the name of the store's superuser: choose another name for this role",
         ));
     }
     let (directory, mut issuer) = Issuer::open(location)?;
-    let context = directory.path().join(issuer.add_user(user, validity)?);
+    let file = directory.path().join(issuer.add_user(user, validity)?);
     issuer.save(&directory)?;
-    let text = format!("context={}", context.display());
-    show::result(globals, &json!({ "context": context.to_string_lossy() }), text)
+    let kind = if user.role == UserRole::Flink { "config" } else { "context" };
+    show::result(globals, &json!({ kind: file.to_string_lossy() }), format!("{kind}={}", file.display()))
 }
 
 fn renew(

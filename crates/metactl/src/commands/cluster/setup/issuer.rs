@@ -11,7 +11,7 @@ use tls_kit::secrets::KeyRing;
 
 use super::directory::{Directory, Location, NewFile};
 use super::render::{self, KEY_FILE};
-use super::state::{self, Certificate, Kind, Process, State, User};
+use super::state::{self, Certificate, Kind, Process, State, User, UserRole};
 use crate::cli::duration;
 use crate::exit::Failure;
 
@@ -81,15 +81,19 @@ impl Issuer {
         self.issue(&process.name, validity)
     }
 
-    /// Adds a user, or replaces a revoked one. Returns the path of the context file.
+    /// Adds a user, or replaces a revoked one. Returns the path of the context file, or of a Flink cluster's settings.
     pub fn add_user(&mut self, user: &User, validity: Validity) -> Result<String, Failure> {
         if self.state.is_revoked(&user.name) {
             self.state.users.retain(|other| other.name != user.name);
         }
         self.state.check_new_name(&user.name)?;
         self.state.users.push(user.clone());
-        let context = format!("users/{}/context.toml", user.name);
-        self.write(context.clone(), render::context(&self.state, user.role));
+        let (file, content) = match user.role {
+            UserRole::Flink => ("flink.yaml", render::flink_config(&self.state, &user.name)),
+            role => ("context.toml", render::context(&self.state, role)),
+        };
+        let context = format!("users/{}/{file}", user.name);
+        self.write(context.clone(), content);
         self.issue(&user.name, validity)?;
         Ok(context)
     }

@@ -78,6 +78,22 @@ pub fn context(state: &State, role: UserRole) -> String {
     format!("{endpoints}{dispatchers}ca-file = \"ca.crt\"\ncert-file = \"tls.crt\"\nkey-file = \"tls.key\"\n")
 }
 
+/// The lines for the `config.yaml` of a Flink cluster, whose hosts keep its files beside those of the processes.
+pub fn flink_config(state: &State, cluster: &str) -> String {
+    let endpoints: Vec<_> = state.of_kind(Kind::Replica).map(Process::address).collect();
+    let files = [("ca", "ca.crt"), ("cert", "tls.crt"), ("key", "tls.key")].map(|(key, file)| {
+        let path = state.secrets_dir.join(cluster).join(file);
+        format!("high-availability.metastore.tls.{key}-file: {}\n", json!(path.to_string_lossy()))
+    });
+    // JSON's strings are valid YAML.
+    format!(
+        "high-availability.cluster-id: {}\nhigh-availability.metastore.endpoints: {}\n{}",
+        json!(cluster),
+        json!(endpoints.join(",")),
+        files.concat()
+    )
+}
+
 /// The file `PROCESSES`, which `deploy/secure.sh` reads.
 pub fn inventory(state: &State) -> String {
     let line = |process: &Process| {

@@ -98,6 +98,8 @@ pub enum UserRole {
     Admin,
     /// Act as the store user of the same name, without access to the REST API.
     StoreUser,
+    /// Keep the high availability data of the Flink cluster whose high-availability.cluster-id is the name.
+    Flink,
 }
 
 impl UserRole {
@@ -107,6 +109,7 @@ impl UserRole {
             Self::Submitter => Some(Role::Submitter),
             Self::Admin => Some(Role::Admin),
             Self::StoreUser => None,
+            Self::Flink => Some(Role::Flink),
         }
     }
 }
