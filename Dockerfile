@@ -13,6 +13,16 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
 FROM scratch AS binaries
 COPY --from=build /out/ /
 
+FROM docker.io/library/maven:3-eclipse-temurin-17 AS maven
+COPY integrations/flink-ha /src
+RUN --mount=type=cache,target=/root/.m2 \
+    mvn --batch-mode --quiet --file /src -Dmaven.test.skip package \
+    && install -D -m 644 -t /out /src/flink-*/target/metastore-flink-ha-*.jar
+
+# `--build-context flink-plugin=DIR` does the same for the JARs of Flink's high availability plugin.
+FROM scratch AS flink-plugin
+COPY --from=maven /out/ /
+
 FROM docker.io/library/debian:bookworm-slim
 # The JRE's package fails to install without the directory for manual pages, which the slim image lacks.
 RUN mkdir -p /usr/share/man/man1 \
@@ -26,6 +36,8 @@ RUN mkdir -p /usr/share/man/man1 \
 COPY --from=binaries /metastored /metactl /usr/local/bin/
 COPY LICENSE /opt/metastore/
 COPY examples/hello.jar /opt/metastore/examples/
+COPY --from=flink-plugin / /opt/metastore/integrations/flink-ha/
+COPY integrations/flink-ha/install.sh /opt/metastore/integrations/flink-ha/
 ENV LANG=C.UTF-8
 # Numeric, so that Kubernetes can verify runAsNonRoot.
 USER 10001:10001

@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context as _, bail};
 
 use crate::shipped::{self, BINARIES};
-use crate::{tidy, tools};
+use crate::{flink_plugin, tidy, tools};
 
 /// What `meta_types::controls` leaves in a binary that has the known bugs in it.
 const MARK: &[u8] = concat!("known bugs are ", "built in").as_bytes();
@@ -33,7 +33,7 @@ pub fn write(out: &Path, prebuilt: Option<&Path>) -> anyhow::Result<PathBuf> {
     if tree.exists() {
         fs::remove_dir_all(&tree)?;
     }
-    lay_out(&root, &built, &tree)?;
+    lay_out(&root, &built, &flink_plugin::build()?, &tree)?;
     write_sums(&tree)?;
     let archive = out.join(format!("{name}.tar.gz"));
     pack(&out, &name, &archive)?;
@@ -58,7 +58,7 @@ fn has_mark(bytes: &[u8]) -> bool {
     bytes.windows(MARK.len()).any(|window| window == MARK)
 }
 
-fn lay_out(root: &Path, built: &Path, tree: &Path) -> anyhow::Result<()> {
+fn lay_out(root: &Path, built: &Path, plugin_jars: &[PathBuf], tree: &Path) -> anyhow::Result<()> {
     let bin = tree.join("bin");
     fs::create_dir_all(&bin)?;
     for binary in BINARIES {
@@ -77,6 +77,11 @@ fn lay_out(root: &Path, built: &Path, tree: &Path) -> anyhow::Result<()> {
     }
     for file in ["LICENSE", "README.md", "ARCHITECTURE.md", "CONTRIBUTING.md"] {
         copy(&root.join(file), &tree.join(file))?;
+    }
+    let plugin = tree.join(flink_plugin::DIRECTORY);
+    fs::create_dir_all(&plugin)?;
+    for file in plugin_jars.iter().chain([&root.join(flink_plugin::DIRECTORY).join("install.sh")]) {
+        copy(file, &plugin.join(file.file_name().context("a file has a name")?))?;
     }
     for dir in ["helm", "monitoring"] {
         copy_tree(&root.join("deploy").join(dir), &tree.join(dir))?;
@@ -159,7 +164,9 @@ mod tests {
             fs::set_permissions(&file, fs::Permissions::from_mode(0o755)).unwrap();
         }
         let tree = dir.path().join("tree");
-        lay_out(&tools::root(), &built, &tree).unwrap();
+        let jar = dir.path().join("plugin.jar");
+        fs::write(&jar, "").unwrap();
+        lay_out(&tools::root(), &built, &[jar], &tree).unwrap();
         let is_executable = |file: &str| {
             let file = tree.join(file);
             let found = fs::metadata(&file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
@@ -168,7 +175,9 @@ mod tests {
         for script in ["start-cluster.sh", "stop-cluster.sh", "jobmaster.sh", "process.sh", "metastored"] {
             assert!(is_executable(&format!("bin/{script}")), "{script}");
         }
+        assert!(is_executable("integrations/flink-ha/install.sh"));
         for file in [
+            "integrations/flink-ha/plugin.jar",
             "LICENSE",
             "docs/learn/getting-started.md",
             "docs/alerts/MetastoreNoQuorum.md",

@@ -4,6 +4,7 @@ mod bench;
 mod check;
 mod conformance;
 mod dist;
+mod flink_plugin;
 mod generate;
 mod lint;
 mod npm;

@@ -102,12 +102,15 @@ def compile_jobs(home, place):
 
 
 class Flink:
-    """A JobManager and a TaskManager; or, to be available, two JobManagers of which ZooKeeper elects one."""
+    """A JobManager and a TaskManager; or, to be available, two JobManagers of which ZooKeeper elects one.
 
-    def __init__(self, home, place, is_available=False):
+    With the settings `elected_by`, there are two JobManagers and no ZooKeeper of its own.
+    """
+
+    def __init__(self, home, place, is_available=False, elected_by=None):
         self.home, self.place, self.processes, self.began = Path(home), place, {}, {}
         self.ports = {"jobmanager": free_port()}
-        if is_available:
+        if is_available or elected_by:
             self.ports = {f"jobmanager-{n}": free_port() for n in (1, 2)}
         self.urls = [f"http://127.0.0.1:{port}" for port in self.ports.values()]
         self.url = self.urls[0]
@@ -125,6 +128,8 @@ class Flink:
         }
         if is_available:
             settings |= self.elections(conf)
+        if elected_by:
+            settings |= {"jobmanager.rpc.port": 0, **elected_by}
         (place / "tmp").mkdir(exist_ok=True)
         name = "flink-conf.yaml" if (conf / "flink-conf.yaml").exists() else "config.yaml"
         (conf / name).write_text("".join(f"{key}: {value}\n" for key, value in settings.items()))
@@ -269,7 +274,7 @@ class Metastore:
 class Ours:
     """Three replicas, two dispatchers, two JobMaster processes, started by the project's own script."""
 
-    def __init__(self, program, flink, place, flags=()):
+    def __init__(self, program, flink, place, flags=(), size=(3, 2, 2)):
         self.bin, self.dir = place / "bin", place / "cluster"
         self.bin.mkdir()
         for file in [*(HERE.parents[2] / "deploy").glob("*.sh"), program, program.parent / "metactl"]:
@@ -277,11 +282,11 @@ class Ours:
         settings = {
             "engine": "flink", "engine.flink.rest": ",".join(flink.urls), "engine.flink.home": flink.home,
             "node.lease": "3s", "node.keep-alive": "500ms", "node.lease.margin": "500ms",
-        }
-        size = ["--replicas", "3", "--dispatchers", "2", "--jobmasters", "2"]
+        } if flink else {}
+        size = ["--replicas", str(size[0]), "--dispatchers", str(size[1]), "--jobmasters", str(size[2])]
         said = self.script("start", *size, *flags, *(f"--set={key}={value}" for key, value in settings.items()))
         facts = dict(line.split("=", 1) for line in said.splitlines() if "=" in line)
-        self.dispatchers = facts["dispatchers"].split(",")
+        self.dispatchers = facts.get("dispatchers", "").split(",")
         self.endpoints = facts["endpoints"].split(",")
         self.context = facts.get("context")
 

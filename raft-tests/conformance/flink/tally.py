@@ -5,7 +5,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
-from scene import check_quietly, until
+from scene import WITHIN, check_quietly, until
 
 
 class Line(NamedTuple):
@@ -17,8 +17,9 @@ class Line(NamedTuple):
 
 
 class Tally:
-    def __init__(self, metactl, endpoints, jar, name):
-        self.command, self.jar, self.name = [metactl, "--endpoints", ",".join(endpoints)], jar, name
+    def __init__(self, metactl, endpoints, jar, name, context=None):
+        self.command = [metactl, *(["--context", context] if context else ["--endpoints", ",".join(endpoints)])]
+        self.jar, self.name = jar, name
         self.file, self.yaml = jar.parent / f"{name}.txt", jar.parent / f"{name}.yaml"
         self.checkpoints = (jar.parent / "checkpoints").as_uri()
         self.file.touch()
@@ -65,6 +66,33 @@ class Tally:
         """Fails unless each task, from that handover on, continues exactly where the one before stopped."""
         for before, after in self.handovers()[since:]:
             check_quietly("the state is exact", before.event == "last" and before.count == after.count, (before, after))
+
+    def checkpoints_again(self, within=WITHIN):
+        """Waits until a checkpoint that begins from now on is complete."""
+        known = len(self.lines())
+
+        def is_complete():
+            lines = self.lines()[known:]
+            taken = {(it.task, it.count) for it in lines if it.event == "snapshot"}
+            return any(it.event == "complete" and (it.task, it.count) in taken for it in lines)
+        until("a checkpoint completes", is_complete, within)
+
+    def starts(self):
+        """The first record of each task."""
+        return [line for line in self.lines() if line.event == "first"]
+
+    def check_recoveries(self):
+        """Fails unless each task counts correctly, from a snapshot that is no older than the last complete checkpoint."""
+        snapshots, complete, tasks = {0}, 0, set()
+        for line in self.lines():
+            check_quietly("every number is the next one", line.event != "wrong", line)
+            if line.task not in tasks:
+                check_quietly("the state is exact", line.count in snapshots and line.count >= complete, (line, complete))
+                tasks.add(line.task)
+            if line.event == "snapshot":
+                snapshots.add(line.count)
+            elif line.event == "complete":
+                complete = max(complete, line.count)
 
 
 def local(uri):

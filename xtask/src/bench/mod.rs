@@ -1,6 +1,7 @@
 //! `cargo xtask bench`: one load (`bench/src/bin/load`) on this store, on a real etcd and on the floor, a server that
 //! does next to nothing, one after the other in each round. No part of `cargo xtask check`: it wants a quiet machine.
 
+mod flink;
 mod growth;
 mod judge;
 mod others;
@@ -43,6 +44,8 @@ const PAUSE: Duration = Duration::from_secs(2);
 /// What is measured.
 #[derive(Debug, Args)]
 pub struct Bench {
+    /// Measure this instead of the store.
+    subject: Option<flink::Subject>,
     /// How often everything is measured; the median of the rounds' ratios is judged.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
@@ -81,6 +84,9 @@ pub struct Bench {
 
 /// Measures, writes `results.jsonl`, `table.md` and perhaps `graph.svg`, and prints the table.
 pub fn run(bench: &Bench) -> anyhow::Result<()> {
+    if let Some(subject) = bench.subject {
+        return flink::run(subject, bench.rounds);
+    }
     if bench.runs {
         return runs::run(bench.rounds);
     }

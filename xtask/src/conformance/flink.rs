@@ -1,10 +1,12 @@
 //! Jobs of engine `flink` on real Flink clusters (`raft-tests/conformance/flink`).
 
+use std::path::{Path, PathBuf};
+
 use super::{Ended, has, place, scripts};
-use crate::{shipped, tools};
+use crate::{flink_plugin, shipped, tools};
 
 /// The newest of each line that is still in use.
-const VERSIONS: [&str; 2] = ["1.20.5", "2.3.0"];
+pub const VERSIONS: [&str; 2] = ["1.20.5", "2.3.0"];
 
 /// Rounds in which a process is killed; `rounds.py` says how to run more.
 const ROUNDS: &str = "8";
@@ -28,33 +30,58 @@ const RUNS: [(&str, &[&str]); 8] = [
 ];
 
 /// Runs all of it, or only the first two on the newest version, which take five minutes.
-pub fn run(is_short: bool) -> anyhow::Result<Ended> {
-    let (versions, runs) = if is_short { (&VERSIONS[1..], &RUNS[..2]) } else { (&VERSIONS[..], &RUNS[..]) };
-    if let Some(lacking) = ["python3", "javac", "jar"].into_iter().find(|program| !has(program)) {
-        return Ok(Ended::Lacks(format!("no {lacking}")));
+pub(super) fn run(is_short: bool) -> anyhow::Result<Ended> {
+    if let Some(lacks) = lacking(&[]) {
+        return Ok(lacks);
     }
-    let binaries = match std::env::var_os("METASTORE_BIN") {
-        Some(directory) => std::path::absolute(directory)?,
-        None => shipped::build_debug()?,
-    };
-    for version in versions {
-        let mut get = tools::program("bash", &[]);
-        get.arg(scripts().join("flink/get-flink.sh")).arg(place()).arg(version);
-        let home = match tools::output(&mut get) {
+    on_versions(is_short, &binaries()?, if is_short { &RUNS[..2] } else { &RUNS })
+}
+
+/// Lints and tests the plugin with Maven. Then runs one failover on the newest version, or every fault on each.
+pub(super) fn high_availability(is_short: bool) -> anyhow::Result<Ended> {
+    if let Some(lacks) = lacking(&["mvn"]) {
+        return Ok(lacks);
+    }
+    let binaries = binaries()?;
+    tools::run(flink_plugin::maven(&["verify"]).env("METASTORE_BIN", &binaries))?;
+    on_versions(is_short, &binaries, &[("ha.py", if is_short { &["tour"] } else { &[] })])
+}
+
+fn lacking(more: &[&str]) -> Option<Ended> {
+    let mut programs = ["python3", "javac", "jar"].iter().chain(more);
+    programs.find(|program| !has(program)).map(|program| Ended::Lacks(format!("no {program}")))
+}
+
+fn binaries() -> anyhow::Result<PathBuf> {
+    match std::env::var_os("METASTORE_BIN") {
+        Some(directory) => Ok(std::path::absolute(directory)?),
+        None => shipped::build_debug(),
+    }
+}
+
+fn on_versions(only_newest: bool, binaries: &Path, runs: &[(&str, &[&str])]) -> anyhow::Result<Ended> {
+    for version in &VERSIONS[usize::from(only_newest)..] {
+        let home = match fetch(version) {
             Ok(home) => home,
             Err(error) => return Ok(Ended::Lacks(format!("no Flink {version}: {error:#}"))),
         };
         eprintln!("Flink {version}");
-        for (script, more) in runs {
-            let mut program = tools::program("python3", &[]);
-            program
-                .arg(scripts().join("flink").join(script))
-                .arg(home.trim())
-                .arg(binaries.join("metastored"))
-                .arg(place().join(format!("jobs-on-{version}")))
-                .args(*more);
-            tools::run(&mut program)?;
-        }
+        runs.iter().try_for_each(|(name, more)| script(name, &home, binaries, more))?;
     }
     Ok(Ended::Passed)
+}
+
+/// Returns the directory of a Flink installation, which it downloads once.
+pub fn fetch(version: &str) -> anyhow::Result<PathBuf> {
+    let mut get = tools::program("bash", &[]);
+    get.arg(scripts().join("flink/get-flink.sh")).arg(place()).arg(version);
+    Ok(tools::output(&mut get)?.trim().into())
+}
+
+/// Runs one of the scripts with that installation.
+pub fn script(name: &str, home: &Path, binaries: &Path, more: &[&str]) -> anyhow::Result<()> {
+    let scratch = place().join(format!("jobs-on-{}", home.file_name().unwrap_or_default().display()));
+    let mut program = tools::program("python3", &[]);
+    program.arg(scripts().join("flink").join(name)).arg(home).arg(binaries.join("metastored"));
+    tools::run(program.arg(scratch).args(more))
 }

@@ -8,7 +8,7 @@ mod common;
 mod console;
 mod deployment;
 mod differential;
-mod flink;
+pub mod flink;
 mod gateway;
 mod golden;
 mod mixed;
@@ -61,7 +61,7 @@ pub struct Conformance {
     /// Rounds of each profile and fault (robustness).
     #[arg(long, default_value_t = 1)]
     rounds: u32,
-    /// Only the tour, on the newest version (flink); only the default installation (chart).
+    /// Only the tour, on the newest version (flink); only one failover (flink-ha); only the default installation (chart).
     #[arg(long)]
     short: bool,
 }
@@ -100,6 +100,8 @@ enum Part {
     Mixin,
     /// Jobs on a real Flink, through deaths of either.
     Flink,
+    /// Flink's contract tests of the high availability plugin, and real Flink clusters that use it under faults.
+    FlinkHa,
     /// The web console in headless Chromium.
     Console,
     /// The limits of jobs on cgroup v2 under systemd, with Debian's kernel in QEMU.
@@ -139,6 +141,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::Console => console::run(),
             Part::Cgroup => cgroup::run(),
             Part::Flink => flink::run(args.short),
+            Part::FlinkHa => flink::high_availability(args.short),
         };
         match ended {
             Ok(Ended::Passed) => passed += 1,

@@ -12,7 +12,10 @@ public class ParameterJob {
         "arguments", String.join("|", args),
         "plain", setting(env, "app.plain"),
         "hidden", setting(env, "app.password"))));
-    env.fromSequence(0, Long.MAX_VALUE - 1).uid(args[0]).map(x -> { Thread.sleep(50); return x; }).sinkTo(new DiscardingSink<Long>());
+    env.fromSequence(0, Long.MAX_VALUE - 1).uid(args[0]).map(x -> {
+      Thread.sleep(50);
+      return x;
+    }).sinkTo(new DiscardingSink<Long>());
     env.execute();
   }
 

@@ -4,6 +4,7 @@ import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
 public class SettingJob {
   public static void main(String[] args) {
     var option = ConfigOptions.key(args[0]).stringType().noDefaultValue();
-    throw new IllegalStateException("it is " + StreamExecutionEnvironment.getExecutionEnvironment().getConfiguration().get(option));
+    throw new IllegalStateException(
+        "it is " + StreamExecutionEnvironment.getExecutionEnvironment().getConfiguration().get(option));
   }
 }

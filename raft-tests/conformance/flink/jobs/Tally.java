@@ -2,8 +2,11 @@ import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.StandardOpenOption;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import org.apache.flink.api.common.functions.RichFilterFunction;
+import org.apache.flink.api.common.state.CheckpointListener;
 import org.apache.flink.api.common.state.ListState;
 import org.apache.flink.api.common.state.ListStateDescriptor;
 import org.apache.flink.runtime.state.FunctionInitializationContext;
@@ -29,11 +32,12 @@ public final class Tally {
         env.execute("tally");
     }
 
-    private static final class Count extends RichFilterFunction<Long> implements CheckpointedFunction {
+    private static final class Count extends RichFilterFunction<Long> implements CheckpointedFunction, CheckpointListener {
         private static final long serialVersionUID = 1;
 
         private final String file;
         private final String version;
+        private final Map<Long, Long> pending = new HashMap<>();
         private transient ListState<Long> state;
         private transient long task;
         private transient long count;
@@ -59,11 +63,11 @@ public final class Tally {
         @Override
         public boolean filter(Long number) throws Exception {
             if (lastMillis == 0) {
-                log("first", System.currentTimeMillis());
+                log("first", count, System.currentTimeMillis());
             }
             lastMillis = System.currentTimeMillis();
             if (number != ++count) {
-                log("wrong", lastMillis);
+                log("wrong", count, lastMillis);
             }
             Thread.sleep(5);
             return false;
@@ -72,18 +76,26 @@ public final class Tally {
         @Override
         public void snapshotState(FunctionSnapshotContext context) throws Exception {
             state.update(List.of(count));
-            log("snapshot", System.currentTimeMillis());
+            pending.put(context.getCheckpointId(), count);
+            log("snapshot", count, System.currentTimeMillis());
+        }
+
+        @Override
+        public void notifyCheckpointComplete(long id) throws IOException {
+            if (pending.containsKey(id)) {
+                log("complete", pending.remove(id), System.currentTimeMillis());
+            }
         }
 
         @Override
         public void close() throws IOException {
             if (lastMillis != 0) {
-                log("last", lastMillis);
+                log("last", count, lastMillis);
             }
         }
 
-        private void log(String event, long millis) throws IOException {
-            String line = version + " " + task + " " + event + " " + count + " " + millis + "\n";
+        private void log(String event, long counted, long millis) throws IOException {
+            String line = version + " " + task + " " + event + " " + counted + " " + millis + "\n";
             Files.writeString(Path.of(file), line, StandardOpenOption.CREATE, StandardOpenOption.APPEND);
         }
     }

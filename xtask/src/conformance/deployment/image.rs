@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::containers::{self, Container, Mount, Network, Spec};
 use super::{Ended, HELLO, binaries, eventually, expect_hidden_from_jobs, items, run_hello, scratch, text};
+use crate::flink_plugin;
 use crate::shipped::BINARIES;
 use crate::tools::{self, step};
 
@@ -17,7 +18,7 @@ const TAG: &str = "localhost/metastore-conformance";
 
 /// Builds the last stage around binaries of this machine. The base image must be in Buildah's storage.
 pub fn run() -> anyhow::Result<Ended> {
-    if let Some(lacks) = containers::unavailable(&["buildah", "docker-compose"]) {
+    if let Some(lacks) = containers::unavailable(&["buildah", "docker-compose", "mvn"]) {
         return Ok(lacks);
     }
     let dockerfile = fs::read_to_string(tools::root().join("Dockerfile"))?;
@@ -32,8 +33,23 @@ pub fn run() -> anyhow::Result<Ended> {
             fs::copy(binaries.join(name), dir.join("binaries").join(name))?;
         }
         let context = format!("--build-context=binaries={}", dir.join("binaries").display());
-        buildah(&["build", "--layers", "--pull-never", "--isolation=chroot", &context, "--tag", TAG, "."])
-            .map(drop)
+        fs::create_dir(dir.join("plugin"))?;
+        for jar in flink_plugin::build()? {
+            fs::copy(&jar, dir.join("plugin").join(jar.file_name().context("a JAR has a name")?))?;
+        }
+        let plugin = format!("--build-context=flink-plugin={}", dir.join("plugin").display());
+        buildah(&[
+            "build",
+            "--layers",
+            "--pull-never",
+            "--isolation=chroot",
+            &context,
+            &plugin,
+            "--tag",
+            TAG,
+            ".",
+        ])
+        .map(drop)
     })?;
     let image: Value = serde_json::from_str(&buildah(&["inspect", "--type=image", TAG])?)?;
     let mounted = Mounted(buildah(&["from", "--pull-never", TAG])?);

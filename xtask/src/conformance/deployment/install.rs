@@ -56,7 +56,7 @@ fn cargo_install(outside: &Path) -> anyhow::Result<PathBuf> {
 
 /// Writes the archive, unpacks it, and runs its demo. `METASTORE_BIN` names the binaries to pack.
 pub fn from_archive() -> anyhow::Result<Ended> {
-    if let Some(lacks) = lacking(&["java"]) {
+    if let Some(lacks) = lacking(&["java", "mvn"]) {
         return Ok(lacks);
     }
     let outside = tempfile::tempdir()?;

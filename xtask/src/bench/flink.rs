@@ -1,0 +1,25 @@
+//! Runs the benchmarks on real Flink clusters, which are scripts in `raft-tests/conformance/flink`.
+
+use clap::ValueEnum;
+
+use crate::conformance::flink::{VERSIONS, fetch, script};
+use crate::shipped;
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub enum Subject {
+    /// Flink's failover on the store, beside ZooKeeper. Needs Debian's libzookeeper-java.
+    FlinkHa,
+}
+
+/// Prints one table for each Flink version.
+pub fn run(subject: Subject, rounds: usize) -> anyhow::Result<()> {
+    let name = match subject {
+        Subject::FlinkHa => "ha_bench.py",
+    };
+    let binaries = shipped::prebuilt_or_release()?;
+    for version in VERSIONS {
+        println!("Flink {version}");
+        script(name, &fetch(version)?, &binaries, &[&rounds.to_string()])?;
+    }
+    Ok(())
+}
