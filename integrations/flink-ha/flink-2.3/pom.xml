@@ -8,6 +8,7 @@
   </parent>
   <artifactId>metastore-flink-ha-2.3</artifactId>
   <properties>
+    <flink.line>2.3</flink.line>
     <flink.version>2.3.0</flink.version>
   </properties>
 </project>

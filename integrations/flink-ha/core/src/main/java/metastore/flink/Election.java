@@ -79,6 +79,8 @@ final class Election implements LeaderElectionDriverFactory, AutoCloseable {
         private final Watch watch;
         private final Thread thread = new Thread(this::run, "metastore-election");
         private volatile boolean isVacant;
+        /** The lease of a leader that is known to be dead; 0 if there is none. */
+        private volatile long deadLease;
         private long warnedAt = System.nanoTime() - store.settings.lease.toNanos();
 
         Driver(Listener listener) {
@@ -142,6 +144,9 @@ final class Election implements LeaderElectionDriverFactory, AutoCloseable {
         private void observe(Snapshot leader) {
             term.observe(leader);
             isVacant = leader.entries.isEmpty();
+            deadLease = leader.entries.values().stream()
+                    .filter(entry -> Json.parse(entry.value).path("epoch").asLong() < store.settings.epoch)
+                    .mapToLong(entry -> entry.lease).findAny().orElse(0);
             leaderChanged.release();
         }
 
@@ -152,6 +157,8 @@ final class Election implements LeaderElectionDriverFactory, AutoCloseable {
                         release();
                         if (isVacant) {
                             campaign();
+                        } else if (deadLease != 0) {
+                            store.call("lease/revoke", Json.object().put("ID", deadLease));
                         }
                     } catch (StoreException e) {
                         warn("Failed to campaign for the leadership", e);

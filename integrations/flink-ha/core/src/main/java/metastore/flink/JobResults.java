@@ -13,12 +13,14 @@ import org.apache.flink.runtime.jobmaster.JobResult;
 
 /**
  * Keeps a job's result in the store until its cleanup is complete. If results are kept for good, it then moves to
- * Flink's own files, which do not fill the store and outlive the cluster's keys.
+ * Flink's own files, which do not fill the store and outlive the cluster's keys. The result of an application's
+ * job stays in the store, because Flink lists only the jobs whose cleanup it repeats.
  */
 final class JobResults extends AbstractThreadsafeJobResultStore {
     private final DirtyResults<JobResult> dirty;
     private final FileSystemJobResultStore files;
     private final boolean keepsResults;
+    private final boolean staysDirty;
 
     @SuppressWarnings("deprecation") // Flink 2.3 deprecates the option, and still reads it.
     JobResults(Backend backend, Configuration configuration, Executor executor) throws IOException {
@@ -26,6 +28,7 @@ final class JobResults extends AbstractThreadsafeJobResultStore {
         dirty = backend.results(backend.keys.jobResults());
         files = FileSystemJobResultStore.fromConfiguration(configuration, Runnable::run);
         keepsResults = !configuration.get(JobResultStoreOptions.DELETE_ON_COMMIT);
+        staysDirty = configuration.get(Settings.RETAIN_RESULTS);
     }
 
     @Override
@@ -36,6 +39,9 @@ final class JobResults extends AbstractThreadsafeJobResultStore {
     /** A crash can interrupt it after any step, and the next leader then repeats it. */
     @Override
     protected void markResultAsCleanInternal(JobID job) throws IOException {
+        if (staysDirty) {
+            return;
+        }
         JobResult result = dirty.get(job);
         if (keepsResults && !files.hasCleanJobResultEntryInternal(job)) {
             if (!files.hasDirtyJobResultEntryInternal(job)) {

@@ -26,6 +26,11 @@ final class Settings {
     static final ConfigOption<String> KEY_FILE = text("tls.key-file");
     static final ConfigOption<String> USER = text("user");
     static final ConfigOption<String> PASSWORD_FILE = text("password-file");
+    // A node sets these three for the processes of an application.
+    static final ConfigOption<String> TOKEN_FILE = text("token-file");
+    static final ConfigOption<Long> EPOCH = ConfigOptions.key(PREFIX + "epoch").longType().defaultValue(0L);
+    static final ConfigOption<Boolean> RETAIN_RESULTS =
+            ConfigOptions.key(PREFIX + "retain-results").booleanType().defaultValue(false);
 
     private static final int DEFAULT_PORT = 2379;
     private static final Duration MIN_LEASE = Duration.ofSeconds(2);
@@ -39,6 +44,9 @@ final class Settings {
     @Nullable final Path keyFile;
     final String user;
     @Nullable final Path passwordFile;
+    @Nullable final Path tokenFile;
+    /** If it is not 0, every JobManager with a lower epoch is known to be dead. */
+    final long epoch;
 
     Settings(Configuration configuration) {
         keys = new Keys(configuration.get(HighAvailabilityOptions.HA_CLUSTER_ID));
@@ -51,6 +59,8 @@ final class Settings {
         keyFile = path(configuration, KEY_FILE);
         user = configuration.get(USER).trim();
         passwordFile = path(configuration, PASSWORD_FILE);
+        tokenFile = path(configuration, TOKEN_FILE);
+        epoch = configuration.get(EPOCH);
         if ((certFile == null) != (keyFile == null)) {
             throw invalid(CERT_FILE, "set it together with " + KEY_FILE.key());
         }

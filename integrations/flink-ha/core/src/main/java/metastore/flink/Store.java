@@ -31,10 +31,13 @@ final class Store {
     private final AtomicInteger current;
     /** The token of the store user; empty before a login. */
     private volatile String token = "";
+    /** The token of an application, which needs no login. */
+    private final String fixedToken;
 
     private Store(Settings settings) {
         this.settings = settings;
         keys = settings.keys;
+        fixedToken = settings.tokenFile == null ? "" : Connections.read(Settings.TOKEN_FILE, settings.tokenFile).trim();
         connections = new Connections(settings);
         // Spreads the TaskManagers' watches over the replicas.
         current = new AtomicInteger(ThreadLocalRandom.current().nextInt(settings.endpoints.size()));
@@ -172,7 +175,7 @@ final class Store {
     private HttpRequest.Builder request(URI endpoint, String route, JsonNode body) {
         HttpRequest.Builder request = HttpRequest.newBuilder(endpoint.resolve("/v3/" + route))
                 .POST(HttpRequest.BodyPublishers.ofString(body.toString()));
-        String credential = token;
+        String credential = fixedToken.isEmpty() ? token : fixedToken;
         return credential.isEmpty() ? request : request.header("Authorization", credential);
     }
 }

@@ -35,6 +35,9 @@ final class Term {
         this.lease = lease;
         leaderRecord = Json.record().put("session", session.toString()).put("flink", EnvironmentInformation.getVersion())
                 .put("since_ms", System.currentTimeMillis());
+        if (store.settings.epoch > 0) {
+            leaderRecord.put("epoch", store.settings.epoch);
+        }
     }
 
     /** Creates the leader key if there is none. {@code grantedAt} is when the lease was requested. */

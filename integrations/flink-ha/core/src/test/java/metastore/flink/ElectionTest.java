@@ -46,6 +46,18 @@ class ElectionTest {
     }
 
     @Test
+    void onlyAHigherEpochEndsTheLeaseOfTheLeader() throws Exception {
+        configuration.setString(Settings.LEASE.key(), "1 h");
+        JobManager first = cluster.start(configuration.clone().set(Settings.EPOCH, 1L));
+        first.granted();
+        JobManager second = cluster.start(configuration.clone().set(Settings.EPOCH, 2L));
+        first.revoked();
+        second.lead("http://second");
+        assertThat(first.events.poll(1, SECONDS)).isNull();
+        assertThat(second.events).isEmpty();
+    }
+
+    @Test
     void aLeaderWhoseKeyIsDeletedGetsANewTermThatItsOldStoresCannotUse() throws Exception {
         JobManager leader = cluster.start(configuration);
         UUID session = leader.granted();

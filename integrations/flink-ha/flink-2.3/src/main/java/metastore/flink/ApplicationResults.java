@@ -16,12 +16,14 @@ final class ApplicationResults extends AbstractThreadsafeApplicationResultStore 
     private final DirtyResults<ApplicationResult> dirty;
     private final FileSystemApplicationResultStore files;
     private final boolean keepsResults;
+    private final boolean staysDirty;
 
     ApplicationResults(Backend backend, Configuration configuration, Executor executor) throws IOException {
         super(executor);
         dirty = backend.results(backend.keys.applicationResults());
         files = FileSystemApplicationResultStore.fromConfiguration(configuration, Runnable::run);
         keepsResults = !configuration.get(ApplicationResultStoreOptions.DELETE_ON_COMMIT);
+        staysDirty = configuration.get(Settings.RETAIN_RESULTS);
     }
 
     @Override
@@ -31,6 +33,9 @@ final class ApplicationResults extends AbstractThreadsafeApplicationResultStore 
 
     @Override
     protected void markResultAsCleanInternal(ApplicationID id) throws IOException {
+        if (staysDirty) {
+            return;
+        }
         ApplicationResult result = dirty.get(id);
         if (keepsResults && !files.hasCleanApplicationResultEntryInternal(id)) {
             if (!files.hasDirtyApplicationResultEntryInternal(id)) {
