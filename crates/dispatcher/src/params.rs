@@ -162,3 +162,13 @@ pub async fn fallback(request: Request) -> Response {
 pub(crate) fn path_parameter<'a>(parameters: &'a RawPathParams, wanted: &str) -> &'a str {
     parameters.iter().find(|(name, _)| *name == wanted).map_or("", |(_, value)| value)
 }
+
+/// True if the path has an empty or dot segment, or a reserved character in a segment.
+pub(crate) fn has_odd_segment(path: &str) -> bool {
+    let is_odd = |segment: &str| {
+        let decoded = percent_encoding::percent_decode_str(segment).decode_utf8_lossy();
+        matches!(&*decoded, "" | "." | "..")
+            || decoded.contains(|c: char| c.is_control() || "/\\%;?#".contains(c))
+    };
+    path != "/" && path.split('/').skip(1).any(is_odd)
+}

@@ -8,13 +8,14 @@ use http::header::HOST;
 use http::uri::Authority;
 
 /// The first path segments of the dispatcher's routes and of Flink's web UI.
-const ROUTE_ROOTS: [&str; 24] = [
+const ROUTE_ROOTS: [&str; 25] = [
     "applications",
     "assets",
     "config",
     "datasets",
     "deployments",
     "flink-clusters",
+    "flink-ui",
     "icp",
     "jars",
     "jobmanager",

@@ -7,6 +7,7 @@
 mod address;
 mod application;
 mod connection;
+mod dedicated;
 mod election;
 mod forward;
 mod run;

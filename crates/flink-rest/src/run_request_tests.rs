@@ -162,8 +162,18 @@ fn every_field_may_stand_in_the_query_and_in_the_body_under_each_of_its_names() 
         assert_eq!(read.as_ref(), Ok(wanted), "{name} in the body");
     }
     // `RunRequest` accepts a run's options, but the dispatcher reads them.
-    let options =
-        ["labels", "memory", "cpus", "timeLimit", "require", "priority", "secretEnv", "secretFiles"];
+    let options = [
+        "labels",
+        "memory",
+        "cpus",
+        "timeLimit",
+        "require",
+        "priority",
+        "secretEnv",
+        "secretFiles",
+        "mode",
+        "flinkVersion",
+    ];
     for name in options {
         let pairs = Query::of_pairs([(name.to_owned(), "{}".to_owned())]).unwrap();
         assert_eq!(RunRequest::from_query(Route::RunAsync, &pairs), Ok(default()));

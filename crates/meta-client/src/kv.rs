@@ -170,6 +170,11 @@ pub trait Kv: Send + Sync + 'static {
     fn inspect(&self) -> Option<&dyn Inspect> {
         None
     }
+
+    /// Returns the configured addresses of the replicas. A store without a network has none.
+    fn endpoints(&self) -> Vec<String> {
+        Vec::new()
+    }
     /// Returns a client with its own connections, driven by the calling runtime, for calls that must succeed while the
     /// runtime of `self` is busy. Returns `None` if the implementation has no such client; use `self` then.
     fn apart(&self) -> Option<Arc<dyn Kv>> {

@@ -145,6 +145,14 @@ macro_rules! rows {
         FlinkLeaderKey("/flink-leader/", cluster: String) => record::FlinkLeader {
             Detail, Session, dispatcher: Read, node: Read, rest: Hidden
         }
+        /// A Flink application whose processes or keys may exist.
+        FlinkApplicationKey("/job-application/", job: JobId) => record::FlinkApplication {
+            Detail, UntilDeleted, dispatcher: Write, node: Deny, rest: Hidden, cached_by: [Dispatcher]
+        }
+        /// Makes the token with this hash a credential for an application's high availability keys.
+        FlinkTokenKey("/flink-token/", job: JobId, hash: String) => record::IndexEntry {
+            Detail, UntilDeleted, dispatcher: Write, node: Deny, rest: Hidden
+        }
         /// A bearer token of the REST API.
         TokenKey("/token/", id: String) => record::Token {
             Detail, UntilDeleted, dispatcher: Read, node: Deny, rest: Hidden

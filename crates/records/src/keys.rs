@@ -204,6 +204,8 @@ mod tests {
         pinned(FlinkDisposalKey::new(&"t".into()), "/flink-disposal/t");
         pinned(FlinkJobKey::new(&job), &format!("/flink-job/{job_text}"));
         pinned(FlinkLeaderKey::new(&"prices".into()), "/flink-leader/prices");
+        pinned(FlinkApplicationKey::new(&job), &format!("/job-application/{job_text}"));
+        pinned(FlinkTokenKey::new(&job, &"ab".into()), &format!("/flink-token/{job_text}/ab"));
         let (label, time) = (Facet::Label("a/b".into(), "c".into()), NewestFirst::of(255));
         pinned(JobLiveKey::new(&job), &format!("/job-live/{job_text}"));
         pinned(JobAssignedKey::new(&"n1".into(), &job), &format!("/job-assigned/n1/{job_text}"));

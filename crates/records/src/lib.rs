@@ -10,6 +10,7 @@
 //! they recognize their own effect, so planning again recovers the result after a lost response.
 //! [`carry_out_from`] saves the read if the caller can guess the view.
 
+pub mod applications;
 pub mod budget;
 mod compat;
 pub mod damaged;

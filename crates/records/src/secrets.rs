@@ -147,9 +147,11 @@ pub(crate) fn are_needed(job: &Job) -> bool {
 pub(crate) fn resolve(
     view: &View,
     id: &JobId,
+    job: &Job,
     cipher: &dyn Cipher,
 ) -> Result<BTreeMap<String, Vec<u8>>, String> {
-    let grant = view.readable(&SecretGrantKey::new(id)).ok().flatten();
+    let holder = job.task_manager().map_or_else(|| id.clone(), |it| it.application);
+    let grant = view.readable(&SecretGrantKey { job: holder }).ok().flatten();
     let grant =
         grant.ok_or("the run has no readable grant for its secrets: submit it to an upgraded dispatcher")?;
     let mut values = BTreeMap::new();
@@ -175,13 +177,19 @@ pub(crate) fn resolve(
 }
 
 /// Returns the write that gives a job's secrets to `node`, for the transaction that places the job there.
-pub(crate) fn seal(view: &View, id: &JobId, node: &str, cipher: &dyn Cipher) -> Result<Steps, Rejection> {
+pub(crate) fn seal(
+    view: &View,
+    id: &JobId,
+    job: &Job,
+    node: &str,
+    cipher: &dyn Cipher,
+) -> Result<Steps, Rejection> {
     let registration = view.get(&NodeKey { node: node.into() })?;
     let recipient = registration.as_ref().and_then(|found| Some((found.sealing_key()?, found.lease)));
     let (key, lease) =
         recipient.ok_or_else(|| Rejection::not_yet(format!("node {node} has no key for secrets")))?;
     let mut values = BTreeMap::new();
-    for (name, value) in resolve(view, id, cipher).map_err(Rejection::not_yet)? {
+    for (name, value) in resolve(view, id, job, cipher).map_err(Rejection::not_yet)? {
         let sealed = cipher.seal(key, &sealing_context(id, &name), &value).map_err(Rejection::not_yet)?;
         values.insert(name, sealed);
     }

@@ -20,6 +20,7 @@
 //! | `error`, `explain`, `failures`, `aws_lc` | error types, their wording, and the rate-limited log; AWS-LC's X.509 functions |
 
 mod accept;
+mod application;
 mod aws_lc;
 mod chain;
 mod connect;
@@ -40,6 +41,7 @@ mod stream;
 mod verify;
 
 pub use accept::{AcceptPolicy, Accepted, Acceptor, ClientAuth};
+pub use application::ApplicationCredential;
 pub use connect::Connector;
 pub use error::TlsError;
 pub use explain::{Remedy, explain};

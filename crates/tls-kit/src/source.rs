@@ -132,8 +132,12 @@ impl Tls {
 
     /// Has no files: it presents no certificate and trusts the system's CAs.
     pub(crate) fn without_files() -> Self {
-        let (options, current, generation, seen) = Default::default();
-        Self(Arc::new(Shared { options, current, generation, seen }))
+        Self::in_memory(Material::default())
+    }
+
+    pub(crate) fn in_memory(material: Material) -> Self {
+        let (options, generation, seen) = Default::default();
+        Self(Arc::new(Shared { options, current: RwLock::new(material), generation, seen }))
     }
 
     /// Reads the files now. A file that is invalid is logged, and its previous content stays in service.

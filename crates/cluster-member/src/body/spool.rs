@@ -78,6 +78,15 @@ impl Spool {
         Ok(SpooledFile { file: file.into_std().await, name, bytes, digest })
     }
 
+    /// Writes a small file that was made from an upload.
+    pub async fn store_bytes(&self, name: String, content: &[u8]) -> Result<SpooledFile, RestError> {
+        let mut file = tokio::fs::File::from_std(self.create().map_err(|e| self.disk_error(&e))?);
+        file.write_all(content).await.map_err(|e| self.disk_error(&e))?;
+        file.flush().await.map_err(|e| self.disk_error(&e))?;
+        let digest = blake3::hash(content).to_hex().to_string();
+        Ok(SpooledFile { file: file.into_std().await, name, bytes: content.len() as u64, digest })
+    }
+
     /// Creates the temporary file. Recreates the directory if something, such as a cleaner of `/tmp`, has deleted it.
     fn create(&self) -> std::io::Result<File> {
         match tempfile::tempfile_in(&self.directory) {

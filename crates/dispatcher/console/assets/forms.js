@@ -88,6 +88,8 @@ function runRequest(form) {
     programArgsList: edited("arguments", original.programArgsList, splitArguments),
     packages: text("packages")?.split(/[\s,]+/).filter(Boolean),
     labels: edited("labels", original.labels, (lines) => parsePairs("Labels", lines)),
+    mode: text("mode"),
+    flinkVersion: text("flinkVersion"),
     memory: text("memory"),
     cpus: text("cpus"),
     timeLimit: text("timeLimit"),
@@ -113,7 +115,8 @@ async function submitRun(form) {
   if (file && file.size > Number(form.dataset.maxBytes)) {
     throw new Error(`The JAR is larger than ${formatBytes(Number(form.dataset.maxBytes))} (web.upload.max-bytes).`);
   }
-  if (file && control(form, "keep").checked) jarId = await uploadJar(file);
+  // A script is stored only with its run.
+  if (file && control(form, "keep").checked && !/\.(sql|py)$/i.test(file.name)) jarId = await uploadJar(file);
   else if (file) body.append("jarfile", file);
   body.append("request", JSON.stringify({ ...request, jarId }));
   const submitted = call("POST", `${root}/run-async`, body, jarId ? undefined : showProgress).catch(async (error) => {

@@ -3,8 +3,9 @@
 //! Rules are keyed by the router's own template, so every spelling of a path gets the rule of its handler.
 
 use http::Method;
-use percent_encoding::percent_decode_str;
 use records::record::UserRole;
+
+use crate::params::has_odd_segment;
 
 /// The callers that may use a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -106,6 +107,8 @@ const READS: &[&str] = &[
     "/openapi.json",
     "/overview",
     "/flink-clusters",
+    "/flink-clusters/{jobid}",
+    "/flink-clusters/{jobid}/{*path}",
     "/quotas",
     "/records",
     "/records/changes",
@@ -138,6 +141,8 @@ const VERTEX: &str = "/jobs/{jobid}/vertices/{vertexid}";
 pub(super) fn rule(method: &Method, route: Option<&str>, path: &str) -> Rule {
     let read = match (method.as_str(), route) {
         ("GET" | "HEAD", Some("/livez" | "/readyz")) => Some(Access::Open),
+        // The handler verifies the ticket.
+        ("GET" | "OPTIONS", Some("/flink-ui/{jobid}/{ticket}/{*path}")) => Some(Access::Open),
         ("GET" | "HEAD", Some("/metrics")) => Some(Access::AnyRole),
         ("GET" | "HEAD", Some("/ui/login" | "/ui/assets/{version}/{file}"))
         | ("POST", Some("/ui/login" | "/ui/logout")) => Some(Access::Open),
@@ -208,10 +213,5 @@ pub(super) fn is_ambiguous(route: Option<&str>, path: &str) -> bool {
             .iter()
             .any(|root| route.starts_with(root))
     });
-    let is_odd = |segment: &str| {
-        let decoded = percent_decode_str(segment).decode_utf8_lossy();
-        matches!(&*decoded, "" | "." | "..")
-            || decoded.contains(|c: char| c.is_control() || "/\\%;?#".contains(c))
-    };
-    !is_local && path != "/" && path.split('/').skip(1).any(is_odd)
+    !is_local && has_odd_segment(path)
 }

@@ -49,6 +49,8 @@ impl Fields {
         options.cpus = body.options.cpus.or(options.cpus);
         options.time_limit = body.options.time_limit.or(options.time_limit);
         options.priority = body.options.priority.or(options.priority);
+        options.mode = body.options.mode.or(options.mode);
+        options.flink_version = body.options.flink_version.or(options.flink_version);
         let options = options.validated().map_err(invalid)?;
         Ok(Self { request: RunRequest::merge(self.request, body.request)?, options })
     }
@@ -82,6 +84,12 @@ fn read_options(options: &mut RunOptions, value_of: impl Fn(&str) -> Option<Valu
     options.priority = parse("priority", text("priority")?, |text| {
         text.parse().or(Err("expected a whole number from 1 to 100"))
     })?;
+    options.mode = parse("mode", text("mode")?, str::parse)?;
+    // As a JSON number, 1.20 would be 1.2.
+    if value_of("flinkVersion").is_some_and(|value| value.is_number()) {
+        return Err(bad_request("flinkVersion: expected text such as \"1.20\", found a number"));
+    }
+    options.flink_version = text("flinkVersion")?;
     (options.require, options.secret_env, options.secret_files) =
         (map("require")?, map("secretEnv")?, map("secretFiles")?);
     Ok(())

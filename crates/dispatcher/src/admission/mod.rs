@@ -6,40 +6,35 @@
 pub(crate) mod fields;
 mod program;
 mod repeats;
+mod script;
+mod settings;
 mod sharing;
 pub(crate) mod submission;
 pub(crate) mod template;
 pub(crate) mod warnings;
 
-use std::collections::BTreeMap;
-
-use cluster_member::{CreatedBy, now_ms};
+use cluster_member::now_ms;
 use flink_rest::RestError;
-use flink_rest::run_request::SAVEPOINT_KEYS;
 use http::StatusCode;
 use meta_client::{KvError, TypedKey};
 use meta_types::KeyRange;
-use records::jobs::{LaunchSettings, on_lost_store, restart_strategy};
 use records::keys::{JarKey, NodeKey, RunOwnerKey, UnitKey};
 use records::ownership::Actor;
 use records::packages::{resolve, sweep_private};
-use records::record::{
-    Capabilities, Engine, Jar, JobSpec, OnLostStore, PackageRef, RestartStrategy, RunOptions, StatedRequest,
-};
+use records::record::{Capabilities, Jar, JobSpec, PackageRef, RunOptions, StatedRequest};
 use records::runs::{self, Admission, Admitted, Lookup, find_admitted};
 use records::{Class, Failure, JobId, Scope, TriggerId, View, quotas};
 
-use crate::admission::program::{Program, private_program, uploaded_program};
+use crate::admission::program::{private_program, uploaded_program};
+use crate::admission::settings::{Settings, job_spec};
 use crate::admission::sharing::{Submitter, user_of};
 use crate::admission::submission::{AdmissionRequest, Submission};
 #[doc(hidden)]
 #[allow(deprecated)]
 pub use crate::compat::adapters::admit_run;
-use crate::config::engine;
-use crate::error::{ApiError, bad_request, not_owner, of_failure, unavailable};
+use crate::error::{ApiError, not_owner, of_failure, unavailable};
 use crate::flink_proxy::owners::check_stated_id;
 use crate::limits::{MAX_STATED_BYTES, WRITE_DEADLINE};
-use crate::services::jar_deploy::JAR_PATH;
 use crate::state::AppState;
 use crate::state::run_queue::{Permit, RunCount};
 
@@ -110,9 +105,9 @@ async fn admit_or_find(
     app.check_queue(preflight.counted.in_progress)?;
     app.queue.quota.check(&*app.kv).await.inspect_err(|_| app.metrics.run("limited"))?;
     // Validate before an attached JAR is stored.
-    let settings = Settings::of(app, &stated)?;
+    let settings = Settings::of(app, &stated, options, jar.as_ref())?;
     let submitter = Submitter::new(&preflight.view, actor);
-    submitter.check_resources(options, settings.engine, settings.parallelism)?;
+    submitter.check_resources(options, &settings)?;
     submitter.check_secrets(app, options, stated.flink_configuration.as_ref(), settings.engine).await?;
     if let Some(job) = &stated.job_id {
         check_stated_id(app, actor, job).await?;
@@ -123,11 +118,7 @@ async fn admit_or_find(
         None => uploaded_program(&stated, preflight.jar.as_ref())?,
     };
     let private = program.private.then(|| program.package.clone());
-    let requires = match settings.engine {
-        Engine::Process => program.requires.clone(),
-        // Flink launches the JAR itself.
-        Engine::Flink => Capabilities::default(),
-    };
+    let requires = settings.requirements(&program);
     let spec = job_spec(&stated, program, class_path, settings);
     let admitted = async {
         let _turn =
@@ -248,81 +239,6 @@ async fn resolve_packages(app: &AppState, stated: &[String]) -> Result<Vec<Packa
     let view = app.fresh(scope).await?;
     let packages = stated.iter().map(|text| resolve(&view, text));
     Ok(packages.collect::<Result<_, _>>()?)
-}
-
-/// The job's settings from the request's configuration, with this dispatcher's defaults applied.
-struct Settings {
-    engine: Engine,
-    parallelism: u32,
-    restart: RestartStrategy,
-    on_lost_store: OnLostStore,
-}
-
-impl Settings {
-    fn of(app: &AppState, stated: &StatedRequest) -> Result<Self, RestError> {
-        let none = BTreeMap::new();
-        let configuration = stated.flink_configuration.as_ref().unwrap_or(&none);
-        let invalid = |reason: &str| bad_request(format!("flinkConfiguration: {reason}"));
-        let setting = |key: &str| configuration.get(key).map(String::as_str);
-        let parallelism = match (stated.parallelism, setting("parallelism.default")) {
-            (Some(stated), _) => stated,
-            (None, None) => app.options.parallelism,
-            (None, Some(text)) => text.trim().parse().ok().filter(|p| *p > 0).ok_or_else(|| {
-                invalid(&format!("parallelism.default must be at least 1, found \"{text}\""))
-            })?,
-        };
-        if let Some(Err(reason)) = setting("engine.process.created").map(str::parse::<CreatedBy>) {
-            return Err(invalid(&reason.to_string()));
-        }
-        let is_blank = |key: &&str| setting(key).is_some_and(|path| path.trim().is_empty());
-        if let Some(key) =
-            SAVEPOINT_KEYS.into_iter().find(is_blank).filter(|_| stated.savepoint_path.is_none())
-        {
-            return Err(invalid(&format!(
-                "{key} is empty; name a savepoint, or omit the key to start without state"
-            )));
-        }
-        let engine = engine(setting("engine").unwrap_or(&app.options.restart.engine))
-            .map_err(|rejection| invalid(&rejection.text))?;
-        LaunchSettings::of(configuration, engine).map_err(|rejection| invalid(&rejection.text))?;
-        let (restart, on_lost_store) = match engine {
-            Engine::Process => (
-                restart_strategy(configuration, &app.options.restart.settings())
-                    .map_err(|rejection| invalid(&rejection.text))?,
-                on_lost_store(configuration, &app.options.on_lost_store)
-                    .map_err(|rejection| invalid(&rejection.text))?,
-            ),
-            // Flink restarts its own jobs, and they keep running when their JobMaster fails.
-            Engine::Flink => (RestartStrategy::default(), OnLostStore::default()),
-        };
-        Ok(Self { engine, parallelism, restart, on_lost_store })
-    }
-}
-
-/// Builds the job's specification with all defaults applied.
-fn job_spec(
-    stated: &StatedRequest,
-    program: Program,
-    class_path: Vec<PackageRef>,
-    settings: Settings,
-) -> JobSpec {
-    let entry_class = stated.entry_class.clone().or_else(|| program.entry_classes.first().cloned());
-    JobSpec {
-        engine: settings.engine,
-        name: entry_class.clone().unwrap_or(program.file_name),
-        program: program.package,
-        jar_file: JAR_PATH.to_owned(),
-        class_path,
-        entry_class,
-        args: stated.program_args.clone().unwrap_or_default(),
-        parallelism: settings.parallelism,
-        savepoint_path: stated.savepoint_path.clone(),
-        restore_mode: stated.restore_mode,
-        allow_non_restored_state: stated.allow_non_restored_state.unwrap_or(false),
-        configuration: stated.flink_configuration.clone().unwrap_or_default(),
-        restart: settings.restart,
-        on_lost_store: settings.on_lost_store,
-    }
 }
 
 /// Commits the admission transaction. If this dispatcher loses its session, it waits for a new one and retries.

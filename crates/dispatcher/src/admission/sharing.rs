@@ -9,6 +9,7 @@ use records::record::{Caps, Cpus, Engine, Memory, Resources, RunOptions};
 use records::{View, quotas, secrets};
 use rest_model::ErrorCode;
 
+use super::settings::Settings;
 use crate::error::{ApiError, bad_request, not_owner, retry_later, with_code};
 use crate::state::{AppState, Freshness};
 
@@ -37,20 +38,15 @@ impl<'a> Submitter<'a> {
     }
 
     /// Rejects resources that the engine cannot apply, or that the quota would never allow.
-    pub fn check_resources(
-        &self,
-        options: &RunOptions,
-        engine: Engine,
-        parallelism: u32,
-    ) -> Result<(), ApiError> {
+    pub fn check_resources(&self, options: &RunOptions, settings: &Settings) -> Result<(), ApiError> {
         let (memory, cpus) = (options.memory.map_or(0, Memory::bytes), options.cpus.map_or(0, Cpus::millis));
-        if engine.is_process() {
-            let demand = Resources::new(parallelism.into(), memory, cpus);
+        let process =
+            settings.engine.is_process().then(|| Resources::new(settings.parallelism.into(), memory, cpus));
+        if let Some(demand) = process.or(settings.application) {
             return Ok(quotas::check_demand(user_of(self.actor), self.caps, demand)?);
         }
         if memory > 0 || cpus > 0 {
-            let text =
-                "memory and cpus apply only to engine process: a Flink cluster sizes its own TaskManagers";
+            let text = "memory and cpus apply only to engine process and mode application: a session cluster sizes its own TaskManagers";
             return Err(bad_request(text).into());
         }
         Ok(())

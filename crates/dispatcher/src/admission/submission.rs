@@ -10,6 +10,7 @@ use records::ownership::Actor;
 use records::record::{RestoreMode as RecordedRestoreMode, RunOptions, StatedRequest};
 
 use crate::admission::fields::Fields;
+use crate::admission::script::spool_program;
 use crate::body::{json_body, text_part};
 use crate::error::bad_request;
 use crate::limits::MAX_PARTS;
@@ -106,7 +107,7 @@ impl Parts {
                 Some(_) if parts.jar.is_some() => {
                     return Err(bad_request("two files were sent; send exactly one JAR"));
                 }
-                Some(file_name) => parts.jar = Some(spool.store(upload::check_name(file_name)?, part).await?),
+                Some(file_name) => parts.jar = Some(spool_program(spool, file_name, part).await?),
                 None => parts.pairs.push((name, text_part(part).await?)),
             }
         }

@@ -4,12 +4,13 @@ use cluster_member::body::SpooledFile;
 use records::deployments::intact_runs;
 use records::keys::{JarKey, PinKey};
 use records::ownership::Actor;
-use records::record::{Capabilities, Deployment, RunOptions, RunTemplate, StatedRequest};
+use records::record::{Deployment, RunOptions, RunTemplate, StatedRequest};
 use records::{Scope, quotas};
 
 use super::program::{Program, attached_program, uploaded_program};
+use super::resolve_packages;
+use super::settings::{Settings, job_spec};
 use super::sharing::{Submitter, user_of};
-use super::{Settings, job_spec, resolve_packages};
 use crate::error::ApiError;
 use crate::state::AppState;
 
@@ -29,8 +30,8 @@ pub(crate) async fn run_template(
         scope = pins.fold(scope, |scope, pin| scope.and_key(&pin));
     }
     let view = app.fresh(scope).await?;
-    let (settings, submitter) = (Settings::of(app, &stated)?, Submitter::new(&view, actor));
-    submitter.check_resources(&options, settings.engine, settings.parallelism)?;
+    let (settings, submitter) = (Settings::of(app, &stated, &options, jar)?, Submitter::new(&view, actor));
+    submitter.check_resources(&options, &settings)?;
     submitter.check_secrets(app, &options, stated.flink_configuration.as_ref(), settings.engine).await?;
     let class_path = resolve_packages(app, stated.packages.as_deref().unwrap_or_default()).await?;
 
@@ -60,9 +61,7 @@ pub(crate) async fn run_template(
         }
     };
     stated.jar_digest = digest;
-    // Flink launches the JAR itself.
-    let requires =
-        if settings.engine.is_process() { program.requires.clone() } else { Capabilities::default() };
+    let requires = settings.requirements(&program);
     let (is_new, jar_name) = (program.private, program.file_name.clone());
     let spec = job_spec(&stated, program, class_path, settings);
     Ok((RunTemplate::new(stated, options, spec, requires, jar_name), is_new))

@@ -10,7 +10,7 @@ use flink_rest::run_request::nearest;
 use jobmaster::HostConfig;
 use process_kit::Config;
 use records::jobs::LaunchSettings;
-use records::record::{Engine, StatedRequest};
+use records::record::{Engine, RunOptions, StatedRequest};
 
 use crate::config::{JobDefaults, engine};
 use crate::services::warning::add_warning;
@@ -30,22 +30,24 @@ const MAX_KEY_CHARS: usize = 100;
 const MAX_WARNING_CHARS: usize = 250;
 
 /// Returns the warnings for a run request, first those about JVM settings.
-pub fn warnings_of(stated: &StatedRequest) -> Vec<String> {
+pub fn warnings_of(stated: &StatedRequest, options: &RunOptions) -> Vec<String> {
     let Some(configuration) = &stated.flink_configuration else { return Vec::new() };
     let known: Vec<_> = JobDefaults::rows().iter().map(|row| row.key).chain(RUN_KEYS).collect();
     let node_keys: Vec<_> = HostConfig::rows().iter().map(|row| row.key).collect();
     let unknown = configuration.keys().filter(|key| !known.contains(&key.as_str()));
     let misspelt = unknown.filter_map(|key| warning(key, &known, &node_keys));
-    launch_warnings(configuration).into_iter().chain(misspelt).take(MAX_WARNINGS).collect()
+    launch_warnings(configuration, options).into_iter().chain(misspelt).take(MAX_WARNINGS).collect()
 }
 
 /// Returns the warnings about JVM settings without effect. Admission reports an invalid engine or invalid settings.
-fn launch_warnings(configuration: &BTreeMap<String, String>) -> Vec<String> {
+fn launch_warnings(configuration: &BTreeMap<String, String>, options: &RunOptions) -> Vec<String> {
     let under = |engine| {
         let warnings = LaunchSettings::of(configuration, engine).unwrap_or_default().warnings;
         warnings.into_iter().map(|text| text.chars().take(MAX_WARNING_CHARS).collect::<String>())
     };
     match configuration.get("engine") {
+        // The keys of all processes apply, as they do to a single JVM.
+        _ if options.is_application() => under(Engine::Process).collect(),
         Some(name) => engine(name).into_iter().flat_map(under).collect(),
         // Dispatchers can differ in their default engine, and each warning names the engine that it is about.
         None => under(Engine::Process).chain(under(Engine::Flink)).collect(),
@@ -93,7 +95,10 @@ mod tests {
 
     fn warnings(keys: &[&str]) -> Vec<String> {
         let flink_configuration = Some(keys.iter().map(|&key| (key.into(), String::new())).collect());
-        warnings_of(&StatedRequest { flink_configuration, ..StatedRequest::default() })
+        warnings_of(
+            &StatedRequest { flink_configuration, ..StatedRequest::default() },
+            &RunOptions::default(),
+        )
     }
 
     #[test]

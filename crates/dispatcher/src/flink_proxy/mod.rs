@@ -4,6 +4,7 @@
 //! job on the cluster go to Flink, and fall back to the record once Flink has forgotten the job. Lists merge both
 //! sources without duplicates.
 
+pub(crate) mod applications;
 pub(crate) mod disposal;
 pub(crate) mod jars;
 pub(crate) mod journal;
@@ -29,9 +30,9 @@ use http::header::CONTENT_LENGTH;
 use http::{Method, StatusCode};
 use meta_client::KvError;
 use parking_lot::Mutex;
-use records::keys::JobKey;
+use records::keys::{FlinkApplicationKey, JobKey};
 use records::record::Engine;
-use records::{JobId, Scope};
+use records::{JobId, Scope, mod_revision};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -66,7 +67,15 @@ enum Backend {
 }
 
 /// Forwards a request to the Flink cluster if it belongs there. This middleware wraps Flink's routes.
-pub async fn route(State(app): State<AppState>, request: Request, next: Next) -> Response {
+pub async fn route(State(app): State<AppState>, mut request: Request, next: Next) -> Response {
+    if let Some(application) = application_of(&app, request.uri().path()).await {
+        let (backend, _) = backend_for(&app, request.method(), request.uri().path()).await;
+        if backend == Backend::Dispatcher {
+            return next.run(request).await;
+        }
+        applications::filter(request.headers_mut());
+        return applications::sandboxed(serve(&app, &application, backend, request, next).await);
+    }
     let Some(flink) = &app.flink else { return next.run(request).await };
     let (method, uri) = (request.method().clone(), request.uri().clone());
     let (backend, failure) = backend_for(&app, &method, uri.path()).await;
@@ -76,6 +85,15 @@ pub async fn route(State(app): State<AppState>, request: Request, next: Next) ->
         Some(error) if response.status() == StatusCode::NOT_FOUND => of_store(&error).into_response(),
         _ => response,
     }
+}
+
+/// Returns a client of the running application whose job is in the path.
+async fn application_of(app: &AppState, path: &str) -> Option<Arc<Cluster>> {
+    let job: JobId = path.strip_prefix("/jobs/")?.split('/').next()?.to_ascii_lowercase().parse().ok()?;
+    if mod_revision(&app.mirror.views().borrow(), &FlinkApplicationKey::new(&job)) == 0 {
+        return None;
+    }
+    Some(timeout(ENGINE_WAIT, app.application(&job)).await.ok()?.ok()??.1)
 }
 
 async fn serve(

@@ -1,5 +1,6 @@
-//! Runs the background loops that drive runs, deployments, placement, package cleanup, indexing and expiry.
+//! Runs the background loops that drive runs, deployments, applications, placement, package cleanup, indexing and expiry.
 
+pub(crate) mod applications;
 mod deferred;
 pub(crate) mod departures;
 pub(crate) mod deployments;

@@ -30,6 +30,7 @@ use crate::api::router;
 use crate::api::router::RestService;
 use crate::config::DispatcherOptions;
 use crate::console;
+use crate::reconcilers::applications::ApplicationReconciler;
 use crate::reconcilers::departures;
 use crate::reconcilers::deployments::DeploymentReconciler;
 use crate::reconcilers::packages::PackageReconciler;
@@ -151,7 +152,7 @@ impl Dispatcher {
         let service =
             router::service(app.clone(), metrics.clone(), readiness.clone(), gate.clone(), with_console);
         let service = port.guard(service);
-        spawn_reconcilers(&app, &shutdown);
+        spawn_reconcilers(&app, is_secured, &shutdown);
         spawn_maintenance(&app, &metrics, &shutdown);
         spawn_readiness(session.clone(), readiness, &shutdown);
         let acceptor = port.protection.acceptor;
@@ -220,6 +221,7 @@ fn app_state(
         mirror: watch_cache,
         last_jobs: JobCache::default(),
         flink: None,
+        applications: Arc::default(),
         kv,
         address: advertised.into(),
         session,
@@ -234,7 +236,7 @@ fn app_state(
     })
 }
 
-fn spawn_reconcilers(app: &AppState, shutdown: &Shutdown) {
+fn spawn_reconcilers(app: &AppState, is_secured: bool, shutdown: &Shutdown) {
     let views = app.mirror.views();
     tokio::spawn(shutdown.token().run_until_cancelled_owned(departures::run(app.clone(), views.clone())));
     let runs = RunReconciler::new(app.clone());
@@ -245,6 +247,11 @@ fn spawn_reconcilers(app: &AppState, shutdown: &Shutdown) {
     shutdown.spawn(
         "deployment reconciler",
         runner::run(app.clone(), deployments, views.clone(), shutdown.clone()),
+    );
+    let applications = ApplicationReconciler::new(app.clone(), is_secured);
+    shutdown.spawn(
+        "application reconciler",
+        runner::run(app.clone(), applications, views.clone(), shutdown.clone()),
     );
     let packages = PackageReconciler::new(app.clone());
     shutdown.spawn("package reconciler", runner::run(app.clone(), packages, views, shutdown.clone()));

@@ -16,6 +16,7 @@ use tower::{ServiceExt as _, service_fn};
 
 use crate::api::router::RestService;
 use crate::config::DispatcherOptions;
+use crate::flink_proxy::applications::UI_ROOT;
 use crate::public_url::PublicUrl;
 
 const LISTENER: &str = "rest";
@@ -60,13 +61,13 @@ impl RestPort {
         let shared = Arc::new((guard, urls));
         RestService::new(service_fn(move |mut request: Request| {
             let (verdict, service) = (check(&shared.0, &shared.1, &mut request), service.clone());
-            let early = verdict.response(&request, LISTENER, forbidden);
+            let early = verdict.as_ref().and_then(|verdict| verdict.response(&request, LISTENER, forbidden));
             async move {
                 if let Some(response) = early {
                     return Ok(response);
                 }
                 let mut response = service.oneshot(request).await?;
-                verdict.set_headers(response.headers_mut());
+                verdict.inspect(|verdict| verdict.set_headers(response.headers_mut()));
                 Ok(response)
             }
         }))
@@ -75,9 +76,13 @@ impl RestPort {
 
 /// Checks a request by its path without a reverse proxy's prefix, so that links to the start page work below one.
 /// Every page of the console counts as a start page: none changes anything, and users share links to them.
-fn check(guard: &BrowserGuard, urls: &[PublicUrl], request: &mut Request) -> Verdict {
+fn check(guard: &BrowserGuard, urls: &[PublicUrl], request: &mut Request) -> Option<Verdict> {
     let original = request.uri().clone();
     let route = urls.iter().find_map(|url| url.strip(original.path())).unwrap_or(original.path());
+    // A ticket authorizes these reads, whichever page sends them.
+    if matches!(*request.method(), Method::GET | Method::OPTIONS) && route.starts_with(UI_ROOT) {
+        return None;
+    }
     let route = if request.method() == Method::GET && route.starts_with("/ui/") { "/ui/" } else { route };
     if route != original.path() {
         let mut parts = original.clone().into_parts();
@@ -86,7 +91,7 @@ fn check(guard: &BrowserGuard, urls: &[PublicUrl], request: &mut Request) -> Ver
     }
     let verdict = guard.check(request);
     *request.uri_mut() = original;
-    verdict
+    Some(verdict)
 }
 
 fn forbidden(message: String) -> Response {

@@ -42,7 +42,9 @@ pub(crate) async fn quotas(app: &AppState) -> Result<Quotas, ApiError> {
 pub(crate) async fn secrets(app: &AppState) -> Result<Secrets, ApiError> {
     let stored = app.fresh(Scope::default().and_all::<SecretKey>()).await?.all::<SecretKey>()?;
     let mut list = Secrets::default();
-    list.secrets = stored.into_iter().map(|(key, secret)| SecretRow::new(key.name, secret.value)).collect();
+    // Only the credentials of Flink applications have names that users cannot choose.
+    let stored = stored.into_iter().filter(|(key, _)| records::secrets::check_name(&key.name).is_ok());
+    list.secrets = stored.map(|(key, secret)| SecretRow::new(key.name, secret.value)).collect();
     list.key_ids =
         SecretKeys::read(&app.options.secrets_key_file).ring().map(|ring| ring.ids()).unwrap_or_default();
     Ok(list)

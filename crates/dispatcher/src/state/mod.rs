@@ -1,5 +1,6 @@
 //! Holds the application state (store client, configuration, session, caches) and bounds store calls with deadlines.
 
+pub(crate) mod applications;
 pub(crate) mod cluster_gauges;
 mod ended_jobs;
 pub(crate) mod history_metrics;
@@ -34,6 +35,7 @@ use tokio_util::sync::CancellationToken;
 use crate::config::DispatcherOptions;
 use crate::error::{self, ApiError, unavailable};
 use crate::limits::{SESSION_WAIT, STORE_DEADLINE, WRITE_DEADLINE};
+use crate::state::applications::ApplicationClients;
 use crate::state::job_cache::JobCache;
 use crate::state::metrics::DispatcherMetrics;
 use crate::state::retention::Retentions;
@@ -58,6 +60,8 @@ pub struct AppState {
     pub nodes: NodeClient,
     /// The Flink cluster that this dispatcher proxies, if any.
     pub flink: Option<Arc<Cluster>>,
+    /// The clients of the Flink applications that were requested.
+    pub(crate) applications: Arc<ApplicationClients>,
     /// The directory that buffers uploads.
     pub spool: Spool,
     /// The leases that expire the records of ended runs and jobs.

@@ -4,6 +4,7 @@
 mod archive;
 mod directory;
 mod manifest;
+mod script;
 #[cfg(test)]
 mod tests;
 mod write;
@@ -12,6 +13,7 @@ use std::io::{Read, Seek};
 
 pub use archive::{Archive, MAX_NESTED_JARS, NestedJar, class_file};
 pub use manifest::Manifest;
+pub use script::Script;
 pub use write::{with_libraries, write_manifest_only};
 
 #[doc(hidden)]

@@ -70,7 +70,7 @@ pub fn write_manifest_only<'a>(
     Ok(())
 }
 
-fn stored() -> SimpleFileOptions {
+pub(super) fn stored() -> SimpleFileOptions {
     SimpleFileOptions::default().compression_method(CompressionMethod::Stored)
 }
 

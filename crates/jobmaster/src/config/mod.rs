@@ -69,6 +69,11 @@ process_kit::config! {
         /// separate JVM. If empty, a JobManager runs main(): a main() that hangs cannot be stopped, and System.exit
         /// terminates the JobManager.
         "engine.flink.home" => flink_home: PathBuf = PathBuf::new(),
+        /// Shared storage for the checkpoints, savepoints and high availability data of Flink applications: a path that every
+        /// node has mounted, or a URL such as s3://bucket/flink. With it and engine.flink.home, this node runs applications.
+        "engine.flink.state-dir" => flink_state_dir: String = String::new(),
+        /// Installations of further Flink versions, which an application can choose with flinkVersion.
+        "engine.flink.other-homes" => flink_other_homes: Vec<String> = Vec::new(),
         /// Maximum concurrent submissions to Flink, at least 1; each needs a JVM of about 140 MiB. A main() that
         /// continues after Flink lists its job keeps its JVM, but no longer counts.
         "engine.flink.submissions" => flink_submissions: u32 = 4,

@@ -1,6 +1,7 @@
 //! Puts the program that runs a job's main() into the node's sandbox, with the files that its engine needs.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use super::failure;
@@ -8,6 +9,7 @@ use super::flink::submission::{MERGED_JAR, PRIVATE_CONFIGURATION, configuration}
 use super::launch::OPTIONS_FILE;
 use super::process::{LaunchError, Start, find_program};
 use crate::config::HostConfig;
+use crate::config::sandbox::Level;
 use crate::guard::spec::Spec;
 use crate::sandbox::{Sandbox, java_paths};
 
@@ -20,6 +22,9 @@ pub(crate) fn all_tools(config: &HostConfig) -> Vec<PathBuf> {
     if !config.flink_home.as_os_str().is_empty() {
         tools.extend(flink_paths(&config.flink_home.join("bin/flink")));
     }
+    tools.extend(
+        config.flink_other_homes.iter().flat_map(|home| flink_paths(&Path::new(home).join("bin/flink"))),
+    );
     tools
 }
 
@@ -32,15 +37,33 @@ fn flink_paths(program: &Path) -> Vec<PathBuf> {
     paths
 }
 
+/// Creates an application's state directory for the sandbox's user, and adds it to the writable paths.
+fn share(state: &Path, level: &Level, config: &mut HostConfig) -> std::io::Result<()> {
+    if config.sandbox.write_paths.iter().any(|path| state.starts_with(path)) {
+        return Ok(());
+    }
+    fs::create_dir_all(state)?;
+    if level.changes_user && state.metadata()?.uid() != level.account.uid {
+        std::os::unix::fs::lchown(state, Some(level.account.uid), Some(level.account.gid))?;
+    }
+    config.sandbox.write_paths.push(state.display().to_string());
+    Ok(())
+}
+
 impl Start<'_> {
     /// Writes the attempt's secret files and its sandbox. Every other file that the program reads must exist by now.
     pub(super) fn confine(&self, spec: &mut Spec) -> Result<(), LaunchError> {
+        self.confine_with(spec, None)
+    }
+
+    /// Like [`Self::confine`]. The program may also write to the directory `state`.
+    pub(super) fn confine_with(&self, spec: &mut Spec, state: Option<&Path>) -> Result<(), LaunchError> {
         self.write_secret_files()?;
-        self.write_sandbox(spec)?;
+        self.write_sandbox(spec, state)?;
         self.link_secret_files()
     }
 
-    fn write_sandbox(&self, spec: &mut Spec) -> Result<(), LaunchError> {
+    fn write_sandbox(&self, spec: &mut Spec, state: Option<&Path>) -> Result<(), LaunchError> {
         let Some(level) = &self.options.sandbox.level else { return Ok(()) };
         let is_client = spec.submits;
         let failed = |reason: String| {
@@ -50,12 +73,18 @@ impl Start<'_> {
         };
         let program = PathBuf::from(&spec.program);
         let tools = if is_client { flink_paths(&program) } else { java_paths(&program) };
-        let sandbox = Sandbox::new(&self.options.host, level, self.dir, &tools);
+        let mut config = self.options.host.clone();
+        if let Some(state) = state {
+            share(state, level, &mut config)
+                .map_err(|error| failed(format!("{}: {error}", state.display())))?;
+        }
+        let sandbox = Sandbox::new(&config, level, self.dir, &tools);
         let sandbox = sandbox.map_err(|error| failed(error.to_string()))?;
         let packages = self.job.packages().map(|package| self.package_dir(package));
         let packages = packages.collect::<Result<Vec<_>, _>>()?;
         // A package that was registered in place keeps its modes.
-        if let Some(path) = packages.iter().chain([&self.jar()?]).find(|path| !sandbox.may_read(path)) {
+        let jar = (!packages.is_empty()).then(|| self.jar()).transpose()?;
+        if let Some(path) = packages.iter().chain(&jar).find(|path| !sandbox.may_read(path)) {
             return Err(failed(format!("user {} may not read {}", level.account.name, path.display())));
         }
         if is_client {

@@ -29,9 +29,7 @@ impl Start<'_> {
         if let Some(limit) = limit {
             options.extend(max_heap_option(limit, &self.all_jvm_options()?));
         }
-        // Without a control group, the JVM would size its thread pools by the host's CPUs.
-        let cpus = self.job.options().cpus.map(|cpus| cpus.millis().div_ceil(1000));
-        options.extend(cpus.map(|count| format!("-XX:ActiveProcessorCount={count}")));
+        options.extend(self.processor_count());
         options.extend(self.run_options(&self.options.host.java, |_| false)?);
         Ok(options)
     }
@@ -51,13 +49,34 @@ impl Start<'_> {
 
     /// Adds the run's JVM options and variables to the environment of `bin/flink`.
     pub(super) fn configure_flink_client(&self, spec: &mut Spec) -> Result<(), LaunchError> {
+        // Nothing is processed while the client starts.
+        self.configure_flink_script(spec, self.job.membership().map(|_| "-XX:TieredStopAtLevel=1".to_owned()))
+    }
+
+    /// Does the same for the script that starts a JobManager or a TaskManager, which sizes the heap itself.
+    pub(super) fn configure_flink_process(&self, spec: &mut Spec) -> Result<(), LaunchError> {
+        // Below 1792 MiB or two CPUs, which includes Flink's default sizes, the JVM would choose the serial collector.
+        let collector = "-XX:+AlwaysActAsServerClassMachine".to_owned();
+        self.configure_flink_script(spec, self.processor_count().into_iter().chain([collector]))
+    }
+
+    /// Without a control group, the JVM would size its thread pools by the host's CPUs.
+    fn processor_count(&self) -> Option<String> {
+        self.job
+            .options()
+            .cpus
+            .map(|cpus| format!("-XX:ActiveProcessorCount={}", cpus.millis().div_ceil(1000)))
+    }
+
+    /// The run's own options come after the `defaults`, and so win.
+    fn configure_flink_script(
+        &self,
+        spec: &mut Spec,
+        defaults: impl IntoIterator<Item = String>,
+    ) -> Result<(), LaunchError> {
+        let mut options = Vec::from_iter(defaults);
         // The script expands the variable without quotes.
-        let mut options =
-            self.run_options("java", |option| option.contains([' ', '\t', '\n', '*', '?', '[']))?;
-        if self.job.membership().is_some() {
-            // Nothing is processed while the client starts. The run's own options come later, and so win.
-            options.insert(0, "-XX:TieredStopAtLevel=1".to_owned());
-        }
+        options.extend(self.run_options("java", |option| option.contains([' ', '\t', '\n', '*', '?', '[']))?);
         if !options.is_empty() {
             let inherited = inherited_variables(self.options).find(|(name, _)| name == FLINK_JVM_ARGS);
             let inherited = inherited.and_then(|(_, value)| value.into_string().ok());

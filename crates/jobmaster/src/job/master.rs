@@ -139,6 +139,9 @@ impl JobMaster {
         // The local usage counts are taken before the store records the uses, and held until no process is left.
         let ops: BTreeSet<&str> = job.packages().map(|package| package.op.as_str()).collect();
         let holds: Vec<UsageGuard> = ops.into_iter().map(|op| self.host.gates.hold(op)).collect();
+        if job.is_application() {
+            return Box::pin(self.supervise_application(job.clone(), progress)).await;
+        }
         if job.spec.engine == Engine::Flink {
             progress.known = None;
             return self.supervise_on_flink(job.clone(), progress).await;
@@ -191,7 +194,7 @@ impl JobMaster {
     }
 
     /// Fetches the job's packages and records the attempt. Returns the attempt's number.
-    async fn prepare(&self, job: &Job, progress: &mut JobProgress) -> Result<u32, StopReason> {
+    pub(crate) async fn prepare(&self, job: &Job, progress: &mut JobProgress) -> Result<u32, StopReason> {
         if let Some(number) = self.quick_start(job, progress).await {
             return Ok(number);
         }
@@ -287,7 +290,11 @@ impl JobMaster {
 
     async fn spec(&self, job: &Job, attempt: u32) -> Result<(Spec, Extras), LaunchError> {
         let flink = self.host.flink.clone().filter(|_| job.spec.engine == Engine::Flink);
+        let applications = self.host.applications.clone();
         self.make_ready(job, attempt, move |start| {
+            if start.job.is_application() || start.job.is_task_manager() {
+                return start.application_process(applications.as_deref());
+            }
             let extras = start.extras()?;
             Ok((flink.map_or_else(|| start.spec(), |flink| start.submission(&flink))?, extras))
         })

@@ -16,7 +16,7 @@ use crate::job::master::JobMaster;
 use crate::state::kept::out_of_time;
 
 /// Why a JobMaster stops supervising its job.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub enum StopReason {
     /// This JobMaster is no longer the owner, and must not write.
     Fenced(String),

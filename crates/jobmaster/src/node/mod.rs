@@ -20,6 +20,7 @@ use cluster_member::session::{ActiveSession, Session, report_security, security_
 use icp_store::peer::Peers;
 use icp_store::{Fetcher, PackageStore, StoreOptions};
 use meta_client::Kv;
+use process_kit::browser::host_of;
 use process_kit::security::Security;
 use process_kit::{ConfigError, Metrics, Readiness, Rounds, Shutdown, ops_routes};
 use records::frozen::refuse_if_frozen;
@@ -36,7 +37,9 @@ use crate::blocking::blocking;
 use crate::config::NodeOptions;
 use crate::config::limits::LAST_WRITES;
 use crate::engine::flink::Flink;
+use crate::engine::flink::application::ApplicationHost;
 use crate::engine::flink::cancelled::CancelledJobs;
+use crate::engine::flink::installations::{Installations, line_of};
 use crate::engine::process::find_program;
 use crate::guard::cgroup;
 use crate::job::claims::Claims;
@@ -84,6 +87,7 @@ impl Node {
             .local_addr()
             .map_err(|source| NodeError::Io { path: options.host.work_dir.clone(), source })?;
         let advertised = options.advertised(address);
+        let applications = application_host(&options, &*kv, &port, address)?;
         let path = options.host.work_dir.clone();
         let work_dir = blocking(move || take_over(&path)).await?;
         // Before the first job guard, which inherits this process's control group.
@@ -114,6 +118,7 @@ impl Node {
             turns: OperationLocks::default(),
             verifications: OperationLocks::default(),
             flink,
+            applications,
             recipient,
             pipes: GuardPipes::default(),
             views,
@@ -170,11 +175,25 @@ fn prepare(options: &NodeOptions) -> Result<NodePort, NodeError> {
     options.check()?;
     kernel::check()?;
     sandbox::check(options)?;
+    Installations::of(&options.host)?;
     NodePort::load(options)
 }
 
+fn application_host(
+    options: &NodeOptions,
+    kv: &dyn Kv,
+    port: &NodePort,
+    address: SocketAddr,
+) -> Result<Option<Arc<ApplicationHost>>, ConfigError> {
+    let tls = port.protection.security.tls().filter(|_| port.protection.security.calls_use_tls());
+    let ca_file = tls.map(|tls| &tls.options().ca).filter(|ca| ca.is_set()).map(|ca| ca.path.clone());
+    let (host, bind, endpoints) = (host_of(&options.advertised(address)), address.ip(), kv.endpoints());
+    Ok(Installations::of(&options.host)?
+        .map(|installations| Arc::new(ApplicationHost { installations, host, bind, endpoints, ca_file })))
+}
+
 /// Returns the capabilities that this node advertises.
-fn capabilities(node: &NodeRecord) -> Capabilities {
+fn capabilities(node: &NodeRecord, applications: Option<&Installations>) -> Capabilities {
     let always = [
         Capability::DEPLOYMENTS,
         Capability::ENVIRONMENT,
@@ -187,7 +206,15 @@ fn capabilities(node: &NodeRecord) -> Capabilities {
     ];
     let flink_client = node.flink_home.is_some().then_some(Capability::FLINK_CLIENT);
     let placement = node.is_dispatcher().then_some(Capability::PLACEMENT);
-    always.into_iter().chain(flink_client).chain(placement).collect()
+    let scripts = node
+        .flink_home
+        .as_ref()
+        .and_then(|home| line_of(Path::new(home)).ok())
+        .map(|_| Capability::FLINK_SCRIPTS);
+    let mut all: Capabilities =
+        always.into_iter().chain(flink_client).chain(placement).chain(scripts).collect();
+    applications.iter().flat_map(|it| it.homes.keys()).for_each(|line| all.insert_flink(line));
+    all
 }
 
 fn take_over(path: &Path) -> Result<WorkDir, NodeError> {
@@ -272,7 +299,9 @@ impl Runner {
             node.set_rest_url(url);
         }
         node.set_security(&security_status(&self.security));
-        node.advertise(capabilities(&node));
+        let applications = self.host.applications.as_ref().map(|it| &it.installations);
+        node.advertise(capabilities(&node, applications));
+        node.set_flink_line(applications.map(|it| it.default.as_str()));
         node.set_offer(&self.offer);
         node.set_labels(&options.host.resources.labels().unwrap_or_default());
         node.set_sealing_key(Some(&self.host.recipient.public_key()));

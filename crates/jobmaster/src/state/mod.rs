@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use crate::blocking::blocking;
 use crate::config::NodeOptions;
 use crate::engine::flink::Flink;
+use crate::engine::flink::application::ApplicationHost;
 use crate::state::inspections::Inspections;
 use crate::state::kept::KeptAttempts;
 use crate::state::locks::OperationLocks;
@@ -57,6 +58,8 @@ pub struct Host {
     pub verifications: OperationLocks,
     /// The Flink cluster that it submits jobs to, if any.
     pub flink: Option<Arc<Flink>>,
+    /// What it adds to the processes of Flink applications, if it runs them.
+    pub(crate) applications: Option<Arc<ApplicationHost>>,
     /// The key pair for which dispatchers encrypt the secrets of this node's jobs.
     pub recipient: Recipient,
     /// The control pipes to the job guards.

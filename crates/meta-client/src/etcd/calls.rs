@@ -173,6 +173,10 @@ impl Kv for EtcdKv {
         Some(self)
     }
 
+    fn endpoints(&self) -> Vec<String> {
+        self.connections.endpoints()
+    }
+
     fn apart(&self) -> Option<Arc<dyn Kv>> {
         Some(Arc::new(Self { connections: Arc::new(self.connections.apart()?) }))
     }

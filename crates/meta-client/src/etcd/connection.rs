@@ -123,6 +123,10 @@ impl Connections {
         Self::new(names, self.options.clone(), self.connector.clone()?).ok()
     }
 
+    pub fn endpoints(&self) -> Vec<String> {
+        self.channels.iter().map(|(name, _)| name.clone()).collect()
+    }
+
     pub fn over(
         channels: Vec<(String, Channel)>,
         options: EtcdOptions,

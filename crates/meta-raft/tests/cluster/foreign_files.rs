@@ -85,7 +85,10 @@ async fn a_sole_voter_rejects_a_log_from_before_its_checkpoints_term() {
     let backup = cluster.nodes[0].path("backup");
     copy(&cluster.nodes[0].path("log"), &backup);
     cluster.nodes[0].start().await;
-    write_until_purged(&cluster, 0, 5).await;
+    // The checkpoint must cover an entry of the new term.
+    write(cluster.at(0), "new", "v").await;
+    let last = cluster.at(0).status().borrow().last_log;
+    write_until_purged(&cluster, 0, last + 5).await;
     cluster.stop().await;
     rejects(&mut cluster.nodes[0], "log", Some(&backup), "an older copy").await;
 }

@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 use super::caller::Caller;
 use super::need::Need;
 use super::node_identity::is_foreign;
-use super::roles::{DISPATCHER, NODE, Profile, belongs_to_flink};
+use super::roles::{APPLICATION_TOKEN, DISPATCHER, NODE, Profile, application_of, belongs_to_flink};
 use super::tokens::Tokens;
 use super::{auth_error, rejection_of};
 
@@ -22,7 +22,7 @@ pub(crate) enum Principal {
     Admin,
     /// A certificate with the dispatcher or node role.
     Service(&'static Profile),
-    /// A certificate with the flink role, and the id of its cluster.
+    /// A certificate with the flink role or an application's token, and the id of its Flink cluster.
     Flink(String),
     /// A store user, named by a token or by a certificate's common name.
     User(Identity),
@@ -63,6 +63,13 @@ impl Policy {
     /// ignored while store authentication is disabled.
     pub(crate) fn principal(&self, core: &Core, caller: &Caller) -> Result<Principal, Status> {
         let auth = core.auth();
+        if let Some(token) =
+            caller.token.as_ref().filter(|token| self.secured && token.starts_with(APPLICATION_TOKEN))
+        {
+            return application_of(core, token)
+                .map(Principal::Flink)
+                .ok_or_else(|| auth_error(AuthRejection::InvalidToken));
+        }
         if auth.is_enabled()
             && let Some(token) = &caller.token
         {

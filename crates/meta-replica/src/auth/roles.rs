@@ -3,7 +3,8 @@
 
 use std::sync::LazyLock;
 
-use meta_types::{Access, KeyRange};
+use meta_core::Core;
+use meta_types::{Access, KeyRange, RangeRequest};
 use record_kinds::{FLINK_HA, Permission, Process, namespaces};
 
 /// The prefix of the REST API's tokens.
@@ -11,6 +12,9 @@ const TOKENS: &str = "/token/";
 
 /// The prefix of the Flink clusters' leader keys.
 const FLINK_LEADERS: &str = "/flink-leader/";
+
+/// The start of the token of a Flink application. No token of a store user has it.
+pub(crate) const APPLICATION_TOKEN: &str = "flink.";
 
 /// The key prefixes of one role. Each ends with `/`.
 #[derive(Debug)]
@@ -25,7 +29,10 @@ pub(crate) static NODE: LazyLock<Profile> = LazyLock::new(|| Profile::of(Process
 impl Profile {
     fn of(process: Process) -> Self {
         let with = |permission| namespaces(|kind| kind.permission(process) == permission);
-        Self { read_write: with(Permission::Write), read_only: with(Permission::Read) }
+        let mut read_write = with(Permission::Write);
+        // A dispatcher deletes the keys of an application that has ended.
+        read_write.extend((process == Process::Dispatcher).then_some(FLINK_HA));
+        Self { read_write, read_only: with(Permission::Read) }
     }
 
     /// True if the range is contained in one prefix that allows `access`.
@@ -59,6 +66,15 @@ pub(crate) fn belongs_to_flink(cluster: &str, range: &KeyRange) -> bool {
     is_cluster_id && (is_leader || is_within(range, &format!("{FLINK_HA}{cluster}/")))
 }
 
+/// Returns the application whose token this is. A token has the form `flink.JOB.SECRET`, and is valid while a key with
+/// its hash exists.
+pub(crate) fn application_of(core: &Core, token: &str) -> Option<String> {
+    let (job, _) = token.strip_prefix(APPLICATION_TOKEN)?.split_once('.')?;
+    let key = format!("/flink-token/{job}/{}", blake3::hash(token.as_bytes()).to_hex());
+    let request = RangeRequest { range: KeyRange::one(key), count_only: true, ..RangeRequest::default() };
+    core.range(&request).is_ok_and(|found| found.count > 0).then(|| job.to_owned())
+}
+
 fn is_within(range: &KeyRange, prefix: &str) -> bool {
     range.key.starts_with(prefix.as_bytes()) && (range.is_single() || ends_within(range, prefix))
 }
@@ -89,9 +105,10 @@ mod tests {
             ("rw", "r", "/node-drain/ /job-index-status/"),
             ("rw", "", "/run/ /run-owner/ /run-token/ /run-live/ /run-index/ /job-repeat/ /jar/"),
             ("rw", "", "/flink-job/ /flink-operation/ /flink-disposal/"),
+            ("rw", "", "/flink-ha/ /job-application/ /flink-token/"),
             ("r", "r", "/cluster-frozen/ /flink-leader/"),
             ("r", "", "/token/"),
-            ("", "", "/ /secret/ /quota/ /icp /job /job- /jobs/ /node-other/ /registry/ /flink-ha/"),
+            ("", "", "/ /secret/ /quota/ /icp /job /job- /jobs/ /node-other/  /registry/"),
         ];
         for (dispatcher, node, prefixes) in pinned {
             for prefix in prefixes.split(' ') {

@@ -4,6 +4,7 @@ use clap::Args;
 use meta_api::convert::{range_reply_from_wire, range_request_to_wire};
 use meta_client::{Snapshot, Stored, TypedKey as _};
 use meta_types::{KeyRange, RangeRequest};
+use records::keys::FlinkApplicationKey;
 use records::{
     Scope, View, Violation,
     deployments::Status,
@@ -159,7 +160,8 @@ fn check_deployments(view: &View) -> Result<Vec<String>, Failure> {
 /// Returns a warning for each Flink cluster that has high availability data and no leader.
 async fn check_flink_clusters(globals: &Globals) -> Result<Vec<String>, Failure> {
     let store = Store::connect(globals).await?;
-    let leaders = FlinkClusters::of(&load_from(&store, FlinkClusters::scope()).await?)?.clusters;
+    let view = load_from(&store, FlinkClusters::scope().and_all::<FlinkApplicationKey>()).await?;
+    let (leaders, applications) = (FlinkClusters::of(&view)?.clusters, view.keys::<FlinkApplicationKey>()?);
     let (mut rest, mut warnings) = (KeyRange::prefix(kinds::FLINK_HA), Vec::new());
     loop {
         let request =
@@ -174,7 +176,10 @@ async fn check_flink_clusters(globals: &Globals) -> Result<Vec<String>, Failure>
         // `0` is the byte after the slash.
         rest.key = [kinds::FLINK_HA.as_bytes(), &below[..slash], b"0"].concat().into();
         let id = show::one_line(&String::from_utf8_lossy(&below[..slash]));
-        if leaders.iter().all(|cluster| cluster.id != id) {
+        // The nodes replace the JobManager of an application.
+        if leaders.iter().all(|cluster| cluster.id != id)
+            && applications.iter().all(|key| key.job.as_str() != id)
+        {
             warnings.push(format!(
                 "Flink cluster {id} has jobs to recover, and no leader: start a JobManager, or abandon the jobs with \
                  metactl del --prefix {}{id}/",

@@ -33,6 +33,7 @@ pub fn run_fields(run: &RunTemplate) -> BTreeMap<String, String> {
         "parallelism": stated.parallelism, "classpath": stated.packages, "config": config,
         "allow-non-restored-state": run.spec.allow_non_restored_state.then_some(true), "labels": options.labels,
         "memory": options.memory, "cpus": options.cpus, "time-limit": options.time_limit, "require": options.require,
+        "mode": options.mode, "flink-version": options.flink_version,
         "priority": options.priority, "secret-env": options.secret_env, "secret-files": options.secret_files,
     });
     flatten("run.", &fields)

@@ -38,7 +38,8 @@ impl Step<'_> {
         let has_run = is_timed
             && activity == Activity::Running
             && self.has_reached(since_ms + policy.healthy_after.millis());
-        if has_run || snapshots.latest().is_some() {
+        let is_rescaling = job.application().is_some_and(|it| it.running_parallelism != job.spec.parallelism);
+        if !is_rescaling && (has_run || snapshots.latest().is_some()) {
             return self.mark_healthy(current);
         }
         if !self.is_pending(current.generation) || current.stopping {
@@ -57,7 +58,9 @@ impl Step<'_> {
         } else {
             return;
         };
-        let cause = job.waiting.as_deref().unwrap_or(if is_timed {
+        let cause = job.waiting.as_deref().unwrap_or(if is_rescaling {
+            "it has not reached its new parallelism"
+        } else if is_timed {
             "it does not keep running"
         } else {
             "no checkpoint has completed"

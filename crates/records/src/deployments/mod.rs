@@ -17,6 +17,7 @@ mod end;
 mod health;
 mod ids;
 mod reconcile;
+mod rescale;
 mod savepoints;
 mod start;
 mod status;

@@ -10,6 +10,7 @@ use crate::names::{JobId, TriggerId};
 use crate::nodes::{is_draining, live_servers};
 use crate::ownership::Actor;
 use crate::plan::Steps;
+use crate::record::Capabilities;
 use crate::record::{
     Activity, Capability, CurrentJob, Deployment, Job, Membership, RestoreMode, SavedState, StartFrom,
 };
@@ -178,14 +179,26 @@ impl Step<'_> {
                 return Ok(Some(format!("secret {name} does not exist: run metactl secret put {name}")));
             }
         }
+        let mut application = Capabilities::from(Capability::FLINK_APPLICATIONS);
+        run.options.flink_version.as_ref().inspect(|line| application.insert_flink(line));
         for (node, record) in live_servers(self.view)? {
-            let has_engine = run.spec.engine.is_process()
-                || (record.flink.is_some() && record.capabilities().contains(Capability::DEPLOYMENTS));
+            let has_engine = if run.options.is_application() {
+                record.capabilities().covers(&application)
+            } else {
+                run.spec.engine.is_process()
+                    || (record.flink.is_some() && record.capabilities().contains(Capability::DEPLOYMENTS))
+            };
             let has_labels =
                 run.options.require.iter().all(|(key, value)| record.labels().get(key) == Some(value));
             if has_engine && has_labels && !is_draining(self.view, &node.node)? {
                 return Ok(None);
             }
+        }
+        if run.options.is_application() {
+            return Ok(Some(format!(
+                "no server node has the capabilities {application} and the required labels: set engine.flink.home and \
+                 engine.flink.state-dir, and run integrations/flink-ha/install.sh"
+            )));
         }
         Ok(Some(format!(
             "no server node of this release has engine {} and the required labels: see metactl node list",

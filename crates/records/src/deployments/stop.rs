@@ -29,6 +29,10 @@ impl Step<'_> {
             current.failed_stops = 0;
             return Ok(self.maintain_savepoints(current, job, &snapshots));
         }
+        if !is_leaving && let Some(steps) = self.rescale(current, job)? {
+            return Ok(steps);
+        }
+        let record = &self.record;
         let is_upgrade = !is_leaving && record.desired > current.generation;
         if is_upgrade && !current.stopping && !self.may_start(Some(current.generation))? {
             return Ok(Steps::new());
@@ -38,8 +42,11 @@ impl Step<'_> {
             let is_adopted = job.membership().is_some_and(|member| member.adopted);
             return if is_adopted { Ok(Steps::new()) } else { self.cancel(current, job) };
         }
-        let action =
-            if self.may_cancel(current, &snapshots) { SnapshotAction::Cancel } else { SnapshotAction::Stop };
+        let action = if self.may_cancel(current, job, &snapshots) {
+            SnapshotAction::Cancel
+        } else {
+            SnapshotAction::Stop
+        };
         if action == SnapshotAction::Stop && current.failed_stops >= MAX_FAILED_STOPS {
             self.give_up(current, &snapshots);
         } else if action == SnapshotAction::Cancel || self.has_reached(self.record.retry_at_ms) {
@@ -51,14 +58,20 @@ impl Step<'_> {
     }
 
     /// True if the job ends without a savepoint: it has no state to lose, or a checkpoint will outlive it.
-    fn may_cancel(&self, current: &CurrentJob, snapshots: &Snapshots) -> bool {
+    fn may_cancel(&self, current: &CurrentJob, job: &Job, snapshots: &Snapshots) -> bool {
         let has_checkpoint =
             snapshots.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.path.is_some());
         let is_retained = has_checkpoint && snapshots.retained_on_cancellation;
         let has_failed = current.failed_stops > 0;
+        // Only savepoints are portable between Flink's versions. A run that states none may get another default.
+        let stated =
+            |number| self.record.generation(number).and_then(|it| it.run.options.flink_version.as_ref());
+        let next = stated(self.record.desired);
+        let changes_flink = next != stated(current.generation)
+            && next != job.application().and_then(|it| it.version).as_ref();
         match self.record.policy.upgrade_mode {
             UpgradeMode::Stateless => true,
-            UpgradeMode::LastState if is_retained => true,
+            UpgradeMode::LastState if is_retained && !changes_flink => true,
             _ if !current.healthy => {
                 has_failed
                     || current.activity != Activity::Running

@@ -16,11 +16,18 @@ use crate::record::{IndexEntry, Job, Phase, Run};
 
 /// Returns the facets under which a job is listed.
 pub fn facets(job: &Job) -> BTreeSet<Facet> {
+    let nodes = job.attempts.iter().map(|attempt| Facet::Node(attempt.owner.node.clone()));
+    // Each upgrade ends several TaskManagers, which would crowd out the runs.
+    if job.is_task_manager() {
+        return nodes.collect();
+    }
     let mut facets = BTreeSet::from([Facet::All, Facet::state(job.state)]);
     facets.extend(job.labels().into_iter().map(|(name, value)| Facet::Label(name, value)));
     facets.extend(job.created_by().map(|user| Facet::Submitter(user.to_owned())));
-    facets.extend(job.attempts.iter().map(|attempt| Facet::Node(attempt.owner.node.clone())));
-    facets.extend((!job.spec.engine.is_process()).then(|| Facet::ended_on_flink(job.state)));
+    facets.extend(nodes);
+    facets.extend(
+        (!job.spec.engine.is_process() && !job.is_application()).then(|| Facet::ended_on_flink(job.state)),
+    );
     facets
 }
 

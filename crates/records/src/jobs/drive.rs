@@ -125,7 +125,8 @@ pub(crate) fn drive_on(view: &View, fleet: &mut Fleet, request: &Drive) -> Resul
 /// True if a dispatcher is to end a job without an owner for its time limit. A job that a Flink cluster may have gets
 /// an owner, which cancels it there.
 pub(super) fn is_out_of_time(job: &Job, now_ms: u64) -> bool {
-    job.spec.engine == Engine::Process && job.deadline_ms().is_some_and(|deadline| deadline <= now_ms)
+    (job.spec.engine == Engine::Process || job.is_application())
+        && job.deadline_ms().is_some_and(|deadline| deadline <= now_ms)
 }
 
 /// Fails a job that lost its owner after main() had started, and that may not start again.

@@ -20,7 +20,7 @@ impl Job {
     /// The failure of a main() that had already submitted its job to a Flink cluster. The job is not cancelled, but its
     /// run has failed.
     pub fn main_failure(&self) -> Option<&Exit> {
-        self.last_failure.as_ref().filter(|_| self.spec.engine == Engine::Flink)
+        self.last_failure.as_ref().filter(|_| self.spec.engine == Engine::Flink && !self.is_application())
     }
 }
 

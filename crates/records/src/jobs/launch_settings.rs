@@ -72,6 +72,18 @@ impl LaunchSettings {
         Ok(settings)
     }
 
+    /// Validates the settings of a Flink application, which has a JVM for each of its processes.
+    pub fn check_application(configuration: &BTreeMap<String, String>) -> Result<(), Rejection> {
+        for (key, value) in configuration {
+            let setting = BTreeMap::from([(key.clone(), value.clone())]);
+            for name in Self::of(&setting, Engine::Process)?.environment.keys() {
+                check_name(name, Engine::Flink)
+                    .map_err(|reason| Rejection::bad_request(format!("{key}: {reason}")))?;
+            }
+        }
+        Self::of(configuration, Engine::Flink).map(drop)
+    }
+
     /// Returns true for a key that configures a JVM or its environment, whether or not an engine applies it.
     pub fn is_key(key: &str) -> bool {
         LaunchKey::of(key, Engine::Process).is_some()

@@ -45,6 +45,7 @@ pub use id_prefix::JobIdPrefix;
 pub use keep::{ON_LOST_STORE, cancel_by_force, is_kept, lost_host, on_lost_store, resume};
 pub use launch_settings::LaunchSettings;
 pub use list::{JobView, job, jobs, jobs_among, readable_job};
+pub(crate) use owner::update;
 pub use owner::{
     Release, adopt, cancelling, created, ended, ended_using, release_job, say_waiting_at, start_attempt,
     submit,

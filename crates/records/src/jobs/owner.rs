@@ -75,7 +75,7 @@ fn begin(
     let owner = NodeRef { node: owned.owner.node.clone(), incarnation: owned.owner.incarnation };
     let mut attempt = Attempt { number: record.attempt, owner, epoch, ..Attempt::default() };
     describe(&mut attempt);
-    if record.spec.engine == Engine::Flink && !attempt.not_started {
+    if record.spec.engine == Engine::Flink && !attempt.not_started && !record.is_application() {
         record.set_main_pending(true);
     }
     let steps = if attempt.not_started { owned.steps() } else { owned.packages_in_use(view, job)? };
@@ -124,7 +124,7 @@ pub fn say_waiting_at(
 }
 
 /// Writes the change to an owned job and its history, unless it changes nothing.
-pub(super) fn update(
+pub(crate) fn update(
     view: &View,
     job: &JobId,
     epoch: Revision,

@@ -32,6 +32,9 @@ impl JobView {
             _ if !is_started => {
                 Some(format!("waiting for node {node} to fetch the packages and start the job"))
             }
+            _ if job.is_application() => {
+                Some(format!("waiting for the JobManager on node {node} to start the job"))
+            }
             Engine::Process => Some(format!("waiting for main() on node {node} to create the job")),
             Engine::Flink => Some("waiting for main() to submit the job".into()),
         }

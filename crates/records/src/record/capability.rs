@@ -39,6 +39,10 @@ impl Capability {
     pub const SECRETS: Self = Self("secrets");
     /// Records the checkpoints and takes the savepoints of a Flink job. A dispatcher with it reconciles deployments.
     pub const DEPLOYMENTS: Self = Self("deployments");
+    /// Runs the processes of Flink applications. A node also advertises `flink-LINE` for each of its installations.
+    pub const FLINK_APPLICATIONS: Self = Self("flink-applications");
+    /// Submits a SQL script or a PyFlink program to a session cluster.
+    pub const FLINK_SCRIPTS: Self = Self("flink-scripts");
 
     /// Returns the name that records and listings use.
     pub fn as_str(self) -> &'static str {
@@ -79,6 +83,12 @@ impl Capabilities {
     /// Adds every capability of `other`.
     pub fn merge(&mut self, other: Self) {
         self.0.extend(other.0);
+    }
+
+    /// Adds the capability of a node that runs applications on a line of Flink, such as `1.20`.
+    pub fn insert_flink(&mut self, line: &str) {
+        self.insert(Capability::FLINK_APPLICATIONS);
+        self.0.insert(format!("flink-{line}"));
     }
 
     fn with(mut self, other: impl Into<Self>) -> Self {
@@ -134,6 +144,14 @@ impl Job {
         let (engine, options) = (self.spec.engine, self.options());
         let mut required: Capabilities =
             options.needs_resources().then_some(Capability::RESOURCES).into_iter().collect();
+        if self.is_application() || self.is_task_manager() {
+            // A node that has these has every earlier capability.
+            required.merge([Capability::RESOURCES, Capability::FLINK_APPLICATIONS].into_iter().collect());
+            let version =
+                self.application().map_or_else(|| Some(self.task_manager()?.version), |it| it.version);
+            version.inspect(|line| required.insert_flink(line));
+            return required;
+        }
         if engine == Engine::Flink && self.membership().is_some() {
             required.insert(Capability::DEPLOYMENTS);
         }

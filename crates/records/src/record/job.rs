@@ -6,6 +6,7 @@ use meta_client::{Extra, Record};
 use meta_types::Revision;
 use serde::{Deserialize, Serialize};
 
+use super::application::{Application, TaskManager};
 use super::capability::Capabilities;
 use super::deployment::Membership;
 use super::fields::{fields, is_default};
@@ -262,6 +263,10 @@ fields!(Job with Creator, Options {
     "snapshots": Snapshots => pub snapshots, pub(crate) set_snapshots;
     /// Returns the job's tie to its deployment, if it has one.
     "deployment": Option<Membership> => pub membership, pub(crate) set_membership;
+    /// Returns the state of the Flink application whose JobManager the job runs.
+    "application": Option<Application> => pub application, pub(crate) set_application;
+    /// Returns which TaskManager of an application the job is.
+    "task_manager": Option<TaskManager> => pub task_manager, pub(crate) set_task_manager;
 });
 
 impl Job {
@@ -314,9 +319,11 @@ impl Job {
     pub fn ended_cleanly(&self) -> bool {
         self.attempts.last().is_none_or(|last| self.released_epoch == Some(last.epoch))
     }
-    /// Iterates over the job's packages, starting with the one that holds the JAR.
+    /// Iterates over the job's packages, starting with the one that holds the JAR. A TaskManager has none: it gets its
+    /// code from its JobManager.
     pub fn packages(&self) -> impl Iterator<Item = &PackageRef> {
-        std::iter::once(&self.spec.program).chain(&self.spec.class_path)
+        let count = if self.is_task_manager() { 0 } else { usize::MAX };
+        std::iter::once(&self.spec.program).chain(&self.spec.class_path).take(count)
     }
 }
 

@@ -3,6 +3,7 @@
 //! Timestamps are wall-clock Unix milliseconds. A token's expiry, a job's time limit and a deployment's delays depend
 //! on them; retention and liveness depend on leases.
 
+mod application;
 mod capability;
 mod copy;
 mod deployment;
@@ -30,6 +31,7 @@ mod token;
 mod unit;
 mod wait_text;
 
+pub use application::{Application, FlinkApplication, Mode, TaskManager};
 pub use capability::{Capabilities, Capability};
 pub use copy::{Copy, CopyState, Use};
 pub(crate) use deployment::{Activity, CurrentJob, SavedState};

@@ -80,6 +80,8 @@ pub struct Node {
 fields!(Node {
     /// Returns the capabilities that the node advertises.
     "capabilities": Capabilities => pub capabilities, pub(super) set_capabilities;
+    /// Returns the line of Flink for applications that state none, if the node runs applications.
+    "flink_line": Option<&str> => pub flink_line, pub set_flink_line;
     /// Returns how the process protects its ports.
     "security": SecurityStatus => pub security, pub set_security(&SecurityStatus);
     /// Returns why the node cannot store packages and output, if it reports that.

@@ -9,6 +9,7 @@ use meta_client::{Extra, RecordError};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::application::Mode;
 use super::fields::unreadable;
 use super::labels::Labels;
 use super::quantity::{Cpus, Memory, TimeLimit};
@@ -38,6 +39,11 @@ pub struct RunOptions {
     pub secret_env: BTreeMap<String, String>,
     /// Files in the working directory of main(), each with the name of the secret that has its content.
     pub secret_files: BTreeMap<String, String>,
+    /// With `application`, the nodes start a JobManager and TaskManagers for the job. It implies engine `flink`, and
+    /// `memory` and `cpus` are then those of each TaskManager.
+    pub mode: Option<Mode>,
+    /// The line of Flink that an application runs on, such as `1.20`. The default is that of `engine.flink.home`.
+    pub flink_version: Option<String>,
 }
 
 /// The priority of a run that states none.
@@ -68,7 +74,23 @@ impl RunOptions {
         let [shortest, longest] = [1, 36_500 * 86_400].map(|seconds| Duration::from_secs(seconds).into());
         check_range("timeLimit", self.time_limit, shortest..=longest)?;
         check_range("priority", self.priority, 1..=100)?;
+        let is_number =
+            |part: &str| (1..=3).contains(&part.len()) && part.bytes().all(|it| it.is_ascii_digit());
+        let is_line = |text: &str| {
+            text.split_once('.').is_some_and(|(major, minor)| is_number(major) && is_number(minor))
+        };
+        if let Some(text) = self.flink_version.as_ref().filter(|text| !is_line(text)) {
+            let found: String = text.chars().take(20).collect();
+            return Err(Rejection::bad_request(format!(
+                "flinkVersion: expected two numbers, such as 1.20, found {found:?}"
+            )));
+        }
         Ok(self)
+    }
+
+    /// True if the run has Flink processes of its own.
+    pub fn is_application(&self) -> bool {
+        self.mode == Some(Mode::Application)
     }
 
     /// Returns the priority, with the default applied.

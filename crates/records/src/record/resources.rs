@@ -150,6 +150,9 @@ impl JobOwner {
 impl Job {
     /// Returns what the job takes of its node. What its run does not state counts as 0.
     pub fn demand(&self) -> Resources {
+        if let Some(application) = self.application() {
+            return application.job_manager;
+        }
         let options = self.options();
         let (memory, cpus) = (options.memory.map_or(0, Memory::bytes), options.cpus.map_or(0, Cpus::millis));
         Resources::new(self.spec.slots().into(), memory, cpus)

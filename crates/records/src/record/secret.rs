@@ -91,11 +91,13 @@ impl RunOptions {
 impl Job {
     /// Returns the names of the secrets that the job refers to.
     pub fn secret_names(&self) -> BTreeSet<String> {
-        self.options().secret_names(&self.spec.configuration)
+        let mut names = self.options().secret_names(&self.spec.configuration);
+        names.extend(self.application_credential());
+        names
     }
 
     /// True if a Flink cluster has the job, so that its owner only monitors it.
     pub(crate) fn is_on_flink(&self) -> bool {
-        self.spec.engine == Engine::Flink && self.is_created()
+        self.spec.engine == Engine::Flink && self.is_created() && !self.is_application()
     }
 }

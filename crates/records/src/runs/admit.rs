@@ -23,7 +23,7 @@ use crate::record::{
 use crate::refusal::{Class, Rejection};
 use crate::time::rfc3339;
 use crate::view::View;
-use crate::{nodes, secrets};
+use crate::{applications, nodes, secrets};
 
 /// The maximum number of packages per job, which keeps admission within a transaction's operation limit.
 pub const MAX_PACKAGES: usize = 32;
@@ -223,6 +223,14 @@ pub fn admit_run(view: &View, request: &Admission) -> Result<Plan<Admitted>, Rej
     let mut job = Job::new(request.spec.clone(), request.trigger.clone(), request.now_ms);
     job.extra.clone_from(&extra);
     job.set_flinks_parallelism(leaves_parallelism_to_flink(request));
+    if options.is_application() {
+        job.set_application(Some(applications::size(
+            &request.spec.configuration,
+            request.spec.parallelism,
+            &options,
+        )?));
+        job.spec.restart = applications::JOB_MANAGER_RESTARTS;
+    }
     job.set_accepted_by(Some(&request.dispatcher.node));
     job.set_membership(request.deployment.clone().map(|(member, _)| member));
     job.require(request.requires.clone());
@@ -242,9 +250,9 @@ pub fn admit_run(view: &View, request: &Admission) -> Result<Plan<Admitted>, Rej
 }
 
 /// True for a job on Flink whose parallelism neither the request nor the dispatcher's `parallelism.default` sets.
-fn leaves_parallelism_to_flink(Admission { stated, spec, .. }: &Admission) -> bool {
+fn leaves_parallelism_to_flink(Admission { stated, spec, options, .. }: &Admission) -> bool {
     let is_stated = stated.parallelism.is_some() || spec.configuration.contains_key("parallelism.default");
-    !spec.engine.is_process() && !is_stated && spec.parallelism == 1
+    !spec.engine.is_process() && !options.is_application() && !is_stated && spec.parallelism == 1
 }
 
 /// Requires that every package is READY, and pins it for the job.

@@ -20,7 +20,8 @@ use crate::view::View;
 /// rebuilt. Scope: [`crate::Scope::run`] and the job.
 pub fn hold(view: &View, id: &JobId, now_ms: u64) -> Result<Plan<bool>, Rejection> {
     let job_key = JobKey::new(id);
-    let Some(job) = view.get(&job_key)?.filter(|job| !job.state.is_terminal()) else {
+    let Some(job) = view.get(&job_key)?.filter(|job| !job.state.is_terminal() && !job.is_task_manager())
+    else {
         return Ok(Plan::already(false));
     };
     let (run_key, token_key) = (RunKey::new(&job.trigger), RunTokenKey::new(&job.trigger));

@@ -56,7 +56,7 @@ pub(crate) async fn apply(
     let _permit = app.room_for_a_run()?;
     let (query, actor) = (parameters_of(&request, &[&START[..], &["dry-run"]].concat())?, actor_of(&request));
     let (policy, run, jar) = read_body(&app, request).await.map_err(RestError::in_own_words)?;
-    let (known, warnings) = (deployments::read(&app, &name).await?, warnings_of(&run.0));
+    let (known, warnings) = (deployments::read(&app, &name).await?, warnings_of(&run.0, &run.1));
     if known.is_none()
         && app.mirror.views().borrow().keys::<DeploymentKey>().is_ok_and(|all| all.len() >= MAX_DEPLOYMENTS)
     {

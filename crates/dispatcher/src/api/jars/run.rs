@@ -49,7 +49,7 @@ pub async fn run(
     let jar_id = jar_id_in_path(path, &raw_path(&request), request.method())?;
     let permit = app.room_for_a_run()?;
     let request = read(jar_id.clone(), request).await?;
-    let warnings = warnings_of(&request.submission.stated);
+    let warnings = warnings_of(&request.submission.stated, &request.options);
     let accepted =
         admit_detached(&app, request, permit).await.map_err(|error| to_flink_error(error, &jar_id))?;
     let response = respond_when_created(&app, &accepted, &warnings).await.into_response();

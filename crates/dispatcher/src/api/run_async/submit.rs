@@ -41,7 +41,7 @@ pub async fn submit(State(app): State<AppState>, request: Request) -> Result<Res
     let permit = app.room_for_a_run()?;
     let request =
         AdmissionRequest::of_run_async(&app.spool, request).await.map_err(RestError::in_own_words)?;
-    let warnings = warnings_of(&request.submission.stated);
+    let warnings = warnings_of(&request.submission.stated, &request.options);
     let accepted = admit_detached(&app, request, permit).await?;
     let body = Triggered::new(accepted.trigger.clone(), warnings);
     let mut response = with_warnings(respond::ok(&body), &body.warnings);

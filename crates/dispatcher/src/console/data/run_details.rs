@@ -2,6 +2,7 @@
 
 use flink_rest::RestError;
 use http::StatusCode;
+use records::applications::TaskManagerRow;
 use records::history::Timeline;
 use records::jobs::JobView;
 use records::record::StatedRequest;
@@ -21,6 +22,7 @@ pub(in crate::console) struct RunDetails {
     /// The request as it was sent, while the trigger id is reserved.
     pub stated: Option<StatedRequest>,
     pub is_deleted: bool,
+    pub task_managers: Vec<TaskManagerRow>,
 }
 
 /// Returns the job of a trigger id.
@@ -40,7 +42,13 @@ pub(in crate::console) async fn read(
     let view = app.fresh(Scope::run(trigger).and_job(id).and_nodes()).await?;
     let state = RunState::read(&view, id, Some(trigger), now_ms)?;
     let (is_deleted, job) = (state.is_deleted(), state.job.ok_or_else(missing)?);
+    let mut task_managers = Vec::new();
+    if job.job.is_application() {
+        task_managers =
+            TaskManagerRow::all(&app.fresh(TaskManagerRow::scope(id, &job.job)).await?, id, &job.job);
+    }
     Ok(RunDetails {
+        task_managers,
         waiting: state.waiting.filter(|_| !job.state().is_terminal()),
         is_deleted,
         stated: state.run.map(|run| run.stated).or(state.token.map(|token| token.stated)),

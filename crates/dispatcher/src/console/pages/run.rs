@@ -53,6 +53,7 @@ async fn show(context: &Context, id: &JobId) -> PageResult {
         @if !run.timeline.attempts.is_empty() {
             (card("attempts", "Attempts", html! {}, attempts::render(context, &run.timeline.attempts, job.admitted_at_ms, end_ms)))
         }
+        (task_managers(context, &run))
         (snapshots(context, job))
         (output(context, &run))
         div #details .columns {
@@ -96,13 +97,18 @@ fn actions(context: &Context, run: &RunDetails) -> Markup {
         next: Some(context.url("/ui/runs")),
         ..Action::default()
     };
-    let flink = context.flink_url().filter(|_| job.spec.engine == Engine::Flink && job.is_created());
+    let flink = context
+        .flink_url()
+        .filter(|_| job.spec.engine == Engine::Flink && job.is_created() && !job.is_application());
     html! {
         div.actions {
             @if let Some(flink) = flink {
                 a.button href={ (flink) "#/job/" (if has_ended { "completed" } else { "running" }) "/" (id) "/overview" } { "Open in Flink" }
             }
-            @if context.may_submit() && context.may_see_secrets(job.created_by()) {
+            @if job.is_application() && job.is_created() && !has_ended {
+                a.button href=(context.url(&format!("/flink-clusters/{id}"))) { "Open in Flink" }
+            }
+            @if context.may_submit() && !job.is_task_manager() && context.may_see_secrets(job.created_by()) {
                 a.button href=(context.url_with("/ui/submit", &[("from", id.as_str())])) { "Run again" }
             }
             @if context.may_change(job.created_by()) {
@@ -130,6 +136,20 @@ fn failure(failure: &JobFailure) -> Markup {
         @if !failure.summary.contains(failure.text.trim()) { pre tabindex="0" { (failure.text) } }
     };
     callout(Tone::Bad, &format!("The run failed with {}", failure.class), content)
+}
+
+fn task_managers(context: &Context, run: &RunDetails) -> Markup {
+    let rows = html! { @for it in &run.task_managers {
+        tr {
+            td { a href=(context.url(&format!("/ui/jobs/{}", it.job))) { (it.name) } }
+            td { (badge(it.state.as_str())) }
+            td { (it.node.as_deref().unwrap_or_default()) }
+            td { (it.attempt) }
+        }
+    } };
+    html! { @if !run.task_managers.is_empty() {
+        (card("task-managers", "TaskManagers", html! {}, table("TaskManagers", &["Process", "State", "Node", "Attempt"], rows)))
+    } }
 }
 
 fn snapshots(context: &Context, job: &Job) -> Markup {
@@ -164,7 +184,7 @@ fn output(context: &Context, run: &RunDetails) -> Markup {
     let (id, number) = (&run.job.id, attempt.number);
     let streams =
         ["stdout", "stderr"].map(|it| (it, context.here_with("stream", it) + "#output-card", it == stream));
-    let missing = (run.job.job.spec.engine == Engine::Flink).then_some(
+    let missing = (run.job.job.spec.engine == Engine::Flink && !run.job.job.is_application()).then_some(
         "The node has no output. If main() ran on the JobManager, its output is in Flink's web UI.",
     );
     let source = [("attempt", &*number.to_string()), ("stream", stream)];
@@ -217,6 +237,13 @@ fn request(context: &Context, id: &JobId, job: &Job) -> Markup {
                 (fact("Arguments", html! { code { @for argument in spec.args.chunks(1) { bdi { (printable(quoted(argument).as_bytes(), &[])) } " " } } }))
             }
             (fact("Engine", spec.engine.as_str()))
+            @if let Some(application) = job.application() {
+                (fact("Mode", "application"))
+                @if let Some(version) = application.version { (fact("Flink version", version)) }
+            }
+            @if let Some(own) = job.task_manager() {
+                (fact("Application", html! { a href=(context.url(&format!("/ui/jobs/{}", own.application))) { (own.application) } }))
+            }
             (fact("Parallelism", job.parallelism().map_or("Flink's default".to_owned(), |it| it.to_string())))
             @let options = job.options();
             @if let Some(memory) = options.memory { (fact("Memory", memory.to_string())) }

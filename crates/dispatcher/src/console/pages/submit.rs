@@ -9,7 +9,7 @@ use http::StatusCode;
 use maud::{Markup, html};
 use records::keys::{JarKey, UnitKey};
 use records::ownership::Owned as _;
-use records::record::{Job, RunOptions, StatedRequest, UnitOrigin, UnitState};
+use records::record::{Job, Mode, RunOptions, StatedRequest, UnitOrigin, UnitState};
 use records::{Rejection, View};
 use serde_json::json;
 
@@ -119,7 +119,7 @@ fn jar_fields(context: &Context, draft: &Draft, view: &View) -> Result<Markup, R
             }))
         }
         fieldset #new-jar disabled[chosen.is_some()] {
-            (field("JAR file", hint, html! { input name="jarfile" type="file" accept=".jar" required; }))
+            (field("JAR file", hint, html! { input name="jarfile" type="file" accept=".jar,.sql,.py" required; }))
             label.check { input name="keep" type="checkbox" checked; "Keep the JAR, so that it can be run again" }
         }
     })
@@ -144,6 +144,13 @@ fn resources(options: &RunOptions) -> Markup {
     html! {
         details open[options.stated().keys().any(|name| name != "labels")] {
             summary { "Resources and secrets" }
+            (field("Flink mode", "An application gets its own JobManager and TaskManagers. Memory and CPUs are then those of each TaskManager.", html! {
+                select name="mode" {
+                    option value="" { "Default" }
+                    @for mode in [Mode::Session, Mode::Application] { option selected[options.mode == Some(mode)] { (mode.as_str()) } }
+                }
+            }))
+            (field("Flink version", "For an application, such as 1.20.", input("flinkVersion", options.flink_version.clone())))
             (field("Memory", "Reserved for the job, and its limit, such as 2GiB.", input("memory", options.memory.map(|it| it.to_string()))))
             (field("CPUs", "Reserved for the job, and its limit, such as 1.5.", input("cpus", options.cpus.map(|it| it.to_string()))))
             (field("Time limit", "The job fails if it runs for longer, such as 2h.", input("timeLimit", options.time_limit.map(|it| it.to_string()))))

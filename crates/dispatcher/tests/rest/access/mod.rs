@@ -1,5 +1,6 @@
 //! Tests authentication, roles, ownership and the audit log of a dispatcher with `security.enable`.
 
+mod applications;
 mod audit;
 mod console;
 mod credentials;

@@ -11,6 +11,11 @@ async fn invalid_resources_and_references_get_400() {
     let jar = site.upload("alice").await;
     let process =
         |key: &str, value: &str| json!({ "flinkConfiguration": { "engine": "process", key: value } });
+    let application = |key: &str, value| {
+        let mut fields = json!({ "mode": "application", "flinkConfiguration": {} });
+        fields[key] = value;
+        fields
+    };
     for (fields, cause) in [
         (json!({ "memory": "lots" }), "memory"),
         (json!({ "memory": 512 }), "16MiB"),
@@ -20,6 +25,24 @@ async fn invalid_resources_and_references_get_400() {
         (json!({ "priority": 101 }), "1 to 100"),
         (json!({ "require": { "zone": "" } }), "require"),
         (json!({ "memory": "1GiB", "flinkConfiguration": {} }), "only to engine process"),
+        (json!({ "mode": "per-job" }), "session or application"),
+        (
+            json!({ "mode": "application", "flinkConfiguration": { "engine": "process" } }),
+            "needs engine flink",
+        ),
+        (json!({ "flinkVersion": "1.20" }), "only to mode application"),
+        (application("flinkVersion", json!(1.20)), "found a number"),
+        (application("flinkVersion", json!("1.20.5")), "two numbers"),
+        (application("parallelism", json!(31)), "numberOfTaskSlots to at least 2"),
+        (application("restoreMode", json!("CLAIM")), "NO_CLAIM"),
+        (
+            application("flinkConfiguration", json!({ "jobmanager.memory.process.size": "1.5g" })),
+            "such as 1600m",
+        ),
+        (
+            application("flinkConfiguration", json!({ "containerized.taskmanager.env.JVM_ARGS": "x" })),
+            "reserved",
+        ),
         (json!({ "secretEnv": { "JOB_ID": "db" } }), "reserved"),
         (json!({ "secretEnv": { "DB": "pa$$ word" } }), "the name of a secret"),
         (json!({ "secretFiles": { "../up": "db" } }), "no directory"),

@@ -78,6 +78,8 @@ async fn answers_are_as_described() {
     answered.insert("job_output".to_owned());
     // Needs a Flink cluster; its body is that of `job_snapshots`.
     answered.insert("job_savepoint".to_owned());
+    // A redirect has no body; `access::applications` follows it.
+    answered.insert("flink_application_ui".to_owned());
     assert_eq!(answered, described, "every operation was asked");
     asking.cluster.stop().await;
 }
@@ -154,6 +156,7 @@ async fn runs(asking: &Asking) {
     asking.ask("run_history", "/run-async/T1/history", 200).await;
     asking.ask("job_snapshots", &format!("/jobs/{job}/snapshots"), 200).await;
     asking.ask("job_savepoint", &format!("/jobs/{job}/snapshots"), 409).await;
+    asking.ask("flink_application_ui", &format!("/flink-clusters/{job}"), 404).await;
     asking.ask("job_creator", &format!("/jobs/{job}/creator"), 200).await;
     asking.ask("run_status", "/run-async/T1", 200).await;
     asking.ask("run_list", "/run-async?limit=1", 200).await;

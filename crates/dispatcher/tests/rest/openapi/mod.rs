@@ -60,7 +60,8 @@ fn it_is_an_openapi_document() {
             content(&document, &format!("{at} {status}"), response);
         }
         assert!(
-            responses.contains_key("default") && responses.keys().any(|status| status.starts_with('2')),
+            responses.contains_key("default")
+                && responses.keys().any(|status| status.starts_with(['2', '3'])),
             "{at}"
         );
         if !operation["requestBody"].is_null() {

@@ -1,8 +1,8 @@
 //! Gives `bin/flink` the CAs and the client certificate of `engine.flink.tls.*`.
 
-use std::fs::{DirBuilder, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::fs::DirBuilder;
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
 use flink_rest::cluster::Cluster;
@@ -26,13 +26,7 @@ pub(super) fn options(cluster: &Cluster, directory: &Path) -> io::Result<Vec<Str
         let Some(content) = content else { continue };
         let path = directory.join(format!("{name}.jks"));
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-        OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&path)?
-            .write_all(&content)?;
+        super::secrets::write_private(&path, &content)?;
         settings.push(format!("{name}={}", path.display()));
         settings.push(format!("{name}-type=JKS"));
         settings.push(format!("{name}-password={JAVA_STORE_PASSWORD}"));

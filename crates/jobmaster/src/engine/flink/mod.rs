@@ -3,9 +3,11 @@
 //!
 //! All JobMasters of a node share one poll of the cluster's job list.
 
+pub(crate) mod application;
 pub(crate) mod cancelled;
 mod client_tls;
 mod derived;
+pub(crate) mod installations;
 pub(crate) mod main_end;
 mod probe;
 mod restore;
@@ -13,6 +15,7 @@ mod secrets;
 pub(crate) mod submission;
 
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,8 +55,11 @@ pub struct JobsPoll {
 /// The data that the cluster's `/jobs/overview` has on a running job.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Activity {
-    /// When its state last changed, by the JobManager's clock.
+    /// When the state of one of its tasks last changed, by the JobManager's clock.
     pub modified_ms: i64,
+    /// True if a task is on its way to RUNNING.
+    pub is_starting: bool,
+    pub finished_tasks: u64,
     pub has_unscheduled_tasks: bool,
 }
 
@@ -79,14 +85,24 @@ impl Flink {
         let Some(FlinkSettings { cluster, resubmits }) = FlinkSettings::of(config)? else { return Ok(None) };
         let home = &config.flink_home;
         Ok(Some(Arc::new(Self {
-            cluster,
             program: (!home.as_os_str().is_empty()).then(|| home.join("bin/flink")),
             resubmits,
             submissions: Semaphore::new(config.flink_submissions as usize),
+            ..Self::observing(cluster)
+        })))
+    }
+
+    /// Returns a connection to a cluster that this node submits nothing to.
+    pub(crate) fn observing(cluster: Cluster) -> Self {
+        Self {
+            cluster,
+            program: None,
+            resubmits: false,
+            submissions: Semaphore::new(0),
             polls: watch::Sender::new(None),
             wanted: Notify::new(),
             hurried: Notify::new(),
-        })))
+        }
     }
 
     /// Returns the directory of the Flink installation that submits jobs, if there is one.
@@ -110,7 +126,7 @@ impl Flink {
     /// Polls the cluster's job list: every second while a JobMaster is subscribed, and otherwise every minute. Cancels
     /// jobs that run on Flink although their record is CANCELED, because they arrived late or had no owner. Never
     /// returns.
-    pub(crate) async fn poll(self: Arc<Self>, mut cancelled: CancelledJobs) {
+    pub(crate) async fn poll(self: Arc<Self>, cancelled: CancelledJobs) {
         match &self.program {
             Some(program) => {
                 tracing::info!(program = %program.display(), "submitting jobs of engine flink with Flink's CLI")
@@ -119,6 +135,11 @@ impl Flink {
                 "JobManagers run main() for jobs of engine flink: engine.flink.home is not set"
             ),
         }
+        match self.poll_jobs(Some(cancelled)).await {}
+    }
+
+    /// Like [`Self::poll`]. Without `cancelled`, it cancels no job.
+    pub(crate) async fn poll_jobs(&self, mut cancelled: Option<CancelledJobs>) -> Infallible {
         let mut last_wanted: Option<Instant> = None;
         loop {
             let began = Instant::now();
@@ -129,7 +150,9 @@ impl Flink {
                 if self.polls.receiver_count() > 0 && jobs.values().any(|state| state == "RUNNING") {
                     activity = Arc::new(self.activity().await);
                 }
-                self.cancel_late_jobs(&mut cancelled, jobs).await;
+                if let Some(cancelled) = &mut cancelled {
+                    self.cancel_late_jobs(cancelled, jobs).await;
+                }
             }
             self.polls.send_replace(Some(JobsPoll { began, jobs, activity, derived }));
             if self.polls.receiver_count() > 0 {
@@ -152,9 +175,14 @@ impl Flink {
         let running =
             overview["jobs"].as_array().into_iter().flatten().filter(|job| job["state"] == "RUNNING");
         let entries = running.filter_map(|job| {
+            let tasks = |state: &str| job["tasks"][state].as_u64().unwrap_or(0);
             let activity = Activity {
+                is_starting: ["created", "scheduled", "deploying", "initializing"]
+                    .into_iter()
+                    .any(|state| tasks(state) > 0),
+                finished_tasks: tasks("finished"),
                 modified_ms: job["last-modification"].as_i64()?,
-                has_unscheduled_tasks: job["tasks"]["scheduled"].as_u64().is_some_and(|tasks| tasks > 0),
+                has_unscheduled_tasks: tasks("scheduled") > 0,
             };
             Some((job["jid"].as_str()?.to_owned(), activity))
         });

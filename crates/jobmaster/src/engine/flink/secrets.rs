@@ -2,8 +2,8 @@
 //! host can read a command line.
 
 use std::fs;
-use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use flink_rest::sensitive::is_secret;
@@ -52,6 +52,11 @@ pub fn copy_with(settings: &[Setting], conf: &Path, private: &Path) -> io::Resul
         }
     }
     Ok(())
+}
+
+/// Writes a file that only its owner can read.
+pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
+    fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?.write_all(content)
 }
 
 /// Appends `lines` to `file`, and removes the file's own values for those keys, because Flink rejects duplicate keys.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use flink_rest::cluster::{Cluster, ClusterError, is_failed_submission, root_cause};
-use flink_rest::jar::with_libraries;
+use flink_rest::jar::{Script, with_libraries};
 use flink_rest::startable::check_class_name;
 use records::jobs::LaunchSettings;
 use records::record::{Exit, secret_reference};
@@ -32,7 +32,7 @@ const EXCEPTION: &str = "The program finished with the following exception:";
 /// How many of the last lines of output are searched for that line.
 const SEARCHED_LINES: usize = 2000;
 /// The environment variable that names Flink's configuration directory.
-const CONFIGURATION: &str = "FLINK_CONF_DIR";
+pub(super) const CONFIGURATION: &str = "FLINK_CONF_DIR";
 /// The attempt's copy of that configuration. It holds secrets, so it is among the files that are deleted at the end.
 pub(in crate::engine) const PRIVATE_CONFIGURATION: &str = "launch/conf";
 /// The attempt's JAR with the JARs of its packages inside.
@@ -70,7 +70,7 @@ impl Start<'_> {
         let program = flink.program.as_deref().unwrap_or(Path::new("bin/flink")).to_string_lossy();
         let program = find_program(&program)
             .map_err(|reason| LaunchError::Flink(failure("NO_FLINK", self.no_flink(&reason))))?;
-        let jar = self.merged_jar()?;
+        let jar = self.merged_jar(program.ancestors().nth(2))?;
         let mut args = vec!["run".to_owned(), "-d".into(), "-m".into(), cli_address(&flink.cluster)?];
         args.push(format!("-D{JOB_ID}={}", self.id));
         if flink.cluster.cluster_id().is_some() {
@@ -121,7 +121,7 @@ impl Start<'_> {
 
     /// Returns the JAR to upload to a JobManager, and the body of the request that runs it. Reads and writes the disk.
     pub fn request(&self) -> Result<(PathBuf, Value), LaunchError> {
-        let jar = self.merged_jar()?;
+        let jar = self.merged_jar(None)?;
         let job = &self.job.spec;
         let settings: Map<String, Value> = [self.settings(), self.secret_settings()?]
             .concat()
@@ -151,12 +151,22 @@ impl Start<'_> {
     }
 
     /// Returns the job's JAR with the JARs of its packages under `lib/`, which Flink ships to wherever the job runs.
-    fn merged_jar(&self) -> Result<PathBuf, LaunchError> {
+    /// A Python program also gets the Java side of PyFlink from the installation `home`.
+    pub(super) fn merged_jar(&self, home: Option<&Path>) -> Result<PathBuf, LaunchError> {
         let jar = self.jar()?;
         let program = &self.job.spec.program;
         let mut libraries = Vec::new();
         for package in self.job.spec.class_path.iter().filter(|package| *package != program) {
             libraries.extend(self.jars_of(package)?);
+        }
+        if self.job.spec.entry_class.as_deref().and_then(Script::of_class) == Some(Script::Python) {
+            let mut optional =
+                home.and_then(|home| home.join("opt").read_dir().ok()).into_iter().flatten().flatten();
+            let found =
+                optional.find(|entry| entry.file_name().to_string_lossy().starts_with("flink-python"));
+            let missing =
+                || LaunchError::Flink(failure("NO_FLINK", self.no_flink("opt/ has no flink-python JAR")));
+            libraries.push(found.ok_or_else(missing)?.path());
         }
         if libraries.is_empty() {
             return Ok(jar);
@@ -170,14 +180,14 @@ impl Start<'_> {
     }
 
     /// Returns the settings for Flink that do not refer to a secret.
-    fn settings(&self) -> Vec<(String, String)> {
+    pub(super) fn settings(&self) -> Vec<(String, String)> {
         let mut settings = self.stated_settings();
         settings.retain(|(_, value)| secret_reference(value).is_none());
         settings
     }
 
     /// Returns the others, with the values of their secrets.
-    fn secret_settings(&self) -> Result<Vec<(String, String)>, Exit> {
+    pub(super) fn secret_settings(&self) -> Result<Vec<(String, String)>, Exit> {
         let resolve = |(key, value): (String, String)| {
             Some(self.secret_text(secret_reference(&value)?).map(|it| (key, it)))
         };

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::observer::Observation;
+use crate::engine::flink::Activity;
 
 /// Two restarts within this time are a restart loop.
 const LOOP_WINDOW: Duration = Duration::from_secs(60);
@@ -31,8 +32,8 @@ pub(super) enum Condition {
 #[derive(Default)]
 pub(super) struct Health {
     was_running: bool,
-    /// Flink's time of the last state change, as of the last poll that showed the job RUNNING.
-    modified_ms: Option<i64>,
+    /// The last poll, if it showed the job RUNNING and no task starting.
+    settled: Option<Activity>,
     /// When the last restart was observed.
     pub last_restart: Option<Instant>,
     looping_until: Option<Instant>,
@@ -50,13 +51,15 @@ impl Health {
         self.missing_since = None;
         let is_running = state == "RUNNING";
         let activity = seen.activity.filter(|_| is_running);
-        let modified_ms = activity.map(|activity| activity.modified_ms);
-        // A fast restart falls between two polls, and only moves the time of the last state change.
+        // A fast restart falls between two polls, and only moves the time of the last state change. So does a task that starts
+        // or finishes.
         let has_restarted = match state {
             "RESTARTING" => self.was_running || self.last_restart.is_none(),
-            _ => self.modified_ms.zip(modified_ms).is_some_and(|(before, after)| before < after),
+            _ => self.settled.zip(activity).is_some_and(|(before, after)| {
+                before.modified_ms < after.modified_ms && after.finished_tasks <= before.finished_tasks
+            }),
         };
-        (self.was_running, self.modified_ms) = (is_running, modified_ms);
+        (self.was_running, self.settled) = (is_running, activity.filter(|activity| !activity.is_starting));
         if has_restarted {
             let interval = self.last_restart.replace(now).map(|before| now - before);
             let interval = interval.filter(|interval| *interval < LOOP_WINDOW);
@@ -80,13 +83,13 @@ impl Health {
 mod tests {
     use super::Condition::{Missing, Restarting, Running, Transitional, Unscheduled};
     use super::*;
-    use crate::engine::flink::Activity;
 
     /// Feeds polls of (second, state, time of the last state change) and checks the condition after each.
     fn check(has_unscheduled_tasks: bool, polls: &[(u64, &str, i64, Condition)]) {
         let (start, mut health) = (Instant::now(), Health::default());
         for &(second, state, modified_ms, expected) in polls {
-            let activity = Some(Activity { modified_ms, has_unscheduled_tasks });
+            let activity =
+                Some(Activity { modified_ms, has_unscheduled_tasks, is_starting: false, finished_tasks: 0 });
             let seen = Observation { state: Some(state.into()), activity, further: Vec::new() };
             let condition = health.observe(&seen, None, start + Duration::from_secs(second));
             assert_eq!(condition, expected, "at second {second}");
@@ -107,6 +110,18 @@ mod tests {
             false,
             &polls.map(|(second, modified_ms, expected)| (second, "RUNNING", modified_ms, expected)),
         );
+    }
+
+    #[test]
+    fn tasks_that_start_or_finish_are_no_restart() {
+        let (now, mut health) = (Instant::now(), Health::default());
+        let polls = [(true, 0), (true, 0), (false, 0), (false, 1), (false, 2)];
+        for (modified_ms, (is_starting, finished_tasks)) in (1..).zip(polls) {
+            let activity =
+                Some(Activity { modified_ms, has_unscheduled_tasks: false, is_starting, finished_tasks });
+            let seen = Observation { state: Some("RUNNING".into()), activity, further: Vec::new() };
+            assert_eq!(health.observe(&seen, None, now), Running, "poll {modified_ms}");
+        }
     }
 
     #[test]

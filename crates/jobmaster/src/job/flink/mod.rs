@@ -9,6 +9,7 @@
 //! main() may outlive the submission, for example in `await()`. It is supervised beside the job, and its failure fails
 //! the run.
 
+mod application;
 mod health;
 mod observer;
 mod operations;
@@ -16,14 +17,16 @@ mod siblings;
 mod snapshots;
 mod submit;
 
+use std::time::Duration;
+
 use records::jobs::{TIME_LIMIT, main_ended};
 use records::record::{Exit, Job, JobState};
 use records::{Plan, Rejection, View};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use self::health::{Condition, Health};
 use self::observer::{ClusterObserver, Observation};
-use self::snapshots::SnapshotTracker;
+use self::snapshots::{CACHE_MARGIN, SnapshotTracker};
 use self::submit::{Main, end_of};
 use crate::engine::failure;
 use crate::engine::flink::{Flink, is_over};
@@ -32,6 +35,9 @@ use crate::job::stop_reason::StopReason;
 
 /// Longest cause of a restart in a wait reason, which lists show in one line.
 const RESTART_CAUSE_CHARS: usize = 300;
+
+/// The longest time by which the end of a failed job waits for its cause.
+const MAX_CACHE_WAIT: Duration = Duration::from_secs(10);
 
 impl JobMaster {
     /// Writes status information. A rejection means that ownership was lost, which `until_stop_reason` detects.
@@ -176,7 +182,15 @@ impl JobMaster {
     }
 
     async fn failure_cause(&self, flink: &Flink) -> Exit {
-        match flink.cluster.failure(self.id.as_str()).await {
+        let mut found = flink.cluster.failure(self.id.as_str()).await;
+        // The JobManager may have cached the job's state from before its failure.
+        if found.as_ref().is_ok_and(|(_, text)| text.is_empty())
+            && let Ok(cache_time) = flink.cluster.cache_time().await
+        {
+            sleep(cache_time.min(MAX_CACHE_WAIT) + CACHE_MARGIN).await;
+            found = flink.cluster.failure(self.id.as_str()).await;
+        }
+        match found {
             Ok((class, text)) => Exit { class: Some(class), text, ..Exit::default() },
             Err(error) => failure(
                 "FAILED",

@@ -22,7 +22,7 @@ use crate::job::stop_reason::StopReason;
 /// The interval between reads of the statistics of a job without checkpointing, which show only savepoints.
 const IDLE_POLL: Duration = Duration::from_secs(15);
 /// Covers the time that the JobManager takes to fill its cache.
-const CACHE_MARGIN: Duration = Duration::from_millis(200);
+pub(super) const CACHE_MARGIN: Duration = Duration::from_millis(200);
 
 /// Follows the snapshots of one job.
 pub(super) struct SnapshotTracker<'a> {
@@ -228,6 +228,10 @@ impl<'a> SnapshotTracker<'a> {
             None => Some(self.statistics().await.unwrap_or_default()),
         };
         let Some(statistics) = statistics else { return self.note_forgotten().await };
+        // A JobManager that started after the job's end has only its result.
+        if statistics.checkpoint.is_none() && self.known.checkpoint.is_some() {
+            self.note_forgotten().await?;
+        }
         let lacks_settings = self.known.interval_ms.is_none() && statistics.checkpoint.is_some();
         let settings =
             if lacks_settings { Some(self.flink.cluster.checkpoint_settings(id).await?) } else { None };
@@ -241,7 +245,7 @@ impl<'a> SnapshotTracker<'a> {
     }
 
     /// Handles a job that the cluster does not have. If this node sees its checkpoints, it looks for the last one.
-    async fn note_forgotten(&mut self) -> Result<(), ClusterError> {
+    pub async fn note_forgotten(&mut self) -> Result<(), ClusterError> {
         let (recorded, never_ran) =
             (self.known.checkpoint.as_ref().and_then(|it| it.path.clone()), !self.was_created);
         let found = blocking(move || newest_on_disk(&recorded?)).await;

@@ -28,8 +28,10 @@ const KEYS: [&str; 8] = [
     "savepoint-dir",
     "run",
 ];
-const RUN_KEYS: [&str; 18] = [
+const RUN_KEYS: [&str; 20] = [
     "engine",
+    "mode",
+    "flink-version",
     "jar",
     "class",
     "args",
@@ -164,6 +166,8 @@ impl DeploymentFile {
                 entry,
                 entry.map()?.into_iter().map(|(name, value)| (format!("{ENV_PREFIX}{name}"), value)),
             )?,
+            "mode" => run.options.mode = Some(entry.parsed()?),
+            "flink-version" => run.options.flink_version = Some(entry.text()?),
             "labels" => run.options.labels = entry.map()?,
             "memory" => run.options.memory = Some(entry.parsed()?),
             "cpus" => run.options.cpus = Some(entry.parsed()?),

@@ -3,7 +3,7 @@
 mod follow;
 
 use clap::Args;
-use records::{JobId, Scope, keys::JobKey};
+use records::{JobId, Scope, keys::JobKey, record::TaskManager};
 
 use self::follow::Follow;
 use crate::{
@@ -21,6 +21,9 @@ pub struct LogOptions {
     /// Attempt number [default: the latest attempt]
     #[arg(long)]
     attempt: Option<u32>,
+    /// The process of a Flink application: jobmanager, or a TaskManager's name such as taskmanager-1 [default: jobmanager]
+    #[arg(long, value_name = "NAME")]
+    process: Option<String>,
     /// Print standard error instead of standard output.
     #[arg(long)]
     stderr: bool,
@@ -31,6 +34,10 @@ pub struct LogOptions {
 
 /// Prints the output of one attempt or, with `--follow`, of all attempts from that one on.
 pub async fn print(globals: &Globals, id: &JobId, options: &LogOptions) -> CommandResult {
+    let id = &match &options.process {
+        Some(name) => job_of_process(globals, id, name).await?,
+        None => id.clone(),
+    };
     let source = if options.stderr { Source::Stderr } else { Source::Stdout };
     if options.follow {
         follow::follow(globals, id, Follow::One { source, attempt: options.attempt }).await?;
@@ -49,6 +56,23 @@ pub async fn print(globals: &Globals, id: &JobId, options: &LogOptions) -> Comma
     stream.print_available(globals.client()).await?;
     stream.point_to_stderr(globals.client()).await;
     Ok(OK)
+}
+
+/// Returns the job that runs a process of the application `id`.
+async fn job_of_process(globals: &Globals, id: &JobId, name: &str) -> Result<JobId, Failure> {
+    let view = globals.client().load(Scope::default().and_key(&JobKey::new(id))).await?;
+    let application = find_job(&view, id)?.application();
+    let last = application
+        .ok_or_else(|| Failure::usage(format!("--process: job {id} is not a Flink application")))?
+        .last_number;
+    let name = name.trim().to_ascii_lowercase();
+    match name.strip_prefix("taskmanager-").and_then(|number| number.parse().ok()) {
+        Some(number) if (1..=last).contains(&number) => Ok(TaskManager::job_id(id, number)),
+        _ if name == "jobmanager" => Ok(id.clone()),
+        _ => Err(Failure::usage(format!(
+            "--process: expected jobmanager, or taskmanager-N with N up to {last}"
+        ))),
+    }
 }
 
 /// Copies the stdout and stderr of every attempt to this process's own, until the job ends or its main() fails.

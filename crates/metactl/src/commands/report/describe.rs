@@ -4,6 +4,7 @@ use std::io;
 
 use records::{
     JobId, TriggerId,
+    applications::TaskManagerRow,
     history::{AttemptOutcome, AttemptSummary, Event, EventKind, Timeline},
     record::{JobState, Snapshots},
 };
@@ -29,6 +30,12 @@ pub async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) -> Comman
     let submission = Submission::of(&report, globals.reads_through_dispatchers);
     let failed = LastFailure::of(&report);
     let snapshots = report.job.as_ref().map(|job| job.job.snapshots()).filter(|it| it.latest().is_some());
+    let task_managers = match report.job.as_ref().map(|job| &job.job).filter(|job| job.is_application()) {
+        Some(job) => {
+            Some(TaskManagerRow::all(&globals.client().load(TaskManagerRow::scope(id, job)).await?, id, job))
+        }
+        None => None,
+    };
     if globals.json() {
         let failure = match &failed {
             Some(failed) => {
@@ -41,7 +48,7 @@ pub async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) -> Comman
         show::json_line(&json!({
             "trigger": trigger, "job": id, "verdict": report.verdict(), "submission": submission,
             "history": report.timeline,
-            "snapshots": snapshots, "lastFailure": failure,
+            "snapshots": snapshots, "taskManagers": task_managers, "lastFailure": failure,
         }))?;
         return Ok(OK);
     }
@@ -54,6 +61,7 @@ pub async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) -> Comman
         show::line("")?;
         submission.print(&trigger, &report)?;
         snapshots.iter().try_for_each(print_snapshots)?;
+        task_managers.iter().flatten().enumerate().try_for_each(print_task_manager)?;
         if let Some(timeline) = &report.timeline {
             print_attempts(&timeline.attempts)?;
             print_events(timeline)?;
@@ -76,6 +84,15 @@ fn print_snapshots(snapshots: &Snapshots) -> io::Result<()> {
         show::line(format_args!("{kind}  {}  {path}", show::time(it.completed_at)))?;
     }
     Ok(())
+}
+
+fn print_task_manager((index, row): (usize, &TaskManagerRow)) -> io::Result<()> {
+    if index == 0 {
+        heading("TaskManagers", "")?;
+    }
+    let node =
+        row.node.as_ref().map(|node| format!("  attempt {} on {node}", row.attempt)).unwrap_or_default();
+    show::line(format_args!("{:14}  {:12}  job {}{node}", row.name, row.state.as_str(), row.job))
 }
 
 fn print_attempts(attempts: &[AttemptSummary]) -> io::Result<()> {

@@ -127,6 +127,8 @@ impl Submission {
             ("Class path", self.packages.clone()),
             ("Savepoint", one(self.savepoint.clone())),
             ("Engine", one(self.engine.map(str::to_owned))),
+            ("Mode", one(options.mode.map(|mode| mode.as_str().to_owned()))),
+            ("Flink version", one(report.job.as_ref().and_then(|job| job.job.application()?.version))),
             ("Parallelism", one(self.parallelism.map(|count| count.to_string()))),
             ("Memory", one(options.memory.map(|memory| memory.to_string()))),
             ("CPUs", one(options.cpus.map(|cpus| cpus.to_string()))),

@@ -11,7 +11,7 @@ use crate::cli::{Cli, Command};
 const CLUSTER_FLAGS: [&str; 3] = ["--context", "--dispatcher", "--endpoints"];
 
 /// The long flags of `run submit` that the first release did not have.
-const LATER_FLAGS: [&str; 10] = [
+const LATER_FLAGS: [&str; 12] = [
     "--env",
     "--label",
     "--follow",
@@ -22,6 +22,8 @@ const LATER_FLAGS: [&str; 10] = [
     "--priority",
     "--secret-env",
     "--secret-file",
+    "--mode",
+    "--flink-version",
 ];
 
 /// Inserts `--` before a `-D` or one of [`LATER_FLAGS`] that follows the JAR of `run submit`. They are common arguments

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use records::record::{Cpus, Labels, Memory, RunOptions, TimeLimit};
+use records::record::{Cpus, Labels, Memory, Mode, RunOptions, TimeLimit};
 
 use crate::exit::Failure;
 
@@ -13,6 +13,13 @@ pub struct Options {
     /// Label the run, so that lists can filter by it. May be repeated, up to 16 times. Must come before the JAR.
     #[arg(long = "label", value_name = "KEY=VALUE")]
     labels: Vec<String>,
+    /// With `application`, the nodes start a JobManager and TaskManagers for this Flink job. --memory and --cpus are then
+    /// those of each TaskManager. Must come before the JAR.
+    #[arg(long, value_name = "session|application")]
+    mode: Option<Mode>,
+    /// The Flink version of an application, such as 1.20. Must come before the JAR [default: that of engine.flink.home]
+    #[arg(long, value_name = "VERSION")]
+    flink_version: Option<String>,
     /// Memory to reserve for the job, such as 2GiB. The job is killed if it uses more. Must come before the JAR.
     #[arg(long, value_name = "SIZE")]
     memory: Option<Memory>,
@@ -40,6 +47,7 @@ impl Options {
     /// Returns the options. They are validated here, so that an error comes before the JAR's upload.
     pub fn parse(&self) -> Result<RunOptions, Failure> {
         let mut options = RunOptions::from(Labels::parse(&self.labels)?);
+        (options.mode, options.flink_version) = (self.mode, self.flink_version.clone());
         (options.memory, options.cpus) = (self.memory, self.cpus);
         (options.time_limit, options.priority) = (self.time_limit, self.priority);
         options.require = Labels::of_field("require", Labels::split("require", &self.require)?)?.into();

@@ -27,7 +27,14 @@ impl Fleet {
 pub(super) fn describe(fleet: &Fleet, line: &LineKey, cause: Cause) -> String {
     match cause {
         Cause::Obstacle => line.obstacle.clone().unwrap_or_default(),
-        Cause::Unsatisfiable | Cause::Busy => fleet.explain(&line.shape),
+        Cause::Unsatisfiable | Cause::Busy => match &line.gang {
+            Some(gang) if fleet.servers().iter().any(|server| server.suits(&line.shape)) => {
+                let problem =
+                    if cause == Cause::Busy { "the nodes are busy" } else { "the nodes are too small" };
+                format!("{problem}: the application needs {}", gang.describe(&line.shape))
+            }
+            _ => fleet.explain(&line.shape),
+        },
         Cause::Reserved => {
             "the nodes are busy: their free capacity is reserved for a job that is ahead in the queue".into()
         }
@@ -48,7 +55,11 @@ pub(super) fn has_same_words(one: &str, other: &str) -> bool {
 }
 
 fn no_capable_node(required: &Capabilities) -> String {
-    let advice = if required.contains(Capability::FLINK_CLIENT) {
+    let advice = if required.contains(Capability::FLINK_APPLICATIONS) {
+        "set engine.flink.home and engine.flink.state-dir on a node, and run integrations/flink-ha/install.sh there"
+    } else if required.contains(Capability::FLINK_SCRIPTS) {
+        "a script needs a node with engine.flink.home, on which integrations/flink-ha/install.sh was run"
+    } else if required.contains(Capability::FLINK_CLIENT) {
         "under engine flink, JVM options and environment variables need an upgraded node with engine.flink.home"
     } else {
         "upgrade a node"

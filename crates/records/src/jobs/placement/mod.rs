@@ -18,6 +18,7 @@
 
 mod explain;
 mod fleet;
+mod gang;
 mod pass;
 mod queue;
 mod ranking;

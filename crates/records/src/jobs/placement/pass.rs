@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet};
 use std::sync::Arc;
 
 use super::fleet::Fleet;
+use super::gang::{Gang, Members};
 use super::queue::{Cause, LineKey, Queue};
 use super::reservation::{Reservation, long_running_before};
 use super::server::{Holding, Shape};
 use crate::names::JobId;
 use crate::quotas;
-use crate::record::{Caps, Job, Resources};
+use crate::record::{Caps, Job, Resources, TaskManager};
 
 /// The caps of each quota, and what each user's placed and running jobs are charged.
 #[derive(Debug, Default)]
@@ -32,6 +33,8 @@ impl Accounts {
 pub(super) struct Decisions {
     /// The jobs in queue order, each with the node on which it now holds capacity.
     pub assigned: Vec<(JobId, usize)>,
+    /// The TaskManagers of the assigned applications, which hold capacity too.
+    pub members: HashMap<JobId, Members>,
     /// The lines that still have jobs.
     pub blocked: Vec<(Arc<LineKey>, Cause)>,
 }
@@ -68,8 +71,9 @@ impl<'a> Pass<'a> {
         while let Some(Reverse(((.., id), line))) = heads.pop() {
             let (key, rest) = &mut lines[line];
             match self.assign(key, id, &|| record(id)) {
-                Ok(node) => {
+                Ok((node, members)) => {
                     decisions.assigned.push((id.clone(), node));
+                    decisions.members.extend(members.map(|members| (id.clone(), members)));
                     heads.extend(rest.next().map(|next| Reverse((next, line))));
                 }
                 Err(cause) => decisions.blocked.push((Arc::clone(key), cause)),
@@ -83,12 +87,12 @@ impl<'a> Pass<'a> {
         key: &'a LineKey,
         id: &JobId,
         record: &dyn Fn() -> Option<&'a Job>,
-    ) -> Result<usize, Cause> {
+    ) -> Result<(usize, Option<Members>), Cause> {
         if key.obstacle.is_some() {
             return Err(Cause::Obstacle);
         }
         let (is_satisfiable, has_capacity) = self.fleet.availability(&key.shape);
-        if !is_satisfiable {
+        if !is_satisfiable || key.gang.as_ref().is_some_and(|gang| !gang.fits(self.fleet, &key.shape)) {
             return Err(Cause::Unsatisfiable);
         }
         self.check_quota(key)?;
@@ -106,17 +110,61 @@ impl<'a> Pass<'a> {
             self.block(key, record);
             return Err(Cause::Reserved);
         };
+        let before = key.gang.as_ref().map(|gang| (gang, self.reservations.clone()));
+        self.hold(node, id, holding);
+        let mut members = None;
+        if let Some((gang, reservations)) = before {
+            members = self.assign_members(gang, id, node, holding);
+            if members.is_none() {
+                self.fleet.release(node, id);
+                self.reservations = reservations;
+                self.block(key, record);
+                return Err(Cause::Busy);
+            }
+        }
+        self.charge(key);
+        Ok((node, members))
+    }
+
+    fn hold(&mut self, node: usize, id: &JobId, holding: Holding) {
         if let Some(reservation) = self.reservations.get_mut(&node) {
             reservation.add(holding);
         }
         self.fleet.hold(node, id, holding);
-        self.charge(key);
-        Ok(node)
     }
 
-    fn check_quota(&mut self, LineKey { shape, user, .. }: &'a LineKey) -> Result<(), Cause> {
-        let Some(caps) = self.accounts.caps_for(user, shape.demand) else { return Ok(()) };
-        let (charge, running) = (Caps::charge(shape.demand), self.accounts.charged.get(user).copied());
+    /// Holds a node for every TaskManager, or for none. No node gets a further process before the others have one.
+    fn assign_members(
+        &mut self,
+        gang: &Gang,
+        id: &JobId,
+        job_manager: usize,
+        holding: Holding,
+    ) -> Option<Members> {
+        let version = gang.version.clone().or_else(|| self.fleet[job_manager].flink_line.clone())?;
+        let (mut shape, holding) = (gang.shape.clone(), Holding { demand: gang.shape.demand, ..holding });
+        shape.capabilities.insert_flink(&version);
+        let (mut nodes, mut used) = (Vec::new(), vec![self.fleet[job_manager].id.clone()]);
+        for member in (1..).take(gang.count).map(|number| TaskManager::job_id(id, number)) {
+            let is_allowed = |node| self.reservations.get(&node).is_none_or(|it| it.admits(holding));
+            let Some(node) = self.fleet.choose(&shape, &member, &used, is_allowed) else {
+                release_members(self.fleet, id, &nodes);
+                return None;
+            };
+            if used.contains(&self.fleet[node].id) {
+                used.clear();
+            }
+            used.push(self.fleet[node].id.clone());
+            self.hold(node, &member, holding);
+            nodes.push(node);
+        }
+        Some(Members { nodes, version })
+    }
+
+    fn check_quota(&mut self, key: &'a LineKey) -> Result<(), Cause> {
+        let (charge, user) = (charge_of(key), &key.user);
+        let Some(caps) = self.accounts.caps_for(user, charge) else { return Ok(()) };
+        let running = self.accounts.charged.get(user).copied();
         let total = [running, self.charged.get(user.as_str()).copied()]
             .into_iter()
             .flatten()
@@ -133,14 +181,16 @@ impl<'a> Pass<'a> {
 
     fn charge(&mut self, key: &'a LineKey) {
         let charged = self.charged.entry(&key.user).or_default();
-        *charged = charged.plus(Caps::charge(key.shape.demand));
+        *charged = charged.plus(charge_of(key));
     }
 
     /// Gives a job a reservation if it is the first blocked one with its labels. The reservation includes its share of
     /// the quota, or its user's later jobs could take that.
     fn block(&mut self, key: &'a LineKey, record: &dyn Fn() -> Option<&'a Job>) {
         if self.pools.insert(&key.shape.labels) {
-            self.undecided.push((&key.shape, record().map_or(self.now_ms, |job| job.admitted_at_ms)));
+            let since_ms = record().map_or(self.now_ms, |job| job.admitted_at_ms);
+            let members = key.gang.iter().flat_map(|gang| std::iter::repeat_n(&gang.shape, gang.count));
+            self.undecided.extend(members.chain([&key.shape]).map(|shape| (shape, since_ms)));
             self.charge(key);
         }
     }
@@ -154,5 +204,21 @@ impl<'a> Pass<'a> {
                 self.reservations.insert(node, Reservation::new(&self.fleet[node], shape.demand));
             }
         }
+    }
+}
+
+/// Returns what a job counts against its user's quota, with its TaskManagers.
+fn charge_of(key: &LineKey) -> Resources {
+    let members = key.gang.iter().flat_map(|gang| std::iter::repeat_n(&gang.shape, gang.count));
+    members
+        .chain([&key.shape])
+        .map(|shape| Caps::charge(shape.demand))
+        .fold(Resources::default(), Resources::plus)
+}
+
+/// Ends the holdings of an application's first TaskManagers.
+pub(super) fn release_members(fleet: &mut Fleet, application: &JobId, nodes: &[usize]) {
+    for (number, node) in (1..).zip(nodes) {
+        fleet.release(*node, &TaskManager::job_id(application, number));
     }
 }

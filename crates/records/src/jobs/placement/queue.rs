@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use meta_types::Revision;
 
+use super::gang::Gang;
 use super::server::Shape;
 use crate::names::JobId;
 use crate::record::Caps;
@@ -27,6 +28,8 @@ pub(super) struct LineKey {
     pub time_limit_ms: Option<u64>,
     /// The wait reason of jobs that no node could start now, for lack of a secret or a package.
     pub obstacle: Option<String>,
+    /// The TaskManagers that are placed together with each job.
+    pub gang: Option<Gang>,
 }
 
 /// Why the first job of a line was not placed.

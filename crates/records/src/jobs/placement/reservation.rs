@@ -58,7 +58,7 @@ fn guaranteed_start(server: &Server, demand: Resources) -> Option<(u64, Resource
 }
 
 /// A blocked job's claim on the capacity that one node frees.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Reservation {
     /// When the job starts at the latest, if time limits guarantee that.
     start_ms: Option<u64>,

@@ -14,7 +14,8 @@ use meta_types::LeaseId;
 
 use super::explain::{describe, has_same_words};
 use super::fleet::Fleet;
-use super::pass::{Accounts, Pass};
+use super::gang::Gang;
+use super::pass::{Accounts, Pass, release_members};
 use super::queue::{Cause, LineKey, Position, Queue};
 use super::server::{Holding, Shape};
 use crate::jobs::drive::{Drive, Driven, Step, drive_on, is_out_of_time, place_step, wait_step};
@@ -24,6 +25,7 @@ use crate::keys::{
 };
 use crate::names::JobId;
 use crate::parsed::{Changes, Parsed, mod_revision};
+use crate::plan::Steps;
 use crate::record::{Caps, Job, NodeRef, Resources, TimeLimit};
 use crate::refusal::Rejection;
 use crate::secrets::{self, Cipher};
@@ -40,6 +42,12 @@ pub const STATUS_DELAY: Duration = Duration::from_millis(250);
 const MAX_EXPLAINED: usize = 256;
 /// The indexes of unused shapes that are kept for later jobs.
 const SPARE_INDEXES: usize = 64;
+
+/// The wait reasons of an application that is not prepared, without a deployment and with one.
+const UNPREPARED: [&str; 2] = [
+    "waiting for a dispatcher to prepare the application; in a secured cluster, that needs secrets.key-file",
+    "waiting for the previous job's processes to end, and for a dispatcher to prepare the application",
+];
 
 fn millis(duration: Duration) -> u64 {
     TimeLimit::from(duration).millis()
@@ -174,14 +182,25 @@ impl Scheduler {
             match acts_at(view, job, round) {
                 at_ms if round.elapsed_ms < at_ms => scheduled.due_at(Some(at_ms)),
                 _ => {
-                    let step = place_step(id, &job.record, self.fleet[*node].id.clone(), round.now_ms);
-                    self.push(view, id, step, round, &mut scheduled);
+                    let (node, now_ms) = (self.fleet[*node].id.clone(), round.now_ms);
+                    let seal = |id: &JobId, job: &Job, node: &NodeRef| sealed(view, id, job, node, round);
+                    let step = match decisions.members.get(id) {
+                        Some(members) => members.step(&self.fleet, (id, &job.record), node, now_ms, seal),
+                        None => Ok(place_step(id, &job.record, node, now_ms)),
+                    };
+                    match step {
+                        Ok(step) => self.push(view, id, step, round, &mut scheduled),
+                        Err(rejection) => scheduled.skipped.push((id.clone(), rejection)),
+                    }
                 }
             }
         }
         self.explain(decisions.blocked, &decisions.assigned, round, &mut scheduled);
         for (id, node) in assigned.iter().chain(&decisions.assigned) {
             self.fleet.release(*node, id);
+        }
+        for (id, members) in &decisions.members {
+            release_members(&mut self.fleet, id, &members.nodes);
         }
         scheduled.due_at(self.timers.first().map(|(at_ms, _)| *at_ms));
         Ok(scheduled)
@@ -226,8 +245,9 @@ impl Scheduler {
         }
         for (key, line) in &mut self.queue.lines {
             if let Some((Cause::Unsatisfiable, text)) = &mut line.reason
-                && !self.fleet.availability(&key.shape).0
-                && std::mem::replace(text, self.fleet.explain(&key.shape)) != *text
+                && (key.gang.as_ref().is_some_and(|gang| !gang.fits(&self.fleet, &key.shape))
+                    || !self.fleet.availability(&key.shape).0)
+                && std::mem::replace(text, describe(&self.fleet, key, Cause::Unsatisfiable)) != *text
             {
                 line.unexplained.clone_from(&line.jobs);
             }
@@ -324,16 +344,22 @@ impl Scheduler {
         round: Round<'_>,
     ) -> Option<u64> {
         let (record, options) = (job.record.clone(), job.record.options());
-        let mut obstacle = lost_package(view, &record).ok().flatten();
+        let is_unprepared = record.application().is_some_and(|application| !application.prepared);
+        let mut obstacle = lost_package(view, &record)
+            .ok()
+            .flatten()
+            .or_else(|| is_unprepared.then(|| UNPREPARED[usize::from(record.membership().is_some())].into()));
         self.with_failed_start.extend((!record.unfit.is_empty()).then(|| id.clone()));
         if secrets::are_needed(&record) {
             self.with_secrets.insert(id.clone());
-            obstacle = obstacle.or_else(|| secrets::resolve(view, id, round.cipher).err());
+            obstacle = obstacle.or_else(|| secrets::resolve(view, id, &record, round.cipher).err());
         }
         let (user, time_limit_ms) =
             (quotas::user_of(&record).to_owned(), options.time_limit.map(TimeLimit::millis));
         let position = (Reverse(options.effective_priority()), record.create_revision, id.clone());
-        let line = self.queue.add(LineKey { shape, user, time_limit_ms, obstacle }, position.clone());
+        let line = self
+            .queue
+            .add(LineKey { shape, user, time_limit_ms, obstacle, gang: Gang::of(&record) }, position.clone());
         // A reason that another dispatcher has written stays, or two that disagree would keep rewriting the record.
         let is_explained = before.is_some_and(|(known, is_unexplained)| {
             let is_rewritten = known.record.mod_revision != record.mod_revision;
@@ -390,18 +416,14 @@ impl Scheduler {
         }
         let (job, mut quota) = (self.tracked[id].record.clone(), None);
         if let Driven::Placed(node) = &step.driven {
-            if secrets::are_needed(&job) {
-                match secrets::seal(view, id, &node.node, round.cipher) {
-                    Ok(sealed) => step.writes = step.writes.and(sealed),
-                    Err(rejection) => return scheduled.skipped.push((id.clone(), rejection)),
-                }
+            match sealed(view, id, &job, node, round) {
+                Ok(sealed) => step.writes = step.writes.and(sealed),
+                Err(rejection) => return scheduled.skipped.push((id.clone(), rejection)),
             }
             let user = quotas::user_of(&job);
-            quota = self
-                .accounts
-                .caps_for(user, job.demand())
-                .and_then(|_| quotas::of_user(view, user))
-                .map(|it| it.0);
+            let demand = job.application().map_or_else(|| job.demand(), |it| it.total(job.spec.parallelism));
+            quota =
+                self.accounts.caps_for(user, demand).and_then(|_| quotas::of_user(view, user)).map(|it| it.0);
         }
         scheduled.steps.push(Planned { id: id.clone(), job, step, quota });
     }
@@ -438,6 +460,15 @@ impl Scheduler {
             }
         }
         scheduled.due_at((budget == 0).then_some(round.elapsed_ms));
+    }
+}
+
+/// Returns the writes that pass a job's secrets to its node.
+fn sealed(view: &View, id: &JobId, job: &Job, node: &NodeRef, round: Round<'_>) -> Result<Steps, Rejection> {
+    if secrets::are_needed(job) {
+        secrets::seal(view, id, job, &node.node, round.cipher)
+    } else {
+        Ok(Steps::new())
     }
 }
 

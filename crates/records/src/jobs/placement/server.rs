@@ -16,7 +16,7 @@ pub(crate) struct Shape {
 
 impl Shape {
     pub fn of(job: &Job) -> Self {
-        let needs_flink = job.spec.engine == Engine::Flink;
+        let needs_flink = job.spec.engine == Engine::Flink && !job.is_application();
         Self {
             demand: job.demand(),
             labels: job.options().require,
@@ -51,6 +51,8 @@ pub(crate) struct Server {
     pub labels: BTreeMap<String, String>,
     pub capabilities: Capabilities,
     pub has_flink: bool,
+    /// The line of Flink for applications that state none.
+    pub flink_line: Option<String>,
     /// True if it takes no new jobs.
     pub is_closed: bool,
     pub jobs: BTreeMap<JobId, Holding>,
@@ -67,6 +69,7 @@ impl Server {
             labels: node.labels(),
             capabilities: node.capabilities(),
             has_flink: node.flink.is_some(),
+            flink_line: node.flink_line().map(Into::into),
             is_closed,
             ..Self::default()
         }

@@ -1,5 +1,6 @@
 //! Tests the scheduler: order, reservations, quotas, time limits, secrets and wait reasons.
 
+mod applications;
 mod property;
 mod site;
 

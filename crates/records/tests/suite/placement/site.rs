@@ -63,6 +63,13 @@ impl Site {
         record.set_sealing_key(Some(name));
         record.advertise(Capability::RESOURCES);
         record.advertise(Capability::SECRETS);
+        // The name of a zone such as `1.20` is also the line of Flink that its nodes have.
+        if zone.contains('.') {
+            let mut capabilities = records::record::Capabilities::default();
+            capabilities.insert_flink(zone);
+            record.advertise(capabilities);
+            record.set_flink_line(Some(zone));
+        }
         self.world.must(|view| nodes::update(view, &server.me, &record));
         self.servers.insert(name.to_owned(), server);
     }
@@ -81,6 +88,9 @@ impl Site {
         request.options = serde_json::from_value::<RunOptions>(options).unwrap();
         (request.actor, request.spec.parallelism, request.now_ms) =
             (Actor::restricted(user), slots, self.now_ms);
+        if request.options.is_application() {
+            request.spec.engine = records::record::Engine::Flink;
+        }
         self.world.admit(&request);
         job(self.admitted)
     }

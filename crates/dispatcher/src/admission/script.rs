@@ -1,0 +1,35 @@
+//! Reads an attached SQL script or PyFlink program, and spools it as a JAR.
+
+use cluster_member::body::{Spool, SpooledFile, form_error};
+use flink_rest::jar::Script;
+use flink_rest::{RestError, upload};
+use http::StatusCode;
+use process_kit::{Part, text};
+
+use crate::error::bad_request;
+
+/// Stores the file part `name`, which is a JAR or a script.
+pub(super) async fn spool_program(
+    spool: &Spool,
+    name: String,
+    mut part: Part<'_>,
+) -> Result<SpooledFile, RestError> {
+    let Some(script) = Script::of_file(&name) else {
+        return spool.store(upload::check_name(name)?, part).await;
+    };
+    upload::check_name(format!("{name}.jar"))?;
+    let mut bytes = Vec::new();
+    while let Some(chunk) = part.chunk().await.map_err(form_error)? {
+        bytes.extend_from_slice(&chunk);
+        if bytes.len() > Script::MAX_BYTES {
+            let text = format!("{name} exceeds the limit of {} bytes for a script", Script::MAX_BYTES);
+            return Err(RestError::new(StatusCode::PAYLOAD_TOO_LARGE, text));
+        }
+    }
+    let text = text::decode(&bytes).map_err(|error| bad_request(format!("{name}: {error}")))?;
+    if text.trim().is_empty() || text.contains('\0') {
+        return Err(bad_request(format!("{name} is empty, or is not text")));
+    }
+    let jar = script.to_jar(&text).map_err(|error| RestError::internal(error.to_string()))?;
+    spool.store_bytes(name, &jar).await
+}

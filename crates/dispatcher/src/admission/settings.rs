@@ -1,0 +1,153 @@
+//! Derives a job's settings from its request and this dispatcher's defaults.
+
+use std::collections::BTreeMap;
+
+use cluster_member::CreatedBy;
+use cluster_member::body::SpooledFile;
+use flink_rest::RestError;
+use flink_rest::jar::Script;
+use flink_rest::run_request::SAVEPOINT_KEYS;
+use records::applications;
+use records::jobs::{LaunchSettings, on_lost_store, restart_strategy};
+use records::record::{
+    Capabilities, Capability, Engine, JobSpec, OnLostStore, PackageRef, Resources, RestartStrategy,
+    RestoreMode, RunOptions, StatedRequest,
+};
+
+use super::program::Program;
+use crate::config::engine;
+use crate::error::bad_request;
+use crate::services::jar_deploy::JAR_PATH;
+use crate::state::AppState;
+
+/// The job's settings from the request's configuration, with this dispatcher's defaults applied.
+pub(super) struct Settings {
+    pub engine: Engine,
+    pub parallelism: u32,
+    /// What all processes of an application take together.
+    pub application: Option<Resources>,
+    is_script: bool,
+    restart: RestartStrategy,
+    on_lost_store: OnLostStore,
+}
+
+impl Settings {
+    pub fn of(
+        app: &AppState,
+        stated: &StatedRequest,
+        options: &RunOptions,
+        file: Option<&SpooledFile>,
+    ) -> Result<Self, RestError> {
+        let none = BTreeMap::new();
+        let configuration = stated.flink_configuration.as_ref().unwrap_or(&none);
+        let invalid = |reason: &str| bad_request(format!("flinkConfiguration: {reason}"));
+        let setting = |key: &str| configuration.get(key).map(String::as_str);
+        let parallelism = match (stated.parallelism, setting("parallelism.default")) {
+            (Some(stated), _) => stated,
+            (None, None) => app.options.parallelism,
+            (None, Some(text)) => text.trim().parse().ok().filter(|p| *p > 0).ok_or_else(|| {
+                invalid(&format!("parallelism.default must be at least 1, found \"{text}\""))
+            })?,
+        };
+        if let Some(Err(reason)) = setting("engine.process.created").map(str::parse::<CreatedBy>) {
+            return Err(invalid(&reason.to_string()));
+        }
+        let is_blank = |key: &&str| setting(key).is_some_and(|path| path.trim().is_empty());
+        if let Some(key) =
+            SAVEPOINT_KEYS.into_iter().find(is_blank).filter(|_| stated.savepoint_path.is_none())
+        {
+            return Err(invalid(&format!(
+                "{key} is empty; name a savepoint, or omit the key to start without state"
+            )));
+        }
+        let is_script = file.is_some_and(|file| Script::of_file(&file.name).is_some());
+        let needs_flink = is_script || options.mode.is_some();
+        let default = if needs_flink { Engine::Flink.as_str() } else { &app.options.restart.engine };
+        let engine =
+            engine(setting("engine").unwrap_or(default)).map_err(|rejection| invalid(&rejection.text))?;
+        if needs_flink && engine.is_process() {
+            return Err(invalid("a script or a mode needs engine flink; remove engine = process"));
+        }
+        if is_script && stated.entry_class.is_some() {
+            return Err(bad_request("a script has no entry class; remove entryClass"));
+        }
+        LaunchSettings::of(configuration, engine).map_err(|rejection| invalid(&rejection.text))?;
+        let application = check_application(stated, configuration, options, parallelism)?;
+        let (restart, on_lost_store) = match engine {
+            Engine::Process => (
+                restart_strategy(configuration, &app.options.restart.settings())
+                    .map_err(|rejection| invalid(&rejection.text))?,
+                on_lost_store(configuration, &app.options.on_lost_store)
+                    .map_err(|rejection| invalid(&rejection.text))?,
+            ),
+            // Flink restarts its own jobs, and they keep running when their JobMaster fails.
+            Engine::Flink => (RestartStrategy::default(), OnLostStore::default()),
+        };
+        Ok(Self { engine, parallelism, application, is_script, restart, on_lost_store })
+    }
+
+    /// Returns the capabilities that a node needs to start the program.
+    pub fn requirements(&self, program: &Program) -> Capabilities {
+        match self.engine {
+            Engine::Process => program.requires.clone(),
+            Engine::Flink if self.application.is_some() => Capability::FLINK_APPLICATIONS.into(),
+            Engine::Flink if self.is_script => Capability::FLINK_SCRIPTS.into(),
+            // Flink launches the JAR itself.
+            Engine::Flink => Capabilities::default(),
+        }
+    }
+}
+
+/// Returns what an application takes, or `None` for another run.
+fn check_application(
+    stated: &StatedRequest,
+    configuration: &BTreeMap<String, String>,
+    options: &RunOptions,
+    parallelism: u32,
+) -> Result<Option<Resources>, RestError> {
+    if !options.is_application() {
+        let text = "flinkVersion applies only to mode application: a session cluster has its own version";
+        return if options.flink_version.is_some() { Err(bad_request(text)) } else { Ok(None) };
+    }
+    // Flink's entry point for applications overwrites the mode with its default.
+    let is_claimed = |(key, value): (&String, &String)| {
+        (key.ends_with(".claim-mode") || key.ends_with("-restore-mode"))
+            && !value.trim().eq_ignore_ascii_case("NO_CLAIM")
+    };
+    if stated.restore_mode.is_some_and(|mode| mode != RestoreMode::NoClaim)
+        || configuration.iter().any(is_claimed)
+    {
+        return Err(bad_request(
+            "an application restores its state only in the mode NO_CLAIM; remove the restore mode",
+        ));
+    }
+    let size = LaunchSettings::check_application(configuration)
+        .and_then(|()| applications::size(configuration, parallelism, options));
+    Ok(Some(size.map_err(|rejection| bad_request(rejection.text))?.total(parallelism)))
+}
+
+/// Builds the job's specification with all defaults applied.
+pub(super) fn job_spec(
+    stated: &StatedRequest,
+    program: Program,
+    class_path: Vec<PackageRef>,
+    settings: Settings,
+) -> JobSpec {
+    let entry_class = stated.entry_class.clone().or_else(|| program.entry_classes.first().cloned());
+    JobSpec {
+        engine: settings.engine,
+        name: entry_class.clone().filter(|_| !settings.is_script).unwrap_or(program.file_name),
+        program: program.package,
+        jar_file: JAR_PATH.to_owned(),
+        class_path,
+        entry_class,
+        args: stated.program_args.clone().unwrap_or_default(),
+        parallelism: settings.parallelism,
+        savepoint_path: stated.savepoint_path.clone(),
+        restore_mode: stated.restore_mode,
+        allow_non_restored_state: stated.allow_non_restored_state.unwrap_or(false),
+        configuration: stated.flink_configuration.clone().unwrap_or_default(),
+        restart: settings.restart,
+        on_lost_store: settings.on_lost_store,
+    }
+}

@@ -1,0 +1,96 @@
+//! Takes the steps of Flink applications that no job's owner takes: see [`records::applications`].
+
+use std::time::Duration;
+
+use cluster_member::now_ms;
+use cluster_member::reconciler::Reconciler;
+use process_kit::RoundReport;
+use records::applications::{
+    Credential, Due, Preparation, Tracker, clean_up, prepare, prepare_scope, resize, resize_scope,
+};
+use records::jobs::{Cancel, request_cancel};
+use records::keys::{FlinkApplicationKey, JobKey};
+use records::record::FlinkApplication;
+use records::{Failure, JobId, Rejection, Scope, View};
+use tls_kit::ApplicationCredential;
+
+use crate::error::ApiError;
+use crate::limits::RECONCILE_EVERY;
+use crate::reconcilers::runner::skip_record;
+use crate::state::AppState;
+use crate::state::secret_keys::SecretKeys;
+
+/// Every dispatcher runs it; transaction preconditions let one of them succeed.
+pub(crate) struct ApplicationReconciler {
+    app: AppState,
+    /// True if applications get credentials.
+    is_secured: bool,
+    tracker: Tracker,
+}
+
+impl ApplicationReconciler {
+    pub fn new(app: AppState, is_secured: bool) -> Self {
+        Self { app, is_secured, tracker: Tracker::default() }
+    }
+
+    fn credential(&self, id: &JobId) -> Result<Credential, Rejection> {
+        let credential = ApplicationCredential::generate(id.as_str())
+            .map_err(|error| Rejection::not_yet(error.to_string()))?;
+        let keys = SecretKeys::read(&self.app.options.secrets_key_file);
+        let secret = keys
+            .encrypt(&FlinkApplication::secret_name(id), credential.as_bytes())
+            .map_err(Rejection::not_yet)?;
+        Ok(Credential::new(secret, credential.token()))
+    }
+
+    /// Returns true if it wrote.
+    async fn step(&self, id: &JobId, due: &Due) -> Result<bool, Failure> {
+        let (app, now_ms) = (&self.app, now_ms());
+        Ok(match due {
+            Due::Prepare => {
+                let credential = self.is_secured.then(|| self.credential(id)).transpose()?;
+                let inputs = Preparation::new(rand::random(), credential, now_ms);
+                app.carry(&prepare_scope(id), |view| prepare(view, id, &inputs)).await?.wrote
+            }
+            Due::Resize(numbers) => {
+                app.carry(&resize_scope(id, numbers), |view| resize(view, id, now_ms)).await?.wrote
+            }
+            Due::Cancel => {
+                let (retention, reason) = (
+                    app.retentions.job.lease(&*app.kv).await?,
+                    "its application no longer needs it".to_owned(),
+                );
+                let request = Cancel { job: id.clone(), reason, retention, now_ms };
+                app.carry(&Scope::default().and_job(id).and_nodes(), |view| request_cancel(view, &request))
+                    .await?
+                    .wrote
+            }
+            Due::CleanUp => {
+                let scope = Scope::default().and_key(&JobKey::new(id)).and_key(&FlinkApplicationKey::new(id));
+                app.carry(&scope, |view| clean_up(view, id)).await?.wrote
+            }
+        })
+    }
+}
+
+impl Reconciler for ApplicationReconciler {
+    const NAME: &'static str = "applications";
+    type Error = ApiError;
+
+    fn next_due(&self) -> Duration {
+        RECONCILE_EVERY
+    }
+
+    async fn round(&mut self, view: &View, report: &mut RoundReport) -> Result<(), ApiError> {
+        for (id, due) in self.tracker.due(view)? {
+            match self.step(&id, &due).await {
+                Ok(wrote) => report.add("steps", u64::from(wrote)),
+                // The records have changed, which starts another round.
+                Err(Failure::Contended) => {}
+                Err(Failure::Refused(rejection)) => skip_record(report, &JobKey::new(&id), rejection.into())?,
+                Err(Failure::Store(error)) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,175 @@
+//! Prepares the JobManager or a TaskManager of an application, which Flink's own scripts start.
+//!
+//! Each process gets a private copy of its installation's configuration, with the [`settings`] in it.
+
+pub(crate) mod log;
+mod settings;
+
+use std::fs;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use flink_rest::startable::check_class_name;
+use records::JobId;
+use records::applications::{job_manager_process, task_manager_process};
+use records::record::Job;
+use tls_kit::ApplicationCredential;
+
+use super::installations::Installations;
+use super::restore::Restore;
+use super::secrets;
+use super::submission::{CONFIGURATION, PRIVATE_CONFIGURATION, configuration};
+use crate::engine::failure;
+use crate::engine::process::{LaunchError, Start, find_program};
+use crate::engine::secrets::Secrets;
+use crate::guard::extras::Extras;
+use crate::guard::spec::Spec;
+
+/// What a node adds to the processes of applications.
+#[derive(Debug)]
+pub(crate) struct ApplicationHost {
+    pub installations: Installations,
+    /// The name or address under which other nodes reach this one.
+    pub host: String,
+    pub bind: IpAddr,
+    /// The store's addresses, and its CAs if it uses TLS.
+    pub endpoints: Vec<String>,
+    pub ca_file: Option<PathBuf>,
+}
+
+/// What the jobs of both kinds of process say about their application.
+struct Member {
+    application: JobId,
+    /// `None` for the JobManager.
+    task_manager: Option<u32>,
+    version: String,
+    /// The application's directory below `engine.flink.state-dir`. The jobs of a deployment share one.
+    directory: String,
+}
+
+impl Member {
+    fn of(id: &JobId, job: &Job) -> Self {
+        let (application, task_manager, version, deployment) = match job.task_manager() {
+            Some(own) => (own.application, Some(own.number), Some(own.version), own.deployment),
+            None => (
+                id.clone(),
+                None,
+                job.application().and_then(|it| it.version),
+                job.membership().map(|it| it.deployment),
+            ),
+        };
+        let directory =
+            deployment.map_or_else(|| format!("runs/{application}"), |name| format!("deployments/{name}"));
+        Self { application, task_manager, version: version.unwrap_or_default(), directory }
+    }
+}
+
+/// Returns the credentials of the job's application, if it has any.
+pub(crate) fn credential(job: &Job, secrets: &Secrets) -> Option<ApplicationCredential> {
+    secrets.get(&job.application_credential()?).map(|bytes| ApplicationCredential::from_bytes(bytes))
+}
+
+impl Start<'_> {
+    /// Returns what the job guard needs to start a JobManager or a TaskManager. Reads and writes the disk.
+    pub(crate) fn application_process(
+        &self,
+        node: Option<&ApplicationHost>,
+    ) -> Result<(Spec, Extras), LaunchError> {
+        let member = Member::of(self.id, self.job);
+        let found = node.and_then(|node| Some((node, node.installations.homes.get(&member.version)?)));
+        let (node, home) =
+            found.ok_or_else(|| self.cannot_start(format_args!("it has no Flink {}", member.version)))?;
+        let (script, args, process) = match member.task_manager {
+            Some(_) => ("taskmanager.sh", Vec::new(), task_manager_process(self.job)),
+            None => ("standalone-job.sh", self.job_manager_arguments(home)?, job_manager_process(self.job)),
+        };
+        let program = find_program(&home.join("bin").join(script).to_string_lossy())
+            .map_err(|reason| self.cannot_start(reason))?;
+        let private = self.write_configuration(node, &member, &configuration(&program))?;
+        let (start, args) =
+            (Start { job: &process, ..*self }, [vec!["start-foreground".to_owned()], args].concat());
+        let mut spec = Spec { submits: true, limits: start.limits(), ..start.program(&program, args) };
+        start.configure_flink_process(&mut spec)?;
+        // The files in this directory are deleted with the attempt's output.
+        let own = self.dir.current_dir().display().to_string();
+        let variables = [
+            (CONFIGURATION, private.display().to_string()),
+            ("FLINK_LOG_DIR", own.clone()),
+            ("FLINK_PID_DIR", own),
+        ];
+        spec.env.extend(variables.map(|(name, value)| (name.to_owned(), value)));
+        spec.env.insert("STD_REDIRECT_TO_FILE".into(), "false".into());
+        let state = node
+            .installations
+            .state_dir
+            .strip_prefix("file://")
+            .map(|root| Path::new(root).join(&member.directory));
+        start.confine_with(&mut spec, state.as_deref())?;
+        Ok((spec, start.extras()?))
+    }
+
+    fn job_manager_arguments(&self, home: &Path) -> Result<Vec<String>, LaunchError> {
+        // Flink parses the path as a URI.
+        let jar = self.merged_jar(Some(home))?.to_string_lossy().into_owned();
+        let jar = percent_encoding::utf8_percent_encode(&jar, percent_encoding::NON_ALPHANUMERIC)
+            .to_string()
+            .replace("%2F", "/");
+        let mut args =
+            vec!["--job-id".into(), self.id.to_string(), "--jars".into(), format!("local://{jar}")];
+        if let Some(class) = &self.job.spec.entry_class {
+            check_class_name(class).map_err(|reason| failure("NO_ENTRY_CLASS", reason))?;
+            args.push(format!("--job-classname={class}"));
+        }
+        args.extend(Restore { mode: None, ..Restore::of(&self.job.spec) }.flags());
+        args.push("--".into());
+        args.extend(self.job.spec.args.iter().cloned());
+        Ok(args)
+    }
+
+    /// Writes the private configuration and the files that it names, and returns its directory.
+    fn write_configuration(
+        &self,
+        node: &ApplicationHost,
+        member: &Member,
+        original: &Path,
+    ) -> Result<PathBuf, LaunchError> {
+        let private = self.dir.path().join(PRIVATE_CONFIGURATION);
+        let stated = [self.settings(), self.secret_settings()?].concat();
+        let mut all = settings::merged(node, member, self.job, stated);
+        // Nothing deletes a killed process's files from the host's /tmp. A sandbox with its own root mounts this directory there.
+        let has_own_root = self.options.sandbox.level.as_ref().is_some_and(|level| level.has_own_root);
+        let tmp = if has_own_root { "/tmp".into() } else { self.dir.tmp_dir() };
+        for key in ["io.tmp.dirs", "process.working-dir", "web.tmpdir"] {
+            all.entry(key.into()).or_insert_with(|| tmp.display().to_string());
+        }
+        all.insert("high-availability.metastore.epoch".into(), self.epoch.to_string());
+        let (own, files) =
+            settings::security(node, credential(self.job, self.secrets), &self.dir.launch_dir())
+                .map_err(|it| self.cannot_start(it))?;
+        all.extend(own);
+        let all = Vec::from_iter(all);
+        if let Some((key, _)) = all.iter().find(|setting| !secrets::fits(setting, original)) {
+            let text = format!(
+                "{key}: flink-conf.yaml cannot hold # or a line break; use config.yaml in {}",
+                original.display()
+            );
+            return Err(LaunchError::Job(failure("BAD_CONFIGURATION", text)));
+        }
+        let write = || {
+            self.dir.create().and_then(|()| fs::create_dir_all(self.dir.tmp_dir()))?;
+            secrets::copy_with(&all, original, &private)?;
+            files.iter().try_for_each(|(path, content)| secrets::write_private(path, content))
+        };
+        write().map_err(|error| {
+            self.cannot_start(format_args!("failed to copy {}: {error}", original.display()))
+        })?;
+        Ok(private)
+    }
+
+    fn cannot_start(&self, reason: impl std::fmt::Display) -> LaunchError {
+        LaunchError::Flink(failure(
+            "CANNOT_START",
+            format!("node {} failed to start Flink: {reason}", self.options.name),
+        ))
+    }
+}

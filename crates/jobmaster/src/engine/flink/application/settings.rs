@@ -1,0 +1,158 @@
+//! Computes the configuration of an application's process. The order of precedence is: the settings that Metastore
+//! depends on, the run's, Metastore's defaults, the installation's. docs/jobs/flink-applications.md lists them.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use records::record::Job;
+use tls_kit::{ApplicationCredential, JAVA_STORE_PASSWORD};
+
+use super::{ApplicationHost, Member};
+use crate::engine::flink::secrets::Setting;
+
+const PLUGIN: &str = "high-availability.metastore.";
+
+const DEFAULTS: [(&str, &str); 5] = [
+    // Two heartbeats that cannot be delivered mark a dead process. The timeout, which covers pauses, stays.
+    ("heartbeat.interval", "1 s"),
+    // How soon main() learns that its job has ended.
+    ("client.retry-period", "500 ms"),
+    // A successor does not wait for this lease, so it only has to outlast outages of the store.
+    ("high-availability.metastore.lease", "30 s"),
+    ("cluster.registration.error-delay", "1 s"),
+    ("cluster.registration.refused-registration-delay", "1 s"),
+];
+
+const FIXED: [(&str, &str); 13] = [
+    ("high-availability.type", "metastore.flink.MetastoreHaServicesFactory"),
+    // With these three, an ended job stays visible and never runs again, until its owner has recorded the end.
+    ("high-availability.metastore.retain-results", "true"),
+    ("execution.shutdown-on-application-finish", "false"),
+    ("execution.submit-failed-job-on-application-error", "true"),
+    ("high-availability.metastore.user", ""),
+    ("high-availability.metastore.password-file", ""),
+    ("high-availability.metastore.tls.cert-file", ""),
+    ("high-availability.metastore.tls.key-file", ""),
+    // `Cluster::runs_main` looks for a frame near the bottom of a stack.
+    ("cluster.thread-dump.stacktrace-max-depth", "512"),
+    ("web.submit.enable", "false"),
+    // Otherwise any web page could call a JobManager on the user's network.
+    ("web.access-control-allow-origin", "https://invalid"),
+    ("web.cancel.enable", "false"),
+    ("web.rescale.enable", "false"),
+];
+
+const PORTS: [&str; 10] = [
+    "blob.server.port",
+    "high-availability.jobmanager.port",
+    "jobmanager.rpc.bind-port",
+    "jobmanager.rpc.port",
+    "metrics.internal.query-service.port",
+    "rest.bind-port",
+    "taskmanager.data.bind-port",
+    "taskmanager.data.port",
+    "taskmanager.rpc.bind-port",
+    "taskmanager.rpc.port",
+];
+
+/// Returns the settings besides those of [`security`].
+pub(super) fn merged(
+    node: &ApplicationHost,
+    member: &Member,
+    job: &Job,
+    stated: Vec<Setting>,
+) -> BTreeMap<String, String> {
+    let (state, mut all) =
+        (format!("{}/{}", node.installations.state_dir, member.directory), BTreeMap::from_iter(stated));
+    // The current key would hide a deprecated one that the run sets.
+    for (key, deprecated, name) in [
+        ("execution.checkpointing.dir", "state.checkpoints.dir", "checkpoints"),
+        ("execution.checkpointing.savepoint-dir", "state.savepoints.dir", "savepoints"),
+    ] {
+        let value = all.get(deprecated).cloned().unwrap_or_else(|| format!("{state}/{name}"));
+        all.entry(key.into()).or_insert(value);
+    }
+    for (key, value) in DEFAULTS {
+        all.entry(key.into()).or_insert_with(|| value.into());
+    }
+    let mut set = |key: &str, value: &dyn ToString| all.insert(key.to_owned(), value.to_string());
+    for (key, value) in FIXED.into_iter().chain(PORTS.map(|key| (key, "0"))) {
+        set(key, &value);
+    }
+    for (address, bind) in [
+        ("jobmanager.rpc.address", "jobmanager.bind-host"),
+        ("rest.address", "rest.bind-address"),
+        ("taskmanager.host", "taskmanager.bind-host"),
+    ] {
+        set(address, &node.host);
+        set(bind, &node.bind);
+    }
+    // Flink 1.20 uploads the job's JAR to its own blob server at `localhost`.
+    if member.version.starts_with("1.") && !node.bind.is_loopback() {
+        set("jobmanager.bind-host", &if node.bind.is_ipv4() { "0.0.0.0" } else { "::" });
+    }
+    set("high-availability.cluster-id", &member.application);
+    set("high-availability.storageDir", &format!("{state}/ha"));
+    set(&format!("{PLUGIN}endpoints"), &node.endpoints.join(","));
+    let memory = format!("{} b", job.demand().memory_bytes);
+    if let Some(number) = member.task_manager {
+        // Flink replaces the registration of a dead TaskManager as soon as another one has its id.
+        set("taskmanager.resource-id", &format!("taskmanager-{number}"));
+        set("taskmanager.numberOfTaskSlots", &job.spec.parallelism);
+        set("taskmanager.memory.process.size", &memory);
+    } else {
+        set("parallelism.default", &job.spec.parallelism);
+        set("jobmanager.memory.process.size", &memory);
+    }
+    all
+}
+
+/// The path and the content of a file to write.
+type File = (PathBuf, Vec<u8>);
+
+/// Returns the settings for the store and for Flink's own ports, and the files in `directory` that they name.
+pub(super) fn security(
+    node: &ApplicationHost,
+    credential: Option<ApplicationCredential>,
+    directory: &Path,
+) -> Result<(Vec<Setting>, Vec<File>), String> {
+    let (mut settings, mut files) = (Vec::new(), Vec::new());
+    let mut file = |name: &str, content: Vec<u8>| {
+        files.push((directory.join(name), content));
+        directory.join(name).display().to_string()
+    };
+    let read = |path: &PathBuf| std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()));
+    let ca = node.ca_file.as_ref().map(read).transpose()?.map(|content| file("store-ca.pem", content));
+    settings.push((format!("{PLUGIN}tls.ca-file"), ca.unwrap_or_default()));
+    for port in ["internal", "rest"] {
+        settings.push((format!("security.ssl.{port}.enabled"), credential.is_some().to_string()));
+    }
+    let Some(credential) = credential else { return Ok((settings, files)) };
+    settings.push((format!("{PLUGIN}token-file"), file("store-token", credential.token().into())));
+    let tls = credential.issue("flink", Some(&node.host)).map_err(|error| error.to_string())?;
+    for (kind, content) in [("keystore", tls.java_key_store()), ("truststore", tls.java_trust_store())] {
+        let path = file(&format!("{kind}.jks"), content.unwrap_or_default());
+        for port in ["internal", "rest"] {
+            let values = [("", &*path), ("-type", "JKS"), ("-password", JAVA_STORE_PASSWORD)];
+            settings
+                .extend(values.map(|(suffix, value)| {
+                    (format!("security.ssl.{port}.{kind}{suffix}"), value.to_owned())
+                }));
+        }
+    }
+    let rest = [
+        ("internal.key-password", JAVA_STORE_PASSWORD),
+        ("rest.key-password", JAVA_STORE_PASSWORD),
+        ("rest.authentication-enabled", "true"),
+        // Flink's default suites need RSA keys.
+        ("algorithms", "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384"),
+        ("protocol", "TLSv1.2"),
+    ];
+    settings.extend(rest.map(|(key, value)| (format!("security.ssl.{key}"), value.to_owned())));
+    // These keys would exempt a port.
+    settings.extend(
+        ["blob.service", "pekko", "taskmanager.data"]
+            .map(|port| (format!("{port}.ssl.enabled"), "true".to_owned())),
+    );
+    Ok((settings, files))
+}

@@ -1,0 +1,338 @@
+//! Supervises the JobManager of an application, and follows its job like one on a session cluster.
+//!
+//! ```text
+//! claimed -> attempt counted -> JobManager started -> created -> ended -> outcome recorded -> JobManager shut down
+//! ```
+//! Flink keeps an ended job's result until the shutdown, and the record has the outcome from before it. So a JobManager
+//! that dies at any point is replaced by one that does not run the job again, or by none.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use cluster_member::{flink_leader, now_ms};
+use flink_rest::cluster::Cluster;
+use records::applications::report;
+use records::jobs::created;
+use records::keys::JobKey;
+use records::record::{Exit, Job, JobState, SnapshotAction};
+use rustix::process::Signal;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::observer::ClusterObserver;
+use super::snapshots::SnapshotTracker;
+use crate::blocking::blocking;
+use crate::engine::failure;
+use crate::engine::flink::application::{credential, log};
+use crate::engine::flink::{Flink, PERIOD};
+use crate::engine::process::lost_its_container;
+use crate::guard::control::Order;
+use crate::guard::spec::{AttemptDir, ExitRecord};
+use crate::job::master::{JobMaster, JobProgress, not_started};
+use crate::job::stop_reason::StopReason;
+use crate::supervisor::attempt::Attempt;
+
+/// The classes of the failures of a job that main() could not start.
+const NOT_STARTED: [&str; 3] =
+    [".JobInitializationException", ".ProgramInvocationException", ".ApplicationExecutionException"];
+
+/// How long a JobManager has to cancel its job and to report the last checkpoint, before it is killed.
+const END_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// One attempt of an application's JobManager.
+struct Session<'a> {
+    master: &'a JobMaster,
+    flink: &'a Flink,
+    job: &'a Job,
+    dir: AttemptDir,
+    is_created: bool,
+    /// True once this JobManager has listed the job.
+    is_listed: bool,
+    /// True once the job has finished, after which only main() runs.
+    has_finished: bool,
+}
+
+impl JobMaster {
+    /// Supervises a claimed job that has Flink processes of its own.
+    pub(crate) async fn supervise_application(&self, mut job: Job, progress: &mut JobProgress) -> StopReason {
+        if let Some((state, exit)) = job.application().and_then(|it| it.outcome) {
+            return StopReason::Over { state, exit, created: job.is_created() };
+        }
+        let (flink, mut attempt) = match self.start_job_manager(&job, progress).await {
+            Ok(started) => started,
+            Err(halt) => return halt,
+        };
+        (progress.known, progress.main_started) = (None, true);
+        job.start_time_limit(now_ms());
+        let (dir, is_created) = (attempt.dir().clone(), job.is_created());
+        let mut session = Session {
+            master: self,
+            flink: &flink,
+            job: &job,
+            dir,
+            is_created,
+            is_listed: false,
+            has_finished: false,
+        };
+        self.host.metrics.running.inc();
+        let halt = tokio::select! {
+            halt = session.run(&mut attempt, progress) => halt,
+            (_, never) = async { tokio::join!(flink_leader::follow(&*self.host.kv, &flink.cluster), flink.poll_jobs(None)) } => match never {},
+        };
+        self.host.metrics.running.dec();
+        progress.usage = attempt.usage;
+        halt
+    }
+
+    async fn start_job_manager(
+        &self,
+        job: &Job,
+        progress: &mut JobProgress,
+    ) -> Result<(Flink, Attempt), StopReason> {
+        let prepared = tokio::select! {
+            halt = self.until_stop_reason(job, false) => return Err(halt),
+            prepared = self.prepare(job, progress) => prepared,
+        };
+        let started = async {
+            let number = prepared?;
+            let secrets = match self.secrets(job).await {
+                Ok(secrets) => secrets,
+                Err(error) => return Err(self.blocked(job, error).await),
+            };
+            let tls = credential(job, &secrets)
+                .map(|it| it.issue("node", None).map_err(|error| error.to_string()))
+                .transpose();
+            let cluster = tls.and_then(|tls| Cluster::elected(self.id.as_str(), tls));
+            let cluster = cluster.map_err(|reason| not_started(job, failure("CANNOT_START", reason)))?;
+            Ok((Flink::observing(cluster), self.launch(job, number).await?.0))
+        };
+        started.await.inspect_err(|halt| progress.cannot_start = matches!(halt, StopReason::Released(_)))
+    }
+}
+
+impl Session<'_> {
+    /// Returns when the JobManager has no live processes.
+    async fn run(&mut self, attempt: &mut Attempt, progress: &mut JobProgress) -> StopReason {
+        let (master, flink, job, started) = (self.master, self.flink, self.job, Instant::now());
+        let (mut observer, mut tracker) =
+            (ClusterObserver::new(master, flink), SnapshotTracker::new(master, flink, job));
+        let stop = tokio::select! {
+            exit = attempt.exited() => Err(exit),
+            halt = master.until_stop_reason(job, true) => Ok(halt),
+            halt = self.follow(&mut observer, &mut tracker) => Ok(halt),
+        };
+        let halt = match stop {
+            Ok(halt) => halt.with_created(self.is_created),
+            Err(exit) => {
+                let halt = self.exited(exit, started, progress).await;
+                // The job may fail now, and no JobManager has said which checkpoint is its last.
+                if !self.is_listed && matches!(halt, StopReason::MainFailed { .. }) {
+                    let _ = tracker.note_forgotten().await;
+                }
+                return halt;
+            }
+        };
+        if matches!(halt, StopReason::Cancelled(_) | StopReason::Over { .. }) {
+            return self.end(halt, attempt, &mut observer, &mut tracker).await;
+        }
+        master.stop(attempt, &halt).await;
+        halt
+    }
+
+    /// Waits until the JobManager has the job, and follows that to its end.
+    async fn follow(
+        &mut self,
+        observer: &mut ClusterObserver<'_>,
+        tracker: &mut SnapshotTracker<'_>,
+    ) -> StopReason {
+        let (master, flink) = (self.master, self.flink);
+        let state = match self.until_listed().await {
+            Ok(state) => state,
+            Err(halt) => return halt,
+        };
+        self.is_listed = true;
+        if state == "FAILED" && !self.is_created {
+            let exit = master.failure_cause(flink).await;
+            if exit.class.as_deref().is_some_and(|class| NOT_STARTED.iter().any(|name| class.ends_with(name)))
+            {
+                return StopReason::failed(exit, false);
+            }
+        }
+        if let Err(halt) =
+            master.commit(&master.scope(), |view| created(view, &master.id, master.epoch, now_ms())).await
+        {
+            return halt;
+        }
+        self.is_created = true;
+        tracing::info!("job is running in its own JobManager");
+        tokio::select! {
+            halt = self.until_ended(observer) => halt,
+            never = Box::pin(tracker.track()) => match never {},
+            never = rescale(master, flink) => match never {},
+        }
+    }
+
+    /// Returns the job's first state after its initialization. Flink 2 keeps running after a main() without a job.
+    async fn until_listed(&self) -> Result<String, StopReason> {
+        let (cluster, mut ended_at) = (&self.flink.cluster, None);
+        loop {
+            sleep(PERIOD / 5).await;
+            // Flink would log an error for the status of a job that it does not have yet.
+            let Ok(mut jobs) = cluster.jobs().await else { continue };
+            match jobs.remove(self.master.id.as_str()) {
+                Some(state) if state != "INITIALIZING" => return Ok(state),
+                None if cluster.has_application_ended().await => {}
+                _ => continue,
+            }
+            // A new JobManager may list an ended job later than its application.
+            let grace = if self.is_created {
+                self.master.host.options.host.flink_forgotten_after
+            } else {
+                PERIOD * 3
+            };
+            if ended_at.get_or_insert_with(Instant::now).elapsed() > grace {
+                let exit = self
+                    .main_failure()
+                    .await
+                    .unwrap_or_else(|| failure("NO_JOB", "The application contains no execute() calls."));
+                return Err(StopReason::failed(exit, self.is_created));
+            }
+        }
+    }
+
+    /// A job that has finished by itself ends with its main(), which may do more work.
+    async fn until_ended(&mut self, observer: &mut ClusterObserver<'_>) -> StopReason {
+        let (master, flink) = (self.master, self.flink);
+        let halt = master.follow(flink, self.job, observer, &mut None).await;
+        match halt {
+            StopReason::Over { state: JobState::Finished, .. } => {}
+            // Flink 2 cancels the jobs of a main() that fails.
+            StopReason::Over { state: JobState::Canceled, .. } => return self.unless_main_failed(halt).await,
+            _ => return halt,
+        }
+        let is_stop = |job: Job| {
+            job.snapshots().stopped
+                || job.snapshots().pending().is_some_and(|it| it.action == SnapshotAction::Stop)
+        };
+        if master.read().await.is_ok_and(is_stop) {
+            return halt;
+        }
+        self.has_finished = true;
+        while flink.cluster.runs_main().await.unwrap_or(true) {
+            observer.report(Some(super::AWAITS_MAIN)).await;
+            sleep(PERIOD / 2).await;
+        }
+        // The log passes through a pipe, and main() may have left further jobs.
+        let halt = master.follow(flink, self.job, observer, &mut None).await;
+        self.unless_main_failed(halt).await
+    }
+
+    async fn unless_main_failed(&self, halt: StopReason) -> StopReason {
+        self.main_failure().await.map_or(halt, |exit| StopReason::failed(exit, true))
+    }
+
+    async fn main_failure(&self) -> Option<Exit> {
+        let dir = self.dir.clone();
+        blocking(move || log::main_failure(&dir)).await
+    }
+
+    /// Decides what follows a JobManager that has exited by itself.
+    async fn exited(
+        &self,
+        exit: Option<ExitRecord>,
+        started: Instant,
+        progress: &mut JobProgress,
+    ) -> StopReason {
+        let node = &self.master.host.options.name;
+        let Some(exit) = exit.filter(|exit| !lost_its_container(Some(exit))) else {
+            return StopReason::Released(format!("node {node} lost its lease, or the job guard was killed"));
+        };
+        if let Some(reason) = &exit.error {
+            (progress.main_started, progress.cannot_start) = (false, true);
+            return not_started(self.job, failure("CANNOT_START", format!("node {node}: {reason}")));
+        }
+        // Flink exits after a failure of main(), which would only repeat.
+        if let Some(exit) = self.main_failure().await.filter(|_| self.has_finished) {
+            return StopReason::failed(exit, true);
+        }
+        let (dir, ran) = (self.dir.clone(), started.elapsed());
+        let was_killed =
+            exit.signal == Some(Signal::KILL.as_raw()) || exit.code == Some(128 + Signal::TERM.as_raw());
+        let (exit, is_out_of_memory) =
+            blocking(move || (log::judge(&dir, &exit), dir.exceeded_memory())).await;
+        if !self.is_created && was_killed && !is_out_of_memory {
+            return StopReason::Released(format!(
+                "the JobManager on node {node} was killed before it started the job"
+            ));
+        }
+        StopReason::MainFailed { exit, created: self.is_created, ran }
+    }
+
+    /// Ends the job on Flink, records its last checkpoint and its outcome, and shuts the JobManager down.
+    async fn end(
+        &self,
+        halt: StopReason,
+        attempt: &mut Attempt,
+        observer: &mut ClusterObserver<'_>,
+        tracker: &mut SnapshotTracker<'_>,
+    ) -> StopReason {
+        let (master, flink) = (self.master, self.flink);
+        let fallback = halt.clone();
+        let graceful = async {
+            let halt = master.cancel_on_cluster(flink, observer, halt, self.has_finished).await;
+            Box::pin(tracker.finish(halt)).await
+        };
+        let ended = tokio::select! {
+            Ok(halt) = timeout(END_TIMEOUT, graceful), if self.is_listed => Some(halt),
+            _ = timeout(END_TIMEOUT, attempt.exited()), if self.is_listed => None,
+            else => None,
+        };
+        let Some(halt) = ended else {
+            attempt.tell(Order::Kill);
+            attempt.exited().await;
+            let _ = tracker.note_forgotten().await;
+            return fallback;
+        };
+        let outcome = match &halt {
+            StopReason::Cancelled(reason) => Some((JobState::Canceled, failure("CANCELED", reason))),
+            StopReason::Over { state, exit, .. } => Some((*state, exit.clone())),
+            StopReason::Fenced(_) | StopReason::Released(_) | StopReason::MainFailed { .. } => None,
+        };
+        let record = |view: &records::View| {
+            report(view, &master.id, master.epoch, |it| it.outcome.clone_from(&outcome))
+        };
+        if outcome.is_some() && master.commit(&master.scope(), record).await.is_ok() {
+            // The JobManager may close the connection first.
+            let _ = flink.cluster.shut_down().await;
+            let _ = timeout(master.host.options.host.cancel_grace, attempt.exited()).await;
+        }
+        attempt.tell(Order::Kill);
+        attempt.exited().await;
+        halt
+    }
+}
+
+/// Brings the job to the parallelism in its record, whenever that changes.
+async fn rescale(master: &JobMaster, flink: &Flink) -> Infallible {
+    let note = |reached: u32| {
+        master.note(move |view| report(view, &master.id, master.epoch, |it| it.running_parallelism = reached))
+    };
+    loop {
+        sleep(PERIOD).await;
+        let job = master.host.views.borrow().readable(&JobKey::new(&master.id)).ok().flatten();
+        let Some((running, wanted)) =
+            job.and_then(|job| Some((job.application()?.running_parallelism, job.spec.parallelism)))
+        else {
+            continue;
+        };
+        if running == wanted {
+            continue;
+        }
+        // Written first, so that a rollback to the old parallelism also reaches Flink.
+        note(0).await;
+        match flink.cluster.rescale(master.id.as_str(), wanted).await {
+            Ok(true) => note(wanted).await,
+            Ok(false) => {}
+            Err(error) => tracing::warn!(%error, parallelism = wanted, "failed to rescale the job; retrying"),
+        }
+    }
+}

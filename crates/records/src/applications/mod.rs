@@ -1,0 +1,25 @@
+//! Plans the life of a Flink application around its jobs, which are placed, claimed and restarted like any other.
+//!
+//! | step | by | writes |
+//! |---|---|---|
+//! | [`prepare`] | a dispatcher | the application's record and its credentials |
+//! | first placement | the scheduler | the placed jobs of all TaskManagers, in one transaction with the JobManager's |
+//! | [`resize`] | a dispatcher | new TaskManagers after a rescale, or in place of ended ones |
+//! | [`report`] | the job's owner | the parallelism that was reached, and the outcome |
+//! | [`clean_up`] | a dispatcher | once all jobs have ended, deletes the record, the credentials and Flink's keys |
+//!
+//! [`Tracker`] finds the steps that are due, so any dispatcher continues after a crash.
+
+mod size;
+mod status;
+mod steps;
+mod task_managers;
+mod tracker;
+
+pub(crate) use size::JOB_MANAGER_RESTARTS;
+pub use size::{MAX_TASK_MANAGERS, size};
+pub use status::TaskManagerRow;
+pub use steps::{Credential, Preparation, clean_up, prepare, prepare_scope, report, resize, resize_scope};
+pub(crate) use task_managers::new_task_manager;
+pub use task_managers::{job_manager_process, task_manager_process};
+pub use tracker::{Due, Tracker};

@@ -1,0 +1,97 @@
+//! Derives the processes of an application from its run.
+
+use std::collections::BTreeMap;
+
+use crate::record::{Application, Backoff, Cpus, Memory, Resources, RestartStrategy, RunOptions};
+use crate::refusal::Rejection;
+
+/// The most TaskManagers of an application. One transaction places them all, with up to four operations for each.
+pub const MAX_TASK_MANAGERS: usize = 30;
+
+const SLOTS: &str = "taskmanager.numberOfTaskSlots";
+const TASK_MANAGER_MEMORY: &str = "taskmanager.memory.process.size";
+const JOB_MANAGER_MEMORY: &str = "jobmanager.memory.process.size";
+const JOB_MANAGER_CPUS: &str = "jobmanager.cpus";
+/// The sizes in the configuration that Flink ships.
+const DEFAULT_TASK_MANAGER_BYTES: u64 = 1728 << 20;
+const DEFAULT_JOB_MANAGER_BYTES: u64 = 1600 << 20;
+
+pub(super) const BACKOFF: Backoff = Backoff {
+    initial_ms: 50,
+    max_ms: 30_000,
+    multiplier_permille: 3000,
+    reset_ms: 30_000,
+    jitter_permille: 100,
+    attempts: None,
+};
+
+/// The first restart is immediate. A JobManager that keeps failing fails its job after about three minutes.
+pub(crate) const JOB_MANAGER_RESTARTS: RestartStrategy =
+    RestartStrategy::ExponentialDelay(Backoff { attempts: Some(10), ..BACKOFF });
+
+/// Validates the size of an application, and returns its state before it is prepared.
+pub fn size(
+    configuration: &BTreeMap<String, String>,
+    parallelism: u32,
+    options: &RunOptions,
+) -> Result<Application, Rejection> {
+    let invalid = |key: &str, reason: String| Rejection::bad_request(format!("{key}: {reason}"));
+    let setting = |key: &str| configuration.get(key).map(|value| value.trim());
+    let memory =
+        |key: &str| setting(key).map(|text| flink_memory(text).map_err(|it| invalid(key, it))).transpose();
+    let slots = setting(SLOTS).map_or(Some(1), |text| text.parse::<u16>().ok().filter(|slots| *slots > 0));
+    let slots = slots.ok_or_else(|| invalid(SLOTS, "expected a whole number from 1 to 65535".into()))?;
+    let task_manager_bytes = match (options.memory.map(Memory::bytes), memory(TASK_MANAGER_MEMORY)?) {
+        (Some(stated), Some(configured)) if stated != configured => {
+            return Err(invalid(
+                TASK_MANAGER_MEMORY,
+                "the run's memory is also set; remove one of them".into(),
+            ));
+        }
+        (stated, configured) => stated.or(configured).unwrap_or(DEFAULT_TASK_MANAGER_BYTES),
+    };
+    let cpus = setting(JOB_MANAGER_CPUS).map(str::parse::<Cpus>).transpose();
+    let cpus = cpus.map_err(|reason| invalid(JOB_MANAGER_CPUS, reason.to_string()))?;
+    let job_manager_bytes = memory(JOB_MANAGER_MEMORY)?.unwrap_or(DEFAULT_JOB_MANAGER_BYTES);
+    let application = Application {
+        job_manager: Resources::new(0, job_manager_bytes, cpus.map_or(0, Cpus::millis)),
+        task_manager: Resources::new(slots.into(), task_manager_bytes, options.cpus.map_or(0, Cpus::millis)),
+        version: options.flink_version.clone(),
+        running_parallelism: parallelism,
+        ..Application::default()
+    };
+    let count = application.task_managers_for(parallelism);
+    if count > MAX_TASK_MANAGERS {
+        return Err(Rejection::bad_request(format!(
+            "a parallelism of {parallelism} needs {count} TaskManagers, and the limit is {MAX_TASK_MANAGERS}; set \
+             {SLOTS} to at least {}",
+            parallelism.div_ceil(MAX_TASK_MANAGERS as u32)
+        )));
+    }
+    Ok(application)
+}
+
+/// Parses a size as Flink does: a whole number with a unit, in which `kb` is 1024 bytes.
+fn flink_memory(text: &str) -> Result<u64, String> {
+    let lower = text.to_ascii_lowercase();
+    let (number, unit) =
+        lower.split_at(lower.find(|char: char| !char.is_ascii_digit()).unwrap_or(lower.len()));
+    let shift = match unit.trim() {
+        "" | "b" | "bytes" => Some(0),
+        "k" | "kb" | "kib" | "kibibytes" => Some(10),
+        "m" | "mb" | "mib" | "mebibytes" => Some(20),
+        "g" | "gb" | "gib" | "gibibytes" => Some(30),
+        "t" | "tb" | "tib" | "tebibytes" => Some(40),
+        _ => None,
+    };
+    let bytes = shift.and_then(|shift| number.parse::<u64>().ok()?.checked_mul(1 << shift));
+    let bytes = bytes.filter(|bytes| (256 << 20..=1 << 50).contains(bytes));
+    bytes.ok_or_else(|| format!("expected a size of at least 256m, such as 1600m or 2g, found {text:?}"))
+}
+
+impl Application {
+    /// Returns what all its processes take together.
+    pub fn total(&self, parallelism: u32) -> Resources {
+        (0..self.task_managers_for(parallelism)).fold(self.job_manager, |sum, _| sum.plus(self.task_manager))
+    }
+}

@@ -1,0 +1,174 @@
+//! Plans the writes of an application's steps.
+
+use meta_client::{Stored, TypedKey as _};
+use meta_types::Revision;
+
+use super::new_task_manager;
+use crate::jobs::update;
+use crate::keys::{FlinkApplicationKey, FlinkTokenKey, JobCancelKey, JobKey, SecretGrantKey, SecretKey};
+use crate::kinds;
+use crate::names::JobId;
+use crate::plan::{Plan, Steps};
+use crate::record::{
+    Application, CancelIntent, Encrypted, FlinkApplication, IndexEntry, Job, JobState, Secret, SecretGrant,
+    TaskManager,
+};
+use crate::refusal::Rejection;
+use crate::view::{Scope, View};
+
+/// The credentials of an application in a secured cluster.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Credential {
+    secret: Encrypted,
+    token_hash: String,
+}
+
+impl Credential {
+    /// `secret` is encrypted under [`FlinkApplication::secret_name`], and contains `token`.
+    pub fn new(secret: Encrypted, token: &str) -> Self {
+        Self { secret, token_hash: blake3::hash(token.as_bytes()).to_hex().to_string() }
+    }
+}
+
+/// The random inputs of [`prepare`].
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Preparation {
+    ui_key: String,
+    credential: Option<Credential>,
+    now_ms: u64,
+}
+
+impl Preparation {
+    /// Creates the inputs.
+    pub fn new(ui_key: u128, credential: Option<Credential>, now_ms: u64) -> Self {
+        Self { ui_key: format!("{ui_key:032x}"), credential, now_ms }
+    }
+}
+
+fn live(view: &View, id: &JobId) -> Result<Option<(Stored<Job>, Application)>, Rejection> {
+    let job = view.get(&JobKey::new(id))?.filter(|job| !job.state.is_terminal());
+    Ok(job.and_then(|job| job.application().map(|application| (job, application))))
+}
+
+/// Selects the records that [`prepare`] reads.
+pub fn prepare_scope(id: &JobId) -> Scope {
+    Scope::default().and_key(&JobKey::new(id)).and_key(&SecretGrantKey::new(id))
+}
+
+/// Writes the application's record and credentials, and lets its job be placed.
+pub fn prepare(view: &View, id: &JobId, inputs: &Preparation) -> Result<Plan<()>, Rejection> {
+    let Some((found, mut application)) = live(view, id)?.filter(|(_, it)| !it.prepared) else {
+        return Ok(Plan::already(()));
+    };
+    let (key, record) = (
+        FlinkApplicationKey::new(id),
+        FlinkApplication { ui_key: inputs.ui_key.clone(), extra: Default::default() },
+    );
+    let mut steps = Steps::new().unchanged(&JobKey::new(id), &found).put(&key, &record);
+    if let Some(Credential { secret, token_hash }) = &inputs.credential {
+        let (name, grant_key) = (FlinkApplication::secret_name(id), SecretGrantKey::new(id));
+        let none = SecretGrant { names: Default::default(), restricted_to: None, extra: Default::default() };
+        let mut grant = view.get(&grant_key)?.map_or(none, |grant| grant.value);
+        grant.names.insert(name.clone());
+        let allowed = grant.restricted_to.iter().cloned().collect();
+        let secret = Secret {
+            value: secret.clone(),
+            allowed,
+            updated_at_ms: inputs.now_ms,
+            extra: Default::default(),
+        };
+        steps = steps.put(&grant_key, &grant).put(&SecretKey::new(&name), &secret);
+        steps = steps.put(&FlinkTokenKey::new(id, token_hash), &IndexEntry::default());
+        application.credential = Some(name);
+    }
+    let mut job = found.value.clone();
+    job.set_application(Some(Application { prepared: true, ..application }));
+    Ok(steps.put_job(id, Some(&found.value), &job).answer(()))
+}
+
+/// Selects the records that [`resize`] reads, if the application still has these TaskManagers.
+pub fn resize_scope(id: &JobId, numbers: &[u32]) -> Scope {
+    let own = Scope::default().and_job(id);
+    numbers.iter().fold(own, |scope, number| scope.and_key(&JobKey { job: TaskManager::job_id(id, *number) }))
+}
+
+/// Gives a placed application as many TaskManagers as its parallelism needs. The surplus ones leave its list, after
+/// which they are cancelled. A TaskManager that has failed for good cancels the application.
+pub fn resize(view: &View, id: &JobId, now_ms: u64) -> Result<Plan<()>, Rejection> {
+    let Some((found, mut application)) = live(view, id)?.filter(|(_, it)| it.last_number > 0) else {
+        return Ok(Plan::already(()));
+    };
+    let mut steps = Steps::new().unchanged(&JobKey::new(id), &found);
+    let mut kept = Vec::new();
+    for (number, job) in found.task_manager_jobs(id) {
+        let key = JobKey { job };
+        // The list has changed since the scope was chosen.
+        if !view.knows(&key) {
+            return Ok(Plan::already(()));
+        }
+        match view.get(&key)? {
+            Some(job) if !job.state.is_terminal() => kept.push(number),
+            Some(job) if job.state == JobState::Failed => return abandon(view, id, &found, &job, now_ms),
+            _ => {}
+        }
+    }
+    let wanted = application.task_managers_for(found.spec.parallelism);
+    kept.truncate(wanted);
+    while kept.len() < wanted {
+        application.last_number += 1;
+        kept.push(application.last_number);
+        let (new_id, job) = new_task_manager((id, &found), &application, application.last_number, now_ms)?;
+        steps = steps.absent(&JobKey::new(&new_id)).put_job(&new_id, None, &job);
+    }
+    if kept == application.task_managers {
+        return Ok(Plan::already(()));
+    }
+    let mut job = found.value.clone();
+    job.set_application(Some(Application { task_managers: kept, ..application }));
+    Ok(steps.put_job(id, Some(&found.value), &job).answer(()))
+}
+
+fn abandon(
+    view: &View,
+    id: &JobId,
+    found: &Stored<Job>,
+    failed: &Job,
+    now_ms: u64,
+) -> Result<Plan<()>, Rejection> {
+    let key = JobCancelKey::new(id);
+    if view.created_at(&key)?.is_some() {
+        return Ok(Plan::already(()));
+    }
+    let reason = format!("{} failed: {}", failed.spec.name, failed.exit.clone().unwrap_or_default().text);
+    let intent = CancelIntent { reason, at_ms: now_ms, force: false, extra: Default::default() };
+    let steps = Steps::new().unchanged(&JobKey::new(id), found).absent(&key);
+    Ok(steps.put(&key, &intent).wake_node(id, found).answer(()))
+}
+
+/// Records what the owner of an application's job has observed. Scope: the job ([`Scope::and_job`]).
+pub fn report(
+    view: &View,
+    id: &JobId,
+    epoch: Revision,
+    change: impl FnOnce(&mut Application),
+) -> Result<Plan<()>, Rejection> {
+    update(view, id, epoch, 0, |job| {
+        let mut application = job.application();
+        application.as_mut().map(change);
+        job.set_application(application);
+    })
+}
+
+/// Deletes what is left of an application whose jobs have all ended. Scope: its job's key and its record.
+pub fn clean_up(view: &View, id: &JobId) -> Result<Plan<()>, Rejection> {
+    let key = FlinkApplicationKey::new(id);
+    if live(view, id)?.is_some() || view.created_at(&key)?.is_none() {
+        return Ok(Plan::already(()));
+    }
+    let steps = Steps::new().as_in(view, &JobKey::new(id)).as_in(view, &key).delete(&key);
+    let steps = steps.delete(&SecretKey { name: FlinkApplication::secret_name(id) });
+    let steps = steps.delete_prefix(&format!("{}{id}/", FlinkTokenKey::PREFIX));
+    Ok(steps.delete_prefix(&format!("{}{id}/", kinds::FLINK_HA)).answer(()))
+}

@@ -1,0 +1,99 @@
+//! Finds the steps that are due, from a dispatcher's watch cache.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::deployments::{Sibling, sibling};
+use crate::keys::{FlinkApplicationKey, JobCancelKey, JobKey};
+use crate::names::JobId;
+use crate::parsed::{Changes, mod_revision};
+use crate::record::Application;
+use crate::refusal::Rejection;
+use crate::view::View;
+
+/// A step for one job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Due {
+    /// [`super::prepare`].
+    Prepare,
+    /// [`super::resize`], of an application that has the TaskManagers with these numbers.
+    Resize(Vec<u32>),
+    /// Cancel a TaskManager that its application no longer needs.
+    Cancel,
+    /// [`super::clean_up`].
+    CleanUp,
+}
+
+/// Follows the live jobs of all applications. Its cost depends on those alone, and on the changes of other jobs.
+#[derive(Default)]
+pub struct Tracker {
+    jobs: Changes<JobKey>,
+    /// With the number of TaskManagers that each needs.
+    applications: BTreeMap<JobId, (Application, usize)>,
+    /// The application and the number of each.
+    task_managers: BTreeMap<JobId, (JobId, u32)>,
+    /// Such a job may belong to any application.
+    unreadable: BTreeSet<JobId>,
+}
+
+impl Tracker {
+    /// Returns the steps that are due in a view with all live jobs, cancel requests and application records.
+    pub fn due(&mut self, view: &View) -> Result<Vec<(JobId, Due)>, Rejection> {
+        self.update(view);
+        let (recorded, mut due) = (view.keys::<FlinkApplicationKey>()?, Vec::new());
+        let mut live: BTreeMap<&JobId, Vec<u32>> = BTreeMap::new();
+        for (id, (application, number)) in &self.task_managers {
+            live.entry(application).or_default().push(*number);
+            let is_needed =
+                self.applications.get(application).is_some_and(|(it, _)| it.task_managers.contains(number));
+            if !is_needed
+                && !self.unreadable.contains(application)
+                && mod_revision(view, &JobCancelKey::new(id)) == 0
+            {
+                due.push((id.clone(), Due::Cancel));
+            }
+        }
+        for (id, (application, wanted)) in &self.applications {
+            let numbers = &application.task_managers;
+            let is_complete = || {
+                numbers.len() == *wanted
+                    && numbers.iter().all(|it| live.get(id).is_some_and(|all| all.contains(it)))
+            };
+            // P9: no process of a deployment's earlier job is left when the next one starts.
+            let follows = |earlier: &FlinkApplicationKey| {
+                sibling(id, earlier.job.as_str()) == Some(Sibling::Earlier)
+                    && !self.applications.contains_key(&earlier.job)
+            };
+            if !application.prepared && !recorded.iter().any(follows) {
+                due.push((id.clone(), Due::Prepare));
+            } else if application.last_number > 0 && !is_complete() {
+                due.push((id.clone(), Due::Resize(numbers.clone())));
+            }
+        }
+        let is_over = |id: &JobId| {
+            !self.applications.contains_key(id) && !live.contains_key(id) && !self.unreadable.contains(id)
+        };
+        due.extend(
+            recorded.iter().filter(|key| is_over(&key.job)).map(|key| (key.job.clone(), Due::CleanUp)),
+        );
+        Ok(due)
+    }
+
+    fn update(&mut self, view: &View) {
+        for (JobKey { job: id }, record) in self.jobs.since(view) {
+            self.applications.remove(&id);
+            self.task_managers.remove(&id);
+            self.unreadable.remove(&id);
+            let Ok(record) = record else {
+                self.unreadable.insert(id);
+                continue;
+            };
+            let Some(job) = record.filter(|job| !job.state.is_terminal()) else { continue };
+            if let Some(application) = job.application() {
+                let wanted = application.task_managers_for(job.spec.parallelism);
+                self.applications.insert(id, (application, wanted));
+            } else if let Some(own) = job.task_manager() {
+                self.task_managers.insert(id, (own.application, own.number));
+            }
+        }
+    }
+}

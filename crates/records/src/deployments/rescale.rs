@@ -1,0 +1,49 @@
+//! Changes the parallelism of a running application in place, if Flink's adaptive scheduler runs its job.
+
+use meta_client::Stored;
+
+use super::reconcile::Step;
+use crate::keys::JobKey;
+use crate::plan::Steps;
+use crate::record::{CurrentJob, Job, RunTemplate};
+use crate::refusal::Rejection;
+
+impl Step<'_> {
+    /// Makes the job the desired generation's, if only their parallelism differs. Its owner and the reconciler of
+    /// applications then act on the job's record.
+    pub(super) fn rescale(
+        &mut self,
+        current: &mut CurrentJob,
+        job: &Stored<Job>,
+    ) -> Result<Option<Steps>, Rejection> {
+        let scheduler = job.spec.configuration.get("jobmanager.scheduler");
+        let is_adaptive =
+            job.is_application() && scheduler.is_some_and(|it| it.trim().eq_ignore_ascii_case("adaptive"));
+        let has_run = current.healthy || job.snapshots().latest().is_some();
+        if !is_adaptive || !has_run || current.stopping || self.record.start.is_some() {
+            return Ok(None);
+        }
+        let (desired, running) = (self.desired()?, self.record.generation(current.generation));
+        let (number, parallelism) = (desired.number, desired.run.spec.parallelism);
+        let is_rescale = running
+            .is_some_and(|it| it.user == desired.user && is_same_but_for_parallelism(&it.run, &desired.run));
+        // With an equal parallelism, the new generation is a restart.
+        if !is_rescale || parallelism == job.spec.parallelism {
+            return Ok(None);
+        }
+        (current.generation, current.healthy, current.admitted_at_ms) = (number, false, self.tick.now_ms);
+        for generation in self.record.generations.iter_mut().filter(|it| it.number == number) {
+            generation.job = Some(current.job.clone());
+        }
+        let mut record = job.value.clone();
+        record.spec.parallelism = parallelism;
+        let steps = Steps::new().unchanged(&JobKey::new(&current.job), job);
+        Ok(Some(steps.put_job(&current.job, Some(&job.value), &record).wake_node(&current.job, job)))
+    }
+}
+
+fn is_same_but_for_parallelism(one: &RunTemplate, other: &RunTemplate) -> bool {
+    let mut scaled = one.clone();
+    (scaled.stated.parallelism, scaled.spec.parallelism) = (other.stated.parallelism, other.spec.parallelism);
+    scaled == *other
+}

@@ -1,0 +1,148 @@
+//! Tests the placement and the life cycle of Flink applications.
+
+use std::collections::BTreeSet;
+
+use records::JobId;
+use records::applications::{self, Credential, Due, Preparation, Tracker};
+use records::jobs::{Cancel, request_cancel};
+use records::keys::FlinkApplicationKey;
+use records::record::{Encrypted, FlinkApplication, Job, Resources};
+use serde_json::{Value, json};
+
+use super::read;
+use super::site::{GIB, Site};
+
+/// Nodes with 4 GiB, each with this line of Flink.
+fn with_nodes(lines: &[&str]) -> Site {
+    let mut site = Site::new(2);
+    for (number, line) in lines.iter().enumerate() {
+        site.start(&format!("n{number}"), Resources::new(4, 4 * GIB, 4000), line);
+    }
+    site
+}
+
+/// Submits an application whose TaskManagers take 2 GiB each, beside the 1600 MiB of its JobManager.
+fn submit(site: &mut Site, parallelism: u32) -> JobId {
+    let id = site.submit("u", parallelism, json!({ "mode": "application", "memory": "2GiB" }));
+    assert_eq!(reconcile(site), [Due::Prepare]);
+    id
+}
+
+/// Takes the steps that are due, as a dispatcher of a secured cluster does, and returns them.
+fn reconcile(site: &Site) -> Vec<Due> {
+    let (due, now_ms) = (Tracker::default().due(&site.world.view()).unwrap(), site.now_ms);
+    for (id, step) in &due {
+        let inputs = Preparation::new(
+            7,
+            Some(Credential::new(Encrypted::new("k".into(), "ca".into()), "token")),
+            now_ms,
+        );
+        match step {
+            Due::Prepare => site.world.must(|view| applications::prepare(view, id, &inputs)),
+            Due::Resize(_) => site.world.must(|view| applications::resize(view, id, now_ms)),
+            Due::CleanUp => site.world.must(|view| applications::clean_up(view, id)),
+            Due::Cancel => {
+                let request = Cancel { job: id.clone(), reason: String::new(), retention: 0, now_ms };
+                site.world.must(|view| request_cancel(view, &request));
+            }
+        }
+    }
+    due.into_iter().map(|(_, step)| step).collect()
+}
+
+fn task_managers(site: &Site, id: &JobId) -> Vec<JobId> {
+    site.record(id).task_manager_jobs(id).into_iter().map(|(_, job)| job).collect()
+}
+
+#[test]
+fn all_processes_are_placed_at_once_and_spread() {
+    let mut site = with_nodes(&["2.3"; 3]);
+    let id = submit(&mut site, 2);
+    let started = site.tick();
+    assert_eq!(BTreeSet::from_iter(&started), task_managers(&site, &id).iter().chain([&id]).collect());
+    assert_eq!(started.iter().map(|job| site.owner(job)).collect::<BTreeSet<_>>().len(), 3);
+}
+
+#[test]
+fn no_process_starts_until_all_fit_and_later_jobs_do_not_pass() {
+    let mut site = with_nodes(&["2.3"; 2]);
+    let other = site.submit("u", 1, json!({ "memory": "3GiB" }));
+    site.tick();
+    let id = submit(&mut site, 3);
+    site.submit("u", 1, json!({ "memory": "3GiB" }));
+    site.assert_waits(&id, "the nodes are busy: the application needs a JobManager with");
+    site.finish(&other);
+    assert_eq!(site.tick().len(), 4);
+    assert!(site.owner(&id).is_some());
+}
+
+#[test]
+fn an_application_that_can_never_fit_says_so_and_blocks_no_other_job() {
+    let mut site = with_nodes(&["2.3"; 2]);
+    let id = submit(&mut site, 4);
+    site.assert_waits(&id, "the nodes are too small");
+    let other = site.submit("u", 1, json!({ "memory": "4GiB" }));
+    assert_eq!(site.tick(), [other]);
+}
+
+#[test]
+fn all_processes_get_one_version() {
+    let mut site = with_nodes(&["1.20", "2.3", "1.20", "2.3"]);
+    let id = submit(&mut site, 2);
+    let (started, version) = (site.tick(), site.record(&id).application().unwrap().version.unwrap());
+    let nodes = if version == "1.20" { ["n0", "n2"] } else { ["n1", "n3"] };
+    assert!(started.len() == 3 && started.iter().all(|job| nodes.contains(&&*site.owner(job).unwrap())));
+}
+
+#[test]
+fn a_quota_counts_all_processes() {
+    let mut site = with_nodes(&["2.3"; 3]);
+    site.set_quota("u", json!({ "memory": "5GiB" }));
+    let id = submit(&mut site, 2);
+    site.assert_waits(&id, "quota");
+}
+
+#[test]
+fn an_ended_task_manager_is_replaced_and_nothing_outlives_the_application() {
+    let mut site = with_nodes(&["2.3"; 2]);
+    let id = submit(&mut site, 1);
+    site.tick();
+    site.finish(&task_managers(&site, &id)[0]);
+    assert_eq!(reconcile(&site), [Due::Resize(vec![1])]);
+    assert_eq!(site.tick(), task_managers(&site, &id));
+    site.finish(&id);
+    assert_eq!([reconcile(&site), reconcile(&site)], [vec![Due::Cancel], vec![]]);
+    site.finish(&task_managers(&site, &id)[0]);
+    assert_eq!(reconcile(&site), [Due::CleanUp]);
+    let view = site.world.view();
+    for prefix in ["/flink-", "/job-application/", "/run-secret/"] {
+        assert_eq!(view.snapshot().scan(prefix.as_bytes()).count(), 0, "{prefix}");
+    }
+}
+
+#[test]
+fn a_ticket_opens_one_application_until_it_expires() {
+    let mut site = with_nodes(&[]);
+    let key = FlinkApplicationKey { job: submit(&mut site, 1) };
+    let record = site.world.view().get(&key).unwrap().unwrap().value;
+    let (ticket, mut other) = (record.ticket(100), record.clone());
+    other.ui_key.push('x');
+    assert!(record.accepts(&ticket, 99));
+    assert!(
+        !record.accepts(&ticket, 100)
+            && !record.accepts(&format!("1{ticket}"), 99)
+            && !other.accepts(&ticket, 99)
+    );
+}
+
+#[test]
+fn the_stored_forms_are_read() {
+    let stored: Value =
+        serde_json::from_str(include_str!("../../../testdata/flink-application.json")).unwrap();
+    let (job, task_manager) = (read::<Job>(&stored["job"]), read::<Job>(&stored["task-manager"]));
+    let (application, own) = (job.application().unwrap(), task_manager.task_manager().unwrap());
+    assert_eq!((application.task_managers, application.version), (vec![own.number], Some(own.version)));
+    assert_eq!(job.task_manager_jobs(&own.application)[0].1.as_str(), stored["task-manager-id"]);
+    assert!(job.options().is_application() && job.secret_names() == task_manager.secret_names());
+    assert_eq!(read::<FlinkApplication>(&stored["flink-application"]).ui_key.len(), 32);
+}
