@@ -2,21 +2,23 @@
 # Runs an end-to-end demo: starts three replicas, two dispatchers and two JobMaster processes on free loopback ports,
 # submits a Java job twice under one triggerId, kills the leader in between, and checks that exactly one job finishes.
 #
-#   demo.sh [--keep] [--no-install] [--release]
+#   demo.sh [--flink] [--keep] [--no-install] [--release]
 #
+# --flink instead runs a stateful Flink application, kills its JobManager and upgrades it; FLINK_HOME may name a Flink.
 # --keep leaves the cluster running, --no-install never installs Java, --release runs optimized binaries.
 # Needs Rust (in a checkout) and Java 11 or newer. The script finds or installs Java before it builds anything.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
 readonly trigger=demo-1
-keep='' install=yes release=()
+flink='' keep='' install=yes release=()
 for flag in "$@"; do
   case $flag in
+    --flink) flink=yes ;;
     --keep) keep=yes ;;
     --no-install) install=no ;;
     --release) release=(--release) ;;
-    *) sed -n '2,8s/^# \{0,1\}//p' "${BASH_SOURCE[0]}" >&2; exit 2 ;;
+    *) sed -n '2,9s/^# \{0,1\}//p' "${BASH_SOURCE[0]}" >&2; exit 2 ;;
   esac
 done
 
@@ -70,12 +72,19 @@ clean_up() {
   fi
 }
 
+# In a checkout, Flink's plugin is compiled.
+[ -z "$flink" ] || ! in_checkout || needs_jdk=yes
 java=$(find_java "$([ "$install" = yes ] || echo no-install)") || exit $?
 dir=$(mktemp -d "${TMPDIR:-/tmp}/metastore-demo.XXXXXX")
 trap clean_up EXIT
 trap 'exit 130' INT TERM
 
 step "Java $(java_version "$java") at $java"
+if [ -n "$flink" ]; then
+  "$deploy_dir/demo-flink.sh" "$java" "$dir" "${release[@]}"
+  endpoints=$(sed -n 's/^endpoints=//p' "$dir/up") dispatchers=("$(sed -n 's/^dispatchers=//p' "$dir/up")")
+  exit
+fi
 step "Building, and starting three replicas, two dispatchers and two JobMaster processes (data in $dir)"
 local_cluster start --replicas 3 --dispatchers 2 --jobmasters 2 "${release[@]}" \
   --set "engine.process.java=$java" > "$dir/up" || exit 1

@@ -10,7 +10,15 @@ import sys
 import time
 from contextlib import ExitStack
 
-from ha_cluster import Ensemble, Replicas, disturb, prepare, restart, start_flink, submit
+from ha_cluster import (
+    Ensemble,
+    Replicas,
+    disturb,
+    prepare,
+    restart,
+    start_flink,
+    submit,
+)
 from scene import Ours, until
 from tally import Tally
 

@@ -16,16 +16,21 @@ def settings_of(text):
     return dict(line.split(": ", 1) for line in text.splitlines())
 
 
+def with_plugin(original, home):
+    """Copies a Flink installation and installs the plugin there. Returns the settings that the script printed."""
+    home.mkdir(parents=True)
+    for part in ("bin", "conf", "lib", "opt"):
+        is_linkable = part != "conf" and original.stat().st_dev == home.stat().st_dev
+        shutil.copytree(original / part, home / part, copy_function=os.link if is_linkable else shutil.copy)
+    return settings_of(subprocess.run([INSTALL, home], stdout=subprocess.PIPE, text=True, check=True).stdout)
+
+
 def prepare(arguments):
     """For `FLINK_HOME METASTORED DIR`: a copy of Flink with the plugin, the settings that it printed, and Tally's JAR."""
     original, program, place = (Path(argument).resolve() for argument in arguments)
     shutil.rmtree(place, ignore_errors=True)
     home = place / "flink"
-    for part in ("bin", "conf", "lib", "opt"):
-        is_linkable = part != "conf" and original.stat().st_dev == place.parent.stat().st_dev
-        shutil.copytree(original / part, home / part, copy_function=os.link if is_linkable else shutil.copy)
-    printed = subprocess.run([INSTALL, home], stdout=subprocess.PIPE, text=True, check=True).stdout
-    settings = settings_of(printed) | {"high-availability.storageDir": (place / "ha").as_uri()}
+    settings = with_plugin(original, home) | {"high-availability.storageDir": (place / "ha").as_uri()}
     return home, program, place, settings, compile_jobs(home, place)["Tally"]
 
 

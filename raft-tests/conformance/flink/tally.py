@@ -34,10 +34,10 @@ class Tally:
         check_quietly(" ".join(map(str, args)), code == 0, output)
         return output.strip()
 
-    def write(self, version, **policy):
-        """Writes the deployment's file, and returns the command that applies it."""
+    def write(self, version, more=None, **policy):
+        """Writes the deployment's file, with `more` keys in its run, and returns the command that applies it."""
         config = {"execution.checkpointing.dir": self.checkpoints}
-        run = {"engine": "flink", "jar": self.jar.name, "args": [str(self.file), version], "config": config}
+        run = {"engine": "flink", "jar": self.jar.name, "args": [str(self.file), version], "config": config} | (more or {})
         settings = {key.replace("_", "-"): value for key, value in policy.items()}
         self.yaml.write_text(json.dumps({"name": self.name, "run": run, **settings}))
         return ["deployment", "apply", "-f", self.yaml]

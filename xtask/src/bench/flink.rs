@@ -9,11 +9,14 @@ use crate::shipped;
 pub enum Subject {
     /// Flink's failover on the store, beside ZooKeeper. Needs Debian's libzookeeper-java.
     FlinkHa,
+    /// Flink applications on our nodes, beside ones that are started by hand. Needs libzookeeper-java too.
+    FlinkApplications,
 }
 
 /// Prints one table for each Flink version.
 pub fn run(subject: Subject, rounds: usize) -> anyhow::Result<()> {
     let name = match subject {
+        Subject::FlinkApplications => "applications_bench.py",
         Subject::FlinkHa => "ha_bench.py",
     };
     let binaries = shipped::prebuilt_or_release()?;

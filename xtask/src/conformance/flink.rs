@@ -47,6 +47,18 @@ pub(super) fn high_availability(is_short: bool) -> anyhow::Result<Ended> {
     on_versions(is_short, &binaries, &[("ha.py", if is_short { &["tour"] } else { &[] })])
 }
 
+/// Runs the life of one application on the newest version, or every part on each.
+pub(super) fn applications(is_short: bool) -> anyhow::Result<Ended> {
+    if let Some(lacks) = lacking(&["ip", "nsenter", "unshare"]) {
+        return Ok(lacks);
+    }
+    if !is_short {
+        // An upgrade changes the version.
+        VERSIONS.iter().try_for_each(|version| fetch(version).map(drop))?;
+    }
+    on_versions(is_short, &binaries()?, &[("applications.py", if is_short { &["tour"] } else { &[] })])
+}
+
 fn lacking(more: &[&str]) -> Option<Ended> {
     let mut programs = ["python3", "javac", "jar"].iter().chain(more);
     programs.find(|program| !has(program)).map(|program| Ended::Lacks(format!("no {program}")))
@@ -74,7 +86,7 @@ fn on_versions(only_newest: bool, binaries: &Path, runs: &[(&str, &[&str])]) -> 
 /// Returns the directory of a Flink installation, which it downloads once.
 pub fn fetch(version: &str) -> anyhow::Result<PathBuf> {
     let mut get = tools::program("bash", &[]);
-    get.arg(scripts().join("flink/get-flink.sh")).arg(place()).arg(version);
+    get.arg(tools::root().join("deploy/get-flink.sh")).arg(place()).arg(version);
     Ok(tools::output(&mut get)?.trim().into())
 }
 

@@ -61,7 +61,8 @@ pub struct Conformance {
     /// Rounds of each profile and fault (robustness).
     #[arg(long, default_value_t = 1)]
     rounds: u32,
-    /// Only the tour, on the newest version (flink); only one failover (flink-ha); only the default installation (chart).
+    /// Only the tour, on the newest version (flink, flink-applications); only one failover (flink-ha); only the default
+    /// installation (chart).
     #[arg(long)]
     short: bool,
 }
@@ -102,6 +103,8 @@ enum Part {
     Flink,
     /// Flink's contract tests of the high availability plugin, and real Flink clusters that use it under faults.
     FlinkHa,
+    /// Flink applications on nodes in network namespaces, under faults. Needs root.
+    FlinkApplications,
     /// The web console in headless Chromium.
     Console,
     /// The limits of jobs on cgroup v2 under systemd, with Debian's kernel in QEMU.
@@ -141,6 +144,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::Console => console::run(),
             Part::Cgroup => cgroup::run(),
             Part::Flink => flink::run(args.short),
+            Part::FlinkApplications => flink::applications(args.short),
             Part::FlinkHa => flink::high_availability(args.short),
         };
         match ended {

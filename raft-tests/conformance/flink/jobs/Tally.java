@@ -18,17 +18,26 @@ import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
  * Counts the numbers 1, 2, 3 and so on, and reports any that is not the next one.
  *
  * <p>Arguments: {@code FILE VERSION}. Each line of the file is {@code VERSION TASK EVENT COUNT MILLIS}. A version that
- * starts with "crash" fails in every task, and one that starts with "alien" cannot use the state of the others.
+ * starts with "crash" fails in every task, and one that starts with "alien" cannot use the state of the others. With
+ * "wide", the numbers then go to a filter with the run's parallelism, and with "wide-fast" they do so at full speed.
  */
 public final class Tally {
     private Tally() {}
 
     public static void main(String[] args) throws Exception {
         StreamExecutionEnvironment env = StreamExecutionEnvironment.getExecutionEnvironment();
+        int width = env.getParallelism();
         env.setParallelism(1);
         env.enableCheckpointing(1000);
         String uid = args[1].startsWith("alien") ? "alien" : "count";
-        env.fromSequence(1, Long.MAX_VALUE - 1).uid("numbers").filter(new Count(args[0], args[1])).uid(uid).print();
+        var numbers = env.fromSequence(1, Long.MAX_VALUE - 1).uid("numbers");
+        var counted = numbers.filter(new Count(args[0], args[1])).uid(uid);
+        if (args[1].startsWith("wide")) {
+            numbers.setMaxParallelism(1);
+            counted.setMaxParallelism(1).rebalance().filter(it -> false).setParallelism(width).print().setParallelism(width);
+        } else {
+            counted.print();
+        }
         env.execute("tally");
     }
 
@@ -69,8 +78,10 @@ public final class Tally {
             if (number != ++count) {
                 log("wrong", count, lastMillis);
             }
-            Thread.sleep(5);
-            return false;
+            if (!version.startsWith("wide-fast")) {
+                Thread.sleep(5);
+            }
+            return version.startsWith("wide");
         }
 
         @Override
