@@ -4,7 +4,7 @@ use crate::{lint, prove, tools};
 
 /// Runs every step and stops at the first that fails.
 pub fn run() -> anyhow::Result<()> {
-    lint::run()?;
+    lint::run(false)?;
     tools::step("tests", || {
         tools::run(tools::cargo(&["test", "--no-fail-fast"]).env("METASTORE_CAMPAIGNS", "full"))
     })?;

@@ -27,7 +27,11 @@ enum Xtask {
     /// Run everything that a change must pass: lints, tests and the simulation.
     Check,
     /// Run the static checks: format, tidy, scripts, clippy, rustdoc.
-    Lint,
+    Lint {
+        /// Skip clippy on the tests, because `.ci/rustc` has run it while it built them.
+        #[arg(long)]
+        without_tests: bool,
+    },
     /// Check the repository's conventions: crate dependencies, import cycles, file lengths and links.
     Tidy,
     /// Generate conf/*.toml, the OpenAPI document and the reference pages.
@@ -55,7 +59,7 @@ enum Xtask {
 fn main() -> ExitCode {
     let done = match Xtask::parse() {
         Xtask::Check => check::run(),
-        Xtask::Lint => lint::run(),
+        Xtask::Lint { without_tests } => lint::run(without_tests),
         Xtask::Tidy => tidy::run(),
         Xtask::Conf { check } => generate::run(check),
         Xtask::Site => site::run(),
