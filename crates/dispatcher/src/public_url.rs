@@ -8,7 +8,7 @@ use http::header::HOST;
 use http::uri::Authority;
 
 /// The first path segments of the dispatcher's routes and of Flink's web UI.
-const ROUTE_ROOTS: [&str; 25] = [
+const ROUTE_ROOTS: &[&str] = &[
     "applications",
     "assets",
     "config",
@@ -34,6 +34,7 @@ const ROUTE_ROOTS: [&str; 25] = [
     "secret-keys",
     "secrets",
     "taskmanagers",
+    "whoami",
 ];
 
 /// The base URL of a dispatcher. The router stores one in the extensions of each request.

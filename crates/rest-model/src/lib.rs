@@ -4,6 +4,7 @@
 //! them. A type's name and doc comments are those of its schema. A body that only shows what `records` derives, such as a
 //! timeline or the references to a package, is that crate's type.
 
+mod caller;
 mod deployments;
 mod error;
 mod flink;
@@ -15,6 +16,7 @@ mod runs;
 mod sharing;
 mod uploads;
 
+pub use caller::WhoAmI;
 pub use deployments::{DeploymentDetails, DeploymentRequest, DeploymentRow, Deployments, GenerationRow};
 pub use error::{ErrorCode, ErrorResponse};
 pub use flink::{FlinkClusterRow, FlinkClusters};

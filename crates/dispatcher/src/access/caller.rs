@@ -16,17 +16,20 @@ pub(super) struct Caller {
     pub name: String,
     /// `None` for a certificate without a role.
     pub role: Option<Role>,
+    /// When the token expires, in Unix milliseconds. `None` for a certificate.
+    pub expires_at_ms: Option<u64>,
 }
 
 impl Caller {
     pub fn of_token(token: &Token) -> Self {
-        Self { name: token.name.clone(), role: token.role.as_str().parse().ok() }
+        let role = token.role.as_str().parse().ok();
+        Self { name: token.name.clone(), role, expires_at_ms: token.expires_at_ms }
     }
 
     /// A certificate without a common name gets no role, because all such users would share their objects.
     pub fn of_certificate(identity: &Identity) -> Self {
         let name = identity.common_name.clone();
-        Self { role: identity.role.filter(|_| !name.is_empty()), name }
+        Self { role: identity.role.filter(|_| !name.is_empty()), name, expires_at_ms: None }
     }
 
     pub fn actor(&self) -> Actor {

@@ -58,6 +58,10 @@ pub(crate) struct User {
     pub role: UserRole,
     /// True if the user logged in to the console, and so can log out.
     pub has_cookie: bool,
+    /// True if a token authenticated the user, and false if a certificate did.
+    pub has_token: bool,
+    /// When the token expires, in Unix milliseconds.
+    pub expires_at_ms: Option<u64>,
 }
 
 /// Enforces access control as a middleware. Without a gate, it only keeps Metastore tokens from being forwarded.
@@ -170,7 +174,8 @@ impl Gate {
         }
         head.extensions.insert(actor);
         if let Some(role) = caller.user_role() {
-            head.extensions.insert(User { name: caller.name, role, has_cookie });
+            let (has_token, expires_at_ms) = (secret.is_some(), caller.expires_at_ms);
+            head.extensions.insert(User { name: caller.name, role, has_cookie, has_token, expires_at_ms });
         }
         Ok(secret)
     }

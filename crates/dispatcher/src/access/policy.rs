@@ -132,6 +132,7 @@ const READS: &[&str] = &[
     "/taskmanagers/{taskmanagerid}/profiler/{filename}",
     "/taskmanagers/{taskmanagerid}/stdout",
     "/taskmanagers/{taskmanagerid}/thread-dump",
+    "/whoami",
 ];
 
 /// Every `GET` route at and below this one only reads.

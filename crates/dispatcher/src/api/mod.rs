@@ -17,3 +17,4 @@ pub(crate) mod router;
 pub(crate) mod run_async;
 pub(crate) mod secrets;
 pub(crate) mod settings;
+pub(crate) mod whoami;

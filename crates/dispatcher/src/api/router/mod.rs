@@ -99,6 +99,7 @@ fn own_routes() -> OpenApiRouter<AppState> {
         .routes(routes!(jobs::output::output))
         .routes(routes!(jobs::history::history))
         .routes(routes!(run_async::history::history))
+        .routes(routes!(crate::api::whoami::whoami))
 }
 
 /// Returns the OpenAPI document of Metastore's own routes.

@@ -143,6 +143,7 @@ async fn packages(asking: &Asking) {
     std::fs::write(root.join("a.txt"), "one").unwrap();
     asking.ask("icp_register", "/icp/byhand/1.0.0/register", 200).await;
     asking.ask("openapi", "/openapi.json", 200).await;
+    asking.ask("whoami", "/whoami", 200).await;
 }
 
 async fn runs(asking: &Asking) {

@@ -1,0 +1,25 @@
+//! Handles `GET /whoami`, which reports how access control identified the caller.
+
+use axum::extract::Request;
+use axum::response::Response;
+use flink_rest::respond;
+use rest_model::WhoAmI;
+
+use crate::access::User;
+use crate::error::ApiError;
+use crate::params::parameters_of;
+
+/// Shows the caller's user name, role and kind of credential.
+#[utoipa::path(get, path = "/whoami", tag = "about", operation_id = "whoami",
+    responses((status = 200, description = "The caller", body = WhoAmI)))]
+pub(crate) async fn whoami(request: Request) -> Result<Response, ApiError> {
+    parameters_of(&request, &[])?;
+    let mut caller = WhoAmI::default();
+    if let Some(user) = request.extensions().get::<User>() {
+        caller.user = Some(user.name.clone());
+        caller.role = Some(user.role.as_str().to_owned());
+        caller.credential = Some(if user.has_token { "token" } else { "certificate" }.to_owned());
+        caller.expires_at = user.expires_at_ms;
+    }
+    Ok(respond::ok(&caller))
+}
