@@ -31,6 +31,8 @@ const ROUTE_ROOTS: &[&str] = &[
     "records",
     "run-async",
     "savepoint-disposal",
+    "schedule-preview",
+    "schedules",
     "secret-keys",
     "secrets",
     "taskmanagers",

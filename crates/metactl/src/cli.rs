@@ -15,8 +15,8 @@ use reqwest::header::HeaderValue;
 
 use crate::commands::{
     alarm, auth, backup, cluster, compact, completion, defrag, del, deployment, doctor, endpoint, get, icp,
-    jar, job, lease, member, mirror, move_leader, node, put, quota, role, run, secret, snapshot, token, txn,
-    user, watch,
+    jar, job, lease, member, mirror, move_leader, node, put, quota, role, run, schedule, secret, snapshot,
+    token, txn, user, watch,
 };
 use crate::context::{
     Layer, Settings,
@@ -267,6 +267,8 @@ pub enum Command {
     Job(job::Job),
     #[command(subcommand)]
     Deployment(deployment::Deployment),
+    #[command(subcommand)]
+    Schedule(schedule::Schedule),
     #[command(subcommand)]
     Jar(jar::Jar),
     #[command(subcommand)]

@@ -105,6 +105,10 @@ macro_rules! rows {
         DeploymentKey("/run-deployment/", name: String) => record::Deployment {
             State, UntilDeleted, dispatcher: Write, node: Deny, rest: Hidden, cached_by: [Dispatcher]
         }
+        /// A run that is admitted at each due time.
+        ScheduleKey("/run-schedule/", name: String) => record::Schedule {
+            State, UntilDeleted, dispatcher: Write, node: Deny, rest: Hidden, cached_by: [Dispatcher]
+        }
         /// Marks a job that has not ended. [`crate::index`] describes this key and the next five.
         JobLiveKey("/job-live/", job: JobId) => record::IndexEntry {
             Index, WithRecord, dispatcher: Write, node: Write, rest: Status

@@ -224,6 +224,7 @@ mod tests {
         pinned(SecretKey::new(&"db".into()), "/run-secret/db");
         pinned(SecretGrantKey::new(&job), &format!("/job-secrets/grant/{job_text}"));
         pinned(SealedSecretsKey::new(&job), &format!("/job-secrets/sealed/{job_text}"));
+        pinned(ScheduleKey::new(&"a.b".into()), "/run-schedule/a.b");
         pinned(DeploymentKey::new(&"a.b".into()), "/run-deployment/a.b");
         pinned(QuotaKey::new(&"*".into()), "/run-quota/%2A");
     }

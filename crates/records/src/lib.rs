@@ -39,6 +39,7 @@ pub mod record;
 pub mod refusal;
 pub mod runs;
 mod scan;
+pub mod schedules;
 pub mod secrets;
 pub mod time;
 pub mod tokens;

@@ -51,7 +51,7 @@ impl FromStr for UnitId {
 }
 
 /// A run's idempotency key, which lets a client retry the request.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(transparent)]
 pub struct TriggerId(String);
 

@@ -1,4 +1,5 @@
-//! Records which user created a run, a job, a JAR, a package, a secret or a deployment, and checks who may change it.
+//! Records which user created a run, a job, a JAR, a package, a secret, a deployment or a schedule, and checks who may
+//! change it.
 //!
 //! The creator is a field in the record's `extra`, which every release preserves. A planner that changes a record
 //! compares its revision, so a check against the planner's own view holds when the transaction commits.
@@ -6,8 +7,8 @@
 use meta_client::{Extra, TypedKey};
 
 use crate::keys::{
-    DeploymentKey, FlinkJobKey, JarKey, JobKey, NameKey, PinKey, RunKey, RunTokenKey, SecretKey, UnitKey,
-    below,
+    DeploymentKey, FlinkJobKey, JarKey, JobKey, NameKey, PinKey, RunKey, RunTokenKey, ScheduleKey, SecretKey,
+    UnitKey, below,
 };
 use crate::names::{JobId, TriggerId, UnitId};
 use crate::record::fields::CREATED_BY;
@@ -44,6 +45,7 @@ owned! {
     FlinkJobKey => |key| format!("job {}", key.job);
     SecretKey => |key| format!("secret {}", key.name);
     DeploymentKey => |key| format!("deployment {}", key.name);
+    ScheduleKey => |key| format!("schedule {}", key.name);
     JarKey => |key| format!("JAR {}", key.jar);
     UnitKey => |key| format!("package {}", key.unit);
     NameKey => |key| format!("the package name {}", key.lower);
@@ -84,6 +86,11 @@ impl Actor {
     /// A user who may change only what they created.
     pub fn restricted(name: impl Into<String>) -> Self {
         Self { name: Some(name.into()), is_restricted: true }
+    }
+
+    /// The actor whose name and restriction a record has stored.
+    pub(crate) fn recorded(name: Option<&String>, is_restricted: bool) -> Self {
+        Self { name: name.cloned(), is_restricted }
     }
 
     /// Returns the user's name.

@@ -13,6 +13,7 @@ mod nodes;
 mod packages;
 mod run_request;
 mod runs;
+mod schedules;
 mod sharing;
 mod uploads;
 
@@ -25,5 +26,6 @@ pub use nodes::{NodePackages, NodeRow, Nodes, ReconcilerRow, Reconcilers, Unreac
 pub use packages::{Checked, FileRow, Package, Packages, Pulled, Registered, Removal, Removed, RepairRow};
 pub use run_request::{RunRequest, Triggered};
 pub use runs::{Cancelling, ExpiredRun, JobCreator, OutputPaths, QueueStatus, RunFacts, RunGone, RunStatus};
+pub use schedules::{ScheduleDetails, SchedulePreview, ScheduleRequest, ScheduleRow, Schedules};
 pub use sharing::{QuotaRow, Quotas, Reencrypted, SecretRow, Secrets};
 pub use uploads::{Begun, FileList, ListedFile, Missing, MissingFile, Received};

@@ -70,6 +70,11 @@ impl Rest {
         answer(self.http.post(self.url(path)).json(body).send().await?).await
     }
 
+    /// Sends a PUT with a JSON body.
+    pub async fn put(&self, path: &str, body: &Value) -> reqwest::Result<(u16, Value)> {
+        answer(self.http.put(self.url(path)).json(body).send().await?).await
+    }
+
     /// DELETE.
     pub async fn delete(&self, path: &str) -> reqwest::Result<(u16, Value)> {
         answer(self.http.delete(self.url(path)).send().await?).await

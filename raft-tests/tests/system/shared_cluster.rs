@@ -1,4 +1,4 @@
-//! Tests resources, time limits, quotas, secrets and deployments through `metactl`, on real processes.
+//! Tests resources, time limits, quotas, secrets, deployments and schedules through `metactl`, on real processes.
 
 use std::fs;
 use std::io::{Seek as _, Write as _};
@@ -175,4 +175,41 @@ fn a_deployment_keeps_a_process_running_and_replaces_it() {
     site.ok("doctor");
     site.ok("deployment delete service");
     assert!(!site.ok("job list").contains("RUNNING"));
+}
+
+#[test]
+fn a_schedule_starts_each_due_time_once_while_dispatchers_die_and_another_is_damaged() {
+    let mut site = Shared::start(Cluster::start, ClusterOptions::new(1, 2, 1));
+    let (file, jar) = (site.cluster.path().join("tick.yaml"), binaries::root().join("examples/hello.jar"));
+    site.ok("put /run-schedule/damaged {");
+    let run = json!({ "jar": jar, "args": ["echo $JOB_SCHEDULE $JOB_SCHEDULED_TIME ${timestamp}"] });
+    fs::write(
+        &file,
+        format!("name: tick\ncron: '@every 1s'\noverlap: allow\ncatch-up-runs: 100\nrun: {run}\n"),
+    )
+    .unwrap();
+    site.ok(&format!("schedule apply -f {}", file.display()));
+    for name in ["dispatcher-1", "dispatcher-2"] {
+        site.cluster.kill(name);
+        let now = records::time::rfc3339(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64 + 1_000);
+        site.until("run list --label schedule=tick", &now.replace(['-', ':'], ""));
+        site.cluster.restart(name);
+    }
+    site.ok("schedule pause tick");
+
+    let runs = site.ok("run list --label schedule=tick --limit 1000");
+    let mut triggers: Vec<_> =
+        runs.lines().filter_map(|line| line.split(' ').next().filter(|id| id.starts_with("tick-"))).collect();
+    triggers.sort_unstable();
+    site.until(&format!("run logs {}", triggers[0]), "tick 2");
+    let output = site.ok(&format!("run logs {}", triggers[0]));
+    let first: u64 = output.split_whitespace().last().unwrap().parse().unwrap();
+    assert_eq!(output.trim(), format!("tick {} {first}", records::time::rfc3339(first * 1000)));
+    let expected = (first..)
+        .map(|second| format!("tick-{}", records::time::rfc3339(second * 1000).replace(['-', ':'], "")));
+    assert_eq!(triggers, expected.take(triggers.len()).collect::<Vec<_>>());
+
+    assert!(text(&site.ctl.run(&["doctor"])).contains("/run-schedule/damaged"));
+    site.ok("schedule delete damaged");
+    site.ok("doctor");
 }

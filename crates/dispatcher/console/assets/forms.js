@@ -1,4 +1,4 @@
-// Sends the forms that submit a run, create a package, put a secret and set a quota, with the progress of their uploads.
+// Sends the forms that submit a run, create a package, put a secret, set a quota, and create or backfill a schedule.
 
 import { parsePairs, splitArguments } from "./arguments.js";
 import { closest, find, formatBytes, messageOf, navigate } from "./dom.js";
@@ -17,6 +17,12 @@ export function startForms() {
     if (form.id === "create-package") send(form, createPackage);
     if (form.id === "put-secret") send(form, putSecret);
     if (form.id === "set-quota") send(form, setQuota);
+    if (form.id === "create-schedule") send(form, createSchedule);
+    if (form.id === "backfill") send(form, backfill);
+  });
+  document.addEventListener("change", (event) => {
+    const form = closest(event, "#create-schedule");
+    if (form instanceof HTMLFormElement) showDueTimes(form);
   });
   document.addEventListener("change", (event) => {
     const select = closest(event, "select[name=jarId]");
@@ -190,4 +196,46 @@ async function setQuota(form) {
   const caps = { memory: text("memory"), cpus: text("cpus"), waiting: text("waiting") && Number(text("waiting")) };
   await call("PUT", `${root}/quotas/${segment(form, "user")}`, JSON.stringify(caps));
   navigate(`${root}/ui/quotas`, "The quota is set.");
+}
+
+/**
+ * Returns the trimmed values of some fields as a query.
+ * @param {HTMLFormElement} form
+ * @param {string[]} names
+ */
+function queryOf(form, names) {
+  return new URLSearchParams(names.map((name) => [name, control(form, name).value.trim()]));
+}
+
+/** @param {HTMLFormElement} form */
+async function showDueTimes(form) {
+  if (!control(form, "cron").value) return;
+  const query = () => String(queryOf(form, ["cron", "time-zone"]));
+  const asked = query();
+  const text = await call("GET", `${root}/schedule-preview?count=3&${asked}`).then(({ times }) => `Due at ${times.join(", ")}`, messageOf);
+  if (asked === query()) find("#due-times").textContent = text;
+}
+
+/** @param {HTMLFormElement} form */
+async function createSchedule(form) {
+  const route = `/schedules/${segment(form, "name")}`;
+  const run = { jarId: control(form, "jar").value, programArgsList: splitArguments(control(form, "arguments").value) };
+  const body = JSON.stringify({ ...Object.fromEntries(queryOf(form, ["cron", "time-zone", "overlap"])), run });
+  // The form lacks most fields of a run, so it must not replace a schedule. Only a new one has no earlier overlap rule.
+  /** @type {{differences: {field: string, old: string | null}[]}} */
+  const { differences } = await call("PUT", `${root}${route}?dry-run`, body);
+  if (!differences.some(({ field, old }) => field === "overlap" && old === null)) {
+    throw new Error("A schedule has this name. Change it with metactl schedule apply.");
+  }
+  await call("PUT", `${root}${route}`, body);
+  form.reset();
+  navigate(`${root}/ui${route}`, "The schedule is created.");
+}
+
+/** @param {HTMLFormElement} form */
+async function backfill(form) {
+  const route = `/schedules/${form.dataset.schedule}`;
+  const changed = await call("POST", `${root}${route}/backfill?${queryOf(form, ["from", "to"])}`);
+  form.reset();
+  navigate(`${root}/ui${route}`, `The backfill has started. Due times: ${changed["due-times"]}.`);
 }

@@ -152,7 +152,7 @@ step("a viewer sees the run, but no button and no argument", async () => {
   await logIn(viewer.page, `${cluster.url}/ui/runs/${encodeURIComponent(TRIGGER)}`, tokens.guest);
   assert.equal(await viewer.page.locator("h1").textContent(), TRIGGER);
   assert.doesNotMatch(await viewer.page.locator("#request").textContent(), /tick/);
-  for (const route of [`runs/${encodeURIComponent(TRIGGER)}`, "", "runs", "packages", "packages/lib/1.0.0", "jars", "nodes", "quotas", "secrets", "deployments"]) {
+  for (const route of [`runs/${encodeURIComponent(TRIGGER)}`, "", "runs", "packages", "packages/lib/1.0.0", "jars", "nodes", "quotas", "secrets", "deployments", "schedules"]) {
     await viewer.page.goto(`${cluster.url}/ui/${route}`);
     const offered = viewer.page.locator("[data-method], [href*='/submit'], [href*='/create-'], [href*='/store']");
     assert.equal(await offered.count(), 0, route);
@@ -297,6 +297,31 @@ step("a deployment is restarted, rolled back, suspended and deleted", async () =
   await see(".title", "suspended");
   await confirm("Delete");
   await see(".empty", "There is no deployment");
+});
+
+step("a schedule is created, triggered, backfilled, paused and deleted", async () => {
+  await cluster.metactl("jar", "upload", `${cluster.directory}/chatty.jar`);
+  await open("schedules");
+  await page.fill("[name=name]", "yearly");
+  await page.fill("[name=cron]", "30 2 1 1 *");
+  await page.fill("[name=time-zone]", "Europe/Berlin");
+  await page.selectOption("[name=overlap]", "allow");
+  await page.fill("[name=arguments]", "${date}");
+  await see("#due-times", "-01-01T01:30:00Z");
+  await audit(page, "schedules");
+  await page.click("#create-schedule button.primary");
+  await see("#settings", "${date}");
+  await confirm("Trigger");
+  await see("#history", "-m1");
+  await page.fill("[name=from]", "2025-01-01");
+  await page.fill("[name=to]", "2025-01-01");
+  await page.click("#backfill button.primary");
+  await see("#history", "yearly-20250101T013000Z");
+  await audit(page, "schedule");
+  await confirm("Pause");
+  await see(".title", "paused");
+  await confirm("Delete");
+  await see(".empty", "There is no schedule");
 });
 
 step("a node is drained", async () => {

@@ -7,7 +7,7 @@ use axum::extract::{FromRequestParts as _, RawPathParams};
 use flink_rest::{RestError, upload};
 use http::StatusCode;
 use http::request::Parts;
-use records::keys::{DeploymentKey, JarKey, SecretKey, UnitKey};
+use records::keys::{DeploymentKey, JarKey, ScheduleKey, SecretKey, UnitKey};
 use records::ownership::{Actor, is_job_recorded, job_scope};
 use records::packages::check_create;
 use records::{JobId, Scope, TriggerId, UnitId};
@@ -39,6 +39,10 @@ pub(super) async fn check(
         }
         Object::Deployment => {
             let key = DeploymentKey { name: parameter("name").to_owned() };
+            actor.check(&app.fresh(Scope::default().and_key(&key)).await?, &key)
+        }
+        Object::Schedule => {
+            let key = ScheduleKey { name: parameter("name").to_owned() };
             actor.check(&app.fresh(Scope::default().and_key(&key)).await?, &key)
         }
         Object::Secret => {

@@ -31,6 +31,7 @@ pub(super) enum Object {
     Package,
     Secret,
     Deployment,
+    Schedule,
 
     /// A package that the request creates if it does not exist.
     NewPackage,
@@ -120,6 +121,9 @@ const READS: &[&str] = &[
     "/run-async/{triggerid}",
     "/run-async/{triggerid}/history",
     "/savepoint-disposal/{triggerid}",
+    "/schedule-preview",
+    "/schedules",
+    "/schedules/{name}",
     "/secrets",
     "/taskmanagers",
     "/taskmanagers/metrics",
@@ -183,6 +187,9 @@ fn change(method: &Method, route: &str) -> Access {
         | ("POST", "/jobs/{jobid}/checkpoints" | "/jobs/{jobid}/savepoints" | "/jobs/{jobid}/stop")
         | ("POST", "/jobs/{jobid}/coordinators/{operatorid}" | "/jobs/{jobid}/snapshots")
         | ("PUT", "/jobs/{jobid}/resource-requirements") => Access::Owner(Object::Job),
+        ("PUT" | "DELETE", "/schedules/{name}") | ("POST", "/schedules/{name}/{action}") => {
+            Access::Owner(Object::Schedule)
+        }
         ("PUT" | "DELETE", "/deployments/{name}") | ("POST", "/deployments/{name}/{action}") => {
             Access::Owner(Object::Deployment)
         }

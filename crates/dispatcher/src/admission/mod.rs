@@ -6,6 +6,7 @@
 pub(crate) mod fields;
 mod program;
 mod repeats;
+pub(crate) mod scheduled;
 mod script;
 mod settings;
 mod sharing;

@@ -67,18 +67,20 @@ impl<'a> Submitter<'a> {
         secrets::authorize(&app.fresh(secrets::scope(&names)).await?, &names, self.actor).map_err(not_owner)
     }
 
+    /// Returns the cap and the number of the submitter's waiting runs, if they have reached it.
+    pub async fn excess_waiting(&self, app: &AppState) -> Result<Option<(u64, u64)>, ApiError> {
+        let Some(cap) = self.caps.waiting else { return Ok(None) };
+        let waiting = app.live_jobs(Freshness::Linearizable).await?.waiting_runs(user_of(self.actor));
+        Ok((waiting >= cap).then_some((cap, waiting)))
+    }
+
     /// Fails with 429 if the submitter has as many waiting runs as the quota allows.
     pub async fn check_waiting(&self, app: &AppState) -> Result<(), ApiError> {
-        let Some(cap) = self.caps.waiting else { return Ok(()) };
-        let user = user_of(self.actor);
-        let waiting = app.live_jobs(Freshness::Linearizable).await?.waiting_runs(user);
-        if waiting < cap {
-            return Ok(());
-        }
+        let Some((cap, waiting)) = self.excess_waiting(app).await? else { return Ok(()) };
         app.metrics.run("limited");
         let text = format!(
             "{} allows {cap} waiting runs, and {waiting} are waiting; try again when some have started",
-            quotas::describe(user)
+            quotas::describe(user_of(self.actor))
         );
         let error = retry_later(RestError::new(StatusCode::TOO_MANY_REQUESTS, text));
         Err(with_code(error, ErrorCode::QuotaReached.code()).into())

@@ -1,17 +1,26 @@
-//! Validates the run of a deployment as admission would, and makes it a template for later runs.
+//! Reads and validates the run of a deployment or a schedule as admission would, and makes it a template for later runs.
 
-use cluster_member::body::SpooledFile;
-use records::deployments::intact_runs;
-use records::keys::{JarKey, PinKey};
+use axum::extract::Request;
+use cluster_member::body::{SpooledFile, is_multipart};
+use flink_rest::run_request::nearest;
+use flink_rest::{RestError, Route};
+use records::keys::JarKey;
 use records::ownership::Actor;
-use records::record::{Deployment, RunOptions, RunTemplate, StatedRequest};
+use records::record::{RunOptions, RunTemplate, StatedRequest};
+use records::runs::PinnedRuns;
 use records::{Scope, quotas};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value, json};
 
+use super::fields::Fields;
 use super::program::{Program, attached_program, uploaded_program};
 use super::resolve_packages;
 use super::settings::{Settings, job_spec};
 use super::sharing::{Submitter, user_of};
-use crate::error::ApiError;
+use super::submission::{Parts, check_one_jar, stated_of};
+use crate::body::json_body;
+use crate::error::{ApiError, bad_request};
 use crate::state::AppState;
 
 /// Returns the template, and true if the caller has yet to store the attached `jar` and to name its package there.
@@ -19,15 +28,13 @@ pub(crate) async fn run_template(
     app: &AppState,
     (mut stated, options): (StatedRequest, RunOptions),
     jar: Option<&SpooledFile>,
-    known: Option<&Deployment>,
+    known: Option<PinnedRuns<'_>>,
     actor: &Actor,
 ) -> Result<(RunTemplate, bool), ApiError> {
     let key = stated.jar_id.clone().map(|jar| JarKey { jar });
     let mut scope = key.iter().fold(quotas::and_user(Scope::default(), user_of(actor)), Scope::and_key);
-    if let Some(record) = known {
-        let pins =
-            record.generations.iter().map(|it| PinKey::new(&it.run.spec.program.unit, &record.pin_holder()));
-        scope = pins.fold(scope, |scope, pin| scope.and_key(&pin));
+    if let Some(runs) = &known {
+        scope = runs.add_to(scope);
     }
     let view = app.fresh(scope).await?;
     let (settings, submitter) = (Settings::of(app, &stated, &options, jar)?, Submitter::new(&view, actor));
@@ -36,7 +43,7 @@ pub(crate) async fn run_template(
     let class_path = resolve_packages(app, stated.packages.as_deref().unwrap_or_default()).await?;
 
     let uploaded = key.map(|key| view.get(&key)).transpose()?.flatten().map(|jar| jar.value);
-    let earlier = known.map(|record| intact_runs(&view, record)).unwrap_or_default();
+    let earlier = known.map(|runs| runs.intact(&view)).unwrap_or_default();
     let named = earlier.iter().rfind(|run| stated.jar_id.is_some() && run.stated.jar_id == stated.jar_id);
     let (program, digest) = match (jar, &uploaded, named) {
         (Some(file), ..) => {
@@ -46,7 +53,7 @@ pub(crate) async fn run_template(
                 Some(file.digest.clone()),
             )
         }
-        // The JAR's id was deleted, and the deployment still pins its package.
+        // The JAR's id was deleted, and its package is still pinned.
         (None, None, Some(run)) => {
             let (package, file_name, requires) =
                 (run.spec.program.clone(), run.jar_name.clone(), run.requires.clone());
@@ -65,4 +72,58 @@ pub(crate) async fn run_template(
     let (is_new, jar_name) = (program.private, program.file_name.clone());
     let spec = job_spec(&stated, program, class_path, settings);
     Ok((RunTemplate::new(stated, options, spec, requires, jar_name), is_new))
+}
+
+type Body<P> = (P, (StatedRequest, RunOptions), Option<SpooledFile>);
+
+/// Reads the settings, the run and the attached JAR of a deployment or a schedule, whichever `kind` says.
+pub(crate) async fn read_body<P: Default + Serialize + DeserializeOwned>(
+    app: &AppState,
+    request: Request,
+    kind: &str,
+) -> Result<Body<P>, RestError> {
+    let (json, jar) = if is_multipart(&request) {
+        let parts = Parts::read(&app.spool, request).await?;
+        let json = parts.json.filter(|_| parts.pairs.is_empty());
+        (
+            json.ok_or_else(|| {
+                bad_request("the form must have two parts: the JSON as request, and the JAR")
+            })?
+            .into(),
+            parts.jar,
+        )
+    } else {
+        (json_body(request).await?, None)
+    };
+    let parsed = serde_json::from_slice(&json);
+    let mut fields: Map<String, Value> =
+        parsed.map_err(|error| bad_request(format!("the body is not a {kind}: {error}")))?;
+    let run = fields
+        .remove("run")
+        .filter(Value::is_object)
+        .ok_or_else(|| bad_request("run: expected the fields of a run"))?;
+    let (run, options) =
+        Fields::of_body(Route::RunAsync, run.to_string().as_bytes())?.checked(Route::RunAsync)?;
+    check_one_jar(jar.as_ref(), &run)?;
+    if run.trigger_id.is_some() {
+        return Err(bad_request(format!("triggerId: a {kind} chooses the trigger ids of its runs")));
+    }
+    Ok((policy_of(fields)?, (stated_of(run)?, options), jar))
+}
+
+/// Parses each field by itself, because serde's error does not name it.
+fn policy_of<P: Default + Serialize + DeserializeOwned>(fields: Map<String, Value>) -> Result<P, RestError> {
+    let defaults = json!(P::default());
+    let known: Vec<&str> = defaults.as_object().into_iter().flat_map(Map::keys).map(String::as_str).collect();
+    for (name, value) in &fields {
+        if !known.contains(&name.as_str()) {
+            return Err(bad_request(format!(
+                "unknown field {name:?}; did you mean {:?}?",
+                nearest(name, &known)
+            )));
+        }
+        serde_json::from_value::<P>(json!({ name: value }))
+            .map_err(|error| bad_request(format!("{name}: {error}")))?;
+    }
+    serde_json::from_value(fields.into()).map_err(|error| bad_request(error.to_string()))
 }

@@ -15,6 +15,7 @@ pub(crate) mod quotas;
 #[doc(alias = "WebSubmissionExtension")]
 pub(crate) mod router;
 pub(crate) mod run_async;
+pub(crate) mod schedules;
 pub(crate) mod secrets;
 pub(crate) mod settings;
 pub(crate) mod whoami;

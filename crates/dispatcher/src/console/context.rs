@@ -94,6 +94,10 @@ impl Context {
         self.url(&format!("/ui/deployments/{}", encode_segment(name)))
     }
 
+    pub fn schedule_url(&self, name: &str) -> String {
+        self.url(&format!("/ui/schedules/{}", encode_segment(name)))
+    }
+
     pub fn node_url(&self, node: &str) -> String {
         self.url(&format!("/ui/nodes/{}", encode_segment(node)))
     }

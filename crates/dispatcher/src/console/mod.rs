@@ -58,6 +58,8 @@ fn routes() -> Router<AppState> {
         .route("/ui/runs/{*trigger}", get(pages::run::by_trigger))
         .route("/ui/jobs/{jobid}", get(pages::run::by_job))
         .route("/ui/jobs/{jobid}/output", get(pages::output::read))
+        .route("/ui/schedules", get(pages::schedules::show))
+        .route("/ui/schedules/{name}", get(pages::schedule::show))
         .route("/ui/deployments", get(pages::deployments::show))
         .route("/ui/deployments/{name}", get(pages::deployment::show))
         .route("/ui/submit", get(pages::submit::show))

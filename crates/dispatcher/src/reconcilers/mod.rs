@@ -1,4 +1,5 @@
-//! Runs the background loops that drive runs, deployments, applications, placement, package cleanup, indexing and expiry.
+//! Runs the background loops that drive runs, deployments, schedules, applications, placement, package cleanup, indexing and
+//! expiry.
 
 pub(crate) mod applications;
 mod deferred;
@@ -13,3 +14,4 @@ mod placement_writes;
 pub(crate) mod run_holds;
 pub(crate) mod runner;
 pub(crate) mod runs;
+pub(crate) mod schedules;

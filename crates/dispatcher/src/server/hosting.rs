@@ -110,6 +110,7 @@ fn record(options: &DispatcherOptions, advertised: &str) -> Node {
         Capability::RESOURCES,
         Capability::SECRETS,
         Capability::DEPLOYMENTS,
+        Capability::SCHEDULES,
     ] {
         node.advertise(capability);
     }

@@ -36,6 +36,7 @@ use crate::reconcilers::deployments::DeploymentReconciler;
 use crate::reconcilers::packages::PackageReconciler;
 use crate::reconcilers::placement::PlacementReconciler;
 use crate::reconcilers::runs::RunReconciler;
+use crate::reconcilers::schedules::ScheduleReconciler;
 use crate::reconcilers::{history_budget, indexer, run_holds, runner};
 use crate::server::hosting::{Hosting, Identity};
 use crate::server::port::RestPort;
@@ -152,7 +153,7 @@ impl Dispatcher {
         let service =
             router::service(app.clone(), metrics.clone(), readiness.clone(), gate.clone(), with_console);
         let service = port.guard(service);
-        spawn_reconcilers(&app, is_secured, &shutdown);
+        spawn_reconcilers(&app, is_secured, &metrics, &shutdown);
         spawn_maintenance(&app, &metrics, &shutdown);
         spawn_readiness(session.clone(), readiness, &shutdown);
         let acceptor = port.protection.acceptor;
@@ -236,7 +237,7 @@ fn app_state(
     })
 }
 
-fn spawn_reconcilers(app: &AppState, is_secured: bool, shutdown: &Shutdown) {
+fn spawn_reconcilers(app: &AppState, is_secured: bool, metrics: &Metrics, shutdown: &Shutdown) {
     let views = app.mirror.views();
     tokio::spawn(shutdown.token().run_until_cancelled_owned(departures::run(app.clone(), views.clone())));
     let runs = RunReconciler::new(app.clone());
@@ -248,6 +249,9 @@ fn spawn_reconcilers(app: &AppState, is_secured: bool, shutdown: &Shutdown) {
         "deployment reconciler",
         runner::run(app.clone(), deployments, views.clone(), shutdown.clone()),
     );
+    let schedules = ScheduleReconciler::new(app.clone(), metrics);
+    shutdown
+        .spawn("schedule reconciler", runner::run(app.clone(), schedules, views.clone(), shutdown.clone()));
     let applications = ApplicationReconciler::new(app.clone(), is_secured);
     shutdown.spawn(
         "application reconciler",

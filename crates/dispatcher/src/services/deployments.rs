@@ -1,8 +1,9 @@
 //! Reads deployments for the REST API and the console.
 
 use flink_rest::sensitive;
-use records::deployments::{check_name, run_fields};
+use records::deployments::{Difference, check_name, run_fields};
 use records::keys::{DeploymentKey, JobKey};
+use records::ownership::Actor;
 use records::record::{Deployment, Job, display_wait_reason};
 use records::{Rejection, Scope, View};
 use rest_model::{DeploymentDetails, DeploymentRow, Deployments};
@@ -67,5 +68,20 @@ pub(crate) async fn details(
 pub(crate) fn mask(field: &str, value: &mut String) {
     if let Some(key) = field.strip_prefix("run.config.") {
         *value = sensitive::shown(key, value).to_owned();
+    }
+}
+
+/// Hides the values of configuration keys that look like credentials.
+pub(crate) fn mask_all(differences: &mut [Difference]) {
+    for difference in differences {
+        difference.old.iter_mut().chain(&mut difference.new).for_each(|value| mask(&difference.field, value));
+    }
+}
+
+/// True if the actor may see the run of a deployment or a schedule with this owner.
+pub(crate) fn may_see_run(app: &AppState, actor: &Actor, owner: Option<&str>) -> bool {
+    match actor.name() {
+        Some(user) => !actor.is_restricted() || owner == Some(user),
+        None => app.options.web_submit,
     }
 }

@@ -205,14 +205,15 @@ fn capabilities(node: &NodeRecord, applications: Option<&Installations>) -> Capa
         Capability::SECRETS,
     ];
     let flink_client = node.flink_home.is_some().then_some(Capability::FLINK_CLIENT);
-    let placement = node.is_dispatcher().then_some(Capability::PLACEMENT);
+    let dispatching =
+        [Capability::PLACEMENT, Capability::SCHEDULES].into_iter().filter(|_| node.is_dispatcher());
     let scripts = node
         .flink_home
         .as_ref()
         .and_then(|home| line_of(Path::new(home)).ok())
         .map(|_| Capability::FLINK_SCRIPTS);
     let mut all: Capabilities =
-        always.into_iter().chain(flink_client).chain(placement).chain(scripts).collect();
+        always.into_iter().chain(flink_client).chain(dispatching).chain(scripts).collect();
     applications.iter().flat_map(|it| it.homes.keys()).for_each(|line| all.insert_flink(line));
     all
 }

@@ -18,7 +18,7 @@ use crate::exit::Failure;
 /// Query parameters. Those without a value are not sent.
 pub type Parameters<'a> = [(&'a str, Option<String>)];
 
-fn with_query(path: &str, parameters: &Parameters<'_>) -> String {
+pub(super) fn with_query(path: &str, parameters: &Parameters<'_>) -> String {
     let pairs = parameters
         .iter()
         .filter_map(|(name, value)| Some(format!("{name}={}", encode_value(value.as_ref()?))));

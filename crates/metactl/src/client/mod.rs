@@ -15,6 +15,7 @@ pub mod output;
 pub mod packages;
 mod rest;
 mod runs;
+mod schedules;
 mod sharing;
 mod source;
 mod tokens;

@@ -10,7 +10,7 @@ use records::{
     deployments::Status,
     health::Replica,
     invariants,
-    keys::{DeploymentKey, SecretKey, UnitKey},
+    keys::{DeploymentKey, ScheduleKey, SecretKey, UnitKey},
     kinds,
     nodes::live_servers,
     record::Deployment,
@@ -58,6 +58,7 @@ impl Doctor {
         });
         warnings.extend(full);
         warnings.extend(check_deployments(&view)?);
+        warnings.extend(check_schedules(&view)?);
         warnings.extend(check_flink_clusters(globals).await.unwrap_or_default());
         let has_secrets = has_secrets(globals).await.unwrap_or(false);
         if has_secrets {
@@ -155,6 +156,14 @@ fn check_deployments(view: &View) -> Result<Vec<String>, Failure> {
         Some(format!("deployment {name} is {}: {}", record.status().as_str(), show::one_line(&reason)))
     };
     Ok(view.all::<DeploymentKey>()?.into_iter().filter_map(warning).collect())
+}
+
+/// Returns a warning for each schedule that fails, is blocked or has missed a due time.
+fn check_schedules(view: &View) -> Result<Vec<String>, Failure> {
+    let warnings = view.all::<ScheduleKey>()?.into_iter().filter_map(|(ScheduleKey { name }, record)| {
+        Some(format!("schedule {name}: {}", show::one_line(&record.problem(&name, show::now_ms())?)))
+    });
+    Ok(warnings.collect())
 }
 
 /// Returns a warning for each Flink cluster that has high availability data and no leader.

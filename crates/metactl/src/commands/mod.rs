@@ -15,6 +15,7 @@ pub mod get;
 pub mod icp;
 pub mod jar;
 pub mod job;
+mod job_file;
 mod keys;
 pub mod lease;
 mod listing;
@@ -29,6 +30,7 @@ pub mod quota;
 mod report;
 pub mod role;
 pub mod run;
+pub mod schedule;
 pub mod secret;
 mod selection;
 pub mod snapshot;
@@ -83,6 +85,7 @@ fn needs_cluster(command: &Command) -> bool {
     !matches!(
         command,
         Command::Completion(_)
+            | Command::Schedule(schedule::Schedule::Preview { .. })
             | Command::Snapshot(snapshot::Snapshot::Status { .. } | snapshot::Snapshot::Restore(_))
     )
 }
@@ -95,6 +98,7 @@ fn works_without_store(command: &Command) -> bool {
             | Command::Jar(_)
             | Command::Icp(_)
             | Command::Deployment(_)
+            | Command::Schedule(_)
             | Command::Secret(_)
             | Command::Quota(_)
             | Command::Node(node::Node::List(_))
@@ -125,6 +129,7 @@ async fn execute(command: Command, globals: &Globals) -> CommandResult {
         Command::Icp(command) => command.run(globals).await,
         Command::Run(command) => Box::pin(command.run(globals)).await,
         Command::Deployment(command) => Box::pin(command.run(globals)).await,
+        Command::Schedule(command) => Box::pin(command.run(globals)).await,
         Command::Job(command) => command.run(globals).await,
         Command::Jar(command) => command.run(globals).await,
         Command::Node(command) => command.run(globals).await,

@@ -79,7 +79,8 @@ pub fn admit_labeled(
     admit_run(
         view,
         &Admission {
-            deployment: None,
+            membership: None,
+            pin_holder: None,
             trigger,
             stated,
             options,

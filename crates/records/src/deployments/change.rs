@@ -7,12 +7,11 @@ use utoipa::ToSchema;
 use super::difference::{Difference, between, policy_fields, run_fields};
 use super::validate::{check_name, check_run};
 use crate::jobs::{check_path, check_request_id};
-use crate::keys::{DeploymentKey, JobKey, PinKey, UnitKey};
+use crate::keys::{DeploymentKey, JobKey, PinKey};
 use crate::ownership::Actor;
-use crate::packages::guard_ready;
 use crate::plan::{Plan, Steps};
 use crate::record::{
-    Deployment, DeploymentPolicy, Generation, PackageRef, Pin, RunTemplate, SavedState, StartFrom, Verdict,
+    Deployment, DeploymentPolicy, Generation, Pin, RunTemplate, SavedState, StartFrom, Verdict,
 };
 use crate::refusal::Rejection;
 use crate::view::{Scope, View};
@@ -101,10 +100,7 @@ pub fn change_scope(request: &ChangeRequest, known: Option<&Deployment>) -> Scop
     for package in desired.into_iter().flatten() {
         scope = scope.and_key(&PinKey::new(&package.unit, &holder));
     }
-    // Validation rejects a run with more, which one transaction could not read.
-    run.packages().into_iter().take(32).fold(scope, |scope, package| {
-        scope.and_key(&UnitKey::new(&package.unit)).and_key(&PinKey::new(&package.unit, &holder))
-    })
+    run.add_packages(scope, &holder)
 }
 
 /// Returns what [`change`] would do. The package of the run's JAR need not exist yet. Scope: [`change_scope`].
@@ -133,30 +129,12 @@ pub fn change(view: &View, request: &ChangeRequest) -> Result<Plan<Changed>, Rej
     let (mut steps, holder) =
         (Steps::new().as_read(&key, stored.as_ref()).put(&key, &record), record.pin_holder());
     if let (Change::Apply(_, run), true) = (&request.change, changed.is_new) {
-        for package in run.packages() {
-            if !is_pinned(view, &record, package)? {
-                let pin =
-                    Pin { op: package.op.clone(), trigger: request.name.parse()?, extra: Default::default() };
-                steps = guard_ready(view, steps, package)?.put(&PinKey::new(&package.unit, &holder), &pin);
-            }
-        }
+        steps = run.pin(view, steps, &holder, &request.name)?;
     }
     for unit in stored.map(|stored| stored.pinned()).unwrap_or_default().difference(&record.pinned()) {
         steps = steps.delete(&PinKey::new(unit, &holder));
     }
     Ok(steps.answer(changed))
-}
-
-/// Returns the runs of a deployment whose JAR it still pins, so that an equal JAR is not stored again. Scope: those
-/// pins.
-pub fn intact_runs<'a>(view: &View, record: &'a Deployment) -> Vec<&'a RunTemplate> {
-    let runs = record.generations.iter().map(|generation| &generation.run);
-    runs.filter(|run| is_pinned(view, record, &run.spec.program).unwrap_or(false)).collect()
-}
-
-/// False if a package of the deployment was removed by force.
-pub(super) fn is_pinned(view: &View, record: &Deployment, package: &PackageRef) -> Result<bool, Rejection> {
-    Ok(view.get(&PinKey::new(&package.unit, &record.pin_holder()))?.is_some_and(|pin| pin.op == package.op))
 }
 
 fn new_record(request: &ChangeRequest) -> Deployment {
@@ -261,10 +239,8 @@ fn apply(
                 desired.run.spec.engine.as_str()
             )));
         }
-        is_same = run_fields(&desired.run) == run_fields(&run);
-        for package in desired.run.packages() {
-            is_same &= is_pinned(view, record, package)?;
-        }
+        is_same = run_fields(&desired.run) == run_fields(&run)
+            && desired.run.unpinned(view, &record.pin_holder())?.is_none();
     }
     record.policy = policy.clone();
     if !is_same || start.is_some() {

@@ -1,4 +1,4 @@
-//! Lists the fields of a deployment by the names of its file, and compares two versions.
+//! Lists the fields of a deployment or a schedule by the names of its file, and compares two versions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use crate::record::{DeploymentPolicy, RunTemplate};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct Difference {
-    /// The field, as the deployment's file names it, such as `run.args`.
+    /// The field, as the file of the deployment or schedule names it, such as `run.args`.
     pub field: String,
     /// The value before. Null if it was not set.
     pub old: Option<String>,
@@ -44,7 +44,7 @@ pub fn policy_fields(policy: &DeploymentPolicy) -> BTreeMap<String, String> {
     flatten("", &json!(policy))
 }
 
-fn flatten(prefix: &str, object: &Value) -> Fields {
+pub(crate) fn flatten(prefix: &str, object: &Value) -> Fields {
     let mut fields = Fields::new();
     for (name, value) in object.as_object().into_iter().flatten() {
         match value {
@@ -58,7 +58,7 @@ fn flatten(prefix: &str, object: &Value) -> Fields {
     fields
 }
 
-pub(super) fn between(old: &Fields, new: &Fields) -> Vec<Difference> {
+pub(crate) fn between(old: &Fields, new: &Fields) -> Vec<Difference> {
     let names: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
     let difference = |name: &String| Difference {
         field: name.clone(),

@@ -24,8 +24,9 @@ mod status;
 mod stop;
 mod validate;
 
-pub use change::{Change, ChangeRequest, Changed, change, change_scope, intact_runs, mark_restored, preview};
+pub use change::{Change, ChangeRequest, Changed, change, change_scope, mark_restored, preview};
 pub use difference::{Difference, policy_fields, run_fields};
+pub(crate) use difference::{between, flatten};
 pub use ids::{Sibling, sibling};
 pub use reconcile::{Tick, reconcile, reconcile_scope};
 pub use status::Status;

@@ -3,7 +3,7 @@
 use meta_types::LeaseId;
 
 use super::ids;
-use crate::keys::{DeploymentKey, JobKey, PinKey, SecretKey, UnitKey};
+use crate::keys::{DeploymentKey, JobKey, PinKey, SecretKey};
 use crate::plan::{Plan, Steps};
 use crate::record::{Deployment, Generation, NodeRef, Verdict};
 use crate::refusal::{Class, Rejection};
@@ -37,11 +37,7 @@ pub fn reconcile_scope(key: &DeploymentKey, record: &Deployment) -> Result<Scope
     let mut scope = Scope::run(&trigger).and_key(&JobKey::new(&next)).and_key(key).and_nodes();
     scope = record.job().into_iter().fold(scope, Scope::and_job);
     let Some(Generation { run, .. }) = record.generation(record.desired) else { return Ok(scope) };
-    for package in run.packages() {
-        scope = scope
-            .and_key(&UnitKey::new(&package.unit))
-            .and_key(&PinKey::new(&package.unit, &record.pin_holder()));
-    }
+    scope = run.add_packages(scope, &record.pin_holder());
     let secrets = run.options.secret_names(&run.spec.configuration);
     Ok(secrets.iter().fold(scope, |scope, name| scope.and_key(&SecretKey::new(name))))
 }

@@ -1,6 +1,5 @@
 //! Admits the next run of a deployment that has no job, or adopts a job.
 
-use super::change::is_pinned;
 use super::end::probed;
 use super::ids;
 use super::reconcile::Step;
@@ -15,7 +14,7 @@ use crate::record::{
     Activity, Capability, CurrentJob, Deployment, Job, Membership, RestoreMode, SavedState, StartFrom,
 };
 use crate::refusal::Rejection;
-use crate::runs::{Admission, admit_run};
+use crate::runs::admit_run;
 
 /// Flink's key that makes the last checkpoint outlive a job that fails or is cancelled.
 const RETENTION: (&str, &str) =
@@ -127,7 +126,8 @@ impl Step<'_> {
         member: Membership,
     ) -> Result<Steps, Rejection> {
         let generation = self.desired()?;
-        let (mut stated, mut spec) = (generation.run.stated.clone(), generation.run.spec.clone());
+        let mut request = generation.run.admission(trigger, id, self.record.pin_holder(), self.tick);
+        let (stated, spec) = (&mut request.stated, &mut request.spec);
         if let SavedState::At { path, probes } = from {
             (spec.savepoint_path, spec.restore_mode) =
                 (probed(path, *probes).or(Some(path.clone())), Some(RestoreMode::NoClaim));
@@ -136,16 +136,9 @@ impl Step<'_> {
         if self.record.is_stateful() {
             spec.configuration.entry(RETENTION.0.to_owned()).or_insert_with(|| RETENTION.1.to_owned());
         }
-        let mut request =
-            Admission::new(trigger, stated, id, spec, self.tick.dispatcher.clone(), self.tick.lease);
         request.options = labelled(&generation.run, self.name, generation.number);
-        request.actor = match (&generation.user, generation.restricted) {
-            (None, _) => Actor::ANONYMOUS,
-            (Some(user), true) => Actor::restricted(user),
-            (Some(user), false) => Actor::admin(user),
-        };
-        (request.requires, request.now_ms) = (generation.run.requires.clone(), self.tick.now_ms);
-        request.deployment = Some((member, self.record.pin_holder()));
+        request.actor = Actor::recorded(generation.user.as_ref(), generation.restricted);
+        request.membership = Some(member);
         Ok(admit_run(self.view, &request)?.into_steps())
     }
 
@@ -166,13 +159,11 @@ impl Step<'_> {
 
     fn obstacle(&self) -> Result<Option<String>, Rejection> {
         let run = &self.desired()?.run;
-        for package in run.packages() {
-            if !is_pinned(self.view, &self.record, package)? {
-                return Ok(Some(format!(
-                    "package {} was removed by force: apply the deployment again",
-                    package.unit
-                )));
-            }
+        if let Some(package) = run.unpinned(self.view, &self.record.pin_holder())? {
+            return Ok(Some(format!(
+                "package {} was removed by force: apply the deployment again",
+                package.unit
+            )));
         }
         for name in run.options.secret_names(&run.spec.configuration) {
             if self.view.created_at(&SecretKey::new(&name))?.is_none() {

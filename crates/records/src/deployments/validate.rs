@@ -5,15 +5,10 @@ use std::time::Duration;
 use crate::jobs::check_path;
 use crate::record::{DeploymentPolicy, RestoreMode, RunOptions, RunTemplate, TimeLimit};
 use crate::refusal::Rejection;
+use crate::runs::check_template_name;
 
 /// The most deployments in a cluster. Every dispatcher holds them in memory.
 pub const MAX_DEPLOYMENTS: usize = 1000;
-/// A run's trigger id is the name and two numbers.
-const MAX_NAME_BYTES: usize = 40;
-/// The record holds the runs of all its generations.
-const MAX_RUN_BYTES: usize = 16 << 10;
-/// One transaction pins the packages of a generation, and unpins those of the generations that it displaces.
-const MAX_PACKAGES: usize = 24;
 const MAX_KEEP: u32 = 40;
 
 /// The keys with which a run would choose its own state, or give a savepoint to Flink to delete.
@@ -26,15 +21,7 @@ const RESERVED_KEYS: [&str; 4] = [
 
 /// Validates a deployment's name.
 pub fn check_name(name: &str) -> Result<(), Rejection> {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    if name.len() <= MAX_NAME_BYTES && name.starts_with(char::is_alphanumeric) && name.bytes().all(is_allowed)
-    {
-        return Ok(());
-    }
-    Err(Rejection::bad_request(format!(
-        "the name of a deployment has 1 to {MAX_NAME_BYTES} ASCII letters, digits and the characters . _ -, and starts \
-         with a letter or digit"
-    )))
+    check_template_name("deployment", name)
 }
 
 impl DeploymentPolicy {
@@ -73,17 +60,11 @@ pub(super) fn labelled(run: &RunTemplate, name: &str, generation: u32) -> RunOpt
 pub(super) fn check_run(name: &str, run: &RunTemplate, policy: &DeploymentPolicy) -> Result<(), Rejection> {
     let labels = labelled(run, name, 1).validated();
     labels.map_err(|error| Rejection::bad_request(format!("{error}; a deployment adds two labels")))?;
-    let bytes = serde_json::to_vec(&(&run.stated, &run.options)).map_or(usize::MAX, |text| text.len());
+    run.check_size("deployment")?;
     let has_savepoints = policy.savepoint_interval.is_some()
         || policy.savepoint_keep.is_some()
         || policy.savepoint_dir.is_some();
-    let reason = if bytes > MAX_RUN_BYTES {
-        format!(
-            "the run has {bytes} bytes, and the limit is {MAX_RUN_BYTES}: put large values into a package"
-        )
-    } else if run.packages().len() > MAX_PACKAGES {
-        format!("a deployment's run can have at most {MAX_PACKAGES} packages")
-    } else if run.stated.job_id.is_some() {
+    let reason = if run.stated.job_id.is_some() {
         "jobId: a deployment chooses the ids of its jobs; to take over a running job, adopt it".to_owned()
     } else if run.stated.restore_mode.is_some_and(|mode| mode != RestoreMode::NoClaim) {
         "restoreMode: a deployment restores with NO_CLAIM, because a rollback needs the savepoint".to_owned()

@@ -10,7 +10,7 @@
 //! | I2 | every package has a name record with its exact spelling, and every name record has a package |
 //! | I3 | a copy belongs to a package with the same operation id |
 //! | I4 | a use belongs to a package with the same operation id, and is attached to a live node's lease |
-//! | I5 | a pin belongs to an active job or a deployment, and to a READY or REMOVING package with the same operation id (P4) |
+//! | I5 | a pin belongs to an active job, a deployment or a schedule, and to a READY or REMOVING package with the same operation id (P4) |
 //! | I6 | an active job has pinned each of its packages, except those removed by force (P4) |
 //! | I7 | a trigger id has created only the job that its run names (P3) |
 //! | I8 | a run has a result if and only if it is COMPLETED; until then, its job's record exists |
@@ -26,6 +26,7 @@
 //! | I18 | restarts stay within the strategy's limit, and a job in a restart delay is neither owned nor placed |
 //! | I19 | while the indexes are trusted, their entries and the entries' leases are those that the records call for |
 //! | I20 | a deployment has the generations that it names, and its only active job is its current one (P9) |
+//! | I21 | a schedule has a valid timetable, and its next due time has not been handled |
 
 /// Unwraps a read, or continues the enclosing loop if the record is unreadable: I1 reports it, and it must not hide
 /// violations of other records.
@@ -43,6 +44,7 @@ mod indexes;
 mod jobs;
 mod packages;
 mod runs;
+mod schedules;
 mod shape;
 mod step;
 
@@ -87,7 +89,7 @@ impl Findings {
 type Check = fn(&View, &mut Findings) -> Result<(), crate::Rejection>;
 
 /// Every invariant after I1, with its number.
-const CHECKS: [(&str, Check); 19] = [
+const CHECKS: [(&str, Check); 20] = [
     ("I2", packages::names),
     ("I3", packages::copies),
     ("I4", packages::uses),
@@ -107,6 +109,7 @@ const CHECKS: [(&str, Check); 19] = [
     ("I18", jobs::restarts),
     ("I19", indexes::entries),
     ("I20", deployments::jobs),
+    ("I21", schedules::due_times),
 ];
 
 /// Checks every invariant and returns the violations. Scope: [`crate::Scope::everything`], and for I19

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::Findings;
-use crate::keys::{CopyKey, DeploymentKey, JobKey, ManifestKey, NameKey, NodeKey, PinKey, UnitKey, UseKey};
+use crate::keys::{
+    CopyKey, DeploymentKey, JobKey, ManifestKey, NameKey, NodeKey, PinKey, ScheduleKey, UnitKey, UseKey,
+};
 use crate::record::UnitState;
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -54,15 +56,26 @@ pub(super) fn uses(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// I5: a pin belongs to an active job or a deployment, and to a READY or REMOVING package with the same operation id.
+/// I5: a pin belongs to an active job, a deployment or a schedule, and to a READY or REMOVING package with the same
+/// operation id.
 pub(super) fn pins(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     let deployments = view.all::<DeploymentKey>()?;
-    let pinned: BTreeMap<_, _> = deployments.iter().map(|(_, it)| (it.pin_holder(), it.pinned())).collect();
+    let mut pinned: BTreeMap<_, _> =
+        deployments.iter().map(|(_, it)| (it.pin_holder(), it.pinned())).collect();
+    let mut unreadable = Vec::new();
+    for key in view.keys::<ScheduleKey>()? {
+        let holder = crate::schedules::pin_holder(&key.name);
+        match view.readable(&key)? {
+            Some(record) => drop(pinned.insert(holder, record.pinned())),
+            None => unreadable.push(holder),
+        }
+    }
     for (key, pin) in view.all::<PinKey>()? {
         let job = or_skip!(view.get(&JobKey::new(&key.job))).filter(|job| !job.state.is_terminal());
         let lists = |package: &crate::record::PackageRef| package.unit == key.unit && package.op == pin.op;
-        let is_of_deployment = pinned.get(&key.job).is_some_and(|units| units.contains(&key.unit));
-        if !is_of_deployment && !job.is_some_and(|job| job.packages().any(lists)) {
+        let is_held = unreadable.contains(&key.job)
+            || pinned.get(&key.job).is_some_and(|units| units.contains(&key.unit));
+        if !is_held && !job.is_some_and(|job| job.packages().any(lists)) {
             found.note(&key, "no active job uses this pin");
         }
         let holds = |state| matches!(state, UnitState::Ready | UnitState::Removing);

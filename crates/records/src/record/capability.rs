@@ -12,6 +12,7 @@ use super::job::{Engine, Job};
 use super::launch_key::LaunchKey;
 use super::misc::Jar;
 use super::node::Node;
+use super::schedule::SCHEDULE_VARIABLES;
 use super::unit::Unit;
 
 /// A feature that not every node has.
@@ -39,6 +40,8 @@ impl Capability {
     pub const SECRETS: Self = Self("secrets");
     /// Records the checkpoints and takes the savepoints of a Flink job. A dispatcher with it reconciles deployments.
     pub const DEPLOYMENTS: Self = Self("deployments");
+    /// Admits the runs of schedules.
+    pub const SCHEDULES: Self = Self("schedules");
     /// Runs the processes of Flink applications. A node also advertises `flink-LINE` for each of its installations.
     pub const FLINK_APPLICATIONS: Self = Self("flink-applications");
     /// Submits a SQL script or a PyFlink program to a session cluster.
@@ -169,6 +172,9 @@ impl Job {
             match (LaunchKey::of(key, engine), engine) {
                 (None | Some(LaunchKey::NoEffect), _) => {}
                 (Some(LaunchKey::JvmOptions { .. }), _) if value.trim().is_empty() => {}
+                // A schedule sets them for every run, and must also work where a JobManager runs main().
+                (Some(LaunchKey::Variable(name)), Engine::Flink)
+                    if SCHEDULE_VARIABLES.contains(&name) && options.labels.contains_key("schedule") => {}
                 (Some(_), Engine::Flink) => required.insert(Capability::FLINK_CLIENT),
                 (Some(LaunchKey::JvmOptions { .. }), _) => required.insert(Capability::JVM_OPTIONS),
                 (Some(LaunchKey::Variable(_)), _) => required.insert(Capability::ENVIRONMENT),

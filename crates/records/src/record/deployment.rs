@@ -14,6 +14,7 @@ use super::options::RunOptions;
 use super::quantity::TimeLimit;
 use super::run::{PackageRef, StatedRequest};
 use crate::names::{JobId, UnitId};
+use crate::runs::PinnedRuns;
 
 /// How the state of a Flink job passes from one generation to the next.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -269,6 +270,11 @@ impl Deployment {
     /// Returns the job id under which it pins its packages. No job has this id.
     pub fn pin_holder(&self) -> JobId {
         JobId::from_random(self.uid_bits().into())
+    }
+
+    /// Returns the runs of its generations.
+    pub fn pinned_runs(&self) -> PinnedRuns<'_> {
+        PinnedRuns { holder: self.pin_holder(), runs: self.generations.iter().map(|it| &it.run).collect() }
     }
 
     pub(crate) fn uid_bits(&self) -> u64 {

@@ -25,6 +25,7 @@ mod quota;
 mod resources;
 mod restart;
 mod run;
+mod schedule;
 mod secret;
 mod snapshots;
 mod token;
@@ -57,6 +58,10 @@ pub use resources::{Enforcement, Offer, Resources, Usage};
 pub use restart::{Backoff, OnLostStore, Restart, RestartStrategy};
 pub use run::{
     FailureCause, PackageRef, Phase, RestoreMode, Run, RunOwner, RunResult, RunToken, StatedRequest, TokenEnd,
+};
+pub(crate) use schedule::{Backfill, ManualRun, SCHEDULE_VARIABLES};
+pub use schedule::{
+    Overlap, RunOrigin, Schedule, ScheduleEntry, ScheduleOutcome, SchedulePolicy, SkipReason,
 };
 pub use secret::{Encrypted, SealedSecrets, Secret, SecretGrant, secret_reference};
 pub(crate) use snapshots::keep_last;

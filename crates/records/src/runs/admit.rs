@@ -54,8 +54,10 @@ pub struct Admission {
     pub hidden: bool,
     /// The wall-clock time, for display only. Defaults to 0.
     pub now_ms: u64,
-    /// The job's tie to its deployment, and the id under which that has pinned the packages.
-    pub(crate) deployment: Option<(Membership, JobId)>,
+    /// The job's tie to its deployment.
+    pub(crate) membership: Option<Membership>,
+    /// The id under which a deployment or a schedule has pinned the packages.
+    pub(crate) pin_holder: Option<JobId>,
 }
 
 impl Admission {
@@ -81,7 +83,8 @@ impl Admission {
             lease,
             hidden: false,
             now_ms: 0,
-            deployment: None,
+            membership: None,
+            pin_holder: None,
         }
     }
 }
@@ -232,7 +235,7 @@ pub fn admit_run(view: &View, request: &Admission) -> Result<Plan<Admitted>, Rej
         job.spec.restart = applications::JOB_MANAGER_RESTARTS;
     }
     job.set_accepted_by(Some(&request.dispatcher.node));
-    job.set_membership(request.deployment.clone().map(|(member, _)| member));
+    job.set_membership(request.membership.clone());
     job.require(request.requires.clone());
     job.require(package_requirements(view, &job)?);
     let owner = RunOwner {
@@ -266,9 +269,9 @@ fn pin_packages(view: &View, mut steps: Steps, request: &Admission) -> Result<St
     }
     for package in packages.into_values() {
         let pin = Pin { op: package.op.clone(), trigger: request.trigger.clone(), extra: Default::default() };
-        steps = match &request.deployment {
-            // The deployment's pin holds the package, also if its safe removal has begun.
-            Some((_, holder)) => steps.as_in(view, &PinKey::new(&package.unit, holder)),
+        steps = match &request.pin_holder {
+            // That pin holds the package, also if its safe removal has begun.
+            Some(holder) => steps.as_in(view, &PinKey::new(&package.unit, holder)),
             None => guard_ready(view, steps, package)?,
         };
         steps = steps.put(&PinKey::new(&package.unit, &request.job), &pin);

@@ -10,6 +10,7 @@ mod counterexamples;
 mod deployments;
 mod drain;
 mod drive_sim;
+mod due_times;
 mod failover;
 mod flink;
 mod frozen;

@@ -2,24 +2,18 @@
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
-use cluster_member::body::{SpooledFile, is_multipart};
-use flink_rest::run_request::nearest;
-use flink_rest::{RestError, Route};
+use flink_rest::RestError;
 use records::Rejection;
 use records::deployments::{Change, Changed, MAX_DEPLOYMENTS, change_scope, preview};
 use records::keys::DeploymentKey;
-use records::record::{DeploymentPolicy, RunOptions, StatedRequest};
+use records::record::Deployment;
 use rest_model::{DeploymentRequest, ErrorResponse};
-use serde_json::{Map, Value, json};
 use utoipa::ToSchema;
 
 use super::request::{START, StartParameters, change_request, commit, respond_with};
-use crate::admission::fields::Fields;
-use crate::admission::submission::{Parts, check_one_jar, stated_of};
-use crate::admission::template::run_template;
+use crate::admission::template::{read_body, run_template};
 use crate::admission::warnings::warnings_of;
-use crate::body::json_body;
-use crate::error::{ApiError, bad_request};
+use crate::error::ApiError;
 use crate::params::{actor_of, flag_of, parameters_of};
 use crate::services::{deployments, jar_deploy};
 use crate::state::AppState;
@@ -55,7 +49,7 @@ pub(crate) async fn apply(
     app.check_submit_enabled()?;
     let _permit = app.room_for_a_run()?;
     let (query, actor) = (parameters_of(&request, &[&START[..], &["dry-run"]].concat())?, actor_of(&request));
-    let (policy, run, jar) = read_body(&app, request).await.map_err(RestError::in_own_words)?;
+    let (policy, run, jar) = read_body(&app, request, "deployment").await.map_err(RestError::in_own_words)?;
     let (known, warnings) = (deployments::read(&app, &name).await?, warnings_of(&run.0, &run.1));
     if known.is_none()
         && app.mirror.views().borrow().keys::<DeploymentKey>().is_ok_and(|all| all.len() >= MAX_DEPLOYMENTS)
@@ -65,7 +59,8 @@ pub(crate) async fn apply(
         ))
         .into());
     }
-    let (template, is_new_jar) = run_template(&app, run, jar.as_ref(), known.as_ref(), &actor).await?;
+    let (template, is_new_jar) =
+        run_template(&app, run, jar.as_ref(), known.as_ref().map(Deployment::pinned_runs), &actor).await?;
     let mut request =
         change_request(&app, name, Change::Apply(policy, Box::new(template)), &query, actor).await?;
     let mut changed = preview(&app.fresh(change_scope(&request, known.as_ref())).await?, &request)?;
@@ -78,53 +73,4 @@ pub(crate) async fn apply(
     }
     changed.warnings.extend(warnings);
     Ok(respond_with(changed))
-}
-
-type Body = (DeploymentPolicy, (StatedRequest, RunOptions), Option<SpooledFile>);
-
-async fn read_body(app: &AppState, request: Request) -> Result<Body, RestError> {
-    let (json, jar) = if is_multipart(&request) {
-        let parts = Parts::read(&app.spool, request).await?;
-        let json = parts.json.filter(|_| parts.pairs.is_empty());
-        (
-            json.ok_or_else(|| {
-                bad_request("the form must have two parts: the JSON as request, and the JAR")
-            })?
-            .into(),
-            parts.jar,
-        )
-    } else {
-        (json_body(request).await?, None)
-    };
-    let parsed = serde_json::from_slice(&json);
-    let mut fields: Map<String, Value> =
-        parsed.map_err(|error| bad_request(format!("the body is not a deployment: {error}")))?;
-    let run = fields
-        .remove("run")
-        .filter(Value::is_object)
-        .ok_or_else(|| bad_request("run: expected the fields of a run"))?;
-    let (run, options) =
-        Fields::of_body(Route::RunAsync, run.to_string().as_bytes())?.checked(Route::RunAsync)?;
-    check_one_jar(jar.as_ref(), &run)?;
-    if run.trigger_id.is_some() {
-        return Err(bad_request("triggerId: a deployment chooses the trigger ids of its runs"));
-    }
-    Ok((policy_of(fields)?, (stated_of(run)?, options), jar))
-}
-
-/// Parses each field by itself, because serde's error does not name it.
-fn policy_of(fields: Map<String, Value>) -> Result<DeploymentPolicy, RestError> {
-    let defaults = json!(DeploymentPolicy::default());
-    let known: Vec<&str> = defaults.as_object().into_iter().flat_map(Map::keys).map(String::as_str).collect();
-    for (name, value) in &fields {
-        if !known.contains(&name.as_str()) {
-            return Err(bad_request(format!(
-                "unknown field {name:?}; did you mean {:?}?",
-                nearest(name, &known)
-            )));
-        }
-        serde_json::from_value::<DeploymentPolicy>(json!({ name: value }))
-            .map_err(|error| bad_request(format!("{name}: {error}")))?;
-    }
-    serde_json::from_value(fields.into()).map_err(|error| bad_request(error.to_string()))
 }

@@ -12,7 +12,7 @@ use utoipa::IntoParams;
 
 use crate::error::{ApiError, bad_request, not_owner};
 use crate::params::flag_of;
-use crate::services::deployments::mask;
+use crate::services::deployments::mask_all;
 use crate::state::AppState;
 
 /// The query parameters of a request that can create a generation.
@@ -74,8 +74,6 @@ pub(super) async fn commit(
 }
 
 pub(super) fn respond_with(mut changed: Changed) -> Response {
-    for difference in &mut changed.differences {
-        difference.old.iter_mut().chain(&mut difference.new).for_each(|value| mask(&difference.field, value));
-    }
+    mask_all(&mut changed.differences);
     respond::ok(&changed)
 }

@@ -30,9 +30,6 @@ pub(crate) async fn describe(
 ) -> Result<Response, ApiError> {
     parameters_of(&request, &[])?;
     let actor = actor_of(&request);
-    let may_see_run = |owner: Option<&str>| match actor.name() {
-        Some(user) => !actor.is_restricted() || owner == Some(user),
-        None => app.options.web_submit,
-    };
+    let may_see_run = |owner: Option<&str>| deployments::may_see_run(&app, &actor, owner);
     Ok(respond::ok(&deployments::details(&app, &name, may_see_run).await?))
 }

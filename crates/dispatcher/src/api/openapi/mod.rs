@@ -11,7 +11,7 @@ use utoipa::openapi::path::{Operation, PathItem};
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{ContentBuilder, InfoBuilder, OpenApi, RefOr, Response};
 
-const DESCRIPTION: &str = "The API for packages, runs, deployments, nodes, quotas and secrets. Every path is also served under \
+const DESCRIPTION: &str = "The API for packages, runs, deployments, schedules, nodes, quotas and secrets. Every path is also served under \
                            `/v1`. A dispatcher also serves Flink's REST API, `/metrics`, `/livez` and `/readyz`, which \
                            this document does not describe.";
 

@@ -17,7 +17,9 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use crate::access::{self, Gate};
-use crate::api::{cluster, deployments, flink_routes, jobs, openapi, packages, quotas, run_async, secrets};
+use crate::api::{
+    cluster, deployments, flink_routes, jobs, openapi, packages, quotas, run_async, schedules, secrets,
+};
 use crate::error::bad_request;
 use crate::flink_proxy;
 use crate::params;
@@ -79,6 +81,10 @@ fn own_routes() -> OpenApiRouter<AppState> {
             deployments::actions::delete
         ))
         .routes(routes!(deployments::actions::act))
+        .routes(routes!(schedules::status::list))
+        .routes(routes!(schedules::status::preview))
+        .routes(routes!(schedules::status::describe, schedules::changes::apply, schedules::changes::delete))
+        .routes(routes!(schedules::changes::act))
         .routes(routes!(jobs::snapshots::read, jobs::snapshots::take))
         .routes(routes!(cluster::flink_clusters::list))
         .routes(routes!(flink_proxy::applications::open))

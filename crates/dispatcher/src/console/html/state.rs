@@ -14,17 +14,18 @@ pub(in crate::console) enum Tone {
 }
 
 impl Tone {
-    /// Classifies the state of a job, an attempt, a deployment, a package, a copy, a node, a replica or the cluster.
+    /// Classifies the state of a job, an attempt, a deployment, a schedule, a package, a copy, a node, a replica or
+    /// the cluster.
     pub fn of(state: &str) -> Self {
         match state.to_ascii_lowercase().as_str() {
-            "finished" | "ready" | "present" | "healthy" | "leader" | "follower" => Self::Good,
-            "running" | "creating" | "fetching" => Self::Active,
+            "finished" | "ready" | "present" | "healthy" | "scheduled" | "leader" | "follower" => Self::Good,
+            "running" | "active" | "creating" | "fetching" => Self::Active,
             "initializing" | "restarting" | "cancelling" | "waiting" | "removing" | "purging"
             | "draining" | "stopping" | "learner" | "starting" | "upgrading" | "suspending" | "deleting"
             | "pending" => Self::Waiting,
             "rolling-back" | "degraded" | "offline" | "no leader" => Self::Warning,
-            "blocked" | "failed" | "lost" | "corrupt" | "unreadable" | "unreachable" | "no quorum"
-            | "unavailable" | "nospace" => Self::Bad,
+            "blocked" | "failing" | "failed" | "lost" | "corrupt" | "unreadable" | "unreachable"
+            | "no quorum" | "unavailable" | "nospace" => Self::Bad,
             _ => Self::Neutral,
         }
     }

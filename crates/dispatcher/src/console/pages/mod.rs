@@ -14,6 +14,8 @@ pub(super) mod packages;
 pub(super) mod quotas;
 pub(super) mod run;
 pub(super) mod runs;
+pub(super) mod schedule;
+pub(super) mod schedules;
 pub(super) mod secrets;
 pub(super) mod store;
 pub(super) mod submit;

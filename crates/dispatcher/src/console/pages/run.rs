@@ -7,6 +7,7 @@ use records::history::JobFailure;
 use records::keys::encode_segment;
 use records::ownership::Owned as _;
 use records::record::{Engine, Job};
+use records::schedules::check_name;
 use records::{JobId, TriggerId};
 
 use super::PageResult;
@@ -228,6 +229,9 @@ fn request(context: &Context, id: &JobId, job: &Job) -> Markup {
             (fact("Job id", html! { code { (id) } }))
             @if let Some(member) = job.membership() {
                 (fact("Deployment", html! { a href=(context.deployment_url(&member.deployment)) { (member.deployment) } }))
+            }
+            @if let Some(name) = job.options().labels.get("schedule").filter(|name| check_name(name).is_ok()) {
+                (fact("Schedule", html! { a href=(context.schedule_url(name)) { (name) } }))
             }
             (fact("Submitted", utc(job.admitted_at_ms)))
             (fact("Entry class", spec.entry_class.as_deref().unwrap_or("from the manifest")))

@@ -8,5 +8,6 @@ mod deployments;
 mod ownership;
 mod revocation;
 mod routes;
+mod schedules;
 mod secured;
 mod sharing;

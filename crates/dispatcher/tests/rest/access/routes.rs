@@ -67,6 +67,8 @@ async fn filled_routes(site: &Secured, job: &str) -> Vec<(String, usize)> {
     assert_response(&site.send(site.request("alice", "PUT /secrets/lib"), "sesame").await, 200, "");
     let run = json!({ "jarId": jar, "programArgsList": ["sesame"], "flinkConfiguration": { "engine": "process" }, "parallelism": 99 });
     assert_response(&site.send_json("alice", "PUT /deployments/lib", &json!({ "run": run })).await, 200, "");
+    let schedule = json!({ "cron": "@yearly", "run": run });
+    assert_response(&site.send_json("alice", "PUT /schedules/lib", &schedule).await, 200, "");
     let fill = |segment: &'_ str| match segment {
         "{jobid}" => job.to_owned(),
         "{jarid}" => jar.clone(),

@@ -67,6 +67,7 @@ async fn answers_are_as_described() {
     runs(&asking).await;
     sharing(&asking).await;
     deployments(&asking).await;
+    schedules(&asking).await;
     refusals(&asking).await;
     forgotten(&asking).await;
     let described: BTreeSet<String> = operations(&asking.document)
@@ -192,6 +193,21 @@ async fn deployments(asking: &Asking) {
     asking.ask("deployment_describe", "/deployments/app", 200).await;
     asking.ask("deployment_describe", "/deployments/other", 404).await;
     asking.ask("deployment_delete", "/deployments/app", 200).await;
+}
+
+async fn schedules(asking: &Asking) {
+    let jar = hello_jar();
+    let (form, body) = multipart(&[
+        Part::text("request", r#"{"cron":"@yearly","run":{}}"#),
+        Part::file("jarfile", "hello.jar", &jar),
+    ]);
+    asking.ask_with("schedule_apply", "/schedules/app", 200, &[("content-type", &form)], body).await;
+    asking.ask("schedule_action", "/schedules/app/trigger", 200).await;
+    asking.ask("schedule_list", "/schedules", 200).await;
+    asking.ask("schedule_describe", "/schedules/app", 200).await;
+    asking.ask("schedule_preview", "/schedule-preview?cron=@daily", 200).await;
+    asking.ask("schedule_delete", "/schedules/app", 200).await;
+    asking.ask("schedule_delete", "/schedules/app", 404).await;
 }
 
 async fn refusals(asking: &Asking) {

@@ -71,7 +71,7 @@ fn it_is_an_openapi_document() {
     }
     assert_eq!(
         Vec::from_iter(tags),
-        ["about", "deployments", "nodes", "packages", "quotas", "runs", "secrets"]
+        ["about", "deployments", "nodes", "packages", "quotas", "runs", "schedules", "secrets"]
     );
     for (name, schema) in document["components"]["schemas"].as_object().unwrap() {
         assert!(name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)), "{name}");

@@ -27,7 +27,8 @@ A run that was accepted after the snapshot is unknown to the restored cluster, s
 A run in the snapshot may have ended since. --resume restarts its job as after a node failure, subject to its restart
 strategy. A job with restart strategy none fails, also if it was still queued, because its main() may have run since.
 A token that was revoked after the snapshot is valid again.
-A stateful deployment goes on only if its job is still running. Otherwise it waits for you to name its state.";
+A stateful deployment goes on only if its job is still running. Otherwise it waits for you to name its state.
+A schedule skips its due times since the snapshot, because they may have run, unless it sets catch-up-after-restore.";
 
 /// The flags of `cluster unfreeze`.
 #[derive(Debug, Args)]
@@ -85,6 +86,8 @@ impl Unfreeze {
         }
         self.fail(&kv, &view, &reason).await?;
         mark_deployments(&kv).await.map_err(|failure| Failure::of_plan(failure, "cluster status"))?;
+        let marked = records::schedules::mark_all_restored(&kv, show::now_ms()).await;
+        marked.map_err(|failure| Failure::of_plan(failure, "cluster status"))?;
         let written = carry_out(&kv, &Scope::default().and_all::<FrozenKey>(), frozen::unfreeze).await;
         written.map_err(|failure| Failure::of_plan(failure, "cluster status"))?;
         done(globals, &found, "the cluster is unfrozen: dispatchers and JobMaster processes can register")

@@ -8,8 +8,11 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use records::{JobId, deployments::check_name};
+use rest_model::DeploymentRequest;
 
-use self::{file::DeploymentFile, wait::Wait};
+pub use self::report::differences;
+use self::wait::Wait;
+use super::job_file::JobFile;
 use super::logs::{self, LogOptions};
 use crate::{
     cli::Globals,
@@ -148,15 +151,11 @@ impl Start {
     }
 
     async fn apply(&self, globals: &Globals, path: &Path, dry_run: bool) -> CommandResult {
-        let (DeploymentFile { name, mut request, jar, class_path }, client) =
-            (DeploymentFile::read(path)?, globals.client());
-        for (text, file) in class_path {
-            let package = match file {
-                Some(file) => client.deploy_file(&file).await?.to_string(),
-                None => text,
-            };
-            request.run.packages.get_or_insert_default().push(package);
-        }
+        let (mut file, client, mut request) =
+            (JobFile::read(path)?, globals.client(), DeploymentRequest::default());
+        file.deploy_class_path(client).await?;
+        let JobFile { name, settings, run, jar, .. } = file;
+        (request.policy, request.run) = (settings, run);
         let query = self.query(("dry-run", dry_run.then(|| "true".to_owned())));
         let changed = client
             .apply_deployment(&name, &request, jar.as_deref(), &query)

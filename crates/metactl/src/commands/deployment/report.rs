@@ -2,7 +2,7 @@
 
 use std::io;
 
-use records::deployments::{Changed, policy_fields};
+use records::deployments::{Changed, Difference, policy_fields};
 use rest_model::{DeploymentDetails, DeploymentRow, Deployments, GenerationRow};
 
 use crate::{
@@ -16,13 +16,7 @@ pub fn changed(globals: &Globals, name: &str, changed: &Changed, dry_run: bool) 
     if globals.json() {
         return show::json_line(changed);
     }
-    for difference in &changed.differences {
-        for (sign, value) in [('-', &difference.old), ('+', &difference.new)] {
-            value.iter().try_for_each(|value| {
-                show::line(format_args!("{sign} {}: {}", difference.field, show::one_line(value)))
-            })?;
-        }
-    }
+    differences(&changed.differences)?;
     let (generation, starts) = (changed.generation, if dry_run { "would start" } else { "starts" });
     match changed.is_new {
         true => show::line(format_args!(
@@ -31,6 +25,18 @@ pub fn changed(globals: &Globals, name: &str, changed: &Changed, dry_run: bool) 
         )),
         false => show::line(format_args!("deployment {name} stays at generation {generation}")),
     }
+}
+
+/// Prints the old and the new value of each field.
+pub fn differences(all: &[Difference]) -> io::Result<()> {
+    for difference in all {
+        for (sign, value) in [('-', &difference.old), ('+', &difference.new)] {
+            value.iter().try_for_each(|value| {
+                show::line(format_args!("{sign} {}: {}", difference.field, show::one_line(value)))
+            })?;
+        }
+    }
+    Ok(())
 }
 
 pub fn list(globals: &Globals, list: &Deployments) -> CommandResult {

@@ -177,6 +177,16 @@ fn flink() {
     site.soon("metactl job list | grep CANCELED");
 }
 
+#[test]
+fn schedules() {
+    let site = Site::start(&THREE);
+    with_a_dispatcher(&site);
+    site.ok(&format!("cp {} report.jar", testkit::binaries::root().join("examples/hello.jar").display()));
+    site.follow("jobs/schedules.md#create-a-schedule");
+    site.follow("jobs/schedules.md#run-past-due-times");
+    site.soon("metactl schedule describe nightly | grep nightly-20260101T013000Z");
+}
+
 /// A site with a dispatcher on r1, and a run that has done its part: its job has been started.
 fn with_a_run() -> Site {
     let site = Site::start(&THREE);

@@ -1,0 +1,101 @@
+//! Takes one step of a schedule, under the limits that apply to every submission.
+
+use cluster_member::now_ms;
+use meta_client::TypedKey as _;
+use meta_types::KeyRange;
+use records::deployments::Tick;
+use records::keys::{RunOwnerKey, ScheduleKey};
+use records::record::Schedule;
+use records::schedules::{Advance, Advanced, advance, advance_scope};
+use records::{Class, Executed, Failure, JobId, Scope, quotas};
+
+use super::sharing::{Submitter, user_of};
+use crate::error::ApiError;
+use crate::state::AppState;
+use crate::state::run_queue::RunCount;
+
+/// What the cluster has room for. Concurrent steps share one reading.
+pub(crate) struct Capacity {
+    counted: RunCount,
+    is_store_full: bool,
+}
+
+impl Capacity {
+    pub async fn read(app: &AppState) -> Result<Self, ApiError> {
+        let returned = app.queue.returned();
+        let (_, in_progress) =
+            app.view_and_count(Scope::default(), KeyRange::prefix(RunOwnerKey::PREFIX)).await?;
+        let counted = RunCount { in_progress: u64::try_from(in_progress).unwrap_or(0), returned };
+        Ok(Self { counted, is_store_full: app.queue.quota.check(&*app.kv).await.is_err() })
+    }
+}
+
+/// Takes the next step of a schedule whose record was just read. Returns `None` if it has changed since.
+pub(crate) async fn step(
+    app: &AppState,
+    key: &ScheduleKey,
+    record: &Schedule,
+    capacity: &Capacity,
+) -> Result<Option<Executed<Advanced>>, ApiError> {
+    let (session, actor) = (app.session()?, record.actor());
+    let mut request =
+        Advance::new(Tick::new(session.me, session.lease, now_ms()), JobId::from_random(rand::random()));
+    let submitter = Submitter::new(&app.mirror.views().borrow(), &actor);
+    let (mut _permit, mut _turn) = (None, None);
+    if record.wants_run_at().is_some_and(|at| at <= request.tick.now_ms) {
+        if submitter.has_waiting_cap() {
+            _turn = Some(app.queue.turn_of(user_of(&actor)).await);
+        }
+        _permit = app.queue.enter(&capacity.counted);
+        // The record keeps these texts, so they have no figure that changes.
+        request.obstacle = if capacity.is_store_full {
+            Some("the store has nearly used its quota".to_owned())
+        } else if _permit.is_none() {
+            Some("the limit run.queue.max is reached".to_owned())
+        } else {
+            let exceeded = submitter.excess_waiting(app).await?;
+            exceeded
+                .map(|(cap, _)| format!("{} allows {cap} waiting runs", quotas::describe(user_of(&actor))))
+        };
+    }
+    let scope = advance_scope(key, record, &request)?;
+    // The watch cache has no job that has ended.
+    let done = match record.active_jobs().next() {
+        None => app.carry_from_cache(&scope, |view| advance(view, key, &request)).await,
+        Some(_) => app.carry(&scope, |view| advance(view, key, &request)).await,
+    };
+    match done {
+        Ok(done) => {
+            report(app, &key.name, &done.answer);
+            Ok(Some(done))
+        }
+        Err(Failure::Refused(rejection)) if rejection.class == Class::Internal => Ok(None),
+        Err(Failure::Contended) => Ok(None),
+        Err(Failure::Refused(rejection)) => Err(rejection.into()),
+        Err(Failure::Store(error)) => Err(error.into()),
+    }
+}
+
+fn report(app: &AppState, schedule: &str, advanced: &Advanced) {
+    for entry in &advanced.entries {
+        let due = records::time::rfc3339(entry.due);
+        match (&entry.trigger_id, &entry.job, entry.reason) {
+            (Some(trigger), Some(job), _) => {
+                app.metrics.run("accepted");
+                tracing::info!(schedule, due, %trigger, %job, "admitted a scheduled run");
+            }
+            (.., reason) => {
+                let (reason, last_due) =
+                    (reason.map(|it| it.as_str()), records::time::rfc3339(entry.last_due));
+                tracing::warn!(
+                    schedule,
+                    due,
+                    last_due,
+                    reason,
+                    note = entry.note,
+                    "skipped due times of a schedule"
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! Creates, changes, pauses, resumes, triggers, backfills and deletes a schedule.
+
+use axum::extract::{Path, Request, State};
+use axum::response::Response;
+use cluster_member::now_ms;
+use flink_rest::query::Query;
+use flink_rest::{RestError, respond};
+use meta_client::TypedKey as _;
+use meta_types::KeyRange;
+use records::keys::ScheduleKey;
+use records::ownership::Actor;
+use records::record::Schedule;
+use records::schedules::{
+    self, MAX_SCHEDULES, ScheduleChange, ScheduleChanged, change_scope, check_name, pinned_runs, preview,
+};
+use records::{Rejection, Scope};
+use rest_model::{ErrorResponse, ScheduleRequest};
+use utoipa::ToSchema;
+
+use crate::admission::scheduled::{Capacity, step};
+use crate::admission::template::{read_body, run_template};
+use crate::admission::warnings::warnings_of;
+use crate::error::{ApiError, bad_request};
+use crate::params::{actor_of, flag_of, parameters_of};
+use crate::services::deployments::mask_all;
+use crate::services::jar_deploy;
+use crate::services::schedules::{no_schedule, read};
+use crate::state::AppState;
+
+/// A schedule with an attached JAR, which is the only file part and can have any field name.
+#[derive(ToSchema)]
+#[expect(dead_code, reason = "the form is parsed as a stream")]
+struct ScheduleForm {
+    /// The JAR to run.
+    #[schema(value_type = String, content_media_type = "application/java-archive")]
+    jarfile: Vec<u8>,
+    /// The schedule, as JSON.
+    request: ScheduleRequest,
+}
+
+/// Creates a schedule, or changes it.
+///
+/// An equal request changes nothing. Runs that are active keep their JAR and settings.
+#[utoipa::path(put, path = "/schedules/{name}", tag = "schedules", operation_id = "schedule_apply",
+    params(("name" = String, Path, description = "1 to 40 letters, digits, dots, dashes and underscores"),
+        ("dry-run" = Option<bool>, Query, description = "Validate the request and return what it would change")),
+    request_body(content((ScheduleRequest = "application/json"), (ScheduleForm = "multipart/form-data"))),
+    responses((status = 200, description = "What has changed", body = ScheduleChanged),
+        (status = 404, description = "The JAR or a package does not exist", body = ErrorResponse),
+        (status = 409, description = "The cluster has its limit of schedules", body = ErrorResponse)))]
+pub(crate) async fn apply(
+    State(app): State<AppState>,
+    Path(name): Path<String>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    app.check_submit_enabled()?;
+    let _permit = app.room_for_a_run()?;
+    let (query, actor) = (parameters_of(&request, &["dry-run"])?, actor_of(&request));
+    let (policy, run, jar) = read_body(&app, request, "schedule").await.map_err(RestError::in_own_words)?;
+    let (known, warnings) = (read(&app, &name).await?, warnings_of(&run.0, &run.1));
+    if known.is_none() {
+        app.queue.quota.check(&*app.kv).await?;
+        let (_, count) = app.view_and_count(Scope::default(), KeyRange::prefix(ScheduleKey::PREFIX)).await?;
+        if count >= MAX_SCHEDULES as i64 {
+            let text = format!("the cluster has its limit of {MAX_SCHEDULES} schedules: delete one");
+            return Err(Rejection::wrong_state(text).into());
+        }
+    }
+    let pinned = known.as_ref().map(|record| pinned_runs(&name, record));
+    let (template, is_new_jar) = run_template(&app, run, jar.as_ref(), pinned, &actor).await?;
+    let mut request = request_of(name, ScheduleChange::Apply(policy, Box::new(template)), &query, actor);
+    let mut changed = preview(&app.fresh(change_scope(&request, None)).await?, &request)?;
+    if !flag_of(&query, "dry-run")? {
+        // If the change then fails, the package reconciler removes the package, because nothing pins it.
+        if let (ScheduleChange::Apply(_, run), Some(file), true) = (&mut request.change, &jar, is_new_jar) {
+            run.spec.program = jar_deploy::deploy_jar(&app, "private", file, &request.actor).await?.package;
+        }
+        request.now_ms = now_ms();
+        changed = commit(&app, &request, None).await?;
+    }
+    changed.warnings.extend(warnings);
+    mask_all(&mut changed.differences);
+    Ok(respond::ok(&changed))
+}
+
+/// Pauses, resumes, triggers or backfills a schedule.
+///
+/// The response comes once the request is stored. A triggered run exists by then, unless it has to wait.
+#[utoipa::path(post, path = "/schedules/{name}/{action}", tag = "schedules", operation_id = "schedule_action",
+    params(("name" = String, Path, description = "The schedule's name"),
+        ("action" = String, Path, description = "`pause`, `resume`, `trigger` or `backfill`"),
+        ("request-id" = Option<String>, Query, description = "An idempotency key of 1 to 64 visible ASCII characters. A retry with it triggers no second run"),
+        ("at" = Option<String>, Query, description = "For `trigger`, the run's due time, as a date or an RFC 3339 time. The default is the present"),
+        ("from" = Option<String>, Query, description = "For `backfill`, the first date or RFC 3339 time"),
+        ("to" = Option<String>, Query, description = "For `backfill`, the last date or RFC 3339 time, which is included")),
+    responses((status = 200, description = "The request is stored", body = ScheduleChanged),
+        (status = 404, description = "There is no such schedule or action", body = ErrorResponse),
+        (status = 409, description = "The overlap rule forbids the run, or a backfill is in progress", body = ErrorResponse)))]
+pub(crate) async fn act(
+    State(app): State<AppState>,
+    Path((name, action)): Path<(String, String)>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let (change, query) = action_of(&action, &request)?;
+    if !matches!(change, ScheduleChange::Pause) {
+        app.check_submit_enabled()?;
+    }
+    let request = request_of(name, change, &query, actor_of(&request));
+    let known = read(&app, &request.name).await?;
+    let changed = commit(&app, &request, known.as_ref()).await?;
+    // The request is stored, so the reconciler admits the run if this fails.
+    if changed.trigger_id.is_some()
+        && let Err(error) = step_now(&app, &request.name).await
+    {
+        tracing::warn!(schedule = request.name, %error, "failed to admit a triggered run; the reconciler will retry");
+    }
+    Ok(respond::ok(&changed))
+}
+
+fn action_of(action: &str, request: &Request) -> Result<(ScheduleChange, Query), ApiError> {
+    let parameters = |own: &[&str]| parameters_of(request, &[&["request-id"], own].concat());
+    Ok(match action {
+        "pause" => (ScheduleChange::Pause, parameters(&[])?),
+        "resume" => (ScheduleChange::Resume, parameters(&[])?),
+        "trigger" => {
+            let query = parameters(&["at"])?;
+            (ScheduleChange::Trigger(query.get("at").map(Into::into)), query)
+        }
+        "backfill" => {
+            let query = parameters(&["from", "to"])?;
+            let (from, to) = query
+                .get("from")
+                .zip(query.get("to"))
+                .ok_or_else(|| bad_request("a backfill needs from and to"))?;
+            (ScheduleChange::Backfill(from.into(), to.into()), query)
+        }
+        _ => return Err(Rejection::not_found("the actions are pause, resume, trigger and backfill").into()),
+    })
+}
+
+async fn step_now(app: &AppState, name: &str) -> Result<(), ApiError> {
+    let Some(record) = read(app, name).await? else { return Ok(()) };
+    step(app, &ScheduleKey { name: name.into() }, &record, &Capacity::read(app).await?).await.map(drop)
+}
+
+/// Deletes a schedule, also if its record is damaged.
+///
+/// Its active runs go on, and the records of its runs stay.
+#[utoipa::path(delete, path = "/schedules/{name}", tag = "schedules", operation_id = "schedule_delete",
+    params(("name" = String, Path, description = "The schedule's name")),
+    responses((status = 200, description = "The schedule is deleted", body = ScheduleChanged),
+        (status = 404, description = "There is no such schedule", body = ErrorResponse)))]
+pub(crate) async fn delete(
+    State(app): State<AppState>,
+    Path(name): Path<String>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let query = parameters_of(&request, &[])?;
+    check_name(&name)?;
+    let (key, actor) = (ScheduleKey::new(&name), actor_of(&request));
+    let view = app.fresh(Scope::default().and_key(&key)).await?;
+    view.created_at(&key)?.ok_or_else(|| no_schedule(&name))?;
+    let request = request_of(name, ScheduleChange::Delete, &query, actor);
+    Ok(respond::ok(&commit(&app, &request, view.readable(&key)?.as_deref()).await?))
+}
+
+fn request_of(
+    name: String,
+    change: ScheduleChange,
+    query: &Query,
+    actor: Actor,
+) -> schedules::ScheduleRequest {
+    // With an id, the planner recognizes its own write after a lost response.
+    let id = query.get("request-id").map_or_else(|| format!("{:016x}", rand::random::<u64>()), Into::into);
+    schedules::ScheduleRequest::new(name, change, id, actor, now_ms())
+}
+
+/// Stores a change. `known` is the schedule's record as it was just read.
+async fn commit(
+    app: &AppState,
+    request: &schedules::ScheduleRequest,
+    known: Option<&Schedule>,
+) -> Result<ScheduleChanged, ApiError> {
+    let status_route = format!("GET /schedules/{}", request.name);
+    app.commit(&change_scope(request, known), &status_route, |view| schedules::change(view, request)).await
+}

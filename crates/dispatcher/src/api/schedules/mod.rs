@@ -1,0 +1,4 @@
+//! Handles `/schedules` and `/schedule-preview`.
+
+pub(crate) mod changes;
+pub(crate) mod status;

@@ -1,0 +1,68 @@
+//! Reads schedules for the REST API and the console.
+
+use cluster_member::now_ms;
+use meta_client::{Stored, TypedKey as _};
+use meta_types::{KeyRange, RangeRequest};
+use records::deployments::run_fields;
+use records::keys::ScheduleKey;
+use records::record::Schedule;
+use records::schedules::check_name;
+use records::{Rejection, Scope};
+use rest_model::{ScheduleDetails, ScheduleRow, Schedules};
+
+use super::deployments::mask;
+use crate::error::{ApiError, bad_request};
+use crate::state::AppState;
+
+const CURSOR_PREFIX: &str = "after.";
+
+pub(crate) fn no_schedule(name: &str) -> ApiError {
+    Rejection::not_found(format!("there is no schedule {name}")).into()
+}
+
+/// Reads a schedule's record, linearizably.
+pub(crate) async fn read(app: &AppState, name: &str) -> Result<Option<Schedule>, ApiError> {
+    check_name(name)?;
+    let key = ScheduleKey { name: name.into() };
+    Ok(app.fresh(Scope::default().and_key(&key)).await?.get(&key)?.map(|stored| stored.value))
+}
+
+/// Reads one page of the schedules.
+pub(crate) async fn list(app: &AppState, cursor: Option<&str>, limit: u16) -> Result<Schedules, ApiError> {
+    let mut range = KeyRange::prefix(ScheduleKey::PREFIX);
+    if let Some(cursor) = cursor.filter(|cursor| !cursor.is_empty()) {
+        let name = cursor
+            .strip_prefix(CURSOR_PREFIX)
+            .ok_or_else(|| bad_request("cursor: expected the value of next in an earlier page"))?;
+        range.key = format!("{}\0", ScheduleKey { name: name.into() }.encode()).into();
+    }
+    let page = app.piece(RangeRequest { range, limit: limit.into(), ..RangeRequest::default() }).await?.value;
+    let (mut list, now_ms) = (Schedules::default(), now_ms());
+    for kv in &page.kvs {
+        let Some(ScheduleKey { name }) = std::str::from_utf8(&kv.key).ok().and_then(ScheduleKey::decode)
+        else {
+            continue;
+        };
+        match Stored::<Schedule>::read(kv) {
+            Ok(record) => list.schedules.push(ScheduleRow::new(&name, &record, now_ms)),
+            Err(_) => list.unreadable.push(name.clone()),
+        }
+        list.next = page.more.then(|| format!("{CURSOR_PREFIX}{name}"));
+    }
+    Ok(list)
+}
+
+/// Describes a schedule. `may_see_run` gets its owner, because a run's arguments may hold credentials.
+pub(crate) async fn details(
+    app: &AppState,
+    name: &str,
+    may_see_run: impl Fn(Option<&str>) -> bool,
+) -> Result<ScheduleDetails, ApiError> {
+    let record = read(app, name).await?.ok_or_else(|| no_schedule(name))?;
+    let mut details = ScheduleDetails::new(name, &record, now_ms());
+    if may_see_run(details.row.created_by.as_deref()) {
+        details.run = run_fields(&record.run);
+        details.run.iter_mut().for_each(|(field, value)| mask(field, value));
+    }
+    Ok(details)
+}

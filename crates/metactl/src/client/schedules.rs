@@ -1,0 +1,73 @@
+//! Applies, reads and changes schedules. Every call goes to a dispatcher.
+
+use std::path::Path;
+
+use records::{record::Capability, schedules::ScheduleChanged};
+use reqwest::{Method, RequestBuilder};
+use rest_model::{ScheduleDetails, ScheduleRequest, Schedules};
+use serde::de::DeserializeOwned;
+
+use super::{
+    Client, Dispatchers,
+    deployments::{Parameters, with_query},
+    rest::parse,
+};
+use crate::exit::Failure;
+
+impl Client<'_> {
+    async fn scheduling_dispatchers(self) -> Result<Dispatchers, Failure> {
+        self.upgraded_dispatchers(Capability::SCHEDULES, "schedules").await
+    }
+
+    /// Sends a request without a body. It is retried on other dispatchers, so a POST needs a request id.
+    async fn ask_of_schedules<T: DeserializeOwned>(self, method: Method, path: &str) -> Result<T, Failure> {
+        let with_timeout = async |request: RequestBuilder| Ok(request.timeout(self.timeout()));
+        parse(self.scheduling_dispatchers().await?.call(method, path, true, with_timeout).await?).await
+    }
+
+    /// Reads every page of the list.
+    pub async fn schedules(self) -> Result<Schedules, Failure> {
+        let mut all = Schedules::default();
+        loop {
+            let path = with_query("/schedules", &[("cursor", all.next.take())]);
+            let page: Schedules = self.ask_of_schedules(Method::GET, &path).await?;
+            all.schedules.extend(page.schedules);
+            all.unreadable.extend(page.unreadable);
+            all.next = page.next;
+            if all.next.is_none() {
+                return Ok(all);
+            }
+        }
+    }
+
+    /// Reads the schedule with a valid name.
+    pub async fn schedule(self, name: &str) -> Result<ScheduleDetails, Failure> {
+        self.ask_of_schedules(Method::GET, &format!("/schedules/{name}")).await
+    }
+
+    /// Creates or changes a schedule, with a local `jar` unless the request names one.
+    pub async fn apply_schedule(
+        self,
+        name: &str,
+        request: &ScheduleRequest,
+        jar: Option<&Path>,
+        dry_run: bool,
+    ) -> Result<ScheduleChanged, Failure> {
+        let (dispatchers, path) =
+            (self.scheduling_dispatchers().await?, format!("/schedules/{name}?dry-run={dry_run}"));
+        parse(self.send_with_jar(&dispatchers, Method::PUT, &path, request, jar).await?).await
+    }
+
+    pub async fn act_on_schedule(
+        self,
+        name: &str,
+        action: &str,
+        query: &Parameters<'_>,
+    ) -> Result<ScheduleChanged, Failure> {
+        self.ask_of_schedules(Method::POST, &with_query(&format!("/schedules/{name}/{action}"), query)).await
+    }
+
+    pub async fn delete_schedule(self, name: &str) -> Result<ScheduleChanged, Failure> {
+        self.ask_of_schedules(Method::DELETE, &format!("/schedules/{name}")).await
+    }
+}

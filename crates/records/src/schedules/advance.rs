@@ -1,0 +1,281 @@
+//! Plans the next step of one schedule: it records the jobs that have ended, and admits or skips one due time.
+
+use super::run::{self, pin_holder, trigger_id};
+use super::timetable::Timetable;
+use crate::deployments::Tick;
+use crate::keys::{JobCancelKey, JobKey, NodeKey, RunKey, RunOwnerKey, RunTokenKey, ScheduleKey};
+use crate::names::{JobId, TriggerId};
+use crate::ownership::Owned as _;
+use crate::plan::{Plan, Steps};
+use crate::record::{CancelIntent, Overlap, RunOrigin, Schedule, ScheduleEntry, ScheduleOutcome, SkipReason};
+use crate::refusal::{Class, Rejection};
+use crate::runs::admit_run;
+use crate::view::{Scope, View};
+
+/// The most active runs of a schedule. One transaction reads all their jobs.
+const MAX_ACTIVE: usize = 50;
+/// A backfill leaves the other runs to the clock.
+const MAX_ACTIVE_IN_BACKFILL: usize = 10;
+/// The interval at which an obstacle is checked again.
+const RECHECK_MS: u64 = 1_000;
+
+/// The inputs of a step besides the view.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Advance {
+    /// The dispatcher and its time.
+    pub tick: Tick,
+    /// A random id for the job that the step may admit.
+    pub job: JobId,
+    /// Why the cluster admits no run of this schedule now. Defaults to `None`.
+    pub obstacle: Option<String>,
+}
+
+impl Advance {
+    /// Creates the inputs, without an obstacle.
+    pub fn new(tick: Tick, job: JobId) -> Self {
+        Self { tick, job, obstacle: None }
+    }
+}
+
+/// The result of a step.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Advanced {
+    /// The run and the skips that the step has recorded.
+    pub entries: Vec<ScheduleEntry>,
+    /// When another step is due even if neither the schedule nor one of its jobs changes.
+    pub due_ms: Option<u64>,
+}
+
+/// A run that is asked for.
+struct Wanted {
+    origin: RunOrigin,
+    due_ms: u64,
+    trigger: TriggerId,
+}
+
+impl Schedule {
+    /// Returns the first run of each origin that is asked for, in the order in which they are admitted.
+    fn wanted(&self, name: &str, now_ms: u64) -> Result<Vec<Wanted>, Rejection> {
+        let manual = self.manual.first();
+        let manual = manual.map(|it| Wanted {
+            origin: RunOrigin::Manual,
+            due_ms: it.due_ms,
+            trigger: it.trigger.clone(),
+        });
+        let clock =
+            self.next_due().filter(|due_ms| *due_ms <= now_ms).map(|due_ms| (RunOrigin::Clock, due_ms));
+        let timed = clock.into_iter().chain(self.backfill.map(|rest| (RunOrigin::Backfill, rest.next_ms)));
+        let timed = timed
+            .map(|(origin, due_ms)| Ok(Wanted { origin, due_ms, trigger: trigger_id(name, due_ms, None)? }));
+        manual.map(Ok).into_iter().chain(timed).collect()
+    }
+
+    /// Returns the first run that `replace` has yet to cancel.
+    fn replaceable(&self) -> Option<usize> {
+        self.history
+            .iter()
+            .position(|it| it.outcome == ScheduleOutcome::Active && it.origin != RunOrigin::Backfill)
+    }
+
+    /// Returns the first active run that makes `skip` skip. A due time waits for a backfill's run instead.
+    pub(super) fn overlapping(&self) -> Option<&TriggerId> {
+        let entry =
+            self.history.iter().find(|it| it.active_job().is_some() && it.origin != RunOrigin::Backfill);
+        entry?.trigger_id.as_ref()
+    }
+
+    pub(super) fn has_capacity(&self, origin: RunOrigin) -> bool {
+        let limit = match (self.policy.overlap, origin) {
+            (Overlap::Allow, RunOrigin::Backfill) => MAX_ACTIVE_IN_BACKFILL,
+            (Overlap::Allow, _) => MAX_ACTIVE,
+            _ => 1,
+        };
+        self.active_jobs().count() < limit
+    }
+}
+
+/// Selects the input of [`advance`], given the schedule's record as it was just read.
+pub fn advance_scope(key: &ScheduleKey, record: &Schedule, request: &Advance) -> Result<Scope, Rejection> {
+    let mut scope = Scope::default().and_key(key);
+    scope = record.active_jobs().fold(scope, |scope, job| scope.and_key(&JobKey::new(job)));
+    let wanted = record.wanted(&key.name, request.tick.now_ms)?;
+    if wanted.is_empty() {
+        return Ok(scope);
+    }
+    for Wanted { trigger, .. } in &wanted {
+        scope = scope
+            .and_key(&RunKey::new(trigger))
+            .and_key(&RunOwnerKey::new(trigger))
+            .and_key(&RunTokenKey::new(trigger));
+    }
+    if let Some(job) = record.replaceable().and_then(|at| record.history[at].job.as_ref()) {
+        scope = scope.and_key(&JobCancelKey::new(job));
+    }
+    scope = scope.and_key(&JobKey::new(&request.job)).and_key(&NodeKey::new(&request.tick.dispatcher.node));
+    Ok(record.run.add_packages(scope, &pin_holder(&key.name)))
+}
+
+/// Plans a schedule's next step. Fails with [`Class::Internal`] if the record has changed so that it needs another scope.
+/// Scope: [`advance_scope`].
+pub fn advance(view: &View, key: &ScheduleKey, request: &Advance) -> Result<Plan<Advanced>, Rejection> {
+    let Some(stored) = view.get(key)? else { return Ok(Plan::already(Advanced::default())) };
+    let (record, table) = (Schedule { obstacle: None, ..stored.value.clone() }, stored.timetable()?);
+    let mut step = Step { view, name: &key.name, request, table, record, entries: Vec::new() };
+    step.record.conclude(view)?;
+    step.limit_catch_up(&stored);
+    // After a catch-up the first due time is another, which the scope lacks.
+    let steps = if step.entries.is_empty() { step.start()? } else { Steps::new() };
+    let Step { record, table, entries, .. } = step;
+    let now_ms = request.tick.now_ms;
+    let due_ms = match record.next_due() {
+        _ if record.obstacle.is_some() => Some(now_ms + RECHECK_MS),
+        Some(next_ms) if next_ms <= now_ms => table.after(now_ms),
+        next_ms => next_ms,
+    };
+    let steps = steps.when(record != stored.value, |steps| steps.put(key, &record));
+    Ok(steps.unchanged(key, &stored).answer(Advanced { entries, due_ms }))
+}
+
+/// A step that is being planned.
+struct Step<'a> {
+    view: &'a View,
+    name: &'a str,
+    request: &'a Advance,
+    table: Timetable,
+    record: Schedule,
+    entries: Vec<ScheduleEntry>,
+}
+
+impl Step<'_> {
+    /// Skips the due times that are older than the window, and all but the latest ones. `before` is the stored record.
+    fn limit_catch_up(&mut self, before: &Schedule) {
+        let (policy, now_ms) = (&self.record.policy, self.request.tick.now_ms);
+        let Some(next_ms) = self.record.next_due().filter(|next_ms| *next_ms <= now_ms) else { return };
+        let keep =
+            if matches!(policy.overlap, Overlap::Allow | Overlap::Queue) { policy.catch_up_runs } else { 1 };
+        let oldest_ms = now_ms.saturating_sub(policy.catch_up_window.millis());
+        let is_only = self.table.after(next_ms).is_none_or(|second| second > now_ms);
+        if is_only && next_ms >= oldest_ms {
+            return;
+        }
+        let latest = std::iter::successors(self.table.at_or_before(now_ms), |due| {
+            self.table.at_or_before(due.checked_sub(1)?)
+        });
+        let first_kept = latest.take(keep as usize).take_while(|due| *due >= oldest_ms.max(next_ms)).last();
+        let why = match &before.obstacle {
+            Some(obstacle) => (SkipReason::Missed, obstacle.clone()),
+            // A job that has ended unnoticed was not the cause.
+            None if !self.record.has_capacity(RunOrigin::Clock) => {
+                (SkipReason::Overlap, "it waited for earlier runs beyond the catch-up limits".to_owned())
+            }
+            None => (SkipReason::Missed, "it was not admitted within the catch-up limits".to_owned()),
+        };
+        let until_ms = first_kept.map_or(now_ms, |first| first.saturating_sub(1));
+        let skipped = self.record.skip_until(&self.table, until_ms, why, now_ms);
+        self.entries.extend(skipped);
+    }
+
+    /// Returns the writes that admit the first run that is asked for, or that make room for it.
+    fn start(&mut self) -> Result<Steps, Rejection> {
+        for wanted in self.record.wanted(self.name, self.request.tick.now_ms)? {
+            if self.record.has_capacity(wanted.origin) {
+                return self.admit(wanted);
+            }
+            match (self.record.policy.overlap, wanted.origin, self.record.overlapping()) {
+                (Overlap::Skip, RunOrigin::Clock, Some(other)) => {
+                    let note = format!("run {other} was active");
+                    return Ok(self.skip(&wanted, SkipReason::Overlap, note));
+                }
+                (Overlap::Replace, RunOrigin::Clock | RunOrigin::Manual, _) => return self.cancel(),
+                _ => {}
+            }
+        }
+        Ok(Steps::new())
+    }
+
+    fn admit(&mut self, wanted: Wanted) -> Result<Steps, Rejection> {
+        let (view, holder) = (self.view, pin_holder(self.name));
+        if let Some((reason, note)) = self.conflict(&wanted.trigger)? {
+            return Ok(self.skip(&wanted, reason, note));
+        }
+        if let Some(package) = self.record.run.unpinned(view, &holder)? {
+            let note = format!("package {} was removed by force: apply the schedule again", package.unit);
+            return Ok(self.skip(&wanted, SkipReason::Rejected, note));
+        }
+        if self.request.obstacle.is_some() {
+            self.record.obstacle.clone_from(&self.request.obstacle);
+            return Ok(Steps::new());
+        }
+        let Advance { tick, job, .. } = self.request;
+        let admitted = run::at(self.name, &self.record.run, &self.table, wanted.due_ms).and_then(|run| {
+            let mut request = run.admission(wanted.trigger.clone(), job.clone(), holder, tick);
+            request.actor = self.record.actor();
+            admit_run(view, &request)
+        });
+        match admitted {
+            Ok(plan) => {
+                let entry =
+                    ScheduleEntry::new(wanted.due_ms, wanted.origin, ScheduleOutcome::Active, tick.now_ms);
+                self.add(ScheduleEntry { trigger_id: Some(wanted.trigger), job: Some(job.clone()), ..entry });
+                Ok(plan.into_steps())
+            }
+            Err(error) if error.class == Class::BadRequest => {
+                Ok(self.skip(&wanted, SkipReason::Rejected, error.text))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns why the trigger id cannot be used.
+    fn conflict(&self, trigger: &TriggerId) -> Result<Option<(SkipReason, String)>, Rejection> {
+        let (run, token) = (RunKey::new(trigger), RunTokenKey::new(trigger));
+        if self.view.created_at(&run)?.or(self.view.created_at(&token)?).is_none() {
+            return Ok(None);
+        }
+        let creator = match self.view.readable(&run)? {
+            Some(run) => run.created_by().map(str::to_owned),
+            None => self.view.readable(&token)?.and_then(|token| token.created_by().map(str::to_owned)),
+        };
+        let is_own =
+            [self.record.user.as_deref(), self.record.created_by(), None].contains(&creator.as_deref());
+        Ok(Some(if is_own {
+            (SkipReason::Duplicate, "it has a run already".to_owned())
+        } else {
+            (SkipReason::Rejected, format!("a run of another user has the trigger id {trigger}"))
+        }))
+    }
+
+    fn skip(&mut self, wanted: &Wanted, reason: SkipReason, note: String) -> Steps {
+        self.add(ScheduleEntry::skip(wanted.due_ms, wanted.origin, (reason, note), self.request.tick.now_ms));
+        Steps::new()
+    }
+
+    fn add(&mut self, entry: ScheduleEntry) {
+        self.entries.push(entry.clone());
+        self.record.record(&self.table, entry);
+    }
+
+    /// Stores a request to cancel one active run. If its job has no owner, the scheduler ends it.
+    fn cancel(&mut self) -> Result<Steps, Rejection> {
+        let Some(entry) = self.record.replaceable().map(|at| &mut self.record.history[at]) else {
+            return Ok(Steps::new());
+        };
+        let Some(id) = entry.job.clone() else { return Ok(Steps::new()) };
+        let (key, job_key) = (JobCancelKey::new(&id), JobKey::new(&id));
+        // The scope lacks the key if the run that was to be cancelled has just ended.
+        if !self.view.knows(&key) {
+            return Ok(Steps::new());
+        }
+        let Some(job) = self.view.get(&job_key)? else { return Ok(Steps::new()) };
+        entry.outcome = ScheduleOutcome::Stopping;
+        if self.view.created_at(&key)?.is_some() {
+            return Ok(Steps::new());
+        }
+        let reason = format!("replaced by a later run of schedule {}", self.name);
+        let intent =
+            CancelIntent { reason, at_ms: self.request.tick.now_ms, force: false, extra: Default::default() };
+        Ok(Steps::new().unchanged(&job_key, &job).absent(&key).put(&key, &intent).wake_node(&id, &job))
+    }
+}

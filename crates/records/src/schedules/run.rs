@@ -1,0 +1,112 @@
+//! Makes the run of one due time from a schedule's template: its trigger id, label, environment and arguments.
+
+use super::timetable::Timetable;
+use crate::names::{JobId, TriggerId};
+use crate::record::{ENV_PREFIX, RunTemplate, SCHEDULE_VARIABLES, Schedule};
+use crate::refusal::Rejection;
+use crate::runs::PinnedRuns;
+use crate::time::rfc3339;
+
+/// Returns the job id under which a schedule pins its packages. It needs only the name, so that a damaged record can be
+/// deleted with its pins.
+pub(crate) fn pin_holder(name: &str) -> JobId {
+    let hash = blake3::hash(name.as_bytes());
+    // The ids of deployments have 64 leading zero bits.
+    JobId::from_random(hash.as_bytes()[..8].iter().fold(1, |bits, byte| (bits << 8) | u128::from(*byte)))
+}
+
+/// Returns the run of the schedule with this name.
+pub fn pinned_runs<'a>(name: &str, record: &'a Schedule) -> PinnedRuns<'a> {
+    PinnedRuns { holder: pin_holder(name), runs: vec![&record.run] }
+}
+
+/// Returns the trigger id of a due time, such as `nightly-20270314T013000Z`. A manual run also has its number.
+pub(super) fn trigger_id(name: &str, due_ms: u64, manual: Option<u32>) -> Result<TriggerId, Rejection> {
+    // With the longest name, five digits fill a trigger id.
+    let suffix = manual.map(|number| format!("-m{}", number % 100_000)).unwrap_or_default();
+    format!("{name}-{}{suffix}", rfc3339(due_ms).replace(['-', ':'], "")).parse()
+}
+
+/// Rejects a run that a schedule cannot admit.
+pub(super) fn check_run(name: &str, run: &RunTemplate, table: &Timetable) -> Result<(), Rejection> {
+    run.check_size("schedule")?;
+    if run.stated.job_id.is_some() {
+        return Err(Rejection::bad_request("jobId: a schedule chooses the ids of its jobs"));
+    }
+    let is_set = |variable: &&&str| {
+        run.options.secret_env.contains_key(**variable)
+            || run.spec.configuration.keys().any(|key| key.ends_with(&format!(".env.{variable}")))
+    };
+    if let Some(variable) = SCHEDULE_VARIABLES.iter().find(is_set) {
+        return Err(Rejection::bad_request(format!("the schedule sets the environment variable {variable}")));
+    }
+    let options = at(name, run, table, 0)?.options.validated();
+    options.map(drop).map_err(|error| Rejection::bad_request(format!("{error}; a schedule adds one label")))
+}
+
+/// Returns the run of one due time.
+pub(super) fn at(
+    name: &str,
+    run: &RunTemplate,
+    table: &Timetable,
+    due_ms: u64,
+) -> Result<RunTemplate, Rejection> {
+    let mut run = run.clone();
+    run.options.labels.insert("schedule".to_owned(), name.to_owned());
+    let values =
+        [("date", table.date(due_ms)), ("time", rfc3339(due_ms)), ("timestamp", (due_ms / 1000).to_string())];
+    for argument in run.spec.args.iter_mut().chain(run.stated.program_args.iter_mut().flatten()) {
+        *argument = expand(argument, &values)?;
+    }
+    for (variable, value) in SCHEDULE_VARIABLES.into_iter().zip([name.to_owned(), rfc3339(due_ms)]) {
+        let key = format!("{ENV_PREFIX}{variable}");
+        run.stated.flink_configuration.get_or_insert_default().insert(key.clone(), value.clone());
+        run.spec.configuration.insert(key, value);
+    }
+    Ok(run)
+}
+
+fn expand(mut text: &str, values: &[(&str, String)]) -> Result<String, Rejection> {
+    let mut expanded = String::new();
+    while let Some((before, after)) = text.split_once("${") {
+        expanded += before;
+        if before.ends_with('$') {
+            expanded.push('{');
+            text = after;
+            continue;
+        }
+        let found = after.split_once('}').and_then(|(name, rest)| {
+            values.iter().find(|(known, _)| *known == name).map(|(_, value)| (value, rest))
+        });
+        // The error does not quote the argument, which may be a credential.
+        let (value, rest) = found.ok_or_else(|| {
+            Rejection::bad_request(
+                "args: the placeholders are ${date}, ${time} and ${timestamp}; write $${ for the text ${",
+            )
+        })?;
+        expanded += value;
+        text = rest;
+    }
+    Ok(expanded + text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn placeholders_are_replaced_once_and_can_be_escaped() {
+        let expanded = |text| expand(text, &[("date", "${date}!".to_owned())]).ok();
+        assert_eq!(
+            expanded("a=${date}/${date} $x $${y} {z}").as_deref(),
+            Some("a=${date}!/${date}! $x ${y} {z}")
+        );
+        assert_eq!((expanded("${dat}"), expanded("${date")), (None, None));
+    }
+
+    #[test]
+    fn the_longest_name_fits_into_a_trigger_id() {
+        assert_eq!(trigger_id("a", 86_400_000, None).unwrap().as_str(), "a-19700102T000000Z");
+        assert!(trigger_id(&"n".repeat(40), 1 << 41, Some(u32::MAX)).is_ok());
+    }
+}

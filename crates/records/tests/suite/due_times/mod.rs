@@ -1,0 +1,298 @@
+//! Tests the overlap rules, the catch-up limits and the requests of schedules, and that no due time runs twice.
+
+mod model;
+
+use meta_client::TypedKey as _;
+use meta_client::record::{from_bytes, to_bytes};
+use meta_types::{Op, Txn};
+use proptest::collection::vec;
+use proptest::test_runner::{Config, RngSeed, TestRunner};
+use records::keys::{JobKey, PinKey};
+use records::packages::{self, Remove};
+use records::record::{Capability, ENV_PREFIX, Engine, JobState, Overlap, RunOrigin, Schedule};
+use records::schedules::{ScheduleChange, ScheduleStatus, mark_all_restored};
+
+use self::model::{MINUTE, Model, START, key};
+
+fn backfill(from: &str, to: &str) -> ScheduleChange {
+    ScheduleChange::Backfill(from.into(), to.into())
+}
+
+#[test]
+fn a_run_has_its_due_time_in_its_id_arguments_and_environment() {
+    let mut model = Model::new(Overlap::Skip);
+    (model.policy.cron, model.policy.time_zone) = ("0 20 * * *".into(), "America/New_York".into());
+    model.run.spec.args = vec!["${date}".into(), "t=${time},${timestamp}".into()];
+    assert_eq!(model.apply().unwrap().next_due, Some(START + 60 * MINUTE));
+    let revision = model.world.view().revision();
+    assert!(model.apply().unwrap().differences.is_empty() && model.world.view().revision() == revision);
+    // A dispatcher that takes over uses the schedule's zone too.
+    model.at(59);
+    assert!(model.live().is_empty());
+    model.at(60);
+    let (_, job) = model.live().remove(0);
+    assert_eq!(
+        (job.trigger.as_str(), job.options().labels["schedule"].as_str()),
+        ("s-20270101T010000Z", "s")
+    );
+    assert_eq!(job.spec.args, ["2026-12-31", "t=2027-01-01T01:00:00Z,1798765200"]);
+    assert_eq!(job.spec.configuration[&format!("{ENV_PREFIX}JOB_SCHEDULED_TIME")], "2027-01-01T01:00:00Z");
+}
+
+#[test]
+fn a_run_on_flink_needs_no_client_for_its_variables() {
+    let mut model = Model::new(Overlap::Skip);
+    model.run.spec.engine = Engine::Flink;
+    model.apply().unwrap();
+    model.at(1);
+    assert!(!model.live()[0].1.requirements().contains(Capability::FLINK_CLIENT));
+}
+
+#[test]
+fn each_overlap_rule_holds() {
+    for (overlap, while_active, after_its_end) in [
+        (Overlap::Skip, "1 active, 2-3 overlap", "1 finished, 2-3 overlap"),
+        (Overlap::Allow, "1 active, 2 active, 3 active", "1 finished, 2 active, 3 active"),
+        (Overlap::Queue, "1 active", "1 finished, 2 active"),
+        (Overlap::Replace, "1 stopping, 2 overlap", "1 canceled, 2 overlap, 3 active"),
+    ] {
+        let mut model = Model::new(overlap);
+        (1..=3).for_each(|minute| model.at(minute));
+        assert_eq!(model.history(), while_active);
+        model.end(JobState::Finished);
+        model.at(3);
+        assert_eq!(model.history(), after_its_end);
+    }
+}
+
+#[test]
+fn a_run_blocks_the_next_also_after_its_node_and_its_dispatcher_died() {
+    let mut model = Model::new(Overlap::Skip);
+    model.at(1);
+    model.launch(&model.live()[0].0);
+    model.world.kill(&model.node);
+    model.world.kill(&model.dispatcher);
+    model.dispatcher = model.world.dispatcher("other");
+    model.at(2);
+    assert_eq!(model.history(), "1 active, 2 overlap");
+}
+
+#[test]
+fn the_spring_change_starts_one_run_on_each_day() {
+    for zone in ["America/New_York", "UTC"] {
+        let mut model = Model::new(Overlap::Allow);
+        let march_13 = 71 * 1440;
+        model.now_ms += march_13 * MINUTE;
+        (model.policy.cron, model.policy.time_zone) = ("0 2 * * *".into(), zone.into());
+        model.apply().unwrap();
+        (0..3 * 48).for_each(|half_hour| model.at(march_13 + half_hour * 30));
+        assert_eq!(model.live().len(), 3, "{zone}: {}", model.history());
+    }
+}
+
+#[test]
+fn catch_up_is_bounded_by_its_runs_and_its_window() {
+    for (overlap, window, expected) in [
+        (Overlap::Allow, "1h", "1-97 missed, 98 active, 99 active, 100 active"),
+        (Overlap::Allow, "90s", "1-98 missed, 99 active, 100 active"),
+        (Overlap::Queue, "1h", "1-97 missed, 98 active"),
+        (Overlap::Skip, "1h", "1-99 missed, 100 active"),
+    ] {
+        let mut model = Model::new(overlap);
+        (model.policy.catch_up_runs, model.policy.catch_up_window) = (3, window.parse().unwrap());
+        model.apply().unwrap();
+        model.at(100);
+        assert_eq!(model.history(), expected);
+        assert!(model.record().problem("s", model.now_ms).unwrap().contains("missed"));
+    }
+    let mut model = Model::new(Overlap::Skip);
+    (model.policy.cron, model.policy.catch_up_window) = ("@hourly".into(), "10m".parse().unwrap());
+    model.apply().unwrap();
+    model.at(2000 * 60 + 11);
+    assert_eq!((model.history().as_str(), model.record().history[0].count), ("60-120000 missed", None));
+}
+
+#[test]
+fn a_schedule_has_at_most_fifty_active_runs() {
+    let mut model = Model::new(Overlap::Allow);
+    model.world.sparse = 50;
+    (1..=52).for_each(|minute| model.at(minute));
+    assert_eq!(model.live().len(), 50);
+    model.end(JobState::Finished);
+    model.at(52);
+    assert!(model.history().ends_with("50 active, 51 active"));
+}
+
+#[test]
+fn a_due_time_waits_while_the_cluster_admits_nothing() {
+    let mut model = Model::new(Overlap::Skip);
+    model.obstacle = Some("full".into());
+    (1..=2).for_each(|minute| model.at(minute));
+    assert_eq!(
+        (model.record().status(), model.record().history[0].note.as_deref()),
+        (ScheduleStatus::Blocked, Some("full"))
+    );
+    model.obstacle = None;
+    model.at(2);
+    assert_eq!(
+        (model.record().status(), model.history().as_str()),
+        (ScheduleStatus::Scheduled, "1 missed, 2 active")
+    );
+}
+
+#[test]
+fn a_trigger_obeys_the_overlap_rule_and_is_idempotent() {
+    let mut model = Model::new(Overlap::Skip);
+    model.at(1);
+    assert!(
+        model
+            .request(ScheduleChange::Trigger(None))
+            .unwrap_err()
+            .text
+            .contains("s-20270101T000100Z is active")
+    );
+    model.end(JobState::Failed);
+    for _ in 0..2 {
+        let changed =
+            model.request_as("again", ScheduleChange::Trigger(Some("2027-01-01T00:01:00Z".into()))).unwrap();
+        assert_eq!(changed.trigger_id.unwrap().as_str(), "s-20270101T000100Z-m1");
+        model.at(1);
+    }
+    assert_eq!(
+        (model.history().as_str(), model.record().status()),
+        ("1 failed, 1 active", ScheduleStatus::Failing)
+    );
+    for (overlap, expected) in [(Overlap::Queue, "1 active"), (Overlap::Replace, "1 stopping")] {
+        let mut model = Model::new(overlap);
+        model.at(1);
+        model.request(ScheduleChange::Trigger(None)).unwrap();
+        model.at(1);
+        assert_eq!(model.history(), expected);
+        model.end(JobState::Finished);
+        model.at(1);
+        assert!(model.live()[0].1.trigger.as_str().ends_with("-m1"));
+    }
+}
+
+#[test]
+fn a_backfill_runs_only_the_gaps_and_costs_no_due_time() {
+    let mut model = Model::new(Overlap::Skip);
+    model.at(1);
+    model.end(JobState::Finished);
+    model.request(ScheduleChange::Pause).unwrap();
+    model.at(3);
+    model.request(ScheduleChange::Resume).unwrap();
+    assert!(model.request(backfill("2026-01-01", "2027-01-01")).unwrap_err().text.contains("more than 1000"));
+    assert!(
+        model.request(backfill("2027-02-01", "2027-02-02")).unwrap_err().text.contains("no past due time")
+    );
+    assert_eq!(model.request(backfill("2027-01-01T00:01Z", "2027-01-01")).unwrap().due_times, Some(3));
+    assert!(
+        model.request(backfill("2027-01-01", "2027-01-01")).unwrap_err().text.contains("still backfilling")
+    );
+    for minute in [3, 4, 4, 4] {
+        model.at(minute);
+        model.at(4);
+        model.end(JobState::Finished);
+    }
+    assert_eq!(model.history(), "1 finished, 2-3 paused, 1 duplicate, 2 finished, 4 finished, 3 finished");
+}
+
+#[test]
+fn a_schedule_holds_its_package_until_it_is_deleted_even_if_damaged() {
+    for is_damaged in [false, true] {
+        let mut model = Model::new(Overlap::Skip);
+        let removal = Remove { unit: model.program.unit.clone(), op: None, reason: String::new() };
+        model.world.must(|view| packages::remove(view, &removal));
+        model.at(1);
+        model.end(JobState::Finished);
+        if is_damaged {
+            model
+                .world
+                .kv
+                .apply_txn(&Txn { success: vec![Op::put(key().encode(), "{")], ..Txn::default() })
+                .unwrap();
+        }
+        assert_eq!(model.world.view().keys::<PinKey>().unwrap().len(), 1);
+        model.request(ScheduleChange::Delete).unwrap();
+        assert!(model.world.view().keys::<PinKey>().unwrap().is_empty());
+    }
+}
+
+#[tokio::test]
+async fn a_restore_skips_what_may_have_run_unless_the_schedule_catches_up() {
+    for (catches_up, expected) in [(false, "1-2 restored"), (true, "1 active, 2 active")] {
+        let mut model = Model::new(Overlap::Allow);
+        model.policy.catch_up_after_restore = catches_up;
+        model.apply().unwrap();
+        mark_all_restored(&model.world.kv, START + 2 * MINUTE).await.unwrap();
+        model.at(2);
+        assert_eq!(model.history(), expected);
+    }
+}
+
+#[test]
+fn resume_repairs_what_a_clock_far_ahead_has_done() {
+    let mut model = Model::new(Overlap::Allow);
+    model.at(100_000);
+    model.at(1);
+    assert!(model.record().problem("s", model.now_ms).unwrap().contains("clock was ahead"));
+    assert_eq!(model.request(ScheduleChange::Resume).unwrap().next_due, Some(START + 2 * MINUTE));
+}
+
+#[test]
+fn each_due_time_has_one_run_or_skip_whatever_dies_and_however_clocks_differ() {
+    let config =
+        Config { cases: 60, rng_seed: RngSeed::Fixed(56), failure_persistence: None, ..Config::default() };
+    let outcome =
+        TestRunner::new(config).run(&(0..4_usize, vec((0..12_u8, 0..200_u64), 50)), |(rule, events)| {
+            let overlap = [Overlap::Skip, Overlap::Allow, Overlap::Queue, Overlap::Replace][rule];
+            let (mut model, mut handled, mut runs) = (Model::new(overlap), Vec::new(), 0);
+            let mut late = model.plan(START);
+            for (event, seconds) in events {
+                // Each step is that of a dispatcher whose clock is up to 100 s off.
+                let clock_ms = model.now_ms + seconds * 1000 - 100_000;
+                let plan = match event {
+                    0..3 => Some(model.plan(clock_ms)),
+                    3 | 4 => Some(std::mem::replace(&mut late, model.plan(clock_ms))),
+                    _ => None,
+                };
+                let entries = plan
+                    .and_then(|plan| model.world.commit(plan))
+                    .map(|done| done.entries)
+                    .unwrap_or_default();
+                runs += entries.iter().filter(|entry| entry.job.is_some()).count();
+                for entry in entries.iter().filter(|entry| entry.origin == RunOrigin::Clock) {
+                    assert_eq!(entry.count, Some((entry.last_due - entry.due) / MINUTE + 1));
+                    handled.extend((entry.due..=entry.last_due).step_by(MINUTE as usize));
+                }
+                match event {
+                    5 | 6 => model.now_ms += seconds * 1000,
+                    7 | 8 => model.end(JobState::Finished),
+                    9 => drop(model.request(ScheduleChange::Trigger(None))),
+                    10 => {
+                        model.world.kill(&model.dispatcher);
+                        model.dispatcher = model.world.dispatcher("d");
+                    }
+                    _ => {}
+                }
+                assert!(overlap == Overlap::Allow || model.live().len() <= 1);
+            }
+            let expected = (START + MINUTE..model.record().next_due().unwrap()).step_by(MINUTE as usize);
+            assert_eq!(handled, expected.collect::<Vec<_>>());
+            assert_eq!(model.world.view().keys::<JobKey>().unwrap().len(), runs);
+            Ok(())
+        });
+    outcome.unwrap();
+}
+
+#[test]
+fn the_stored_form_is_pinned() {
+    let mut model = Model::new(Overlap::Queue);
+    model.at(12);
+    model.request(ScheduleChange::Trigger(None)).unwrap();
+    model.request(backfill("2027-01-01", "2027-01-01")).unwrap();
+    let stored = include_str!("../../../testdata/schedule.json").trim_end();
+    let record: Schedule = from_bytes(stored.as_bytes()).unwrap();
+    assert_eq!((&record, to_bytes(&record)), (&model.record(), stored.into()));
+}

@@ -1,0 +1,138 @@
+//! Runs the planners of one schedule on an in-memory store, with a clock that the test sets.
+
+use records::deployments::Tick;
+use records::jobs::{self, Ending};
+use records::keys::{JobCancelKey, JobKey, ScheduleKey};
+use records::ownership::Actor;
+use records::record::{
+    Capability, Exit, Job, JobState, Overlap, PackageRef, RestartStrategy, Role, RunTemplate, Schedule,
+    SchedulePolicy,
+};
+use records::schedules::{self, Advance, Advanced, ScheduleChange, ScheduleChanged, ScheduleRequest};
+use records::{JobId, Plan, Rejection, View, nodes};
+
+use crate::world::{Proc, World, drive_wish, job, spec, stated};
+
+pub const MINUTE: u64 = 60_000;
+/// 2027-01-01T00:00:00Z.
+pub const START: u64 = 1_798_761_600_000;
+
+pub struct Model {
+    pub world: World,
+    pub now_ms: u64,
+    pub policy: SchedulePolicy,
+    pub run: RunTemplate,
+    pub program: PackageRef,
+    pub obstacle: Option<String>,
+    pub dispatcher: Proc,
+    pub node: Proc,
+    ids: u128,
+}
+
+pub fn key() -> ScheduleKey {
+    ScheduleKey { name: "s".into() }
+}
+
+impl Model {
+    /// A schedule that is due every minute, from one minute after [`START`].
+    pub fn new(overlap: Overlap) -> Self {
+        let world = World { sparse: 7, ..World::default() };
+        let (node, dispatcher) = (world.server("n"), world.dispatcher("d"));
+        let mut record = crate::world::node(&[Role::Jobmaster], 4, &format!("n-{}", node.lease));
+        record.advertise(Capability::ENVIRONMENT);
+        world.must(|view| nodes::update(view, &node.me, &record));
+        let (program, mut policy) = (world.package("p:1", &node, "x"), SchedulePolicy::default());
+        (policy.cron, policy.overlap) = ("* * * * *".into(), overlap);
+        let spec = spec(&program, 1, RestartStrategy::OnContainerLoss);
+        let run =
+            RunTemplate::new(stated("d"), Default::default(), spec, Default::default(), "app.jar".into());
+        let mut model =
+            Self { world, now_ms: START, policy, run, program, obstacle: None, dispatcher, node, ids: 0 };
+        model.apply().unwrap();
+        model
+    }
+
+    pub fn request_as(&mut self, id: &str, change: ScheduleChange) -> Result<ScheduleChanged, Rejection> {
+        let request = ScheduleRequest::new(key().name, change, id.into(), Actor::ANONYMOUS, self.now_ms);
+        let scope = schedules::change_scope(&request, self.world.view().readable(&key())?.as_deref());
+        let plan = schedules::change(&View::guess(&scope, &[&self.world.view()]), &request)?;
+        Ok(self.world.commit(plan).unwrap())
+    }
+
+    pub fn request(&mut self, change: ScheduleChange) -> Result<ScheduleChanged, Rejection> {
+        self.ids += 1;
+        self.request_as(&self.ids.to_string(), change)
+    }
+
+    pub fn apply(&mut self) -> Result<ScheduleChanged, Rejection> {
+        self.request(ScheduleChange::Apply(self.policy.clone(), Box::new(self.run.clone())))
+    }
+
+    pub fn record(&self) -> Schedule {
+        self.world.view().get(&key()).unwrap().unwrap().value
+    }
+
+    /// Plans the step of a dispatcher whose clock shows `now_ms`. The caller may commit it late, or never.
+    pub fn plan(&mut self, now_ms: u64) -> Plan<Advanced> {
+        self.ids += 1;
+        let mut request =
+            Advance::new(Tick::new(self.dispatcher.me.clone(), self.dispatcher.lease, now_ms), job(self.ids));
+        request.obstacle.clone_from(&self.obstacle);
+        let scope = schedules::advance_scope(&key(), &self.record(), &request).unwrap();
+        assert!(scope.ranges().len() <= meta_types::limits::MAX_TXN_OPS);
+        schedules::advance(&View::guess(&scope, &[&self.world.view()]), &key(), &request).unwrap()
+    }
+
+    /// Sets the clock to some minutes after [`START`], and takes every step that is due.
+    pub fn at(&mut self, minutes: u64) {
+        self.now_ms = START + minutes * MINUTE;
+        for _ in 0..200 {
+            let plan = self.plan(self.now_ms);
+            if plan.is_empty() {
+                return;
+            }
+            self.world.commit(plan).unwrap();
+        }
+        panic!("the schedule never settles: {:#?}", self.record());
+    }
+
+    pub fn live(&self) -> Vec<(JobId, Job)> {
+        let jobs = self.world.view().all::<JobKey>().unwrap().into_iter();
+        jobs.filter(|(_, job)| !job.state.is_terminal()).map(|(key, job)| (key.job, job.value)).collect()
+    }
+
+    /// Places a job and starts it, and returns its owner's epoch.
+    pub fn launch(&self, id: &JobId) -> i64 {
+        self.world.must(|view| jobs::drive(view, &drive_wish(id)));
+        self.world.launch(id, &self.node)
+    }
+
+    /// Ends the oldest live job, if there is one. One that is asked to stop is cancelled.
+    pub fn end(&self, state: JobState) {
+        let Some((id, _)) = self.live().into_iter().next() else { return };
+        if self.world.view().get(&JobCancelKey::new(&id)).unwrap().is_some() {
+            let request = jobs::Cancel { job: id, reason: String::new(), retention: 0, now_ms: self.now_ms };
+            self.world.must(|view| jobs::cancel_by_force(view, &request));
+            return;
+        }
+        let epoch = self.launch(&id);
+        let ending =
+            Ending { state, exit: Exit::default(), created: true, retention: 0, now_ms: self.now_ms };
+        self.world.must(|view| jobs::ended(view, &id, epoch, &ending));
+    }
+
+    /// Summarizes the history, with due times in minutes after [`START`].
+    pub fn history(&self) -> String {
+        let minute = |ms: u64| (ms as i64 - START as i64) / MINUTE as i64;
+        let entries = self.record().history.into_iter().map(|it| {
+            let last =
+                if it.last_due == it.due { String::new() } else { format!("-{}", minute(it.last_due)) };
+            format!(
+                "{}{last} {}",
+                minute(it.due),
+                it.reason.map_or(it.outcome.as_str(), |reason| reason.as_str())
+            )
+        });
+        entries.collect::<Vec<_>>().join(", ")
+    }
+}
