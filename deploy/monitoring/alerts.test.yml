@@ -352,6 +352,42 @@ tests:
               summary: "bad: 2 of the deployments cannot find their state"
               runbook: docs/operate/alerts.md#metastoredeploymentblocked
 
+  - name: MetastoreScheduleMissed
+    interval: 1m
+    input_series:
+      - { series: 'metastore_dispatcher_schedule_last_missed_timestamp_seconds{metastore_cluster="bad"}', values: '0 60x70' }
+      - { series: 'metastore_dispatcher_schedule_last_missed_timestamp_seconds{metastore_cluster="good"}', values: '0x70' }
+    promql_expr_test:
+      - { eval_time: 1m, exp_samples: [], expr: &MetastoreScheduleMissed 'count by (metastore_cluster) (ALERTS{alertname="MetastoreScheduleMissed", alertstate="firing"})' }
+      - { eval_time: 3m, exp_samples: *bad, expr: *MetastoreScheduleMissed }
+      - { eval_time: 63m, exp_samples: [], expr: *MetastoreScheduleMissed }
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: MetastoreScheduleMissed
+        exp_alerts:
+          - exp_labels: { metastore_cluster: bad, severity: warning }
+            exp_annotations:
+              summary: "bad: a schedule has missed a due time in the last hour"
+              runbook: docs/operate/alerts.md#metastoreschedulemissed
+
+  - name: MetastoreScheduleFailing
+    interval: 1m
+    input_series:
+      - { series: 'metastore_dispatcher_schedules{metastore_cluster="bad", state="failing"}', values: '1x15' }
+      - { series: 'metastore_dispatcher_schedules{metastore_cluster="good", state="failing"}', values: '1 0x14' }
+      - { series: 'metastore_dispatcher_schedules{metastore_cluster="good", state="paused"}', values: '2x15' }
+    promql_expr_test:
+      - { eval_time: 9m, exp_samples: [], expr: &MetastoreScheduleFailing 'count by (metastore_cluster) (ALERTS{alertname="MetastoreScheduleFailing", alertstate="firing"})' }
+      - { eval_time: 11m, exp_samples: *bad, expr: *MetastoreScheduleFailing }
+    alert_rule_test:
+      - eval_time: 11m
+        alertname: MetastoreScheduleFailing
+        exp_alerts:
+          - exp_labels: { metastore_cluster: bad, severity: warning }
+            exp_annotations:
+              summary: "bad: the runs of a schedule fail, or cannot start"
+              runbook: docs/operate/alerts.md#metastoreschedulefailing
+
   - name: MetastoreDeploymentRestarting
     interval: 1m
     input_series:

@@ -232,6 +232,22 @@ groups:
           summary: "{{ $labels.metastore_cluster }}: the job of a deployment keeps failing"
           runbook: docs/operate/alerts.md#metastoredeploymentrestarting
 
+      - alert: MetastoreScheduleMissed
+        expr: time() - max by (metastore_cluster) (metastore_dispatcher_schedule_last_missed_timestamp_seconds > 0) < 3600
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: a schedule has missed a due time in the last hour"
+          runbook: docs/operate/alerts.md#metastoreschedulemissed
+
+      - alert: MetastoreScheduleFailing
+        expr: max by (metastore_cluster) (metastore_dispatcher_schedules{state=~"failing|blocked|unreadable"}) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: the runs of a schedule fail, or cannot start"
+          runbook: docs/operate/alerts.md#metastoreschedulefailing
+
       - alert: MetastoreRunsWaiting
         expr: max by (metastore_cluster) (metastore_cluster_longest_run_wait_seconds) > 900
         for: 1m
