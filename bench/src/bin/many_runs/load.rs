@@ -10,7 +10,7 @@ use testkit::cluster::{Cluster, ClusterOptions};
 use testkit::rest::Rest;
 
 /// The clients that submit concurrently.
-const CLIENTS: usize = 16;
+pub const CLIENTS: usize = 16;
 /// Replaces `java`.
 pub const NO_OP: &str = "/bin/true";
 /// The start of every trigger id.

@@ -8,6 +8,7 @@ mod load;
 mod nomad;
 mod placement;
 mod rate;
+mod schedules;
 mod traffic;
 
 use std::path::PathBuf;
@@ -25,6 +26,8 @@ enum Part {
     Traffic,
     /// The time to place one run, with 10 nodes and with 1,000.
     Placement,
+    /// The cost of 10,000 idle schedules, and the rate at which 1,000 are admitted.
+    Schedules,
     /// Short JVM jobs per second, beside Nomad and xargs. It needs `nomad`, `java` and the right to create namespaces.
     Nomad,
     /// The console's pages in a small and in a large cluster. It needs Node.js and Chromium.
@@ -46,7 +49,7 @@ struct Args {
     #[arg(long, default_value_t = 200_000)]
     finished: usize,
     /// What to measure.
-    #[arg(value_enum, default_values = ["rate", "history", "traffic", "placement", "nomad", "console"])]
+    #[arg(value_enum, default_values = ["rate", "history", "traffic", "placement", "schedules", "nomad", "console"])]
     parts: Vec<Part>,
 }
 
@@ -60,6 +63,7 @@ async fn main() -> Result<()> {
             Part::History => history::measure(&args.bin, args.finished).await?,
             Part::Console => console::measure(&args.bin, args.finished).await?,
             Part::Placement => placement::measure()?,
+            Part::Schedules => schedules::measure(&args.bin, args.rounds).await?,
             Part::Nomad => nomad::measure(&args.bin, args.rounds).await?,
             Part::Traffic => traffic::measure(&args.bin).await?,
         }
