@@ -37,7 +37,7 @@ pub(in crate::console) async fn show(context: Context, Path(name): Path<String>)
             form #backfill .card.form method="dialog" autocomplete="off" data-keep data-schedule=(name) {
                 h2 { "Backfill" }
                 (field("From", "A date in the schedule's time zone, or an RFC 3339 time.", html! { input name="from" required spellcheck="false"; }))
-                (field("To", "It is included. A due time that has a run gets no second one.", html! { input name="to" required spellcheck="false"; }))
+                (field("To", "It is included. A due time whose trigger id is still in use is skipped.", html! { input name="to" required spellcheck="false"; }))
                 (upload_footer("Start backfill", &context.schedule_url(&name)))
             }
         }

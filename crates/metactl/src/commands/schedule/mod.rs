@@ -60,7 +60,7 @@ pub enum Schedule {
         #[arg(long, value_name = "TIME")]
         at: Option<String>,
     },
-    /// Start a run for each past due time of a range that has none, oldest first.
+    /// Start a run for each past due time of a range, unless its trigger id is still in use.
     Backfill {
         #[command(flatten)]
         name: Name,
